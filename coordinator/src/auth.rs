@@ -45,10 +45,10 @@ pub(crate) async fn with_deadline<T>(
 }
 
 pub(crate) fn parse_document<T: DeserializeOwned>(
-    what: &'static str,
-    found: Option<&Document>,
+    type_name: &'static str,
+    document: Option<&Document>,
 ) -> Result<T, Status> {
-    documents::read_request(what, found)
+    documents::read_request(type_name, document)
         .map_err(|e| bad_request(&format!("{e}{}", source_suffix(&e))))
 }
 
@@ -56,10 +56,10 @@ fn source_suffix(error: &dyn std::error::Error) -> String {
     error.source().map(|source| format!(": {source}")).unwrap_or_default()
 }
 
-pub(crate) fn control_answer(applied: CmdResponse) -> ControlAnswer {
+pub(crate) fn control_answer(response: CmdResponse) -> ControlAnswer {
     let refused =
         |code: Code, why: String| ControlAnswer { accepted: false, code: code.to_string(), why };
-    match applied {
+    match response {
         CmdResponse::Done => {
             ControlAnswer { accepted: true, code: String::new(), why: String::new() }
         }
@@ -115,8 +115,8 @@ pub fn caller_identity<T>(request: &Request<T>) -> Result<Identity, Status> {
         .map_err(|e| status_with(Code::BadIdentity, tonic::Code::Unauthenticated, &e.to_string()))
 }
 
-fn not_allowed(who: &Identity, what: &str) -> Status {
-    let why = format!("`{who}` may not {what}: use a certificate of another role");
+fn not_allowed(caller: &Identity, action: &str) -> Status {
+    let why = format!("`{caller}` may not {action}: use a certificate of another role");
     status_with(Code::NotAllowed, tonic::Code::PermissionDenied, &why)
 }
 
@@ -143,7 +143,8 @@ pub fn require_operator<T>(request: &Request<T>) -> Result<Operator, Status> {
     }
 }
 
-/// Returns whether the caller is an operator, for calls that a viewer may make as well. Nothing is logged.
+/// Returns whether the caller is an operator, for calls that a viewer may make as well. Nothing is
+/// logged.
 pub fn is_operator<T>(request: &Request<T>) -> bool {
     matches!(caller_identity(request), Ok(Identity::Operator(_)))
 }
@@ -181,8 +182,8 @@ pub fn require_coordinator<T>(request: &Request<T>) -> Result<u64, Status> {
     }
 }
 
-/// Requires a host agent whose certificate is current: no newer one was issued, and the host has not left. Returns its
-/// host and generation. A session is refused with a message of its own.
+/// Requires a host agent whose certificate is current: no newer one was issued, and the host has
+/// not left. Returns its host and generation. A session is refused with a message of its own.
 pub fn require_current_agent<T>(
     request: &Request<T>,
     state: &State,
@@ -206,12 +207,12 @@ pub fn require_host_agent<T>(request: &Request<T>) -> Result<(HostId, Generation
     }
 }
 
-// The middleware in front of each service: who may call it, and how many calls one client may have in flight. Both are
-// decided before any of the request is read, because some services take messages of many megabytes. Every refusal, here
-// or by the handler, is logged.
+// The middleware in front of each service: who may call it, and how many calls one client may have
+// in flight. Both are decided before any of the request is read, because some services take
+// messages of many megabytes. Every refusal, here or by the handler, is logged.
 
-/// The limit on one host agent's sessions and other calls to the same service. It has one session, and occasionally a
-/// second that has just begun.
+/// The limit on one host agent's sessions and other calls to the same service. It has one session,
+/// and occasionally a second that has just begun.
 const OF_HOST_AGENT: usize = 16;
 
 /// The limit on any one caller's concurrent calls to the other services.
@@ -223,7 +224,8 @@ const GROUP_STATUS: &str = "/grayfin.v1.Operator/Coordinators";
 /// Describes that a coordinator is diverged, and what to run.
 pub(crate) fn describe_divergence(id: u64) -> String {
     format!(
-        "coordinator {id} lacks the state that was restored before it was added: `grayfin coordinator status` names the repair"
+        "coordinator {id} lacks the state that was restored before it was added: `grayfin \
+         coordinator status` names the repair"
     )
 }
 
@@ -231,11 +233,11 @@ pub(crate) fn describe_divergence(id: u64) -> String {
 #[derive(Debug, Clone)]
 pub(crate) struct AuthLayer<S> {
     service: S,
-    may: fn(&Request<()>) -> Result<(), Status>,
+    authorize: fn(&Request<()>) -> Result<(), Status>,
     max: usize,
-    under_way: Arc<ConcurrencyLimits>,
+    calls_in_flight: Arc<ConcurrencyLimits>,
     /// The large messages currently arriving, for services that count them.
-    large: Option<Arc<ConcurrencyLimits>>,
+    large_messages: Option<Arc<ConcurrencyLimits>>,
     /// The store that operators and viewers are served from, for services that they may call.
     store: Option<Arc<dyn Store>>,
 }
@@ -248,7 +250,7 @@ impl<S> AuthLayer<S> {
 
     /// Admits operators and viewers.
     pub(crate) fn for_users(service: S, store: &Arc<dyn Store>) -> Self {
-        Self { may: |it| require_viewer(it).map(drop), ..Self::for_any_role(service, store) }
+        Self { authorize: |it| require_viewer(it).map(drop), ..Self::for_any_role(service, store) }
     }
 
     /// Admits other coordinators.
@@ -258,30 +260,38 @@ impl<S> AuthLayer<S> {
 
     /// Admits host agents.
     pub(crate) fn for_host_agents(service: S) -> Self {
-        let calls = Self::new(service, OF_HOST_AGENT, |it| require_host_agent(it).map(drop));
-        Self { large: Some(Arc::default()), ..calls }
+        let layer = Self::new(service, OF_HOST_AGENT, |it| require_host_agent(it).map(drop));
+        Self { large_messages: Some(Arc::default()), ..layer }
     }
 
-    fn new(service: S, max: usize, may: fn(&Request<()>) -> Result<(), Status>) -> Self {
-        Self { service, may, max, under_way: Arc::default(), large: None, store: None }
+    fn new(service: S, max: usize, authorize: fn(&Request<()>) -> Result<(), Status>) -> Self {
+        Self {
+            service,
+            authorize,
+            max,
+            calls_in_flight: Arc::default(),
+            large_messages: None,
+            store: None,
+        }
     }
 
     /// Acquires a slot for a call, if its caller is authorized and below the concurrency limit.
     fn admit(&self, request: &Request<()>) -> Result<Arc<CallSlot>, Status> {
-        (self.may)(request)?;
+        (self.authorize)(request)?;
         if let Some(store) = self.store.as_deref().filter(|store| store.is_diverged())
             && require_viewer(request).is_ok()
             && route(request) != GROUP_STATUS
         {
-            // It would respond from a wrong state, and does not know all revoked certificates. This code makes the CLI
-            // try the next coordinator.
+            // It would respond from a wrong state, and does not know all revoked certificates. This
+            // code makes the CLI try the next coordinator.
             let why = describe_divergence(store.id());
             return Err(status_with(Code::NoQuorum, tonic::Code::Unavailable, &why));
         }
-        let who = caller_identity(request)?.to_string();
-        let place = self.under_way.try_acquire(&who, self.max);
-        let why = || format!("`{who}` has {} calls under way: try again", self.max);
-        place.map(Arc::new).ok_or_else(|| Status::unavailable(why()))
+
+        let caller = caller_identity(request)?.to_string();
+        let slot = self.calls_in_flight.try_acquire(&caller, self.max);
+        let why = || format!("`{caller}` has {} calls under way: try again", self.max);
+        slot.map(Arc::new).ok_or_else(|| Status::unavailable(why()))
     }
 }
 
@@ -301,29 +311,32 @@ where
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let (mut parts, body) = request.into_parts();
         parts.extensions.insert(Route(parts.uri.path().to_owned()));
-        let asked =
+        let head =
             Request::from_parts(MetadataMap::new(), std::mem::take(&mut parts.extensions), ());
-        let (call, admitted) = (Call::from_request(&asked), self.admit(&asked));
-        let (_, extensions, ()) = asked.into_parts();
+        let call = Call::from_request(&head);
+        let admission = self.admit(&head);
+        let (_, extensions, ()) = head.into_parts();
         parts.extensions = extensions;
-        let place = match admitted {
-            Ok(place) => place,
-            Err(refused) => {
-                call.log_refusal(&refused);
-                return Box::pin(async move { Ok(refused.into_http::<Body>()) });
+
+        let slot = match admission {
+            Ok(slot) => slot,
+            Err(status) => {
+                call.log_refusal(&status);
+                return Box::pin(async move { Ok(status.into_http::<Body>()) });
             }
         };
-        parts.extensions.insert(Arc::clone(&place));
-        let body = match &self.large {
+        parts.extensions.insert(Arc::clone(&slot));
+
+        let body = match &self.large_messages {
             Some(large) => Body::new(LimitedBody::new(body, &call.who, large)),
             None => body,
         };
-        let answering = self.service.call(http::Request::from_parts(parts, body));
+        let future = self.service.call(http::Request::from_parts(parts, body));
         Box::pin(async move {
-            let answer = answering.await?;
+            let response = future.await?;
             // The call was in flight until here. A stream that continues holds the slot itself.
-            drop(place);
-            Ok(call.inspect_response(answer))
+            drop(slot);
+            Ok(call.inspect_response(response))
         })
     }
 }
@@ -365,9 +378,10 @@ impl Call {
         tracing::warn!(route, who, ?from, why = status.message(), "call refused");
     }
 
-    /// Inspects a service's response. A request that was too large is refused with a message that says what to do.
-    fn inspect_response(&self, answer: http::Response<Body>) -> http::Response<Body> {
-        let Some(status) = Status::from_header_map(answer.headers()) else { return answer };
+    /// Inspects a service's response. A request that was too large is refused with a message that
+    /// says what to do.
+    fn inspect_response(&self, response: http::Response<Body>) -> http::Response<Body> {
+        let Some(status) = Status::from_header_map(response.headers()) else { return response };
         // No handler returns this code: the request was not read.
         if status.code() == tonic::Code::OutOfRange {
             let status = too_large(&status);
@@ -377,14 +391,14 @@ impl Call {
         if is_refusal(&status) {
             self.log_refusal(&status);
         }
-        answer
+        response
     }
 }
 
 /// Rewrites the status but keeps the numbers: the request's size and the limit.
 fn too_large(status: &Status) -> Status {
-    let said = status.message();
-    let numbers = said.split_once("too large: ").map_or(said, |(_, numbers)| numbers);
+    let message = status.message();
+    let numbers = message.split_once("too large: ").map_or(message, |(_, numbers)| numbers);
     let why = format!(
         "the request is too large: {numbers}; name less in one request, and give shorter reasons"
     );
@@ -404,7 +418,8 @@ mod tests {
         let status = too_large(&Status::out_of_range(said));
         assert_eq!(
             status.message(),
-            "GF0703: the request is too large: found 7 bytes, the limit is: 5 bytes; name less in one request, and give shorter reasons"
+            "GF0703: the request is too large: found 7 bytes, the limit is: 5 bytes; name less in \
+             one request, and give shorter reasons"
         );
         assert!(has_code(&status, Code::BadRequest));
     }

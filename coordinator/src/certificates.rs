@@ -1,5 +1,5 @@
-//! This coordinator's own certificate: renewed in time with the CA in `issuer_dir`, with a warning when that is not
-//! possible.
+//! This coordinator's own certificate: renewed in time with the CA in `issuer_dir`, with a warning
+//! when that is not possible.
 
 use std::{
     collections::BTreeSet,
@@ -23,8 +23,8 @@ use crate::{
     context::CoordinatorContext,
 };
 
-/// The interval between checks of the files. Months are left when the certificate is renewed, but one that was
-/// installed by hand should be used soon.
+/// The interval between checks of the files. Months are left when the certificate is renewed, but
+/// one that was installed by hand should be used soon.
 const LOOK_EVERY: Duration = Duration::from_mins(1);
 
 /// How often the same error is logged.
@@ -32,35 +32,39 @@ const TOLD_EVERY: Duration = Duration::from_hours(24);
 
 /// Keeps the certificate current, forever.
 pub(crate) async fn run(ctx: Arc<CoordinatorContext>, server: server::TlsServer) -> Infallible {
-    let mut looks = tokio::time::interval(LOOK_EVERY);
-    let mut told: Option<(String, Instant)> = None;
+    let mut ticker = tokio::time::interval(LOOK_EVERY);
+    let mut last_warning: Option<(String, Instant)> = None;
     loop {
-        looks.tick().await;
-        let (ctx, server) = (Arc::clone(&ctx), server.clone());
-        let looking = tokio::task::spawn_blocking(move || {
+        ticker.tick().await;
+        let ctx = Arc::clone(&ctx);
+        let server = server.clone();
+        let task = tokio::task::spawn_blocking(move || {
             let state = ctx.store.state();
             check_expiry(&ctx.config, &state.coordinators.revoked, &server)
         });
-        let looked = looking.await.unwrap_or_else(|error| Err(error.to_string()));
-        let Err(trouble) = looked else { continue };
-        let is_known =
-            |(before, at): &(String, Instant)| *before == trouble && at.elapsed() < TOLD_EVERY;
-        if !told.as_ref().is_some_and(is_known) {
-            tracing::warn!(code = %Code::CertificateEnds, "{trouble}");
-            told = Some((trouble, Instant::now()));
+        let result = task.await.unwrap_or_else(|error| Err(error.to_string()));
+        let Err(problem) = result else { continue };
+
+        let is_repeat = |(previous, logged_at): &(String, Instant)| {
+            *previous == problem && logged_at.elapsed() < TOLD_EVERY
+        };
+        if !last_warning.as_ref().is_some_and(is_repeat) {
+            tracing::warn!(code = %Code::CertificateEnds, "{problem}");
+            last_warning = Some((problem, Instant::now()));
         }
     }
 }
 
-/// Reloads the certificate and key; open streams continue with the old ones. With a mismatched pair nobody could
-/// connect any more.
+/// Reloads the certificate and key; open streams continue with the old ones. With a mismatched pair
+/// nobody could connect any more.
 pub(crate) fn reload_tls(config: &Config, server: &server::TlsServer) -> Result<(), String> {
     config.tls.check().map_err(|e| error_chain(&e))?;
     config.own_identity().map_err(|e| error_chain(&e))?;
     server.reload().map_err(|e| error_chain(&e))
 }
 
-/// Picks up changed files, and renews the certificate if it is due. The error says what is in the way, and what to run.
+/// Picks up changed files, and renews the certificate if it is due. The error says what is in the
+/// way, and what to run.
 fn check_expiry(
     config: &Config,
     revoked: &BTreeSet<String>,
@@ -69,19 +73,22 @@ fn check_expiry(
     let unusable = |why: String| {
         let help = manual_renewal_help(config, config.issuer_dir.as_deref());
         format!(
-            "{why}. This coordinator continues with the certificate that it had, but could not start again. {help}"
+            "{why}. This coordinator continues with the certificate that it had, but could not \
+             start again. {help}"
         )
     };
     if !server.is_certificate_current().map_err(|e| unusable(error_chain(&e)))? {
         reload_tls(config, server).map_err(unusable)?;
         tracing::info!("there is another certificate: new connections get it");
     }
+
     let validity = config.tls.validity().map_err(|e| unusable(error_chain(&e)))?;
     let now_ms = system_ms();
     // A certificate that is not valid yet was issued while the clock was ahead.
     if !validity.is_renewal_due(now_ms) && validity.from_ms <= now_ms {
         return Ok(());
     }
+
     // The same key has the same serial number.
     let serial = config.tls.serial().map_err(|e| unusable(error_chain(&e)))?;
     let renewed = renew(config, revoked.contains(&serial));
@@ -121,6 +128,7 @@ fn renew(config: &Config, is_revoked: bool) -> Result<Validity, String> {
             manual_renewal_help(config, Some(ca))
         ));
     }
+
     config.tls.renew_with_ca(ca).map_err(|error| {
         let help = renewal_help(config, ca, &error);
         format!("It could not be renewed: {}. {help}", error_chain(&error))
@@ -130,9 +138,12 @@ fn renew(config: &Config, is_revoked: bool) -> Result<Validity, String> {
 /// Describes what to run when the CA in `issuer_dir` has not renewed the certificate.
 fn renewal_help(config: &Config, ca: &Path, error: &RenewalError) -> String {
     let cannot_read = || {
-        let (file, folder, key) = (config.file.display(), ca.display(), config.tls.key.display());
+        let file = config.file.display();
+        let folder = ca.display();
+        let key = config.tls.key.display();
         format!(
-            "Correct `issuer_dir` in `{file}`. If it is right, let the coordinator read that directory: type `sudo chown -R --reference={key} {folder}`"
+            "Correct `issuer_dir` in `{file}`. If it is right, let the coordinator read that \
+             directory: type `sudo chown -R --reference={key} {folder}`"
         )
     };
     match error {
@@ -159,18 +170,25 @@ fn renewal_help(config: &Config, ca: &Path, error: &RenewalError) -> String {
     }
 }
 
-/// Describes how to issue a certificate by hand. The CA may be on another machine, or not be Grayfin's.
+/// Describes how to issue a certificate by hand. The CA may be on another machine, or not be
+/// Grayfin's.
 fn manual_renewal_help(config: &Config, ca: Option<&Path>) -> String {
-    let (id, cert, key) = (config.id, config.tls.cert.display(), config.tls.key.display());
+    let id = config.id;
+    let cert = config.tls.cert.display();
+    let key = config.tls.key.display();
     let Some(ca) = ca.map(Path::display) else {
         return format!(
-            "Make a new one where its CA is: type `grayfin pki issue --dir CA --out new coordinator {id}`, or use the CA's own tools. Then put `new.key` in the place of `{key}`, and `new.pem` in the place of `{cert}`"
+            "Make a new one where its CA is: type `grayfin pki issue --dir CA --out new \
+             coordinator {id}`, or use the CA's own tools. Then put `new.key` in the place of \
+             `{key}`, and `new.pem` in the place of `{cert}`"
         );
     };
-    let new = config.tls.cert.with_file_name("new");
-    let new = new.display();
+    let new_path = config.tls.cert.with_file_name("new");
+    let new_path = new_path.display();
     format!(
-        "Make a new one: type `sudo grayfin pki issue --dir {ca} --out {new} coordinator {id} && sudo chown --reference={key} {new}.key {new}.pem && sudo mv {new}.key {key} && sudo mv {new}.pem {cert}`"
+        "Make a new one: type `sudo grayfin pki issue --dir {ca} --out {new_path} coordinator \
+         {id} && sudo chown --reference={key} {new_path}.key {new_path}.pem && sudo mv \
+         {new_path}.key {key} && sudo mv {new_path}.pem {cert}`"
     )
 }
 
@@ -203,7 +221,8 @@ mod tests {
     fn configured(dir: &Path, lines: &str) -> (Config, server::TlsServer) {
         certificate_files::install_provider();
         let text = format!(
-            "id = 1\nstate_dir = \"state\"\nlisten = \"127.0.0.1:7430\"\n{lines}\n[tls]\nca = \"ca.pem\"\ncert = \"own.pem\"\nkey = \"own.key\"\n"
+            "id = 1\nstate_dir = \"state\"\nlisten = \"127.0.0.1:7430\"\n{lines}\n[tls]\nca = \
+             \"ca.pem\"\ncert = \"own.pem\"\nkey = \"own.key\"\n"
         );
         let config = Config::parse(&dir.join("coordinator.toml"), &text).unwrap();
         let server = config.tls.server().unwrap();

@@ -191,21 +191,23 @@ pub struct WebConfig {
 impl RawWebConfig {
     fn validate(self, config: &Config, base: &Path) -> Result<WebConfig, Error> {
         let listen = resolve_address(&config.file, "web.listen", &self.listen)?;
-        let own = config.tls.clone();
+        let coordinator_tls = config.tls.clone();
         let tls = match (self.cert, self.key) {
-            (None, None) if !self.plain => Some(own),
+            (None, None) if !self.plain => Some(coordinator_tls),
             (None, None) if listen.ip().is_loopback() => None,
             (Some(cert), Some(key)) if !self.plain => Some(certificate_files::TlsFiles {
                 cert: base.join(cert),
                 key: base.join(key),
-                ..own
+                ..coordinator_tls
             }),
             _ if self.plain => {
-                let why = "is only for a loopback address, and without `cert`: logins would cross the network in clear text";
+                let why = "is only for a loopback address, and without `cert`: logins would cross \
+                           the network in clear text";
                 return Err(config.value_error("web.plain", why));
             }
             _ => return Err(config.value_error("web.cert", "and `key` go together")),
         };
+
         let url = self.url.unwrap_or_else(|| match config.advertise.rsplit_once(':') {
             Some((host, _)) if listen.ip().is_unspecified() => {
                 format!("https://{host}:{}", listen.port())
@@ -214,6 +216,7 @@ impl RawWebConfig {
             _ => format!("https://{}", self.listen),
         });
         let url = url.trim_end_matches('/').to_owned();
+
         let is_bare = |uri: hyper::Uri| {
             matches!(uri.scheme_str(), Some("http" | "https"))
                 && uri.path() == "/"
@@ -233,13 +236,13 @@ impl RawWebConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RaftConfig {
-    /// The leader's heartbeat interval; also the deadline of one append, so it must exceed a follower's slow fsync
-    /// (12.6 ms p99 measured on a 4 ms disk) plus the round trip.
+    /// The leader's heartbeat interval; also the deadline of one append, so it must exceed a
+    /// follower's slow fsync (12.6 ms p99 measured on a 4 ms disk) plus the round trip.
     pub heartbeat_ms: u64,
     /// The minimum election timeout. The actual one is random, between this and the maximum.
     pub election_min_ms: u64,
-    /// See `election_min_ms`. It is also the leader lease on a follower, so a failover takes this plus the random
-    /// timeout: 1.2 to 1.5 s with the defaults.
+    /// See `election_min_ms`. It is also the leader lease on a follower, so a failover takes this
+    /// plus the random timeout: 1.2 to 1.5 s with the defaults.
     pub election_max_ms: u64,
 }
 
@@ -281,8 +284,8 @@ pub struct Config {
     pub web: Option<WebConfig>,
     /// The address that Prometheus scrapes; `None` if disabled.
     pub metrics: Option<SocketAddr>,
-    /// The directory of the CA that renews host agents' certificates and this coordinator's own; `None` disables
-    /// renewal.
+    /// The directory of the CA that renews host agents' certificates and this coordinator's own;
+    /// `None` disables renewal.
     pub issuer_dir: Option<PathBuf>,
     pub tls: certificate_files::TlsFiles,
     /// Timing of the Raft engine.
@@ -302,17 +305,19 @@ const fn default_host_agents_max() -> u32 {
 }
 
 impl Config {
-    /// Reads and validates a configuration file. Relative paths in it are resolved against its directory.
+    /// Reads and validates a configuration file. Relative paths in it are resolved against its
+    /// directory.
     pub fn read(file: &Path) -> Result<Self, Error> {
         Self::parse(file, &read_text(file)?)
     }
 
     /// Parses and validates the text of `file`, which is not read.
     pub fn parse(file: &Path, text: &str) -> Result<Self, Error> {
-        let located = |e: &toml::de::Error| line_error(file, text, e);
-        let raw: RawConfig = toml::from_str(text).map_err(|e| located(&e))?;
-        let document: toml::Table = toml::from_str(text).map_err(|e| located(&e))?;
+        let to_error = |e: &toml::de::Error| line_error(file, text, e);
+        let raw: RawConfig = toml::from_str(text).map_err(|e| to_error(&e))?;
+        let document: toml::Table = toml::from_str(text).map_err(|e| to_error(&e))?;
         let policies = merged_policies(file, &document, raw.cluster.keys())?;
+
         let base = file.parent().unwrap_or_else(|| Path::new("."));
         let listen = resolve_address(file, "listen", &raw.listen)?;
         let notify = raw.notify.map(|notify| {
@@ -323,6 +328,7 @@ impl Config {
             })
         });
         let metrics = raw.metrics.map(|it| resolve_address(file, "metrics.listen", &it.listen));
+
         let mut config = Self {
             file: file.to_owned(),
             id: raw.id,
@@ -351,8 +357,9 @@ impl Config {
         };
         config.validate()?;
         config.web = raw.web.map(|web| web.validate(&config, base)).transpose()?;
-        let own = raw.cluster.into_iter().map(|(cluster, it)| (Some(cluster), it.check));
-        for (cluster, check) in own.chain([(None, raw.check)]) {
+
+        let cluster_checks = raw.cluster.into_iter().map(|(cluster, it)| (Some(cluster), it.check));
+        for (cluster, check) in cluster_checks.chain([(None, raw.check)]) {
             let Some(check) = check else { continue };
             let section = cluster
                 .as_ref()
@@ -386,15 +393,17 @@ impl Config {
 
     /// Checks that the certificate is this coordinator's, and returns its identity.
     pub fn own_identity(&self) -> Result<Identity, Error> {
-        let failed = |source| Error::Tls { file: self.file.clone(), source };
-        let identity = self.tls.own_identity().map_err(failed)?;
+        let tls_error = |source| Error::Tls { file: self.file.clone(), source };
+        let identity = self.tls.own_identity().map_err(tls_error)?;
         if identity == Identity::Coordinator(self.id) {
             Ok(identity)
         } else {
             Err(self.value_error(
                 "id",
                 format!(
-                    "it is {}, but the certificate `{}` belongs to `{identity}` (GF0103): issue one with `grayfin pki issue --dir DIR --out NAME coordinator {}`, where DIR has the CA's key",
+                    "it is {}, but the certificate `{}` belongs to `{identity}` (GF0103): issue \
+                     one with `grayfin pki issue --dir DIR --out NAME coordinator {}`, where DIR \
+                     has the CA's key",
                     self.id,
                     self.tls.cert.display(),
                     self.id
@@ -410,14 +419,16 @@ impl Config {
         if self.advertise.rsplit_once(':').is_none_or(|(host, port)| {
             host.is_empty() || port.parse::<u16>().map_or(true, |port| port == 0)
         }) {
-            let why = "not of the form host:port with a port from 1 to 65535, which others need to reach it";
+            let why = "not of the form host:port with a port from 1 to 65535, which others need \
+                       to reach it";
             let hint = text::line_lookalike_hint(&self.advertise, 1);
             return Err(self.value_error("advertise", format!("{why}{hint}")));
         }
-        let look = self.look_interval;
+
+        let probe_interval = self.look_interval;
         let allowed = std::time::Duration::from_millis(LOOK_INTERVAL_MIN_MS)
             ..=std::time::Duration::from_millis(LOOK_INTERVAL_MAX_MS);
-        if !allowed.contains(&look) {
+        if !allowed.contains(&probe_interval) {
             return Err(self.value_error(
                 "look_interval_ms",
                 format!("must be from {LOOK_INTERVAL_MIN_MS} to {LOOK_INTERVAL_MAX_MS}"),
@@ -426,6 +437,7 @@ impl Config {
         if self.host_agents_max == 0 {
             return Err(self.value_error("host_agents_max", "must be at least 1"));
         }
+
         self.validate_raft()?;
         self.validate_policy("policy", &self.policy)?;
         for (cluster, policy) in &self.policies {
@@ -500,14 +512,15 @@ fn merged_policies<'a>(
     document: &toml::Table,
     clusters: impl Iterator<Item = &'a ClusterId>,
 ) -> Result<BTreeMap<ClusterId, Policy>, Error> {
-    let own = |cluster: &ClusterId| document.get("cluster")?.get(cluster.as_str())?.get("policy");
+    let cluster_policy =
+        |cluster: &ClusterId| document.get("cluster")?.get(cluster.as_str())?.get("policy");
     let table = |value: Option<&toml::Value>| {
         value.and_then(toml::Value::as_table).cloned().unwrap_or_default()
     };
     clusters
         .map(|cluster| {
             let mut merged = table(document.get("policy"));
-            merged.extend(table(own(cluster)));
+            merged.extend(table(cluster_policy(cluster)));
             let policy =
                 Policy::deserialize(toml::Value::Table(merged)).map_err(|e| Error::Value {
                     file: file.to_owned(),
@@ -520,13 +533,14 @@ fn merged_policies<'a>(
 }
 
 fn resolve_address(file: &Path, field: &str, text: &str) -> Result<SocketAddr, Error> {
-    let bad = |why: String| Error::Value { file: file.to_owned(), field: field.to_owned(), why };
+    let value_error =
+        |why: String| Error::Value { file: file.to_owned(), field: field.to_owned(), why };
     let resolved = text.to_socket_addrs();
     let text = text::truncate_foreign(text);
     resolved
-        .map_err(|e| bad(format!("`{text}` is not an address of the form host:port: {e}")))?
+        .map_err(|e| value_error(format!("`{text}` is not an address of the form host:port: {e}")))?
         .next()
-        .ok_or_else(|| bad(format!("`{text}` has no address")))
+        .ok_or_else(|| value_error(format!("`{text}` has no address")))
 }
 
 /// Reads and decodes a hand-written file. It may have Chinese comments from an editor on Windows.
@@ -538,13 +552,14 @@ pub(crate) fn line_error(file: &Path, text: &str, error: &toml::de::Error) -> Er
     let start = error.span().map_or(0, |span| span.start);
     let before = text.get(..start).unwrap_or_default();
     let line = before.matches('\n').count() + 1;
-    let told = |text: &str| text::truncate_foreign(&redact_urls(text)).into_owned();
-    let why = told(error.message()) + &documents::toml_hint(error.message(), text, line);
+    let sanitize = |text: &str| text::truncate_foreign(&redact_urls(text)).into_owned();
+    let why = sanitize(error.message()) + &documents::toml_hint(error.message(), text, line);
     let text = text.lines().nth(line - 1).unwrap_or_default().trim();
-    Error::Line { file: file.to_owned(), line, text: told(text), why }
+    Error::Line { file: file.to_owned(), line, text: sanitize(text), why }
 }
 
-/// Redacts everything in a URL after the scheme: a webhook URL may hold a secret, and errors are logged.
+/// Redacts everything in a URL after the scheme: a webhook URL may hold a secret, and errors are
+/// logged.
 fn redact_urls(text: &str) -> String {
     let mut parts = text.split("://");
     let mut out = parts.next().unwrap_or_default().to_owned();
@@ -560,12 +575,15 @@ fn quote_line(line: &str) -> String {
     if line.is_empty() { String::new() } else { format!(" (`{line}`)") }
 }
 
-// The shipped unit lets the service write only to its own directories. These hints explain how to allow another one.
+// The shipped unit lets the service write only to its own directories. These hints explain how to
+// allow another one.
 
 /// Explains how to let the service write to a directory.
 pub(crate) fn write_access_hint(folder: &Path) -> String {
     format!(
-        "Let the service write there: type `sudo systemctl edit grayfin-coordinator`, write the two lines `[Service]` and `ReadWriteDirectories={}`, then type `sudo systemctl restart grayfin-coordinator`",
+        "Let the service write there: type `sudo systemctl edit grayfin-coordinator`, write the \
+         two lines `[Service]` and `ReadWriteDirectories={}`, then type `sudo systemctl restart \
+         grayfin-coordinator`",
         folder.display()
     )
 }
@@ -622,7 +640,8 @@ key = "1.key"
     #[test]
     fn a_clusters_own_limits_lie_over_the_default_ones() {
         let config = parse(&format!(
-            "{MINIMAL}\n[policy]\nsoak_ms = 7\nbaseline_max = 9\n[cluster.trade.policy]\nsoak_ms = 8\n"
+            "{MINIMAL}\n[policy]\nsoak_ms = 7\nbaseline_max = 9\n[cluster.trade.policy]\nsoak_ms \
+             = 8\n"
         ))
         .unwrap();
         let own = config.policy(&ClusterId::new("trade").unwrap());

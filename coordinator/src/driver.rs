@@ -39,8 +39,8 @@ use crate::{
 /// Time alone causes changes: facts go stale, deadlines pass, responses become overdue.
 const TICK: Duration = Duration::from_millis(200);
 
-/// While idle, little changes, and a round visits every host. So the next round starts after this multiple of the last
-/// one's duration, at the latest after [`IDLE_TICK_MAX`].
+/// While idle, little changes, and a round visits every host. So the next round starts after this
+/// multiple of the last one's duration, at the latest after [`IDLE_TICK_MAX`].
 const IDLE_ROUNDS: u32 = 300;
 const IDLE_TICK_MAX: Duration = Duration::from_secs(2);
 
@@ -71,14 +71,18 @@ pub async fn run(ctx: Arc<CoordinatorContext>) {
                 _ => return,
             },
         };
+
         tracing::info!(term = %lead.term, "this coordinator leads");
-        let end = drive(&ctx, lead.term).await;
+        let exit = drive(&ctx, lead.term).await;
+
         ctx.driving.send_replace(None);
         DOZES.store(false, Ordering::Relaxed);
         ctx.agent_sessions.disconnect_all(&ctx.redirect_to_leader());
-        // Observing is up to the next leader; this view would be stale by the time this one leads again.
+        // Observing is up to the next leader; this view would be stale by the time this one leads
+        // again.
         ctx.view.update(|view| *view = View::default());
-        if end == DriverExit::Stopped {
+
+        if exit == DriverExit::Stopped {
             return;
         }
         tracing::warn!(term = %lead.term, "this coordinator does not lead any more");
@@ -89,11 +93,11 @@ pub async fn run(ctx: Arc<CoordinatorContext>) {
 
 async fn drive(ctx: &Arc<CoordinatorContext>, term: Term) -> DriverExit {
     let mut leadership = ctx.store.leadership();
-    let lost = |l: &Leadership| !l.leads || l.term != term || l.fatal.is_some();
+    let is_lost = |l: &Leadership| !l.leads || l.term != term || l.fatal.is_some();
     tokio::select! {
         () = ctx.stopped() => DriverExit::Stopped,
         // Cancels the loop immediately, wherever it is.
-        _ = leadership.wait_for(lost) => DriverExit::LeadLost,
+        _ = leadership.wait_for(is_lost) => DriverExit::LeadLost,
         () = run_rounds(ctx, term) => DriverExit::LeadLost,
         () = fleet::run(ctx) => DriverExit::LeadLost,
         () = site_check::run(ctx) => DriverExit::LeadLost,
@@ -107,37 +111,42 @@ async fn run_rounds(ctx: &Arc<CoordinatorContext>, term: Term) {
     }
     ctx.driving.send_replace(Some(term));
     coordinators::sync_own_address(ctx).await;
-    let mut changes = ctx.store.changes();
-    let mut seen = ctx.view.changes();
+
+    let mut store_changes = ctx.store.changes();
+    let mut view_changes = ctx.view.changes();
     let violations = ctx.store.violations();
-    let mut narrator = EventLogger::new(&ctx.store.state());
-    let (mut windows, mut clock) = (Windows::default(), None);
+    let mut event_logger = EventLogger::new(&ctx.store.state());
+    let mut windows = Windows::default();
+    let mut clock = None;
+
     loop {
-        changes.borrow_and_update();
-        seen.borrow_and_update();
-        let found = violations.borrow().clone();
-        narrator.log_new(ctx.store.as_ref());
-        let begun = Instant::now();
-        let next = if found.is_empty() {
+        store_changes.borrow_and_update();
+        view_changes.borrow_and_update();
+        let current_violations = violations.borrow().clone();
+        event_logger.log_new(ctx.store.as_ref());
+
+        let started_at = Instant::now();
+        let result = if current_violations.is_empty() {
             run_round(ctx, &mut windows, &mut clock).await
         } else {
-            halt_all(ctx, &found).await
+            halt_all(ctx, &current_violations).await
         };
-        match next {
+        match result {
             Ok(None) => {}
             Ok(Some(tick)) => {
-                // Facts from thousands of hosts arrive continuously: leave half of the time to other tasks.
-                tokio::time::sleep(begun.elapsed().min(REST_MAX)).await;
+                // Facts from thousands of hosts arrive continuously: leave half of the time to
+                // other tasks.
+                tokio::time::sleep(started_at.elapsed().min(REST_MAX)).await;
                 tokio::select! {
-                    _ = changes.changed() => {}
-                    _ = seen.changed() => {}
+                    _ = store_changes.changed() => {}
+                    _ = view_changes.changed() => {}
                     () = ctx.agent_sessions.wait_for_expedite() => {}
                     () = tokio::time::sleep(tick) => {}
                 }
             }
             Err(StoreRefusal::NotLeader { .. }) => return,
-            Err(refused) => {
-                tracing::warn!(%refused, "the coordinators could not record a decision; this one retries");
+            Err(refusal) => {
+                tracing::warn!(refused = %refusal, "the coordinators could not record a decision; this one retries");
                 tokio::time::sleep(CONFIRM_AGAIN).await;
             }
         }
@@ -150,12 +159,14 @@ async fn assume_leadership(ctx: &CoordinatorContext, term: Term) -> Result<(), S
         match store.ensure_linearizable().await {
             Ok(()) => break,
             Err(StoreRefusal::NoQuorum) => tokio::time::sleep(CONFIRM_AGAIN).await,
-            Err(refused) => return Err(refused),
+            Err(refusal) => return Err(refusal),
         }
     }
+
     let mut commands = Vec::new();
     if store.state().group.is_empty() {
-        // A group is founded before it grows. An added member must get the group id from the others.
+        // A group is founded before it grows. An added member must get the group id from the
+        // others.
         if store.members().len() > 1 {
             return Err(StoreRefusal::NotLeader { leader: None });
         }
@@ -163,29 +174,31 @@ async fn assume_leadership(ctx: &CoordinatorContext, term: Term) -> Result<(), S
         commands.push(Cmd::Found { group, incarnation: Incarnation(1) });
     }
     commands.push(Cmd::Lease { coordinator: store.id(), term });
+
     loop {
         match store.propose_all(commands.clone()).await {
             Ok(_) => return Ok(()),
             Err(StoreRefusal::NoQuorum) => tokio::time::sleep(CONFIRM_AGAIN).await,
-            Err(refused) => return Err(refused),
+            Err(refusal) => return Err(refusal),
         }
     }
 }
 
-/// Records a jump of the wall clock or, with `None`, that this coordinator's clock counts from now on.
+/// Records a jump of the wall clock or, with `None`, that this coordinator's clock counts from now
+/// on.
 async fn record_clock_change(
     ctx: &CoordinatorContext,
     jump_ms: Option<i64>,
 ) -> Result<(), StoreRefusal> {
     let state = ctx.store.state();
-    let matters = match jump_ms {
+    let is_relevant = match jump_ms {
         Some(jump_ms) => {
             tracing::warn!(jump_ms, "this machine's clock has jumped");
             state.fleet.active().is_some() || state.unfinished_rollouts().next().is_some()
         }
         None => !state.locks.is_empty(),
     };
-    if matters {
+    if is_relevant {
         ctx.store.propose(Cmd::ClockChanged { jump_ms }).await?;
     }
     Ok(())
@@ -204,39 +217,51 @@ async fn run_round(
         *windows = Windows::default();
         record_clock_change(ctx, jump_ms.flatten()).await?;
     }
-    let (begun, state) = (Instant::now(), ctx.store.state());
+
+    let started_at = Instant::now();
+    let state = ctx.store.state();
     let openings = windows.refresh_if_stale(&state);
     let look_interval = ctx.config.look_interval;
-    let (Decision { commands, wanted, waiting }, tempo) = ctx.view.update_silently(|view| {
-        let now = monotonic_ms();
-        windows::update_view(view, clock, openings);
-        view.limits = ctx.config.site_limits();
-        view.tick(&state, now);
-        view.track_down_nodes(&state, now);
-        let mut decision = decide(&state, view, now);
-        view.debounce(&mut decision, now);
-        let pace = plan_probe_pace(&state, view, &mut decision, now, look_interval);
-        let whole = decision.wanted.looks.iter().filter(|look| look.whole_cluster);
-        let scans = whole.map(|look| (look.cluster.clone(), view.known_scan(&look.cluster)));
-        let tempo = ProbeInterval { look_interval, pace, scans: scans.collect() };
-        (decision, tempo)
-    });
+    let (Decision { commands, requests: desired, waiting }, intervals) =
+        ctx.view.update_silently(|view| {
+            let now = monotonic_ms();
+            windows::update_view(view, clock, openings);
+            view.limits = ctx.config.site_limits();
+            view.tick(&state, now);
+            view.track_down_nodes(&state, now);
+            let mut decision = decide(&state, view, now);
+            view.debounce(&mut decision, now);
+
+            let pace = plan_probe_pace(&state, view, &mut decision, now, look_interval);
+            let cluster_probes =
+                decision.requests.probes.iter().filter(|probe| probe.whole_cluster);
+            let scans = cluster_probes
+                .map(|probe| (probe.cluster.clone(), view.known_scan(&probe.cluster)));
+            let intervals = ProbeInterval { look_interval, pace, scans: scans.collect() };
+            (decision, intervals)
+        });
     if !waiting.is_empty() {
         tracing::trace!(?waiting, "waiting");
     }
-    let next = ctx.agent_sessions.send_due(&wanted, &state, &ctx.authority(), &tempo);
+
+    let next_probe_at = ctx.agent_sessions.send_due(&desired, &state, &ctx.authority(), &intervals);
     // Every observation or commit triggers a round, so only the next probe needs a timer.
-    let is_idle = is_idle(&state, &wanted);
+    let is_idle = is_idle(&state, &desired);
     DOZES.store(is_idle && state.hosts.len() >= LARGE_FLEET, Ordering::Relaxed);
+    let tick = if is_idle {
+        (started_at.elapsed() * IDLE_ROUNDS).clamp(TICK, IDLE_TICK_MAX)
+    } else {
+        TICK
+    };
     let tick =
-        if is_idle { (begun.elapsed() * IDLE_ROUNDS).clamp(TICK, IDLE_TICK_MAX) } else { TICK };
-    let tick = next.map_or(tick, |at| at.saturating_duration_since(Instant::now()).min(tick));
+        next_probe_at.map_or(tick, |at| at.saturating_duration_since(Instant::now()).min(tick));
     drop(state);
     if commands.is_empty() {
         return Ok(Some(tick));
     }
+
     let responses = ctx.store.propose_all(commands.clone()).await?;
-    let mut progress = false;
+    let mut has_progress = false;
     for (command, response) in commands.iter().zip(&responses) {
         match response {
             Response::Ignored { why } => tracing::debug!(?command, %why, "decision ignored"),
@@ -248,41 +273,46 @@ async fn run_round(
             | Response::Started { .. }
             | Response::Allotted { .. }
             | Response::Committed { .. }
-            | Response::Permit { .. } => progress = true,
+            | Response::Permit { .. } => has_progress = true,
         }
     }
-    if !progress {
+
+    if !has_progress {
         // The same decision would repeat immediately; something has to change first.
         tokio::time::sleep(TICK).await;
     }
     Ok(None)
 }
 
-/// Whether nothing is in progress. A fleet rollout may wait days for an approval or a window: it counts only while it
-/// soaks upgraded clusters and measures their nodes' downtime.
-fn is_idle(state: &State, wanted: &DesiredRequests) -> bool {
+/// Whether nothing is in progress. A fleet rollout may wait days for an approval or a window: it
+/// counts only while it soaks upgraded clusters and measures their nodes' downtime.
+fn is_idle(state: &State, desired: &DesiredRequests) -> bool {
     let mut members = state.fleet.active().into_iter().flat_map(|it| it.members.values());
-    *wanted == DesiredRequests::default()
+    *desired == DesiredRequests::default()
         && state.unfinished_rollouts().next().is_none()
         && members.all(|member| member.state != ClusterState::Soaking)
 }
 
-/// Halts every running rollout, including those started or resumed later: a broken invariant is a bug in Grayfin.
+/// Halts every running rollout, including those started or resumed later: a broken invariant is a
+/// bug in Grayfin.
 async fn halt_all(
     ctx: &CoordinatorContext,
     violations: &[Violation],
 ) -> Result<Option<Duration>, StoreRefusal> {
-    let text: Vec<String> = violations.iter().map(|v| format!("{}: {}", v.id, v.detail)).collect();
-    let runs = |state: RolloutState| {
+    let details: Vec<String> =
+        violations.iter().map(|v| format!("{}: {}", v.id, v.detail)).collect();
+    let is_haltable = |state: RolloutState| {
         // Rollouts in these states are not halted.
         !state.is_final() && !matches!(state, RolloutState::Halted | RolloutState::Aborting)
     };
     let state = ctx.store.state();
     let active: Vec<RolloutId> =
-        state.rollouts.values().filter(|r| runs(r.state)).map(|r| r.id.clone()).collect();
+        state.rollouts.values().filter(|r| is_haltable(r.state)).map(|r| r.id.clone()).collect();
     drop(state);
-    let evidence = format!("an invariant of the coordinator is broken: {}", text.join("; "));
-    let remedy = "Grayfin has halted every rollout: keep the coordinators' state directories and logs, and report this fault";
+
+    let evidence = format!("an invariant of the coordinator is broken: {}", details.join("; "));
+    let remedy = "Grayfin has halted every rollout: keep the coordinators' state directories and \
+                  logs, and report this fault";
     let commands: Vec<Cmd> = active
         .into_iter()
         .map(|rollout| Cmd::Halt {
@@ -290,14 +320,16 @@ async fn halt_all(
             rollout,
         })
         .collect();
+
     if !commands.is_empty() {
         ctx.store.propose_all(commands).await?;
     }
     Ok(Some(TICK))
 }
 
-// In a large idle fleet, some host agent sends a message every millisecond, and the wakeup costs more than the message.
-// So incoming messages are batched briefly, like interrupt coalescing in network cards.
+// In a large idle fleet, some host agent sends a message every millisecond, and the wakeup costs
+// more than the message. So incoming messages are batched briefly, like interrupt coalescing in
+// network cards.
 
 /// The latency that this adds at most.
 const DOZE: Duration = Duration::from_millis(10);
@@ -313,40 +345,44 @@ pub(crate) fn coalesce_wakeups() {
     }
 }
 
-// Probe pacing: a rollout that waits for an observation must not lose time to the probe interval, and one that waits
-// for hours must not be probed ten times a second.
+// Probe pacing: a rollout that waits for an observation must not lose time to the probe interval,
+// and one that waits for hours must not be probed ten times a second.
 //
-// One rule serves every wait: re-probe after a twentieth of the time waited so far. Only a soak has a known end, so its
-// last probe comes exactly then. `context/host_agents.rs` applies this pace. It never spends more than half of the time
-// on probes, and probes immediately when something has just happened.
+// One rule serves every wait: re-probe after a twentieth of the time waited so far. Only a soak has
+// a known end, so its last probe comes exactly then. `context/host_agents.rs` applies this pace. It
+// never spends more than half of the time on probes, and probes immediately when something has just
+// happened.
 
-/// The shortest interval between probes. Each wait loses half of it on average; more frequent probes would not be worth
-/// the load on the database hosts.
+/// The shortest interval between probes. Each wait loses half of it on average; more frequent
+/// probes would not be worth the load on the database hosts.
 const SHORTEST: Duration = Duration::from_millis(200);
 
-/// A wait is re-probed after its elapsed time divided by this, so probing adds at most a twentieth to the wait.
+/// A wait is re-probed after its elapsed time divided by this, so probing adds at most a twentieth
+/// to the wait.
 const PART: u32 = 20;
 
-/// Returns the probe interval of each waiting cluster. Also requests probes of the current host from its own agent.
+/// Returns the probe interval of each waiting cluster. Also requests probes of the current host
+/// from its own agent.
 fn plan_probe_pace(
     state: &State,
     view: &View,
     decision: &mut Decision,
     now_ms: u64,
-    look_interval: Duration,
+    probe_interval: Duration,
 ) -> BTreeMap<ClusterId, Duration> {
     let mut pace = BTreeMap::new();
-    let Decision { waiting, wanted, .. } = decision;
+    let Decision { waiting, requests: wanted, .. } = decision;
     for rollout in waiting.keys().filter_map(|id| state.rollouts.get(id)) {
-        let turn = rollout.current_host();
-        if !is_awaiting_probes(rollout, turn) {
+        let current_host = rollout.current_host();
+        if !is_awaiting_probes(rollout, current_host) {
             continue;
         }
-        let soaking = turn.and_then(|_| soak_remaining(view, rollout, now_ms));
-        let gap = soaking.unwrap_or_else(|| time_in_state(view, rollout, now_ms) / PART);
-        pace.insert(rollout.cluster.clone(), gap.max(SHORTEST).min(look_interval));
-        if let Some(run) = turn.or_else(|| watched_host(rollout)) {
-            request_host_probe(&mut wanted.looks, run, &rollout.cluster);
+
+        let remaining_soak = current_host.and_then(|_| soak_remaining(view, rollout, now_ms));
+        let gap = remaining_soak.unwrap_or_else(|| time_in_state(view, rollout, now_ms) / PART);
+        pace.insert(rollout.cluster.clone(), gap.max(SHORTEST).min(probe_interval));
+        if let Some(run) = current_host.or_else(|| watched_host(rollout)) {
+            request_host_probe(&mut wanted.probes, run, &rollout.cluster);
         }
     }
     pace
@@ -354,16 +390,16 @@ fn plan_probe_pace(
 
 /// Returns how long a rollout and its current host have been in their present state.
 fn time_in_state(view: &View, rollout: &Rollout, now_ms: u64) -> Duration {
-    let rollouts_ms = view.stages.get(&rollout.id).map(|seen| seen.at_ms);
-    let hosts_ms = view.turns.get(&rollout.id).and_then(|turn| turn.since_ms);
-    let since_ms = rollouts_ms.max(hosts_ms).unwrap_or(now_ms);
+    let rollout_since_ms = view.stages.get(&rollout.id).map(|stage| stage.at_ms);
+    let host_since_ms = view.turns.get(&rollout.id).and_then(|turn| turn.since_ms);
+    let since_ms = rollout_since_ms.max(host_since_ms).unwrap_or(now_ms);
     Duration::from_millis(now_ms.saturating_sub(since_ms))
 }
 
 /// Whether the rollout's next step depends on probe results.
-fn is_awaiting_probes(rollout: &Rollout, turn: Option<&HostRun>) -> bool {
+fn is_awaiting_probes(rollout: &Rollout, current_host: Option<&HostRun>) -> bool {
     match rollout.state {
-        RolloutState::Running | RolloutState::Paused => match turn.map(|run| run.phase()) {
+        RolloutState::Running | RolloutState::Paused => match current_host.map(|run| run.phase()) {
             None => rollout.state == RolloutState::Running,
             Some(HostPhase::Granting | HostPhase::Recovering) => true,
             Some(
@@ -398,18 +434,19 @@ fn watched_host(rollout: &Rollout) -> Option<&HostRun> {
 
 /// Returns the remaining time of a healthy soak: its last probe is due then.
 fn soak_remaining(view: &View, rollout: &Rollout, now_ms: u64) -> Option<Duration> {
-    let (soak, soak_ms) = (view.soaks.get(&rollout.id)?, rollout.plan.policy.soak_ms);
+    let soak = view.soaks.get(&rollout.id)?;
+    let soak_ms = rollout.plan.policy.soak_ms;
     if soak.soaked_ms() >= Some(soak_ms) {
         // What is still missing, such as a chunk scan, may take minutes.
         return None;
     }
-    let end = soak.good_since_ms?.saturating_add(soak_ms);
-    Some(Duration::from_millis(end.saturating_sub(now_ms)))
+    let end_ms = soak.good_since_ms?.saturating_add(soak_ms);
+    Some(Duration::from_millis(end_ms.saturating_sub(now_ms)))
 }
 
-fn request_host_probe(looks: &mut Vec<ProbeDemand>, run: &HostRun, cluster: &ClusterId) {
-    if !looks.iter().any(|l| l.host == run.host && &l.cluster == cluster) {
-        looks.push(ProbeDemand {
+fn request_host_probe(probes: &mut Vec<ProbeDemand>, run: &HostRun, cluster: &ClusterId) {
+    if !probes.iter().any(|probe| probe.host == run.host && &probe.cluster == cluster) {
+        probes.push(ProbeDemand {
             host: run.host.clone(),
             cluster: cluster.clone(),
             whole_cluster: false,

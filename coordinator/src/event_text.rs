@@ -27,29 +27,29 @@ use crate::raft::Store;
 /// Writes each new rollout event to the log, once.
 #[derive(Debug)]
 pub(crate) struct EventLogger {
-    told: BTreeMap<RolloutId, Seq>,
+    last_logged: BTreeMap<RolloutId, Seq>,
 }
 
 impl EventLogger {
     /// Starts with the events that follow this state.
     pub(crate) fn new(state: &State) -> Self {
-        Self { told: state.rollouts.values().map(|r| (r.id.clone(), r.last_seq)).collect() }
+        Self { last_logged: state.rollouts.values().map(|r| (r.id.clone(), r.last_seq)).collect() }
     }
 
     /// Logs the events that are new since the last call.
     pub(crate) fn log_new(&mut self, store: &dyn Store) {
         let state = store.state();
-        self.told.retain(|id, _| state.rollouts.contains_key(id));
+        self.last_logged.retain(|id, _| state.rollouts.contains_key(id));
         for rollout in state.rollouts.values() {
-            let told = self.told.entry(rollout.id.clone()).or_default();
-            if *told >= rollout.last_seq {
+            let last_logged = self.last_logged.entry(rollout.id.clone()).or_default();
+            if *last_logged >= rollout.last_seq {
                 continue;
             }
-            match store.events_from(&rollout.id, told.next(), usize::MAX) {
+            match store.events_from(&rollout.id, last_logged.next(), usize::MAX) {
                 Ok(events) => {
                     for event in &events {
                         log_event(event, &rollout.cluster);
-                        *told = event.seq;
+                        *last_logged = event.seq;
                     }
                 }
                 Err(error) => tracing::error!(rollout = %rollout.id, %error, "read events"),
@@ -59,13 +59,16 @@ impl EventLogger {
 }
 
 fn log_event(event: &Event, cluster: &grayfin_types::ClusterId) {
-    let (rollout, seq, by) = (&event.rollout, event.seq.0, event.by.as_str());
+    let rollout = &event.rollout;
+    let seq = event.seq.0;
+    let by = event.by.as_str();
     let report = if let EventBody::Reported { report } = &event.body { Some(report) } else { None };
     let host = report.map(|report| display(&report.host));
     let _rollout = tracing::error_span!("rollout", %rollout, %cluster, host).entered();
     let _step =
         report.map(|it| tracing::error_span!("step", step = %it.step, undo = it.undo).entered());
-    let passing = matches!(
+
+    let is_routine = matches!(
         &event.body,
         EventBody::Canary { .. } | EventBody::Waiting { .. } | EventBody::Gates { .. }
     ) || matches!(
@@ -73,7 +76,7 @@ fn log_event(event: &Event, cluster: &grayfin_types::ClusterId) {
         EventBody::Reported { report } if matches!(report.happened, ReportKind::Progress { .. })
     );
     let what = describe_event(event);
-    if passing {
+    if is_routine {
         tracing::debug!(%rollout, seq, by, what, "event");
     } else {
         tracing::info!(%rollout, seq, by, what, "event");
@@ -86,13 +89,18 @@ pub(crate) fn describe_event(event: &Event) -> String {
         let evidence = finding.decision.reasons().first().map(|why| &why.evidence);
         return evidence.or(finding.note.as_ref()).cloned().unwrap_or_default();
     }
+
     match &event.body {
         EventBody::Started { plan } => {
             with_change(describe_start(&event.by, plan), plan.schedule.change.as_deref())
         }
         EventBody::Gates { findings, .. } if event.body.has_only_unjudged() => {
-            let describe = |it: &Finding| {
-                Some(format!("`{check}` is {note}", check = it.gate, note = it.note.as_ref()?))
+            let describe = |finding: &Finding| {
+                Some(format!(
+                    "`{check}` is {note}",
+                    check = finding.gate,
+                    note = finding.note.as_ref()?
+                ))
             };
             Vec::from_iter(findings.iter().filter_map(describe)).join("; ")
         }
@@ -101,13 +109,13 @@ pub(crate) fn describe_event(event: &Event) -> String {
                 let matching = findings.iter().filter(|it| it.outcome(findings) == result);
                 Vec::from_iter(matching.map(|it| it.gate.as_str()))
             };
-            let pass = checks_with(CheckResult::Pass).len();
-            let aside = checks_with(CheckResult::Overridden).len();
+            let passed = checks_with(CheckResult::Pass).len();
+            let overridden = checks_with(CheckResult::Overridden).len();
 
-            let about = host.as_ref().map_or("the cluster", |h| h.as_str());
-            let mut text = format!("checks for {about}: {pass} of {} pass", findings.len());
-            if aside > 0 {
-                text.push_str(&format!(", {aside} ignored"));
+            let subject = host.as_ref().map_or("the cluster", |h| h.as_str());
+            let mut text = format!("checks for {subject}: {passed} of {} pass", findings.len());
+            if overridden > 0 {
+                text.push_str(&format!(", {overridden} ignored"));
             }
             match checks_with(CheckResult::NotJudged).as_slice() {
                 [] => {}
@@ -118,11 +126,11 @@ pub(crate) fn describe_event(event: &Event) -> String {
             text
         }
         EventBody::Baseline { chunks, kept } => {
-            let many = usize::try_from(*kept).unwrap_or(usize::MAX).max(chunks.len());
-            let they = if many == 1 { "it needs" } else { "they need" };
+            let count = usize::try_from(*kept).unwrap_or(usize::MAX).max(chunks.len());
+            let they = if count == 1 { "it needs" } else { "they need" };
             format!(
                 "{} had too few copies before the rollout; {they} no more",
-                pluralize(many, "chunk")
+                pluralize(count, "chunk")
             )
         }
         EventBody::TokenAllotted { host, token } => {
@@ -162,15 +170,15 @@ pub(crate) fn describe_event(event: &Event) -> String {
             let reason = if event.by == "coordinator" { reason.clone() } else { quoted(reason) };
             format!("{}: {action}, {reason}", event.by)
         }
-        EventBody::Canary { canary: now } => format!("canary: {}", describe_canary(now)),
+        EventBody::Canary { canary: status } => format!("canary: {}", describe_canary(status)),
         EventBody::State { state } => describe_state(*state).to_owned(),
         EventBody::FinalVerification { versions, ok: true } => {
             format!("all {} run the target version", pluralize(versions.len(), "node"))
         }
         EventBody::FinalVerification { versions, ok: false } => {
-            let seen: Vec<_> =
+            let node_versions: Vec<_> =
                 versions.iter().map(|(node, _, version)| format!("{node} {version}")).collect();
-            format!("not every node runs the new version: {}", seen.join(", "))
+            format!("not every node runs the new version: {}", node_versions.join(", "))
         }
         EventBody::Debt { debt, effect, state, detail } => {
             let state = if state == "paid" { "restored" } else { state };
@@ -182,16 +190,18 @@ pub(crate) fn describe_event(event: &Event) -> String {
     }
 }
 
-fn describe_start(who: &str, plan: &Plan) -> String {
+fn describe_start(operator: &str, plan: &Plan) -> String {
     if let Some(turn) = &plan.turn {
-        return format!("started by {who}: {}, {turn}", plan.cluster);
+        return format!("started by {operator}: {}, {turn}", plan.cluster);
     }
     if plan.kind().is_restart() {
         let hosts = pluralize(plan.hosts.iter().filter(|it| !it.already_done).count(), "host");
-        return format!("started by {who}: restart of {}, {hosts}", plan.cluster);
+        return format!("started by {operator}: restart of {}, {hosts}", plan.cluster);
     }
+
     // The plan of an event does not say that it is a rollback.
-    let (cluster, target) = (&plan.cluster, &plan.target);
+    let cluster = &plan.cluster;
+    let target = &plan.target;
     if plan
         .hosts
         .iter()
@@ -200,17 +210,18 @@ fn describe_start(who: &str, plan: &Plan) -> String {
         .any(|from| from.numbers() > target.numbers())
     {
         let hosts = pluralize(plan.hosts.iter().filter(|it| !it.already_done).count(), "host");
-        return format!("started by {who}: rollback of {cluster} to {target}, {hosts}");
+        return format!("started by {operator}: rollback of {cluster} to {target}, {hosts}");
     }
+
     // Nor does it say that it is a repair, which leaves hosts on other versions.
-    let is_meant = |it: &&HostPlan| {
-        !it.already_done || it.from.as_ref().is_none_or(|from| from.has_same_numbers(target))
+    let is_targeted = |host: &&HostPlan| {
+        !host.already_done || host.from.as_ref().is_none_or(|from| from.has_same_numbers(target))
     };
-    let hosts = pluralize(plan.hosts.iter().filter(is_meant).count(), "host");
+    let hosts = pluralize(plan.hosts.iter().filter(is_targeted).count(), "host");
     let evidence = plan.compatibility.evidence.as_ref();
     let evidence = evidence.filter(|evidence| evidence.kind != EvidenceKind::Patch);
     let versions = evidence.map_or_else(String::new, |it| format!("; versions: {it}"));
-    format!("started by {who}: {} to {}, {hosts}{versions}", plan.cluster, plan.target)
+    format!("started by {operator}: {} to {}, {hosts}{versions}", plan.cluster, plan.target)
 }
 
 const fn describe_state(state: RolloutState) -> &'static str {
@@ -229,26 +240,27 @@ const fn describe_state(state: RolloutState) -> &'static str {
 }
 
 fn describe_report(report: &Report) -> String {
-    let (host, step) =
-        (&report.host, report.activity().unwrap_or_else(|| report.step.spec().wording));
+    let host = &report.host;
+    let step = report.activity().unwrap_or_else(|| report.step.spec().wording);
     let step = if report.undo { format!("undoing: {step}") } else { step.to_owned() };
-    let seen = if report.seen.is_empty() { String::new() } else { format!(" ({})", report.seen) };
+    let detail = if report.seen.is_empty() { String::new() } else { format!(" ({})", report.seen) };
+
     match &report.happened {
-        ReportKind::Started => format!("{host}: {step}{seen}"),
+        ReportKind::Started => format!("{host}: {step}{detail}"),
         ReportKind::Progress { done, total, unit } => {
-            format!("{host}: {step}, {}{seen}", format_progress(*done, *total, unit))
+            format!("{host}: {step}, {}{detail}", format_progress(*done, *total, unit))
         }
         ReportKind::Finished { took_ms, .. } => {
-            format!("{host}: {step} took {}{seen}", format_duration(*took_ms))
+            format!("{host}: {step} took {}{detail}", format_duration(*took_ms))
         }
         ReportKind::Failed { code: Code::VolumeSilent, message } => {
             format!("{host}: {step}, {message}")
         }
         ReportKind::Failed { code, message } => {
-            format!("{host}: failed while {step}: {message} ({code}){seen}")
+            format!("{host}: failed while {step}: {message} ({code}){detail}")
         }
-        ReportKind::Node { alias, state } => format!("{host}: {alias} {state}{seen}"),
-        ReportKind::LeftDown { .. } => format!("{host}: has closed its lock{seen}"),
+        ReportKind::Node { alias, state } => format!("{host}: {alias} {state}{detail}"),
+        ReportKind::LeftDown { .. } => format!("{host}: has closed its lock{detail}"),
         ReportKind::State { state } => match state {
             SequenceState::Running { step } => {
                 format!("{host}: continues with {}", step.spec().wording)
@@ -268,7 +280,7 @@ fn describe_report(report: &Report) -> String {
                     step.spec().wording
                 )
             }
-            SequenceState::Closed => format!("{host}: has closed its lock{seen}"),
+            SequenceState::Closed => format!("{host}: has closed its lock{detail}"),
         },
     }
 }
@@ -279,8 +291,8 @@ fn join_reasons(reasons: &[Reason]) -> String {
 
 /// Formats waits as one line.
 pub(crate) fn join_waits(waits: &[Wait]) -> String {
-    let words: Vec<_> = waits.iter().map(|wait| format!("{} ({})", wait.text, wait.code)).collect();
-    words.join("; ")
+    let parts: Vec<_> = waits.iter().map(|wait| format!("{} ({})", wait.text, wait.code)).collect();
+    parts.join("; ")
 }
 
 pub(crate) fn rollout_title(status: &RolloutStatus) -> String {
@@ -300,9 +312,9 @@ pub(crate) fn rollout_title(status: &RolloutStatus) -> String {
 }
 
 /// Formats a timestamp in a time zone.
-pub(crate) fn format_timestamp(ms: u64, zone: &TimeZone, form: &str) -> Option<String> {
-    let at = Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok()?;
-    Some(at.to_zoned(zone.clone()).strftime(form).to_string())
+pub(crate) fn format_timestamp(ms: u64, zone: &TimeZone, format: &str) -> Option<String> {
+    let timestamp = Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok()?;
+    Some(timestamp.to_zoned(zone.clone()).strftime(format).to_string())
 }
 
 /// Returns a short label for a wave's state.

@@ -27,32 +27,35 @@ pub(crate) struct ConnectInfo(Arc<Mutex<Client>>);
 /// One HTTP connection, and the slots that it holds in the connection limits.
 #[derive(Debug, Default)]
 struct Client {
-    is_known: bool,
+    is_authenticated: bool,
     /// The slots that count the connection: against its address at first, then against the user.
-    _places: Vec<CallSlot>,
+    _slots: Vec<CallSlot>,
 }
 
 impl ConnectInfo {
     /// Starts a connection that holds these slots until the client authenticates.
-    pub(crate) fn anonymous(places: Vec<CallSlot>) -> Self {
-        Self(Arc::new(Mutex::new(Client { is_known: false, _places: places })))
+    pub(crate) fn anonymous(slots: Vec<CallSlot>) -> Self {
+        Self(Arc::new(Mutex::new(Client { is_authenticated: false, _slots: slots })))
     }
 
     /// Marks the client as authenticated, so that the connection may stay open.
     pub(crate) fn mark_authenticated(&self) {
-        self.client().is_known = true;
+        self.client().is_authenticated = true;
     }
 
-    /// Marks the client as authenticated if `count` finds a slot among the user's connections. Returns whether the
-    /// connection may stay open.
-    pub(crate) fn try_mark_authenticated(&self, count: impl FnOnce() -> Option<CallSlot>) -> bool {
+    /// Marks the client as authenticated if `acquire_slot` finds a slot among the user's
+    /// connections. Returns whether the connection may stay open.
+    pub(crate) fn try_mark_authenticated(
+        &self,
+        acquire_slot: impl FnOnce() -> Option<CallSlot>,
+    ) -> bool {
         let mut client = self.client();
-        if !client.is_known
-            && let Some(place) = count()
+        if !client.is_authenticated
+            && let Some(slot) = acquire_slot()
         {
-            *client = Client { is_known: true, _places: vec![place] };
+            *client = Client { is_authenticated: true, _slots: vec![slot] };
         }
-        client.is_known
+        client.is_authenticated
     }
 
     fn client(&self) -> MutexGuard<'_, Client> {
@@ -64,24 +67,25 @@ impl ConnectInfo {
 pub(crate) async fn serve(
     ctx: Arc<CoordinatorContext>,
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    visit: ConnectInfo,
+    info: ConnectInfo,
     routes: Router,
 ) {
-    let service = TowerToHyperService::new(routes.layer(Extension(visit.clone())));
+    let service = TowerToHyperService::new(routes.layer(Extension(info.clone())));
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).max_buf_size(64 << 10);
     let mut http2 = builder.http2();
     http2.timer(TokioTimer::new()).keep_alive_interval(KEEPALIVE).keep_alive_timeout(KEEPALIVE);
     http2.max_concurrent_streams(64).max_send_buf_size(64 << 10);
-    let stranger = async {
+
+    let auth_timeout = async {
         tokio::time::sleep(STRANGER_MAX).await;
-        if visit.client().is_known {
+        if info.client().is_authenticated {
             std::future::pending::<()>().await;
         }
     };
     tokio::select! {
         _ = builder.serve_connection(TokioIo::new(connection), service) => {}
-        () = stranger => {}
+        () = auth_timeout => {}
         () = ctx.stopped() => {}
     }
 }

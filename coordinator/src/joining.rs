@@ -49,8 +49,8 @@ use crate::{
 
 // The only call that needs no certificate: joining with a token.
 //
-// It has its own server, which serves nothing else, on connections that TLS has separated from all others
-// (`grayfin_proto::joining`). A wrong token is rejected before anything is persisted.
+// It has its own server, which serves nothing else, on connections that TLS has separated from all
+// others (`grayfin_proto::joining`). A wrong token is rejected before anything is persisted.
 
 /// The timeout for one call, including issuing the certificate.
 const CALL_MAX: Duration = Duration::from_secs(12);
@@ -77,14 +77,14 @@ pub(crate) async fn run(
 ) -> Infallible {
     let service = JoiningServer::new(JoiningService { ctx: Arc::clone(&ctx) })
         .max_decoding_message_size(REQUEST_MAX);
-    let served = tonic::transport::Server::builder()
+    let result = tonic::transport::Server::builder()
         .timeout(CALL_MAX)
         .max_concurrent_streams(Some(1))
         .concurrency_limit_per_connection(1)
         .add_service(service)
         .serve_with_incoming_shutdown(joining, async move { ctx.stopped().await })
         .await;
-    if let Err(error) = served {
+    if let Err(error) = result {
         tracing::error!(%error, "nobody can join any more until this coordinator is started again");
     }
     std::future::pending().await
@@ -100,8 +100,8 @@ fn refuse_with(code: Code, why: impl Into<String>) -> JoinAnswer {
 
 async fn read_ca_file(file: &Path) -> Result<String, JoinFailure> {
     let path = file.to_owned();
-    let read = tokio::task::spawn_blocking(move || documents::read_text_file(&path)).await;
-    read.unwrap_or_else(|e| Err(e.into())).map_err(|e| {
+    let result = tokio::task::spawn_blocking(move || documents::read_text_file(&path)).await;
+    result.unwrap_or_else(|e| Err(e.into())).map_err(|e| {
         tracing::error!(error = %e, file = %file.display(), "the CA cannot be read");
         refuse("the coordinator cannot read its CA: its log says why").into()
     })
@@ -122,12 +122,16 @@ impl From<JoinAnswer> for JoinFailure {
 /// Dry-runs a join on a copy of the state.
 fn dry_run_join(
     state: &State,
-    known: &JoinToken,
+    record: &JoinToken,
     token: &str,
-    party: Joiner,
+    joiner: Joiner,
 ) -> Result<(), JoinFailure> {
-    let join =
-        Join { token: token.to_owned(), secret: known.secret.clone(), key: String::new(), party };
+    let join = Join {
+        token: token.to_owned(),
+        secret: record.secret.clone(),
+        key: String::new(),
+        party: joiner,
+    };
     let command = StampedCmd::new(wall_ms(), Cmd::Admission(Admission::Join(join)));
     if let CmdResponse::Refused { code, why } =
         apply(&mut state.clone(), &command, &sha256_hex).response
@@ -141,7 +145,8 @@ impl JoiningService {
     async fn handle_join(&self, request: JoinRequest) -> Result<JoinAnswer, JoinFailure> {
         if request.wire != WIRE {
             return Err(refuse(format!(
-                "its version of Grayfin does not fit these coordinators (wire version {}, not {WIRE}): install the same version of Grayfin on both sides",
+                "its version of Grayfin does not fit these coordinators (wire version {}, not \
+                 {WIRE}): install the same version of Grayfin on both sides",
                 request.wire
             ))
             .into());
@@ -153,25 +158,30 @@ impl JoiningService {
             }
             Err(other) => return Err(JoinFailure::Call(auth::refusal_status(&other))),
         }
+
         let state = self.ctx.store.state();
         let secret = joining::hash_secret(&request.secret);
-        let known = state.joining.tokens.get(&request.token).filter(|it| it.secret == secret);
-        let Some(known) = known else {
+        let record = state.joining.tokens.get(&request.token).filter(|it| it.secret == secret);
+        let Some(record) = record else {
             tracing::warn!("somebody has sent a join token that is not known");
             return Err(refuse(
-                "the coordinators do not know this join token: it is wrong, or was revoked; `grayfin token create` makes a new one",
+                "the coordinators do not know this join token: it is wrong, or was revoked; \
+                 `grayfin token create` makes a new one",
             )
             .into());
         };
+
         // Check this first, or the token would be consumed for nothing.
         self.read_issuer_file("ca.key").await?;
         match request.who {
             Some(Who::Host(host)) if request.trial => {
-                self.dry_run_host(&state, known, &request.token, &host)
+                self.dry_run_host(&state, record, &request.token, &host)
             }
-            Some(Who::Host(host)) => self.join_host(known, &request.token, host).await,
-            Some(Who::Coordinator(_)) if request.trial => self.dry_run_coordinator(known),
-            Some(Who::Coordinator(one)) => self.join_coordinator(known, &request.token, one).await,
+            Some(Who::Host(host)) => self.join_host(record, &request.token, host).await,
+            Some(Who::Coordinator(_)) if request.trial => self.dry_run_coordinator(record),
+            Some(Who::Coordinator(coordinator)) => {
+                self.join_coordinator(record, &request.token, coordinator).await
+            }
             None => Err(refuse("it does not say who wants to join").into()),
         }
     }
@@ -180,34 +190,36 @@ impl JoiningService {
     fn dry_run_host(
         &self,
         state: &State,
-        known: &JoinToken,
+        record: &JoinToken,
         token: &str,
         host: &HostJoins,
     ) -> Result<JoinAnswer, JoinFailure> {
-        let TokenScope::Host(only) = &known.admits else {
+        let TokenScope::Host(allowed_host) = &record.admits else {
             return Err(refuse("the join token is for a coordinator, not for a host").into());
         };
-        let named = only.as_ref().map_or(host.name.as_str(), HostId::as_str);
-        if let Some(used) = &known.used {
+        let host_name = allowed_host.as_ref().map_or(host.name.as_str(), HostId::as_str);
+        if let Some(usage) = &record.used {
             return Err(refuse(format!(
-                "the join token was used by `{}`, and is good for one only: `grayfin token create` makes a new one",
-                used.by
+                "the join token was used by `{}`, and is good for one only: `grayfin token \
+                 create` makes a new one",
+                usage.by
             ))
             .into());
         }
-        if !known.is_redeemable(wall_ms()) {
+        if !record.is_redeemable(wall_ms()) {
             return Err(refuse(
                 "the join token has expired: `grayfin token create` makes a new one",
             )
             .into());
         }
+
         // An older host agent, or one without a name yet, sends no machine id.
         if !host.machine.is_empty() {
-            let name = HostId::new(named).map_err(|e| refuse(e.to_string()))?;
+            let name = HostId::new(host_name).map_err(|e| refuse(e.to_string()))?;
             self.ensure_name_free(&name)?;
             dry_run_join(
                 state,
-                known,
+                record,
                 token,
                 Joiner::Host {
                     name,
@@ -220,12 +232,12 @@ impl JoiningService {
 
         let clusters =
             host.clusters.iter().take(CLUSTERS_MAX).filter_map(|it| it.parse().ok()).collect();
-        let warnings = HostId::new(named)
+        let warnings = HostId::new(host_name)
             .map(|name| apply::cluster_names::rename_warnings(state, &name, &clusters, wall_ms()));
         Ok(JoinAnswer {
             accepted: true,
             warnings: warnings.unwrap_or_default(),
-            host: named.to_owned(),
+            host: host_name.to_owned(),
             clusters: self.known_clusters(state),
             coordinators: self.coordinator_addresses(),
             ..JoinAnswer::default()
@@ -236,18 +248,20 @@ impl JoiningService {
     fn ensure_name_free(&self, name: &HostId) -> Result<(), JoinFailure> {
         if self.ctx.view.read(|view| view.is_connected(name)) {
             return Err(refuse(format!(
-                "another host agent is connected as `{name}`: choose another name with `--host`; if this machine is to take its place, stop that one first"
+                "another host agent is connected as `{name}`: choose another name with `--host`; \
+                 if this machine is to take its place, stop that one first"
             ))
             .into());
         }
         self.ctx.pending_reconnect(name).map_or(Ok(()), |why| Err(refuse(why).into()))
     }
 
-    fn dry_run_coordinator(&self, known: &JoinToken) -> Result<JoinAnswer, JoinFailure> {
-        let good = known.admits == TokenScope::Coordinator && known.is_redeemable(wall_ms());
-        if !good {
+    fn dry_run_coordinator(&self, record: &JoinToken) -> Result<JoinAnswer, JoinFailure> {
+        let is_valid = record.admits == TokenScope::Coordinator && record.is_redeemable(wall_ms());
+        if !is_valid {
             return Err(refuse(
-                "the join token is not for a coordinator, was used, or has expired: `grayfin token create --coordinator` makes a new one",
+                "the join token is not for a coordinator, was used, or has expired: `grayfin \
+                 token create --coordinator` makes a new one",
             )
             .into());
         }
@@ -257,33 +271,36 @@ impl JoiningService {
 
     async fn join_host(
         &self,
-        known: &JoinToken,
+        record: &JoinToken,
         token: &str,
         host: HostJoins,
     ) -> Result<JoinAnswer, JoinFailure> {
         let name = HostId::new(host.name).map_err(|e| refuse(e.to_string()))?;
         let clusters = host.clusters.into_iter().map(ClusterId::new).collect::<Result<Vec<_>, _>>();
         let clusters = clusters.map_err(|e| refuse(e.to_string()))?;
-        let long = host.addresses.iter().any(|it| it.len() > MAX_ID_BYTES * 2);
-        if clusters.len() > CLUSTERS_MAX || host.addresses.len() > ADDRESSES_MAX || long {
+        let has_long_address = host.addresses.iter().any(|it| it.len() > MAX_ID_BYTES * 2);
+        if clusters.len() > CLUSTERS_MAX || host.addresses.len() > ADDRESSES_MAX || has_long_address
+        {
             return Err(refuse("it names too many clusters or addresses").into());
         }
         if host.machine.len() > MAX_ID_BYTES {
             return Err(refuse("its machine has too long an id").into());
         }
+
         let key = certificates::csr_key_hash(&host.request).map_err(|e| refuse(e.to_string()))?;
         // A host that retries may already be connected.
-        let again = known.used.as_ref().is_some_and(|used| used.key == key);
-        if !again {
+        let is_retry = record.used.as_ref().is_some_and(|used| used.key == key);
+        if !is_retry {
             self.ensure_name_free(&name)?;
         }
-        let party = Joiner::Host {
+        let joiner = Joiner::Host {
             name: name.clone(),
             machine: host.machine,
             addresses: host.addresses.into_iter().collect(),
             replace: host.replace,
         };
-        self.consume_token(known, token, key, party).await?;
+        self.consume_token(record, token, key, joiner).await?;
+
         let state = self.ctx.store.state();
         let generation = state.joining.hosts.get(&name).map(|it| it.generation);
         let generation =
@@ -291,6 +308,7 @@ impl JoiningService {
         let identity = Identity::HostAgent { host: name.clone(), generation };
         let clusters: Vec<String> = clusters.iter().map(ToString::to_string).collect();
         let certificate = self.issue_certificate(identity, clusters, host.request).await?;
+
         tracing::info!(host = %name, %generation, token, "a host has joined");
         Ok(JoinAnswer {
             accepted: true,
@@ -305,31 +323,34 @@ impl JoiningService {
 
     async fn join_coordinator(
         &self,
-        known: &JoinToken,
+        record: &JoinToken,
         token: &str,
-        one: CoordinatorJoins,
+        joiner: CoordinatorJoins,
     ) -> Result<JoinAnswer, JoinFailure> {
-        let key = certificates::csr_key_hash(&one.request).map_err(|e| refuse(e.to_string()))?;
-        let operator = Identity::Operator(one.operator.clone());
+        let key = certificates::csr_key_hash(&joiner.request).map_err(|e| refuse(e.to_string()))?;
+        let operator = Identity::Operator(joiner.operator.clone());
         if !matches!(operator.to_string().parse(), Ok(Identity::Operator(_)))
-            || one.operator.len() > MAX_ID_BYTES
+            || joiner.operator.len() > MAX_ID_BYTES
         {
             return Err(
-                refuse(format!("`{}` cannot be the name of an operator", one.operator)).into()
+                refuse(format!("`{}` cannot be the name of an operator", joiner.operator)).into()
             );
         }
-        let next = coordinators::next_member_id(&self.ctx);
-        self.consume_token(known, token, key, Joiner::Coordinator(next)).await?;
+
+        let next_id = coordinators::next_member_id(&self.ctx);
+        self.consume_token(record, token, key, Joiner::Coordinator(next_id)).await?;
         // A coordinator that retries already has an id.
         let state = self.ctx.store.state();
-        let used = state.joining.tokens.get(token).and_then(|it| it.used.as_ref());
-        let id = used.and_then(TokenUse::coordinator);
+        let usage = state.joining.tokens.get(token).and_then(|it| it.used.as_ref());
+        let id = usage.and_then(TokenUse::coordinator);
         let id = id.ok_or_else(|| refuse("the join token was revoked in the same moment"))?;
+
         let certificate =
-            self.issue_certificate(Identity::Coordinator(id), Vec::new(), one.request).await?;
+            self.issue_certificate(Identity::Coordinator(id), Vec::new(), joiner.request).await?;
         let operator_certificate =
-            self.issue_certificate(operator, Vec::new(), one.operator_request).await?;
-        tracing::info!(coordinator = id, address = one.address, token, "a coordinator may join");
+            self.issue_certificate(operator, Vec::new(), joiner.operator_request).await?;
+
+        tracing::info!(coordinator = id, address = joiner.address, token, "a coordinator may join");
         Ok(JoinAnswer {
             accepted: true,
             id,
@@ -346,14 +367,15 @@ impl JoiningService {
     /// Consumes the token, so that nobody else can join with it.
     async fn consume_token(
         &self,
-        known: &JoinToken,
+        record: &JoinToken,
         token: &str,
         key: String,
-        party: Joiner,
+        joiner: Joiner,
     ) -> Result<(), JoinFailure> {
-        let join = Join { token: token.to_owned(), secret: known.secret.clone(), key, party };
-        let applied = self.ctx.store.propose(Cmd::Admission(Admission::Join(join))).await;
-        match applied.map_err(|e| JoinFailure::Call(auth::refusal_status(&e)))? {
+        let join =
+            Join { token: token.to_owned(), secret: record.secret.clone(), key, party: joiner };
+        let result = self.ctx.store.propose(Cmd::Admission(Admission::Join(join))).await;
+        match result.map_err(|e| JoinFailure::Call(auth::refusal_status(&e)))? {
             CmdResponse::Done => Ok(()),
             CmdResponse::Refused { code, why } => Err(refuse_with(code, why).into()),
             CmdResponse::Ignored { why } => Err(JoinFailure::Call(Status::unavailable(why))),
@@ -374,7 +396,7 @@ impl JoiningService {
         request: String,
     ) -> Result<String, JoinFailure> {
         let ca = self.issuer_dir()?;
-        let issued = tokio::task::spawn_blocking(move || {
+        let task = tokio::task::spawn_blocking(move || {
             let params = certificates::CertParams {
                 identity: &identity,
                 clusters: &clusters,
@@ -382,11 +404,15 @@ impl JoiningService {
             };
             certificates::sign_csr(&ca, &params, &request)
         });
-        let issued =
-            issued.await.map_err(|e| JoinFailure::Call(Status::internal(e.to_string())))?;
-        issued.map_err(|e| {
+
+        let result = task.await.map_err(|e| JoinFailure::Call(Status::internal(e.to_string())))?;
+        result.map_err(|e| {
             tracing::error!(error = %e, "a certificate could not be issued");
-            refuse("the coordinator cannot issue certificates: its log says why. When that is fixed, `grayfin token create` makes another join token").into()
+            refuse(
+                "the coordinator cannot issue certificates: its log says why. When that is fixed, \
+                 `grayfin token create` makes another join token",
+            )
+            .into()
         })
     }
 
@@ -410,36 +436,40 @@ impl JoiningService {
 
     /// The clusters that host agents see, by their controllers.
     fn known_clusters(&self, state: &State) -> Vec<KnownCluster> {
-        // The node addresses of hosts that have joined. A host whose agent never connected may belong to any cluster.
+        // The node addresses of hosts that have joined. A host whose agent never connected may
+        // belong to any cluster.
         let mut by_cluster: BTreeMap<&ClusterId, BTreeSet<String>> = BTreeMap::new();
-        let mut of_any: BTreeSet<String> = BTreeSet::new();
+        let mut unassigned: BTreeSet<String> = BTreeSet::new();
         for (host, joined) in state.joining.hosts.iter().filter(|(_, joined)| !joined.left) {
             let addresses = joined.addresses.iter().cloned();
             match state.hosts.get(host) {
-                Some(known) => {
-                    for cluster in &known.clusters {
+                Some(enrolment) => {
+                    for cluster in &enrolment.clusters {
                         by_cluster.entry(cluster).or_default().extend(addresses.clone());
                     }
                 }
-                None => of_any.extend(addresses),
+                None => unassigned.extend(addresses),
             }
         }
+
         let clusters = state.clusters().into_iter().map(|cluster| {
-            let named = by_cluster.get(&cluster).into_iter().flatten().chain(&of_any);
-            let mut joined: BTreeSet<String> = named.cloned().collect();
+            let addresses = by_cluster.get(&cluster).into_iter().flatten().chain(&unassigned);
+            let mut joined: BTreeSet<String> = addresses.cloned().collect();
             let mut controllers = BTreeSet::new();
             self.ctx.view.read(|view| {
                 for host in state.hosts_of(&cluster) {
-                    let Some(seen) = view.facts(&host.host, &cluster) else { continue };
-                    let facts = &seen.value;
+                    let Some(observation) = view.facts(&host.host, &cluster) else { continue };
+                    let facts = &observation.value;
                     joined.extend(facts.nodes.iter().map(|node| node.spec.address.clone()));
-                    let leading =
+                    let controller_nodes =
                         facts.configured.iter().filter(|it| it.role == NodeRole::Controller);
                     controllers.extend(
-                        leading.map(|it| format!("{}:{}:{}", it.address, it.port, it.alias)),
+                        controller_nodes
+                            .map(|it| format!("{}:{}:{}", it.address, it.port, it.alias)),
                     );
                 }
             });
+
             KnownCluster {
                 name: cluster.to_string(),
                 controllers: controllers.into_iter().collect(),
@@ -480,21 +510,21 @@ impl AdmissionService {
         Self { ctx }
     }
 
-    async fn propose(&self, with: &str, request: Admission) -> Result<CmdResponse, Status> {
+    async fn propose(&self, certificate: &str, request: Admission) -> Result<CmdResponse, Status> {
         require_leader(&self.ctx).await?;
-        let applied = self.ctx.store.propose_signed(with, Cmd::Admission(request)).await;
-        applied.map_err(|e| auth::refusal_status(&e))
+        let result = self.ctx.store.propose_signed(certificate, Cmd::Admission(request)).await;
+        result.map_err(|e| auth::refusal_status(&e))
     }
 
     async fn issue_token(&self, request: Request<TokenRequest>) -> Result<TokenAnswer, Status> {
-        let by = auth::require_operator(&request)?;
+        let operator = auth::require_operator(&request)?;
         let message = request.into_inner();
         let host = match message.host.as_str() {
             "" => None,
             name => Some(HostId::new(name).map_err(|e| bad_request(&e.to_string()))?),
         };
-        let valid = Duration::from_millis(message.valid_ms);
-        if valid.is_zero() || valid > VALID_MAX {
+        let validity = Duration::from_millis(message.valid_ms);
+        if validity.is_zero() || validity > VALID_MAX {
             let days = VALID_MAX.as_secs() / (24 * 60 * 60);
             return Err(bad_request(&format!(
                 "choose how long the join token is valid: up to {days} days"
@@ -503,50 +533,62 @@ impl AdmissionService {
         if self.ctx.config.issuer_dir.is_none() {
             return Ok(TokenAnswer {
                 code: Code::JoinRefused.to_string(),
-                why: "this coordinator issues no certificates: name the directory with `ca.pem` and `ca.key` as `issuer_dir` in coordinator.toml, or issue certificates by hand (`grayfin pki issue`)".to_owned(),
+                why: "this coordinator issues no certificates: name the directory with `ca.pem` \
+                      and `ca.key` as `issuer_dir` in coordinator.toml, or issue certificates by \
+                      hand (`grayfin pki issue`)"
+                    .to_owned(),
                 ..TokenAnswer::default()
             });
         }
-        let unusable = |e: &dyn std::fmt::Display| Status::internal(format!("GF9999: {e}"));
-        let ca = self.ctx.config.tls.issuer().map_err(|e| unusable(&e))?;
+
+        let internal_error = |e: &dyn std::fmt::Display| Status::internal(format!("GF9999: {e}"));
+        let ca = self.ctx.config.tls.issuer().map_err(|e| internal_error(&e))?;
         let coordinators = self.coordinator_addresses();
-        let made = joining::JoinToken::generate(
+        let join_token = joining::JoinToken::generate(
             Fingerprint::from_certificate(&ca),
             coordinators.clone(),
             host.clone(),
         );
-        let made = made.ok_or_else(|| unusable(&"the system has no randomness"))?;
+        let join_token =
+            join_token.ok_or_else(|| internal_error(&"the system has no randomness"))?;
+
         let until_ms = wall_ms().saturating_add(message.valid_ms);
         let admits =
             if message.coordinator { TokenScope::Coordinator } else { TokenScope::Host(host) };
         let offer = Admission::Offer {
-            id: made.id.clone(),
-            secret: joining::hash_secret(made.secret()),
+            id: join_token.id.clone(),
+            secret: joining::hash_secret(join_token.secret()),
             admits,
             until_ms,
-            by: by.name,
+            by: operator.name,
         };
-        let answer = control_answer(self.propose(&by.certificate, offer).await?);
-        tracing::info!(token = made.id, accepted = answer.accepted, "a join token was made");
-        let token = if answer.accepted { made.encode() } else { String::new() };
-        let ControlAnswer { accepted, code, why } = answer;
-        Ok(TokenAnswer { accepted, code, why, id: made.id, token, until_ms, coordinators })
+        let response = control_answer(self.propose(&operator.certificate, offer).await?);
+
+        tracing::info!(
+            token = join_token.id,
+            accepted = response.accepted,
+            "a join token was made"
+        );
+        let token = if response.accepted { join_token.encode() } else { String::new() };
+        let ControlAnswer { accepted, code, why } = response;
+        Ok(TokenAnswer { accepted, code, why, id: join_token.id, token, until_ms, coordinators })
     }
 
     /// The coordinator addresses for a joiner; this one first, as it is known to be reachable.
     fn coordinator_addresses(&self) -> Vec<String> {
-        let own = self.ctx.config.advertise.clone();
+        let local_address = self.ctx.config.advertise.clone();
         let others = self.ctx.store.members().into_iter().map(|member| member.address);
-        let others = others.filter(|address| *address != own).collect::<Vec<_>>();
-        std::iter::once(own).chain(others).collect()
+        let others = others.filter(|address| *address != local_address).collect::<Vec<_>>();
+        std::iter::once(local_address).chain(others).collect()
     }
 
     async fn token_list(&self, request: &Request<Empty>) -> Result<Document, Status> {
         auth::require_operator(request)?;
         require_leader(&self.ctx).await?;
-        let (state, now_ms) = (self.ctx.store.state(), wall_ms());
+        let state = self.ctx.store.state();
+        let now_ms = wall_ms();
         let lines: Vec<JoinTokenLine> =
-            state.joining.tokens.iter().map(|(id, kept)| token_line(id, kept, now_ms)).collect();
+            state.joining.tokens.iter().map(|(id, token)| token_line(id, token, now_ms)).collect();
         Ok(documents::to_document(&lines))
     }
 
@@ -555,7 +597,7 @@ impl AdmissionService {
         &self,
         host: HostId,
         reason: String,
-        by: auth::Operator,
+        operator: auth::Operator,
     ) -> Result<ControlAnswer, Status> {
         crate::planning::probe_clusters_of(&self.ctx, &host).await;
         let state = self.ctx.store.state();
@@ -564,25 +606,27 @@ impl AdmissionService {
             return Ok(control_answer(refusal));
         }
         drop(state);
-        tracing::info!(%host, by = by.name, "a host leaves");
-        let leave = Admission::Leave { host: host.clone(), reason, by: by.name };
-        let applied = self.propose(&by.certificate, leave).await?;
-        if applied == CmdResponse::Done {
+
+        tracing::info!(%host, by = operator.name, "a host leaves");
+        let leave = Admission::Leave { host: host.clone(), reason, by: operator.name };
+        let response = self.propose(&operator.certificate, leave).await?;
+        if response == CmdResponse::Done {
             self.ctx
                 .agent_sessions
                 .disconnect(&host, Status::permission_denied("the host has left"));
         }
-        Ok(control_answer(applied))
+        Ok(control_answer(response))
     }
 
     async fn remove_disconnected_host(
         &self,
         request: Request<HostName>,
     ) -> Result<ControlAnswer, Status> {
-        let by = auth::require_operator(&request)?;
+        let operator = auth::require_operator(&request)?;
         let HostName { name, reason } = request.into_inner();
         let host = HostId::new(name).map_err(|e| bad_request(&e.to_string()))?;
         check_reason(&reason)?;
+
         // Host agents connect to the leader, so only the leader knows whether this one runs.
         require_leader(&self.ctx).await?;
         if self.ctx.view.read(|view| view.is_connected(&host)) {
@@ -593,11 +637,12 @@ impl AdmissionService {
         if let Some(why) = self.ctx.pending_reconnect(&host) {
             return Ok(control_answer(CmdResponse::Refused { code: Code::WrongState, why }));
         }
-        self.deregister_host(host, reason, by).await
+
+        self.deregister_host(host, reason, operator).await
     }
 
     fn build_greeting(&self, request: &Request<Empty>) -> Result<Greeting, Status> {
-        let who = auth::caller_identity(request)?;
+        let identity = auth::caller_identity(request)?;
         let ctx = &self.ctx;
         let leader = ctx.leadership().leader;
         let mut greeting = Greeting {
@@ -608,28 +653,30 @@ impl AdmissionService {
             connected: false,
             refused: String::new(),
         };
-        if let Identity::HostAgent { host, .. } = who {
+
+        if let Identity::HostAgent { host, .. } = identity {
             greeting.connected = ctx.view.read(|view| view.is_connected(&host));
-            let refused = ctx.refusals.reason_for(&host).filter(|_| !greeting.connected);
+            let refusal = ctx.refusals.reason_for(&host).filter(|_| !greeting.connected);
             greeting.refused =
-                refused.map(|(code, why)| format!("{code}: {why}")).unwrap_or_default();
+                refusal.map(|(code, why)| format!("{code}: {why}")).unwrap_or_default();
         }
         Ok(greeting)
     }
 }
 
-fn token_line(id: &str, kept: &JoinToken, now_ms: u64) -> JoinTokenLine {
-    let state = match &kept.used {
+fn token_line(id: &str, token: &JoinToken, now_ms: u64) -> JoinTokenLine {
+    let state = match &token.used {
         Some(used) => format!("used by {}", used.by),
-        None if now_ms >= kept.until_ms => "expired".to_owned(),
+        None if now_ms >= token.until_ms => "expired".to_owned(),
         None => "open".to_owned(),
     };
-    let admits = match &kept.admits {
+    let admits = match &token.admits {
         TokenScope::Host(Some(host)) => host.to_string(),
         TokenScope::Host(None) => "any host".to_owned(),
         TokenScope::Coordinator => "a coordinator".to_owned(),
     };
-    let (by, until_ms) = (kept.by.clone(), kept.until_ms);
+    let by = token.by.clone();
+    let until_ms = token.until_ms;
     JoinTokenLine { id: id.to_owned(), admits, state, by, until_ms }
 }
 
@@ -650,13 +697,14 @@ impl grayfin_proto::v1::admission_server::Admission for AdmissionService {
         &self,
         request: Request<TokenName>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        let by = auth::require_operator(&request)?;
+        let operator = auth::require_operator(&request)?;
         let id = request.into_inner().id;
-        let (token, by_name) = (id.chars().take(32).collect::<String>(), &by.name);
+        let token = id.chars().take(32).collect::<String>();
+        let by_name = &operator.name;
         tracing::info!(token, by = by_name, "a join token is revoked");
-        let withdraw = Admission::Withdraw { id, by: by.name.clone() };
-        let withdrawn = self.propose(&by.certificate, withdraw);
-        with_deadline(CONTROL_MAX, async { withdrawn.await.map(control_answer) }).await
+        let withdraw = Admission::Withdraw { id, by: operator.name.clone() };
+        let proposal = self.propose(&operator.certificate, withdraw);
+        with_deadline(CONTROL_MAX, async { proposal.await.map(control_answer) }).await
     }
 
     async fn remove_host(
@@ -669,9 +717,9 @@ impl grayfin_proto::v1::admission_server::Admission for AdmissionService {
     async fn leave(&self, request: Request<Empty>) -> Result<Response<ControlAnswer>, Status> {
         let (host, _) = auth::require_current_agent(&request, &self.ctx.store.state())?;
         let certificate = certificates::peer_serial(&request);
-        let by = auth::Operator { name: format!("host {host}"), certificate };
+        let operator = auth::Operator { name: format!("host {host}"), certificate };
         let reason = "`grayfin-agent leave`".to_owned();
-        with_deadline(CONTROL_MAX, self.deregister_host(host, reason, by)).await
+        with_deadline(CONTROL_MAX, self.deregister_host(host, reason, operator)).await
     }
 
     async fn greet(&self, request: Request<Empty>) -> Result<Response<Greeting>, Status> {

@@ -1,7 +1,8 @@
 //! The coordinator: the shell around its pure core.
 //!
-//! Only `grayfin-coordinator-core` decides. Here is everything that observes or acts, and the operator's command line.
-//! `docs/develop/architecture.md` says what each module is for, and which may use which.
+//! Only `grayfin-coordinator-core` decides. Here is everything that observes or acts, and the
+//! operator's command line. `docs/develop/architecture.md` says what each module is for, and which
+//! may use which.
 
 pub mod api;
 pub mod auth;

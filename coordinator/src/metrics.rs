@@ -1,6 +1,7 @@
 //! `[metrics]`: Prometheus metrics, for clients with a viewer's certificate.
 //!
-//! Only the leader knows hosts and rollouts. An unknown value has no sample: it is never reported as 0.
+//! Only the leader knows hosts and rollouts. An unknown value has no sample: it is never reported
+//! as 0.
 
 mod table;
 
@@ -54,9 +55,10 @@ pub(crate) async fn serve(
             Some(Ok(connection)) = connections.next() => connection,
             () = ctx.stopped() => return,
         };
+
         let chain = connection.connect_info().peer_certs().unwrap_or_default();
-        let who = chain.first().and_then(|own| certificates::identity_from_der(own).ok());
-        let routes = routes.clone().layer(Extension(who));
+        let identity = chain.first().and_then(|der| certificates::identity_from_der(der).ok());
+        let routes = routes.clone().layer(Extension(identity));
         tokio::spawn(http::serve(
             Arc::clone(&ctx),
             connection,
@@ -68,17 +70,18 @@ pub(crate) async fn serve(
 
 async fn scrape(
     AxumState(ctx): AxumState<Arc<CoordinatorContext>>,
-    Extension(who): Extension<Option<Identity>>,
-    Extension(visit): Extension<http::ConnectInfo>,
+    Extension(identity): Extension<Option<Identity>>,
+    Extension(info): Extension<http::ConnectInfo>,
 ) -> Response {
-    if !matches!(who, Some(Identity::Viewer(_) | Identity::Operator(_))) {
+    if !matches!(identity, Some(Identity::Viewer(_) | Identity::Operator(_))) {
         return (StatusCode::FORBIDDEN, "metrics are for a viewer's certificate\n").into_response();
     }
-    visit.mark_authenticated();
-    let leads = confirm_leadership(&ctx).await.is_ok();
-    let _turn = ctx.drawing.lock().await;
-    let own = Arc::clone(&ctx);
-    match tokio::task::spawn_blocking(move || gather(&own, leads)).await {
+    info.mark_authenticated();
+
+    let is_leader = confirm_leadership(&ctx).await.is_ok();
+    let _guard = ctx.drawing.lock().await;
+    let task_ctx = Arc::clone(&ctx);
+    match tokio::task::spawn_blocking(move || gather(&task_ctx, is_leader)).await {
         Ok(Ok(text)) => ([(CONTENT_TYPE, TEXT_FORMAT)], text).into_response(),
         Ok(Err(error)) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
@@ -118,16 +121,19 @@ fn seconds(ms: u64) -> f64 {
 }
 
 /// Encodes all metrics. Blocking.
-fn gather(ctx: &CoordinatorContext, leads: bool) -> prometheus::Result<String> {
+fn gather(ctx: &CoordinatorContext, is_leader: bool) -> prometheus::Result<String> {
     let mut out = Samples::default();
     let version = [("version", env!("CARGO_PKG_VERSION"))];
     out.set(Metric::BuildInfo, &version, 1)?;
-    out.set(Metric::CoordinatorLeader, &[], leads)?;
+    out.set(Metric::CoordinatorLeader, &[], is_leader)?;
     if let Ok(validity) = ctx.config.tls.validity() {
         out.set(Metric::CoordinatorCertificateExpiry, &[], seconds(validity.until_ms))?;
     }
-    if leads {
-        let (state, view, now_ms) = (ctx.store.state(), ctx.view.read(View::clone), monotonic_ms());
+
+    if is_leader {
+        let state = ctx.store.state();
+        let view = ctx.view.read(View::clone);
+        let now_ms = monotonic_ms();
         gather_hosts(&mut out, &state, &view, now_ms)?;
         let mut newest = BTreeMap::new();
         for status in lists::list(&state, Some((&view, now_ms))) {
@@ -139,32 +145,36 @@ fn gather(ctx: &CoordinatorContext, leads: bool) -> prometheus::Result<String> {
         gather_health(&mut out, &state, &view, now_ms)?;
         gather_fleet(&mut out, &state, &view)?;
     }
+
     TextEncoder::new().encode_to_string(&out.registry.gather())
 }
 
 fn gather_hosts(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> WriteResult {
     for line in lists::enrolled_hosts(state, view, now_ms) {
         for cluster in &line.clusters {
-            let at = [("cluster", cluster.as_str()), ("host", line.host.as_str())];
-            out.set(Metric::HostConnected, &at, line.connected)?;
-            let locked = view.open_lock(&line.host, cluster).is_some()
+            let labels = [("cluster", cluster.as_str()), ("host", line.host.as_str())];
+            out.set(Metric::HostConnected, &labels, line.connected)?;
+            let is_locked = view.open_lock(&line.host, cluster).is_some()
                 || state.locks.get(cluster).is_some_and(|lock| lock.host == line.host);
-            out.set(Metric::HostLocked, &at, locked)?;
-            out.set(Metric::HostFailed, &at, state.failed_host(cluster, &line.host).is_some())?;
-            let Some(seen) = view.facts(&line.host, cluster) else { continue };
-            let age = seconds(now_ms.saturating_sub(seen.at_ms));
-            out.set(Metric::HostFactsAge, &at, age)?;
-            out.set(Metric::HostProblems, &at, line.problems.len() as f64)?;
-            let is_fresh = now_ms.saturating_sub(seen.at_ms) <= view.limits.fact_age_max_ms;
-            for node in seen.value.nodes.iter().filter(|_| is_fresh) {
+            out.set(Metric::HostLocked, &labels, is_locked)?;
+            out.set(Metric::HostFailed, &labels, state.failed_host(cluster, &line.host).is_some())?;
+
+            let Some(observation) = view.facts(&line.host, cluster) else { continue };
+            let age = seconds(now_ms.saturating_sub(observation.at_ms));
+            out.set(Metric::HostFactsAge, &labels, age)?;
+            out.set(Metric::HostProblems, &labels, line.problems.len() as f64)?;
+
+            let is_fresh = now_ms.saturating_sub(observation.at_ms) <= view.limits.fact_age_max_ms;
+            for node in observation.value.nodes.iter().filter(|_| is_fresh) {
                 let role = node.spec.role.to_string();
-                let at = [at[0], at[1], ("node", node.spec.alias.as_str()), ("role", &role)];
-                if let Some(runs) = lists::is_running(node) {
-                    out.set(Metric::NodeUp, &at, runs)?;
+                let labels =
+                    [labels[0], labels[1], ("node", node.spec.alias.as_str()), ("role", &role)];
+                if let Some(is_up) = lists::is_running(node) {
+                    out.set(Metric::NodeUp, &labels, is_up)?;
                 }
                 if let Some(version) = node.version.known().map(ToString::to_string) {
-                    let at = [at[0], at[1], at[2], ("version", &version)];
-                    out.set(Metric::NodeInfo, &at, 1)?;
+                    let labels = [labels[0], labels[1], labels[2], ("version", &version)];
+                    out.set(Metric::NodeInfo, &labels, 1)?;
                 }
             }
         }
@@ -184,9 +194,11 @@ fn gather_rollout(
     let cluster = ("cluster", status.cluster.as_str());
     let target = status.target.to_string();
     let kind = status.kind().noun();
-    let about = [cluster, ("rollout", status.id.as_str()), ("target", &target), ("kind", kind)];
-    out.set(Metric::RolloutInfo, &about, 1)?;
-    for one in [
+    let info_labels =
+        [cluster, ("rollout", status.id.as_str()), ("target", &target), ("kind", kind)];
+    out.set(Metric::RolloutInfo, &info_labels, 1)?;
+
+    for candidate in [
         S::Staging,
         S::Running,
         S::Paused,
@@ -198,38 +210,42 @@ fn gather_rollout(
         S::Aborted,
         S::Failed,
     ] {
-        let at = [cluster, ("state", &one.to_string())];
-        out.set(Metric::RolloutState, &at, one == status.state)?;
+        let labels = [cluster, ("state", &candidate.to_string())];
+        out.set(Metric::RolloutState, &labels, candidate == status.state)?;
     }
-    let now = status_view::build(state, rollout, status, Some((view, now_ms)), wall_ms());
-    for (group, word) in [
+
+    let situation = status_view::build(state, rollout, status, Some((view, now_ms)), wall_ms());
+    for (group, name) in [
         (HostGroup::Pending, "to_come"),
         (HostGroup::InProgress, "in_turn"),
         (HostGroup::Done, "done"),
         (HostGroup::Skipped, "left_out"),
         (HostGroup::Failed, "failed"),
     ] {
-        let count = now.hosts.iter().filter(|host| host.group == group).count();
-        out.set(Metric::RolloutHosts, &[cluster, ("group", word)], count as f64)?;
+        let count = situation.hosts.iter().filter(|host| host.group == group).count();
+        out.set(Metric::RolloutHosts, &[cluster, ("group", name)], count as f64)?;
     }
-    let at = [cluster];
-    let needs = matches!(now.standing, RolloutHealth::NeedsOperator | RolloutHealth::Halted);
-    out.set(Metric::RolloutNeedsPerson, &at, needs)?;
-    out.set(Metric::RolloutStart, &at, seconds(status.started_ms))?;
+
+    let labels = [cluster];
+    let needs_operator =
+        matches!(situation.standing, RolloutHealth::NeedsOperator | RolloutHealth::Halted);
+    out.set(Metric::RolloutNeedsPerson, &labels, needs_operator)?;
+    out.set(Metric::RolloutStart, &labels, seconds(status.started_ms))?;
     if let Some(ended_ms) = status.ended_ms {
-        out.set(Metric::RolloutEnd, &at, seconds(ended_ms))?;
+        out.set(Metric::RolloutEnd, &labels, seconds(ended_ms))?;
     } else {
         let urgent = impact::for_rollout(state, view, rollout, now_ms).urgent;
-        out.set(Metric::RolloutUrgent, &at, urgent)?;
+        out.set(Metric::RolloutUrgent, &labels, urgent)?;
     }
     let unsent = ctx.has_delivery_failure(&status.id);
-    out.set(Metric::RolloutNoticeUnsent, &at, unsent)?;
+    out.set(Metric::RolloutNoticeUnsent, &labels, unsent)?;
+
     let canary = &status.canary;
     if canary.acknowledged > 0 {
-        out.set(Metric::CanaryAcknowledgedRows, &at, canary.acknowledged as f64)?;
-        out.set(Metric::CanaryLostRows, &at, canary.lost as f64)?;
+        out.set(Metric::CanaryAcknowledgedRows, &labels, canary.acknowledged as f64)?;
+        out.set(Metric::CanaryLostRows, &labels, canary.lost as f64)?;
         let gap = seconds(canary.longest_gap_ms);
-        out.set(Metric::CanaryLongestGap, &at, gap)?;
+        out.set(Metric::CanaryLongestGap, &labels, gap)?;
     }
     Ok(())
 }
@@ -252,21 +268,22 @@ fn gather_health(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> 
 
 fn gather_fleet(out: &mut Samples, state: &State, view: &View) -> WriteResult {
     for line in fleet::fleet_overview(state, view).clusters {
-        let at = [("cluster", line.cluster.as_str())];
-        out.set(Metric::WindowOpen, &at, line.window.open)?;
+        let labels = [("cluster", line.cluster.as_str())];
+        out.set(Metric::WindowOpen, &labels, line.window.open)?;
         let is_mixed = failures::mixed_versions(state, view, &line.cluster).is_some();
         if is_mixed
             || state.hosts_of(&line.cluster).all(|it| view.facts(&it.host, &line.cluster).is_some())
         {
-            out.set(Metric::ClusterMixedVersions, &at, is_mixed)?;
+            out.set(Metric::ClusterMixedVersions, &labels, is_mixed)?;
         }
         for failure in state.failed_versions(&line.cluster) {
-            let at = [at[0], ("version", &failure.version.to_string())];
-            out.set(Metric::FailedVersionInfo, &at, 1)?;
+            let labels = [labels[0], ("version", &failure.version.to_string())];
+            out.set(Metric::FailedVersionInfo, &labels, 1)?;
         }
     }
+
     let Some(fleet_rollout) = state.fleet.active() else { return Ok(()) };
-    let at = [("target", &*fleet_rollout.target.to_string())];
-    let halted = fleet_rollout.state() == FleetRolloutState::Halted;
-    out.set(Metric::FleetRolloutHalted, &at, halted)
+    let labels = [("target", &*fleet_rollout.target.to_string())];
+    let is_halted = fleet_rollout.state() == FleetRolloutState::Halted;
+    out.set(Metric::FleetRolloutHalted, &labels, is_halted)
 }

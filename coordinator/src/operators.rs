@@ -63,31 +63,31 @@ impl OperatorService {
         Self { ctx, watches: Arc::default() }
     }
 
-    /// Returns whether a response from here may be stale: no leader is known, or leadership could not be confirmed. If
-    /// another leader is known, redirects the caller.
+    /// Returns whether a response from here may be stale: no leader is known, or leadership could
+    /// not be confirmed. If another leader is known, redirects the caller.
     async fn is_stale(&self) -> Result<bool, Status> {
         match confirm_leadership(&self.ctx).await {
             Ok(()) => Ok(false),
-            Err(elsewhere @ StoreRefusal::NotLeader { leader: Some(_) }) => {
-                Err(auth::refusal_status(&elsewhere))
+            Err(redirect @ StoreRefusal::NotLeader { leader: Some(_) }) => {
+                Err(auth::refusal_status(&redirect))
             }
             Err(_) => Ok(true),
         }
     }
 
     async fn plan(&self, request: Request<Document>) -> Result<Document, Status> {
-        let by = auth::require_viewer(&request)?;
-        let wanted: PlanRequest = parse_document("PlanRequest", Some(request.get_ref()))?;
-        planning::preflight(&self.ctx, wanted, by, auth::is_operator(&request))
+        let caller = auth::require_viewer(&request)?;
+        let plan_request: PlanRequest = parse_document("PlanRequest", Some(request.get_ref()))?;
+        planning::preflight(&self.ctx, plan_request, caller, auth::is_operator(&request))
             .await
             .map(documents::to_document_with_facts)
     }
 
     async fn start(&self, request: Request<StartRequest>) -> Result<StartAnswer, Status> {
-        let by = auth::require_operator(&request)?;
+        let operator = auth::require_operator(&request)?;
         let message = request.into_inner();
-        let wanted: PlanRequest = parse_document("PlanRequest", message.request.as_ref())?;
-        planning::start(&self.ctx, &message, wanted, by).await
+        let plan_request: PlanRequest = parse_document("PlanRequest", message.request.as_ref())?;
+        planning::start(&self.ctx, &message, plan_request, operator).await
     }
 
     async fn status(&self, request: Request<RolloutName>) -> Result<PossiblyStale, Status> {
@@ -107,22 +107,28 @@ impl OperatorService {
         request: Request<RolloutName>,
         renews: bool,
     ) -> Result<PossiblyStale, Status> {
-        let by = auth::require_viewer(&request)?;
-        let acts = auth::is_operator(&request);
+        let caller = auth::require_viewer(&request)?;
+        let is_operator = auth::is_operator(&request);
         let stale = self.is_stale().await?;
+
         let state = self.ctx.store.state();
         let rollout = match find_rollout(&state, request.get_ref()) {
             // Perhaps it was started since.
             Err(_) if stale => {
                 return Err(auth::refusal_status(&StoreRefusal::NotLeader { leader: None }));
             }
-            found => found?,
+            result => result?,
         };
+
         // An older client renews nothing, but it polls its own turn by ID while it waits.
-        let own = acts && by == rollout.by && request.get_ref().id == rollout.id.as_str();
-        if !stale && rollout.plan.turn.as_ref().is_some_and(|turn| renews || own && !turn.renews) {
+        let is_owner =
+            is_operator && caller == rollout.by && request.get_ref().id == rollout.id.as_str();
+        if !stale
+            && rollout.plan.turn.as_ref().is_some_and(|turn| renews || is_owner && !turn.renews)
+        {
             self.ctx.view.update(|view| view.renew_turn(&rollout.id, monotonic_ms()));
         }
+
         let mut status = self.ctx.view.read(|view| {
             let live = (!stale).then(|| (view, monotonic_ms()));
             let mut status = lists::describe(&state, rollout, live, wall_ms());
@@ -131,8 +137,8 @@ impl OperatorService {
             });
             status
         });
-        if let Some(now) = &mut status.situation {
-            now.unsent = self.ctx.unsent.describe(&status.id, acts);
+        if let Some(situation) = &mut status.situation {
+            situation.unsent = self.ctx.unsent.describe(&status.id, is_operator);
         }
         Ok(PossiblyStale { document: documents::to_document_with_facts(status), stale })
     }
@@ -149,29 +155,32 @@ impl OperatorService {
     }
 
     async fn control(&self, request: Request<ControlRequest>) -> Result<ControlAnswer, Status> {
-        let by = auth::require_operator(&request)?;
+        let operator = auth::require_operator(&request)?;
         let message = request.into_inner();
         check_request_id(&message.request_id)?;
         check_reason(&message.reason)?;
         require_leader(&self.ctx).await?;
+
         let state = self.ctx.store.state();
-        let action = match self.resolve_action(&message, &state, &by.name)? {
+        let action = match self.resolve_action(&message, &state, &operator.name)? {
             Ok(action) => action,
-            Err(refused) => return Ok(control_answer(refused)),
+            Err(refusal) => return Ok(control_answer(refusal)),
         };
+
         let rollout = match &action {
             ControlAction::AttestPoweredOff { host, .. } => {
                 if self.ctx.view.read(|view| view.is_connected(host)) {
                     return Ok(control_answer(CmdResponse::Refused {
                         code: Code::WrongState,
                         why: format!(
-                            "the host agent of `{host}` is connected, so the host has power: it cannot be declared dead"
+                            "the host agent of `{host}` is connected, so the host has power: it \
+                             cannot be declared dead"
                         ),
                     }));
                 }
                 if let Some(why) = self.ctx.pending_reconnect(host) {
-                    let refused = CmdResponse::Refused { code: Code::WrongState, why };
-                    return Ok(control_answer(refused));
+                    let refusal = CmdResponse::Refused { code: Code::WrongState, why };
+                    return Ok(control_answer(refusal));
                 }
                 rollout_for_host(&state, host)
             }
@@ -209,8 +218,9 @@ impl OperatorService {
                 find_named_rollout(&state, &message.rollout)?.id.clone()
             }
         };
-        tracing::info!(%rollout, action = action.label(), by = by.name, "operator's request");
-        let readmitted = if let ControlAction::Readmit { host, .. } = &action {
+
+        tracing::info!(%rollout, action = action.label(), by = operator.name, "operator's request");
+        let readmitted_host = if let ControlAction::Readmit { host, .. } = &action {
             Some(host.clone())
         } else {
             None
@@ -220,21 +230,22 @@ impl OperatorService {
             rollout,
             action,
             reason: message.reason,
-            by: by.name,
+            by: operator.name,
         });
-        let proposed = self.ctx.store.propose_signed(&by.certificate, command).await;
-        let applied = proposed.map_err(|e| auth::refusal_status(&e))?;
-        if let Some(host) = readmitted.filter(|_| applied == CmdResponse::Done) {
+
+        let result = self.ctx.store.propose_signed(&operator.certificate, command).await;
+        let response = result.map_err(|e| auth::refusal_status(&e))?;
+        if let Some(host) = readmitted_host.filter(|_| response == CmdResponse::Done) {
             // The host agent receives the readmission at its next hello.
             self.ctx
                 .agent_sessions
                 .disconnect(&host, Status::unavailable("the host was readmitted: connect again"));
         }
-        Ok(control_answer(applied))
+        Ok(control_answer(response))
     }
 
-    /// Resolves a request to an action. A readmission (S8) and a vouch (S9) are reviewed here, against the current
-    /// view.
+    /// Resolves a request to an action. A readmission (S8) and a vouch (S9) are reviewed here,
+    /// against the current view.
     fn resolve_action(
         &self,
         message: &ControlRequest,
@@ -252,16 +263,19 @@ impl OperatorService {
                     || !message.host.is_empty()
                 {
                     return Err(bad_request(
-                        "`--override failed-version=REASON` needs a reason, and takes no other override and no host",
+                        "`--override failed-version=REASON` needs a reason, and takes no other \
+                         override and no host",
                     ));
                 }
                 return Ok(Ok(ControlAction::AcceptFailures { reason: reason.clone() }));
             }
+
             let rollout = find_named_rollout(state, &message.rollout)?;
             let review =
                 |view: &_| vouching::review(state, view, rollout, &request, monotonic_ms());
             return Ok(self.ctx.view.read(review));
         }
+
         if !message.overrides.is_empty() {
             return Err(bad_request("this action takes no overrides"));
         }
@@ -272,6 +286,7 @@ impl OperatorService {
             };
             return Ok(self.ctx.view.read(review));
         }
+
         if message.action() != v1::ControlAction::Readmit {
             let mut action = parse_simple_action(message)?;
             if let ControlAction::AttestPoweredOff { host, nodes, .. } = &mut action {
@@ -279,23 +294,25 @@ impl OperatorService {
             }
             return Ok(Ok(action));
         }
+
         if message.reason.trim().is_empty() {
             return Err(bad_request("readmitting a host needs a reason"));
         }
         let host = HostId::new(message.host.clone()).map_err(|e| bad_request(&e.to_string()))?;
         let cluster =
             ClusterId::new(message.cluster.clone()).map_err(|e| bad_request(&e.to_string()))?;
-        let judged = self.ctx.view.read(|view| {
+        let result = self.ctx.view.read(|view| {
             lost_state::check_readmission(state, view, &cluster, &host, monotonic_ms())
         });
-        Ok(judged.map_err(|against| lost_state::readmission_refusal(&host, &against)))
+        Ok(result.map_err(|reasons| lost_state::readmission_refusal(&host, &reasons)))
     }
 
     async fn hosts(&self, request: Request<Empty>) -> Result<Document, Status> {
         auth::require_viewer(&request)?;
         require_leader(&self.ctx).await?;
         planning::probe_hosts(&self.ctx).await;
-        let (ctx, state) = (&self.ctx, self.ctx.store.state());
+        let ctx = &self.ctx;
+        let state = self.ctx.store.state();
         let mut lines = ctx.view.read(|view| {
             let mut lines = lists::hosts(&state, view, monotonic_ms());
             ways_out::add_to_hosts(&state, view, &mut lines, monotonic_ms());
@@ -313,21 +330,23 @@ impl OperatorService {
 
     async fn explain(&self, request: Request<RolloutName>) -> Result<Document, Status> {
         auth::require_viewer(&request)?;
-        let acts = auth::is_operator(&request);
+        let is_operator = auth::is_operator(&request);
         require_leader(&self.ctx).await?;
+
         let state = self.ctx.store.state();
         let id = find_rollout(&state, request.get_ref())?.id.clone();
-        let explained = self.ctx.view.read(|view| {
-            let mut explained =
+        let explanation = self.ctx.view.read(|view| {
+            let mut explanation =
                 lists::explain_with_status(&state, view, &id, monotonic_ms(), wall_ms())?;
-            ways_out::add_to_explanation(&state, view, &mut explained, monotonic_ms());
-            Some(explained)
+            ways_out::add_to_explanation(&state, view, &mut explanation, monotonic_ms());
+            Some(explanation)
         });
-        let mut explained = explained.ok_or_else(|| no_such_rollout(id.as_str()))?;
-        if let Some(now) = &mut explained.situation {
-            now.unsent = self.ctx.unsent.describe(&id, acts);
+        let mut explanation = explanation.ok_or_else(|| no_such_rollout(id.as_str()))?;
+
+        if let Some(situation) = &mut explanation.situation {
+            situation.unsent = self.ctx.unsent.describe(&id, is_operator);
         }
-        Ok(documents::to_document_with_facts(explained))
+        Ok(documents::to_document_with_facts(explanation))
     }
 }
 
@@ -338,13 +357,13 @@ struct PossiblyStale {
 }
 
 impl PossiblyStale {
-    fn into_response(aged: Response<Self>) -> Response<Document> {
-        let Self { document, stale } = aged.into_inner();
-        let mut answer = Response::new(document);
+    fn into_response(inner: Response<Self>) -> Response<Document> {
+        let Self { document, stale } = inner.into_inner();
+        let mut response = Response::new(document);
         if stale {
-            answer.metadata_mut().insert(auth::STALE, MetadataValue::from_static("1"));
+            response.metadata_mut().insert(auth::STALE, MetadataValue::from_static("1"));
         }
-        answer
+        response
     }
 }
 
@@ -354,8 +373,8 @@ fn no_such_rollout(name: &str) -> Status {
 }
 
 fn no_rollout_yet(cluster: Option<&ClusterId>) -> Status {
-    let of = cluster.map(|cluster| format!(" of `{cluster}`")).unwrap_or_default();
-    let why = format!("there was no rollout{of} yet: `grayfin rollout start` begins one");
+    let qualifier = cluster.map(|cluster| format!(" of `{cluster}`")).unwrap_or_default();
+    let why = format!("there was no rollout{qualifier} yet: `grayfin rollout start` begins one");
     auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why)
 }
 
@@ -370,11 +389,13 @@ fn find_rollout<'a>(state: &'a State, name: &RolloutName) -> Result<&'a Rollout,
             .newest_rollout(cluster.as_ref())
             .ok_or_else(|| no_rollout_yet(cluster.as_ref()));
     }
+
     if let Some(exact) = RolloutId::new(&*name.id).ok().and_then(|id| state.rollouts.get(&id)) {
         return Ok(exact);
     }
-    let mut begin_so = state.rollouts.values().filter(|r| r.id.as_str().starts_with(&name.id));
-    match (begin_so.next(), begin_so.next()) {
+
+    let mut candidates = state.rollouts.values().filter(|r| r.id.as_str().starts_with(&name.id));
+    match (candidates.next(), candidates.next()) {
         (Some(only), None) => Ok(only),
         (Some(_), Some(_)) => {
             Err(bad_request(&format!("several rollouts begin with `{}`", name.id)))
@@ -383,7 +404,8 @@ fn find_rollout<'a>(state: &'a State, name: &RolloutName) -> Result<&'a Rollout,
     }
 }
 
-/// Finds the rollout that is to be changed. A refused start returns an empty ID, which must not select the newest.
+/// Finds the rollout that is to be changed. A refused start returns an empty ID, which must not
+/// select the newest.
 fn find_named_rollout<'a>(state: &'a State, id: &str) -> Result<&'a Rollout, Status> {
     if id.is_empty() {
         return Err(bad_request("the ID of the rollout is missing: nothing was changed"));
@@ -391,11 +413,11 @@ fn find_named_rollout<'a>(state: &'a State, id: &str) -> Result<&'a Rollout, Sta
     find_rollout(state, &RolloutName { id: id.to_owned(), cluster: String::new() })
 }
 
-/// Finds the rollout that an action on a host belongs to: the newest one that includes the host. If there is none, the
-/// action is recorded with the host alone.
+/// Finds the rollout that an action on a host belongs to: the newest one that includes the host. If
+/// there is none, the action is recorded with the host alone.
 fn rollout_for_host(state: &State, host: &HostId) -> RolloutId {
-    let named = state.rollouts.values().filter(|r| r.host(host).is_some());
-    named
+    let rollouts = state.rollouts.values().filter(|r| r.host(host).is_some());
+    rollouts
         .max_by_key(|r| (!r.state.is_final(), r.started_ms))
         .map_or_else(|| RolloutId::new("none").expect("a plain word is an id"), |r| r.id.clone())
 }
@@ -420,6 +442,7 @@ fn parse_simple_action(request: &ControlRequest) -> Result<ControlAction, Status
         let cluster = Some(request.cluster.clone()).filter(|it| !it.is_empty()).map(ClusterId::new);
         cluster.transpose().map_err(|e| bad_request(&e.to_string()))
     };
+
     Ok(match request.action() {
         v1::ControlAction::Unspecified
         | v1::ControlAction::LeaveDown
@@ -484,14 +507,14 @@ impl Operator for OperatorService {
         request: Request<WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let who = auth::require_viewer(&request)?;
-        let wanted = request.into_inner();
-        let rollout = RolloutId::new(wanted.rollout).map_err(|e| bad_request(&e.to_string()))?;
-        let place = self.watches.try_acquire(&who, WATCHES_MAX).ok_or_else(|| {
+        let message = request.into_inner();
+        let rollout = RolloutId::new(message.rollout).map_err(|e| bad_request(&e.to_string()))?;
+        let slot = self.watches.try_acquire(&who, WATCHES_MAX).ok_or_else(|| {
             let route = "/grayfin.v1.Operator/Watch";
             tracing::warn!(route, who, max = WATCHES_MAX, "call refused: it watches too often");
             Status::unavailable(format!("`{who}` watches {WATCHES_MAX} times already: end some"))
         })?;
-        with_deadline(auth::READ_MAX, start_watch(&self.ctx, rollout, wanted.from, place)).await
+        with_deadline(auth::READ_MAX, start_watch(&self.ctx, rollout, message.from, slot)).await
     }
 
     async fn status(&self, request: Request<RolloutName>) -> Result<Response<Document>, Status> {
@@ -531,10 +554,10 @@ impl Operator for OperatorService {
     }
 
     async fn ways_out(&self, request: Request<Document>) -> Result<Response<Document>, Status> {
-        let by = auth::require_viewer(&request)?;
+        let caller = auth::require_viewer(&request)?;
         let request = parse_document("WaysRequest", Some(request.get_ref()))?;
         let find = async {
-            Ok(documents::to_document(&planning::ways_out(&self.ctx, request, by).await?))
+            Ok(documents::to_document(&planning::ways_out(&self.ctx, request, caller).await?))
         };
         with_deadline(PLAN_MAX, find).await
     }
@@ -552,8 +575,8 @@ impl Operator for OperatorService {
         &self,
         request: Request<CoordinatorsRequest>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        let by = auth::require_operator(&request)?;
-        let work = coordinators::change_group(&self.ctx, request.into_inner(), by);
+        let operator = auth::require_operator(&request)?;
+        let work = coordinators::change_group(&self.ctx, request.into_inner(), operator);
         with_deadline(coordinators::CHANGE_MAX, work).await
     }
 
@@ -585,30 +608,35 @@ async fn start_watch(
     ctx: &Arc<CoordinatorContext>,
     rollout: RolloutId,
     from: u64,
-    place: CallSlot,
+    slot: CallSlot,
 ) -> Result<ReceiverStream<Result<Document, Status>>, Status> {
     let mut changes = ctx.store.changes();
-    let appears = changes.wait_for(|_| ctx.store.state().rollouts.contains_key(&rollout));
-    if !matches!(tokio::time::timeout(APPEARS_MAX, appears).await, Ok(Ok(_))) {
+    let rollout_known = changes.wait_for(|_| ctx.store.state().rollouts.contains_key(&rollout));
+    if !matches!(tokio::time::timeout(APPEARS_MAX, rollout_known).await, Ok(Ok(_))) {
         let why = format!("there is no rollout `{rollout}`: `grayfin rollout list` shows all");
         return Err(auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why));
     }
+
     let (out, stream) = mpsc::channel(QUEUE);
-    // A full queue must not swallow the error: a stream that ends without one says that the rollout has ended.
-    let last = out.clone().try_reserve_owned().map_err(|e| Status::internal(e.to_string()))?;
+    // A full queue must not swallow the error: a stream that ends without one says that the rollout
+    // has ended.
+    let error_permit =
+        out.clone().try_reserve_owned().map_err(|e| Status::internal(e.to_string()))?;
     let ctx = Arc::clone(ctx);
     let subscriber = ctx.feeds.subscribe(&ctx, &rollout);
+
     tokio::spawn(async move {
         let watcher = Watcher { ctx, rollout, subscriber, next: Seq(from.max(1)), out };
-        if let Err(end) = watcher.run().await {
-            last.send(Err(end));
+        if let Err(status) = watcher.run().await {
+            error_permit.send(Err(status));
         }
-        drop(place);
+        drop(slot);
     });
     Ok(ReceiverStream::new(stream))
 }
 
-/// After this long without a known leader, nothing new can arrive here; another coordinator may have it.
+/// After this long without a known leader, nothing new can arrive here; another coordinator may
+/// have it.
 const LEADERLESS_MAX: Duration = Duration::from_secs(6);
 
 /// Streams one rollout's events to one gRPC client.
@@ -644,8 +672,9 @@ impl Watcher {
     async fn send_new(&mut self) -> Result<bool, Status> {
         // The state is read first: it may know fewer events than are read then, never more.
         let state = self.ctx.store.state();
-        let last = state.rollouts.get(&self.rollout).map(|r| (r.last_seq, r.state.is_final()));
+        let progress = state.rollouts.get(&self.rollout).map(|r| (r.last_seq, r.state.is_final()));
         drop(state);
+
         loop {
             let store = self.ctx.store.as_ref();
             let events = self
@@ -664,8 +693,9 @@ impl Watcher {
                 self.next = seq.next();
             }
         }
-        Ok(match last {
-            Some((last, ended)) => !ended || self.next <= last,
+
+        Ok(match progress {
+            Some((last_seq, has_ended)) => !has_ended || self.next <= last_seq,
             // The rollout was evicted meanwhile, with its events: it had ended long ago.
             None => false,
         })
@@ -679,8 +709,8 @@ async fn wait_until_leaderless(ctx: &CoordinatorContext) {
         if leadership.wait_for(|l| l.leader.is_none()).await.is_err() {
             return;
         }
-        let led = leadership.wait_for(|l| l.leader.is_some());
-        if !matches!(tokio::time::timeout(LEADERLESS_MAX, led).await, Ok(Ok(_))) {
+        let leader_known = leadership.wait_for(|l| l.leader.is_some());
+        if !matches!(tokio::time::timeout(LEADERLESS_MAX, leader_known).await, Ok(Ok(_))) {
             return;
         }
     }

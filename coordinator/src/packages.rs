@@ -51,8 +51,8 @@ use crate::{
     raft::Member,
 };
 
-/// The timeout for fetching a missing chunk from another coordinator. The host agent waits 30 s, and there may be two
-/// to ask.
+/// The timeout for fetching a missing chunk from another coordinator. The host agent waits 30 s,
+/// and there may be two to ask.
 const HELP_MAX: Duration = Duration::from_secs(10);
 
 /// The `Packages` service of this coordinator.
@@ -60,7 +60,7 @@ const HELP_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct PackageService {
     ctx: Arc<CoordinatorContext>,
     /// The coordinator that last supplied a missing chunk: it is asked first.
-    helped: Arc<AtomicU64>,
+    last_supplier: Arc<AtomicU64>,
 }
 
 fn error_status(error: &Error) -> Status {
@@ -81,54 +81,55 @@ fn require_package(package: Option<PackageFile>) -> Result<PackageFile, Status> 
 
 impl PackageService {
     pub(crate) fn new(ctx: Arc<CoordinatorContext>) -> Self {
-        Self { ctx, helped: Arc::default() }
+        Self { ctx, last_supplier: Arc::default() }
     }
 
-    /// Refuses a different package of the same name, which must be removed first, so that a name is unambiguous.
-    /// Returns whether this very package was already added.
+    /// Refuses a different package of the same name, which must be removed first, so that a name is
+    /// unambiguous. Returns whether this very package was already added.
     fn check_name_conflict(&self, package: &PackageFile) -> Result<bool, Status> {
         let state = self.ctx.store.state();
-        let Some(known) = state.packages.get(&package.file) else { return Ok(false) };
-        if known.sha256 == package.sha256 {
+        let Some(existing) = state.packages.get(&package.file) else { return Ok(false) };
+        if existing.sha256 == package.sha256 {
             return Ok(true);
         }
         let why = format!(
             "another `{0}` was added before, with SHA-256 {1}: `grayfin package remove {0}` first",
-            package.file, known.sha256
+            package.file, existing.sha256
         );
         Err(auth::status_with(Code::PackageDiffers, tonic::Code::FailedPrecondition, &why))
     }
 
     async fn propose_change(
         &self,
-        with: &str,
+        certificate: &str,
         request: PackageRequest,
     ) -> Result<ControlAnswer, Status> {
         tracing::info!(file = request.file, by = request.by, what = ?request.what, "operator's request");
-        let applied = self.ctx.store.propose_signed(with, Cmd::Package(request)).await;
-        applied.map(control_answer).map_err(|e| auth::refusal_status(&e))
+        let result = self.ctx.store.propose_signed(certificate, Cmd::Package(request)).await;
+        result.map(control_answer).map_err(|e| auth::refusal_status(&e))
     }
 
     /// Adds how much of each package each coordinator has.
     async fn add_coordinator_copies(&self, lines: &mut [PackageLine]) {
-        let own = self.ctx.store.id();
-        let mut asked = JoinSet::new();
+        let local_id = self.ctx.store.id();
+        let mut tasks = JoinSet::new();
         for member in self.ctx.store.members() {
-            let here = (member.id == own).then(|| self.held());
+            let local_inventory = (member.id == local_id).then(|| self.held());
             let ctx = Arc::clone(&self.ctx);
-            asked.spawn(async move {
-                let held = match here {
-                    Some(held) => Ok(held),
+            tasks.spawn(async move {
+                let inventory = match local_inventory {
+                    Some(inventory) => Ok(inventory),
                     None => query_peer_packages(&ctx, &member).await,
                 };
-                (member.id, held)
+                (member.id, inventory)
             });
         }
-        let mut answers = asked.join_all().await;
-        answers.sort_by_key(|(id, _)| *id);
-        for (id, held) in &answers {
+
+        let mut inventories = tasks.join_all().await;
+        inventories.sort_by_key(|(id, _)| *id);
+        for (id, inventory) in &inventories {
             for line in &mut *lines {
-                let copy = coordinator_copy(*id, held.as_ref(), line);
+                let copy = coordinator_copy(*id, inventory.as_ref(), line);
                 line.coordinators.push(copy);
             }
         }
@@ -136,50 +137,54 @@ impl PackageService {
 
     fn held(&self) -> PackagesHeld {
         let state = self.ctx.store.state();
-        let held = state.packages.iter().map(|(file, added)| {
-            let package = to_package_file(file, added);
+        let packages = state.packages.iter().map(|(file, record)| {
+            let package = to_package_file(file, record);
             let received = self.ctx.package_store.received_bytes(&package);
             let why = self.ctx.package_store.fetch_error(&package);
             PackageHeld { package: Some(package), received, why }
         });
-        PackagesHeld { packages: held.collect() }
+        PackagesHeld { packages: packages.collect() }
     }
 
-    /// Proxies a chunk from another coordinator to a host agent. The leader may lack the disk space for a package, or
-    /// have lost it, and host agents know no other coordinator.
+    /// Proxies a chunk from another coordinator to a host agent. The leader may lack the disk space
+    /// for a package, or have lost it, and host agents know no other coordinator.
     async fn proxy_chunk(
         &self,
         package: PackageFile,
         offset: u64,
     ) -> Result<Response<PackagePiece>, Status> {
-        // This costs more than a local read, even if nobody has the package, so it is rate-limited too.
-        let piece = chunk_size_for(self.ctx.store.state().hosts.len());
-        match self.ctx.package_store.reserve_bandwidth(Instant::now(), piece) {
-            Ok(line) => tokio::time::sleep(line).await,
-            Err(line) => return Ok(retry_after(line)),
+        // This costs more than a local read, even if nobody has the package, so it is rate-limited
+        // too.
+        let chunk_size = chunk_size_for(self.ctx.store.state().hosts.len());
+        match self.ctx.package_store.reserve_bandwidth(Instant::now(), chunk_size) {
+            Ok(delay) => tokio::time::sleep(delay).await,
+            Err(delay) => return Ok(retry_after(delay)),
         }
-        let missing = error_status(&Error::Missing(package.file.clone()));
-        let asked = PackageGet { package: Some(package), offset };
-        let (own, first) = (self.ctx.store.id(), self.helped.load(Ordering::Relaxed));
-        let mut others = self.ctx.store.members();
-        others.retain(|member| member.id != own);
-        others.sort_by_key(|member| member.id != first);
-        for member in others {
+
+        let not_found = error_status(&Error::Missing(package.file.clone()));
+        let request = PackageGet { package: Some(package), offset };
+        let local_id = self.ctx.store.id();
+        let preferred = self.last_supplier.load(Ordering::Relaxed);
+        let mut peers = self.ctx.store.members();
+        peers.retain(|member| member.id != local_id);
+        peers.sort_by_key(|member| member.id != preferred);
+
+        for member in peers {
             let Ok(channel) = channel_to(&self.ctx, &member.address) else { continue };
             let mut client = PackagesClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
-            let answer = tokio::time::timeout(HELP_MAX, client.get(asked.clone())).await;
-            if let Ok(Ok(piece)) = answer {
-                self.helped.store(member.id, Ordering::Relaxed);
+            let result = tokio::time::timeout(HELP_MAX, client.get(request.clone())).await;
+            if let Ok(Ok(piece)) = result {
+                self.last_supplier.store(member.id, Ordering::Relaxed);
                 return Ok(Response::new(piece.into_inner()));
             }
         }
-        Err(missing)
+        Err(not_found)
     }
 }
 
 /// Tells the caller to retry after this delay: others are served first.
-fn retry_after(line: Duration) -> Response<PackagePiece> {
-    let again_ms = u32::try_from(millis(line)).unwrap_or(u32::MAX);
+fn retry_after(delay: Duration) -> Response<PackagePiece> {
+    let again_ms = u32::try_from(millis(delay)).unwrap_or(u32::MAX);
     Response::new(PackagePiece { data: Vec::new(), again_ms })
 }
 
@@ -191,8 +196,8 @@ async fn query_peer_packages(
     let channel = channel_to(ctx, &member.address)?;
     let call = async move { PackagesClient::new(channel).held(Empty {}).await };
     match tokio::time::timeout(READ_MAX / 2, call).await {
-        Ok(answer) => {
-            answer.map(Response::into_inner).map_err(|refused| auth::describe_status(&refused))
+        Ok(result) => {
+            result.map(Response::into_inner).map_err(|status| auth::describe_status(&status))
         }
         Err(_) => Err("it does not answer".to_owned()),
     }
@@ -200,91 +205,97 @@ async fn query_peer_packages(
 
 fn coordinator_copy(
     id: u64,
-    held: Result<&PackagesHeld, &String>,
+    inventory: Result<&PackagesHeld, &String>,
     line: &PackageLine,
 ) -> CoordinatorCopy {
-    let held = match held {
-        Ok(held) => held,
+    let inventory = match inventory {
+        Ok(inventory) => inventory,
         Err(why) => return CoordinatorCopy { id, bytes: None, why: why.clone() },
     };
-    let is_it = |one: &&PackageHeld| {
-        one.package.as_ref().is_some_and(|it| it.file == line.file && it.sha256 == line.sha256)
+    let is_same_package = |entry: &&PackageHeld| {
+        entry.package.as_ref().is_some_and(|it| it.file == line.file && it.sha256 == line.sha256)
     };
     // A coordinator that does not know the package yet has 0 bytes of it.
-    let found = held.packages.iter().find(is_it);
-    let why = found.map(|one| one.why.clone()).unwrap_or_default();
-    CoordinatorCopy { id, bytes: Some(found.map_or(0, |one| one.received)), why }
+    let entry = inventory.packages.iter().find(is_same_package);
+    let why = entry.map(|it| it.why.clone()).unwrap_or_default();
+    CoordinatorCopy { id, bytes: Some(entry.map_or(0, |it| it.received)), why }
 }
 
 #[tonic::async_trait]
 impl Packages for PackageService {
     async fn put(&self, request: Request<PackagePut>) -> Result<Response<PackageReceived>, Status> {
-        // Every operator call is logged; for an upload, logging the offset query before its chunks is enough.
-        let goes_on = !request.get_ref().data.is_empty()
+        // Every operator call is logged; for an upload, logging the offset query before its chunks
+        // is enough.
+        let is_continuation = !request.get_ref().data.is_empty()
             && matches!(certificates::peer_identity(&request), Ok(Identity::Operator(_)));
-        if !goes_on {
+        if !is_continuation {
             auth::require_operator(&request)?;
         }
-        if !goes_on || !self.ctx.is_driving() {
+        if !is_continuation || !self.ctx.is_driving() {
             require_leader(&self.ctx).await?;
         }
+
         let PackagePut { package, offset, data } = request.into_inner();
         let package = require_package(package)?;
         let added = self.check_name_conflict(&package)?;
-        let put =
-            with_store_blocking(&self.ctx.package_store, &package, move |package_store, it| {
-                package_store.write_chunk(it, offset, &data)
-            });
-        let bytes = put.await.map_err(|e| error_status(&e))?;
+        let write = with_store_blocking(
+            &self.ctx.package_store,
+            &package,
+            move |package_store, package| package_store.write_chunk(package, offset, &data),
+        );
+        let bytes = write.await.map_err(|e| error_status(&e))?;
         let added = added && self.ctx.package_store.contains(&package);
         Ok(Response::new(PackageReceived { bytes, added }))
     }
 
     async fn add(&self, request: Request<PackageWish>) -> Result<Response<ControlAnswer>, Status> {
-        let by = auth::require_operator(&request)?;
+        let operator = auth::require_operator(&request)?;
         let PackageWish { request_id, package, reason } = request.into_inner();
         check_request_id(&request_id)?;
         check_reason(&reason)?;
         require_leader(&self.ctx).await?;
+
         let package = require_package(package)?;
         self.check_name_conflict(&package)?;
         let package_store = &self.ctx.package_store;
         with_store_blocking(package_store, &package, |package_store, it| package_store.verify(it))
             .await
             .map_err(|e| error_status(&e))?;
+
         let PackageFile { file, sha256, bytes } = package.clone();
-        let what = PackageAction::Add { sha256, bytes };
-        let answer = self
+        let action = PackageAction::Add { sha256, bytes };
+        let response = self
             .propose_change(
-                &by.certificate,
-                PackageRequest { request_id, file, what, reason, by: by.name },
+                &operator.certificate,
+                PackageRequest { request_id, file, what: action, reason, by: operator.name },
             )
             .await?;
-        if answer.accepted {
+
+        if response.accepted {
             // If this coordinator crashes here, it completes the rename at its next start.
-            with_store_blocking(package_store, &package, |package_store, it| {
-                package_store.commit(it)
+            with_store_blocking(package_store, &package, |package_store, package| {
+                package_store.commit(package)
             })
             .await
             .map_err(|e| error_status(&e))?;
         }
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
     async fn remove(
         &self,
         request: Request<PackageWish>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        let by = auth::require_operator(&request)?;
+        let operator = auth::require_operator(&request)?;
         let PackageWish { request_id, package, reason } = request.into_inner();
         check_request_id(&request_id)?;
         check_reason(&reason)?;
         require_leader(&self.ctx).await?;
         let file = require_package(package)?.file;
-        let what = PackageAction::Remove;
+        let action = PackageAction::Remove;
         self.propose_change(
-            &by.certificate,
-            PackageRequest { request_id, file, what, reason, by: by.name },
+            &operator.certificate,
+            PackageRequest { request_id, file, what: action, reason, by: operator.name },
         )
         .await
         .map(Response::new)
@@ -294,17 +305,18 @@ impl Packages for PackageService {
         auth::require_viewer(&request)?;
         require_leader(&self.ctx).await?;
         let state = self.ctx.store.state();
-        let mut all = self.ctx.view.read(|view| package_lines(&state, view));
+        let mut lines = self.ctx.view.read(|view| package_lines(&state, view));
         drop(state);
-        self.add_coordinator_copies(&mut all).await;
-        Ok(Response::new(documents::to_document(&all)))
+        self.add_coordinator_copies(&mut lines).await;
+        Ok(Response::new(documents::to_document(&lines)))
     }
 
     async fn get(&self, request: Request<PackageGet>) -> Result<Response<PackagePiece>, Status> {
         let state = self.ctx.store.state();
         auth::authorize_fetch(&request, &state)?;
-        let most = chunk_size_for(state.hosts.len());
+        let chunk_size = chunk_size_for(state.hosts.len());
         drop(state);
+
         // Proxy only for host agents: coordinators ask each other directly.
         let is_host =
             matches!(certificates::peer_identity(&request), Ok(Identity::HostAgent { .. }));
@@ -312,23 +324,25 @@ impl Packages for PackageService {
         let package = require_package(package)?;
         let package_store = &self.ctx.package_store;
         // Thousands of hosts may keep retrying: read nothing for a caller that is throttled.
-        if let Err(line) = package_store.reserve_bandwidth(Instant::now(), 0) {
-            return Ok(retry_after(line));
+        if let Err(delay) = package_store.reserve_bandwidth(Instant::now(), 0) {
+            return Ok(retry_after(delay));
         }
-        let read = with_store_blocking(package_store, &package, move |package_store, it| {
-            package_store.read_chunk(it, offset, most)
+
+        let result = with_store_blocking(package_store, &package, move |package_store, package| {
+            package_store.read_chunk(package, offset, chunk_size)
         })
         .await;
-        if is_host && matches!(read, Err(Error::Missing(_))) {
+        if is_host && matches!(result, Err(Error::Missing(_))) {
             return self.proxy_chunk(package, offset).await;
         }
-        let data = read.map_err(|e| error_status(&e))?;
+        let data = result.map_err(|e| error_status(&e))?;
+
         match package_store.reserve_bandwidth(Instant::now(), data.len()) {
-            Ok(line) => {
-                tokio::time::sleep(line).await;
+            Ok(delay) => {
+                tokio::time::sleep(delay).await;
                 Ok(Response::new(PackagePiece { data, again_ms: 0 }))
             }
-            Err(line) => Ok(retry_after(line)),
+            Err(delay) => Ok(retry_after(delay)),
         }
     }
 
@@ -347,8 +361,8 @@ impl Packages for PackageService {
         if !self.ctx.is_driving() {
             require_leader(&self.ctx).await?;
         }
-        let counted = slot_of(&request);
-        let stream = spawn_sync_stream(&self.ctx, host, request.into_inner(), counted);
+        let slot = slot_of(&request);
+        let stream = spawn_sync_stream(&self.ctx, host, request.into_inner(), slot);
         Ok(Response::new(stream))
     }
 }
@@ -359,7 +373,8 @@ const QUEUE: usize = 2;
 /// The longest poll interval in a small fleet. What a host needs changes with its facts.
 const LOOK_MAX: Duration = Duration::from_secs(2);
 
-/// The poll interval grows by this per host, so that thousands of hosts cost no more time than hundreds.
+/// The poll interval grows by this per host, so that thousands of hosts cost no more time than
+/// hundreds.
 const LOOK_EACH: Duration = Duration::from_millis(3);
 
 /// The maximum number of packages in a host agent's report.
@@ -368,26 +383,27 @@ const SAID_MAX: usize = 1_000;
 /// Streams are numbered: one that a host agent has abandoned may end after its next one has begun.
 static STREAMS: AtomicU64 = AtomicU64::new(1);
 
-/// Starts the bidirectional package stream with a host agent. It holds the slot `counted` until it ends.
+/// Starts the bidirectional package stream with a host agent. It holds the slot `slot` until it
+/// ends.
 fn spawn_sync_stream(
     ctx: &Arc<CoordinatorContext>,
     host: HostId,
-    said: Streaming<Document>,
-    counted: Option<Arc<CallSlot>>,
+    incoming: Streaming<Document>,
+    slot: Option<Arc<CallSlot>>,
 ) -> ReceiverStream<Result<PackagesWanted, Status>> {
     let (out, stream) = mpsc::channel(QUEUE);
     let ctx = Arc::clone(ctx);
     tokio::spawn(async move {
-        let number = STREAMS.fetch_add(1, Ordering::Relaxed);
-        ctx.view.update_silently(|view| view.packages.record_report(&host, number, Vec::new()));
-        let end = tokio::select! {
+        let stream_id = STREAMS.fetch_add(1, Ordering::Relaxed);
+        ctx.view.update_silently(|view| view.packages.record_report(&host, stream_id, Vec::new()));
+        let status = tokio::select! {
             () = ctx.stopped() => Status::unavailable("the coordinator stops"),
-            end = run_sync_stream(&ctx, &host, number, said, &out) => end,
+            end = run_sync_stream(&ctx, &host, stream_id, incoming, &out) => end,
         };
-        ctx.view.update_silently(|view| view.packages.on_stream_ended(&host, number));
+        ctx.view.update_silently(|view| view.packages.on_stream_ended(&host, stream_id));
         // The host agent may be gone already.
-        drop(out.try_send(Err(end)));
-        drop(counted);
+        drop(out.try_send(Err(status)));
+        drop(slot);
     });
     ReceiverStream::new(stream)
 }
@@ -395,32 +411,33 @@ fn spawn_sync_stream(
 async fn run_sync_stream(
     ctx: &CoordinatorContext,
     host: &HostId,
-    number: u64,
-    mut said: Streaming<Document>,
+    stream_id: u64,
+    mut incoming: Streaming<Document>,
     out: &mpsc::Sender<Result<PackagesWanted, Status>>,
 ) -> Status {
     let hosts = u32::try_from(ctx.store.state().hosts.len()).unwrap_or(u32::MAX);
-    let each = ctx.config.look_interval.min(LOOK_MAX);
-    let mut look = interval(each.max(LOOK_EACH.saturating_mul(hosts)));
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut told = None;
+    let period = ctx.config.look_interval.min(LOOK_MAX);
+    let mut ticker = interval(period.max(LOOK_EACH.saturating_mul(hosts)));
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
+    let mut last_sent = None;
     loop {
         tokio::select! {
-            _ = look.tick() => {
+            _ = ticker.tick() => {
                 if !ctx.is_driving() {
                     return ctx.redirect_to_leader();
                 }
                 let now = wanted_packages(ctx, host);
-                if told.as_ref() != Some(&now) {
+                if last_sent.as_ref() != Some(&now) {
                     if out.send(Ok(now.clone())).await.is_err() {
                         return Status::cancelled("the host agent is gone");
                     }
-                    told = Some(now);
+                    last_sent = Some(now);
                 }
             }
-            message = said.message() => match message {
+            message = incoming.message() => match message {
                 Ok(Some(message)) => match parse_transfers(&message) {
-                    Ok(all) => ctx.view.update_silently(|view| view.packages.record_report(host, number, all)),
+                    Ok(all) => ctx.view.update_silently(|view| view.packages.record_report(host, stream_id, all)),
                     Err(why) => return Status::invalid_argument(why),
                 },
                 Ok(None) => return Status::cancelled("the host agent closed the stream"),
@@ -431,24 +448,24 @@ async fn run_sync_stream(
 }
 
 fn parse_transfers(message: &Document) -> Result<Vec<PackageTransfer>, String> {
-    let all: Vec<PackageTransfer> = documents::read("PackageArrival list", Some(message))
+    let transfers: Vec<PackageTransfer> = documents::read("PackageArrival list", Some(message))
         .map_err(|e| format!("GF0703: {e}"))?;
-    if all.len() > SAID_MAX {
+    if transfers.len() > SAID_MAX {
         return Err(format!("GF0703: more than {SAID_MAX} packages"));
     }
-    Ok(all)
+    Ok(transfers)
 }
 
 fn wanted_packages(ctx: &CoordinatorContext, host: &HostId) -> PackagesWanted {
     let state = ctx.store.state();
-    let offered = ctx.view.read(|view| offers_for(&state, view, host));
-    let one = |it: grayfin_coordinator_core::packages::PackageOffer| PackageWanted {
-        free_floor_bytes: ctx.config.policy(&it.cluster).free_floor_bytes,
-        cluster: it.cluster.to_string(),
-        package: Some(to_package_file(&it.file, &it.package)),
-        needed: it.needed,
+    let offers = ctx.view.read(|view| offers_for(&state, view, host));
+    let to_proto = |offer: grayfin_coordinator_core::packages::PackageOffer| PackageWanted {
+        free_floor_bytes: ctx.config.policy(&offer.cluster).free_floor_bytes,
+        cluster: offer.cluster.to_string(),
+        package: Some(to_package_file(&offer.file, &offer.package)),
+        needed: offer.needed,
     };
-    PackagesWanted { packages: offered.into_iter().map(one).collect() }
+    PackagesWanted { packages: offers.into_iter().map(to_proto).collect() }
 }
 
 /// The timeout for one chunk; its sender may throttle it.
@@ -473,30 +490,33 @@ pub async fn replicate_packages(ctx: Arc<CoordinatorContext>) {
 
 async fn replication_loop(ctx: &Arc<CoordinatorContext>) {
     let mut changes = ctx.store.changes();
-    let (mut before, mut fetches) = (BTreeMap::new(), Fetches::default());
+    let mut previous = BTreeMap::new();
+    let mut fetches = Fetches::default();
     loop {
-        let now = ctx.store.state().packages.clone();
-        fetches.retain(|file| now.get(file) == before.get(file));
+        let current = ctx.store.state().packages.clone();
+        fetches.retain(|file| current.get(file) == previous.get(file));
         let package_store = Arc::clone(&ctx.package_store);
-        let (old, new) = (before, now.clone());
+        let (old, new) = (previous, current.clone());
         let removed = tokio::task::spawn_blocking(move || package_store.clean_up(&old, &new)).await;
         for file in removed.unwrap_or_default() {
             tracing::info!(file, "an old package was removed");
         }
-        for (file, added) in &now {
-            let package = to_package_file(file, added);
+
+        for (file, record) in &current {
+            let package = to_package_file(file, record);
             if !ctx.package_store.contains(&package) {
                 let ctx = Arc::clone(ctx);
                 fetches.ensure_running(file, async move {
-                    let fetched = fetch_from_peers(&ctx, &package).await;
-                    ctx.package_store.set_fetch_error(&package.file, fetched.err());
+                    let result = fetch_from_peers(&ctx, &package).await;
+                    ctx.package_store.set_fetch_error(&package.file, result.err());
                 });
             }
         }
+
         // Every command wakes this, but few concern packages.
-        let other = changes.wait_for(|_| ctx.store.state().packages != now);
-        drop(tokio::time::timeout(AGAIN, other).await);
-        before = now;
+        let packages_changed = changes.wait_for(|_| ctx.store.state().packages != current);
+        drop(tokio::time::timeout(AGAIN, packages_changed).await);
+        previous = current;
     }
 }
 
@@ -507,21 +527,21 @@ struct Fetches(BTreeMap<String, JoinSet<()>>);
 impl Fetches {
     /// Spawns a fetch, unless one is running for that file.
     fn ensure_running(&mut self, file: &str, fetch: impl Future<Output = ()> + Send + 'static) {
-        let work = self.0.entry(file.to_owned()).or_default();
-        if work.try_join_next().is_some() || work.is_empty() {
-            work.spawn(fetch);
+        let tasks = self.0.entry(file.to_owned()).or_default();
+        if tasks.try_join_next().is_some() || tasks.is_empty() {
+            tasks.spawn(fetch);
         }
     }
 
     /// Aborts the fetches of all other files.
-    fn retain(&mut self, wanted: impl Fn(&str) -> bool) {
-        self.0.retain(|file, _| wanted(file));
+    fn retain(&mut self, should_keep: impl Fn(&str) -> bool) {
+        self.0.retain(|file, _| should_keep(file));
     }
 }
 
 /// Converts a package record to its wire form.
-fn to_package_file(file: &str, added: &PackageRecord) -> PackageFile {
-    PackageFile { file: file.to_owned(), sha256: added.sha256.clone(), bytes: added.bytes }
+fn to_package_file(file: &str, record: &PackageRecord) -> PackageFile {
+    PackageFile { file: file.to_owned(), sha256: record.sha256.clone(), bytes: record.bytes }
 }
 
 async fn fetch_from_peers(ctx: &CoordinatorContext, package: &PackageFile) -> Result<(), String> {
@@ -529,33 +549,36 @@ async fn fetch_from_peers(ctx: &CoordinatorContext, package: &PackageFile) -> Re
     if verify_and_commit(&ctx.package_store, package).await.is_ok() {
         return Ok(());
     }
-    let own = ctx.store.id();
-    let mut whys = Vec::new();
-    for member in ctx.store.members().into_iter().filter(|member| member.id != own) {
-        let fetched = match channel_to(ctx, &member.address) {
+
+    let local_id = ctx.store.id();
+    let mut errors = Vec::new();
+    for member in ctx.store.members().into_iter().filter(|member| member.id != local_id) {
+        let result = match channel_to(ctx, &member.address) {
             Ok(channel) => {
                 with_fetch_timeout(fetch_from_peer(&ctx.package_store, package, channel)).await
             }
             Err(why) => Err(PeerFetchError::There(why)),
         };
-        match fetched {
+        match result {
             Ok(()) => {
                 verify_and_commit(&ctx.package_store, package).await.map_err(|e| e.describe())?;
-                let (file, bytes) = (&package.file, package.bytes);
+                let file = &package.file;
+                let bytes = package.bytes;
                 tracing::info!(file, bytes, from = member.id, "a package has arrived");
                 return Ok(());
             }
             Err(PeerFetchError::Here(error)) => return Err(error.describe()),
             Err(PeerFetchError::Missing) => {}
             Err(PeerFetchError::There(why)) => {
-                whys.push(format!("coordinator {}: {why}", member.id));
+                errors.push(format!("coordinator {}: {why}", member.id));
             }
         }
     }
-    if whys.is_empty() {
-        whys.push("no coordinator has it: `grayfin package add` it again".to_owned());
+
+    if errors.is_empty() {
+        errors.push("no coordinator has it: `grayfin package add` it again".to_owned());
     }
-    Err(whys.join("; "))
+    Err(errors.join("; "))
 }
 
 /// Creates a channel to another coordinator. A peer with a revoked certificate is rejected.
@@ -569,8 +592,8 @@ async fn verify_and_commit(
     package_store: &Arc<PackageStore>,
     package: &PackageFile,
 ) -> Result<(), Error> {
-    with_store_blocking(package_store, package, |package_store, it| {
-        package_store.verify(it).and_then(|()| package_store.commit(it))
+    with_store_blocking(package_store, package, |package_store, package| {
+        package_store.verify(package).and_then(|()| package_store.commit(package))
     })
     .await
 }
@@ -586,20 +609,20 @@ enum PeerFetchError {
 }
 
 impl From<Status> for PeerFetchError {
-    fn from(refused: Status) -> Self {
-        if refused.code() == tonic::Code::NotFound {
+    fn from(status: Status) -> Self {
+        if status.code() == tonic::Code::NotFound {
             return Self::Missing;
         }
-        Self::There(auth::describe_status(&refused))
+        Self::There(auth::describe_status(&status))
     }
 }
 
 async fn with_fetch_timeout(
     fetch: impl Future<Output = Result<(), PeerFetchError>>,
 ) -> Result<(), PeerFetchError> {
-    let late =
+    let timeout_error =
         |_| PeerFetchError::There("it sends too slowly; the rest is fetched later".to_owned());
-    tokio::time::timeout(FETCH_MAX, fetch).await.map_err(late)?
+    tokio::time::timeout(FETCH_MAX, fetch).await.map_err(timeout_error)?
 }
 
 async fn fetch_from_peer(
@@ -608,25 +631,27 @@ async fn fetch_from_peer(
     channel: Channel,
 ) -> Result<(), PeerFetchError> {
     let mut client = PackagesClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
-    let mut have = with_store_blocking(package_store, package, |package_store, it| {
-        package_store.write_chunk(it, 0, &[])
+    let mut received = with_store_blocking(package_store, package, |package_store, package| {
+        package_store.write_chunk(package, 0, &[])
     })
     .await;
     loop {
-        let offset = have.map_err(PeerFetchError::Here)?;
+        let offset = received.map_err(PeerFetchError::Here)?;
         if offset == package.bytes {
             return Ok(());
         }
-        let asked = PackageGet { package: Some(package.clone()), offset };
-        let answer = tokio::time::timeout(PIECE_MAX, client.get(asked)).await;
-        let piece = answer.map_err(|_| PeerFetchError::There("no answer in time".to_owned()))?;
+
+        let request = PackageGet { package: Some(package.clone()), offset };
+        let result = tokio::time::timeout(PIECE_MAX, client.get(request)).await;
+        let piece = result.map_err(|_| PeerFetchError::There("no answer in time".to_owned()))?;
         let piece = piece?.into_inner();
         if piece.data.is_empty() {
-            let again = Duration::from_millis(piece.again_ms.into());
-            tokio::time::sleep(again.clamp(AGAIN_MIN, PIECE_MAX)).await;
+            let delay = Duration::from_millis(piece.again_ms.into());
+            tokio::time::sleep(delay.clamp(AGAIN_MIN, PIECE_MAX)).await;
         }
-        have = with_store_blocking(package_store, package, move |package_store, it| {
-            package_store.write_chunk(it, offset, &piece.data)
+
+        received = with_store_blocking(package_store, package, move |package_store, package| {
+            package_store.write_chunk(package, offset, &piece.data)
         })
         .await;
     }
@@ -638,9 +663,10 @@ async fn with_store_blocking<T: Send + 'static>(
     package: &PackageFile,
     work: impl FnOnce(&PackageStore, &PackageFile) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    let (package_store, package) = (Arc::clone(package_store), package.clone());
-    let done = tokio::task::spawn_blocking(move || work(&package_store, &package)).await;
-    done.unwrap_or_else(|e| Err(Error::Bad(format!("the work broke off: {e}"))))
+    let package_store = Arc::clone(package_store);
+    let package = package.clone();
+    let result = tokio::task::spawn_blocking(move || work(&package_store, &package)).await;
+    result.unwrap_or_else(|e| Err(Error::Bad(format!("the work broke off: {e}"))))
 }
 
 #[cfg(test)]

@@ -26,14 +26,15 @@ use crate::{
     raft::{monotonic_ms, sha256_hex},
 };
 
-/// The longest wait for fresh facts. Hashing and inflating a package of 1 GiB takes some 10 s the first time; whatever
-/// is still missing then is reported as unknown.
+/// The longest wait for fresh facts. Hashing and inflating a package of 1 GiB takes some 10 s the
+/// first time; whatever is still missing then is reported as unknown.
 const LOOK_MAX: Duration = Duration::from_secs(45);
 
 /// How long deep probes continue after the response: a start often follows.
 const STAYS_WANTED_MS: u64 = 30_000;
 
-/// On the wire, a probe is deep only if it names a package's version. No package has this one, and no plan sees it.
+/// On the wire, a probe is deep only if it names a package's version. No package has this one, and
+/// no plan sees it.
 const NO_PACKAGE: &str = "1.00.0";
 
 /// Builds a plan, or reports what blocks it.
@@ -53,17 +54,21 @@ pub(crate) async fn plan(
     if let Some(time) = &mut request.schedule.not_before {
         time.text = format_start_time(time.at_ms)?;
     }
+
     require_leader(ctx).await?;
     probe_for(ctx, &request).await;
     // Probing took a while: leadership may be lost, and the state may have changed.
     require_leader(ctx).await?;
+
     let state = ctx.store.state();
     let policy = ctx.config.policy(&request.cluster).clone();
     let view = ctx.view.read(|view| view.for_plan(&state, &request.cluster));
-    // A cluster may have a hundred hosts and tens of thousands of chunk placements, so plan on a blocking thread.
-    let judge = move || plan::build(&state, &view, &request, &policy, &sha256_hex, monotonic_ms());
-    let judged = tokio::task::spawn_blocking(judge).await;
-    judged.map_err(|e| Status::internal(format!("{}: a plan was not made: {e}", Code::Internal)))
+    // A cluster may have a hundred hosts and tens of thousands of chunk placements, so plan on a
+    // blocking thread.
+    let build_plan =
+        move || plan::build(&state, &view, &request, &policy, &sha256_hex, monotonic_ms());
+    let result = tokio::task::spawn_blocking(build_plan).await;
+    result.map_err(|e| Status::internal(format!("{}: a plan was not made: {e}", Code::Internal)))
 }
 
 /// Probes what the plan of a request needs. An invalid version is refused without that.
@@ -74,11 +79,12 @@ async fn probe_for(ctx: &CoordinatorContext, request: &PlanRequest) {
         RolloutKind::Restart => NO_PACKAGE.parse().ok(),
         RolloutKind::Upgrade | RolloutKind::Rollback | RolloutKind::Turn => {
             // Before an abort, a host may not count as failed yet.
-            let whole = PlanRequest { repair: Vec::new(), ..request.clone() };
-            ctx.view.read(|view| plan::resolve_target(&state, view, &whole)).ok()
+            let full_request = PlanRequest { repair: Vec::new(), ..request.clone() };
+            ctx.view.read(|view| plan::resolve_target(&state, view, &full_request)).ok()
         }
     };
     let Some(target) = target else { return };
+
     // Probe the request's own cluster last: the plan is built from its facts.
     for cluster in state.colocated_clusters(&request.cluster, request.turn.as_ref()) {
         deep_probe(ctx, cluster, request, &target).await;
@@ -118,18 +124,20 @@ pub(crate) async fn ways_out(
             ctx.view.read(|view| ways_out::find(&state, view, &request, monotonic_ms())),
         )
     };
-    let found = find().await?;
-    let way = found.iter().flat_map(|it| &it.ways).find(|way| Some(way.kind) == request.probe);
-    let probed = match way.map(|way| way.steps.last()) {
+
+    let ways = find().await?;
+    let way = ways.iter().flat_map(|it| &it.ways).find(|way| Some(way.kind) == request.probe);
+    let probe_request = match way.map(|way| way.steps.last()) {
         Some(Some(WayStep::Start(start))) => (**start).clone(),
         // The facts may be from before an abort.
-        None if request.probe.is_some() && found.is_some() => PlanRequest {
+        None if request.probe.is_some() && ways.is_some() => PlanRequest {
             restart: Some(Vec::new()),
             ..PlanRequest::new(request.cluster.clone(), "")
         },
-        Some(_) | None => return Ok(found),
+        Some(_) | None => return Ok(ways),
     };
-    probe_for(ctx, &PlanRequest { by, ..probed }).await;
+
+    probe_for(ctx, &PlanRequest { by, ..probe_request }).await;
     find().await
 }
 
@@ -145,12 +153,13 @@ pub(crate) async fn preflight(
 ) -> Result<PlanResponse, Status> {
     let deadline_ms = monotonic_ms() + PREFLIGHT_MAX_MS;
     let mut response = plan(ctx, request, by).await?;
+
     if let Some(input) = response.plan.as_ref().and_then(site_check::for_preflight)
         && let Some(config) = ctx.config.check(&input.cluster)
     {
-        let left = Duration::from_millis(deadline_ms.saturating_sub(monotonic_ms()));
+        let remaining = Duration::from_millis(deadline_ms.saturating_sub(monotonic_ms()));
         let result = if is_operator {
-            tokio::time::timeout(left, crate::site_check::run_once(config, &input))
+            tokio::time::timeout(remaining, crate::site_check::run_once(config, &input))
                 .await
                 .map_err(|_| "not tried to its end, because a plan cannot wait that long")
         } else {
@@ -161,6 +170,7 @@ pub(crate) async fn preflight(
             site_check::preflight_finding(&input.cluster, result.as_ref().map_err(|why| *why)),
         );
     }
+
     if let Some(finding) = unknown_sections(ctx) {
         plan::add_finding(&mut response, finding);
     }
@@ -173,7 +183,8 @@ fn unknown_sections(ctx: &CoordinatorContext) -> Option<Finding> {
     let unknown = ctx.config.policies.keys().filter(|name| !clusters.contains(name));
     let sections = Vec::from_iter(unknown.map(|name| format!("[cluster.{name}]"))).join(", ");
     let note = format!(
-        "`{sections}` in coordinator.toml matches no cluster, and has no effect; `grayfin hosts` shows their names"
+        "`{sections}` in coordinator.toml matches no cluster, and has no effect; `grayfin hosts` \
+         shows their names"
     );
     (!sections.is_empty()).then(|| Finding {
         gate: CONFIGURATION.to_owned(),
@@ -198,10 +209,11 @@ pub(crate) async fn start(
     ctx: &Arc<CoordinatorContext>,
     message: &StartRequest,
     request: PlanRequest,
-    by: auth::Operator,
+    operator: auth::Operator,
 ) -> Result<StartAnswer, Status> {
     check_request_id(&message.request_id)?;
     require_leader(ctx).await?;
+
     let state = ctx.store.state();
     if requests::is_start_id_reused(&state, &message.request_id, &request, &sha256_hex) {
         return Ok(refuse_reused_id(&message.request_id));
@@ -210,39 +222,41 @@ pub(crate) async fn start(
         return Ok(answer);
     }
     drop(state);
+
     let digest = requests::start_digest(&request, &sha256_hex);
-    let answer = Box::pin(preflight(ctx, request, by.name.clone(), true)).await?;
-    let Some(plan) = answer.plan.clone().filter(|_| answer.ready) else {
-        return Ok(start_answer(String::new(), answer));
+    let response = Box::pin(preflight(ctx, request, operator.name.clone(), true)).await?;
+    let Some(plan) = response.plan.clone().filter(|_| response.ready) else {
+        return Ok(start_answer(String::new(), response));
     };
-    let repeated = PlanRequest { schedule: plan.schedule.clone(), ..plan.to_request() };
+    let repeat_request = PlanRequest { schedule: plan.schedule.clone(), ..plan.to_request() };
     if !message.plan_hash.is_empty() && message.plan_hash != plan.hash {
         let reason = Reason::new(
             Code::WrongState,
             plan.cluster.to_string(),
             "the cluster has changed since the plan was shown, and the plan with it",
-            format!("look at the new plan: `{}`", repeated.dry_run_command("plan")),
+            format!("look at the new plan: `{}`", repeat_request.dry_run_command("plan")),
         );
-        return Ok(refuse_start(answer, reason));
+        return Ok(refuse_start(response, reason));
     }
+
     let command = Cmd::Start(Box::new(rollout::RolloutStart {
         request_id: message.request_id.clone(),
         rollout: new_rollout_id(&ctx.store.state()),
         plan: plan.clone(),
-        findings: answer.findings.clone(),
-        by: by.name,
+        findings: response.findings.clone(),
+        by: operator.name,
     }));
     match ctx
         .store
-        .propose_request(&by.certificate, digest, command)
+        .propose_request(&operator.certificate, digest, command)
         .await
         .map_err(|e| auth::refusal_status(&e))?
     {
-        Response::Started { rollout } => Ok(start_answer(rollout.to_string(), answer)),
+        Response::Started { rollout } => Ok(start_answer(rollout.to_string(), response)),
         Response::Refused { code, why } => {
-            let remedy = format!("`{}` says more", repeated.dry_run_command("preflight"));
+            let remedy = format!("`{}` says more", repeat_request.dry_run_command("preflight"));
             let subject = plan.cluster.to_string();
-            Ok(refuse_start(answer, Reason::new(code, subject, why, remedy)))
+            Ok(refuse_start(response, Reason::new(code, subject, why, remedy)))
         }
         other @ (Response::Done
         | Response::Ignored { .. }
@@ -275,24 +289,25 @@ const fn unchecked_response(plan: Option<Plan>) -> PlanResponse {
 }
 
 /// `rollout` is empty where none was started.
-fn start_answer(rollout: String, answer: PlanResponse) -> StartAnswer {
-    StartAnswer { rollout, answer: Some(documents::to_document_with_facts(answer)) }
+fn start_answer(rollout: String, response: PlanResponse) -> StartAnswer {
+    StartAnswer { rollout, answer: Some(documents::to_document_with_facts(response)) }
 }
 
-fn refuse_start(mut answer: PlanResponse, reason: Reason) -> StartAnswer {
-    answer.ready = false;
-    answer.findings.push(Finding {
+fn refuse_start(mut response: PlanResponse, reason: Reason) -> StartAnswer {
+    response.ready = false;
+    response.findings.push(Finding {
         gate: "start".to_owned(),
         rule: "S1".to_owned(),
         decision: Decision::Block { reasons: vec![reason] },
         overridden: None,
         note: None,
     });
-    start_answer(String::new(), answer)
+    start_answer(String::new(), response)
 }
 
-/// Requests a deep probe from every host agent of the cluster, and waits for the results. One request at a time: two
-/// concurrent versions would alternate at the hosts, and neither would get all of its results.
+/// Requests a deep probe from every host agent of the cluster, and waits for the results. One
+/// request at a time: two concurrent versions would alternate at the hosts, and neither would get
+/// all of its results.
 async fn deep_probe(
     ctx: &CoordinatorContext,
     cluster: &ClusterId,
@@ -303,17 +318,19 @@ async fn deep_probe(
         // No host agent to ask; the core reports that.
         return;
     }
-    let asked_ms = monotonic_ms();
-    let is_seen = || {
+
+    let requested_ms = monotonic_ms();
+    let has_facts = || {
         let state = ctx.store.state();
-        ctx.view.read(|view| has_plan_facts(&state, view, cluster, target, asked_ms))
+        ctx.view.read(|view| has_plan_facts(&state, view, cluster, target, requested_ms))
     };
-    let looking = async {
-        let _turn = ctx.turns.acquire(cluster, &request.by).await;
+    let probe = async {
+        let _queue_guard = ctx.turns.acquire(cluster, &request.by).await;
         // The previous request in the queue may have fetched the same facts.
-        if is_seen() {
+        if has_facts() {
             return;
         }
+
         let mut changes = ctx.view.changes();
         let until_ms =
             monotonic_ms().saturating_add(millis(LOOK_MAX)).saturating_add(STAYS_WANTED_MS);
@@ -323,11 +340,12 @@ async fn deep_probe(
             view.request_probes(cluster, Some(target.clone()), until_ms);
             view.request_reads(cluster, &request.canary);
         });
-        let _question = DeepProbeGuard { ctx, cluster };
+        let _probe_guard = DeepProbeGuard { ctx, cluster };
         // Its sender is part of `ctx`.
-        drop(changes.wait_for(|_| is_seen()).await);
+        drop(changes.wait_for(|_| has_facts()).await);
     };
-    if tokio::time::timeout(LOOK_MAX, looking).await.is_err() {
+
+    if tokio::time::timeout(LOOK_MAX, probe).await.is_err() {
         tracing::warn!(%cluster, "facts for a plan did not all arrive in time");
     }
 }
@@ -344,24 +362,27 @@ pub(crate) async fn probe_hosts(ctx: &CoordinatorContext) {
     if state.hosts.is_empty() || state.hosts.len() > LOOKED_AT_MAX {
         return;
     }
-    let begin = || state.clusters().iter().for_each(|cluster| ctx.agent_sessions.expedite(cluster));
-    let asked_ms = ctx.rounds.join(begin).await;
-    let all_seen = || {
+
+    let begin_round =
+        || state.clusters().iter().for_each(|cluster| ctx.agent_sessions.expedite(cluster));
+    let requested_ms = ctx.rounds.join(begin_round).await;
+    let are_all_fresh = || {
         ctx.view.read(|view| {
-            let mut there = state.hosts.values().filter(|it| view.is_connected(&it.host));
-            let seen = |host, cluster| {
-                view.facts(host, cluster).is_some_and(|facts| facts.at_ms >= asked_ms)
+            let mut connected = state.hosts.values().filter(|it| view.is_connected(&it.host));
+            let is_fresh = |host, cluster| {
+                view.facts(host, cluster).is_some_and(|facts| facts.at_ms >= requested_ms)
             };
-            there.all(|it| it.clusters.iter().all(|cluster| seen(&it.host, cluster)))
+            connected.all(|it| it.clusters.iter().all(|cluster| is_fresh(&it.host, cluster)))
         })
     };
-    let looking = async {
-        while !all_seen() {
+
+    let wait = async {
+        while !are_all_fresh() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
     // A host that does not respond in time is shown with its last known facts.
-    tokio::time::timeout(HOSTS_MAX, looking).await.ok();
+    tokio::time::timeout(HOSTS_MAX, wait).await.ok();
 }
 
 /// Keeps deep probes of a cluster coming until it is dropped.
@@ -376,68 +397,75 @@ impl Drop for DeepProbeGuard<'_> {
     }
 }
 
-/// Whether everything that a plan needs was observed since `asked_ms`. Hosts with disconnected agents are not waited
-/// for: the checks report them.
+/// Whether everything that a plan needs was observed since `requested_ms`. Hosts with disconnected
+/// agents are not waited for: the checks report them.
 fn has_plan_facts(
     state: &State,
     view: &View,
     cluster: &ClusterId,
     target: &DdbVersion,
-    asked_ms: u64,
+    requested_ms: u64,
 ) -> bool {
-    let hosts = state.hosts_of(cluster).filter(|e| view.is_connected(&e.host)).all(|enrolment| {
-        view.facts(&enrolment.host, cluster).is_some_and(|seen| {
-            let packages = seen.value.packages.iter().filter(|p| &p.version == target);
-            let read = |p: &PackageFacts| {
-                p.intact.known().is_some_and(|intact| !intact)
-                    || (p.sha256.known().is_some() && p.unpacked_bytes.known().is_some())
-            };
-            is_after_request(seen.at_ms, seen.value.asked_ms, asked_ms)
-                && is_backup_measured(&seen.value.backup, seen.value.asked_ms)
-                && packages.into_iter().all(read)
-        })
-    });
-    let observed = view.clusters.get(cluster).is_some_and(|c| {
-        let is_seen = c.facts.as_ref().is_some_and(|seen| {
-            let (at_ms, answers_ms) = (seen.at_ms, seen.value.asked_ms);
-            let scanned = c.chunks.is_some() || has_no_scan(at_ms, answers_ms, asked_ms);
-            scanned && is_after_request(at_ms, answers_ms, asked_ms)
+    let has_host_facts =
+        state.hosts_of(cluster).filter(|e| view.is_connected(&e.host)).all(|enrolment| {
+            view.facts(&enrolment.host, cluster).is_some_and(|observation| {
+                let packages = observation.value.packages.iter().filter(|p| &p.version == target);
+                let is_inspected = |package: &PackageFacts| {
+                    package.intact.known().is_some_and(|intact| !intact)
+                        || (package.sha256.known().is_some()
+                            && package.unpacked_bytes.known().is_some())
+                };
+                is_after_request(observation.at_ms, observation.value.asked_ms, requested_ms)
+                    && is_backup_measured(&observation.value.backup, observation.value.asked_ms)
+                    && packages.into_iter().all(is_inspected)
+            })
+        });
+
+    let has_cluster_facts = view.clusters.get(cluster).is_some_and(|cluster_view| {
+        let is_fresh = cluster_view.facts.as_ref().is_some_and(|observation| {
+            let at_ms = observation.at_ms;
+            let echoed_ms = observation.value.asked_ms;
+            let is_scanned =
+                cluster_view.chunks.is_some() || has_no_scan(at_ms, echoed_ms, requested_ms);
+            is_scanned && is_after_request(at_ms, echoed_ms, requested_ms)
         });
         // No observer, nobody to wait for.
-        is_seen || (c.observer.is_none() && hosts)
+        is_fresh || (cluster_view.observer.is_none() && has_host_facts)
     });
-    hosts && observed
+    has_host_facts && has_cluster_facts
 }
 
-/// Whether a backup's size was measured. A host agent that names the request it answers has measured all that it can: a
-/// directory that Grayfin does not know is not backed up, and never has a size.
-fn is_backup_measured(parts: &[BackupPart], answers_ms: Option<u64>) -> bool {
+/// Whether a backup's size was measured. A host agent that names the request it answers has
+/// measured all that it can: a directory that Grayfin does not know is not backed up, and never has
+/// a size.
+fn is_backup_measured(parts: &[BackupPart], echoed_ms: Option<u64>) -> bool {
     // The installation itself is always part of it.
     !parts.is_empty()
-        && (answers_ms.is_some() || parts.iter().all(|part| part.bytes.known().is_some()))
+        && (echoed_ms.is_some() || parts.iter().all(|part| part.bytes.known().is_some()))
 }
 
-/// For this long after a request, the chunk scan is awaited in any case: the controllers may be electing a leader,
-/// which takes up to 16 s.
+/// For this long after a request, the chunk scan is awaited in any case: the controllers may be
+/// electing a leader, which takes up to 16 s.
 const LEADERLESS_MS: u64 = 17_000;
 
 /// A host agent waits ten seconds for a running chunk scan; this is a little less.
 const SCAN_WAIT_MS: u64 = 9_000;
 
-/// Whether no chunk scan will come. None is running if the host agent responded without one before its wait was over:
-/// there is no leader to query, its account lacks the permission, or the leader is short of memory. The agent reports
-/// which.
-fn has_no_scan(received_ms: u64, answers_ms: Option<u64>, asked_ms: u64) -> bool {
-    answers_ms.is_some_and(|answers_ms| {
-        answers_ms >= asked_ms.saturating_add(LEADERLESS_MS)
-            && received_ms.saturating_sub(answers_ms) < SCAN_WAIT_MS
+/// Whether no chunk scan will come. None is running if the host agent responded without one before
+/// its wait was over: there is no leader to query, its account lacks the permission, or the leader
+/// is short of memory. The agent reports which.
+fn has_no_scan(received_ms: u64, echoed_ms: Option<u64>, requested_ms: u64) -> bool {
+    echoed_ms.is_some_and(|echoed_ms| {
+        echoed_ms >= requested_ms.saturating_add(LEADERLESS_MS)
+            && received_ms.saturating_sub(echoed_ms) < SCAN_WAIT_MS
     })
 }
 
-/// Whether a probe began after a request: one that was already in flight, or that reuses earlier measurements, may have
-/// missed later changes. Older host agents do not report which request a probe follows.
-fn is_after_request(received_ms: u64, answers_ms: Option<u64>, asked_ms: u64) -> bool {
-    answers_ms.map_or(received_ms > asked_ms, |answers_ms| answers_ms >= asked_ms)
+/// Whether a probe began after a request: one that was already in flight, or that reuses earlier
+/// measurements, may have missed later changes. Older host agents do not report which request a
+/// probe follows.
+fn is_after_request(received_ms: u64, echoed_ms: Option<u64>, requested_ms: u64) -> bool {
+    echoed_ms.map_or(received_ms > requested_ms, |echoed_ms| echoed_ms >= requested_ms)
 }
 
 #[cfg(test)]

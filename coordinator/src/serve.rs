@@ -1,4 +1,5 @@
-//! `grayfin serve`: everything is validated before a port is bound, and calls are drained before exit.
+//! `grayfin serve`: everything is validated before a port is bound, and calls are drained before
+//! exit.
 
 mod file_limit;
 
@@ -73,11 +74,12 @@ pub enum Error {
     Fatal(String),
     /// The group has removed this coordinator, or continues without its state.
     #[error(
-        "{said}; this coordinator ends. `grayfin help coordinators.md` says how its machine joins again"
+        "{message}; this coordinator ends. `grayfin help coordinators.md` says how its machine joins \
+         again"
     )]
     Removed {
         /// The message from a member of the group.
-        said: String,
+        message: String,
     },
     #[error("serve")]
     Serve(#[from] tonic::transport::Error),
@@ -100,22 +102,25 @@ impl CoordinatorHandle {
     pub async fn start(mut config: Config) -> Result<Self, Error> {
         config.tls.check()?;
         let identity = config.own_identity()?;
+
         let browsers = if config.web.is_some() { web::CONNECTIONS_MAX } else { 0 };
-        let room = raise_file_limit(config.host_agents_max.saturating_add(browsers));
+        let capacity = raise_file_limit(config.host_agents_max.saturating_add(browsers));
         // If there are not enough file descriptors for all, browsers get a quarter.
-        let browsers = browsers.min(room.saturating_sub(config.host_agents_max).max(room / 4));
-        config.host_agents_max = room - browsers;
+        let browsers =
+            browsers.min(capacity.saturating_sub(config.host_agents_max).max(capacity / 4));
+        config.host_agents_max = capacity - browsers;
+
         let tls = config.tls.server()?;
-        let entrance = web::WebListener::new(&config, &tls, browsers)?;
+        let web_server = web::WebListener::new(&config, &tls, browsers)?;
         if let Some(dir) = &config.package_dir {
             // On a machine that replaces a lost one, the directory does not exist yet.
             std::fs::read_dir(dir)
                 .map(drop)
-                .or_else(|missing| std::fs::create_dir(dir).map_err(|_| missing))
+                .or_else(|read_error| std::fs::create_dir(dir).map_err(|_| read_error))
                 .map_err(|source| Error::System { what: "read `package_dir`", source })?;
         }
-        // Before the store is opened, which may begin to call others; nobody is served yet.
-        let listen = |source| Error::Listen { address: config.listen.to_string(), source };
+
+        let listen_error = |source| Error::Listen { address: config.listen.to_string(), source };
         let options = engine::Options {
             id: config.id,
             address: config.advertise.clone(),
@@ -124,14 +129,15 @@ impl CoordinatorHandle {
             form: !config.join,
         };
         let store = ReplicatedStore::open(&config.state_dir, &options).await?;
-        let (listener, for_browsers, for_metrics) = match bind_all(&config).await {
-            Ok(bound) => bound,
+        let (listener, web_listener, metrics_listener) = match bind_all(&config).await {
+            Ok(listeners) => listeners,
             Err(error) => {
                 store.close().await?;
                 return Err(error);
             }
         };
-        let address = listener.local_addr().map_err(listen)?;
+        let address = listener.local_addr().map_err(listen_error)?;
+
         tracing::info!(
             version = env!("CARGO_PKG_VERSION"),
             %identity,
@@ -146,30 +152,35 @@ impl CoordinatorHandle {
             let advertise = &config.advertise;
             tracing::warn!(
                 advertise,
-                "other machines cannot reach this coordinator at that address: set `advertise` in coordinator.toml"
+                "other machines cannot reach this coordinator at that address: set `advertise` in \
+                 coordinator.toml"
             );
         }
+
         let ctx = CoordinatorContext::new(config, Arc::new(store.clone()));
         // Before the first connection is accepted.
         tls.set_revoked(ctx.store.state().coordinators.revoked.clone());
         let group = GroupService::new(&store, &ctx.config.tls);
-        let (asking, driving) = (group.clone(), driver::run(Arc::clone(&ctx)));
+        let driver_group = group.clone();
+        let run_driver = driver::run(Arc::clone(&ctx));
         let driver = tokio::spawn(async move {
-            asking.compare_with_peers().await;
-            driving.await;
+            driver_group.compare_with_peers().await;
+            run_driver.await;
         });
+
         // These tasks exit when the coordinator shuts down.
         tokio::spawn(packages::replicate_packages(Arc::clone(&ctx)));
         tokio::spawn(notifications::run(Arc::clone(&ctx)));
-        let pages = web::WebService::new(&ctx, entrance.as_ref());
-        if let Some((entrance, listener)) = entrance.zip(for_browsers) {
-            tokio::spawn(entrance.serve(pages.clone(), listener));
+        let pages = web::WebService::new(&ctx, web_server.as_ref());
+        if let Some((web_server, listener)) = web_server.zip(web_listener) {
+            tokio::spawn(web_server.serve(pages.clone(), listener));
         }
-        if let Some(listener) = for_metrics {
+        if let Some(listener) = metrics_listener {
             tokio::spawn(metrics::serve(Arc::clone(&ctx), tls.incoming(listener)));
         }
-        let served = serve_grpc(Arc::clone(&ctx), group.clone(), pages, tls.clone(), listener);
-        let server = tokio::spawn(served);
+
+        let grpc = serve_grpc(Arc::clone(&ctx), group.clone(), pages, tls.clone(), listener);
+        let server = tokio::spawn(grpc);
         Ok(Self { ctx, store, group, address, driver, server, tls })
     }
 
@@ -202,9 +213,9 @@ impl CoordinatorHandle {
                 let why = fatal.ok().and_then(|l| l.fatal.clone());
                 Error::Fatal(why.unwrap_or_else(|| "without a reason".to_owned()))
             }
-            said = service::wait_until_removed(&self.store, &self.ctx.config.tls) => Error::Removed { said },
-            said = self.group.detect_stale_copy() => Error::Removed { said },
-            ended = &mut self.server => match ended {
+            message = service::wait_until_removed(&self.store, &self.ctx.config.tls) => Error::Removed { message },
+            message = self.group.detect_stale_copy() => Error::Removed { message },
+            result = &mut self.server => match result {
                 Ok(Err(error)) => error.into(),
                 Ok(Ok(())) => Error::Fatal("the server ended".to_owned()),
                 Err(error) => Error::Fatal(error.to_string()),
@@ -212,7 +223,8 @@ impl CoordinatorHandle {
         }
     }
 
-    /// Shuts down gracefully: refuses new calls, briefly drains the running ones, and persists the state.
+    /// Shuts down gracefully: refuses new calls, briefly drains the running ones, and persists the
+    /// state.
     pub async fn stop(mut self) -> Result<(), Error> {
         self.ctx.stop();
         if tokio::time::timeout(DRAIN_MAX, &mut self.server).await.is_err() {
@@ -233,41 +245,44 @@ async fn bind_all(
     config: &Config,
 ) -> Result<(TcpListener, Option<TcpListener>, Option<TcpListener>), Error> {
     let bind = async |address: SocketAddr| {
-        let bound = TcpListener::bind(address).await;
-        bound.map_err(|source| Error::Listen { address: address.to_string(), source })
+        let result = TcpListener::bind(address).await;
+        result.map_err(|source| Error::Listen { address: address.to_string(), source })
     };
-    let if_set = async |address| match address {
+    let bind_if_set = async |address| match address {
         Some(address) => bind(address).await.map(Some),
         None => Ok(None),
     };
     let web = config.web.as_ref().map(|web| web.listen);
-    Ok((bind(config.listen).await?, if_set(web).await?, if_set(config.metrics).await?))
+    Ok((bind(config.listen).await?, bind_if_set(web).await?, bind_if_set(config.metrics).await?))
 }
 
 /// Runs a coordinator until SIGTERM or SIGINT. SIGHUP reloads its certificate.
 pub async fn run(config_file: &Path) -> Result<(), Error> {
-    let system = |what: &'static str| move |source| Error::System { what, source };
-    let mut terminate = signal(SignalKind::terminate()).map_err(system("wait for SIGTERM"))?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(system("wait for SIGINT"))?;
-    let mut hang_up = signal(SignalKind::hangup()).map_err(system("wait for SIGHUP"))?;
+    let system_error = |what: &'static str| move |source| Error::System { what, source };
+    let mut terminate =
+        signal(SignalKind::terminate()).map_err(system_error("wait for SIGTERM"))?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(system_error("wait for SIGINT"))?;
+    let mut hang_up = signal(SignalKind::hangup()).map_err(system_error("wait for SIGHUP"))?;
+
     let config = Config::read(config_file)?;
-    let mut running = CoordinatorHandle::start(config).await?;
-    let failed = loop {
+    let mut coordinator = CoordinatorHandle::start(config).await?;
+    let failure = loop {
         tokio::select! {
             _ = terminate.recv() => break None,
             _ = interrupt.recv() => break None,
-            error = running.wait_for_failure() => break Some(error),
-            _ = hang_up.recv() => running.reload_tls(),
+            error = coordinator.wait_for_failure() => break Some(error),
+            _ = hang_up.recv() => coordinator.reload_tls(),
         }
     };
-    match failed {
+
+    match failure {
         None => {
             tracing::info!("the coordinator stops, as a signal asked");
-            running.stop().await
+            coordinator.stop().await
         }
         Some(error @ Error::Removed { .. }) => {
             tracing::error!(%error, "the coordinator ends");
-            running.stop().await?;
+            coordinator.stop().await?;
             Err(error)
         }
         Some(error) => {
@@ -278,15 +293,17 @@ pub async fn run(config_file: &Path) -> Result<(), Error> {
     }
 }
 
-/// The interval of HTTP/2 keepalive pings. They detect hung processes: the kernel detects a dead machine sooner. Every
-/// connection wakes up this often, even a busy one.
+/// The interval of HTTP/2 keepalive pings. They detect hung processes: the kernel detects a dead
+/// machine sooner. Every connection wakes up this often, even a busy one.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(11);
 
-/// A connection that does not answer a ping in this time is dropped, and its host agent counts as disconnected.
+/// A connection that does not answer a ping in this time is dropped, and its host agent counts as
+/// disconnected.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The largest request to the package service. An older CLI sends chunks of 1 MiB, each with the package's name and
-/// digest, and its uploads must keep working. Newer ones stay below [`REQUEST_MAX`].
+/// The largest request to the package service. An older CLI sends chunks of 1 MiB, each with the
+/// package's name and digest, and its uploads must keep working. Newer ones stay below
+/// [`REQUEST_MAX`].
 const PIECE_REQUEST_MAX: usize = PIECE + (4 << 10);
 
 /// Concurrent calls and streams per connection. A host agent and a coordinator need a handful.
@@ -316,9 +333,11 @@ pub async fn serve_grpc(
         .max_encoding_message_size(MESSAGE_MAX);
     let admission = AdmissionServer::new(AdmissionService::new(Arc::clone(&ctx)))
         .max_decoding_message_size(REQUEST_MAX);
+
     ctx.refusals.attach_server(server.clone());
-    let arrivals = accept_connections(&ctx, &server, listener);
-    let letting_in = joining::run(Arc::clone(&ctx), arrivals.joining);
+    let incoming = accept_connections(&ctx, &server, listener);
+    let join_server = joining::run(Arc::clone(&ctx), incoming.joining);
+
     let packages = PackagesServer::new(packages::PackageService::new(Arc::clone(&ctx)))
         .max_decoding_message_size(PIECE_REQUEST_MAX);
     let fleet = FleetServer::new(fleet::FleetService::new(Arc::clone(&ctx)))
@@ -329,9 +348,11 @@ pub async fn serve_grpc(
     let pages = WebServer::new(pages)
         .max_decoding_message_size(REQUEST_MAX)
         .max_encoding_message_size(MESSAGE_MAX);
-    let renewing = certificates::run(Arc::clone(&ctx), server.clone());
-    let (refusing, stopping) = (sync_revocations(&ctx, &server), Arc::clone(&ctx));
-    let serving = tonic::transport::Server::builder()
+
+    let renewal = certificates::run(Arc::clone(&ctx), server.clone());
+    let revocation_sync = sync_revocations(&ctx, &server);
+    let shutdown_ctx = Arc::clone(&ctx);
+    let grpc_server = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .max_concurrent_streams(Some(CALLS_MAX))
@@ -344,15 +365,16 @@ pub async fn serve_grpc(
         .add_service(AuthLayer::for_users(notices, &ctx.store))
         .add_service(AuthLayer::for_users(fleet, &ctx.store))
         .add_service(AuthLayer::for_any_role(pages, &ctx.store))
-        .serve_with_incoming_shutdown(arrivals.members, async move {
-            stopping.stopped().await;
+        .serve_with_incoming_shutdown(incoming.members, async move {
+            shutdown_ctx.stopped().await;
         });
+
     tokio::select! {
-        ended = serving => ended,
-        never = refusing => match never {},
+        result = grpc_server => result,
+        never = revocation_sync => match never {},
         never = health => match never {},
-        never = renewing => match never {},
-        never = letting_in => match never {},
+        never = renewal => match never {},
+        never = join_server => match never {},
     }
 }
 
@@ -371,9 +393,9 @@ fn accept_connections(
 
 /// Periodically passes the revoked certificates to the TLS server, which refuses them.
 async fn sync_revocations(ctx: &CoordinatorContext, server: &server::TlsServer) -> Infallible {
-    let mut look = tokio::time::interval(REVOKED_WITHIN);
+    let mut ticker = tokio::time::interval(REVOKED_WITHIN);
     loop {
-        look.tick().await;
+        ticker.tick().await;
         server.set_revoked(ctx.store.state().coordinators.revoked.clone());
     }
 }

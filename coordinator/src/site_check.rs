@@ -17,7 +17,8 @@ use crate::{
     site_command::{Capture, SiteCommand},
 };
 
-/// The exit codes with a meaning. Shells and interpreters use low ones for their own failures, so none of those halts.
+/// The exit codes with a meaning. Shells and interpreters use low ones for their own failures, so
+/// none of those halts.
 const VERDICTS: [(i32, CheckVerdict); 3] =
     [(0, CheckVerdict::Pass), (1, CheckVerdict::Wait), (100, CheckVerdict::Halt)];
 
@@ -39,10 +40,12 @@ pub(crate) async fn run(ctx: &Arc<CoordinatorContext>) {
             task.abort();
         }
         while tasks.try_join_next().is_some() {}
+
         for input in due {
             let start = || (input.clone(), tasks.spawn(repeat(Arc::clone(ctx), input.clone())));
             running.entry(input.rollout.clone()).or_insert_with(start);
         }
+
         tokio::time::sleep(REST).await;
         if changes.changed().await.is_err() {
             return;
@@ -63,6 +66,7 @@ async fn repeat(ctx: Arc<CoordinatorContext>, input: CheckInput) {
         });
         return;
     };
+
     loop {
         record(run_once(config, &input).await);
         tokio::time::sleep(Duration::from_millis(config.interval_ms)).await;
@@ -81,17 +85,19 @@ pub(crate) async fn run_once(config: &CheckConfig, input: &CheckInput) -> CheckR
     ];
     let limit = Duration::from_millis(config.timeout_ms);
     let command = SiteCommand {
-        words: &config.command,
+        argv: &config.command,
         environment: &environment,
         capture: Capture::All,
         limit,
     };
+
     let document = serde_json::to_string(input).expect("plain data types always serialise");
     let finished = command.run(&document).await;
     let verdict = finished.status.and_then(|status| {
-        let known = VERDICTS.iter().find(|(code, _)| status.code() == Some(*code));
-        known.map(|(_, verdict)| *verdict).ok_or_else(|| format!("it ended with {status}"))
+        let entry = VERDICTS.iter().find(|(code, _)| status.code() == Some(*code));
+        entry.map(|(_, verdict)| *verdict).ok_or_else(|| format!("it ended with {status}"))
     });
+
     CheckResult {
         moment: input.moment.clone(),
         verdict: *verdict.as_ref().unwrap_or(&CheckVerdict::Broken),

@@ -1,4 +1,5 @@
-//! Runs a command of the site. Its document is its standard input, never an argument that `ps` would show.
+//! Runs a command of the site. Its document is its standard input, never an argument that `ps`
+//! would show.
 
 use std::{
     io,
@@ -22,8 +23,8 @@ const OUTPUT_MAX: usize = 300;
 const REST_MAX: Duration = Duration::from_millis(200);
 
 /// Checks a configured command, and resolves a relative path of its program against `base`.
-pub(crate) fn resolve(mut words: Vec<String>, base: &Path) -> Result<Vec<String>, String> {
-    let Some(program) = words.first_mut().filter(|program| !program.is_empty()) else {
+pub(crate) fn resolve(mut argv: Vec<String>, base: &Path) -> Result<Vec<String>, String> {
+    let Some(program) = argv.first_mut().filter(|program| !program.is_empty()) else {
         return Err("needs a program, and its arguments apart from it".to_owned());
     };
     if program.contains('/') {
@@ -33,7 +34,7 @@ pub(crate) fn resolve(mut words: Vec<String>, base: &Path) -> Result<Vec<String>
         }
         *program = path.to_string_lossy().into_owned();
     }
-    Ok(words)
+    Ok(argv)
 }
 
 /// Which output is kept.
@@ -45,7 +46,7 @@ pub(crate) enum Capture {
 
 #[derive(Debug)]
 pub(crate) struct SiteCommand<'a> {
-    pub(crate) words: &'a [String],
+    pub(crate) argv: &'a [String],
     pub(crate) environment: &'a [(&'a str, String)],
     pub(crate) capture: Capture,
     pub(crate) limit: Duration,
@@ -66,9 +67,9 @@ impl SiteCommand<'_> {
         let status = match self.spawn() {
             Err(error) => Err(format!("it does not start: {error}")),
             Ok((mut child, pipe)) => {
-                let running = communicate(&mut child.0, pipe, document, &mut output);
-                match tokio::time::timeout(self.limit, running).await {
-                    Ok(ended) => ended.map_err(|error| format!("it was lost: {error}")),
+                let exchange = communicate(&mut child.0, pipe, document, &mut output);
+                match tokio::time::timeout(self.limit, exchange).await {
+                    Ok(result) => result.map_err(|error| format!("it was lost: {error}")),
                     Err(_) => {
                         let limit = format_duration(millis(self.limit));
                         Err(format!("it did not end within {limit} and was ended"))
@@ -76,22 +77,24 @@ impl SiteCommand<'_> {
                 }
             }
         };
+
         // The cut may have split a character.
         let is_split = |byte: &&u8| output.len() == OUTPUT_MAX && **byte & 0xc0 == 0x80;
-        let whole = output.get(output.iter().take(3).take_while(is_split).count()..);
-        let text = grayfin_proto::documents::decode(whole.unwrap_or_default()).text;
+        let intact = output.get(output.iter().take(3).take_while(is_split).count()..);
+        let text = grayfin_proto::documents::decode(intact.unwrap_or_default()).text;
         Finished { status, output: text.trim().lines().collect::<Vec<_>>().join(" | ") }
     }
 
     fn spawn(&self) -> io::Result<(ChildGuard, pipe::Receiver)> {
         let (program, arguments) =
-            self.words.split_first().ok_or_else(|| io::Error::other("no command"))?;
+            self.argv.split_first().ok_or_else(|| io::Error::other("no command"))?;
         let (writer, reader) = pipe::pipe()?;
         let writer = writer.into_blocking_fd()?;
         let stdout = match self.capture {
             Capture::All => writer.try_clone()?.into(),
             Capture::Errors => Stdio::null(),
         };
+
         let child = Command::new(program)
             .args(arguments)
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
@@ -111,13 +114,13 @@ async fn communicate(
     output: &mut Vec<u8>,
 ) -> io::Result<ExitStatus> {
     let input = child.stdin.take();
-    let writing = async {
+    let write_input = async {
         if let Some(mut input) = input {
             // A command that ignores its input may still do its work.
             drop(input.write_all(format!("{document}\n").as_bytes()).await);
         }
     };
-    let reading = async {
+    let read_output = async {
         let mut buffer = [0; 1024];
         while let Ok(count @ 1..) = pipe.read(&mut buffer).await {
             output.extend_from_slice(buffer.get(..count).unwrap_or_default());
@@ -125,16 +128,17 @@ async fn communicate(
             output.drain(..surplus);
         }
     };
-    let both = async { tokio::join!(writing, reading) };
-    tokio::pin!(both);
+
+    let transfer = async { tokio::join!(write_input, read_output) };
+    tokio::pin!(transfer);
     tokio::select! {
         status = child.wait() => {
             let status = status?;
             // Its last output explains a failure.
-            tokio::time::timeout(REST_MAX, both).await.ok();
+            tokio::time::timeout(REST_MAX, transfer).await.ok();
             Ok(status)
         }
-        ((), ()) = &mut both => child.wait().await,
+        ((), ()) = &mut transfer => child.wait().await,
     }
 }
 

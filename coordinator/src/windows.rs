@@ -1,4 +1,5 @@
-//! When a cluster's hosts may be taken down: its maintenance windows as absolute times, minus the freezes.
+//! When a cluster's hosts may be taken down: its maintenance windows as absolute times, minus the
+//! freezes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,13 +43,14 @@ pub fn all_open_windows(state: &State, now: Timestamp) -> OpenWindows {
     if fleet.changes == 0 {
         return OpenWindows::new();
     }
+
     let mut clusters = state.hosts.clusters();
     clusters.extend(fleet.settings().into_iter().flat_map(|it| it.clusters.keys().cloned()));
-    let bounded = clusters.into_iter().filter(|cluster| fleet.has_time_limits(cluster));
-    bounded
+    let restricted = clusters.into_iter().filter(|cluster| fleet.has_time_limits(cluster));
+    restricted
         .map(|cluster| {
-            let all = cluster_windows(fleet, &cluster, now);
-            (cluster, Arc::new(all))
+            let windows = cluster_windows(fleet, &cluster, now);
+            (cluster, Arc::new(windows))
         })
         .collect()
 }
@@ -58,6 +60,7 @@ pub fn cluster_windows(fleet: &Fleet, cluster: &ClusterId, now: Timestamp) -> Ve
     let declared = fleet.settings().and_then(|settings| settings.clusters.get(cluster));
     let windows = declared.map(|declared| declared.windows.as_slice()).unwrap_or_default();
     let market = fleet.trading_days(cluster);
+
     let mut spans = if windows.is_empty() {
         vec![Span { from_ms: 0, until_ms: u64::MAX }]
     } else {
@@ -67,6 +70,7 @@ pub fn cluster_windows(fleet: &Fleet, cluster: &ClusterId, now: Timestamp) -> Ve
     for freeze in fleet.freezes_of(cluster) {
         spans = subtract_span(spans, freeze.from_ms, freeze.until_ms);
     }
+
     let now_ms = to_epoch_ms(now);
     let zone = windows.first().map_or("UTC", |window| window.zone.as_str());
     let tz = TimeZone::get(zone).unwrap_or(TimeZone::UTC);
@@ -88,21 +92,24 @@ fn window_spans(
     let Ok(tz) = TimeZone::get(&window.zone) else { return Vec::new() };
     let today = now.to_zoned(tz.clone()).date();
     // A window that began days ago may still be open.
-    let back = i32::try_from(window.duration_ms / DAY_MS).unwrap_or(DAYS_AHEAD).min(DAYS_AHEAD) + 1;
-    let days = (-back..=DAYS_AHEAD).filter_map(|off| today.checked_add(off.days()).ok());
-    let begins = days.filter(|day| is_window_day(window, market, *day)).filter_map(|day| {
+    let days_back =
+        i32::try_from(window.duration_ms / DAY_MS).unwrap_or(DAYS_AHEAD).min(DAYS_AHEAD) + 1;
+    let days = (-days_back..=DAYS_AHEAD).filter_map(|offset| today.checked_add(offset.days()).ok());
+
+    let start_times = days.filter(|day| is_window_day(window, market, *day)).filter_map(|day| {
         let (hour, minute) = (window.start.hour, window.start.minute);
-        let at = day.at(i8::try_from(hour).ok()?, i8::try_from(minute).ok()?, 0, 0);
-        // A time that daylight saving skips moves an hour later; for an ambiguous time the first occurrence counts.
-        Some(to_epoch_ms(at.to_zoned(tz.clone()).ok()?.timestamp()))
+        let start = day.at(i8::try_from(hour).ok()?, i8::try_from(minute).ok()?, 0, 0);
+        // A time that daylight saving skips moves an hour later; for an ambiguous time the first
+        // occurrence counts.
+        Some(to_epoch_ms(start.to_zoned(tz.clone()).ok()?.timestamp()))
     });
-    begins
+    start_times
         .map(|from_ms| Span { from_ms, until_ms: from_ms.saturating_add(window.duration_ms) })
         .collect()
 }
 
 fn is_window_day(window: &MaintenanceWindow, market: Option<&TradingDays>, date: Date) -> bool {
-    let trades = || market.and_then(|market| market.is_trading_day(date));
+    let is_trading_day = || market.and_then(|market| market.is_trading_day(date));
     let weekday = date.weekday().to_monday_zero_offset();
     window.days.is_empty()
         || window.days.iter().any(|day| match day {
@@ -113,22 +120,22 @@ fn is_window_day(window: &MaintenanceWindow, market: Option<&TradingDays>, date:
             Day::Fri => weekday == 4,
             Day::Sat => weekday == 5,
             Day::Sun => weekday == 6,
-            Day::Trading => trades() == Some(true),
-            Day::Closed => trades() == Some(false),
+            Day::Trading => is_trading_day() == Some(true),
+            Day::Closed => is_trading_day() == Some(false),
         })
 }
 
 /// Sorts the spans, and merges those that touch or overlap.
 fn merge_spans(mut spans: Vec<Span>) -> Vec<Span> {
     spans.sort_by_key(|span| span.from_ms);
-    let mut out: Vec<Span> = Vec::new();
+    let mut merged: Vec<Span> = Vec::new();
     for span in spans {
-        match out.last_mut().filter(|last| span.from_ms <= last.until_ms) {
+        match merged.last_mut().filter(|last| span.from_ms <= last.until_ms) {
             Some(last) => last.until_ms = last.until_ms.max(span.until_ms),
-            None => out.push(span),
+            None => merged.push(span),
         }
     }
-    out
+    merged
 }
 
 fn subtract_span(spans: Vec<Span>, from_ms: u64, until_ms: u64) -> Vec<Span> {
@@ -154,42 +161,52 @@ const RENEWED_AFTER: Duration = Duration::from_mins(5);
 #[derive(Debug, Default)]
 pub(crate) struct Windows {
     /// The input of the last computation, and when all clusters were last computed.
-    known: Option<(Fleet, Instant)>,
+    last_input: Option<(Fleet, Instant)>,
     openings: OpenWindows,
 }
 
 impl Windows {
-    /// Recomputes the open windows if that is due. It takes a while for hundreds of clusters, so it should not block
-    /// others.
+    /// Recomputes the open windows if that is due. It takes a while for hundreds of clusters, so it
+    /// should not block others.
     pub(crate) fn refresh_if_stale(&mut self, state: &State) -> Option<OpenWindows> {
         let fleet = &state.fleet;
-        let known = self.known.as_ref().filter(|(_, since)| since.elapsed() < RENEWED_AFTER);
-        if known.is_some_and(|(of, _)| of.changes == fleet.changes) {
+        let fresh = self.last_input.as_ref().filter(|(_, since)| since.elapsed() < RENEWED_AFTER);
+        if fresh.is_some_and(|(previous, _)| previous.changes == fleet.changes) {
             return None;
         }
+
         // From two days ago, for hosts whose clocks are behind.
         let now = i64::try_from(wall_ms().saturating_sub(2 * DAY_MS))
             .ok()
             .and_then(|ms| Timestamp::from_millisecond(ms).ok());
         let now = now?;
-        let alike =
-            known.filter(|(of, _)| of.declared == fleet.declared && of.freezes == fleet.freezes);
-        let since = if let Some((of, since)) = alike {
-            // Only calendars have changed. Hundreds of clusters report theirs within a minute, one after the other.
-            let asked_ms = |of: &Fleet, it: &ClusterId| of.calendars.get(it).map(|it| it.asked_ms);
-            let told = fleet.calendars.keys().filter(|&it| asked_ms(of, it) != asked_ms(fleet, it));
-            for cluster in told.filter(|&it| fleet.has_time_limits(it)) {
-                let own = cluster_windows(fleet, cluster, now);
-                self.openings.insert(cluster.clone(), Arc::new(own));
+
+        let reusable = fresh.filter(|(previous, _)| {
+            previous.declared == fleet.declared && previous.freezes == fleet.freezes
+        });
+        let since = if let Some((previous, since)) = reusable {
+            // Only calendars have changed. Hundreds of clusters report theirs within a minute, one
+            // after the other.
+            let queried_ms = |fleet: &Fleet, cluster: &ClusterId| {
+                fleet.calendars.get(cluster).map(|cluster| cluster.asked_ms)
+            };
+            let updated_clusters = fleet
+                .calendars
+                .keys()
+                .filter(|&it| queried_ms(previous, it) != queried_ms(fleet, it));
+            for cluster in updated_clusters.filter(|&it| fleet.has_time_limits(it)) {
+                let windows = cluster_windows(fleet, cluster, now);
+                self.openings.insert(cluster.clone(), Arc::new(windows));
             }
             *since
         } else {
             self.openings = all_open_windows(state, now);
             Instant::now()
         };
+
         // Holding on to the fleet rollouts as well would force a copy of them on each change.
-        let of = Fleet { fleet_rollouts: SharedMap::default(), ..fleet.clone() };
-        self.known = Some((of, since));
+        let snapshot = Fleet { fleet_rollouts: SharedMap::default(), ..fleet.clone() };
+        self.last_input = Some((snapshot, since));
         Some(self.openings.clone())
     }
 }
@@ -224,44 +241,47 @@ pub(crate) fn update_view(view: &mut View, clock: ClockReading, openings: Option
 /// An upper bound on the days in two years and a month.
 const DAYS_MAX: usize = 800;
 
-/// Records the calendars that a host agent reports, and returns those that its clusters should be queried for.
+/// Records the calendars that a host agent reports, and returns those that its clusters should be
+/// queried for.
 pub(crate) async fn handle_calendars(
     ctx: &CoordinatorContext,
     host: &HostId,
-    said: &Document,
+    document: &Document,
 ) -> Result<CalendarsWanted, Status> {
-    let said: Vec<CalendarFacts> = documents::read("CalendarFacts", Some(said))
+    let calendars: Vec<CalendarFacts> = documents::read("CalendarFacts", Some(document))
         .map_err(|e| auth::bad_request(&e.to_string()))?;
-    let commands = calendar_commands(&ctx.store.state(), host, said, wall_ms());
+    let commands = calendar_commands(&ctx.store.state(), host, calendars, wall_ms());
     if !commands.is_empty() {
-        ctx.store.propose_all(commands).await.map_err(|refused| auth::refusal_status(&refused))?;
+        ctx.store.propose_all(commands).await.map_err(|refusal| auth::refusal_status(&refusal))?;
     }
-    let (state, now_ms) = (ctx.store.state(), wall_ms());
-    let wanted = host_clusters(&state, host).into_iter().filter_map(|cluster| {
+
+    let state = ctx.store.state();
+    let now_ms = wall_ms();
+    let requests = host_clusters(&state, host).into_iter().filter_map(|cluster| {
         let market = state.fleet.market_to_query(cluster, now_ms)?.to_owned();
         Some(CalendarWanted { cluster: cluster.to_string(), market })
     });
-    Ok(CalendarsWanted { wanted: wanted.collect() })
+    Ok(CalendarsWanted { wanted: requests.collect() })
 }
 
 fn host_clusters<'a>(state: &'a State, host: &HostId) -> BTreeSet<&'a ClusterId> {
-    state.hosts.get(host).into_iter().flat_map(|known| &known.clusters).collect()
+    state.hosts.get(host).into_iter().flat_map(|record| &record.clusters).collect()
 }
 
 /// Only requested calendars are recorded, and once per cluster, however many host agents report.
 fn calendar_commands(
     state: &State,
     host: &HostId,
-    said: Vec<CalendarFacts>,
+    calendars: Vec<CalendarFacts>,
     now_ms: u64,
 ) -> Vec<Cmd> {
-    let mut own = host_clusters(state, host);
-    let wanted = |facts: &CalendarFacts| {
+    let mut clusters = host_clusters(state, host);
+    let is_requested = |facts: &CalendarFacts| {
         state.fleet.market_to_query(&facts.cluster, now_ms) == Some(facts.market.as_str())
-            && own.remove(&facts.cluster)
+            && clusters.remove(&facts.cluster)
     };
-    let said = said.into_iter().filter(wanted);
-    said.map(|facts| Cmd::Fleet(FleetCmd::Calendar(sanitize_calendar(facts)))).collect()
+    let accepted = calendars.into_iter().filter(is_requested);
+    accepted.map(|facts| Cmd::Fleet(FleetCmd::Calendar(sanitize_calendar(facts)))).collect()
 }
 
 fn sanitize_calendar(facts: CalendarFacts) -> CalendarFacts {

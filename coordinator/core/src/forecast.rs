@@ -1,5 +1,5 @@
-//! Estimates how long hosts take: from this rollout's measurements, else from an earlier rollout's, else from backup
-//! sizes and waits.
+//! Estimates how long hosts take: from this rollout's measurements, else from an earlier rollout's,
+//! else from backup sizes and waits.
 
 use grayfin_types::{
     RolloutId,
@@ -41,15 +41,15 @@ pub(crate) struct Forecast<'a> {
 impl<'a> Forecast<'a> {
     /// Collects the measurements available before a rollout starts, or while it runs.
     pub(crate) fn new(state: &'a State, plan: &'a Plan, rollout: Option<&Rollout>) -> Self {
-        let own = rollout.map(|rollout| &rollout.id);
+        let current_id = rollout.map(|rollout| &rollout.id);
         let runs = rollout.map(|rollout| rollout.hosts.as_slice()).unwrap_or_default();
-        let took: Vec<u64> = runs.iter().filter_map(took_ms).collect();
-        let sum = took.iter().copied().fold(0, u64::saturating_add);
-        let mean = u64::try_from(took.len()).ok().and_then(|many| sum.checked_div(many));
+        let durations: Vec<u64> = runs.iter().filter_map(took_ms).collect();
+        let sum = durations.iter().copied().fold(0, u64::saturating_add);
+        let mean = u64::try_from(durations.len()).ok().and_then(|count| sum.checked_div(count));
         Self {
             plan,
-            mean: mean.map(|mean| (mean, took.len())),
-            earlier: earlier_rollouts(state, plan, own),
+            mean: mean.map(|mean| (mean, durations.len())),
+            earlier: earlier_rollouts(state, plan, current_id),
         }
     }
 
@@ -67,25 +67,28 @@ impl<'a> Forecast<'a> {
     pub(crate) fn estimate_remaining<'h>(
         &self,
         hosts: impl IntoIterator<Item = &'h HostPlan>,
-        passed_ms: u64,
+        elapsed_ms: u64,
     ) -> Estimate {
-        let (mut ms, mut bases): (u64, Vec<EstimateSource>) = Default::default();
+        let (mut total_ms, mut sources): (u64, Vec<EstimateSource>) = Default::default();
         for host in hosts {
-            let (own_ms, basis) = self.estimate_host(host);
-            ms = ms.saturating_add(own_ms);
-            if !bases.contains(&basis) {
-                bases.push(basis);
+            let (host_ms, source) = self.estimate_host(host);
+            total_ms = total_ms.saturating_add(host_ms);
+            if !sources.contains(&source) {
+                sources.push(source);
             }
         }
-        let words: Vec<String> = bases.iter().map(|basis| self.describe(basis)).collect();
-        Estimate { ms: ms.saturating_sub(passed_ms), basis: words.join("; ") }
+
+        let descriptions: Vec<String> =
+            sources.iter().map(|source| self.describe(source)).collect();
+        Estimate { ms: total_ms.saturating_sub(elapsed_ms), basis: descriptions.join("; ") }
     }
 
     fn estimate_host(&self, host: &HostPlan) -> (u64, EstimateSource) {
-        if let Some((mean, many)) = self.mean {
-            return (mean, EstimateSource::Others(many));
+        if let Some((mean, count)) = self.mean {
+            return (mean, EstimateSource::Others(count));
         }
-        let before = self.earlier.iter().find_map(|rollout| {
+
+        let previous = self.earlier.iter().find_map(|rollout| {
             // An abort cuts the soak short, and may follow a long wait.
             let run = rollout
                 .host(&host.host)
@@ -93,17 +96,18 @@ impl<'a> Forecast<'a> {
             Some((took_ms(run)?.saturating_sub(rollout.plan.policy.soak_ms), rollout.id.clone()))
         });
         let policy = &self.plan.policy;
-        if let Some((work_ms, id)) = before {
+        if let Some((work_ms, id)) = previous {
             return (work_ms.saturating_add(policy.soak_ms), EstimateSource::Before(id));
         }
+
         let waits_ms = policy.leader_settled_ms.max(policy.soak_ms);
         (downtime_ms(&host.backup).saturating_add(waits_ms), EstimateSource::Sizes)
     }
 
-    fn describe(&self, basis: &EstimateSource) -> String {
-        match basis {
-            EstimateSource::Others(many) => {
-                format!("as long as {} of this rollout took", pluralize(*many, "host"))
+    fn describe(&self, source: &EstimateSource) -> String {
+        match source {
+            EstimateSource::Others(count) => {
+                format!("as long as {} of this rollout took", pluralize(*count, "host"))
             }
             EstimateSource::Before(id) => format!("as long as the same hosts took in rollout {id}"),
             EstimateSource::Sizes => {
@@ -122,26 +126,27 @@ pub(crate) fn downtime_ms(backup: &[BackupPart]) -> u64 {
     DOWN_BASE_MS.saturating_add(bytes / BACKUP_BYTES_PER_MS)
 }
 
-/// How long a host's upgrade took. `None` for a retried host, whose time includes waiting for an operator, and after a failover.
+/// How long a host's upgrade took. `None` for a retried host, whose time includes waiting for an
+/// operator, and after a failover.
 fn took_ms(run: &HostRun) -> Option<u64> {
-    let smoothly = run.phase() == HostPhase::Done && run.attempt == 0 && !run.unmeasured;
-    smoothly.then(|| Some(run.ended_ms?.saturating_sub(run.started_ms?))).flatten()
+    let is_measurable = run.phase() == HostPhase::Done && run.attempt == 0 && !run.unmeasured;
+    is_measurable.then(|| Some(run.ended_ms?.saturating_sub(run.started_ms?))).flatten()
 }
 
 fn earlier_rollouts<'a>(
     state: &'a State,
     plan: &Plan,
-    own: Option<&RolloutId>,
+    current_id: Option<&RolloutId>,
 ) -> Vec<&'a Rollout> {
-    let mut all: Vec<&Rollout> = state
+    let mut rollouts: Vec<&Rollout> = state
         .rollouts
         .values()
-        .filter(|rollout| rollout.cluster == plan.cluster && Some(&rollout.id) != own)
+        .filter(|rollout| rollout.cluster == plan.cluster && Some(&rollout.id) != current_id)
         .filter(|rollout| {
             rollout.plan.kind().controls_nodes()
                 && rollout.plan.kind().is_restart() == plan.kind().is_restart()
         })
         .collect();
-    all.sort_by_key(|rollout| std::cmp::Reverse(rollout.started_ms));
-    all
+    rollouts.sort_by_key(|rollout| std::cmp::Reverse(rollout.started_ms));
+    rollouts
 }

@@ -1,17 +1,17 @@
 //! The coordinator's decision logic, and nothing else: no IO, no clock, no randomness, no logging.
 //!
-//! - [`State`] is the coordinators' replicated, durable state. It changes only by [`apply()`], which is deterministic
-//!   and total, and which numbers and chains the events.
-//! - [`View`] holds the current observations. It is never persisted: a new leader starts with an empty one and waits
-//!   until it is fresh (S9).
-//! - [`decide()`] computes what should happen next: commands to propose and requests to send. [`permit()`] answers a
-//!   host agent that wants to take nodes down. Both use the [`gates`].
+//! - [`State`] is the coordinators' replicated, durable state. It changes only by [`apply()`],
+//!   which is deterministic and total, and which numbers and chains the events.
+//! - [`View`] holds the current observations. It is never persisted: a new leader starts with an
+//!   empty one and waits until it is fresh (S9).
+//! - [`decide()`] computes what should happen next: commands to propose and requests to send.
+//!   [`permit()`] answers a host agent that wants to take nodes down. Both use the [`gates`].
 //! - [`health`] says whether a cluster serves, whatever its rollout is doing.
 //! - [`status_view`] describes all of that as text: the model that every view renders.
 //!
-//! The driver (in `grayfin-coordinator`) does the rest: it puts observations into the view, calls [`View::tick`] and
-//! `decide`, proposes the commands, and sends the requests. Nothing here has side effects, and a decision takes effect
-//! only when it is applied.
+//! The driver (in `grayfin-coordinator`) does the rest: it puts observations into the view, calls
+//! [`View::tick`] and `decide`, proposes the commands, and sends the requests. Nothing here has
+//! side effects, and a decision takes effect only when it is applied.
 
 #![cfg_attr(
     not(test),
@@ -44,22 +44,25 @@ pub use state::{
 };
 pub use view::View;
 
-/// The format version of what coordinators store and send each other: commands, the state, and the effect of applying a
-/// command. Any change to one of them increments it. An older build refuses a newer format, because it would silently
-/// drop what it does not know.
+/// The format version of what coordinators store and send each other: commands, the state, and the
+/// effect of applying a command. Any change to one of them increments it. An older build refuses a
+/// newer format, because it would silently drop what it does not know.
 ///
-/// 2: debts record which host agents were notified of them. 3: hosts are not all prepared concurrently. 4: each host
-/// agent configures its own controller, and there are no debts; hosts join with tokens. 5: fleets. 6: events store a
-/// bounded amount of a host's reports. 7: DolphinDB supplies market calendars. 8: a retry finishes what could not be
-/// undone, even after its lock was broken; a machine counts for every cluster that it serves. 9: the canary reports per
-/// storage engine; plans name why their versions may run side by side, and upgrades can prove that for other clusters;
-/// host agents store long chunk lists. 10: other tools take turns; units that did not restart. 11: a turn lasts as long
-/// as its tool; lost rows, vouches and request digests; an idle canary; no group is bootstrapped on a restored log.
-/// 12: upgraded nodes are watched and judged; unverified rows. 13: plans keep the options of their request; failed
-/// hosts and versions; rollbacks. 14: calendars know their years; commands name
-/// their format; failures have a cause, and count in other clusters. 15: hosts without an undo; pipelines that are no
-/// longer judged; baselines know their time. 16: objects that are expected back, or stayed missing;
-/// edited files; a rollback target belongs to controllers, not to a name; alarms, muted hosts and the clocks of waits.
+/// 2: debts record which host agents were notified of them. 3: hosts are not all prepared
+/// concurrently. 4: each host agent configures its own controller, and there are no debts; hosts
+/// join with tokens. 5: fleets. 6: events store a bounded amount of a host's reports. 7: DolphinDB
+/// supplies market calendars. 8: a retry finishes what could not be undone, even after its lock was
+/// broken; a machine counts for every cluster that it serves. 9: the canary reports per
+/// storage engine; plans name why their versions may run side by side, and upgrades can prove that
+/// for other clusters; host agents store long chunk lists. 10: other tools take turns; units that
+/// did not restart. 11: a turn lasts as long as its tool; lost rows, vouches and request digests;
+/// an idle canary; no group is bootstrapped on a restored log. 12: upgraded nodes are watched and
+/// judged; unverified rows. 13: plans keep the options of their request; failed hosts and versions;
+/// rollbacks. 14: calendars know their years; commands name their format; failures have a cause,
+/// and count in other clusters. 15: hosts without an undo; pipelines that are no longer judged;
+/// baselines know their time. 16: objects that are expected back, or stayed missing; edited files;
+/// a rollback target belongs to controllers, not to a name; alarms, muted hosts and the clocks of
+/// waits.
 pub const FORM: u8 = 16;
 
 /// Computes SHA-256 in hex. The caller supplies it, so that the core needs no cryptography.

@@ -36,31 +36,34 @@ pub struct PackageOffer {
 /// Returns all packages, for each cluster of a host.
 pub fn offers_for(state: &State, view: &View, host: &HostId) -> Vec<PackageOffer> {
     let clusters = state.hosts.get(host).map(|enrolment| &enrolment.clusters);
-    let mut all = Vec::new();
+    let mut offers = Vec::new();
     for cluster in clusters.into_iter().flatten() {
         for (file, package) in &state.packages {
             let needed = is_needed(state, view, host, cluster, file).unwrap_or(false);
-            let (cluster, file) = (cluster.clone(), file.clone());
-            all.push(PackageOffer { cluster, file, package: package.clone(), needed });
+            let cluster = cluster.clone();
+            let file = file.clone();
+            offers.push(PackageOffer { cluster, file, package: package.clone(), needed });
         }
     }
 
     // Hosts fetch them in this order, and a repair must not wait for the installed version's.
-    all.sort_by_cached_key(|offer| {
+    offers.sort_by_cached_key(|offer| {
         let installed = view.facts(host, &offer.cluster).and_then(|it| it.value.installed.known());
         installed
             .zip(parse_name(&offer.file))
             .is_some_and(|(it, (_, version))| it.has_same_numbers(&version))
     });
-    all
+    offers
 }
 
-/// Lists every package with its transfer state on each host. The coordinators' own copies are not known here.
+/// Lists every package with its transfer state on each host. The coordinators' own copies are not
+/// known here.
 pub fn package_lines(state: &State, view: &View) -> Vec<PackageLine> {
     let rollback_targets =
         Vec::from_iter(state.clusters().into_iter().filter_map(|cluster| {
             rollback_target(state, &cluster).map(|version| (cluster, version))
         }));
+
     let line = |(file, package): (&String, &PackageRecord)| {
         let (_, version) = parse_added_name(file)?;
         let hosts = state.hosts.values().filter(|enrolment| enrolment.gone.is_none());
@@ -72,6 +75,7 @@ pub fn package_lines(state: &State, view: &View) -> Vec<PackageLine> {
                 arrival: transfer_state(state, view, &enrolment.host, cluster, file),
             })
         });
+
         Some(PackageLine {
             file: file.clone(),
             unused: is_unused(state, view, file, &version),
@@ -89,10 +93,12 @@ pub fn package_lines(state: &State, view: &View) -> Vec<PackageLine> {
             hosts: copies.collect(),
         })
     };
+
     state.packages.iter().filter_map(line).collect()
 }
 
-/// The version that a cluster could be rolled back to, now or once its running upgrade has reached a host.
+/// The version that a cluster could be rolled back to, now or once its running upgrade has reached
+/// a host.
 fn rollback_target(state: &State, cluster: &ClusterId) -> Option<DdbVersion> {
     let mut record = state.upgrade_record(cluster);
     if let Some(upgrade) = state.active_rollout(cluster).filter(|it| it.plan.kind().is_upgrade()) {
@@ -110,7 +116,7 @@ fn is_for_version(file: &str, file_version: &DdbVersion, version: &DdbVersion) -
 /// A host of unknown version may need any package.
 fn is_unused(state: &State, view: &View, file: &str, version: &DdbVersion) -> bool {
     let serves = |it: &DdbVersion| is_for_version(file, version, it);
-    let has_passed_it = |host: &HostId, cluster: &ClusterId| {
+    let runs_newer = |host: &HostId, cluster: &ClusterId| {
         view.facts(host, cluster).is_some_and(|observed| {
             let mut versions = observed.value.running_versions();
             versions.extend(observed.value.installed.known());
@@ -120,8 +126,9 @@ fn is_unused(state: &State, view: &View, file: &str, version: &DdbVersion) -> bo
     };
     let is_unused_in = |cluster: &ClusterId| {
         state.upgrade_record(cluster).is_none_or(|record| !serves(&record.previous))
-            && state.hosts_of(cluster).all(|it| has_passed_it(&it.host, cluster))
+            && state.hosts_of(cluster).all(|it| runs_newer(&it.host, cluster))
     };
+
     let clusters = state.clusters();
     !clusters.is_empty() && clusters.iter().all(is_unused_in)
 }
@@ -145,17 +152,19 @@ const ADDED_MAX: usize = 200;
 impl Applier<'_> {
     pub(crate) fn apply_package(&mut self, request: &PackageRequest) -> Response {
         let file = &request.file;
-        let (word, done) = match &request.what {
+        let (verb, response) = match &request.what {
             PackageAction::Add { sha256, bytes } => {
                 ("add", self.add_package(request, sha256, *bytes))
             }
             PackageAction::Remove => ("remove", self.remove_package(file)),
         };
-        if done == Response::Done {
-            let (action, reason) = (format!("package {word} {file}"), request.reason.clone());
+
+        if response == Response::Done {
+            let action = format!("package {verb} {file}");
+            let reason = request.reason.clone();
             self.broadcast_action(&request.by, &EventBody::Operator { action, reason });
         }
-        done
+        response
     }
 
     fn add_package(&mut self, request: &PackageRequest, sha256: &str, bytes: u64) -> Response {
@@ -163,15 +172,16 @@ impl Applier<'_> {
         if parse_added_name(file).is_none() {
             return Response::refused(Code::BadRequest, format!("`{file}` is no package's name"));
         }
-        if let Some(known) = self.state.packages.get(file) {
-            if known.sha256 == sha256 {
+        if let Some(existing) = self.state.packages.get(file) {
+            if existing.sha256 == sha256 {
                 return Response::Done;
             }
             return Response::refused(
                 Code::PackageDiffers,
                 format!(
-                    "another `{file}` was added before, with SHA-256 {}: `grayfin package remove {file}` first",
-                    known.sha256
+                    "another `{file}` was added before, with SHA-256 {}: `grayfin package remove \
+                     {file}` first",
+                    existing.sha256
                 ),
             );
         }
@@ -183,7 +193,10 @@ impl Applier<'_> {
                 ),
             );
         }
-        let (sha256, by, at_ms) = (sha256.to_owned(), request.by.clone(), self.at_ms);
+
+        let sha256 = sha256.to_owned();
+        let by = request.by.clone();
+        let at_ms = self.at_ms;
         self.state.packages.insert(file.clone(), PackageRecord { sha256, bytes, by, at_ms });
         Response::Done
     }
@@ -192,16 +205,17 @@ impl Applier<'_> {
         if !self.state.packages.contains_key(file) {
             return Response::refused(Code::NoSuchObject, format!("no package `{file}` was added"));
         }
-        let user = self
+        let dependent = self
             .state
             .unfinished_rollouts()
             .find(|rollout| rollout.plan.files().any(|it| it.file == file));
-        if let Some(user) = user {
+        if let Some(rollout) = dependent {
             return Response::refused(
                 Code::WrongState,
-                format!("rollout `{}` needs `{file}` and has not ended", user.id),
+                format!("rollout `{}` needs `{file}` and has not ended", rollout.id),
             );
         }
+
         self.state.packages.remove(file);
         Response::Done
     }

@@ -26,6 +26,7 @@ pub(super) fn public_status(status: Status) -> Status {
     if !status.details().is_empty() || status.code() == tonic::Code::Ok {
         return status;
     }
+
     let entry = |key| status.metadata().get(key).and_then(|it| it.to_str().ok());
     // Stock clients retry `UNAVAILABLE`, and go to another address for it.
     let kind = if auth::has_code(&status, Code::NotLeader) {
@@ -42,6 +43,7 @@ pub(super) fn public_status(status: Status) -> Status {
         .map(|leader| ("leader".to_owned(), leader.to_owned()))
         .into_iter()
         .collect();
+
     Status::with_error_details(
         kind,
         status.message(),
@@ -68,16 +70,18 @@ pub(super) fn ensure_accepted(answer: &ControlAnswer) -> Result<(), Status> {
     Err(auth::status_with(code, refusal_kind(code), &answer.why))
 }
 
-/// A status travels in a header, and stock clients accept 8 KiB of them. Messages are percent-encoded there.
+/// A status travels in a header, and stock clients accept 8 KiB of them. Messages are
+/// percent-encoded there.
 const REASONS_MAX: usize = 5;
 const TEXT_BYTES_MAX: usize = 400;
 
 /// Says why a rollout was not started: first what blocks it, then what it waits for.
-pub(super) fn not_started(answer: &PlanResponse) -> Status {
-    let mut open: Vec<_> = answer.findings.iter().filter(|it| it.overridden.is_none()).collect();
-    open.sort_by_key(|it| !matches!(it.decision, Decision::Block { .. }));
+pub(super) fn not_started(response: &PlanResponse) -> Status {
+    let mut findings: Vec<_> =
+        response.findings.iter().filter(|it| it.overridden.is_none()).collect();
+    findings.sort_by_key(|it| !matches!(it.decision, Decision::Block { .. }));
     let reasons: Vec<&Reason> =
-        open.iter().flat_map(|it| it.decision.reasons()).take(REASONS_MAX).collect();
+        findings.iter().flat_map(|it| it.decision.reasons()).take(REASONS_MAX).collect();
     let Some(first) = reasons.first() else {
         return auth::status_with(
             Code::Internal,
@@ -85,14 +89,16 @@ pub(super) fn not_started(answer: &PlanResponse) -> Status {
             "the rollout was not started",
         );
     };
+
     let mut details = ErrorDetails::with_error_info(first.code.as_str(), DOMAIN, HashMap::new());
-    for it in &reasons {
+    for reason in &reasons {
         details.add_precondition_failure_violation(
-            it.code.as_str(),
-            ellipsize(&it.subject, 100),
-            ellipsize(&it.evidence, TEXT_BYTES_MAX),
+            reason.code.as_str(),
+            ellipsize(&reason.subject, 100),
+            ellipsize(&reason.evidence, TEXT_BYTES_MAX),
         );
     }
+
     let [subject, evidence, remedy] =
         [&first.subject, &first.evidence, &first.remedy].map(|it| ellipsize(it, TEXT_BYTES_MAX));
     let message = format!("{}: {subject}: {evidence}; {remedy}", first.code);
@@ -103,7 +109,8 @@ pub(super) fn not_started(answer: &PlanResponse) -> Status {
     )
 }
 
-/// Middleware that applies [`public_status`] to every call that fails before its first message, whoever refuses it.
+/// Middleware that applies [`public_status`] to every call that fails before its first message,
+/// whoever refuses it.
 #[derive(Debug, Clone)]
 pub(super) struct WithErrorInfo<S>(pub(super) S);
 
@@ -121,9 +128,9 @@ where
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let responding = self.0.call(request);
+        let future = self.0.call(request);
         Box::pin(async move {
-            let response = responding.await?;
+            let response = future.await?;
             Ok(match Status::from_header_map(response.headers()) {
                 Some(status) => public_status(status).into_http(),
                 None => response,

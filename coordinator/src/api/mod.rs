@@ -1,5 +1,5 @@
-//! The public gRPC API, `grayfin.api.v1`: an adapter over the handlers that the command line calls, which also check
-//! roles. With it come the standard health and reflection services.
+//! The public gRPC API, `grayfin.api.v1`: an adapter over the handlers that the command line calls,
+//! which also check roles. With it come the standard health and reflection services.
 
 mod errors;
 mod requests;
@@ -54,10 +54,12 @@ pub(crate) fn routes(
     let rollouts = RolloutServiceServer::new(api)
         .max_decoding_message_size(REQUEST_MAX)
         .max_encoding_message_size(MESSAGE_MAX);
+
     let (reporter, health) = tonic_health::server::health_reporter();
     // Many clients know only `v1alpha`.
     let v1 = reflection().build_v1().expect("the descriptors are valid");
     let v1alpha = reflection().build_v1alpha().expect("the descriptors are valid");
+
     let store = &ctx.store;
     let routes = Routes::new(WithErrorInfo(AuthLayer::for_users(clusters, store)))
         .add_service(WithErrorInfo(AuthLayer::for_users(rollouts, store)))

@@ -26,7 +26,7 @@ pub(super) fn parse<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result
     if text.is_empty() {
         return Err(bad_request(&format!("`{field}` is missing")));
     }
-    text.parse().map_err(|why| invalid(field, why))
+    text.parse().map_err(|error| invalid(field, error))
 }
 
 /// An empty field is not set.
@@ -47,8 +47,8 @@ fn known<T: TryFrom<i32>>(field: &str, number: i32) -> Result<T, Status> {
         .map_err(|_| invalid(field, format!("this coordinator does not know the value {number}")))
 }
 
-pub(super) fn request_id(given: String) -> String {
-    if given.is_empty() { uuid::Uuid::new_v4().to_string() } else { given }
+pub(super) fn request_id(id: String) -> String {
+    if id.is_empty() { uuid::Uuid::new_v4().to_string() } else { id }
 }
 
 pub(super) fn plan_request(spec: Option<v1::RolloutSpec>) -> Result<PlanRequest, Status> {
@@ -68,6 +68,7 @@ pub(super) fn plan_request(spec: Option<v1::RolloutSpec>) -> Result<PlanRequest,
         expect_back,
         edited_files,
     } = spec.unwrap_or_default();
+
     let mut request = PlanRequest::new(parse("spec.cluster", &cluster)?, "");
     request.mode_of_hosts = true;
     match kind {
@@ -91,6 +92,7 @@ pub(super) fn plan_request(spec: Option<v1::RolloutSpec>) -> Result<PlanRequest,
         }
         None => return Err(bad_request("`spec` needs `rollback`, `upgrade` or `restart`")),
     }
+
     overrides.values().try_for_each(|reason| check_reason(reason))?;
     // A map has no order, but a plan's hash and a request's digest depend on it.
     request.overrides = overrides.into_iter().collect();
@@ -102,8 +104,10 @@ pub(super) fn plan_request(spec: Option<v1::RolloutSpec>) -> Result<PlanRequest,
         v1::EditedFiles::Keep => Some(EditChoice::Keep),
         v1::EditedFiles::Replace => Some(EditChoice::Replace),
     };
+
     request.canary = canary_spec(canary.unwrap_or_default())?;
-    let soak = soak.map(Duration::try_from).transpose().map_err(|why| invalid("spec.soak", why))?;
+    let soak =
+        soak.map(Duration::try_from).transpose().map_err(|error| invalid("spec.soak", error))?;
     request.soak_ms = soak.map(millis);
     request.recovery = match known("spec.recovery", recovery)? {
         v1::Recovery::Unspecified => None,
@@ -117,11 +121,12 @@ pub(super) fn plan_request(spec: Option<v1::RolloutSpec>) -> Result<PlanRequest,
         v1::PauseAfter::FirstHost => PauseAfter::First,
         v1::PauseAfter::EachHost => PauseAfter::Each,
     };
+
     request.schedule.first = parse_optional("spec.first_host", &first_host)?;
     request.schedule.change = parse_optional("spec.change_ticket", &change_ticket)?;
     if let Some(prost_types::Timestamp { seconds, nanos }) = not_before {
         let since_epoch = Duration::try_from(prost_types::Duration { seconds, nanos });
-        let at_ms = millis(since_epoch.map_err(|why| invalid("spec.not_before", why))?);
+        let at_ms = millis(since_epoch.map_err(|error| invalid("spec.not_before", error))?);
         request.schedule.not_before = Some(StartTime { at_ms, text: String::new() });
     }
     Ok(request)
@@ -144,14 +149,15 @@ fn set_upgrade(request: &mut PlanRequest, upgrade: v1::Upgrade) -> Result<(), St
 
 fn canary_spec(spec: v1::CanarySpec) -> Result<CanarySpec, Status> {
     let v1::CanarySpec { disabled, rows_per_second, database, table } = spec;
-    let is_own = database.is_empty() && table.is_empty();
-    if disabled && !(is_own && rows_per_second == 0) {
+    let has_no_table = database.is_empty() && table.is_empty();
+    if disabled && !(has_no_table && rows_per_second == 0) {
         return Err(invalid("spec.canary", "`disabled` goes with no other field"));
     }
+
     let rows_per_second = if rows_per_second == 0 { CANARY_RATE } else { rows_per_second };
     if disabled {
         Ok(CanarySpec::Off)
-    } else if is_own {
+    } else if has_no_table {
         Ok(CanarySpec::New { rows_per_second })
     } else if database.starts_with("dfs://") && !table.is_empty() {
         Ok(CanarySpec::Table { database, table, rows_per_second })

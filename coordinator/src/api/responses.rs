@@ -35,21 +35,21 @@ fn timestamp(ms: u64) -> Option<prost_types::Timestamp> {
         .map(|prost_types::Duration { seconds, nanos }| prost_types::Timestamp { seconds, nanos })
 }
 
-fn strings<T: ToString>(all: &[T]) -> Vec<String> {
-    all.iter().map(ToString::to_string).collect()
+fn strings<T: ToString>(items: &[T]) -> Vec<String> {
+    items.iter().map(ToString::to_string).collect()
 }
 
 pub(super) fn cluster(
     state: &State,
     view: &View,
     line: ClusterLine,
-    found: Option<WaysOut>,
+    ways_out: Option<WaysOut>,
 ) -> v1::Cluster {
     v1::Cluster {
         health: Some(cluster_health(health::summarize(state, view, &line.cluster, monotonic_ms()))),
-        unavailable: unavailable_goals(found.as_ref()).collect(),
-        remaining_hosts: found.iter().flat_map(|it| strings(&it.remaining_hosts)).collect(),
-        ways_out: ways(found),
+        unavailable: unavailable_goals(ways_out.as_ref()).collect(),
+        remaining_hosts: ways_out.iter().flat_map(|it| strings(&it.remaining_hosts)).collect(),
+        ways_out: ways(ways_out),
         failed_hosts: state
             .failed_hosts(&line.cluster)
             .map(|it| it.failure.host.to_string())
@@ -83,9 +83,9 @@ fn cluster_health(ClusterHealth { level, text, alarm, notes, .. }: ClusterHealth
 fn waits(status: &RolloutStatus) -> Vec<v1::Reason> {
     let mut waits = reasons(&status.waiting);
     for (wait, reason) in waits.iter_mut().zip(&status.waiting) {
-        let mut shown = status.situation.iter().flat_map(|it| &it.waits);
+        let mut view_waits = status.situation.iter().flat_map(|it| &it.waits);
         wait.needs_person |=
-            shown.any(|it| it.code == reason.code && it.who != Responsible::Automatic);
+            view_waits.any(|it| it.code == reason.code && it.who != Responsible::Automatic);
     }
     waits
 }
@@ -95,20 +95,20 @@ fn unavailable_goals(ways: Option<&WaysOut>) -> impl Iterator<Item = (String, St
     goals.map(|(goal, why)| (goal.name().to_owned(), why.clone()))
 }
 
-fn ways(found: Option<WaysOut>) -> Vec<v1::WayOut> {
-    let recommended = found.iter().flat_map(WaysOut::menu).find(|it| it.is_recommended);
+fn ways(ways_out: Option<WaysOut>) -> Vec<v1::WayOut> {
+    let recommended = ways_out.iter().flat_map(WaysOut::menu).find(|it| it.is_recommended);
     let recommended = recommended.and_then(|it| Some(it.way.ok()?.kind));
-    let way = |it: WayOut| v1::WayOut {
-        recommended: recommended == Some(it.kind),
-        goal: it.goal.map(|goal| goal.name().to_owned()).unwrap_or_default(),
-        kind: it.kind.name().to_owned(),
-        title: it.title,
-        commands: it.commands,
-        risks: it.risks.into_iter().map(|risk| risk.text).collect(),
-        lacks: reasons(&it.lacks),
-        unchecked: it.unchecked,
+    let to_message = |way: WayOut| v1::WayOut {
+        recommended: recommended == Some(way.kind),
+        goal: way.goal.map(|goal| goal.name().to_owned()).unwrap_or_default(),
+        kind: way.kind.name().to_owned(),
+        title: way.title,
+        commands: way.commands,
+        risks: way.risks.into_iter().map(|risk| risk.text).collect(),
+        lacks: reasons(&way.lacks),
+        unchecked: way.unchecked,
     };
-    found.into_iter().flat_map(|it| it.ways).map(way).collect()
+    ways_out.into_iter().flat_map(|it| it.ways).map(to_message).collect()
 }
 
 pub(super) fn host(line: HostLine) -> v1::Host {
@@ -142,6 +142,7 @@ fn node((alias, role, state, version): (String, String, String, String)) -> v1::
         "down" => v1::NodeState::Down,
         _ => v1::NodeState::Unspecified,
     };
+
     v1::Node {
         alias,
         role: role.map_or(v1::NodeRole::Unspecified, |(_, role)| role).into(),
@@ -160,12 +161,12 @@ fn failure(code: Code, subject: &str, evidence: &str) -> v1::Reason {
     }
 }
 
-fn reasons(all: &[Reason]) -> Vec<v1::Reason> {
-    let reason = |it: &Reason| v1::Reason {
-        remedy: it.remedy.clone(),
-        ..failure(it.code, &it.subject, &it.evidence)
+fn reasons(reasons: &[Reason]) -> Vec<v1::Reason> {
+    let to_message = |reason: &Reason| v1::Reason {
+        remedy: reason.remedy.clone(),
+        ..failure(reason.code, &reason.subject, &reason.evidence)
     };
-    all.iter().map(reason).collect()
+    reasons.iter().map(to_message).collect()
 }
 
 pub(super) fn rollout(status: RolloutStatus) -> v1::Rollout {
@@ -178,6 +179,7 @@ pub(super) fn rollout(status: RolloutStatus) -> v1::Rollout {
     };
     let mut canary = canary(&status.canary);
     canary.lost_rows = canary.lost_rows.max(status.data_loss.as_ref().map_or(0, |it| it.rows));
+
     v1::Rollout {
         id: status.id.to_string(),
         cluster: status.cluster.to_string(),
@@ -239,13 +241,13 @@ const fn step(step: Step) -> v1::Step {
 }
 
 fn rollout_host(status: &HostStatus) -> v1::RolloutHost {
-    let mut working = v1::Step::Unspecified;
+    let mut current_step = v1::Step::Unspecified;
     let phase = match status.phase {
         HostPhase::Waiting => v1::HostPhase::Waiting,
         HostPhase::Staged => v1::HostPhase::Staged,
         HostPhase::Granting => v1::HostPhase::Locking,
         HostPhase::Working { step: current } => {
-            working = step(current);
+            current_step = step(current);
             v1::HostPhase::Working
         }
         HostPhase::Recovering => v1::HostPhase::Recovering,
@@ -254,10 +256,11 @@ fn rollout_host(status: &HostStatus) -> v1::RolloutHost {
         HostPhase::Skipped => v1::HostPhase::Skipped,
         HostPhase::Failed => v1::HostPhase::Failed,
     };
+
     v1::RolloutHost {
         name: status.host.to_string(),
         phase: phase.into(),
-        step: working.into(),
+        step: current_step.into(),
         start_time: status.started_ms.and_then(timestamp),
         end_time: status.ended_ms.and_then(timestamp),
         backup: status.backup.clone().map(|(name, _)| name).unwrap_or_default(),
@@ -280,10 +283,10 @@ pub(super) fn event(event: &Event) -> v1::Event {
         |host, change: v1::HostChange| (Some(host), Some(Detail::HostChange(change.into())));
     let (host, detail) = match &event.body {
         EventBody::State { state: new } => (None, Some(Detail::State(state(*new).into()))),
-        EventBody::Waiting { reasons: all } => {
-            (None, Some(Detail::Waits(v1::Waits { reasons: reasons(all) })))
+        EventBody::Waiting { reasons: waiting } => {
+            (None, Some(Detail::Waits(v1::Waits { reasons: reasons(waiting) })))
         }
-        EventBody::Canary { canary: now } => (None, Some(Detail::Canary(canary(now)))),
+        EventBody::Canary { canary: status } => (None, Some(Detail::Canary(canary(status)))),
         EventBody::Granted { host, .. } => change(host, v1::HostChange::Locked),
         EventBody::HostVerified { host, .. } => change(host, v1::HostChange::Verified),
         EventBody::Released { host, .. } => change(host, v1::HostChange::Released),
@@ -303,6 +306,7 @@ pub(super) fn event(event: &Event) -> v1::Event {
         | EventBody::Debt { .. }
         | EventBody::Lease { .. } => (None, None),
     };
+
     v1::Event {
         sequence: event.seq.0,
         time: timestamp(event.at_ms),
@@ -327,6 +331,7 @@ fn step_change(report: &Report) -> Option<v1::StepChange> {
             (v1::StepState::Failed, Some(failure(*code, report.host.as_str(), message)))
         }
     };
+
     Some(v1::StepChange {
         step: step(report.step).into(),
         state: state.into(),
@@ -335,8 +340,9 @@ fn step_change(report: &Report) -> Option<v1::StepChange> {
     })
 }
 
-pub(super) fn plan(answer: &PlanResponse) -> v1::PlanRolloutResponse {
-    let preflight = answer.preflight.clone().unwrap_or_else(|| lists::preflight_summary(answer));
+pub(super) fn plan(response: &PlanResponse) -> v1::PlanRolloutResponse {
+    let preflight =
+        response.preflight.clone().unwrap_or_else(|| lists::preflight_summary(response));
     let outcome = match preflight.outcome {
         PreflightOutcome::Ready => v1::PlanOutcome::Ready,
         PreflightOutcome::NothingToDo => v1::PlanOutcome::NothingToDo,
@@ -344,17 +350,18 @@ pub(super) fn plan(answer: &PlanResponse) -> v1::PlanRolloutResponse {
         PreflightOutcome::Block => v1::PlanOutcome::Block,
         PreflightOutcome::Other => v1::PlanOutcome::Unspecified,
     };
-    let hosts = answer.plan.iter().flat_map(|plan| &plan.hosts).filter(|it| !it.already_done);
+
+    let hosts = response.plan.iter().flat_map(|plan| &plan.hosts).filter(|it| !it.already_done);
     v1::PlanRolloutResponse {
         outcome: outcome.into(),
         text: preflight.text,
-        checks: answer.findings.iter().map(|it| check(it, &answer.findings)).collect(),
-        plan_hash: answer.plan.as_ref().map(|plan| plan.hash.clone()).unwrap_or_default(),
+        checks: response.findings.iter().map(|it| check(it, &response.findings)).collect(),
+        plan_hash: response.plan.as_ref().map(|plan| plan.hash.clone()).unwrap_or_default(),
         hosts: hosts.map(|it| it.host.to_string()).collect(),
         estimated_duration: preflight.time.and_then(|it| duration(it.ms)),
         notes: preflight.notes,
         expect_back: preflight.expect_back.unwrap_or_default(),
-        fallback: answer.plan.as_ref().map(|plan| plan.fallback().to_owned()).unwrap_or_default(),
+        fallback: response.plan.as_ref().map(|plan| plan.fallback().to_owned()).unwrap_or_default(),
     }
 }
 

@@ -1,4 +1,5 @@
-//! The API's calls. Each hands its request, with the caller's certificate, to a handler of the command line.
+//! The API's calls. Each hands its request, with the caller's certificate, to a handler of the
+//! command line.
 
 use std::{pin::Pin, sync::Arc};
 
@@ -112,17 +113,18 @@ impl ClusterService for ApiService {
     ) -> Reply<v1::ListClustersResponse> {
         auth::require_viewer(&request)?;
         self.require_leader().await?;
+
         let state = self.ctx.store.state();
         let clusters = self.ctx.view.read(|view| {
             let lines = fleet::fleet_overview(&state, view).clusters.into_iter();
-            let all = grayfin_coordinator_core::ways_out::for_fleet(
+            let fleet_ways = grayfin_coordinator_core::ways_out::for_fleet(
                 &state,
                 view,
                 crate::raft::monotonic_ms(),
             );
             let with_ways = |line: grayfin_types::fleet::ClusterLine| {
-                let found = all.iter().find(|it| it.cluster == line.cluster).cloned();
-                responses::cluster(&state, view, line, found)
+                let ways_out = fleet_ways.iter().find(|it| it.cluster == line.cluster).cloned();
+                responses::cluster(&state, view, line, ways_out)
             };
             lines.map(with_ways).collect()
         });
@@ -136,6 +138,7 @@ impl ClusterService for ApiService {
         let name = request.get_ref().cluster.clone();
         let response = Operator::hosts(&self.operators, request.map(|_| Empty {})).await?;
         let cluster = self.cluster_filter(&name)?;
+
         let mut lines: Vec<HostLine> = read_fresh(&self.ctx, &response)?;
         lines.retain(|line| cluster.as_ref().is_none_or(|it| line.clusters.contains(it)));
         if let Some(cluster) = &cluster {
@@ -145,6 +148,7 @@ impl ClusterService for ApiService {
                 &mut lines,
             );
         }
+
         Ok(Response::new(v1::ListHostsResponse {
             hosts: lines.into_iter().map(responses::host).collect(),
         }))
@@ -170,11 +174,11 @@ impl RolloutService for ApiService {
     ) -> Reply<v1::ListRolloutsResponse> {
         let name = request.get_ref().cluster.clone();
         let response = Operator::list(&self.operators, request.map(|_| Empty {})).await?;
-        let mut all: Vec<RolloutStatus> = read_fresh(&self.ctx, &response)?;
+        let mut statuses: Vec<RolloutStatus> = read_fresh(&self.ctx, &response)?;
         let cluster = self.cluster_filter(&name)?;
-        all.retain(|status| cluster.as_ref().is_none_or(|it| &status.cluster == it));
+        statuses.retain(|status| cluster.as_ref().is_none_or(|it| &status.cluster == it));
         Ok(Response::new(v1::ListRolloutsResponse {
-            rollouts: all.into_iter().map(responses::rollout).collect(),
+            rollouts: statuses.into_iter().map(responses::rollout).collect(),
         }))
     }
 
@@ -187,6 +191,7 @@ impl RolloutService for ApiService {
     ) -> Reply<Self::WatchRolloutStream> {
         parse::<RolloutId>("rollout_id", &request.get_ref().rollout_id)?;
         self.require_leader().await?;
+
         let request =
             request.map(|it| WatchRequest { rollout: it.rollout_id, from: it.start_sequence });
         let documents = Operator::watch(&self.operators, request).await?.into_inner();
@@ -201,35 +206,36 @@ impl RolloutService for ApiService {
         &self,
         request: Request<v1::PlanRolloutRequest>,
     ) -> Reply<v1::PlanRolloutResponse> {
-        let wanted = requests::plan_request(request.get_ref().spec.clone())?;
-        let request = request.map(|_| documents::request_document(&wanted));
-        let answer = read(Some(Operator::plan(&self.operators, request).await?.get_ref()))?;
-        Ok(Response::new(responses::plan(&answer)))
+        let plan_request = requests::plan_request(request.get_ref().spec.clone())?;
+        let request = request.map(|_| documents::request_document(&plan_request));
+        let response = read(Some(Operator::plan(&self.operators, request).await?.get_ref()))?;
+        Ok(Response::new(responses::plan(&response)))
     }
 
     async fn start_rollout(
         &self,
         request: Request<v1::StartRolloutRequest>,
     ) -> Reply<v1::StartRolloutResponse> {
-        let wanted = requests::plan_request(request.get_ref().spec.clone())?;
-        let request = request.map(|it| StartRequest {
-            request_id: requests::request_id(it.request_id),
-            request: Some(documents::request_document(&wanted)),
-            plan_hash: it.plan_hash,
+        let plan_request = requests::plan_request(request.get_ref().spec.clone())?;
+        let request = request.map(|body| StartRequest {
+            request_id: requests::request_id(body.request_id),
+            request: Some(documents::request_document(&plan_request)),
+            plan_hash: body.plan_hash,
         });
-        let started = Operator::start(&self.operators, request).await?.into_inner();
-        if started.rollout.is_empty() {
-            return Err(not_started(&read::<PlanResponse>(started.answer.as_ref())?));
+
+        let response = Operator::start(&self.operators, request).await?.into_inner();
+        if response.rollout.is_empty() {
+            return Err(not_started(&read::<PlanResponse>(response.answer.as_ref())?));
         }
-        Ok(Response::new(v1::StartRolloutResponse { rollout_id: started.rollout }))
+        Ok(Response::new(v1::StartRolloutResponse { rollout_id: response.rollout }))
     }
 
     async fn pause_rollout(
         &self,
         request: Request<v1::PauseRolloutRequest>,
     ) -> Reply<v1::PauseRolloutResponse> {
-        let request = request.map(|it| {
-            control_request(ControlAction::Pause, it.rollout_id, it.reason, it.request_id)
+        let request = request.map(|body| {
+            control_request(ControlAction::Pause, body.rollout_id, body.reason, body.request_id)
         });
         self.control(request).await
     }
@@ -238,8 +244,8 @@ impl RolloutService for ApiService {
         &self,
         request: Request<v1::ResumeRolloutRequest>,
     ) -> Reply<v1::ResumeRolloutResponse> {
-        let request = request.map(|it| {
-            control_request(ControlAction::Resume, it.rollout_id, it.reason, it.request_id)
+        let request = request.map(|body| {
+            control_request(ControlAction::Resume, body.rollout_id, body.reason, body.request_id)
         });
         self.control(request).await
     }
@@ -248,8 +254,8 @@ impl RolloutService for ApiService {
         &self,
         request: Request<v1::AbortRolloutRequest>,
     ) -> Reply<v1::AbortRolloutResponse> {
-        let request = request.map(|it| {
-            control_request(ControlAction::Abort, it.rollout_id, it.reason, it.request_id)
+        let request = request.map(|body| {
+            control_request(ControlAction::Abort, body.rollout_id, body.reason, body.request_id)
         });
         self.control(request).await
     }
@@ -258,9 +264,14 @@ impl RolloutService for ApiService {
         &self,
         request: Request<v1::LeaveHostDownRequest>,
     ) -> Reply<v1::LeaveHostDownResponse> {
-        let request = request.map(|it| ControlRequest {
-            accept_disk_risk: it.accept_disk_risk,
-            ..control_request(ControlAction::LeaveDown, it.rollout_id, it.reason, it.request_id)
+        let request = request.map(|body| ControlRequest {
+            accept_disk_risk: body.accept_disk_risk,
+            ..control_request(
+                ControlAction::LeaveDown,
+                body.rollout_id,
+                body.reason,
+                body.request_id,
+            )
         });
         self.control(request).await
     }
@@ -269,8 +280,8 @@ impl RolloutService for ApiService {
         &self,
         request: Request<v1::RetryRolloutRequest>,
     ) -> Reply<v1::RetryRolloutResponse> {
-        let request = request.map(|it| {
-            control_request(ControlAction::Retry, it.rollout_id, it.reason, it.request_id)
+        let request = request.map(|body| {
+            control_request(ControlAction::Retry, body.rollout_id, body.reason, body.request_id)
         });
         self.control(request).await
     }
@@ -279,9 +290,9 @@ impl RolloutService for ApiService {
         &self,
         request: Request<v1::SkipHostRequest>,
     ) -> Reply<v1::SkipHostResponse> {
-        let request = request.map(|it| ControlRequest {
-            host: it.host,
-            ..control_request(ControlAction::Skip, it.rollout_id, it.reason, it.request_id)
+        let request = request.map(|body| ControlRequest {
+            host: body.host,
+            ..control_request(ControlAction::Skip, body.rollout_id, body.reason, body.request_id)
         });
         self.control(request).await
     }
@@ -290,8 +301,13 @@ impl RolloutService for ApiService {
         &self,
         request: Request<v1::RollbackHostRequest>,
     ) -> Reply<v1::RollbackHostResponse> {
-        let request = request.map(|it| {
-            control_request(ControlAction::RollbackHost, it.rollout_id, it.reason, it.request_id)
+        let request = request.map(|body| {
+            control_request(
+                ControlAction::RollbackHost,
+                body.rollout_id,
+                body.reason,
+                body.request_id,
+            )
         });
         self.control(request).await
     }

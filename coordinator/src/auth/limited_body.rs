@@ -1,5 +1,5 @@
-//! Limits incoming large messages. Each takes up to 64 MiB of memory while it arrives, so however many calls a caller
-//! has, only a few may carry one concurrently.
+//! Limits incoming large messages. Each takes up to 64 MiB of memory while it arrives, so however
+//! many calls a caller has, only a few may carry one concurrently.
 
 use std::{pin::Pin, sync::Arc};
 
@@ -14,8 +14,8 @@ use tonic::{
 /// A message with more bytes is a large one.
 pub(super) const LARGE: usize = 1 << 20;
 
-/// The limit on one sender's concurrent large messages. A host agent sends one at a time; those of its broken sessions
-/// are gone within seconds.
+/// The limit on one sender's concurrent large messages. A host agent sends one at a time; those of
+/// its broken sessions are gone within seconds.
 pub(super) const AT_ONCE: usize = 4;
 
 /// The length of the gRPC message header: the compression flag and the message's length.
@@ -32,39 +32,43 @@ pub(crate) struct LimitedBody {
     /// The bytes of the next message's header received so far.
     head: Vec<u8>,
     /// The bytes of this message that are still to come.
-    left: usize,
-    place: Option<CallSlot>,
+    remaining: usize,
+    slot: Option<CallSlot>,
     /// The data that followed a header which was passed on alone.
-    held: Bytes,
+    pending: Bytes,
 }
 
 impl LimitedBody {
     /// Counts the large messages in a body together with all others of the same sender.
     pub(crate) fn new(body: Body, who: &str, large: &Arc<ConcurrencyLimits>) -> Self {
-        let (who, large) = (who.to_owned(), Arc::clone(large));
-        Self { body, who, large, head: Vec::new(), left: 0, place: None, held: Bytes::new() }
+        let who = who.to_owned();
+        let large = Arc::clone(large);
+        Self { body, who, large, head: Vec::new(), remaining: 0, slot: None, pending: Bytes::new() }
     }
 
-    /// Tracks message boundaries in the data. Returns false if a large message begins and its sender is at the limit
-    /// already.
+    /// Tracks message boundaries in the data. Returns false if a large message begins and its
+    /// sender is at the limit already.
     pub(super) fn admit_data(&mut self, mut data: &[u8]) -> bool {
         while !data.is_empty() {
-            let wanted = if self.left == 0 { HEAD - self.head.len() } else { self.left };
-            let (part, rest) = data.split_at(wanted.min(data.len()));
+            let needed = if self.remaining == 0 { HEAD - self.head.len() } else { self.remaining };
+            let (part, rest) = data.split_at(needed.min(data.len()));
             data = rest;
-            if self.left > 0 {
-                self.left -= part.len();
+            if self.remaining > 0 {
+                self.remaining -= part.len();
                 continue;
             }
+
             self.head.extend_from_slice(part);
             let &[_, a, b, c, d] = self.head.as_slice() else { continue };
             self.head.clear();
-            self.left = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
+            self.remaining =
+                usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
+
             // No more data is polled before the last message was read.
-            self.place = None;
-            if self.left > LARGE {
-                self.place = self.large.try_acquire(&self.who, AT_ONCE);
-                if self.place.is_none() {
+            self.slot = None;
+            if self.remaining > LARGE {
+                self.slot = self.large.try_acquire(&self.who, AT_ONCE);
+                if self.slot.is_none() {
                     return false;
                 }
             }
@@ -81,29 +85,30 @@ impl HttpBody for LimitedBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if !self.held.is_empty() {
-            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.held)))));
+        if !self.pending.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.pending)))));
         }
+
         let mut polled = Pin::new(&mut self.body).poll_frame(cx);
         if let Poll::Ready(Some(Ok(frame))) = &mut polled
             && let Some(data) = frame.data_mut()
         {
-            let begins = self.left == 0 && self.head.is_empty();
+            let is_message_start = self.remaining == 0 && self.head.is_empty();
             if !self.admit_data(data) {
                 let why =
                     format!("`{}` sends {AT_ONCE} large messages already: try again", self.who);
                 return Poll::Ready(Some(Err(Status::unavailable(why))));
             }
-            // Tonic reserves capacity for a whole message after what it already has of it, and keeps that buffer for
-            // the whole session.
-            if begins && data.len() > SHORT {
-                self.held = data.split_off(HEAD);
+            // Tonic reserves capacity for a whole message after what it already has of it, and
+            // keeps that buffer for the whole session.
+            if is_message_start && data.len() > SHORT {
+                self.pending = data.split_off(HEAD);
             }
         }
         polled
     }
 
     fn is_end_stream(&self) -> bool {
-        self.held.is_empty() && self.body.is_end_stream()
+        self.pending.is_empty() && self.body.is_end_stream()
     }
 }

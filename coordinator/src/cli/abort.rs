@@ -1,5 +1,5 @@
-//! The outcome of `rollout abort`. The command waits for it: the next one would be refused before, and a host agent may
-//! refuse to leave its host down.
+//! The outcome of `rollout abort`. The command waits for it: the next one would be refused before,
+//! and a host agent may refuse to leave its host down.
 
 use std::time::Duration;
 
@@ -47,9 +47,10 @@ pub(super) async fn wait_for_end(
         sleep(POLL_INTERVAL).await;
         status = fetch_rollout(client, Some(id)).await?;
     }
+
     // An earlier refusal says nothing about a plain abort that is under way.
-    let stands = !is_pending(&status) && status.state != RolloutState::Aborted;
-    for run in status.hosts.iter().filter(|run| stands && run.ended_ms.is_none()) {
+    let is_stuck = !is_pending(&status) && status.state != RolloutState::Aborted;
+    for run in status.hosts.iter().filter(|run| is_stuck && run.ended_ms.is_none()) {
         if let Some(LeaveDownStatus::Refused { message }) = &run.leave_down {
             return Err(Error::refused(Code::LeaveDownRefused, format!("{}: {message}", run.host))
                 .hint(format!("`grayfin explain {id}` lists what you can do now")));
@@ -76,25 +77,31 @@ fn ends_soon(status: &RolloutStatus) -> bool {
 }
 
 fn draw(status: &RolloutStatus, width: usize) -> Text {
-    let (id, mut out) = (&status.id, Text::default());
-    let mut say = |text: &str| out.paragraph(Tone::Plain, "", text, width);
+    let id = &status.id;
+    let mut out = Text::default();
+    let mut add_paragraph = |text: &str| out.paragraph(Tone::Plain, "", text, width);
     if is_leaving_down(status) {
-        say(&format!(
+        add_paragraph(&format!(
             "Rollout {id} is still ending: `grayfin explain {id}` says what it waits for."
         ));
     } else if status.state == RolloutState::Aborted {
-        say(&format!("Rollout {id} has ended."));
+        add_paragraph(&format!("Rollout {id} has ended."));
     } else {
-        say(&format!("Rollout {id} ends. If a host is down, it comes up first."));
+        add_paragraph(&format!("Rollout {id} ends. If a host is down, it comes up first."));
     }
+
     for run in status.hosts.iter().filter(|run| run.leave_down == Some(LeaveDownStatus::Done)) {
-        say(&format!("{} is left down. No other host is stopped until it is repaired.", run.host));
-        say(
-            "DolphinDB's recovery and automatic restarts resume: it may copy this host's chunks to the others.",
+        add_paragraph(&format!(
+            "{} is left down. No other host is stopped until it is repaired.",
+            run.host
+        ));
+        add_paragraph(
+            "DolphinDB's recovery and automatic restarts resume: it may copy this host's chunks \
+             to the others.",
         );
     }
-    if let Some(found) = &status.ways_out {
-        ways_out::append(&mut out, found, width);
+    if let Some(ways) = &status.ways_out {
+        ways_out::append(&mut out, ways, width);
     }
     out
 }

@@ -25,7 +25,8 @@ pub(crate) enum PkiCommand {
         /// The new files, without `.pem` and `.key`
         #[arg(long)]
         out: PathBuf,
-        /// How long it is valid. With `issuer_dir` in coordinator.toml, host agents get a new one in time
+        /// How long it is valid. With `issuer_dir` in coordinator.toml, host agents get a new one
+        /// in time
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
         days: u32,
         #[command(subcommand)]
@@ -64,13 +65,16 @@ pub(crate) enum CertSubject {
 }
 
 pub(crate) fn run(pki: &PkiCommand, output: Output) -> Result<Exit, Error> {
-    let failed = |e: certificates::Error| Error::from_chain(Exit::Refused, &e);
+    let to_error = |e: certificates::Error| Error::from_chain(Exit::Refused, &e);
     match pki {
         PkiCommand::Init { dir } => {
-            certificates::create_ca(dir).map_err(failed)?;
+            certificates::create_ca(dir).map_err(to_error)?;
             let text = format!("made `{0}/ca.pem` and `{0}/ca.key`\n", dir.display());
             output.print_json_or_text(&json!({ "dir": dir }), || text)?;
-            output.print_note("Keep ca.key secret, and not on the hosts: with it, anybody can act as an operator.");
+            output.print_note(
+                "Keep ca.key secret, and not on the hosts: with it, anybody can act as an \
+                 operator.",
+            );
         }
         PkiCommand::Issue { dir, out, days, party } => {
             let identity = subject_identity(party)?;
@@ -78,7 +82,8 @@ pub(crate) fn run(pki: &PkiCommand, output: Output) -> Result<Exit, Error> {
             let clusters = subject_clusters(party);
             let params =
                 certificates::CertParams { identity: &identity, clusters: &clusters, life };
-            certificates::issue_with_params(dir, &params, out).map_err(failed)?;
+            certificates::issue_with_params(dir, &params, out).map_err(to_error)?;
+
             let text = format!("made `{0}.pem` and `{0}.key` for {identity}\n", out.display());
             output.print_json_or_text(
                 &json!({ "identity": identity.to_string(), "out": out }),
@@ -89,8 +94,8 @@ pub(crate) fn run(pki: &PkiCommand, output: Output) -> Result<Exit, Error> {
     Ok(Exit::Done)
 }
 
-fn subject_clusters(party: &CertSubject) -> Vec<String> {
-    match party {
+fn subject_clusters(subject: &CertSubject) -> Vec<String> {
+    match subject {
         CertSubject::Agent { clusters, .. } => clusters.iter().map(ToString::to_string).collect(),
         CertSubject::Coordinator { .. }
         | CertSubject::Operator { .. }
@@ -98,12 +103,12 @@ fn subject_clusters(party: &CertSubject) -> Vec<String> {
     }
 }
 
-fn subject_identity(party: &CertSubject) -> Result<Identity, Error> {
-    let named = |name: &str| {
-        let fine = !name.is_empty()
+fn subject_identity(subject: &CertSubject) -> Result<Identity, Error> {
+    let valid_name = |name: &str| {
+        let is_valid = !name.is_empty()
             && name.len() <= grayfin_types::ids::MAX_ID_BYTES
             && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c));
-        if fine {
+        if is_valid {
             Ok(name.to_owned())
         } else {
             Err(Error::usage(format!(
@@ -111,13 +116,14 @@ fn subject_identity(party: &CertSubject) -> Result<Identity, Error> {
             )))
         }
     };
-    Ok(match party {
+
+    Ok(match subject {
         CertSubject::Coordinator { id } => Identity::Coordinator(*id),
         CertSubject::Agent { host, generation, .. } => {
             Identity::HostAgent { host: host.clone(), generation: Generation(*generation) }
         }
-        CertSubject::Operator { name } => Identity::Operator(named(name)?),
-        CertSubject::Viewer { name } => Identity::Viewer(named(name)?),
+        CertSubject::Operator { name } => Identity::Operator(valid_name(name)?),
+        CertSubject::Viewer { name } => Identity::Viewer(valid_name(name)?),
     })
 }
 

@@ -1,5 +1,5 @@
-//! The CLI's client for the coordinators: it finds the leader, and retries a request that may have been lost under the
-//! same id.
+//! The CLI's client for the coordinators: it finds the leader, and retries a request that may have
+//! been lost under the same id.
 
 mod config;
 
@@ -82,11 +82,12 @@ fn local_start_command() -> Option<String> {
     (!service.is_active()).then(|| service.start_command())
 }
 
-/// The overall retry deadline. A failover takes 1 to 3 s with the default timing; this allows for five.
+/// The overall retry deadline. A failover takes 1 to 3 s with the default timing; this allows for
+/// five.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The response needs no other coordinator and comes immediately, but the first DNS server may be silent: the next one
-/// is queried after 5 s.
+/// The response needs no other coordinator and comes immediately, but the first DNS server may be
+/// silent: the next one is queried after 5 s.
 const GREETING_MAX: Duration = Duration::from_secs(8);
 
 /// The backoff between two rounds over all coordinators.
@@ -109,17 +110,19 @@ pub(crate) type Operator = OperatorClient<Channel>;
 #[derive(Debug)]
 pub(crate) struct Client {
     files: certificate_files::TlsFiles,
-    /// The files' contents when the command began: a view that runs for hours is not affected by changes to them.
-    caller: Connector,
-    own: Identity,
+    /// The files' contents when the command began: a view that runs for hours is not affected by
+    /// changes to them.
+    connector: Connector,
+    identity: Identity,
     addresses: Vec<String>,
     /// Addresses learned from coordinators.
     learned: Mutex<Vec<String>>,
     /// The coordinator that responded last, or was named as the leader.
     preferred: Mutex<String>,
     revoked: Option<RevocationFile>,
-    /// A coordinator has responded: the addresses and certificate are right, and later errors may be transient.
-    worked: AtomicBool,
+    /// A coordinator has responded: the addresses and certificate are right, and later errors may
+    /// be transient.
+    has_responded: AtomicBool,
     /// Something is drawn on the terminal that a note would shift.
     silent: AtomicBool,
     /// Where retry messages are printed.
@@ -144,39 +147,42 @@ enum Attempt<T> {
 struct NoResponse {
     why: String,
     /// The error is permanent: retrying does not help.
-    lasts: bool,
+    is_permanent: bool,
     /// A coordinator does not accept the caller's certificate, and neither will the others.
     refused: bool,
     hint: Option<&'static str>,
 }
 
 impl Client {
-    /// Creates a client from the command line, the environment and the caller's own configuration directory.
+    /// Creates a client from the command line, the environment and the caller's own configuration
+    /// directory.
     pub(crate) fn new(common: &ConnectionArgs) -> Result<Self, Error> {
         Self::from_config(ClientConfig::from_args(common)?, Output::new(common.json, common.quiet))
     }
 
     /// Creates a client from a known configuration.
-    pub(crate) fn from_config(access: ClientConfig, output: Output) -> Result<Self, Error> {
-        let ClientConfig { addresses, files } = access;
+    pub(crate) fn from_config(config: ClientConfig, output: Output) -> Result<Self, Error> {
+        let ClientConfig { addresses, files } = config;
         files.check().map_err(|e| cert_mismatch_error(&e))?;
-        let own = files.own_identity().map_err(|e| {
+        let identity = files.own_identity().map_err(|e| {
             Error::from_chain(Exit::Usage, &e).hint("`grayfin pki issue` makes one")
         })?;
-        let caller = files.connector().map_err(|e| Error::from_chain(Exit::Usage, &e))?;
+        let connector = files.connector().map_err(|e| Error::from_chain(Exit::Usage, &e))?;
+
         let revoked = load_revocations(&files.ca);
         let preferred = Mutex::new(addresses.first().cloned().unwrap_or_default());
-        let (learned, worked, silent) =
-            (Mutex::default(), AtomicBool::new(false), AtomicBool::new(false));
+        let learned = Mutex::default();
+        let has_responded = AtomicBool::new(false);
+        let silent = AtomicBool::new(false);
         Ok(Self {
             files,
-            caller,
-            own,
+            connector,
+            identity,
             addresses,
             learned,
             preferred,
             revoked,
-            worked,
+            has_responded,
             silent,
             output,
         })
@@ -184,7 +190,7 @@ impl Client {
 
     /// Returns whether the caller's certificate has this name: rollouts record who started them.
     pub(crate) fn is_named(&self, name: &str) -> bool {
-        matches!(&self.own, Identity::Operator(own) if own == name)
+        matches!(&self.identity, Identity::Operator(own) if own == name)
     }
 
     /// Suppresses retry messages: a live view shows that itself.
@@ -194,14 +200,16 @@ impl Client {
 
     /// Returns a warning if the caller's own certificate expires soon, or has expired.
     pub(crate) fn expiry_warning(&self) -> Option<String> {
-        let (validity, now_ms) = (self.files.validity().ok()?, system_ms());
-        let how = if validity.until_ms <= now_ms {
+        let validity = self.files.validity().ok()?;
+        let now_ms = system_ms();
+        let expiry = if validity.until_ms <= now_ms {
             "has expired".to_owned()
         } else {
             format!("expires in {} days", validity.days_left(now_ms))
         };
-        let (code, file) = (Code::CertificateEnds, self.files.cert.display());
-        let text = format!("{code}: your certificate `{file}` {how}; {RENEW}");
+        let code = Code::CertificateEnds;
+        let file = self.files.cert.display();
+        let text = format!("{code}: your certificate `{file}` {expiry}; {RENEW}");
         validity.is_renewal_due(now_ms).then_some(text)
     }
 
@@ -211,15 +219,16 @@ impl Client {
         limit: Duration,
         call: impl AsyncFn(Channel) -> Result<Response<T>, Status>,
     ) -> Result<T, Error> {
-        let began = Instant::now();
-        let ends = began + PATIENCE.max(limit);
-        let mut lost: Vec<(String, NoResponse)> = Vec::new();
+        let started = Instant::now();
+        let deadline = started + PATIENCE.max(limit);
+        let mut failures: Vec<(String, NoResponse)> = Vec::new();
         // In a log, the final error says the same.
-        let mut told = !self.output.is_interactive();
+        let mut has_warned = !self.output.is_interactive();
+
         loop {
             let mut queue = self.candidates();
-            lost.clear();
-            let mut old = None;
+            failures.clear();
+            let mut stale_answer = None;
             while !queue.is_empty() {
                 let address = queue.remove(0);
                 match self.attempt(&address, limit, &call).await {
@@ -228,43 +237,52 @@ impl Client {
                         return Ok(answer);
                     }
                     Attempt::Old(answer) => {
-                        old.get_or_insert(answer);
+                        stale_answer.get_or_insert(answer);
                     }
                     Attempt::Refused(error) => return Err(error),
                     Attempt::Elsewhere(leader) => {
-                        self.worked.store(true, Ordering::Relaxed);
-                        let loss =
+                        self.has_responded.store(true, Ordering::Relaxed);
+                        let failure =
                             NoResponse::transient(&address, &format!("`{address}` does not lead"));
-                        lost.push((address, loss));
+                        failures.push((address, failure));
                         if let Some(leader) = leader
-                            && !lost.iter().any(|(tried, _)| *tried == leader)
+                            && !failures.iter().any(|(tried, _)| *tried == leader)
                         {
-                            queue.retain(|a| *a != leader);
+                            queue.retain(|it| *it != leader);
                             queue.insert(0, leader);
                         }
                     }
-                    Attempt::Lost(why) => lost.push((address, why)),
+                    Attempt::Lost(failure) => failures.push((address, failure)),
                 }
             }
-            if let Some(answer) = old {
+
+            if let Some(answer) = stale_answer {
                 return Ok(answer);
             }
-            let hopeless = lost.iter().any(|(_, loss)| loss.refused)
-                || lost.iter().all(|(_, loss)| loss.lasts);
-            let hopeless = hopeless && !self.worked.load(Ordering::Relaxed);
-            if Instant::now() >= ends || hopeless {
-                return Err(unreachable_error(&lost));
+
+            let is_permanent = failures.iter().any(|(_, failure)| failure.refused)
+                || failures.iter().all(|(_, failure)| failure.is_permanent);
+            let is_hopeless = is_permanent && !self.has_responded.load(Ordering::Relaxed);
+            if Instant::now() >= deadline || is_hopeless {
+                return Err(unreachable_error(&failures));
             }
-            if !told && !self.silent.load(Ordering::Relaxed) && began.elapsed() >= TOLD_AFTER {
-                told = true;
-                let whys: Vec<&str> = lost.iter().map(|(_, loss)| loss.why.as_str()).collect();
-                let (whys, rest) =
-                    (whys.join("; "), ends.saturating_duration_since(Instant::now()));
-                let start = local_start_command()
+
+            if !has_warned
+                && !self.silent.load(Ordering::Relaxed)
+                && started.elapsed() >= TOLD_AFTER
+            {
+                has_warned = true;
+                let reasons: Vec<&str> =
+                    failures.iter().map(|(_, failure)| failure.why.as_str()).collect();
+                let reasons = reasons.join("; ");
+                let remaining = deadline.saturating_duration_since(Instant::now());
+                let start_hint = local_start_command()
                     .map(|start| format!(" To start the one here: `{start}`."));
-                let start = start.unwrap_or_default();
-                self.output
-                    .print_note(&format!("{whys}. Trying for {} s more.{start}", rest.as_secs()));
+                let start_hint = start_hint.unwrap_or_default();
+                self.output.print_note(&format!(
+                    "{reasons}. Trying for {} s more.{start_hint}",
+                    remaining.as_secs()
+                ));
             }
             sleep(ROUND).await;
         }
@@ -273,19 +291,19 @@ impl Client {
     /// Calls the leader and parses the document that comes back.
     pub(crate) async fn fetch_document<T: DeserializeOwned>(
         &self,
-        what: &'static str,
+        type_name: &'static str,
         limit: Duration,
         call: impl AsyncFn(Channel) -> Result<Response<Document>, Status>,
     ) -> Result<T, Error> {
         let answer = self.call(limit, call).await?;
-        super::names::read_document(what, Some(&answer))
+        super::names::read_document(type_name, Some(&answer))
     }
 
     /// Checks once whether one coordinator is reachable.
     pub(crate) async fn handshake(&self, address: &str) -> Result<Greeting, String> {
         let channel = self.channel(address).map_err(|e| e.message)?;
-        let asked = async { AdmissionClient::new(channel).greet(Empty {}).await };
-        match timeout(GREETING_MAX, asked).await {
+        let greeting = async { AdmissionClient::new(channel).greet(Empty {}).await };
+        match timeout(GREETING_MAX, greeting).await {
             Ok(answer) => answer.map(Response::into_inner).map_err(|status| status_chain(&status)),
             Err(_) => Err(format!("`{address}` does not answer")),
         }
@@ -294,8 +312,8 @@ impl Client {
     /// Returns whether a coordinator refuses the caller's certificate because it was revoked.
     pub(crate) async fn is_revoked(&self, address: &str) -> bool {
         let Ok(channel) = self.channel(address) else { return false };
-        let asked = async { AdmissionClient::new(channel).greet(Empty {}).await };
-        let Ok(Err(status)) = timeout(GREETING_MAX, asked).await else { return false };
+        let greeting = async { AdmissionClient::new(channel).greet(Empty {}).await };
+        let Ok(Err(status)) = timeout(GREETING_MAX, greeting).await else { return false };
         matches!(
             ConnectError::find_in_chain(&status),
             Some(ConnectError::Refused { why: CertRejection::Revoked, .. })
@@ -304,20 +322,20 @@ impl Client {
 
     /// Returns the coordinators to try, the preferred one first.
     pub(crate) fn candidates(&self) -> Vec<String> {
-        let preferred = self.preferred.lock().map(|p| p.clone()).unwrap_or_default();
-        let mut all = vec![preferred.clone()];
-        all.extend(self.addresses.iter().filter(|a| **a != preferred).cloned());
-        let learned = self.learned.lock().map(|l| l.clone()).unwrap_or_default();
-        all.extend(learned.into_iter().filter(|a| *a != preferred));
-        all
+        let preferred = self.preferred.lock().map(|it| it.clone()).unwrap_or_default();
+        let mut candidates = vec![preferred.clone()];
+        candidates.extend(self.addresses.iter().filter(|it| **it != preferred).cloned());
+        let learned = self.learned.lock().map(|it| it.clone()).unwrap_or_default();
+        candidates.extend(learned.into_iter().filter(|it| *it != preferred));
+        candidates
     }
 
     /// Remembers coordinators beyond those that were named.
     pub(crate) fn learn_addresses(&self, addresses: impl IntoIterator<Item = String>) {
         if let Ok(mut learned) = self.learned.lock() {
             for address in addresses {
-                let known = self.addresses.contains(&address) || learned.contains(&address);
-                if !known && learned.len() < LEARNED_MAX {
+                let is_known = self.addresses.contains(&address) || learned.contains(&address);
+                if !is_known && learned.len() < LEARNED_MAX {
                     learned.push(address);
                 }
             }
@@ -333,7 +351,7 @@ impl Client {
     pub(crate) fn channel(&self, address: &str) -> Result<Channel, Error> {
         let revoked = self.revoked.as_ref().map(RevocationFile::revoked_names).transpose();
         let revoked = revoked.map_err(|e| Error::from_chain(Exit::Usage, &e))?;
-        let channel = self.caller.channel_with_revoked(address, revoked.unwrap_or_default());
+        let channel = self.connector.channel_with_revoked(address, revoked.unwrap_or_default());
         channel.map_err(|e| Error::from_chain(Exit::Usage, &e))
     }
 
@@ -345,7 +363,7 @@ impl Client {
     }
 
     fn prefer(&self, address: &str) {
-        self.worked.store(true, Ordering::Relaxed);
+        self.has_responded.store(true, Ordering::Relaxed);
         if let Ok(mut preferred) = self.preferred.lock() {
             address.clone_into(&mut preferred);
         }
@@ -361,6 +379,7 @@ impl Client {
             Ok(channel) => channel,
             Err(error) => return Attempt::Refused(error),
         };
+
         match timeout(limit, call(channel)).await {
             Err(_) => Attempt::Lost(NoResponse::transient(
                 address,
@@ -387,12 +406,12 @@ pub(crate) fn operator_client(channel: Channel) -> Operator {
 
 /// Classifies an error status.
 fn classify_status<T>(address: &str, status: &Status) -> Attempt<T> {
-    if let Some(trouble) = ConnectError::find_in_chain(status) {
-        return Attempt::Lost(NoResponse::from_connect_error(trouble));
+    if let Some(error) = ConnectError::find_in_chain(status) {
+        return Attempt::Lost(NoResponse::from_connect_error(error));
     }
     match code_of(status) {
         Some(Code::NotLeader) => {
-            let leader = status.metadata().get(LEADER).and_then(|v| v.to_str().ok());
+            let leader = status.metadata().get(LEADER).and_then(|it| it.to_str().ok());
             Attempt::Elsewhere(leader.map(str::to_owned))
         }
         Some(Code::NoQuorum) => {
@@ -428,7 +447,7 @@ fn classify_status<T>(address: &str, status: &Status) -> Attempt<T> {
 
 /// Returns the error code that a status carries.
 pub(crate) fn code_of(status: &Status) -> Option<Code> {
-    status.metadata().get(CODE).and_then(|v| v.to_str().ok()).and_then(Code::from_text)
+    status.metadata().get(CODE).and_then(|it| it.to_str().ok()).and_then(Code::from_text)
 }
 
 /// Returns a status's message without the leading code, which is printed anyway.
@@ -442,9 +461,10 @@ fn describe_status(status: &Status) -> String {
 
 /// Returns a status's message with its causes: a refused connection hides behind "transport error".
 pub(crate) fn status_chain(status: &Status) -> String {
-    if let Some(trouble) = ConnectError::find_in_chain(status) {
-        return trouble.to_string();
+    if let Some(error) = ConnectError::find_in_chain(status) {
+        return error.to_string();
     }
+
     let mut text = status.message().to_owned();
     let mut source = std::error::Error::source(status);
     while let Some(cause) = source {
@@ -466,11 +486,11 @@ pub(crate) fn prefix_address(address: &str, why: &str) -> String {
 
 impl NoResponse {
     fn transient(address: &str, why: &str) -> Self {
-        Self { why: prefix_address(address, why), lasts: false, refused: false, hint: None }
+        Self { why: prefix_address(address, why), is_permanent: false, refused: false, hint: None }
     }
 
-    fn from_connect_error(trouble: &ConnectError) -> Self {
-        let hint = match trouble {
+    fn from_connect_error(error: &ConnectError) -> Self {
+        let hint = match error {
             ConnectError::UnresolvedName { .. } | ConnectError::Other { .. } => {
                 Some("check the address in `GRAYFIN_COORDINATORS` or `~/.config/grayfin`")
             }
@@ -485,15 +505,16 @@ impl NoResponse {
             | ConnectError::Revoked { .. }
             | ConnectError::Closed { .. } => None,
         };
-        let lasts = trouble.is_permanent();
-        let refused = lasts && matches!(trouble, ConnectError::Refused { .. });
-        Self { why: trouble.to_string(), lasts, refused, hint }
+
+        let is_permanent = error.is_permanent();
+        let refused = is_permanent && matches!(error, ConnectError::Refused { .. });
+        Self { why: error.to_string(), is_permanent, refused, hint }
     }
 }
 
-fn cert_mismatch_error(misfit: &CertMismatch) -> Error {
-    let error = Error::from_chain(Exit::Usage, misfit);
-    match misfit {
+fn cert_mismatch_error(mismatch: &CertMismatch) -> Error {
+    let error = Error::from_chain(Exit::Usage, mismatch);
+    match mismatch {
         CertMismatch::Files(_) => error.hint("`grayfin pki issue` makes certificate and key"),
         CertMismatch::KeyAsCertificate(_)
         | CertMismatch::CertificateAsKey(_)
@@ -504,27 +525,29 @@ fn cert_mismatch_error(misfit: &CertMismatch) -> Error {
     }
 }
 
-fn unreachable_error(lost: &[(String, NoResponse)]) -> Error {
+fn unreachable_error(failures: &[(String, NoResponse)]) -> Error {
     // A failure that is decisive on its own is reported as the error.
-    let only = match lost {
-        [(_, only)] if only.lasts => Some(only),
-        _ => lost.iter().map(|(_, loss)| loss).find(|loss| loss.refused),
+    let decisive = match failures {
+        [(_, only)] if only.is_permanent => Some(only),
+        _ => failures.iter().map(|(_, failure)| failure).find(|failure| failure.refused),
     };
-    if let Some(NoResponse { why, hint, .. }) = only {
+    if let Some(NoResponse { why, hint, .. }) = decisive {
         let error = Error::refused(Code::Unreachable, why);
         return match hint {
             Some(hint) => error.hint(*hint),
             None => error,
         };
     }
+
     let error = Error::refused(Code::Unreachable, "cannot reach the leading coordinator");
-    let mut error = lost.iter().fold(error, |error, (_, loss)| error.cause(&*loss.why));
-    for hint in lost.iter().filter_map(|(_, loss)| loss.hint) {
-        if !error.hints.iter().any(|known| known == hint) {
+    let mut error = failures.iter().fold(error, |error, (_, failure)| error.cause(&*failure.why));
+    for hint in failures.iter().filter_map(|(_, failure)| failure.hint) {
+        if !error.hints.iter().any(|it| it == hint) {
             error = error.hint(hint);
         }
     }
-    if lost.iter().all(|(_, loss)| loss.lasts) {
+
+    if failures.iter().all(|(_, failure)| failure.is_permanent) {
         return error;
     }
     error

@@ -24,19 +24,21 @@ pub(super) async fn request_control(
     client: &Client,
     request: &ControlRequest,
 ) -> Result<(), Error> {
-    let (id, (word, _)) = (&request.rollout, action_names(request.action()));
+    let id = &request.rollout;
+    let (command, _) = action_names(request.action());
     let answer = client
         .call(CONTROL_MAX, async |channel| {
             operator_client(channel).control(request.clone()).await.map_err(explain_unknown_action)
         })
         .await?;
-    let (about, hint) = if id.is_empty() {
+
+    let (subject, hint) = if id.is_empty() {
         let hint = "`grayfin hosts` and `grayfin lock show` show the present state".to_owned();
         (format!("host {}", request.host), hint)
     } else {
         (format!("rollout {id}"), format!("`grayfin explain {id}` lists what you can do now"))
     };
-    ensure_accepted(answer, format!("{about}: `{word}` was refused"))
+    ensure_accepted(answer, format!("{subject}: `{command}` was refused"))
         .map_err(|error| error.hint(hint))
 }
 
@@ -47,13 +49,16 @@ pub(crate) async fn send_control(
     output: Output,
 ) -> Result<Exit, Error> {
     request_control(client, &request).await?;
-    let (id, (_, recorded)) = (&request.rollout, action_names(request.action()));
-    let mut document = json!({ "id": id, "action": recorded, "accepted": true });
+
+    let id = &request.rollout;
+    let (_, action_name) = action_names(request.action());
+    let mut document = json!({ "id": id, "action": action_name, "accepted": true });
     if let (ControlAction::Abort | ControlAction::LeaveDown, Ok(id)) =
         (request.action(), id.parse())
     {
         return abort::report_outcome(client, &id, &document, output).await;
     }
+
     if !request.host.is_empty()
         && let Some(fields) = document.as_object_mut()
     {
@@ -65,7 +70,8 @@ pub(crate) async fn send_control(
 
 /// Describes the effect of an accepted request.
 fn describe_outcome(request: &ControlRequest) -> String {
-    let (id, host) = (&request.rollout, &request.host);
+    let id = &request.rollout;
+    let host = &request.host;
     match request.action() {
         ControlAction::Unspecified => "Nothing happens.".to_owned(),
         ControlAction::Pause => {
@@ -80,7 +86,8 @@ fn describe_outcome(request: &ControlRequest) -> String {
             if request.overrides.contains_key(Gate::FailedVersion.name()) =>
         {
             format!(
-                "Rollout {id} accepts the failures of its version so far. A later one holds it back again."
+                "Rollout {id} accepts the failures of its version so far. A later one holds it \
+                 back again."
             )
         }
         ControlAction::RetryVouching | ControlAction::ResumeVouching => {
@@ -94,13 +101,15 @@ fn describe_outcome(request: &ControlRequest) -> String {
         }
         ControlAction::Skip => format!("Rollout {id} leaves {host} out."),
         ControlAction::RollbackHost => format!(
-            "The host goes back to the version that it had. Rollout {id} stays halted: then retry or abort it."
+            "The host goes back to the version that it had. Rollout {id} stays halted: then retry \
+             or abort it."
         ),
         ControlAction::GiveBack | ControlAction::AwaitReboot => {
             "The turn ends when the nodes are up.".to_owned()
         }
         ControlAction::BreakHold => format!(
-            "The lock on {host} is broken, and rollout {id} has ended. Nothing was changed on {host}."
+            "The lock on {host} is broken, and rollout {id} has ended. Nothing was changed on \
+             {host}."
         ),
         ControlAction::AttestPoweredOff => {
             format!("{host} counts as dead. Grayfin does not wait for it any more.")
@@ -114,7 +123,8 @@ fn describe_outcome(request: &ControlRequest) -> String {
             format!("{host} no longer counts as failed. A version that has failed still does.")
         }
         ControlAction::MuteHost => format!(
-            "{host} is muted until it is healthy or locked again. That clears no failure. If nothing else is unfinished, its cluster gets no more alarms."
+            "{host} is muted until it is healthy or locked again. That clears no failure. If \
+             nothing else is unfinished, its cluster gets no more alarms."
         ),
         ControlAction::Readmit => format!("{host} may be upgraded again."),
     }
@@ -122,7 +132,7 @@ fn describe_outcome(request: &ControlRequest) -> String {
 
 /// Returns the command's name, and the action's name in JSON, which must stay stable.
 pub(super) const fn action_names(action: ControlAction) -> (&'static str, &'static str) {
-    let word = match action {
+    let name = match action {
         ControlAction::Unspecified => "nothing",
         ControlAction::Pause => "pause",
         ControlAction::Resume | ControlAction::ResumeVouching => "resume",
@@ -139,5 +149,5 @@ pub(super) const fn action_names(action: ControlAction) -> (&'static str, &'stat
         ControlAction::MuteHost => "host mute",
         ControlAction::Readmit => "host readmit",
     };
-    (word, word)
+    (name, name)
 }

@@ -52,8 +52,8 @@ pub(crate) enum CoordinatorCommand {
     },
     /// Copy the restored state to the coordinators that lack it. Each saves its own state first
     Repair,
-    /// Continue with one coordinator when the majority does not come back. Run it on its machine, while
-    /// the coordinator is stopped. You sign this, and host agents check your signature
+    /// Continue with one coordinator when the majority does not come back. Run it on its machine,
+    /// while the coordinator is stopped. You sign this, and host agents check your signature
     ForceRecover(RecoveryArgs),
     /// Let another coordinator lead, for example before you restart the leader's machine
     TransferLead {
@@ -74,7 +74,8 @@ pub(crate) struct GroupChangeArgs {
     /// The reason, which is recorded
     #[arg(long, default_value = "")]
     pub(crate) reason: String,
-    /// An ID of your choice, for scripts: a repeat with the same ID continues where the first one ended
+    /// An ID of your choice, for scripts: a repeat with the same ID continues where the first one
+    /// ended
     #[arg(long, value_name = "ID")]
     pub(crate) request_id: Option<String>,
 }
@@ -86,7 +87,7 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<Exit, Error> {
     let mut request = CoordinatorsRequest::default();
-    let (action, asked) = match verb {
+    let (action, args) = match verb {
         CoordinatorCommand::List => return list(client, output).await,
         CoordinatorCommand::Status => return status(client, output).await,
         CoordinatorCommand::Repair => return repair(client, output).await,
@@ -108,12 +109,14 @@ pub(crate) async fn run(
             (CoordinatorsAction::Revoke, asked)
         }
     };
+
     request.set_action(action);
-    request.request_id = asked.request_id.clone().unwrap_or_else(new_request_id);
-    request.reason.clone_from(&asked.reason);
+    request.request_id = args.request_id.clone().unwrap_or_else(new_request_id);
+    request.reason.clone_from(&args.reason);
     change_group(client, &request).await?;
-    let now = query_group(client).await?.0;
-    output.print_view(&group_json(&now, &[]), |width| render_list(&now, &[], width))?;
+
+    let group = query_group(client).await?.0;
+    output.print_view(&group_json(&group, &[]), |width| render_list(&group, &[], width))?;
     Ok(Exit::Done)
 }
 
@@ -131,10 +134,11 @@ pub(crate) async fn change_group(
         .map_err(|error| error.hint("`grayfin coordinator status` shows the group"))
 }
 
-/// `coordinator repair`. Diverged coordinators forward the request, so it reaches one that has the restored state.
+/// `coordinator repair`. Diverged coordinators forward the request, so it reaches one that has the
+/// restored state.
 async fn repair(client: &Client, output: Output) -> Result<Exit, Error> {
     let before = query_group(client).await?.0;
-    let diverged: Vec<_> = before.coordinators.iter().filter(|one| one.diverged).collect();
+    let diverged: Vec<_> = before.coordinators.iter().filter(|it| it.diverged).collect();
     if diverged.is_empty() {
         output.print_note("No coordinator that answers needs a repair.");
         return status(client, output).await;
@@ -142,36 +146,43 @@ async fn repair(client: &Client, output: Output) -> Result<Exit, Error> {
     if reference_coordinator(&before).is_none() {
         return Err(Error::refused(Code::StateDiverged, NO_REFERENCE));
     }
+
     let action = CoordinatorsAction::Repair.into();
     let request =
         CoordinatorsRequest { request_id: new_request_id(), action, ..Default::default() };
     change_group(client, &request).await?;
-    let (now, silent) = query_group(client).await?;
-    let is_sound = |one: &&CoordinatorLine| one.reached && !one.diverged;
-    let repaired = |id| now.coordinators.iter().filter(is_sound).any(|one| one.id == id);
-    for one in diverged.iter().filter(|one| repaired(one.id)) {
+
+    let (after, silent) = query_group(client).await?;
+    let is_sound = |it: &&CoordinatorLine| it.reached && !it.diverged;
+    let is_repaired = |id| after.coordinators.iter().filter(is_sound).any(|it| it.id == id);
+    for member in diverged.iter().filter(|member| is_repaired(member.id)) {
         output.print_note(&format!(
-            "Coordinator {} has the whole state now. What it had before is in its state directory, as `before-repair-*.db`.",
-            one.id
+            "Coordinator {} has the whole state now. What it had before is in its state \
+             directory, as `before-repair-*.db`.",
+            member.id
         ));
     }
-    output.print_view(&group_json(&now, &silent), |width| render_list(&now, &silent, width))?;
-    Ok(if diverged.iter().all(|one| repaired(one.id)) { Exit::Done } else { Exit::Waiting })
+
+    output.print_view(&group_json(&after, &silent), |width| render_list(&after, &silent, width))?;
+    Ok(if diverged.iter().all(|it| is_repaired(it.id)) { Exit::Done } else { Exit::Waiting })
 }
 
-const NO_REFERENCE: &str = "no coordinator with the restored state answers: start the one on which it was restored, then type `grayfin coordinator repair`. If that one is lost, see `grayfin help GF0609`";
+const NO_REFERENCE: &str = "no coordinator with the restored state answers: start the one on \
+                            which it was restored, then type `grayfin coordinator repair`. If \
+                            that one is lost, see `grayfin help GF0609`";
 
-/// Returns a coordinator that descends from the restore. How many others agree with each other does not count.
+/// Returns a coordinator that descends from the restore. How many others agree with each other does
+/// not count.
 fn reference_coordinator(answer: &CoordinatorsAnswer) -> Option<&CoordinatorLine> {
-    answer.coordinators.iter().find(|one| is_restored(Incarnation(one.incarnation)))
+    answer.coordinators.iter().find(|it| is_restored(Incarnation(it.incarnation)))
 }
 
 fn has_diverged(answer: &CoordinatorsAnswer) -> bool {
-    answer.coordinators.iter().any(|one| one.diverged)
+    answer.coordinators.iter().any(|it| it.diverged)
 }
 
-/// Resolves a certificate argument: a file, or a serial number as any tool prints it. A file also shows whether it is a
-/// host agent's, and whose.
+/// Resolves a certificate argument: a file, or a serial number as any tool prints it. A file also
+/// shows whether it is a host agent's, and whose.
 fn resolve_certificate(certificate: &str) -> Result<(String, String), Error> {
     let file = Path::new(certificate);
     if !file.exists() {
@@ -180,6 +191,7 @@ fn resolve_certificate(certificate: &str) -> Result<(String, String), Error> {
         })?;
         return Ok((serial, String::new()));
     }
+
     let unreadable = |e: certificate_files::Error| Error::from_chain(Exit::Usage, &e);
     let holder = match certificate_files::read_identity(file).map_err(unreadable)? {
         agent @ Identity::HostAgent { .. } => agent.to_string(),
@@ -190,21 +202,22 @@ fn resolve_certificate(certificate: &str) -> Result<(String, String), Error> {
 
 /// `coordinators`: queries each one, because the point is to find those that do not respond.
 pub(crate) async fn list(client: &Client, output: Output) -> Result<Exit, Error> {
-    let (best, silent) = query_group(client).await?;
-    output.print_view(&group_json(&best, &silent), |width| render_list(&best, &silent, width))?;
-    Ok(if best.leader == 0 { Exit::Waiting } else { Exit::Done })
+    let (group, silent) = query_group(client).await?;
+    output.print_view(&group_json(&group, &silent), |width| render_list(&group, &silent, width))?;
+    Ok(if group.leader == 0 { Exit::Waiting } else { Exit::Done })
 }
 
 /// `coordinator status`: the list, plus reachability, replication lag and the history of changes.
 async fn status(client: &Client, output: Output) -> Result<Exit, Error> {
-    let (best, silent) = query_group(client).await?;
-    output.print_view(&group_json(&best, &silent), |width| {
-        render_status(&best, &silent, &TimeZone::system(), width)
+    let (group, silent) = query_group(client).await?;
+    output.print_view(&group_json(&group, &silent), |width| {
+        render_status(&group, &silent, &TimeZone::system(), width)
     })?;
-    Ok(if best.confirmed && !has_diverged(&best) { Exit::Done } else { Exit::Waiting })
+    Ok(if group.confirmed && !has_diverged(&group) { Exit::Done } else { Exit::Waiting })
 }
 
-/// Queries every coordinator. Returns the most authoritative response, and the coordinators that gave none.
+/// Queries every coordinator. Returns the most authoritative response, and the coordinators that
+/// gave none.
 async fn query_group(
     client: &Client,
 ) -> Result<(CoordinatorsAnswer, Vec<(String, String)>), Error> {
@@ -215,14 +228,22 @@ async fn query_group(
         match tokio::time::timeout(READ_MAX, operator.coordinators(Empty {})).await {
             Ok(Ok(answer)) => {
                 let answer = answer.into_inner();
-                let rank = |a: &CoordinatorsAnswer| {
-                    let is_sound =
-                        a.coordinators.iter().all(|c| c.id != a.answering || !c.diverged);
+                let rank = |answer: &CoordinatorsAnswer| {
+                    let is_sound = answer
+                        .coordinators
+                        .iter()
+                        .all(|it| it.id != answer.answering || !it.diverged);
                     // A diverged leader of an older build reports that it is healthy.
-                    (is_sound, has_diverged(a), a.confirmed, a.leader != 0, a.term)
+                    (
+                        is_sound,
+                        has_diverged(answer),
+                        answer.confirmed,
+                        answer.leader != 0,
+                        answer.term,
+                    )
                 };
-                client.learn_addresses(answer.coordinators.iter().map(|c| c.address.clone()));
-                if best.as_ref().is_none_or(|b| rank(&answer) > rank(b)) {
+                client.learn_addresses(answer.coordinators.iter().map(|it| it.address.clone()));
+                if best.as_ref().is_none_or(|best| rank(&answer) > rank(best)) {
                     best = Some(answer);
                 }
             }
@@ -230,6 +251,7 @@ async fn query_group(
             Err(_) => silent.push((address, "no answer in time".to_owned())),
         }
     }
+
     best.map(|best| (best, silent.clone())).ok_or_else(|| {
         let error = Error::refused(Code::Unreachable, "no coordinator answers").hint(start_hint());
         silent.iter().fold(error, |error, (address, why)| error.cause(prefix_address(address, why)))
@@ -240,26 +262,27 @@ fn group_json(answer: &CoordinatorsAnswer, silent: &[(String, String)]) -> serde
     let lines: Vec<_> = answer
         .coordinators
         .iter()
-        .map(|c| {
+        .map(|member| {
             json!({
-                "id": c.id, "address": c.address, "voter": c.voter, "reached": c.reached,
-                "why": c.why, "behind": c.behind, "diverged": c.diverged, "group": c.group,
-                "incarnation": c.incarnation,
+                "id": member.id, "address": member.address, "voter": member.voter, "reached": member.reached,
+                "why": member.why, "behind": member.behind, "diverged": member.diverged, "group": member.group,
+                "incarnation": member.incarnation,
             })
         })
         .collect();
     let acts: Vec<_> = answer
         .acts
         .iter()
-        .map(|a| {
+        .map(|act| {
             json!({
-                "at_ms": a.at_ms, "by": a.by, "what": a.what, "id": a.id, "address": a.address,
-                "certificate": a.certificate, "signed_with": a.signed_with, "reason": a.reason,
+                "at_ms": act.at_ms, "by": act.by, "what": act.what, "id": act.id, "address": act.address,
+                "certificate": act.certificate, "signed_with": act.signed_with, "reason": act.reason,
             })
         })
         .collect();
-    let away: Vec<_> =
+    let unreachable: Vec<_> =
         silent.iter().map(|(address, why)| json!({ "address": address, "why": why })).collect();
+
     json!({
         "answering": answer.answering,
         "leader": answer.leader,
@@ -269,13 +292,13 @@ fn group_json(answer: &CoordinatorsAnswer, silent: &[(String, String)]) -> serde
         "confirmed": answer.confirmed,
         "coordinators": lines,
         "acts": acts,
-        "silent": away,
+        "silent": unreachable,
     })
 }
 
-fn role_label(answer: &CoordinatorsAnswer, one: &CoordinatorLine) -> &'static str {
-    match (one.id == answer.leader, one.voter) {
-        _ if one.diverged => "diverged",
+fn role_label(answer: &CoordinatorsAnswer, member: &CoordinatorLine) -> &'static str {
+    match (member.id == answer.leader, member.voter) {
+        _ if member.diverged => "diverged",
         (true, _) => "leads",
         (false, true) => "follows",
         (false, false) => "learns",
@@ -285,8 +308,9 @@ fn role_label(answer: &CoordinatorsAnswer, one: &CoordinatorLine) -> &'static st
 /// Lists the coordinators, and below them those that did not respond to this client, and why.
 fn render_list(answer: &CoordinatorsAnswer, silent: &[(String, String)], width: usize) -> Text {
     let mut rows = vec![TableRow::new(Tone::Title, ["ID", "ADDRESS", "ROLE"])];
-    for one in &answer.coordinators {
-        let cells: [&str; 3] = [&one.id.to_string(), &one.address, role_label(answer, one)];
+    for member in &answer.coordinators {
+        let cells: [&str; 3] =
+            [&member.id.to_string(), &member.address, role_label(answer, member)];
         rows.push(TableRow::new(Tone::Plain, cells));
     }
     let mut out = Text::default();
@@ -304,34 +328,40 @@ fn render_status(
     width: usize,
 ) -> Text {
     let mut rows = vec![TableRow::new(Tone::Title, ["ID", "ADDRESS", "ROLE", "BEHIND", "ANSWERS"])];
-    for one in &answer.coordinators {
-        let reached = if one.reached { "yes" } else { &one.why };
-        let behind = if answer.confirmed { one.behind.to_string() } else { "unknown".to_owned() };
+    for member in &answer.coordinators {
+        let reached = if member.reached { "yes" } else { &member.why };
+        let behind =
+            if answer.confirmed { member.behind.to_string() } else { "unknown".to_owned() };
         let cells: [&str; 5] =
-            [&one.id.to_string(), &one.address, role_label(answer, one), &behind, reached];
+            [&member.id.to_string(), &member.address, role_label(answer, member), &behind, reached];
         rows.push(TableRow::new(Tone::Plain, cells));
     }
+
     let mut out = Text::default();
     out.table(&rows, 4, width);
     render_footer(&mut out, answer);
     out.line(Tone::Plain, format!("group {}, incarnation {}", answer.group, answer.incarnation));
-    let voters = answer.coordinators.iter().filter(|c| c.voter).count();
+
+    let voters = answer.coordinators.iter().filter(|it| it.voter).count();
     let needed = voters / 2 + 1;
-    let here = answer.coordinators.iter().filter(|c| c.voter && c.reached).count();
-    if here < needed {
+    let reachable = answer.coordinators.iter().filter(|it| it.voter && it.reached).count();
+    if reachable < needed {
         let text = format!(
-            "no majority: {here} of {voters} answer, {needed} must; until then nothing can be changed"
+            "no majority: {reachable} of {voters} answer, {needed} must; until then nothing can \
+             be changed"
         );
         out.line(Tone::Bad, text);
     } else if voters > 1 && !has_diverged(answer) {
-        out.line(Tone::Plain, format!("{} of them may fail", here - needed));
+        out.line(Tone::Plain, format!("{} of them may fail", reachable - needed));
     }
+
     for act in &answer.acts {
-        let of = if act.certificate.is_empty() { &act.id.to_string() } else { &act.certificate };
-        let at = format_time(act.at_ms, zone);
+        let subject =
+            if act.certificate.is_empty() { &act.id.to_string() } else { &act.certificate };
+        let time = format_time(act.at_ms, zone);
         out.line(
             Tone::Plain,
-            format!("{at}  {}  {} {of}  {}", act.by, act.what, quoted(&act.reason)),
+            format!("{time}  {}  {} {subject}  {}", act.by, act.what, quoted(&act.reason)),
         );
     }
     render_unreachable(&mut out, silent);
@@ -342,20 +372,28 @@ fn render_footer(out: &mut Text, answer: &CoordinatorsAnswer) {
     if answer.leader == 0 {
         out.line(Tone::Bad, "nobody leads");
     }
-    for one in answer.coordinators.iter().filter(|one| one.diverged) {
+    for member in answer.coordinators.iter().filter(|member| member.diverged) {
         let text = format!(
-            "GF0609: coordinator {} lacks the state that was restored before it was added, and must not lead",
-            one.id
+            "GF0609: coordinator {} lacks the state that was restored before it was added, and \
+             must not lead",
+            member.id
         );
         out.line(Tone::Bad, text);
     }
     if has_diverged(answer) {
         let text = reference_coordinator(answer).map_or_else(
             || NO_REFERENCE.to_owned(),
-            |one| format!("coordinator {} has the whole state: type `grayfin coordinator repair` to copy it", one.id),
+            |member| {
+                format!(
+                    "coordinator {} has the whole state: type `grayfin coordinator repair` to \
+                     copy it",
+                    member.id
+                )
+            },
         );
         out.line(Tone::Bad, text);
     }
+
     let text = format!("term {}, answered by coordinator {}", answer.term, answer.answering);
     out.line(Tone::Plain, text);
 }

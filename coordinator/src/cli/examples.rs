@@ -7,8 +7,8 @@ const EXAMPLES: &str = include_str!("examples.txt");
 
 /// Adds the examples to the definition of the command line.
 pub(super) fn with_examples(definition: Command) -> Command {
-    EXAMPLES.lines().fold(definition, |all, line| {
-        add_example(all, &line.split(' ').skip(1).collect::<Vec<_>>(), line)
+    EXAMPLES.lines().fold(definition, |command, line| {
+        add_example(command, &line.split(' ').skip(1).collect::<Vec<_>>(), line)
     })
 }
 

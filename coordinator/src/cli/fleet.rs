@@ -37,43 +37,43 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<Exit, Error> {
     match verb {
-        FleetCommand::Apply(asked) => windows::apply(client, asked, output).await,
+        FleetCommand::Apply(args) => windows::apply(client, args, output).await,
         FleetCommand::Show => windows::show(client, output).await,
-        FleetCommand::Plan(asked) => plan(client, asked, output).await,
+        FleetCommand::Plan(args) => plan(client, args, output).await,
         FleetCommand::Start { asked, start_args } => start(client, asked, start_args, output).await,
-        FleetCommand::Status(which) => status(client, which, output).await,
-        FleetCommand::Report(which) => report(client, which, output).await,
-        FleetCommand::Watch(which) => watch(client, which.id.as_ref(), output).await,
-        FleetCommand::Pause(act) => {
-            send_action(client, CampaignAction::Pause, None, act, output).await
+        FleetCommand::Status(args) => status(client, args, output).await,
+        FleetCommand::Report(args) => report(client, args, output).await,
+        FleetCommand::Watch(args) => watch(client, args.id.as_ref(), output).await,
+        FleetCommand::Pause(args) => {
+            send_action(client, CampaignAction::Pause, None, args, output).await
         }
-        FleetCommand::Resume(act) => {
-            send_action(client, CampaignAction::Resume, None, act, output).await
+        FleetCommand::Resume(args) => {
+            send_action(client, CampaignAction::Resume, None, args, output).await
         }
-        FleetCommand::Approve(act) => {
-            send_action(client, CampaignAction::Approve, None, act, output).await
+        FleetCommand::Approve(args) => {
+            send_action(client, CampaignAction::Approve, None, args, output).await
         }
         FleetCommand::Skip { cluster, act } => {
             send_action(client, CampaignAction::Skip, Some(cluster), act, output).await
         }
         FleetCommand::Retry { cluster, consent: Some(reason), .. } => {
-            let act = FleetActionArgs { reason: reason.clone() };
-            send_action(client, CampaignAction::RetryFailedVersion, Some(cluster), &act, output)
+            let args = FleetActionArgs { reason: reason.clone() };
+            send_action(client, CampaignAction::RetryFailedVersion, Some(cluster), &args, output)
                 .await
         }
         FleetCommand::Retry { cluster, act, consent: None } => {
             send_action(client, CampaignAction::Retry, Some(cluster), act, output).await
         }
-        FleetCommand::Stop(act) => {
-            send_action(client, CampaignAction::Stop, None, act, output).await
+        FleetCommand::Stop(args) => {
+            send_action(client, CampaignAction::Stop, None, args, output).await
         }
     }
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum FleetCommand {
-    /// Set labels, maintenance windows, calendars and strategies from one file. It replaces what was applied
-    /// before
+    /// Set labels, maintenance windows, calendars and strategies from one file. It replaces what
+    /// was applied before
     Apply(windows::ApplyArgs),
     /// Show these settings, and when each cluster may be upgraded
     Show,
@@ -160,15 +160,16 @@ impl FleetPlanArgs {
     }
 }
 
-/// The timeout of a plan: every host of every cluster reads its whole package, a few clusters at a time.
+/// The timeout of a plan: every host of every cluster reads its whole package, a few clusters at a
+/// time.
 const PLAN_MAX: Duration = Duration::from_mins(15);
 
 /// `fleet plan`.
 async fn plan(client: &Client, args: &FleetPlanArgs, output: Output) -> Result<Exit, Error> {
     let plan = fetch_plan(client, &args.to_request(), output).await?;
     output.print_view(&plan, |width| fleet_view::render_plan(&plan, &TimeZone::system(), width))?;
-    let blocked = cluster_readiness(&plan).any(|it| it == Readiness::Blocked);
-    Ok(if plan.ready && !blocked { Exit::Done } else { Exit::Refused })
+    let is_blocked = cluster_readiness(&plan).any(|it| it == Readiness::Blocked);
+    Ok(if plan.ready && !is_blocked { Exit::Done } else { Exit::Refused })
 }
 
 async fn fetch_plan(
@@ -179,7 +180,8 @@ async fn fetch_plan(
     // Fail fast on unreachable coordinators, instead of waiting for as long as a plan may take.
     windows::fetch_overview(client).await?;
     output.print_note(
-        "Probing every cluster and reading packages through. With many clusters this takes minutes.",
+        "Probing every cluster and reading packages through. With many clusters this takes \
+         minutes.",
     );
     client
         .fetch_document("FleetPlan", PLAN_MAX, async |channel| {
@@ -203,24 +205,28 @@ async fn start(
         let hint = "add `--yes` to start without a question; `grayfin fleet plan` shows the plan";
         return Err(Error::no_terminal(hint));
     }
+
     let mut request = args.to_request();
-    let failed = |code, why: String| {
+    let not_started = |code, why: String| {
         Error::refused(code, format!("no fleet rollout to {} was started", args.to)).cause(why)
     };
+
     if !start_args.yes {
         // A user who can be prompted need not know the option.
-        let given = std::mem::replace(&mut request.terms.accept_proof, true);
+        let has_consent = std::mem::replace(&mut request.terms.accept_proof, true);
         let plan = fetch_plan(client, &request, output).await?;
         let text = fleet_view::render_plan(&plan, &TimeZone::system(), output.width());
         output.print_note(&text.render(false));
+
         if !plan.ready {
-            return Err(failed(Code::WrongState, plan.text));
+            return Err(not_started(Code::WrongState, plan.text));
         }
         if cluster_readiness(&plan).all(|it| it == Readiness::Done) {
             return Ok(Exit::Done);
         }
+
         // Prompt now, rather than when the first of these clusters is due.
-        if let Some(cluster) = plan.proven_on.as_ref().filter(|_| !given)
+        if let Some(cluster) = plan.proven_on.as_ref().filter(|_| !has_consent)
             && !output.confirm_start(&proof_prompt(cluster.as_str()))?
         {
             return Ok(Exit::Refused);
@@ -229,17 +235,19 @@ async fn start(
             return Ok(Exit::Refused);
         }
     }
+
     let start = CampaignStart {
         request_id: start_args.request_id.clone().unwrap_or_else(new_request_id),
         request: Some(to_document(&request)),
     };
-    let started = client
+    let response = client
         .call(CONTROL_MAX, async |channel| fleet_client(channel).start(start.clone()).await)
         .await?;
-    let Ok(id) = started.campaign.parse::<FleetRolloutId>() else {
-        let code = Code::from_text(&started.code).unwrap_or(Code::WrongState);
-        return Err(failed(code, started.why));
+    let Ok(id) = response.campaign.parse::<FleetRolloutId>() else {
+        let code = Code::from_text(&response.code).unwrap_or(Code::WrongState);
+        return Err(not_started(code, response.why));
     };
+
     output.print_json_or_text(&json!({ "id": id }), || format!("fleet rollout {id} started\n"))?;
     if start_args.watch {
         return watch(client, Some(&id), output).await;
@@ -262,8 +270,8 @@ async fn fetch_status(
 }
 
 /// `fleet status`.
-async fn status(client: &Client, which: &FleetRolloutArg, output: Output) -> Result<Exit, Error> {
-    let status = fetch_status(client, which.id.as_ref()).await?;
+async fn status(client: &Client, args: &FleetRolloutArg, output: Output) -> Result<Exit, Error> {
+    let status = fetch_status(client, args.id.as_ref()).await?;
     output.print_view(&status, |width| {
         let layout = FleetLayout {
             width,
@@ -277,8 +285,8 @@ async fn status(client: &Client, which: &FleetRolloutArg, output: Output) -> Res
 }
 
 /// `fleet report`.
-async fn report(client: &Client, which: &FleetRolloutArg, output: Output) -> Result<Exit, Error> {
-    let status = fetch_status(client, which.id.as_ref()).await?;
+async fn report(client: &Client, args: &FleetRolloutArg, output: Output) -> Result<Exit, Error> {
+    let status = fetch_status(client, args.id.as_ref()).await?;
     output.print_view(&status, |width| {
         fleet_view::render_report(&status, &TimeZone::system(), width)
     })?;
@@ -290,7 +298,7 @@ async fn send_action(
     client: &Client,
     action: CampaignAction,
     cluster: Option<&ClusterId>,
-    act: &FleetActionArgs,
+    args: &FleetActionArgs,
     output: Output,
 ) -> Result<Exit, Error> {
     let status = fetch_status(client, None).await?;
@@ -299,21 +307,23 @@ async fn send_action(
         return Err(Error::refused(Code::WrongState, text)
             .hint("`grayfin fleet start --to VERSION` starts another one"));
     }
+
     let cluster = cluster.map(ToString::to_string).unwrap_or_default();
     let request = CampaignControl {
         request_id: new_request_id(),
         campaign: status.id.to_string(),
         action: action.into(),
         cluster: cluster.clone(),
-        reason: act.reason.clone(),
+        reason: args.reason.clone(),
     };
     let answer = client
         .call(CONTROL_MAX, async |channel| fleet_client(channel).control(request.clone()).await)
         .await?;
-    let (word, outcome) = describe_action(action, &cluster);
-    ensure_accepted(answer, format!("fleet rollout {}: {word} was refused", status.id))
+    let (name, outcome) = describe_action(action, &cluster);
+    ensure_accepted(answer, format!("fleet rollout {}: {name} was refused", status.id))
         .map_err(|error| error.hint("`grayfin fleet status` says where it stands"))?;
-    let mut document = json!({ "id": status.id, "action": word, "accepted": true });
+
+    let mut document = json!({ "id": status.id, "action": name, "accepted": true });
     if let Some(fields) = document.as_object_mut().filter(|_| !cluster.is_empty()) {
         fields.insert("cluster".to_owned(), json!(cluster));
     }
@@ -332,7 +342,7 @@ fn parse_consent(text: &str) -> Result<String, String> {
 
 /// Returns the action's name, and what happens next.
 fn describe_action(action: CampaignAction, cluster: &str) -> (&'static str, String) {
-    let (word, outcome) = match action {
+    let (name, outcome) = match action {
         CampaignAction::Unspecified => ("nothing", "stays as it is."),
         CampaignAction::Pause => {
             ("pause", "pauses. Hosts that are being upgraded are finished first.")
@@ -345,10 +355,11 @@ fn describe_action(action: CampaignAction, cluster: &str) -> (&'static str, Stri
         }
         CampaignAction::Stop => (
             "stop",
-            "has ended. Hosts that are being upgraded are finished first; then their rollouts pause.",
+            "has ended. Hosts that are being upgraded are finished first; then their rollouts \
+             pause.",
         ),
     };
-    (word, outcome.to_owned())
+    (name, outcome.to_owned())
 }
 
 /// The polling interval when there is no terminal.
@@ -365,17 +376,19 @@ async fn watch(
         Some(id) => id.clone(),
         None => fetch_status(client, None).await?.id,
     };
+
     if output.terminal && !output.json && !output.quiet {
-        let ask = async || {
+        let poll = async || {
             let status = fetch_status(client, Some(&id)).await;
             client.silence_retries();
             status
         };
-        return watch::poll_and_draw(ask, output).await;
+        return watch::poll_and_draw(poll, output).await;
     }
-    let mut told = FleetWatchState::default();
+
+    let mut watch_state = FleetWatchState::default();
     tokio::select! {
-        ended = told.follow(client, &id, output) => ended,
+        result = watch_state.follow(client, &id, output) => result,
         () = wait_for_interrupt() => {
             output.print_note(&detach_message(&id, None));
             Ok(Exit::Interrupted)
@@ -384,9 +397,11 @@ async fn watch(
 }
 
 fn detach_message(id: &FleetRolloutId, state: Option<FleetRolloutState>) -> String {
-    let stays = if state == Some(FleetRolloutState::Paused) { "stays paused" } else { "continues" };
+    let outcome =
+        if state == Some(FleetRolloutState::Paused) { "stays paused" } else { "continues" };
     format!(
-        "You only stopped watching: fleet rollout {id} {stays}. `grayfin fleet watch` shows it again."
+        "You only stopped watching: fleet rollout {id} {outcome}. `grayfin fleet watch` shows it \
+         again."
     )
 }
 
@@ -394,20 +409,20 @@ impl WatchTarget for FleetRolloutStatus {
     const NAME: &'static str = "campaign";
 
     fn draw(&self, size: TerminalSize, silent: Duration) -> Text {
-        let frame = |rows_each| FleetLayout {
+        let layout = |rows_each| FleetLayout {
             width: size.columns.saturating_sub(1),
             rows_each,
             later_ms: millis(silent),
             zone: TimeZone::system(),
         };
         // The more there is to show, the fewer clusters get a row of their own.
-        let mut drawn = (1..=fleet_view::ROWS_EACH)
+        let mut renderings = (1..=fleet_view::ROWS_EACH)
             .rev()
-            .map(|each| fleet_view::render_status(self, &frame(each)));
+            .map(|rows_each| fleet_view::render_status(self, &layout(rows_each)));
         let fits = |text: &Text| {
             self.exit_code().is_some() || text.terminal_rows(size.columns) <= size.rows
         };
-        drawn.find(fits).unwrap_or_else(|| fleet_view::render_status(self, &frame(1)))
+        renderings.find(fits).unwrap_or_else(|| fleet_view::render_status(self, &layout(1)))
     }
 
     fn exit_code(&self) -> Option<Exit> {
@@ -433,7 +448,7 @@ struct FleetWatchState {
     text: String,
     clusters: BTreeMap<ClusterId, (ClusterState, usize)>,
     /// The notification that no coordinator responds was printed.
-    silence: bool,
+    has_reported_silence: bool,
 }
 
 impl FleetWatchState {
@@ -446,12 +461,12 @@ impl FleetWatchState {
         loop {
             match fetch_status(client, Some(id)).await {
                 Ok(status) => {
-                    self.silence = false;
-                    let news = self.render_changes(&status, &TimeZone::system());
-                    if output.json && !news.is_empty() {
+                    self.has_reported_silence = false;
+                    let changes = self.render_changes(&status, &TimeZone::system());
+                    if output.json && !changes.is_empty() {
                         output.print_json(&status)?;
                     } else if !output.json {
-                        output.print_result(&news)?;
+                        output.print_result(&changes)?;
                     }
                     if let Some(exit) = status.exit_code() {
                         return Ok(exit);
@@ -459,7 +474,7 @@ impl FleetWatchState {
                 }
                 // Retry: the watch does not end just because no coordinator responds.
                 Err(error) if error.is_transient() => {
-                    if !std::mem::replace(&mut self.silence, true) {
+                    if !std::mem::replace(&mut self.has_reported_silence, true) {
                         output.print_note(SILENCE);
                     }
                 }
@@ -471,20 +486,22 @@ impl FleetWatchState {
 
     /// Renders a line for each change.
     fn render_changes(&mut self, status: &FleetRolloutStatus, zone: &TimeZone) -> String {
-        let at = format_time(status.at_ms, zone);
+        let time = format_time(status.at_ms, zone);
         let mut out = String::new();
         for cluster in status.waves.iter().flat_map(|wave| &wave.clusters) {
-            let now = (cluster.state, cluster.hosts_done);
-            let before = self.clusters.insert(cluster.cluster.clone(), now);
-            let begins = before.is_none() && cluster.state == ClusterState::Waiting;
-            if before != Some(now) && !begins {
-                let (name, word) = (&cluster.cluster, cluster_label(cluster.state));
-                out.push_str(&format!("{at}  {name}: {word}, {}\n", cluster.text));
+            let current = (cluster.state, cluster.hosts_done);
+            let previous = self.clusters.insert(cluster.cluster.clone(), current);
+            let is_initial = previous.is_none() && cluster.state == ClusterState::Waiting;
+            if previous != Some(current) && !is_initial {
+                let name = &cluster.cluster;
+                let label = cluster_label(cluster.state);
+                out.push_str(&format!("{time}  {name}: {label}, {}\n", cluster.text));
             }
         }
+
         if self.text != status.text {
             self.text.clone_from(&status.text);
-            out.push_str(&format!("{at}  {}\n", status.text));
+            out.push_str(&format!("{time}  {}\n", status.text));
         }
         out
     }

@@ -28,12 +28,12 @@ const NAMES_MAX: usize = 6;
 
 /// Lists names, and how many more there are.
 pub(super) fn format_names(clusters: &[&ClusterId]) -> String {
-    let shown = if clusters.len() > NAMES_MAX { NAMES_MAX - 1 } else { clusters.len() };
-    let mut out: Vec<String> = clusters.iter().take(shown).map(ToString::to_string).collect();
-    if clusters.len() > shown {
-        out.push(translate(&format!("{} more", clusters.len() - shown)).into_owned());
+    let listed = if clusters.len() > NAMES_MAX { NAMES_MAX - 1 } else { clusters.len() };
+    let mut names: Vec<String> = clusters.iter().take(listed).map(ToString::to_string).collect();
+    if clusters.len() > listed {
+        names.push(translate(&format!("{} more", clusters.len() - listed)).into_owned());
     }
-    out.join(", ")
+    names.join(", ")
 }
 
 /// Clusters that share a row.
@@ -61,8 +61,8 @@ impl<K> ClusterGroup<'_, K> {
     /// The text of the first column.
     fn label(&self) -> String {
         match self.clusters.as_slice() {
-            [one] => one.to_string(),
-            many => pluralize(many.len(), "cluster"),
+            [cluster] => cluster.to_string(),
+            clusters => pluralize(clusters.len(), "cluster"),
         }
     }
 
@@ -94,26 +94,29 @@ pub(crate) fn render_plan(plan: &FleetPlan, zone: &TimeZone, width: usize) -> Te
     let mut out = Text::default();
     let tone = if plan.ready { Tone::Title } else { Tone::Bad };
     out.paragraph(tone, "", &plan.text, width);
+
     let strategy = match plan.strategy.as_str() {
         "" => "one cluster first, then the others".to_owned(),
         name => format!("strategy {name}"),
     };
-    let ends = match plan.ends_ms {
+    let end_text = match plan.ends_ms {
         Some(ends_ms) => {
             format!("done about {}, within all windows", format_day_time(ends_ms, zone))
         }
         None => "when all are done cannot be told".to_owned(),
     };
-    out.paragraph(Tone::Plain, "", &format!("to {}, {strategy}; {ends}", plan.target), width);
+    out.paragraph(Tone::Plain, "", &format!("to {}, {strategy}; {end_text}", plan.target), width);
     if let Some(ms) = plan.waves.iter().flat_map(|wave| &wave.clusters).find_map(|it| it.begins_ms)
     {
         out.line(Tone::Faint, zone_note(ms, zone));
     }
+
     for wave in &plan.waves {
         out.blank_line();
         out.paragraph(Tone::Title, "", &describe_wave(wave), width);
         render_clusters(&mut out, wave, zone, width);
     }
+
     render_freeze_conflicts(&mut out, plan, width);
     for warning in &plan.warnings {
         out.blank_line();
@@ -160,46 +163,49 @@ struct PlanRow<'a> {
     who: Option<Responsible>,
     remedy: &'a str,
     /// Set only when each cluster gets its own row.
-    own: Option<&'a ClusterId>,
+    cluster: Option<&'a ClusterId>,
 }
 
 impl<'a> PlanRow<'a> {
-    fn new(cluster: &'a ClusterPlan, apart: bool) -> Self {
+    fn new(cluster: &'a ClusterPlan, has_own_row: bool) -> Self {
         Self {
             readiness: cluster.readiness,
             text: &cluster.text,
             code: cluster.code,
             who: cluster.who,
             remedy: &cluster.remedy,
-            own: apart.then_some(&cluster.cluster),
+            cluster: has_own_row.then_some(&cluster.cluster),
         }
     }
 }
 
 fn render_clusters(out: &mut Text, wave: &WavePlan, zone: &TimeZone, width: usize) {
-    let apart = wave.clusters.len() <= ROWS_MAX;
-    let mut groups =
-        group_clusters(wave.clusters.iter().map(|it| (&it.cluster, PlanRow::new(it, apart))));
+    let has_own_rows = wave.clusters.len() <= ROWS_MAX;
+    let mut groups = group_clusters(
+        wave.clusters.iter().map(|it| (&it.cluster, PlanRow::new(it, has_own_rows))),
+    );
     // In a long list, clusters that need action come first.
-    groups.sort_by_key(|group| !apart && group.key.readiness != Readiness::Blocked);
+    groups.sort_by_key(|group| !has_own_rows && group.key.readiness != Readiness::Blocked);
     let hidden = groups.split_off(groups.len().min(ROWS_MAX));
+
     let plans: BTreeMap<&ClusterId, &ClusterPlan> =
         wave.clusters.iter().map(|it| (&it.cluster, it)).collect();
     let mut rows = vec![TableRow::new(Tone::Title, ["CLUSTER", "BEGINS", "DONE", "PREFLIGHT"])];
     for group in &groups {
-        let of = || group.clusters.iter().filter_map(|it| plans.get(it));
+        let group_plans = || group.clusters.iter().filter_map(|it| plans.get(it));
         let time =
             |ms: Option<u64>| ms.map_or_else(|| "-".to_owned(), |ms| format_day_time(ms, zone));
-        let begins = time(of().filter_map(|it| it.begins_ms).min());
-        let never = of().any(|it| it.takes_ms.is_some() && it.ends_ms.is_none());
-        let done = time(of().filter_map(|it| it.ends_ms).max().filter(|_| !never));
+        let begins = time(group_plans().filter_map(|it| it.begins_ms).min());
+        let has_no_end = group_plans().any(|it| it.takes_ms.is_some() && it.ends_ms.is_none());
+        let ends = time(group_plans().filter_map(|it| it.ends_ms).max().filter(|_| !has_no_end));
         rows.push(TableRow::new(
             readiness_tone(group.key.readiness),
-            [&group.label(), &begins, &done, &preflight_text(group)],
+            [&group.label(), &begins, &ends, &preflight_text(group)],
         ));
         rows.extend(group.key.who.and_then(|who| remedy_row(3, who, group.key.remedy)));
     }
     out.table(&rows, 3, width);
+
     let hidden: Vec<&ClusterId> = hidden.into_iter().flat_map(|group| group.clusters).collect();
     if !hidden.is_empty() {
         let text = format!("{}; `--json` says what each waits for", format_names(&hidden));
@@ -230,8 +236,8 @@ const fn readiness_tone(readiness: Readiness) -> Tone {
 
 /// Lists the clusters that cannot finish before a freeze.
 fn render_freeze_conflicts(out: &mut Text, plan: &FleetPlan, width: usize) {
-    let all = plan.waves.iter().flat_map(|wave| &wave.clusters);
-    let late = all.filter_map(|it| Some((&it.cluster, it.not_before_freeze?)));
+    let clusters = plan.waves.iter().flat_map(|wave| &wave.clusters);
+    let late = clusters.filter_map(|it| Some((&it.cluster, it.not_before_freeze?)));
     for group in group_clusters(late) {
         out.blank_line();
         let label = format!("not done before freeze {}: ", group.key);
@@ -252,8 +258,9 @@ pub(crate) fn render_report(status: &FleetRolloutStatus, zone: &TimeZone, width:
         format_duration(ended_ms.saturating_sub(status.started_ms))
     );
     out.line(Tone::Plain, text);
+
     out.blank_line();
-    let all = || status.waves.iter().flat_map(|wave| &wave.clusters);
+    let clusters = || status.waves.iter().flat_map(|wave| &wave.clusters);
     let head = ["WAVE", "CLUSTER", "STATE", "STARTED", "TOOK", "PREDICTED"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];
     for (wave, cluster) in
@@ -270,9 +277,10 @@ pub(crate) fn render_report(status: &FleetRolloutStatus, zone: &TimeZone, width:
         rows.push(TableRow::new(Tone::Plain, cells));
     }
     out.table(&rows, 1, width);
+
     out.blank_line();
-    render_prediction(&mut out, all(), width);
-    for cluster in all().filter(|it| !is_upgraded(it)) {
+    render_prediction(&mut out, clusters(), width);
+    for cluster in clusters().filter(|it| !is_upgraded(it)) {
         let text = append_code(&cluster.text, cluster.code);
         out.named_paragraph(Tone::Wait, cluster.cluster.as_str(), &text, width);
     }
@@ -290,13 +298,15 @@ fn render_prediction<'a>(
     clusters: impl Iterator<Item = &'a ClusterStatus>,
     width: usize,
 ) {
-    let done = clusters.filter(|it| is_upgraded(it));
-    let both: Vec<(u64, u64)> =
-        done.filter_map(|it| Some((it.took_ms?, it.predicted_ms?))).collect();
-    if both.is_empty() {
+    let upgraded = clusters.filter(|it| is_upgraded(it));
+    let durations: Vec<(u64, u64)> =
+        upgraded.filter_map(|it| Some((it.took_ms?, it.predicted_ms?))).collect();
+    if durations.is_empty() {
         return;
     }
-    let sum = |part: fn(&(u64, u64)) -> u64| both.iter().map(part).fold(0, u64::saturating_add);
+
+    let sum =
+        |part: fn(&(u64, u64)) -> u64| durations.iter().map(part).fold(0, u64::saturating_add);
     let (took_ms, predicted_ms) = (sum(|it| it.0), sum(|it| it.1));
     let text = format!(
         "Hosts took {} together; {} was predicted.",
@@ -313,8 +323,8 @@ fn render_actions(out: &mut Text, status: &FleetRolloutStatus, zone: &TimeZone, 
     out.blank_line();
     let mut rows = vec![TableRow::new(Tone::Title, ["WHEN", "WHO", "DID", "WHY"])];
     for act in &status.acts {
-        let at = format_day_time(act.at_ms, zone);
-        rows.push(TableRow::new(Tone::Plain, [&at, &act.by, &act.what, &act.reason]));
+        let time = format_day_time(act.at_ms, zone);
+        rows.push(TableRow::new(Tone::Plain, [&time, &act.by, &act.what, &act.reason]));
     }
     out.table(&rows, 3, width);
 }
@@ -340,7 +350,8 @@ const SAME: &str = "for the same reason";
 
 /// Renders a fleet rollout: first what is happening or why nothing is, then each wave.
 pub(crate) fn render_status(status: &FleetRolloutStatus, layout: &FleetLayout) -> Text {
-    let (mut out, width) = (Text::default(), layout.width.min(WIDTH));
+    let mut out = Text::default();
+    let width = layout.width.min(WIDTH);
     out.paragraph(
         fleet_rollout_tone(status.state),
         "",
@@ -350,42 +361,45 @@ pub(crate) fn render_status(status: &FleetRolloutStatus, layout: &FleetLayout) -
     if let Some(who) = status.who.filter(|_| !status.remedy.is_empty()) {
         out.paragraph(Tone::Plain, &format!("  {}: ", who.describe()), &status.remedy, width);
     }
+
     let now_ms = status.at_ms.saturating_add(layout.later_ms);
-    let took = status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms);
-    let ends = status.ends_ms.filter(|_| !status.state.is_final());
-    let ends = ends.map_or_else(String::new, |ms| {
+    let elapsed_ms = status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms);
+    let ends_ms = status.ends_ms.filter(|_| !status.state.is_final());
+    let end_text = ends_ms.map_or_else(String::new, |ms| {
         format!(", done about {}", format_day_time(ms, &layout.zone))
     });
     let text = format!(
-        "fleet rollout {} to {} by {}: {}{ends}",
+        "fleet rollout {} to {} by {}: {}{end_text}",
         status.id,
         status.target,
         status.by,
-        format_duration(took)
+        format_duration(elapsed_ms)
     );
     out.paragraph(Tone::Plain, "", &text, width);
     if let Some(health) = status.health.as_ref().filter(|it| it.is_notable()) {
         super::status_view::draw_health(&mut out, health, true, width);
     }
+
     out.blank_line();
-    let all = status.waves.iter().map(|wave| wave.clusters.len()).sum::<usize>();
+    let cluster_count = status.waves.iter().map(|wave| wave.clusters.len()).sum::<usize>();
     let mut rows = vec![TableRow::new(Tone::Title, ["WAVE", "CLUSTER", "STATE", ""])];
     for wave in &status.waves {
-        let word = wave_label(wave.state);
-        rows.push(TableRow::new(Tone::Title, [&wave.name, "", word, &wave.text]));
+        let label = wave_label(wave.state);
+        rows.push(TableRow::new(Tone::Title, [&wave.name, "", label, &wave.text]));
         let clusters = wave.clusters.iter().map(|it| (&it.cluster, StatusRow::new(it, status)));
-        let groups = if all > ROWS_MAX {
+        let groups = if cluster_count > ROWS_MAX {
             // The number of finished clusters is shown next to the wave.
-            let left = clusters.filter(|(_, key)| key.state != ClusterState::Succeeded);
-            merge_groups(group_clusters(left), layout.rows_each)
+            let unfinished = clusters.filter(|(_, key)| key.state != ClusterState::Succeeded);
+            merge_groups(group_clusters(unfinished), layout.rows_each)
         } else {
             clusters.map(|(cluster, key)| ClusterGroup { key, clusters: vec![cluster] }).collect()
         };
         rows.extend(groups.iter().flat_map(group_rows));
     }
     out.table(&rows, 3, width);
-    for found in &status.ways_out {
-        super::ways_out::append(&mut out, found, width);
+
+    for ways_out in &status.ways_out {
+        super::ways_out::append(&mut out, ways_out, width);
     }
     out
 }
@@ -403,20 +417,21 @@ struct StatusRow<'a> {
 
 impl<'a> StatusRow<'a> {
     fn new(cluster: &'a ClusterStatus, status: &FleetRolloutStatus) -> Self {
-        let failed = matches!(cluster.state, ClusterState::Halted | ClusterState::Failed);
+        let has_failed = matches!(cluster.state, ClusterState::Halted | ClusterState::Failed);
         // A reason that holds back all clusters is shown once, above.
-        let own = failed || cluster.code != status.code;
-        let needs = match cluster.who.filter(|_| own) {
-            Some(Responsible::Automatic) if failed => Some(Responsible::You),
+        let has_own_reason = has_failed || cluster.code != status.code;
+        let needs = match cluster.who.filter(|_| has_own_reason) {
+            Some(Responsible::Automatic) if has_failed => Some(Responsible::You),
             Some(Responsible::Automatic) | None => None,
             who => who,
         };
-        let said = !cluster.remedy.is_empty() && status.remedy.contains(&cluster.remedy);
+        let is_repeated = !cluster.remedy.is_empty() && status.remedy.contains(&cluster.remedy);
+
         Self {
             state: cluster.state,
             text: if cluster.text == status.text { SAME } else { &cluster.text },
             code: cluster.code,
-            remedy: if said { "" } else { &cluster.remedy },
+            remedy: if is_repeated { "" } else { &cluster.remedy },
             needs,
         }
     }
@@ -428,25 +443,25 @@ fn merge_groups<'a>(
     rows_each: usize,
 ) -> Vec<ClusterGroup<'a, StatusRow<'a>>> {
     groups.sort_by_key(|group| (group.key.needs.is_none(), display_rank(group.key.state)));
-    let mut out: Vec<ClusterGroup<'a, StatusRow<'a>>> = Vec::new();
+    let mut merged: Vec<ClusterGroup<'a, StatusRow<'a>>> = Vec::new();
     for group in groups {
         let kind = |it: &ClusterGroup<'_, StatusRow<'_>>| (it.key.state, it.key.needs.is_some());
-        let same = |other: &ClusterGroup<'_, StatusRow<'_>>| kind(other) == kind(&group);
-        let rows = out.iter().filter(|other| same(other)).count();
-        match out.iter_mut().rfind(|other| same(other)) {
+        let is_same_kind = |other: &ClusterGroup<'_, StatusRow<'_>>| kind(other) == kind(&group);
+        let rows = merged.iter().filter(|other| is_same_kind(other)).count();
+        match merged.iter_mut().rfind(|other| is_same_kind(other)) {
             // These clusters share a row only for lack of space.
             Some(last) if rows >= rows_each => {
                 last.clusters.extend(group.clusters);
                 (last.key.text, last.key.remedy) = ("", "");
             }
-            Some(_) | None => out.push(group),
+            Some(_) | None => merged.push(group),
         }
     }
-    out
+    merged
 }
 
 fn group_rows(group: &ClusterGroup<'_, StatusRow<'_>>) -> Vec<TableRow> {
-    let StatusRow { state, text, code, remedy: way, needs } = group.key;
+    let StatusRow { state, text, code, remedy, needs } = group.key;
     let text = match (text, needs) {
         ("", _) => format_names(&group.clusters),
         (_, Some(_)) => group.prefix_names(&append_code(text, code)),
@@ -458,8 +473,9 @@ fn group_rows(group: &ClusterGroup<'_, StatusRow<'_>>) -> Vec<TableRow> {
         (None, ClusterState::Succeeded | ClusterState::Soaking) => Tone::Good,
         (None, _) => Tone::Plain,
     };
+
     let mut rows = vec![TableRow::new(tone, ["", &group.label(), cluster_label(state), &text])];
-    rows.extend(needs.and_then(|who| remedy_row(3, who, way)));
+    rows.extend(needs.and_then(|who| remedy_row(3, who, remedy)));
     rows
 }
 

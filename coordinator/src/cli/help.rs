@@ -1,4 +1,5 @@
-//! `help CODE` and `help PAGE`: the manual is embedded in the binary, because servers have no `docs`.
+//! `help CODE` and `help PAGE`: the manual is embedded in the binary, because servers have no
+//! `docs`.
 
 mod checks;
 mod error_pages;
@@ -165,13 +166,14 @@ fn terms(row: &str, language: Language) -> impl Iterator<Item = String> {
         Language::English => 1,
         Language::Chinese => 2,
     };
-    let words = row.split('|').nth(column).and_then(|cell| cell.split('(').next());
-    words.unwrap_or_default().split(',').map(|term| term.trim().replace(' ', "-"))
+    let cell = row.split('|').nth(column).and_then(|cell| cell.split('(').next());
+    cell.unwrap_or_default().split(',').map(|term| term.trim().replace(' ', "-"))
 }
 
 /// A code's page, a page of the manual, a check, or a term's row of the glossary.
 fn find_text(topic: &str, language: Language) -> Option<String> {
-    let (code, name) = (Code::from_text(&topic.to_ascii_uppercase()), page_name(topic));
+    let code = Code::from_text(&topic.to_ascii_uppercase());
+    let name = page_name(topic);
     let english_page = || find_page(PAGES, name).or_else(|| find_page(DEVELOPER_PAGES, name));
     let (page, pages) = match language {
         Language::English => (code.map(error_pages::english).or_else(english_page), PAGES),
@@ -208,6 +210,7 @@ pub(crate) fn run(topic: &str, output: Output) -> Result<Exit, Error> {
         return Err(Error::usage(format!("there is no code {topic}"))
             .hint("a code is GF and four digits, such as GF0303"));
     };
+
     let document = json!({ "topic": topic, "text": text });
     if is_chinese && chinese.is_none() {
         output.print_note("This page is not translated.");

@@ -31,7 +31,8 @@ pub(crate) enum TokenCommand {
         /// How long it is valid, e.g. `30m`, `1h`
         #[arg(long, value_name = "DURATION", default_value = "1h")]
         valid: grayfin_proto::input::Duration,
-        /// For another coordinator (`grayfin setup --join HOST:PORT`), not for a server with DolphinDB
+        /// For another coordinator (`grayfin setup --join HOST:PORT`), not for a server with
+        /// DolphinDB
         #[arg(long, conflicts_with = "host")]
         coordinator: bool,
     },
@@ -55,12 +56,15 @@ pub(crate) async fn run(
             let nameless = std::iter::repeat_n(String::new(), usize::from(*count));
             let names: Vec<String> =
                 if host.is_empty() { nameless.collect() } else { names.collect() };
-            let mut made = Vec::new();
+
+            let mut tokens = Vec::new();
             for name in names {
-                made.push((create_token(client, &name, *coordinator, valid.ms).await?, name));
+                tokens.push((create_token(client, &name, *coordinator, valid.ms).await?, name));
             }
-            let document: Vec<Value> = made.iter().map(|(it, host)| token_json(it, host)).collect();
-            output.print_json_or_text(&document, || describe_tokens(&made, *coordinator))?;
+
+            let document: Vec<Value> =
+                tokens.iter().map(|(it, host)| token_json(it, host)).collect();
+            output.print_json_or_text(&document, || describe_tokens(&tokens, *coordinator))?;
         }
         TokenCommand::List => {
             let lines: Vec<JoinTokenLine> = fetch_tokens(client).await?;
@@ -73,6 +77,7 @@ pub(crate) async fn run(
                     AdmissionClient::new(channel).revoke_token(name).await
                 })
                 .await?;
+
             ensure_accepted(answer, "the join token was not revoked")?;
             output.print_json_or_text(&json!({ "revoked": id }), || {
                 format!("{id} is revoked. A server that has joined with it stays.\n")
@@ -94,6 +99,7 @@ pub(crate) async fn create_token(
             AdmissionClient::new(channel).create_token(request).await
         })
         .await?;
+
     if answer.accepted {
         return Ok(answer);
     }
@@ -123,23 +129,27 @@ pub(crate) async fn remove_host(
         })
         .await?;
     ensure_accepted(answer, format!("`{host}` was not removed"))?;
+
     output.print_json_or_text(&json!({ "removed": host }), || {
         format!("{host} is removed. To add it again, run `grayfin-agent join` there.\n")
     })?;
-    output.print_note("While DolphinDB lists its nodes, no rollout of its cluster can start until it has joined again.");
+    output.print_note(
+        "While DolphinDB lists its nodes, no rollout of its cluster can start until it has joined \
+         again.",
+    );
     Ok(Exit::Done)
 }
 
-fn token_json(made: &TokenAnswer, host: &str) -> Value {
+fn token_json(token: &TokenAnswer, host: &str) -> Value {
     json!({
-        "id": made.id, "token": made.token, "until_ms": made.until_ms, "host": host,
-        "coordinators": made.coordinators,
+        "id": token.id, "token": token.token, "until_ms": token.until_ms, "host": host,
+        "coordinators": token.coordinators,
     })
 }
 
 /// The command to run on a server.
-pub(crate) fn join_command(made: &TokenAnswer, coordinator: bool) -> String {
-    let address = made.coordinators.first().map(String::as_str).unwrap_or_default();
+pub(crate) fn join_command(token: &TokenAnswer, coordinator: bool) -> String {
+    let address = token.coordinators.first().map(String::as_str).unwrap_or_default();
     if coordinator {
         format!("sudo grayfin setup --join {address}")
     } else {
@@ -147,18 +157,19 @@ pub(crate) fn join_command(made: &TokenAnswer, coordinator: bool) -> String {
     }
 }
 
-fn describe_tokens(made: &[(TokenAnswer, String)], coordinator: bool) -> String {
-    let Some((first, _)) = made.first() else { return String::new() };
+fn describe_tokens(tokens: &[(TokenAnswer, String)], coordinator: bool) -> String {
+    let Some((first, _)) = tokens.first() else { return String::new() };
     let until = format_date_time(first.until_ms, &TimeZone::system());
     let place = if coordinator { "the new coordinator's machine" } else { "the server" };
+
     let mut text = format!(
         "Type this on {place}, until {until}:\n\n    {}\n",
         join_command(first, coordinator)
     );
     text.push_str("\nIt asks for a join token. Each token works once:\n\n");
-    for (one, host) in made {
+    for (token, host) in tokens {
         let host = if host.is_empty() { String::new() } else { format!("{host}: ") };
-        text.push_str(&format!("    {host}{}\n", one.token));
+        text.push_str(&format!("    {host}{}\n", token.token));
     }
     text
 }
@@ -169,6 +180,7 @@ fn render_tokens(lines: &[JoinTokenLine], zone: &TimeZone, width: usize) -> Text
         out.line(Tone::Plain, "There is no join token. `grayfin token create` makes one.");
         return out;
     }
+
     let mut rows = vec![TableRow::new(Tone::Title, ["TOKEN", "FOR", "UNTIL", "BY", "STATE"])];
     rows.extend(lines.iter().map(|line| {
         let until = format_date_time(line.until_ms, zone);

@@ -1,5 +1,5 @@
-//! Dangerous commands that need confirmation: `lock break`, `host declare-dead`, `host readmit`, and restoring a
-//! coordinator.
+//! Dangerous commands that need confirmation: `lock break`, `host declare-dead`, `host readmit`,
+//! and restoring a coordinator.
 
 mod state_commands;
 
@@ -22,8 +22,8 @@ pub(crate) enum LockCommand {
         /// Only this cluster
         cluster: Option<ClusterId>,
     },
-    /// Break the lock of a host whose agent does not answer. The rollout ends. The next rollout still
-    /// needs this host agent, or `host declare-dead`
+    /// Break the lock of a host whose agent does not answer. The rollout ends. The next rollout
+    /// still needs this host agent, or `host declare-dead`
     Break {
         /// The cluster
         #[arg(env = "GRAYFIN_CLUSTER")]
@@ -65,8 +65,8 @@ pub(crate) enum HostCommand {
         #[arg(long)]
         reason: String,
     },
-    /// Let a host agent work again that is read-only, or that has a lock which the coordinators do not
-    /// know. All nodes of the host must run and answer
+    /// Let a host agent work again that is read-only, or that has a lock which the coordinators do
+    /// not know. All nodes of the host must run and answer
     Readmit {
         /// The cluster and the host
         #[arg(value_name = "CLUSTER/HOST")]
@@ -74,10 +74,12 @@ pub(crate) enum HostCommand {
         #[command(flatten)]
         confirmation: ConfirmationArgs,
     },
-    /// Declare that a host has no power and does not come back, so that nobody waits for it. DANGER: if
-    /// it still runs, two hosts can be down at once. To come back it needs a new certificate
+    /// Declare that a host has no power and does not come back, so that nobody waits for it.
+    /// DANGER: if it still runs, two hosts can be down at once. To come back it needs a new
+    /// certificate
     DeclareDead(DeclareDeadArgs),
-    /// Remove a host whose agent does not come back; otherwise use `grayfin-agent leave` on the host
+    /// Remove a host whose agent does not come back; otherwise use `grayfin-agent leave` on the
+    /// host
     Remove {
         /// Its name
         host: HostId,
@@ -110,8 +112,8 @@ pub(crate) struct ConfirmationArgs {
     confirm: Option<HostId>,
 }
 
-/// Breaks a lock: shows what is known of the host and the results of the checks, and requires a reason and the host's
-/// name.
+/// Breaks a lock: shows what is known of the host and the results of the checks, and requires a
+/// reason and the host's name.
 pub(crate) async fn break_lock(
     client: &Client,
     cluster: &ClusterId,
@@ -120,9 +122,9 @@ pub(crate) async fn break_lock(
     output: Output,
 ) -> Result<Exit, Error> {
     let locks = show::fetch_locks(client).await?;
-    let held = locks.iter().find(|lock| &lock.cluster == cluster && lock.state != "broken");
-    let found = held.and_then(|h| Some((h.host.clone()?, h.rollout.clone()?, h.token)));
-    let Some((host, rollout, current)) = found else {
+    let active_lock = locks.iter().find(|lock| &lock.cluster == cluster && lock.state != "broken");
+    let holder = active_lock.and_then(|it| Some((it.host.clone()?, it.rollout.clone()?, it.token)));
+    let Some((host, rollout, current)) = holder else {
         return Err(Error::refused(
             Code::NoSuchObject,
             format!("no host of cluster `{cluster}` is locked"),
@@ -136,14 +138,18 @@ pub(crate) async fn break_lock(
         )
         .hint(format!("check again: `grayfin lock show {cluster}`")));
     }
+
     show_host(client, &host, output).await?;
     // The checks are run now, for the operator to read; they do not decide.
-    let explained = show::fetch_explanation(client, Some(&rollout)).await?;
+    let explanation = show::fetch_explanation(client, Some(&rollout)).await?;
     let width = output.width();
-    output.print_note(&show::draw_explanation(&explained, width).render(false));
+    output.print_note(&show::draw_explanation(&explanation, width).render(false));
     output.print_note(&format!(
-        "If you break the lock, rollout {rollout} ends as failed, and `{host}` stays as it is now. The next rollout still needs the agent of `{host}`, or `grayfin host declare-dead {host} --token {token}` if the host has no power."
+        "If you break the lock, rollout {rollout} ends as failed, and `{host}` stays as it is \
+         now. The next rollout still needs the agent of `{host}`, or `grayfin host declare-dead \
+         {host} --token {token}` if the host has no power."
     ));
+
     let request = ControlRequest {
         rollout: rollout.to_string(),
         action: ControlAction::BreakHold.into(),
@@ -154,7 +160,8 @@ pub(crate) async fn break_lock(
     confirm_and_send(client, request, confirmation, "break its lock", output).await
 }
 
-/// Declares a host dead: shows what is known of it, warns, and requires a reason and the host's name.
+/// Declares a host dead: shows what is known of it, warns, and requires a reason and the host's
+/// name.
 pub(crate) async fn declare_dead(
     client: &Client,
     DeclareDeadArgs { host, token, confirmation }: &DeclareDeadArgs,
@@ -165,8 +172,10 @@ pub(crate) async fn declare_dead(
         show_host(client, host, output).await?;
     }
     output.print_note(&format!(
-        "WARNING: make sure that `{host}` has no power and cannot start on its own. If it still runs, two hosts can be down at once. To come back, it needs a new certificate."
+        "WARNING: make sure that `{host}` has no power and cannot start on its own. If it still \
+         runs, two hosts can be down at once. To come back, it needs a new certificate."
     ));
+
     let request = ControlRequest {
         action: ControlAction::AttestPoweredOff.into(),
         token: *token,
@@ -174,14 +183,15 @@ pub(crate) async fn declare_dead(
         ..ControlRequest::default()
     };
     let exit = confirm_and_send(client, request, confirmation, "declare it dead", output).await?;
+
     let lines = show::fetch_hosts(client).await.unwrap_or_default();
     let problems = lines.iter().filter(|line| line.host == *host).flat_map(|line| &line.problems);
     problems.filter(|it| it.code == Code::PoweredOff).for_each(|it| output.print_note(&it.detail));
     Ok(exit)
 }
 
-/// Readmits a host: shows what is known of it, explains the effect, and requires a reason and the host's name. The
-/// coordinator checks again that its nodes run and respond.
+/// Readmits a host: shows what is known of it, explains the effect, and requires a reason and the
+/// host's name. The coordinator checks again that its nodes run and respond.
 pub(crate) async fn readmit(
     client: &Client,
     place: &ClusterHost,
@@ -191,12 +201,17 @@ pub(crate) async fn readmit(
     let ClusterHost { cluster, host } = place;
     if let Some(tool) = show_host(client, host, output).await?.lent_to {
         output.print_warning(&format!(
-            "{host} is lent to `{tool}`. This ends its turn, and another host may go down: first check that nothing of that command runs any more, on any machine."
+            "{host} is lent to `{tool}`. This ends its turn, and another host may go down: first \
+             check that nothing of that command runs any more, on any machine."
         ));
     }
     output.print_note(&format!(
-        "The agent of `{host}` continues with the ledger that it has. It closes an open lock there and undoes nothing. First check that nothing is half done: every node runs the right version, no systemd unit of it is masked, and its software directory has no `.grayfin-held` (`grayfin help GF0604`)."
+        "The agent of `{host}` continues with the ledger that it has. It closes an open lock \
+         there and undoes nothing. First check that nothing is half done: every node runs the \
+         right version, no systemd unit of it is masked, and its software directory has no \
+         `.grayfin-held` (`grayfin help GF0604`)."
     ));
+
     let request = ControlRequest {
         action: ControlAction::Readmit.into(),
         host: host.to_string(),
@@ -265,10 +280,10 @@ async fn confirm_and_send(
     client: &Client,
     request: ControlRequest,
     confirmation: &ConfirmationArgs,
-    what: &str,
+    action: &str,
     output: Output,
 ) -> Result<Exit, Error> {
-    let reason = confirm_host(confirmation, &request.host, what, output)?;
+    let reason = confirm_host(confirmation, &request.host, action, output)?;
     control::send_control(
         client,
         ControlRequest { request_id: new_request_id(), reason, ..request },
@@ -281,7 +296,7 @@ async fn confirm_and_send(
 fn confirm_host(
     confirmation: &ConfirmationArgs,
     host: &str,
-    what: &str,
+    action: &str,
     output: Output,
 ) -> Result<String, Error> {
     let mut reason = confirmation.reason.clone().unwrap_or_default();
@@ -289,18 +304,22 @@ fn confirm_host(
         let hint = format!("add `--confirm {host}` and `--reason` to do it without a question");
         return Err(Error::no_terminal(hint));
     }
+
     if reason.trim().is_empty() && output.is_interactive() {
         reason = output.prompt("Reason, for the event log: ")?;
     }
     if reason.trim().is_empty() {
-        return Err(Error::usage(format!("to {what}, give a `--reason`")));
+        return Err(Error::usage(format!("to {action}, give a `--reason`")));
     }
-    let named = match &confirmation.confirm {
-        Some(named) => named.to_string(),
-        None => output.prompt(&format!("Type `{host}` to {what}: "))?,
+
+    let typed_name = match &confirmation.confirm {
+        Some(name) => name.to_string(),
+        None => output.prompt(&format!("Type `{host}` to {action}: "))?,
     };
-    if named != host {
-        return Err(Error::unconfirmed(format!("`{named}` is not `{host}`: nothing was done")));
+    if typed_name != host {
+        return Err(Error::unconfirmed(format!(
+            "`{typed_name}` is not `{host}`: nothing was done"
+        )));
     }
     Ok(reason)
 }

@@ -50,7 +50,8 @@ use self::{
 };
 use crate::config;
 
-/// Runs the program with its arguments, the program's name first. `commit` is the one that it was built from.
+/// Runs the program with its arguments, the program's name first. `commit` is the one that it was
+/// built from.
 pub fn main(args: impl IntoIterator<Item = OsString>, commit: &str) -> ExitCode {
     let args = join_canary(args);
     let json = args.iter().take_while(|arg| *arg != "--").any(|arg| arg == "--json");
@@ -60,6 +61,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, commit: &str) -> ExitCode 
         }
         return report_outcome(help::run(&topic, Output::new(json, false)), json);
     }
+
     let args = match placeholders::resolve(args, definition, Output::new(json, false)) {
         Ok(args) => args,
         Err(error) => return report_outcome(Err(error), json),
@@ -69,17 +71,18 @@ pub fn main(args: impl IntoIterator<Item = OsString>, commit: &str) -> ExitCode 
         parsed.and_then(|matches| Ok((clap::FromArgMatches::from_arg_matches(&matches)?, matches)));
     let (cli, matches): (Cli, _) = match parsed {
         Ok(parsed) => parsed,
-        Err(refused) => {
-            let refused = improve_clap_error(refused, &args);
+        Err(error) => {
+            let error = improve_clap_error(error, &args);
             // Help and version come this way too; they go to stdout and are no error.
-            let exit = if refused.use_stderr() { Exit::Usage } else { Exit::Done };
+            let exit = if error.use_stderr() { Exit::Usage } else { Exit::Done };
             if json && exit == Exit::Usage {
-                return report_outcome(Err(to_usage_error(&refused)), json);
+                return report_outcome(Err(to_usage_error(&error)), json);
             }
-            drop(refused.print());
+            drop(error.print());
             return exit.into();
         }
     };
+
     let output = Output::new(cli.common.json, cli.common.quiet);
     // Documents, logs and what our own scripts read are in English.
     if !output.json && !matches!(cli.command, Command::Serve { .. } | Command::Relied { .. }) {
@@ -106,7 +109,8 @@ pub fn definition() -> clap::Command {
     examples::with_examples(help::groups::group_flags(Cli::command()))
 }
 
-/// The definition for these arguments. The overview takes a moment to draw, and only a line without a command shows it.
+/// The definition for these arguments. The overview takes a moment to draw, and only a line without
+/// a command shows it.
 fn parser(args: &[OsString]) -> clap::Command {
     let root = definition();
     if args.iter().skip(1).any(|arg| root.find_subcommand(arg).is_some()) {
@@ -154,59 +158,63 @@ fn suggest_command(verb: &str) -> Option<String> {
     if let Some((_, ours)) = SYNONYMS.iter().find(|(theirs, _)| *theirs == verb) {
         return Some((*ours).to_owned());
     }
-    let all = Cli::command();
-    let of_rollout = all.find_subcommand("rollout").and_then(|it| it.find_subcommand(verb));
-    if of_rollout.is_some() {
+    let root = Cli::command();
+    let rollout_command = root.find_subcommand("rollout").and_then(|it| it.find_subcommand(verb));
+    if rollout_command.is_some() {
         return Some(format!("rollout {verb}"));
     }
     OF_AGENT.contains(&verb).then(|| format!("grayfin-agent {verb}"))
 }
 
-/// Improves clap's errors. For a missing command clap lists all, including those for developers. It also does not know
-/// that `pause` means `rollout pause`, that `join` is a command of `grayfin-agent`, or that chat clients turn two
-/// hyphens into one long dash.
-fn improve_clap_error(mut refused: clap::Error, args: &[OsString]) -> clap::Error {
+/// Improves clap's errors. For a missing command clap lists all, including those for developers. It
+/// also does not know that `pause` means `rollout pause`, that `join` is a command of
+/// `grayfin-agent`, or that chat clients turn two hyphens into one long dash.
+fn improve_clap_error(mut error: clap::Error, args: &[OsString]) -> clap::Error {
     use clap::error::{ContextKind, ContextValue};
-    let typed = refused.get(ContextKind::InvalidSubcommand).cloned();
-    if let Some(ContextValue::String(verb)) = typed
-        && let Some(meant) = suggest_command(&verb)
+    let invalid = error.get(ContextKind::InvalidSubcommand).cloned();
+    if let Some(ContextValue::String(verb)) = invalid
+        && let Some(suggestion) = suggest_command(&verb)
     {
-        refused.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![meant]));
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![suggestion]));
     }
-    let listed = refused.get(ContextKind::ValidSubcommand).cloned();
-    if let Some(ContextValue::Strings(mut verbs)) = listed {
+
+    let valid = error.get(ContextKind::ValidSubcommand).cloned();
+    if let Some(ContextValue::Strings(mut verbs)) = valid {
         verbs.retain(|verb| !["fail-points", "relied"].contains(&verb.as_str()));
-        refused.insert(ContextKind::ValidSubcommand, ContextValue::Strings(verbs));
+        error.insert(ContextKind::ValidSubcommand, ContextValue::Strings(verbs));
     }
+
     // A reason in Chinese legitimately has such characters.
-    let typed = args.iter().filter_map(|arg| arg.to_str());
-    let misleading = typed
+    let arguments = args.iter().filter_map(|arg| arg.to_str());
+    let lookalike_tip = arguments
         .filter(|arg| grayfin_types::text::replace_lookalikes(arg).is_ascii())
         .find_map(grayfin_types::text::lookalike_hint);
-    if let Some(tip) = misleading.filter(|_| refused.use_stderr()) {
-        refused.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    if let Some(tip) = lookalike_tip.filter(|_| error.use_stderr()) {
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
-    refused
+    error
 }
 
-/// Converts a clap error for JSON output: what is wrong, and the suggestions. The rest is only for people.
-fn to_usage_error(refused: &clap::Error) -> Error {
-    if refused.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+/// Converts a clap error for JSON output: what is wrong, and the suggestions. The rest is only for
+/// people.
+fn to_usage_error(clap_error: &clap::Error) -> Error {
+    if clap_error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         return Error::usage("a command is missing").hint("`--help` lists the commands");
     }
-    let text = refused.to_string();
+
+    let text = clap_error.to_string();
     let parts =
         text.split("\n\n").map(|part| part.split_whitespace().collect::<Vec<_>>().join(" "));
     let parts: Vec<String> = parts.take_while(|part| !part.starts_with("Usage:")).collect();
-    let what = parts.first().map(String::as_str).unwrap_or_default();
-    let error = Error::usage(what.strip_prefix("error: ").unwrap_or(what));
+    let message = parts.first().map(String::as_str).unwrap_or_default();
+    let error = Error::usage(message.strip_prefix("error: ").unwrap_or(message));
     let tips = parts.iter().filter_map(|part| part.strip_prefix("tip: "));
     tips.fold(error, |error, tip| error.hint(tip))
 }
 
 fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
     match &cli.command {
-        Command::Setup(asked) => setup::run(asked, output),
+        Command::Setup(args) => setup::run(args, output),
         Command::Pki(pki) => certificates::run(pki, output),
         Command::State(verb) => lost_state::run(&cli.common, verb, output),
         Command::Coordinator(CoordinatorCommand::ForceRecover(recover)) => {
@@ -220,12 +228,12 @@ fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
             .map_err(|e| Error::usage(format!("write below `{}`: {e}", share.display()))),
         Command::Completion { shell } => {
             let script = command_line::completion_script(&definition(), *shell);
-            let printed = if output.json {
+            let result = if output.json {
                 output.print_json(&serde_json::json!({ "script": script }))
             } else {
                 output.print_raw(&script)
             };
-            printed.map(|()| Exit::Done)
+            result.map(|()| Exit::Done)
         }
         Command::Relied { config } => setup::print_dependents(config, output),
         Command::Serve { config } => {
@@ -268,37 +276,39 @@ fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
                     error
                 }
             })?;
-            if let Some(ending) = client.expiry_warning() {
-                output.print_note(&ending);
+            if let Some(warning) = client.expiry_warning() {
+                output.print_note(&warning);
             }
+
             let runtime = build_runtime()?;
-            let done: Result<Exit, Error> = runtime.block_on(async {
-                let done = run_remote(&client, cli, output).await?;
+            let result: Result<Exit, Error> = runtime.block_on(async {
+                let exit = run_remote(&client, cli, output).await?;
                 client.refresh_revocations().await;
-                Ok(done)
+                Ok(exit)
             });
-            // A silent DNS server blocks a thread for half a minute. The command does not wait for it.
+            // A silent DNS server blocks a thread for half a minute. The command does not wait for
+            // it.
             runtime.shutdown_background();
-            done
+            result
         }
     }
 }
 
 /// Builds the runtime of a command that waits for responses.
 fn build_runtime() -> Result<tokio::runtime::Runtime, Error> {
-    let made = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    made.map_err(|e| runtime_error(&e))
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|e| runtime_error(&e))
 }
 
 async fn run_remote(client: &Client, cli: &Cli, output: Output) -> Result<Exit, Error> {
     match &cli.command {
-        Command::Assess(asked) => plan::run(client, asked, output).await,
-        Command::Preflight { plan: asked, verbose } => {
-            plan::preflight(client, asked, *verbose, output).await
+        Command::Assess(args) => plan::run(client, args, output).await,
+        Command::Preflight { plan: args, verbose } => {
+            plan::preflight(client, args, *verbose, output).await
         }
-        Command::Plan { plan: asked, verbose } => plan::plan(client, asked, *verbose, output).await,
+        Command::Plan { plan: args, verbose } => plan::plan(client, args, *verbose, output).await,
         Command::Rollout(verb) => rollout::run(client, verb, cli.language_option, output).await,
-        Command::Turn(asked) => turn::run(client, asked, output).await,
+        Command::Turn(args) => turn::run(client, args, output).await,
         Command::Hosts => show::hosts(client, output).await,
         Command::Lock(LockCommand::Show { cluster }) => {
             show::locks(client, cluster.as_ref(), output).await
@@ -357,13 +367,14 @@ fn serve_error(error: &crate::serve::Error) -> Error {
         ServeError::Removed { .. } => Exit::Removed,
         ServeError::Fatal(_) | ServeError::Serve(_) => Exit::Internal,
     };
-    let told = Error::from_chain(exit, error);
+
+    let cli_error = Error::from_chain(exit, error);
     if let ServeError::Store(StoreError::Folder { folder, source }) = error
         && let Some(remedy) = config::read_only_remedy(folder, source)
     {
-        return told.hint(remedy);
+        return cli_error.hint(remedy);
     }
-    told
+    cli_error
 }
 
 /// Rolling upgrades of DolphinDB clusters, one host at a time, while they are being written to.
@@ -385,9 +396,8 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// List the known problems of a version that concern this cluster; changes nothing
-    #[command(
-        after_help = "Exit codes: 0 nothing must be fixed first; 1 something must be fixed first; 3 some facts are unknown."
-    )]
+    #[command(after_help = "Exit codes: 0 nothing must be fixed first; 1 something must be fixed \
+                            first; 3 some facts are unknown.")]
     Assess(AssessArgs),
     /// Check whether a rollout could start now; changes nothing
     Preflight {
@@ -409,13 +419,13 @@ enum Command {
     #[command(subcommand)]
     Rollout(RolloutCommand),
     /// Run a command on this machine that takes a host down, when the cluster can spare the host
-    #[command(
-        after_help = "Exit codes: that of the command; if it did not run, 3 after `--wait`, else 1."
-    )]
+    #[command(after_help = "Exit codes: that of the command; if it did not run, 3 after \
+                            `--wait`, else 1.")]
     Turn(turn::TurnArgs),
     /// List hosts, their host agents and nodes
     Hosts,
-    /// Acknowledge or mute a failed host; readmit one whose agent is read-only; declare one dead; remove one
+    /// Acknowledge or mute a failed host; readmit one whose agent is read-only; declare one dead;
+    /// remove one
     #[command(subcommand)]
     Host(HostCommand),
     /// Show which host is locked, or break the lock
@@ -452,7 +462,8 @@ enum Command {
     /// Back up or restore a coordinator, on its own machine
     #[command(subcommand)]
     State(StateCommand),
-    /// Set up a coordinator on this machine, and your credentials for it. Run again, it repairs service and credentials
+    /// Set up a coordinator on this machine, and your credentials for it. Run again, it repairs
+    /// service and credentials
     Setup(SetupArgs),
     /// Make, list and revoke join tokens; a server needs one to join
     #[command(subcommand)]

@@ -28,7 +28,7 @@ const NAME_FIELDS: [&str; 15] = [
 
 /// Parses a coordinator's document, and keeps the names in it.
 pub(crate) fn read_document<T: DeserializeOwned>(
-    what: &'static str,
+    type_name: &'static str,
     document: Option<&Document>,
 ) -> Result<T, Error> {
     if Language::current_language() != Language::English
@@ -36,7 +36,7 @@ pub(crate) fn read_document<T: DeserializeOwned>(
     {
         keep_names_in(&value, "");
     }
-    documents::read(what, document).map_err(|e| Error::from_chain(Exit::Internal, &e))
+    documents::read(type_name, document).map_err(|e| Error::from_chain(Exit::Internal, &e))
 }
 
 /// `field` is the one that the value stands in.

@@ -25,12 +25,13 @@ pub(crate) enum NotifyCommand {
 
 /// Has each coordinator send a test notification.
 pub(crate) async fn test(client: &Client, output: Output) -> Result<Exit, Error> {
-    let known = client
+    let group = client
         .call(READ_MAX, async |channel| operator_client(channel).coordinators(Empty {}).await);
     client.learn_addresses(
-        known.await?.coordinators.into_iter().map(|coordinator| coordinator.address),
+        group.await?.coordinators.into_iter().map(|coordinator| coordinator.address),
     );
-    let mut tried: Vec<(String, Result<NoticesTried, String>)> = Vec::new();
+
+    let mut results: Vec<(String, Result<NoticesTried, String>)> = Vec::new();
     for address in client.candidates() {
         let mut notices = NoticesClient::new(client.channel(&address)?);
         let answer = match tokio::time::timeout(TEST_MAX, notices.test(Empty {})).await {
@@ -38,73 +39,78 @@ pub(crate) async fn test(client: &Client, output: Output) -> Result<Exit, Error>
             Ok(Err(status)) => Err(status_chain(&status)),
             Err(_) => Err("no answer in time".to_owned()),
         };
+
         // One coordinator may be known by two addresses.
-        let again = |one: &NoticesTried| {
-            tried.iter().any(|(_, other)| {
-                other.as_ref().is_ok_and(|other| other.coordinator == one.coordinator)
+        let is_duplicate = |report: &NoticesTried| {
+            results.iter().any(|(_, other)| {
+                other.as_ref().is_ok_and(|other| other.coordinator == report.coordinator)
             })
         };
-        if !answer.as_ref().is_ok_and(again) {
-            tried.push((address, answer));
+        if !answer.as_ref().is_ok_and(is_duplicate) {
+            results.push((address, answer));
         }
     }
-    output.print_json_or_text(&results_json(&tried), || render_results(&tried))?;
-    if tried.iter().all(|(_, one)| one.as_ref().is_ok_and(is_delivered)) {
+
+    output.print_json_or_text(&results_json(&results), || render_results(&results))?;
+    if results.iter().all(|(_, result)| result.as_ref().is_ok_and(is_delivered)) {
         return Ok(Exit::Done);
     }
-    let refused =
-        Error::refused(Code::NoticeFailed, "not every coordinator can send notifications");
-    Err(failure_hints(&tried).into_iter().fold(refused, Error::hint))
+    let error = Error::refused(Code::NoticeFailed, "not every coordinator can send notifications");
+    Err(failure_hints(&results).into_iter().fold(error, Error::hint))
 }
 
 /// Returns a hint for each kind of error that occurred.
-fn failure_hints(tried: &[(String, Result<NoticesTried, String>)]) -> Vec<&'static str> {
-    let answers = || tried.iter().filter_map(|(_, one)| one.as_ref().ok());
-    let failed = |is_command: bool| {
-        let mut ways = answers().flat_map(|one| &one.ways);
-        ways.any(|way| !way.problem.is_empty() && is_command_notifier(&way.way) == is_command)
+fn failure_hints(results: &[(String, Result<NoticesTried, String>)]) -> Vec<&'static str> {
+    let answers = || results.iter().filter_map(|(_, result)| result.as_ref().ok());
+    let has_failed = |is_command: bool| {
+        let mut channels = answers().flat_map(|it| &it.ways);
+        channels.any(|way| !way.problem.is_empty() && is_command_notifier(&way.way) == is_command)
     };
-    let all = [
+
+    let hints = [
         (
-            answers().any(|one| one.ways.is_empty()),
+            answers().any(|it| it.ways.is_empty()),
             "each coordinator needs `[notify]` in its coordinator.toml: `grayfin help notify.md`",
         ),
         (
-            failed(true),
-            "a command that works when you type it may fail here: the coordinator's service can gain no rights and \
-             writes only to its own directories, so `mail`, `sendmail` and `sudo` do not work. `[notify.mail]` \
-             does: `grayfin help notify.md`",
+            has_failed(true),
+            "a command that works when you type it may fail here: the coordinator's service can \
+             gain no rights and writes only to its own directories, so `mail`, `sendmail` and \
+             `sudo` do not work. `[notify.mail]` does: `grayfin help notify.md`",
         ),
         (
-            failed(false),
-            "`grayfin help notify.md` has the keys of each channel, and `proxy` for machines without internet access",
+            has_failed(false),
+            "`grayfin help notify.md` has the keys of each channel, and `proxy` for machines \
+             without internet access",
         ),
         (
-            tried.iter().any(|(_, one)| one.is_err()),
-            "a coordinator that does not answer was not tried: `grayfin coordinators` shows how they are",
+            results.iter().any(|(_, result)| result.is_err()),
+            "a coordinator that does not answer was not tried: `grayfin coordinators` shows how \
+             they are",
         ),
     ];
-    all.into_iter().filter(|(applies, _)| *applies).map(|(_, hint)| hint).collect()
+    hints.into_iter().filter(|(applies, _)| *applies).map(|(_, hint)| hint).collect()
 }
 
 /// Returns whether the notification was delivered on every channel.
-fn is_delivered(tried: &NoticesTried) -> bool {
-    !tried.ways.is_empty() && tried.ways.iter().all(|way| way.problem.is_empty())
+fn is_delivered(report: &NoticesTried) -> bool {
+    !report.ways.is_empty() && report.ways.iter().all(|way| way.problem.is_empty())
 }
 
-fn render_results(tried: &[(String, Result<NoticesTried, String>)]) -> String {
+fn render_results(results: &[(String, Result<NoticesTried, String>)]) -> String {
     let mut out = String::new();
-    let mut line = |address: &str, what: &str| out.push_str(&format!("{address}  {what}\n"));
-    for (address, one) in tried {
-        match one {
+    let mut line = |address: &str, text: &str| out.push_str(&format!("{address}  {text}\n"));
+    for (address, result) in results {
+        match result {
             Err(why) => line(address, &format!("no answer: {why}")),
-            Ok(one) if one.ways.is_empty() => {
+            Ok(report) if report.ways.is_empty() => {
                 line(address, "sends no notifications: its coordinator.toml has no `[notify]`");
             }
-            Ok(one) => {
-                for way in &one.ways {
-                    let end = if way.problem.is_empty() { "told" } else { way.problem.as_str() };
-                    line(address, &format!("{}: {end}", way.way));
+            Ok(report) => {
+                for channel in &report.ways {
+                    let outcome =
+                        if channel.problem.is_empty() { "told" } else { channel.problem.as_str() };
+                    line(address, &format!("{}: {outcome}", channel.way));
                 }
             }
         }
@@ -112,16 +118,17 @@ fn render_results(tried: &[(String, Result<NoticesTried, String>)]) -> String {
     out
 }
 
-fn results_json(tried: &[(String, Result<NoticesTried, String>)]) -> serde_json::Value {
-    let one = |(address, one): &(String, Result<NoticesTried, String>)| match one {
+fn results_json(results: &[(String, Result<NoticesTried, String>)]) -> serde_json::Value {
+    let result = |(address, result): &(String, Result<NoticesTried, String>)| match result {
         Err(why) => json!({ "address": address, "why": why }),
-        Ok(one) => {
-            let ways = one.ways.iter().map(|way| json!({ "way": way.way, "problem": way.problem }));
+        Ok(report) => {
+            let ways =
+                report.ways.iter().map(|way| json!({ "way": way.way, "problem": way.problem }));
             let ways: Vec<_> = ways.collect();
-            json!({ "address": address, "coordinator": one.coordinator, "ways": ways })
+            json!({ "address": address, "coordinator": report.coordinator, "ways": ways })
         }
     };
-    tried.iter().map(one).collect()
+    results.iter().map(result).collect()
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ impl Output {
     /// Detects terminal and colour support from the environment.
     pub(crate) fn new(json: bool, quiet: bool) -> Self {
         let terminal = io::stdout().is_terminal();
-        let colour = terminal && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
+        let colour = terminal && std::env::var_os("NO_COLOR").is_none_or(|it| it.is_empty());
         Self { json, quiet, terminal, colour }
     }
 
@@ -48,8 +48,8 @@ impl Output {
         self.print_raw(&command_line::sanitize(&translate(text)))
     }
 
-    /// Prints text rendered for a terminal, with its colours and cursor movements. Text from hosts and people has
-    /// entered it through [`Text`].
+    /// Prints text rendered for a terminal, with its colours and cursor movements. Text from hosts
+    /// and people has entered it through [`Text`].
     pub(crate) fn print_raw(self, text: &str) -> Result<(), Error> {
         write(&mut io::stdout().lock(), text)
     }
@@ -95,8 +95,8 @@ impl Output {
         Self { quiet: false, ..self }.print_note(&format!("warning: {text}"));
     }
 
-    /// Returns how many columns text may have: those of the terminal, and not so many that lines are
-    /// hard to read.
+    /// Returns how many columns text may have: those of the terminal, and not so many that lines
+    /// are hard to read.
     pub(crate) fn width(self) -> usize {
         command_line::terminal_width(io::stdout()).unwrap_or(WIDTH).min(WIDTH)
     }
@@ -108,11 +108,11 @@ impl Output {
 
     /// Prompts for whether something may start, and says so if nothing does.
     pub(crate) fn confirm_start(self, question: &str) -> Result<bool, Error> {
-        let may = self.confirm(question)?;
-        if !may {
+        let is_confirmed = self.confirm(question)?;
+        if !is_confirmed {
             self.print_note("Nothing was started.");
         }
-        Ok(may)
+        Ok(is_confirmed)
     }
 
     /// Asks a yes/no question, and returns whether the answer is yes.
@@ -125,14 +125,16 @@ impl Output {
 
     /// Prompts, and returns the answer without its line ending.
     pub(crate) fn prompt(self, question: &str) -> Result<String, Error> {
-        let failed = |e: io::Error| Error::from_chain(Exit::Internal, &e);
+        let to_error = |e: io::Error| Error::from_chain(Exit::Internal, &e);
         let mut stderr = io::stderr().lock();
         write!(stderr, "{}", command_line::sanitize(&translate(question)))
             .and_then(|()| stderr.flush())
-            .map_err(failed)?;
-        // A terminal may use another encoding, or leave part of a character behind when one is deleted.
+            .map_err(to_error)?;
+
+        // A terminal may use another encoding, or leave part of a character behind when one is
+        // deleted.
         let mut answer = Vec::new();
-        io::stdin().lock().read_until(b'\n', &mut answer).map_err(failed)?;
+        io::stdin().lock().read_until(b'\n', &mut answer).map_err(to_error)?;
         Ok(input::decode_line(&answer))
     }
 }
@@ -263,29 +265,36 @@ impl Error {
         Self { exit, code: None, message: error.to_string(), causes, hints: Vec::new() }
     }
 
-    /// Creates an error from the reasons of checks: their evidence becomes the causes, their remedies the hints.
+    /// Creates an error from the reasons of checks: their evidence becomes the causes, their
+    /// remedies the hints.
     pub(crate) fn from_reasons(message: impl Into<String>, reasons: &[Reason]) -> Self {
         let code = reasons.first().map_or(Code::WrongState, |first| first.code);
         let mut error = Self::refused(code, message);
         // Deduplicate what is the same on many hosts.
-        for (at, reason) in reasons.iter().enumerate() {
-            let alike =
+        for (index, reason) in reasons.iter().enumerate() {
+            let is_alike =
                 |other: &&Reason| other.code == reason.code && other.evidence == reason.evidence;
-            if !reasons.iter().take(at).any(|before| alike(&before)) {
-                let all: Vec<&Reason> = reasons.iter().filter(alike).collect();
-                error.causes.push(format!("{} {}", reason.code, join_alike(&all)));
+            if !reasons.iter().take(index).any(|earlier| is_alike(&earlier)) {
+                let group: Vec<&Reason> = reasons.iter().filter(is_alike).collect();
+                error.causes.push(format!("{} {}", reason.code, join_alike(&group)));
             }
-            let same = |other: &&Reason| other.remedy == reason.remedy;
-            if !reason.remedy.is_empty() && !reasons.iter().take(at).any(|before| same(&before)) {
-                let alone = reasons.iter().filter(same).all(|it| it.subject == reason.subject);
-                let subject = if alone { format!("{}: ", reason.subject) } else { String::new() };
+
+            let has_same_remedy = |other: &&Reason| other.remedy == reason.remedy;
+            if !reason.remedy.is_empty()
+                && !reasons.iter().take(index).any(|earlier| has_same_remedy(&earlier))
+            {
+                let has_one_subject =
+                    reasons.iter().filter(has_same_remedy).all(|it| it.subject == reason.subject);
+                let subject =
+                    if has_one_subject { format!("{}: ", reason.subject) } else { String::new() };
                 error.hints.push(format!("{subject}{}", reason.remedy));
             }
         }
         error
     }
 
-    /// Returns whether the error may clear automatically: another coordinator is about to become the leader.
+    /// Returns whether the error may clear automatically: another coordinator is about to become
+    /// the leader.
     pub(crate) const fn is_transient(&self) -> bool {
         matches!(self.code, Some(Code::Unreachable | Code::NoQuorum))
     }

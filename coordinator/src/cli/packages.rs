@@ -45,19 +45,20 @@ const ADD_MAX: Duration = Duration::from_mins(10);
 /// The poll interval for transfer progress.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// The command exits once no transfer has progressed for this long. One chunk may take half a minute.
+/// The command exits once no transfer has progressed for this long. One chunk may take half a
+/// minute.
 const STALLED_AFTER: Duration = Duration::from_mins(2);
 
-/// A host agent that has not requested a package this long after the last transfer progress never will.
+/// A host agent that has not requested a package this long after the last transfer progress never
+/// will.
 const ASKED_WITHIN: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PackageCommand {
-    /// Check and add packages, and wait until every host that needs them has them. After an interrupted upload,
-    /// run it again: it continues where it stopped
-    #[command(
-        after_help = "Exit codes: 0 every host that needs it has it; 1 refused, or a host needs you; 3 added, but some host does not have it yet."
-    )]
+    /// Check and add packages, and wait until every host that needs them has them. After an
+    /// interrupted upload, run it again: it continues where it stopped
+    #[command(after_help = "Exit codes: 0 every host that needs it has it; 1 refused, or a host \
+                            needs you; 3 added, but some host does not have it yet.")]
     Add {
         /// The vendor's zip files of the server and of plugins, under the vendor's names
         #[arg(required = true, value_name = "FILE")]
@@ -124,9 +125,11 @@ async fn add(
             output.print_note(&format!("{file} is added"));
         }
     }
+
     let names: Vec<&str> = uploads.iter().map(|upload| upload.package.file.as_str()).collect();
     let lines = wait_for_copies(client, &names, wait, output).await?;
     output.print_view(&lines, |width| draw_list(&lines, width))?;
+
     let hosts = || lines.iter().flat_map(|line| &line.hosts);
     Ok(if hosts().any(|host| matches!(host.arrival, TransferState::Stuck { .. })) {
         Exit::Refused
@@ -137,8 +140,9 @@ async fn add(
     })
 }
 
-/// Waits until every coordinator has the packages: the one that received them may fail a moment later. With `hosts`,
-/// also waits for every connected host that needs them. Returns early if transfers are stuck or stalled.
+/// Waits until every coordinator has the packages: the one that received them may fail a moment
+/// later. With `hosts`, also waits for every connected host that needs them. Returns early if
+/// transfers are stuck or stalled.
 async fn wait_for_copies(
     client: &Client,
     names: &[&str],
@@ -146,27 +150,32 @@ async fn wait_for_copies(
     output: Output,
 ) -> Result<Vec<PackageLine>, Error> {
     let mut progress = ProgressLine::new("", "", 0, output);
-    let (mut before, mut changed) = (Vec::<u64>::new(), Instant::now());
+    let mut previous = Vec::<u64>::new();
+    let mut last_change = Instant::now();
     loop {
         let mut lines = fetch_list(client).await?;
         // Packages are fetched sequentially, so progress on any other package counts too.
-        let now: Vec<u64> = lines.iter().flat_map(|line| transferred_bytes(line, hosts)).collect();
-        if now != before {
-            (before, changed) = (now, Instant::now());
+        let current: Vec<u64> =
+            lines.iter().flat_map(|line| transferred_bytes(line, hosts)).collect();
+        if current != previous {
+            (previous, last_change) = (current, Instant::now());
         }
+
         lines.retain(|line| names.contains(&line.file.as_str()));
-        let Some(what) = pending_message(&lines, hosts, changed.elapsed()) else {
+        let Some(message) = pending_message(&lines, hosts, last_change.elapsed()) else {
             return Ok(lines);
         };
-        if changed.elapsed() >= STALLED_AFTER {
+        if last_change.elapsed() >= STALLED_AFTER {
             drop(progress);
             output.print_note(&format!(
-                "No copy has grown for {} s, so this command no longer waits. The log of whoever lacks it may say why. `grayfin package list` shows how far each one is.",
+                "No copy has grown for {} s, so this command no longer waits. The log of whoever \
+                 lacks it may say why. `grayfin package list` shows how far each one is.",
                 STALLED_AFTER.as_secs()
             ));
             return Ok(lines);
         }
-        progress.set_message(&what);
+
+        progress.set_message(&message);
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
@@ -186,13 +195,14 @@ fn transferred_bytes(line: &PackageLine, hosts: bool) -> impl Iterator<Item = u6
 
 /// Describes the pending transfers, if any. `still` is the time since the last progress.
 fn pending_message(lines: &[PackageLine], hosts: bool, still: Duration) -> Option<String> {
-    let comes = |line: &PackageLine| {
+    let is_replicating = |line: &PackageLine| {
         let mut copies = line.coordinators.iter().filter(|copy| copy.why.is_empty());
         copies.any(|copy| copy.bytes.is_some_and(|bytes| bytes < line.bytes))
     };
-    if lines.iter().any(comes) {
+    if lines.iter().any(is_replicating) {
         return Some("the other coordinators fetch it".to_owned());
     }
+
     let copies = || lines.iter().flat_map(|line| &line.hosts).filter(move |_| hosts);
     let is_awaited = |host: &&HostCopy| match host.arrival {
         TransferState::InTransit { .. } => host.connected,
@@ -202,10 +212,11 @@ fn pending_message(lines: &[PackageLine], hosts: bool, still: Duration) -> Optio
         | TransferState::OtherPlatform
         | TransferState::NotNeeded => false,
     };
-    let left = copies().filter(is_awaited).count();
-    let there = copies().filter(|host| host.arrival == TransferState::Present).count();
-    let all = there + left;
-    (left > 0).then(|| format!("{there} of {all} hosts have it; CTRL-C ends only this view"))
+
+    let awaited = copies().filter(is_awaited).count();
+    let present = copies().filter(|host| host.arrival == TransferState::Present).count();
+    let total = present + awaited;
+    (awaited > 0).then(|| format!("{present} of {total} hosts have it; CTRL-C ends only this view"))
 }
 
 /// Whether the host has the package or does not need it.
@@ -225,30 +236,34 @@ async fn remove(
     let lines = fetch_list(client).await?;
     let mut removed = Vec::new();
     let mut warnings = Vec::new();
-    for wanted in packages {
+    for requested in packages {
         let name =
-            parse_download_name(wanted).map(|(platform, version)| file_name(&version, platform));
-        let name = name.or_else(|| Some(PluginArchiveName::parse_download(wanted)?.file));
-        let mut found = lines
+            parse_download_name(requested).map(|(platform, version)| file_name(&version, platform));
+        let name = name.or_else(|| Some(PluginArchiveName::parse_download(requested)?.file));
+        let mut matching = lines
             .iter()
-            .filter(|line| Some(&line.file) == name.as_ref() || line.version.to_string() == *wanted)
+            .filter(|line| {
+                Some(&line.file) == name.as_ref() || line.version.to_string() == *requested
+            })
             .peekable();
-        if found.peek().is_none() {
+        if matching.peek().is_none() {
             return Err(Error::refused(
                 Code::NoSuchObject,
-                format!("no package `{wanted}` was added"),
+                format!("no package `{requested}` was added"),
             )
             .hint("`grayfin package list` shows all"));
         }
-        for line in found {
+
+        for line in matching {
             let package = PackageFile { file: line.file.clone(), ..PackageFile::default() };
             request_change(client, package, reason, false).await?;
             removed.push(line.file.clone());
             if !line.rollback_for.is_empty() {
-                let (file, clusters) =
-                    (&line.file, grayfin_types::text::join_names(&line.rollback_for));
+                let file = &line.file;
+                let clusters = grayfin_types::text::join_names(&line.rollback_for);
                 let warning = format!(
-                    "a rollback of `{clusters}` needs `{file}`. To keep that way back: `grayfin package add {file}`"
+                    "a rollback of `{clusters}` needs `{file}`. To keep that way back: `grayfin \
+                     package add {file}`"
                 );
                 // With `--json`, a script may read stderr as one document.
                 if !output.json {
@@ -258,6 +273,7 @@ async fn remove(
             }
         }
     }
+
     output.print_json_or_text(&json!({ "removed": removed, "warnings": warnings }), || {
         removed.iter().map(|file| format!("{file} removed\n")).collect()
     })?;
@@ -271,23 +287,26 @@ async fn request_change(
     reason: &str,
     add: bool,
 ) -> Result<(), Error> {
-    let (word, limit) = if add { ("added", ADD_MAX) } else { ("removed", READ_MAX * 2) };
-    let message = format!("`{}` was not {word}", package.file);
+    let (verb, limit) = if add { ("added", ADD_MAX) } else { ("removed", READ_MAX * 2) };
+    let message = format!("`{}` was not {verb}", package.file);
     let request = PackageWish {
         request_id: new_request_id(),
         package: Some(package),
         reason: reason.to_owned(),
     };
+
     let answer = client
         .call(limit, async |channel| {
-            let (mut client, request) = (PackagesClient::new(channel), request.clone());
+            let mut client = PackagesClient::new(channel);
+            let request = request.clone();
             if add { client.add(request).await } else { client.remove(request).await }
         })
         .await?;
     ensure_accepted(answer, message)
 }
 
-// Upload: the file is validated locally as far as possible, then sent to the leader in chunks. Uploads are resumable.
+// Upload: the file is validated locally as far as possible, then sent to the leader in chunks.
+// Uploads are resumable.
 
 /// The timeout for one chunk over a slow link.
 const PIECE_MAX: Duration = Duration::from_secs(60);
@@ -295,7 +314,8 @@ const PIECE_MAX: Duration = Duration::from_secs(60);
 /// Consecutive attempts without progress before the upload fails.
 const ROUNDS_MAX: u32 = 5;
 
-/// The maximum size of a zip's trailer: the 22-byte end-of-central-directory record and a comment of up to 64 KiB.
+/// The maximum size of a zip's trailer: the 22-byte end-of-central-directory record and a comment
+/// of up to 64 KiB.
 const TAIL: u64 = 22 + 65_535;
 
 /// The hint after a lost connection.
@@ -314,67 +334,77 @@ pub(crate) struct Upload {
 impl Upload {
     /// Hashes a file, and validates it as a host agent will.
     pub(crate) fn open(path: &Path, output: Output) -> Result<Self, Error> {
-        let shown = path.display();
+        let path_text = path.display();
         let content = Content::from_name(path)?;
         let name = &content.file_name();
-        let read =
-            |e: &io::Error| Error::usage(format!("`{shown}` cannot be read")).cause(e.to_string());
-        let mut file = File::open(path).map_err(|e| read(&e))?;
-        let found = file.metadata().map_err(|e| read(&e))?;
-        if !found.is_file() {
-            return Err(Error::usage(format!("`{shown}` is not a file")));
+        let read_error = |e: &io::Error| {
+            Error::usage(format!("`{path_text}` cannot be read")).cause(e.to_string())
+        };
+
+        let mut file = File::open(path).map_err(|e| read_error(&e))?;
+        let metadata = file.metadata().map_err(|e| read_error(&e))?;
+        if !metadata.is_file() {
+            return Err(Error::usage(format!("`{path_text}` is not a file")));
         }
-        if !is_complete_zip(&file, found.len()).map_err(|e| read(&e))? {
-            return Err(Error::usage(format!("`{shown}` is not a complete zip"))
-                .hint("the download may be incomplete, or it is another kind of archive: download the vendor's zip again"));
+        if !is_complete_zip(&file, metadata.len()).map_err(|e| read_error(&e))? {
+            return Err(Error::usage(format!("`{path_text}` is not a complete zip")).hint(
+                "the download may be incomplete, or it is another kind of archive: download the \
+                 vendor's zip again",
+            ));
         }
-        let mut progress = ProgressLine::new("reading", name, found.len(), output);
-        let (mut hash, mut buffer, mut done) = (Sha256::new(), vec![0; PIECE_SENT], 0);
+
+        let mut progress = ProgressLine::new("reading", name, metadata.len(), output);
+        let mut hash = Sha256::new();
+        let mut buffer = vec![0; PIECE_SENT];
+        let mut bytes_read = 0;
         loop {
             let count = match file.read(&mut buffer) {
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
-                other => other.map_err(|e| read(&e))?,
+                other => other.map_err(|e| read_error(&e))?,
             };
             let Some(part) = buffer.get(..count).filter(|part| !part.is_empty()) else { break };
             hash.update(part);
-            done += count as u64;
-            progress.set_position(done);
+            bytes_read += count as u64;
+            progress.set_position(bytes_read);
         }
         drop(progress);
         let sha256 = HEXLOWER.encode(&hash.finalize());
-        let copy = file.try_clone().map_err(|e| read(&e))?;
+
+        let copy = file.try_clone().map_err(|e| read_error(&e))?;
         validate(copy, path, &content, output).map_err(|invalid| {
             Error::refused(invalid.code(), invalid.to_string())
                 .hint("nothing was sent; add the vendor's zip for Linux as it was downloaded")
         })?;
-        Ok(Self { file, package: PackageFile { file: name.to_owned(), sha256, bytes: done } })
+        Ok(Self { file, package: PackageFile { file: name.to_owned(), sha256, bytes: bytes_read } })
     }
 
     /// Sends what the leader does not have yet. Returns whether the package was already added.
     pub(crate) async fn send(&self, client: &Client, output: Output) -> Result<bool, Error> {
-        let all = self.package.bytes;
-        let mut progress = ProgressLine::new("sending", &self.package.file, all, output);
-        let (mut there, mut rounds) = (0, 0);
+        let total = self.package.bytes;
+        let mut progress = ProgressLine::new("sending", &self.package.file, total, output);
+        let mut offset = 0;
+        let mut stalled_rounds = 0;
         loop {
             // The current leader returns the offset to resume from, or refuses the upload.
-            let asked =
+            let result =
                 client.call(PIECE_MAX, async |channel| self.query_offset(channel).await).await;
-            let (channel, received) = asked.map_err(|error| {
-                let lost = error.code == Some(Code::Unreachable) && there > 0;
-                if lost { error.hint(GOES_ON) } else { error }
+            let (channel, received) = result.map_err(|error| {
+                let is_interrupted = error.code == Some(Code::Unreachable) && offset > 0;
+                if is_interrupted { error.hint(GOES_ON) } else { error }
             })?;
-            if received.bytes >= all {
+            if received.bytes >= total {
                 return Ok(received.added);
             }
+
             let (reached, why) = self.send_chunks(channel, received.bytes, &mut progress).await?;
             // After a failover, the new leader may have fewer bytes than the previous one.
-            rounds = if reached > received.bytes { 0 } else { rounds + 1 };
-            there = reached;
-            if let Some(why) = why.filter(|_| rounds >= ROUNDS_MAX) {
+            stalled_rounds = if reached > received.bytes { 0 } else { stalled_rounds + 1 };
+            offset = reached;
+            if let Some(why) = why.filter(|_| stalled_rounds >= ROUNDS_MAX) {
                 let text = format!(
                     "the upload stopped at {} of {}",
-                    format_bytes(there),
-                    format_bytes(all)
+                    format_bytes(offset),
+                    format_bytes(total)
                 );
                 return Err(Error::refused(Code::Unreachable, text).cause(why).hint(GOES_ON));
             }
@@ -385,12 +415,14 @@ impl Upload {
         &self,
         channel: Channel,
     ) -> Result<Response<(Channel, PackageReceived)>, Status> {
-        let asked = PackagePut { package: Some(self.package.clone()), offset: 0, data: Vec::new() };
-        let answer = PackagesClient::new(channel.clone()).put(asked).await?;
+        let request =
+            PackagePut { package: Some(self.package.clone()), offset: 0, data: Vec::new() };
+        let answer = PackagesClient::new(channel.clone()).put(request).await?;
         Ok(answer.map(|received| (channel, received)))
     }
 
-    /// Sends chunks over one connection. Returns the offset reached, and the error if it stopped early.
+    /// Sends chunks over one connection. Returns the offset reached, and the error if it stopped
+    /// early.
     async fn send_chunks(
         &self,
         channel: Channel,
@@ -414,8 +446,8 @@ impl Upload {
     }
 
     fn read_chunk(&self, offset: u64) -> io::Result<PackagePut> {
-        let left = self.package.bytes.saturating_sub(offset);
-        let mut data = vec![0; usize::try_from(left).unwrap_or(PIECE_SENT).min(PIECE_SENT)];
+        let remaining = self.package.bytes.saturating_sub(offset);
+        let mut data = vec![0; usize::try_from(remaining).unwrap_or(PIECE_SENT).min(PIECE_SENT)];
         self.file.read_exact_at(&mut data, offset)?;
         Ok(PackagePut { package: Some(self.package.clone()), offset, data })
     }
@@ -448,16 +480,21 @@ impl Content {
 
 /// Parses platform and version from the file name of a download.
 fn parse_package_name(path: &Path) -> Result<(Platform, DdbVersion), Error> {
-    let shown = path.display();
+    let path_text = path.display();
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let Some((platform, version)) = parse_download_name(name) else {
-        return Err(Error::usage(format!("`{shown}` is not named like a DolphinDB package"))
-            .hint("give the vendor's zip the vendor's name, for example `DolphinDB_Linux64_V2.00.16.2.zip`, or `odbc-Linux-X86-2.00.16-2.00.16.zip` for a plugin"));
+        return Err(Error::usage(format!("`{path_text}` is not named like a DolphinDB package"))
+            .hint(
+                "give the vendor's zip the vendor's name, for example \
+                 `DolphinDB_Linux64_V2.00.16.2.zip`, or `odbc-Linux-X86-2.00.16-2.00.16.zip` for \
+                 a plugin",
+            ));
     };
+
     let is_counter = |part: &&str| part.starts_with(|first: char| first.is_ascii_digit());
     if let Some(counter) = version.variant().split('_').find(is_counter) {
         return Err(Error::usage(format!(
-            "`_{counter}` in the name of `{shown}` is no build of DolphinDB"
+            "`_{counter}` in the name of `{path_text}` is no build of DolphinDB"
         ))
         .hint("if the file is a second download, take that out of its name"));
     }
@@ -475,13 +512,16 @@ fn validate(
         Content::Server(..) => Archive::open(file, path)?,
         Content::Plugin(_) => Archive::open_plugin(file, path)?,
     };
-    let (total, mut done) = (archive.unpacked_bytes(), 0);
+
+    let total = archive.unpacked_bytes();
+    let mut bytes_checked = 0;
     let mut progress = ProgressLine::new("checking", &content.file_name(), total, output);
     let mut advance = |bytes| {
-        done += bytes;
-        progress.set_position(total.min(done));
+        bytes_checked += bytes;
+        progress.set_position(total.min(bytes_checked));
         Ok(())
     };
+
     match content {
         Content::Server(platform, version) => {
             archive.inspect(*platform, version, &mut advance).map(drop)
@@ -499,63 +539,78 @@ fn is_complete_zip(file: &File, length: u64) -> io::Result<bool> {
     let tail = length.min(TAIL);
     let mut end = vec![0; usize::try_from(tail).unwrap_or_default()];
     file.read_exact_at(&mut end, length - tail)?;
-    Ok(end.windows(4).any(|four| four == b"PK\x05\x06"))
+    Ok(end.windows(4).any(|bytes| bytes == b"PK\x05\x06"))
 }
 
-/// A progress indicator: one updating line on a terminal, periodic lines elsewhere. It clears its line on drop.
+/// A progress indicator: one updating line on a terminal, periodic lines elsewhere. It clears its
+/// line on drop.
 #[derive(Debug)]
 pub(crate) struct ProgressLine {
-    what: String,
+    label: String,
     total: u64,
-    began: Instant,
+    started: Instant,
     /// The first position reported.
-    from: Option<u64>,
-    said: Instant,
-    line: bool,
+    first_position: Option<u64>,
+    last_printed: Instant,
+    is_terminal: bool,
     quiet: bool,
 }
 
 impl ProgressLine {
-    pub(crate) fn new(doing: &str, name: &str, total: u64, output: Output) -> Self {
+    pub(crate) fn new(activity: &str, name: &str, total: u64, output: Output) -> Self {
         let now = Instant::now();
-        let line = io::stderr().is_terminal();
-        let what = format!("{doing} {name}");
-        Self { what, total, began: now, from: None, said: now, line, quiet: output.quiet }
+        let is_terminal = io::stderr().is_terminal();
+        let label = format!("{activity} {name}");
+        Self {
+            label,
+            total,
+            started: now,
+            first_position: None,
+            last_printed: now,
+            is_terminal,
+            quiet: output.quiet,
+        }
     }
 
     /// Reports that `done` bytes are complete.
     pub(crate) fn set_position(&mut self, done: u64) {
-        let from = *self.from.get_or_insert(done);
-        let every = if self.line { Duration::from_millis(200) } else { SAY_EVERY };
-        if self.quiet || self.said.elapsed() < every {
+        let from = *self.first_position.get_or_insert(done);
+        let interval = if self.is_terminal { Duration::from_millis(200) } else { SAY_EVERY };
+        if self.quiet || self.last_printed.elapsed() < interval {
             return;
         }
-        self.said = Instant::now();
+        self.last_printed = Instant::now();
+
         let percent = done.saturating_mul(100) / self.total.max(1);
-        let mut text = format!("{}: {percent}% of {}", self.what, format_bytes(self.total));
-        let ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let speed = done.saturating_sub(from).saturating_mul(1_000) / ms.max(1);
-        let left = self.total.saturating_sub(done).saturating_mul(1_000);
-        if let Some(left) = left.checked_div(speed) {
-            text.push_str(&format!(", {}/s, {} left", format_bytes(speed), format_duration(left)));
+        let mut text = format!("{}: {percent}% of {}", self.label, format_bytes(self.total));
+        let elapsed_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let speed = done.saturating_sub(from).saturating_mul(1_000) / elapsed_ms.max(1);
+        let remaining_scaled = self.total.saturating_sub(done).saturating_mul(1_000);
+        if let Some(remaining_ms) = remaining_scaled.checked_div(speed) {
+            text.push_str(&format!(
+                ", {}/s, {} left",
+                format_bytes(speed),
+                format_duration(remaining_ms)
+            ));
         }
         self.print(&text);
     }
 
     /// Shows a message in place of the byte count.
     pub(crate) fn set_message(&mut self, text: &str) {
-        let every = if self.line { Duration::ZERO } else { SAY_EVERY };
-        if !self.quiet && self.said.elapsed() >= every {
-            self.said = Instant::now();
+        let interval = if self.is_terminal { Duration::ZERO } else { SAY_EVERY };
+        if !self.quiet && self.last_printed.elapsed() >= interval {
+            self.last_printed = Instant::now();
             self.print(text);
         }
     }
 
     fn print(&self, text: &str) {
-        let said = grayfin_language::translate(text);
-        let (mut out, text) = (io::stderr().lock(), sanitize_line(&said));
+        let translated = grayfin_language::translate(text);
+        let mut out = io::stderr().lock();
+        let text = sanitize_line(&translated);
         // A failed write to stderr cannot be reported.
-        drop(if self.line {
+        drop(if self.is_terminal {
             write!(out, "\r\x1b[2K{text}").and_then(|()| out.flush())
         } else {
             writeln!(out, "{text}")
@@ -565,7 +620,7 @@ impl ProgressLine {
 
 impl Drop for ProgressLine {
     fn drop(&mut self) {
-        if self.line && !self.quiet {
+        if self.is_terminal && !self.quiet {
             drop(write!(io::stderr().lock(), "\r\x1b[2K"));
         }
     }
@@ -578,40 +633,45 @@ fn draw_list(lines: &[PackageLine], width: usize) -> Text {
         out.line(Tone::Plain, "No package was added yet. `grayfin package add FILE` adds one.");
         return out;
     }
+
     let head = ["PACKAGE", "SIZE", "SHA-256", "COORDINATORS", "HOSTS"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];
     for package in lines {
-        let short: String = package.sha256.chars().take(12).collect();
-        let has = |copy: &&CoordinatorCopy| copy.bytes == Some(package.bytes);
-        let coordinators = package.coordinators.iter().filter(has).count();
-        let needs = |host: &&HostCopy| {
+        let short_hash: String = package.sha256.chars().take(12).collect();
+        let is_complete = |copy: &&CoordinatorCopy| copy.bytes == Some(package.bytes);
+        let coordinators = package.coordinators.iter().filter(is_complete).count();
+        let needs_package = |host: &&HostCopy| {
             !matches!(host.arrival, TransferState::NotNeeded | TransferState::OtherPlatform)
         };
-        let needed = package.hosts.iter().filter(needs).count();
-        let there =
+        let needed = package.hosts.iter().filter(needs_package).count();
+        let present =
             package.hosts.iter().filter(|host| host.arrival == TransferState::Present).count();
+
         let cells: [&str; 5] = [
             &package.file,
             &format_bytes(package.bytes),
-            &short,
+            &short_hash,
             &format!("{coordinators} of {}", package.coordinators.len()),
-            &format!("{there} of {needed}"),
+            &format!("{present} of {needed}"),
         ];
         rows.push(TableRow::new(Tone::Plain, cells));
     }
     out.table(&rows, 4, width);
+
     for package in lines {
         let file = &package.file;
         if package.unused {
             let text = format!(
-                "unused: no cluster runs it, or needs it for its way back: `grayfin package remove {file}`"
+                "unused: no cluster runs it, or needs it for its way back: `grayfin package \
+                 remove {file}`"
             );
             out.paragraph(Tone::Plain, "", &text, width);
         }
+
         for copy in &package.coordinators {
             let state = match copy.bytes {
-                Some(there) if copy.why.is_empty() && there < package.bytes => {
-                    format_progress(there, package.bytes)
+                Some(received) if copy.why.is_empty() && received < package.bytes => {
+                    format_progress(received, package.bytes)
                 }
                 _ => copy.why.clone(),
             };
@@ -628,21 +688,22 @@ fn draw_list(lines: &[PackageLine], width: usize) -> Text {
     out
 }
 
-fn format_progress(there: u64, all: u64) -> String {
-    format!("{} of {}", format_bytes(there), format_bytes(all))
+fn format_progress(received: u64, total: u64) -> String {
+    format!("{} of {}", format_bytes(received), format_bytes(total))
 }
 
 /// Describes the transfer to a host; `None` if it has the package or does not need it.
-fn describe_transfer(host: &HostCopy, all: u64) -> Option<String> {
+fn describe_transfer(host: &HostCopy, total: u64) -> Option<String> {
     match &host.arrival {
         TransferState::Present | TransferState::NotNeeded | TransferState::OtherPlatform => None,
         TransferState::Stuck { why } => Some(why.clone()),
         TransferState::InTransit { .. } | TransferState::Unknown if !host.connected => {
             Some("its host agent is not connected".to_owned())
         }
-        TransferState::InTransit { bytes: there } => Some(format_progress(*there, all)),
+        TransferState::InTransit { bytes: received } => Some(format_progress(*received, total)),
         TransferState::Unknown => Some(
-            "its host agent has not asked for it; if this stays, upgrade the host agent, or copy the file there"
+            "its host agent has not asked for it; if this stays, upgrade the host agent, or copy \
+             the file there"
                 .to_owned(),
         ),
     }

@@ -1,4 +1,5 @@
-//! Words in capitals that were pasted with a printed command. A terminal asks for the real value; a script is warned.
+//! Words in capitals that were pasted with a printed command. A terminal asks for the real value; a
+//! script is warned.
 
 use std::{collections::BTreeMap, ffi::OsString, path::Path};
 
@@ -17,8 +18,8 @@ fn split(arg: &OsString) -> Option<(&str, &'static str)> {
     let value = arg.rsplit_once('=').map_or(arg, |(_, value)| value);
     let placeholder = PLACEHOLDERS.into_iter().find(|it| *it == value)?;
     // A file may really have this name.
-    let before = arg.strip_suffix(placeholder)?;
-    (placeholder != "FILE" || !Path::new(placeholder).exists()).then_some((before, placeholder))
+    let prefix = arg.strip_suffix(placeholder)?;
+    (placeholder != "FILE" || !Path::new(placeholder).exists()).then_some((prefix, placeholder))
 }
 
 /// Replaces the placeholders among the arguments. Those of a turn's command are not ours.
@@ -30,21 +31,23 @@ pub(super) fn resolve(
     if args.iter().take_while(|arg| *arg != "--").all(|arg| split(arg).is_none()) {
         return Ok(args);
     }
+
     // The real parse would refuse some placeholders.
     let matches =
         definition().ignore_errors(true).try_get_matches_from(&args).ok().filter(|_| !output.json);
     matches.and_then(|it| LanguageOption::from_arg_matches(&it).ok()).inspect(|it| it.apply());
+
     let can_ask = output.is_interactive()
         && !output.json
         && !args.iter().any(|arg| arg == "--yes" || arg == "-y");
     let mut values: BTreeMap<&str, String> = BTreeMap::new();
     for arg in args.iter_mut().take_while(|arg| *arg != "--") {
-        let Some((before, placeholder)) = split(arg) else { continue };
+        let Some((prefix, placeholder)) = split(arg) else { continue };
         let value = match values.get(placeholder) {
             Some(value) => value.clone(),
             None => value_of(placeholder, can_ask, output)?,
         };
-        *arg = format!("{before}{value}").into();
+        *arg = format!("{prefix}{value}").into();
         values.insert(placeholder, value);
     }
     Ok(args)
@@ -57,6 +60,7 @@ fn value_of(placeholder: &str, can_ask: bool, output: Output) -> Result<String, 
         return ask(output, "", &translate(&question))?
             .ok_or_else(|| Error::unconfirmed("nothing was changed"));
     }
+
     let message = format!("`{placeholder}` is a placeholder: write the real value in its place");
     if [FIXED_VERSION, YOUR_REASON].contains(&placeholder) {
         return Err(Error::usage(message));

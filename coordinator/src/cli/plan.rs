@@ -51,14 +51,14 @@ pub(crate) async fn preflight(
     verbose: bool,
     output: Output,
 ) -> Result<Exit, Error> {
-    let answer = fetch_plan(client, &args.to_request(client, "preflight").await?, output).await?;
-    output.print_view(&answer, |width| {
-        let mut text = status_view::draw_preflight(&answer, verbose, width);
-        append_assessment(&mut text, &answer, width);
-        append_start_command(&mut text, &answer, width);
+    let response = fetch_plan(client, &args.to_request(client, "preflight").await?, output).await?;
+    output.print_view(&response, |width| {
+        let mut text = status_view::draw_preflight(&response, verbose, width);
+        append_assessment(&mut text, &response, width);
+        append_start_command(&mut text, &response, width);
         text
     })?;
-    Ok(plan_exit_code(&answer))
+    Ok(plan_exit_code(&response))
 }
 
 /// Shows what a rollout would do.
@@ -68,13 +68,13 @@ pub(crate) async fn plan(
     verbose: bool,
     output: Output,
 ) -> Result<Exit, Error> {
-    let answer = fetch_plan(client, &args.to_request(client, "plan").await?, output).await?;
-    output.print_view(&answer, |width| {
-        let mut text = draw_plan_response(&answer, verbose, width);
-        append_start_command(&mut text, &answer, width);
+    let response = fetch_plan(client, &args.to_request(client, "plan").await?, output).await?;
+    output.print_view(&response, |width| {
+        let mut text = draw_plan_response(&response, verbose, width);
+        append_start_command(&mut text, &response, width);
         text
     })?;
-    Ok(plan_exit_code(&answer))
+    Ok(plan_exit_code(&response))
 }
 
 /// How a rollout or a fleet rollout is started.
@@ -105,31 +105,35 @@ pub(crate) async fn start(
     let asks_name = args.rollback && args.confirm.is_none();
     if asks_name && !output.is_interactive() {
         return Err(Error::no_terminal(
-            "add `--yes` and `--confirm CLUSTER` to start without a question; `grayfin plan --rollback` shows the plan first",
+            "add `--yes` and `--confirm CLUSTER` to start without a question; `grayfin plan \
+             --rollback` shows the plan first",
         ));
     }
     if !start_args.yes && !output.is_interactive() {
         let hint = "add `--yes` to start without a question; `grayfin plan` shows the plan first";
         return Err(Error::no_terminal(hint));
     }
+
     let mut request = args.to_request(client, args::START).await?;
     args.confirm.iter().try_for_each(|name| ensure_cluster_named(name, &request.cluster))?;
     check_start_time(&request, output)?;
+
     let mut plan_hash = String::new();
     if !start_args.yes {
         // An interactive user is prompted instead of having to know the option.
-        let given = std::mem::replace(&mut request.accept_proof, true);
+        let has_consent = std::mem::replace(&mut request.accept_proof, true);
         let answer = fetch_plan(client, &request, output).await?;
-        let said = status_view::preflight_result(&answer);
-        if said.outcome == PreflightOutcome::NothingToDo {
-            output.print_note(&said.text);
+        let preflight = status_view::preflight_result(&answer);
+        if preflight.outcome == PreflightOutcome::NothingToDo {
+            output.print_note(&preflight.text);
             return Ok(Exit::Done);
         }
         let Some(plan) = answer.plan.as_ref().filter(|_| answer.ready) else {
             return Err(not_started_error(&request, &answer.findings));
         };
+
         output.print_note(&draw_plan_response(&answer, false, output.width()).render(false));
-        let proof = plan.compatibility.evidence.as_ref().filter(|it| it.first && !given);
+        let proof = plan.compatibility.evidence.as_ref().filter(|it| it.first && !has_consent);
         if let Some(proof) = proof
             && !output.confirm_start(&proof_prompt(&proof.source))?
         {
@@ -143,6 +147,7 @@ pub(crate) async fn start(
     if asks_name {
         confirm_rollback(&request.cluster, output)?;
     }
+
     let request_id = start_args.request_id.clone().unwrap_or_else(new_request_id);
     let started = tokio::select! {
         started = send_start(client, &request, request_id, plan_hash) => started?,
@@ -156,13 +161,15 @@ pub(crate) async fn start(
     let Ok(id) = started.rollout.parse() else {
         return Err(not_started_error(&request, &answer.findings));
     };
-    let hash = answer.plan.as_ref().map_or("", |p| p.hash.as_str());
+
+    let hash = answer.plan.as_ref().map_or("", |plan| plan.hash.as_str());
     output.print_json_or_text(&json!({ "id": id, "plan_hash": hash }), || {
         format!("rollout {id} started\n")
     })?;
     if start_args.yes {
         print_unseen_findings(&answer.findings, output);
     }
+
     if start_args.watch {
         return watch::run(client, Some(&id), start_args.verbose.then_some(1), until_halt, output)
             .await;
@@ -204,6 +211,7 @@ fn check_start_time(request: &PlanRequest, output: Output) -> Result<(), Error> 
     let Some(time) = past_ms.filter(|ms| *ms > PAST_MAX_MS).map(format_duration) else {
         return Ok(());
     };
+
     let message = format!(
         "the time of `--not-before` passed {time} ago, so nothing holds the first host back"
     );
@@ -233,12 +241,14 @@ pub(super) fn ensure_cluster_named(name: &str, cluster: &ClusterId) -> Result<()
 
 /// The prompt names the upgrade: the plan may have scrolled away, and `--quiet` hides it.
 fn start_prompt(plan: &Plan) -> String {
-    let todo = plan.hosts.iter().filter(|host| !host.already_done).count();
-    let hosts = pluralize(todo, "host");
-    let (cluster, target) = (&plan.cluster, &plan.target);
-    let later = plan.schedule.not_before.as_ref();
-    let later = later.filter(|it| it.at_ms > grayfin_proto::clock::wall_ms());
-    match (plan.kind(), later.map(|it| &it.text)) {
+    let host_count = plan.hosts.iter().filter(|host| !host.already_done).count();
+    let hosts = pluralize(host_count, "host");
+    let cluster = &plan.cluster;
+    let target = &plan.target;
+    let start_time = plan.schedule.not_before.as_ref();
+    let start_time = start_time.filter(|it| it.at_ms > grayfin_proto::clock::wall_ms());
+
+    match (plan.kind(), start_time.map(|it| &it.text)) {
         (RolloutKind::Restart, None) => format!("Restart {cluster} now, {hosts}, one at a time?"),
         (RolloutKind::Restart, Some(time)) => {
             format!("Restart {cluster} from {time} on, {hosts}, one at a time?")
@@ -295,10 +305,11 @@ async fn fetch_plan(
 
 /// Appends a summary of the known problems of the versions.
 fn append_assessment(text: &mut Text, answer: &PlanResponse, width: usize) {
-    let nothing = status_view::preflight_result(answer).outcome == PreflightOutcome::NothingToDo;
-    if let Some(known) = answer.assessment.as_ref().filter(|_| !nothing) {
+    let has_nothing_to_do =
+        status_view::preflight_result(answer).outcome == PreflightOutcome::NothingToDo;
+    if let Some(assessment) = answer.assessment.as_ref().filter(|_| !has_nothing_to_do) {
         text.blank_line();
-        text.append(draw_assessment_summary(known, width));
+        text.append(draw_assessment_summary(assessment, width));
     }
 }
 
@@ -322,33 +333,36 @@ fn draw_plan_response(answer: &PlanResponse, verbose: bool, width: usize) -> Tex
 }
 
 fn plan_exit_code(answer: &PlanResponse) -> Exit {
-    let stops = |finding: &Finding| {
+    let is_blocking = |finding: &Finding| {
         finding.overridden.is_none() && matches!(finding.decision, Decision::Block { .. })
     };
-    let nothing = status_view::preflight_result(answer).outcome == PreflightOutcome::NothingToDo;
-    if answer.ready || nothing {
+    let has_nothing_to_do =
+        status_view::preflight_result(answer).outcome == PreflightOutcome::NothingToDo;
+    if answer.ready || has_nothing_to_do {
         Exit::Done
-    } else if answer.findings.iter().any(stops) {
+    } else if answer.findings.iter().any(is_blocking) {
         Exit::Refused
     } else {
         Exit::Waiting
     }
 }
 
-/// Builds the error for a rollout that was not started: from the findings that an operator must fix or, if there are
-/// none, from those that may clear automatically.
+/// Builds the error for a rollout that was not started: from the findings that an operator must fix
+/// or, if there are none, from those that may clear automatically.
 pub(crate) fn not_started_error(request: &PlanRequest, findings: &[Finding]) -> Error {
-    let against = |stop: bool| {
+    let reasons_of = |is_blocking: bool| {
         findings
             .iter()
-            .filter(move |f| {
-                f.overridden.is_none() && matches!(f.decision, Decision::Block { .. }) == stop
+            .filter(move |finding| {
+                finding.overridden.is_none()
+                    && matches!(finding.decision, Decision::Block { .. }) == is_blocking
             })
-            .flat_map(|f| f.decision.reasons().to_vec())
+            .flat_map(|finding| finding.decision.reasons().to_vec())
     };
-    let stops: Vec<_> = against(true).collect();
-    let held = stops.is_empty();
-    let reasons = if held { against(false).collect() } else { stops };
+    let blockers: Vec<_> = reasons_of(true).collect();
+    let is_waiting = blockers.is_empty();
+    let reasons = if is_waiting { reasons_of(false).collect() } else { blockers };
+
     let message = match (&request.turn, request.kind()) {
         (Some(turn), _) => format!("the {turn} has not come"),
         (None, RolloutKind::Restart) => {
@@ -361,24 +375,26 @@ pub(crate) fn not_started_error(request: &PlanRequest, findings: &[Finding]) -> 
             format!("the upgrade of {} to {} was not started", request.cluster, request.target)
         }
     };
+
     let mut error = Error::from_reasons(message, &reasons);
-    if held {
+    if is_waiting {
         error.exit = Exit::Waiting;
     }
     error
 }
 
-/// Draws what a rollout would do. `verbose` adds what is the same in every rollout, and every directory.
+/// Draws what a rollout would do. `verbose` adds what is the same in every rollout, and every
+/// directory.
 pub(crate) fn draw_plan(answer: &PlanResponse, verbose: bool, width: usize) -> Text {
-    let said = status_view::preflight_result(answer);
+    let preflight = status_view::preflight_result(answer);
     let mut out = Text::default();
     if let Some(plan) =
-        answer.plan.as_ref().filter(|_| said.outcome != PreflightOutcome::NothingToDo)
+        answer.plan.as_ref().filter(|_| preflight.outcome != PreflightOutcome::NothingToDo)
     {
-        draw_order(&mut out, plan, &said, width);
+        draw_order(&mut out, plan, &preflight, width);
         out.blank_line();
         draw_settings(&mut out, plan, verbose, width);
-        for note in &said.notes {
+        for note in &preflight.notes {
             out.paragraph(Tone::Plain, "note            ", note, width);
         }
         if verbose {
@@ -394,28 +410,30 @@ pub(crate) fn draw_plan(answer: &PlanResponse, verbose: bool, width: usize) -> T
         }
         out.blank_line();
     }
-    let open = said.checks.iter().any(|check| check.result != CheckResult::Pass);
-    if open && said.outcome != PreflightOutcome::NothingToDo {
-        status_view::draw_blockers(&mut out, &said.checks, width);
+
+    let has_open_checks = preflight.checks.iter().any(|check| check.result != CheckResult::Pass);
+    if has_open_checks && preflight.outcome != PreflightOutcome::NothingToDo {
+        status_view::draw_blockers(&mut out, &preflight.checks, width);
     }
-    out.paragraph(status_view::outcome_tone(said.outcome), "", &said.text, width);
+    out.paragraph(status_view::outcome_tone(preflight.outcome), "", &preflight.text, width);
     out
 }
 
 /// Draws the order of the hosts, its reasons, and what stays up meanwhile.
-fn draw_order(out: &mut Text, plan: &Plan, said: &Preflight, width: usize) {
-    let todo: Vec<&HostPlan> = plan.hosts.iter().filter(|host| !host.already_done).collect();
-    let time = said
+fn draw_order(out: &mut Text, plan: &Plan, preflight: &Preflight, width: usize) {
+    let pending: Vec<&HostPlan> = plan.hosts.iter().filter(|host| !host.already_done).collect();
+    let time = preflight
         .time
         .as_ref()
         .map_or_else(String::new, |time| format!(", about {}", format_estimate(time.ms)));
-    let hosts = pluralize(todo.len(), "host");
+    let hosts = pluralize(pending.len(), "host");
     let title = match plan.kind() {
         RolloutKind::Restart => {
             format!("restart of {}: {hosts}, one at a time{time}", plan.cluster)
         }
         RolloutKind::Rollback => {
-            let (cluster, target) = (&plan.cluster, &plan.target);
+            let cluster = &plan.cluster;
+            let target = &plan.target;
             format!("rollback of {cluster} to {target}: {hosts}, one at a time{time}")
         }
         RolloutKind::Upgrade | RolloutKind::Turn => {
@@ -423,15 +441,16 @@ fn draw_order(out: &mut Text, plan: &Plan, said: &Preflight, width: usize) {
         }
     };
     out.paragraph(Tone::Title, "", &title, width);
-    if let Some(time) = &said.time {
+    if let Some(time) = &preflight.time {
         out.paragraph(Tone::Faint, "time: ", &time.basis, width);
     }
+
     out.blank_line();
     let head = ["", "HOST", "TIME", "CONTROLLERS", "DATA NODES", "COPIES"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];
     let mut groups: Vec<(usize, [String; 4], Vec<&HostPlan>)> = Vec::new();
-    for (at, host) in todo.iter().enumerate() {
-        let ms = said.hosts.iter().find(|time| time.host == host.host).map(|time| time.ms);
+    for (index, host) in pending.iter().enumerate() {
+        let ms = preflight.hosts.iter().find(|time| time.host == host.host).map(|time| time.ms);
         let RemainingCapacity {
             controllers,
             controllers_of,
@@ -447,23 +466,27 @@ fn draw_order(out: &mut Text, plan: &Plan, said: &Preflight, width: usize) {
             replicas_min.map_or_else(|| "-".to_owned(), |least| format!("{least} left")),
         ];
         match groups.last_mut() {
-            Some((_, same, hosts)) if *same == cells && todo.len() > ROWS_MAX => hosts.push(host),
-            Some(_) | None => groups.push((at + 1, cells, vec![*host])),
+            Some((_, last_cells, hosts)) if *last_cells == cells && pending.len() > ROWS_MAX => {
+                hosts.push(host);
+            }
+            Some(_) | None => groups.push((index + 1, cells, vec![*host])),
         }
     }
+
     for (number, [time, controllers, data_nodes, copies], hosts) in &groups {
         let names = format_hosts(hosts);
         let cells = [&number.to_string(), &names, time, controllers, data_nodes, copies];
         rows.push(TableRow::new(Tone::Plain, cells.map(String::as_str)));
     }
     out.table(&rows, 1, width);
-    draw_reasons(out, &todo, width);
-    let done: Vec<&HostPlan> = plan.hosts.iter().filter(|host| host.already_done).collect();
-    if !done.is_empty() {
-        let text = if done.iter().any(|it| plan.keeps_version(&it.host)) {
-            format!("{}: not restarted", format_hosts(&done))
+    draw_reasons(out, &pending, width);
+
+    let finished: Vec<&HostPlan> = plan.hosts.iter().filter(|host| host.already_done).collect();
+    if !finished.is_empty() {
+        let text = if finished.iter().any(|it| plan.keeps_version(&it.host)) {
+            format!("{}: not restarted", format_hosts(&finished))
         } else {
-            format!("{}: already on {}", format_hosts(&done), plan.target)
+            format!("{}: already on {}", format_hosts(&finished), plan.target)
         };
         out.paragraph(Tone::Plain, "", &text, width);
     }
@@ -475,11 +498,11 @@ const ROWS_MAX: usize = 12;
 fn format_hosts(hosts: &[&HostPlan]) -> String {
     match hosts {
         [] => String::new(),
-        [one] => one.host.to_string(),
+        [only] => only.host.to_string(),
         [first, second] => format!("{}, {}", first.host, second.host),
         [first, .., last] => {
-            let many = pluralize(hosts.len(), "host");
-            translate(&format!("{} to {} ({many})", first.host, last.host)).into_owned()
+            let count = pluralize(hosts.len(), "host");
+            translate(&format!("{} to {} ({count})", first.host, last.host)).into_owned()
         }
     }
 }
@@ -489,7 +512,7 @@ fn draw_reasons(out: &mut Text, hosts: &[&HostPlan], width: usize) {
     let mut groups: Vec<(&str, Vec<&HostPlan>)> = Vec::new();
     for host in hosts {
         match groups.iter_mut().find(|(reason, _)| *reason == host.reason) {
-            Some((_, same)) => same.push(host),
+            Some((_, group)) => group.push(host),
             None => groups.push((&host.reason, vec![*host])),
         }
     }
@@ -503,6 +526,7 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
     let mut line = |label: &str, text: &str| {
         out.paragraph(Tone::Plain, &format!("{label:<16}"), text, width);
     };
+
     let package = &plan.package;
     if !plan.kind().is_restart() {
         line("package", &format!("{}, {}", package.file, format_bytes(package.bytes)));
@@ -513,6 +537,7 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
     if plan.kind().is_upgrade() {
         line("compatibility", &describe_compatibility(&plan.compatibility));
     }
+
     if let Some(time) = &plan.schedule.not_before {
         let text = match time.at_ms.checked_sub(grayfin_proto::clock::wall_ms()) {
             Some(left_ms) => format!("{}, in about {}", time.text, format_estimate(left_ms)),
@@ -523,12 +548,14 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
     if let Some(change) = &plan.schedule.change {
         line("change ticket", &quoted(change));
     }
+
     line("canary", &describe_canary(&plan.canary));
     let soak = format!("the cluster must be healthy for {}", format_duration(plan.policy.soak_ms));
     line("after each host", &soak);
     if plan.site_check && !plan.is_overridden(grayfin_types::plan::SITE_CHECK) {
         line("site check", "must pass before each host, and all through that time");
     }
+
     if verbose && !plan.kind().is_restart() {
         line("SHA-256", &package.sha256);
     }
@@ -538,16 +565,17 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
     if verbose || plan.policy.recovery == RecoveryPolicy::Suspend {
         line("recovery", describe_recovery(plan.policy.recovery));
     }
-    let script = script_mode_hosts(plan);
-    if verbose && !plan.kind().is_restart() || !script.is_empty() {
-        line("replaced by", &describe_mode(plan, &script));
+    let script_hosts = script_mode_hosts(plan);
+    if verbose && !plan.kind().is_restart() || !script_hosts.is_empty() {
+        line("replaced by", &describe_mode(plan, &script_hosts));
     }
     let sigkill = describe_sigkill(plan);
     if verbose || sigkill.is_some() {
         line("SIGKILL", sigkill.as_deref().unwrap_or("never"));
     }
-    for one in &plan.overrides {
-        line("ignored check", &format!("{}: {} ({})", one.gate, quoted(&one.reason), one.by));
+
+    for entry in &plan.overrides {
+        line("ignored check", &format!("{}: {} ({})", entry.gate, quoted(&entry.reason), entry.by));
     }
     for loss in &plan.accepted_losses {
         line("accepted loss", loss);
@@ -568,24 +596,25 @@ fn draw_host_details(out: &mut Text, host: &HostPlan, width: usize) {
     let from = host.from.as_ref().map_or_else(|| "unknown".to_owned(), ToString::to_string);
     out.line(Tone::Title, format!("{} (now {from})", host.host));
     let nodes: Vec<String> =
-        host.nodes.iter().map(|n| format!("{} ({})", n.alias, n.role)).collect();
+        host.nodes.iter().map(|node| format!("{} ({})", node.alias, node.role)).collect();
     out.paragraph(Tone::Plain, "  to be stopped  ", &nodes.join(", "), width);
-    for (id, stay, of) in &host.stays.groups {
-        let text = format!("{id}: {stay} of {of} members");
+    for (id, remaining, total) in &host.stays.groups {
+        let text = format!("{id}: {remaining} of {total} members");
         out.paragraph(Tone::Plain, "  stays up       ", &text, width);
     }
     for object in host.memory.iter().filter(|object| object.provided_for) {
         let text = format!("{}, expected back after the start", object.loss_name());
         out.paragraph(Tone::Plain, "  only in memory ", &text, width);
     }
+
     let backup = format!("{} to {}", format_backup_total(&host.backup), host.backup_dir);
     out.paragraph(Tone::Plain, "  backed up      ", &backup, width);
     let mut rows = vec![TableRow::new(Tone::Title, ["   ", "SIZE", "NODE", "DIRECTORY"])];
     for part in host.backup.iter().filter(|part| part.bytes != Observed::Known(None)) {
         let node = if part.node.is_empty() { &*translate("installation") } else { &part.node };
         let size = if is_copied(part) { format_part_size(part) } else { "left out".to_owned() };
-        let what = format!("{} ({})", part.path, part.what);
-        rows.push(TableRow::new(Tone::Plain, ["   ", &size, node, &what]));
+        let directory = format!("{} ({})", part.path, part.what);
+        rows.push(TableRow::new(Tone::Plain, ["   ", &size, node, &directory]));
     }
     if rows.len() > 1 {
         out.table(&rows, 3, width);
@@ -594,25 +623,25 @@ fn draw_host_details(out: &mut Text, host: &HostPlan, width: usize) {
 
 /// `None` if no node may be killed.
 fn describe_sigkill(plan: &Plan) -> Option<String> {
-    let named: Vec<&str> =
+    let nodes: Vec<&str> =
         plan.hosts.iter().flat_map(|host| &host.may_kill).map(NodeAlias::as_str).collect();
-    match (plan.policy.allow_kill, named.as_slice()) {
+    match (plan.policy.allow_kill, nodes.as_slice()) {
         (true, _) => Some("allowed".to_owned()),
         (false, []) => None,
-        (false, named) => Some(format!("only {}, which may not end without it", named.join(", "))),
+        (false, nodes) => Some(format!("only {}, which may not end without it", nodes.join(", "))),
     }
 }
 
 fn format_backup_total(parts: &[BackupPart]) -> String {
     let mut sum = 0u64;
-    let mut unknown = false;
+    let mut has_unknown = false;
     for part in parts.iter().filter(|part| is_copied(part)) {
         match &part.bytes {
-            Observed::Known(found) => sum = sum.saturating_add(found.unwrap_or(0)),
-            Observed::Unknown(_) => unknown = true,
+            Observed::Known(bytes) => sum = sum.saturating_add(bytes.unwrap_or(0)),
+            Observed::Unknown(_) => has_unknown = true,
         }
     }
-    if unknown { format!("{} or more", format_bytes(sum)) } else { format_bytes(sum) }
+    if has_unknown { format!("{} or more", format_bytes(sum)) } else { format_bytes(sum) }
 }
 
 /// Host agents never copy optional parts.
@@ -629,15 +658,15 @@ fn format_part_size(part: &BackupPart) -> String {
 }
 
 fn script_mode_hosts(plan: &Plan) -> Vec<&str> {
-    let script = |host: &&HostPlan| host.mode.unwrap_or(plan.mode) == UpgradeMode::Script;
-    plan.hosts.iter().filter(script).map(|host| host.host.as_str()).collect()
+    let uses_script = |host: &&HostPlan| host.mode.unwrap_or(plan.mode) == UpgradeMode::Script;
+    plan.hosts.iter().filter(uses_script).map(|host| host.host.as_str()).collect()
 }
 
-fn describe_mode(plan: &Plan, script: &[&str]) -> String {
-    match script.len() {
+fn describe_mode(plan: &Plan, script_hosts: &[&str]) -> String {
+    match script_hosts.len() {
         0 => "Grayfin".to_owned(),
-        all if all == plan.hosts.len() => "your upgrade script".to_owned(),
-        _ => format!("your upgrade script on {}, Grayfin on the others", script.join(", ")),
+        count if count == plan.hosts.len() => "your upgrade script".to_owned(),
+        _ => format!("your upgrade script on {}, Grayfin on the others", script_hosts.join(", ")),
     }
 }
 

@@ -51,7 +51,8 @@ pub(crate) enum RolloutCommand {
         #[arg(long, requires = "watch")]
         until_halt: bool,
     },
-    /// Lead out of a halt or a failure: choose a way, end the halted rollout, and repair the failed hosts
+    /// Lead out of a halt or a failure: choose a way, end the halted rollout, and repair the failed
+    /// hosts
     Repair(RepairArgs),
     /// Watch a rollout until it ends; on a terminal also until it halts. CTRL-C ends only the view
     Watch {
@@ -103,7 +104,8 @@ pub(crate) enum RolloutCommand {
     },
     /// Bring the present host back to the old version, if that is still possible
     RollbackHost(RolloutActionArgs),
-    /// Let maintenance of a cluster continue after a rollout has lost rows, or could not read them back
+    /// Let maintenance of a cluster continue after a rollout has lost rows, or could not read them
+    /// back
     AcknowledgeLoss {
         /// The rollout that lost them
         id: RolloutId,
@@ -117,8 +119,9 @@ pub(crate) enum RolloutCommand {
 pub(crate) struct ResumeArgs {
     #[command(flatten)]
     act: RolloutActionArgs,
-    /// Vouch for what Grayfin cannot read on one host: `memory-loss`, `versions` or `nodes-ready`; may be repeated.
-    /// `failed-version` continues with a version that has failed in another cluster
+    /// Vouch for what Grayfin cannot read on one host: `memory-loss`, `versions` or `nodes-ready`;
+    /// may be repeated. `failed-version` continues with a version that has failed in another
+    /// cluster
     #[arg(long = "override", value_name = "CHECK=REASON")]
     overrides: Vec<Override>,
     /// The host that you vouch for; if not given, the locked one
@@ -130,7 +133,8 @@ pub(crate) struct ResumeArgs {
 pub(crate) struct AbortArgs {
     #[command(flatten)]
     act: RolloutActionArgs,
-    /// Leave a failed host as it is, so that another rollout can repair it. Recovery and automatic restarts resume
+    /// Leave a failed host as it is, so that another rollout can repair it. Recovery and automatic
+    /// restarts resume
     #[arg(long, requires = "reason")]
     leave_down: bool,
     /// Even if recovery could fill the disks of the other hosts
@@ -172,8 +176,8 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<Exit, Error> {
     match verb {
-        RolloutCommand::Start { plan: asked, start_args, until_halt } => {
-            plan::start(client, asked, start_args, *until_halt, output).await
+        RolloutCommand::Start { plan: args, start_args, until_halt } => {
+            plan::start(client, args, start_args, *until_halt, output).await
         }
         RolloutCommand::Restart { restart, start_args, until_halt } => {
             plan::start(client, &restart.to_plan_args(), start_args, *until_halt, output).await
@@ -191,19 +195,19 @@ pub(crate) async fn run(
         RolloutCommand::Report { id, output: file } => {
             web::report(client, id.as_ref(), file, language_option.lang, output).await
         }
-        RolloutCommand::Pause(act) => {
-            control_rollout(client, control_request(ControlAction::Pause, None), act, output).await
+        RolloutCommand::Pause(args) => {
+            control_rollout(client, control_request(ControlAction::Pause, None), args, output).await
         }
-        RolloutCommand::Resume(go_on) => {
-            let request = go_on.to_request(ControlAction::Resume, ControlAction::ResumeVouching);
-            control_rollout(client, request, &go_on.act, output).await
+        RolloutCommand::Resume(args) => {
+            let request = args.to_request(ControlAction::Resume, ControlAction::ResumeVouching);
+            control_rollout(client, request, &args.act, output).await
         }
         RolloutCommand::Abort(args) => {
             control_rollout(client, args.to_request(), &args.act, output).await
         }
-        RolloutCommand::Retry(go_on) => {
-            let request = go_on.to_request(ControlAction::Retry, ControlAction::RetryVouching);
-            control_rollout(client, request, &go_on.act, output).await
+        RolloutCommand::Retry(args) => {
+            let request = args.to_request(ControlAction::Retry, ControlAction::RetryVouching);
+            control_rollout(client, request, &args.act, output).await
         }
         RolloutCommand::Skip { act, host } => {
             control_rollout(
@@ -214,16 +218,21 @@ pub(crate) async fn run(
             )
             .await
         }
-        RolloutCommand::RollbackHost(act) => {
-            control_rollout(client, control_request(ControlAction::RollbackHost, None), act, output)
-                .await
+        RolloutCommand::RollbackHost(args) => {
+            control_rollout(
+                client,
+                control_request(ControlAction::RollbackHost, None),
+                args,
+                output,
+            )
+            .await
         }
         RolloutCommand::AcknowledgeLoss { id, reason } => {
-            let act = RolloutActionArgs { id: Some(id.clone()), reason: reason.clone() };
+            let args = RolloutActionArgs { id: Some(id.clone()), reason: reason.clone() };
             control_rollout(
                 client,
                 control_request(ControlAction::AcknowledgeLoss, None),
-                &act,
+                &args,
                 output,
             )
             .await
@@ -235,65 +244,69 @@ pub(crate) async fn run(
 async fn control_rollout(
     client: &Client,
     request: ControlRequest,
-    act: &RolloutActionArgs,
+    args: &RolloutActionArgs,
     output: Output,
 ) -> Result<Exit, Error> {
     let action = request.action();
-    let id = match &act.id {
+    let id = match &args.id {
         Some(id) => id.clone(),
         None => {
-            let one = fetch_running_rollout(client, action_names(action).0).await?;
-            let RolloutStatus { cluster, by, .. } = &one;
+            let status = fetch_running_rollout(client, action_names(action).0).await?;
+            let RolloutStatus { cluster, by, .. } = &status;
             output.print_note(&format!(
                 "The rollout of {}, started by {by}:",
-                crate::event_text::rollout_title(&one)
+                crate::event_text::rollout_title(&status)
             ));
+
             // An abort cannot be undone. Scripts are not prompted.
-            let asks = output.terminal && output.is_interactive();
+            let can_ask = output.terminal && output.is_interactive();
             let question = format!("Abort the rollout of {cluster}, which {by} has started?");
             if matches!(action, ControlAction::Abort | ControlAction::LeaveDown)
-                && asks
+                && can_ask
                 && !client.is_named(by)
                 && !output.confirm(&question)?
             {
                 output.print_note("Nothing was changed.");
                 return Ok(Exit::Refused);
             }
-            one.id
+            status.id
         }
     };
+
     let request = ControlRequest {
         request_id: new_request_id(),
         rollout: id.to_string(),
-        reason: act.reason.clone(),
+        reason: args.reason.clone(),
         ..request
     };
     send_control(client, request, output).await
 }
 
 /// Returns the default rollout for a command that names none.
-async fn fetch_running_rollout(client: &Client, word: &str) -> Result<RolloutStatus, Error> {
-    select_running(&show::fetch_rollouts(client).await?, &show::cluster_from_env(), word)
+async fn fetch_running_rollout(client: &Client, verb: &str) -> Result<RolloutStatus, Error> {
+    select_running(&show::fetch_rollouts(client).await?, &show::cluster_from_env(), verb)
 }
 
 /// Selects the only unfinished rollout, within `cluster` if one is given.
 fn select_running(
-    all: &[RolloutStatus],
+    rollouts: &[RolloutStatus],
     cluster: &str,
-    word: &str,
+    verb: &str,
 ) -> Result<RolloutStatus, Error> {
-    let here = |status: &&RolloutStatus| cluster.is_empty() || status.cluster.as_str() == cluster;
-    let open: Vec<&RolloutStatus> =
-        all.iter().filter(|status| !status.state.is_final()).filter(here).collect();
-    match open.as_slice() {
-        [one] => Ok((*one).clone()),
+    let is_in_cluster =
+        |status: &&RolloutStatus| cluster.is_empty() || status.cluster.as_str() == cluster;
+    let unfinished: Vec<&RolloutStatus> =
+        rollouts.iter().filter(|status| !status.state.is_final()).filter(is_in_cluster).collect();
+
+    match unfinished.as_slice() {
+        [only] => Ok((*only).clone()),
         [] => Err(Error::refused(Code::NoSuchObject, "no rollout is running")
             .hint("`grayfin rollout list` shows all; give the ID of the one that you mean")),
         [first, ..] => {
             let names: Vec<String> =
-                open.iter().map(|one| format!("{} of {}", one.id, one.cluster)).collect();
+                unfinished.iter().map(|it| format!("{} of {}", it.id, it.cluster)).collect();
             Err(Error::usage(format!("which rollout? Running are {}", names.join(", ")))
-                .hint(format!("`grayfin rollout {word} {}`", first.id)))
+                .hint(format!("`grayfin rollout {verb} {}`", first.id)))
         }
     }
 }

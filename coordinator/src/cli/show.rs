@@ -46,30 +46,31 @@ pub(crate) async fn fetch_rollout(
         .await
 }
 
-/// Prints which other rollouts have halted. The newest rollout is shown by default, but an older one of another cluster
-/// may need attention.
-pub(crate) async fn print_halted(client: &Client, shown: &RolloutId, output: Output) {
+/// Prints which other rollouts have halted. The newest rollout is shown by default, but an older
+/// one of another cluster may need attention.
+pub(crate) async fn print_halted(client: &Client, current: &RolloutId, output: Output) {
     // A cluster has at most one unfinished rollout.
     if cluster_from_env().is_empty()
-        && let Ok(Ok(all)) = timeout(READ_MAX, fetch_rollouts(client)).await
+        && let Ok(Ok(rollouts)) = timeout(READ_MAX, fetch_rollouts(client)).await
     {
-        let others = all.iter().filter(|it| it.id != *shown);
+        let others = rollouts.iter().filter(|it| it.id != *current);
         others
             .filter_map(data_loss_warning)
-            .chain(halted_warning(&all, shown))
+            .chain(halted_warning(&rollouts, current))
             .for_each(|text| output.print_note(&text));
     }
 }
 
 /// The warning that a rollout has lost rows, unless an operator has acknowledged the loss.
 fn data_loss_warning(status: &RolloutStatus) -> Option<String> {
-    let (rows, id) = (data_loss::summary(status.unacknowledged_loss()?), &status.id);
+    let rows = data_loss::summary(status.unacknowledged_loss()?);
+    let id = &status.id;
     Some(format!("{rows}; see rollout {id} of {}: `grayfin explain {id}`.", status.cluster))
 }
 
-fn halted_warning(all: &[RolloutStatus], shown: &RolloutId) -> Option<String> {
-    let is_other = |it: &&RolloutStatus| it.state == RolloutState::Halted && it.id != *shown;
-    let others: Vec<&RolloutStatus> = all.iter().filter(is_other).collect();
+fn halted_warning(rollouts: &[RolloutStatus], current: &RolloutId) -> Option<String> {
+    let is_other = |it: &&RolloutStatus| it.state == RolloutState::Halted && it.id != *current;
+    let others: Vec<&RolloutStatus> = rollouts.iter().filter(is_other).collect();
     match others.as_slice() {
         [] => None,
         [RolloutStatus { id, cluster, .. }] => Some(format!(
@@ -116,11 +117,11 @@ pub(crate) async fn list(
     cluster: Option<&ClusterId>,
     output: Output,
 ) -> Result<Exit, Error> {
-    let mut all = fetch_rollouts(client).await?;
+    let mut rollouts = fetch_rollouts(client).await?;
     if let Some(cluster) = cluster {
-        all.retain(|it| it.cluster == *cluster);
+        rollouts.retain(|it| it.cluster == *cluster);
         let has_cluster = |host: &HostLine| host.clusters.contains(cluster);
-        if all.is_empty() && !fetch_hosts(client).await?.iter().any(has_cluster) {
+        if rollouts.is_empty() && !fetch_hosts(client).await?.iter().any(has_cluster) {
             return Err(Error::refused(
                 Code::NoSuchObject,
                 format!("there is no cluster {cluster}"),
@@ -128,7 +129,10 @@ pub(crate) async fn list(
             .hint("`grayfin hosts` shows the clusters that are known"));
         }
     }
-    output.print_view(&all, |width| draw_list(&all, system_ms(), &TimeZone::system(), width))?;
+
+    output.print_view(&rollouts, |width| {
+        draw_list(&rollouts, system_ms(), &TimeZone::system(), width)
+    })?;
     Ok(Exit::Done)
 }
 
@@ -157,26 +161,29 @@ pub(crate) async fn fetch_hosts(client: &Client) -> Result<Vec<HostLine>, Error>
         .await
 }
 
-/// Returns the named cluster, or the only one. `again` formats the command to suggest if there are several.
+/// Returns the named cluster, or the only one. `again` formats the command to suggest if there are
+/// several.
 pub(crate) async fn resolve_cluster(
     client: &Client,
-    named: Option<&ClusterId>,
+    explicit: Option<&ClusterId>,
     again: impl Fn(&ClusterId) -> String,
 ) -> Result<ClusterId, Error> {
-    if let Some(named) = named {
-        return Ok(named.clone());
+    if let Some(cluster) = explicit {
+        return Ok(cluster.clone());
     }
+
     let hosts = fetch_hosts(client).await?;
     let clusters: BTreeSet<ClusterId> = hosts.into_iter().flat_map(|host| host.clusters).collect();
     let Some(first) = clusters.first() else {
-        let none = "no host agent has called yet, so no cluster is known";
+        let message = "no host agent has called yet, so no cluster is known";
         return Err(
-            Error::refused(Code::NoSuchObject, none).hint("`grayfin hosts` says what to do")
+            Error::refused(Code::NoSuchObject, message).hint("`grayfin hosts` says what to do")
         );
     };
     if clusters.len() == 1 {
         return Ok(first.clone());
     }
+
     let names: Vec<&str> = clusters.iter().map(ClusterId::as_str).collect();
     Err(Error::usage(format!("which cluster? Name one of {}", names.join(", ")))
         .hint(format!("`{}`", again(first))))
@@ -209,11 +216,12 @@ pub(crate) async fn locks(
         }
     }
     output.print_view(&locks, |width| draw_locks(&locks, width))?;
+
     for line in fetch_hosts(client).await? {
         let is_shown = locks.iter().any(|lock| line.clusters.contains(&lock.cluster));
         let is_known = locks.iter().any(|lock| lock.host.as_ref() == Some(&line.host));
-        if let Some((what, remedy)) = forgotten_turn(&line).filter(|_| is_shown && !is_known) {
-            output.print_warning(&format!("{what}; {remedy}"));
+        if let Some((problem, remedy)) = forgotten_turn(&line).filter(|_| is_shown && !is_known) {
+            output.print_warning(&format!("{problem}; {remedy}"));
         }
     }
     Ok(Exit::Done)
@@ -221,9 +229,11 @@ pub(crate) async fn locks(
 
 /// Describes a host's turn that only its agent knows of, as after a restore, and what ends it.
 pub(crate) fn forgotten_turn(line: &HostLine) -> Option<(String, String)> {
-    let (host, tool) = (&line.host, line.lent_to.as_ref()?);
-    let what = format!("{host} is lent to `{tool}`, in a turn that the coordinators do not know");
-    Some((what, operator_actions::unknown_turn_remedy(line.clusters.first()?, host)))
+    let host = &line.host;
+    let tool = line.lent_to.as_ref()?;
+    let problem =
+        format!("{host} is lent to `{tool}`, in a turn that the coordinators do not know");
+    Some((problem, operator_actions::unknown_turn_remedy(line.clusters.first()?, host)))
 }
 
 /// `explain`.
@@ -232,10 +242,10 @@ pub(crate) async fn explain(
     id: Option<&RolloutId>,
     output: Output,
 ) -> Result<Exit, Error> {
-    let explained = fetch_explanation(client, id).await?;
-    output.print_view(&explained, |width| draw_explanation(&explained, width))?;
+    let explanation = fetch_explanation(client, id).await?;
+    output.print_view(&explanation, |width| draw_explanation(&explanation, width))?;
     if id.is_none() {
-        print_halted(client, &explained.rollout, output).await;
+        print_halted(client, &explanation.rollout, output).await;
     }
     Ok(Exit::Done)
 }
@@ -253,18 +263,24 @@ pub(crate) async fn fetch_explanation(
         .await
 }
 
-pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, width: usize) -> Text {
+pub(crate) fn draw_list(
+    rollouts: &[RolloutStatus],
+    now_ms: u64,
+    zone: &TimeZone,
+    width: usize,
+) -> Text {
     let head = ["ID", "CLUSTER", "VERSIONS", "STATE", "STARTED", "TIME", "BY"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];
-    for status in all {
+    for status in rollouts {
         // A successful rollout skipped only hosts that already ran the new version.
-        let skipped = status.state == RolloutState::Succeeded;
+        let has_succeeded = status.state == RolloutState::Succeeded;
         let is_done = |host: &&HostStatus| {
-            host.phase == HostPhase::Done || skipped && host.phase == HostPhase::Skipped
+            host.phase == HostPhase::Done || has_succeeded && host.phase == HostPhase::Skipped
         };
-        let done = status.hosts.iter().filter(is_done).count();
-        let until_ms = status.situation.as_ref().map_or(now_ms, |now| now.at_ms);
-        let took = status.ended_ms.unwrap_or(until_ms).saturating_sub(status.started_ms);
+        let done_count = status.hosts.iter().filter(is_done).count();
+        let until_ms = status.situation.as_ref().map_or(now_ms, |it| it.at_ms);
+        let elapsed_ms = status.ended_ms.unwrap_or(until_ms).saturating_sub(status.started_ms);
+
         let mut state = match status.data_loss {
             Some(_) => format!("{}, rows lost", status.state),
             None if status.unverified_rows.is_some() => {
@@ -272,9 +288,10 @@ pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, wid
             }
             None => status.state.to_string(),
         };
-        if done < status.hosts.len() {
-            state = format!("{state} ({done} of {})", status.hosts.len());
+        if done_count < status.hosts.len() {
+            state = format!("{state} ({done_count} of {})", status.hosts.len());
         }
+
         let year = |ms| format_timestamp(ms, zone, "%Y");
         let started = if year(status.started_ms) == year(now_ms) {
             format_day_time(status.started_ms, zone)
@@ -287,19 +304,20 @@ pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, wid
             &grayfin_types::plan::with_change(describe_versions(status), status.change.as_deref()),
             &state,
             &started,
-            &format_duration(took),
+            &format_duration(elapsed_ms),
             &status.by,
         ];
         let needs_you =
             status.state == RolloutState::Halted || status.unacknowledged_loss().is_some();
         rows.push(TableRow::new(if needs_you { Tone::Bad } else { Tone::Plain }, cells));
     }
+
     let mut out = Text::default();
-    for text in all.iter().filter_map(data_loss_warning) {
+    for text in rollouts.iter().filter_map(data_loss_warning) {
         out.paragraph(Tone::Bad, "", &text, width);
         out.blank_line();
     }
-    if all.is_empty() {
+    if rollouts.is_empty() {
         out.line(Tone::Plain, "There is no rollout yet.");
     } else {
         out.table(&rows, 2, width);
@@ -320,45 +338,56 @@ fn describe_versions(status: &RolloutStatus) -> String {
     }
 }
 
-pub(crate) fn draw_explanation(explained: &Explanation, width: usize) -> Text {
-    let older = explained.situation.is_none().then(|| fallback_explanation(explained));
-    let Some(now) = explained.situation.as_ref().or(older.as_ref()) else {
+pub(crate) fn draw_explanation(explanation: &Explanation, width: usize) -> Text {
+    let fallback = explanation.situation.is_none().then(|| fallback_explanation(explanation));
+    let Some(view) = explanation.situation.as_ref().or(fallback.as_ref()) else {
         return Text::default();
     };
+
     let mut out = Text::default();
-    out.paragraph(Tone::Title, "", &format!("rollout {}: {}", explained.rollout, now.now), width);
-    let left = now.left.as_ref().map(|left| format!("about {} left", format_estimate(left.ms)));
-    let times: Vec<String> = describe_elapsed(now, now.at_ms).into_iter().chain(left).collect();
+    out.paragraph(
+        Tone::Title,
+        "",
+        &format!("rollout {}: {}", explanation.rollout, view.now),
+        width,
+    );
+    let remaining =
+        view.left.as_ref().map(|remaining| format!("about {} left", format_estimate(remaining.ms)));
+    let times: Vec<String> =
+        describe_elapsed(view, view.at_ms).into_iter().chain(remaining).collect();
     if !times.is_empty() {
         out.paragraph(Tone::Plain, "", &times.join("; "), width);
     }
-    if now.waits.is_empty() && now.standing != RolloutHealth::Ended {
+
+    if view.waits.is_empty() && view.standing != RolloutHealth::Ended {
         out.line(Tone::Plain, "Nothing blocks it.");
     }
-    draw_waits(&mut out, &now.waits, StatusLayout::full(width));
-    status_view::draw_traffic(&mut out, now, width);
-    match explained.ways_out.as_ref().filter(|it| it.is_repair()) {
-        Some(found) => ways_out::draw_impact(&mut out, found, width),
-        None => status_view::draw_rollout_health(&mut out, now, true, width),
+    draw_waits(&mut out, &view.waits, StatusLayout::full(width));
+    status_view::draw_traffic(&mut out, view, width);
+    match explanation.ways_out.as_ref().filter(|it| it.is_repair()) {
+        Some(ways) => ways_out::draw_impact(&mut out, ways, width),
+        None => status_view::draw_rollout_health(&mut out, view, true, width),
     }
-    draw_failed_notifications(&mut out, now, width);
+    draw_failed_notifications(&mut out, view, width);
+
     out.blank_line();
-    status_view::draw_comparison(&mut out, now, width);
-    if let Some((host, why)) = &explained.next {
+    status_view::draw_comparison(&mut out, view, width);
+    if let Some((host, why)) = &explanation.next {
         out.paragraph(Tone::Plain, "next:     ", &format!("{host}, {why}"), width);
     }
-    let mut ways = explained.ways_out.iter().flat_map(|it| &it.ways);
+    let mut ways = explanation.ways_out.iter().flat_map(|it| &it.ways);
     if !ways.any(|way| way.kind.goal() == Some(grayfin_types::ways_out::Goal::GoBack)) {
-        out.paragraph(Tone::Plain, "rollback: ", &explained.way_back, width);
+        out.paragraph(Tone::Plain, "rollback: ", &explanation.way_back, width);
     }
-    for remains in &explained.way_forward {
-        out.paragraph(Tone::Plain, "repair:   ", remains, width);
+    for advice in &explanation.way_forward {
+        out.paragraph(Tone::Plain, "repair:   ", advice, width);
     }
-    if !explained.gates.is_empty() {
+
+    if !explanation.gates.is_empty() {
         out.blank_line();
-        status_view::draw_findings(&mut out, &explained.gates, width);
+        status_view::draw_findings(&mut out, &explanation.gates, width);
     }
-    draw_advice(&mut out, now, explained.ways_out.as_ref(), StatusLayout::full(width));
+    draw_advice(&mut out, view, explanation.ways_out.as_ref(), StatusLayout::full(width));
     out
 }
 
@@ -370,26 +399,28 @@ pub(crate) fn draw_locks(locks: &[LockStatus], width: usize) -> Text {
             lock.cluster.as_str(),
             &lock.token.to_string(),
             &lock.state,
-            lock.host.as_ref().map_or("", |h| h.as_str()),
-            lock.rollout.as_ref().map_or("", |r| r.as_str()),
+            lock.host.as_ref().map_or("", |it| it.as_str()),
+            lock.rollout.as_ref().map_or("", |it| it.as_str()),
         ];
         rows.push(TableRow::new(Tone::Plain, cells));
     }
+
     let mut out = Text::default();
     if locks.is_empty() {
         out.line(Tone::Plain, "No host has joined yet, so there is no lock.");
         return out;
     }
     out.table(&rows, 3, width);
+
     for lock in locks {
         let name = lock.cluster.as_str();
         if !lock.awaited.is_empty() {
             let awaited: Vec<&str> = lock.awaited.iter().map(|host| host.as_str()).collect();
-            let all = lock.promised.len() + awaited.len();
+            let total = lock.promised.len() + awaited.len();
             let text = format!(
                 "{} of {} have agreed; waiting for {}",
                 lock.promised.len(),
-                pluralize(all, "host"),
+                pluralize(total, "host"),
                 awaited.join(", ")
             );
             out.named_paragraph(Tone::Wait, name, &text, width);
@@ -411,20 +442,23 @@ const NAMES_MAX: usize = 4;
 pub(crate) fn draw_hosts(hosts: &[HostLine], width: usize) -> Text {
     let mut out = Text::default();
     if hosts.is_empty() {
-        let text = "No host has joined yet. `grayfin token create` prints what to type on each server with DolphinDB.";
+        let text = "No host has joined yet. `grayfin token create` prints what to type on each \
+                    server with DolphinDB.";
         out.paragraph(Tone::Plain, "", text, width);
         return out;
     }
+
     let clusters: BTreeSet<_> = hosts.iter().map(|host| &host.clusters).collect();
-    let apart = clusters.len() > 1;
-    if let Some(all) = clusters.first().filter(|all| !apart && !all.is_empty()) {
-        out.line(Tone::Plain, format!("cluster {}", join_clusters(all)));
+    let has_many_clusters = clusters.len() > 1;
+    if let Some(names) = clusters.first().filter(|names| !has_many_clusters && !names.is_empty()) {
+        out.line(Tone::Plain, format!("cluster {}", join_clusters(names)));
     }
+
     let head = ["HOST", "AGENT", "NODE", "ROLE", "STATE", "VERSION"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];
     for host in hosts {
         // A host whose agent has never connected may belong to any cluster.
-        let name = if apart && !host.clusters.is_empty() {
+        let name = if has_many_clusters && !host.clusters.is_empty() {
             format!("{} ({})", host.host, join_clusters(&host.clusters))
         } else {
             host.host.to_string()
@@ -433,6 +467,7 @@ pub(crate) fn draw_hosts(hosts: &[HostLine], width: usize) -> Text {
             rows.push(TableRow::new(Tone::Bad, [&name, "not connected"]));
             continue;
         }
+
         let mut nodes = host.nodes.iter();
         let (alias, role, state, version) = nodes.next().cloned().unwrap_or_default();
         let tone = if state == "up" || state.is_empty() { Tone::Plain } else { Tone::Bad };
@@ -446,6 +481,7 @@ pub(crate) fn draw_hosts(hosts: &[HostLine], width: usize) -> Text {
         }
     }
     out.table(&rows, 5, width);
+
     for host in hosts {
         draw_host_notes(&mut out, host, width);
     }
@@ -453,26 +489,29 @@ pub(crate) fn draw_hosts(hosts: &[HostLine], width: usize) -> Text {
     for health in hosts.iter().flat_map(|host| &host.health).filter(|it| it.is_notable()) {
         status_view::draw_health(&mut out, health, true, width);
     }
-    for found in hosts.iter().flat_map(|host| &host.ways_out) {
-        ways_out::append(&mut out, found, width);
+    for ways in hosts.iter().flat_map(|host| &host.ways_out) {
+        ways_out::append(&mut out, ways, width);
     }
     out
 }
 
 /// Draws the remedy for disconnected host agents that have no known problem.
 fn draw_disconnected(out: &mut Text, hosts: &[HostLine], width: usize) {
-    let is_away = |host: &&HostLine| !host.connected && host.problems.is_empty();
-    let mut away: Vec<&str> = hosts.iter().filter(is_away).map(|host| host.host.as_str()).collect();
-    if away.is_empty() {
+    let is_disconnected = |host: &&HostLine| !host.connected && host.problems.is_empty();
+    let mut names: Vec<&str> =
+        hosts.iter().filter(is_disconnected).map(|host| host.host.as_str()).collect();
+    if names.is_empty() {
         return;
     }
-    let more = away.len().saturating_sub(NAMES_MAX);
-    away.truncate(NAMES_MAX);
-    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    let text = "the host agent is not connected. `systemctl start grayfin-agent` there starts it. If it ends again, `sudo grayfin-agent check-config` says what is wrong";
+
+    let omitted = names.len().saturating_sub(NAMES_MAX);
+    names.truncate(NAMES_MAX);
+    let suffix = if omitted > 0 { format!(" and {omitted} more") } else { String::new() };
+    let text = "the host agent is not connected. `systemctl start grayfin-agent` there starts it. \
+                If it ends again, `sudo grayfin-agent check-config` says what is wrong";
     out.named_paragraph(
         Tone::Bad,
-        &format!("{}{}", away.join(", "), grayfin_language::translate(&more)),
+        &format!("{}{}", names.join(", "), grayfin_language::translate(&suffix)),
         text,
         width,
     );
@@ -487,19 +526,21 @@ fn draw_host_notes(out: &mut Text, host: &HostLine, width: usize) {
                 format!("is lent to `{tool}`, fencing token {token}; that command may still run")
             }
             None => format!(
-                "is locked for an upgrade, fencing token {token}; `grayfin explain` says what is done there"
+                "is locked for an upgrade, fencing token {token}; `grayfin explain` says what is \
+                 done there"
             ),
         };
         out.named_paragraph(Tone::Plain, name, &text, width);
     }
+
     if let Some(age_ms) = host.facts_age_ms.filter(|age_ms| host.connected && *age_ms > OLD_MS) {
         out.line(Tone::Wait, format!("{name}: last seen {} ago", format_duration(age_ms)));
     }
     for problem in &host.problems {
         // The host itself is named already.
-        let about = Some(&problem.subject).filter(|it| *it != host.host.as_str());
-        let about = about.map(|it| format!("{it}: ")).unwrap_or_default();
-        let text = format!("{about}{} ({})", problem.detail, problem.code);
+        let subject = Some(&problem.subject).filter(|it| *it != host.host.as_str());
+        let prefix = subject.map(|it| format!("{it}: ")).unwrap_or_default();
+        let text = format!("{prefix}{} ({})", problem.detail, problem.code);
         out.named_paragraph(Tone::Bad, name, &text, width);
     }
 }

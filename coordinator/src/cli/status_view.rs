@@ -55,69 +55,82 @@ impl StatusLayout {
     }
 }
 
-/// Returns the coordinator's status view, or a fallback derived from an older coordinator's response.
+/// Returns the coordinator's status view, or a fallback derived from an older coordinator's
+/// response.
 pub(crate) fn from_status(status: &RolloutStatus) -> StatusView {
     status.situation.clone().unwrap_or_else(|| fallback_status(status))
 }
 
 pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text {
-    let now = &from_status(status);
+    let view = &from_status(status);
     let layout = StatusLayout { width: layout.width.min(WIDTH), ..layout };
-    let now_ms = now.at_ms.saturating_add(layout.later_ms);
-    let title = format!("{}: {}", rollout_title(status), now.now);
-    let took = format_duration(status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms));
-    let left = now.left.as_ref().map(|left| left.ms.saturating_sub(layout.later_ms));
-    let left = left.map_or_else(String::new, |ms| format!(", about {} left", format_estimate(ms)));
-    let (id, by) = (&status.id, &status.by);
-    let begun = match status.kind() {
-        RolloutKind::Rollback => format!("rollback {id} by {by}: {took}{left}"),
+    let now_ms = view.at_ms.saturating_add(layout.later_ms);
+
+    let title = format!("{}: {}", rollout_title(status), view.now);
+    let elapsed =
+        format_duration(status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms));
+    let remaining_ms =
+        view.left.as_ref().map(|remaining_ms| remaining_ms.ms.saturating_sub(layout.later_ms));
+    let remaining =
+        remaining_ms.map_or_else(String::new, |ms| format!(", about {} left", format_estimate(ms)));
+    let id = &status.id;
+    let by = &status.by;
+    let subtitle = match status.kind() {
+        RolloutKind::Rollback => format!("rollback {id} by {by}: {elapsed}{remaining}"),
         RolloutKind::Upgrade | RolloutKind::Restart | RolloutKind::Turn => {
-            format!("rollout {id} by {by}: {took}{left}")
+            format!("rollout {id} by {by}: {elapsed}{remaining}")
         }
     };
-    let is_halted = now.standing == RolloutHealth::Halted;
-    if let Some(found) = status.ways_out.as_ref().filter(|it| is_halted && it.is_repair()) {
-        let times = [Some(begun), describe_elapsed(now, now_ms)].into_iter().flatten();
+
+    let is_halted = view.standing == RolloutHealth::Halted;
+    if let Some(ways) = status.ways_out.as_ref().filter(|it| is_halted && it.is_repair()) {
+        let times = [Some(subtitle), describe_elapsed(view, now_ms)].into_iter().flatten();
         let times = Vec::from_iter(times).join("; ");
-        return HaltScreen { id, title, times, view: now, ways_out: found, now_ms }.draw(layout);
+        return HaltScreen { id, title, times, view, ways_out: ways, now_ms }.draw(layout);
     }
+
     let mut out = Text::default();
-    out.paragraph(title_tone(status, now), "", &title, layout.width);
-    out.paragraph(Tone::Plain, "", &begun, layout.width);
-    if let Some(lasts) = describe_elapsed(now, now_ms) {
-        out.line(Tone::Plain, lasts);
+    out.paragraph(title_tone(status, view), "", &title, layout.width);
+    out.paragraph(Tone::Plain, "", &subtitle, layout.width);
+    if let Some(step_time) = describe_elapsed(view, now_ms) {
+        out.line(Tone::Plain, step_time);
     }
     if status.stale {
         out.paragraph(Tone::Wait, "", STALE, layout.width);
     }
+
     out.blank_line();
-    draw_host_table(&mut out, now, now_ms, layout);
+    draw_host_table(&mut out, view, now_ms, layout);
     // On a small terminal this goes before any host does.
     if layout.hosts_max == usize::MAX {
-        draw_comparison(&mut out, now, layout.width);
+        draw_comparison(&mut out, view, layout.width);
     }
-    let mut against = now.waits.clone();
+
+    let mut waits = view.waits.clone();
     if is_halted {
-        // This output is final. An on-call operator reads its last lines: whether writes continue, what is wrong, and
-        // what to do first.
-        draw_advice(&mut out, now, status.ways_out.as_ref(), layout);
+        // This output is final. An on-call operator reads its last lines: whether writes continue,
+        // what is wrong, and what to do first.
+        draw_advice(&mut out, view, status.ways_out.as_ref(), layout);
         out.blank_line();
-        against.reverse();
+        waits.reverse();
     }
-    out.paragraph(Tone::Plain, "canary: ", &now.canary, layout.width);
-    draw_traffic(&mut out, now, layout.width);
-    draw_rollout_health(&mut out, now, status.kind().is_turn(), layout.width);
+
+    out.paragraph(Tone::Plain, "canary: ", &view.canary, layout.width);
+    draw_traffic(&mut out, view, layout.width);
+    draw_rollout_health(&mut out, view, status.kind().is_turn(), layout.width);
     let waited_ms = status.waiting_since_ms.map_or(0, |since| now_ms.saturating_sub(since));
     draw_waits(
         &mut out,
-        &against,
+        &waits,
         StatusLayout { full: layout.full || waited_ms >= LONG_MS, ..layout },
     );
-    draw_failed_notifications(&mut out, now, layout.width);
+    draw_failed_notifications(&mut out, view, layout.width);
+
     if !is_halted
-        && (layout.full || !matches!(now.standing, RolloutHealth::Working | RolloutHealth::Waiting))
+        && (layout.full
+            || !matches!(view.standing, RolloutHealth::Working | RolloutHealth::Waiting))
     {
-        draw_advice(&mut out, now, status.ways_out.as_ref(), layout);
+        draw_advice(&mut out, view, status.ways_out.as_ref(), layout);
     }
     if status.situation.is_none() {
         out.blank_line();
@@ -129,20 +142,20 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
 /// Draws the ways out, and the commands that they do not name.
 pub(super) fn draw_advice(
     out: &mut Text,
-    now: &StatusView,
-    found: Option<&WaysOut>,
+    view: &StatusView,
+    ways: Option<&WaysOut>,
     layout: StatusLayout,
 ) {
-    let mut now = now.clone();
-    if let Some(found) = found {
-        ways_out::append(out, found, layout.width);
-        now.actions.retain(|it| !found.has_command(&it.command));
+    let mut view = view.clone();
+    if let Some(ways) = ways {
+        ways_out::append(out, ways, layout.width);
+        view.actions.retain(|it| !ways.has_command(&it.command));
     }
-    draw_actions(out, &now, layout);
+    draw_actions(out, &view, layout);
 }
 
-fn title_tone(status: &RolloutStatus, now: &StatusView) -> Tone {
-    match now.standing {
+fn title_tone(status: &RolloutStatus, view: &StatusView) -> Tone {
+    match view.standing {
         RolloutHealth::Halted => Tone::Bad,
         RolloutHealth::NeedsOperator => Tone::Wait,
         RolloutHealth::Ended if status.state == RolloutState::Succeeded => Tone::Good,
@@ -152,48 +165,50 @@ fn title_tone(status: &RolloutStatus, now: &StatusView) -> Tone {
 }
 
 /// Describes how long the current activity has lasted, and its timeout.
-pub(super) fn describe_elapsed(now: &StatusView, now_ms: u64) -> Option<String> {
-    let since_ms = now.since_ms.filter(|_| now.standing != RolloutHealth::Ended)?;
-    let in_turn = now.hosts.iter().any(|host| host.group == HostGroup::InProgress);
-    let label = if now.standing == RolloutHealth::Halted {
+pub(super) fn describe_elapsed(view: &StatusView, now_ms: u64) -> Option<String> {
+    let since_ms = view.since_ms.filter(|_| view.standing != RolloutHealth::Ended)?;
+    let has_active_host = view.hosts.iter().any(|host| host.group == HostGroup::InProgress);
+    let label = if view.standing == RolloutHealth::Halted {
         "halted for"
-    } else if in_turn || now.limit_ms.is_some() {
+    } else if has_active_host || view.limit_ms.is_some() {
         "this step:"
     } else {
         "has waited for"
     };
     let limit =
-        now.limit_ms.map_or_else(String::new, |ms| format!(", {} at most", format_duration(ms)));
+        view.limit_ms.map_or_else(String::new, |ms| format!(", {} at most", format_duration(ms)));
     Some(format!("{label} {}{limit}", format_duration(now_ms.saturating_sub(since_ms))))
 }
 
-fn draw_host_table(out: &mut Text, now: &StatusView, now_ms: u64, layout: StatusLayout) {
-    let (shown, hidden) = visible_hosts(&now.hosts, layout.hosts_max);
-    let timed = shown.iter().any(|host| host.left_ms.is_some());
+fn draw_host_table(out: &mut Text, view: &StatusView, now_ms: u64, layout: StatusLayout) {
+    let (visible, hidden_summary) = visible_hosts(&view.hosts, layout.hosts_max);
+    let has_estimates = visible.iter().any(|host| host.left_ms.is_some());
     // Padding keeps the columns stable while their contents change.
     let step = format!("{:<STEP_WIDTH$}", "STEP");
-    let mut rows = vec![host_row(Tone::Title, ["HOST", &step, "TIME  ", "LEFT"], timed)];
-    rows.extend(shown.iter().map(|host| {
+    let mut rows = vec![host_row(Tone::Title, ["HOST", &step, "TIME  ", "LEFT"], has_estimates)];
+    rows.extend(visible.iter().map(|host| {
         let name = if host.leads { format!("{} *", host.host) } else { host.host.to_string() };
         let time = host.started_ms.map_or_else(String::new, |started| {
             format_duration(host.ended_ms.unwrap_or(now_ms).saturating_sub(started))
         });
         let later_ms = if host.group == HostGroup::InProgress { layout.later_ms } else { 0 };
-        let left = host.left_ms.map_or_else(String::new, |ms| {
+        let remaining = host.left_ms.map_or_else(String::new, |ms| {
             format!("about {}", format_estimate(ms.saturating_sub(later_ms)))
         });
-        host_row(host_tone(host), [&name, &host.step, &time, &left], timed)
+        host_row(host_tone(host), [&name, &host.step, &time, &remaining], has_estimates)
     }));
-    if !now.hosts.is_empty() {
+
+    if !view.hosts.is_empty() {
         out.table(&rows, 1, layout.width);
     }
-    if !hidden.is_empty() {
-        out.line(Tone::Faint, hidden);
+    if !hidden_summary.is_empty() {
+        out.line(Tone::Faint, hidden_summary);
     }
+
     out.blank_line();
-    let leads = now.hosts.iter().find(|host| host.leads);
-    if let Some((leader, host)) = now.leader.as_ref().zip(leads) {
-        let is_shown = shown.iter().any(|host| host.leads);
+    let leader_host = view.hosts.iter().find(|host| host.leads);
+    if let Some((leader, host)) = view.leader.as_ref().zip(leader_host) {
+        let is_shown = visible.iter().any(|host| host.leads);
         let name = if is_shown { "*" } else { host.host.as_str() };
         let text = format!("{name} has the leading DolphinDB controller, {leader}");
         out.paragraph(Tone::Plain, "", &text, layout.width);
@@ -215,8 +230,8 @@ fn draw_memory(out: &mut Text, nodes: &[grayfin_types::status_view::ComparisonRo
 }
 
 /// Draws how the upgraded nodes do, beside how they did before.
-pub(super) fn draw_comparison(out: &mut Text, now: &StatusView, width: usize) {
-    let Some(comparison) = &now.comparison else { return };
+pub(super) fn draw_comparison(out: &mut Text, view: &StatusView, width: usize) {
+    let Some(comparison) = &view.comparison else { return };
     let head = ["NODE", "QUERY BEFORE", "NOW", "PING BEFORE", "NOW", "RESULT"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];
     for row in &comparison.rows {
@@ -231,6 +246,7 @@ pub(super) fn draw_comparison(out: &mut Text, now: &StatusView, width: usize) {
             [&node, &query_before, &query_now, &ping_before, &ping_now, &row.result];
         rows.push(TableRow::new(if row.failed { Tone::Bad } else { Tone::Plain }, cells));
     }
+
     if rows.len() > 1 {
         out.blank_line();
         out.table(&rows, 5, width);
@@ -244,9 +260,9 @@ pub(super) fn draw_comparison(out: &mut Text, now: &StatusView, width: usize) {
     }
 }
 
-fn host_row(tone: Tone, [host, step, time, left]: [&str; 4], timed: bool) -> TableRow {
-    if timed {
-        TableRow::new(tone, [host, step, time, left])
+fn host_row(tone: Tone, [host, step, time, remaining]: [&str; 4], has_estimates: bool) -> TableRow {
+    if has_estimates {
+        TableRow::new(tone, [host, step, time, remaining])
     } else {
         TableRow::new(tone, [host, step, time])
     }
@@ -266,29 +282,32 @@ fn visible_hosts(hosts: &[HostSummary], max: usize) -> (Vec<&HostSummary>, Strin
     if hosts.len() <= max {
         return (hosts.iter().collect(), String::new());
     }
-    let matters =
+
+    let is_notable =
         |host: &HostSummary| matches!(host.group, HostGroup::InProgress | HostGroup::Failed);
-    let to_come = || hosts.iter().position(|host| host.group == HostGroup::Pending);
-    let centre = hosts.iter().position(matters).or_else(to_come).unwrap_or(0);
+    let first_pending = || hosts.iter().position(|host| host.group == HostGroup::Pending);
+    let centre = hosts.iter().position(is_notable).or_else(first_pending).unwrap_or(0);
     let mut order: Vec<(usize, &HostSummary)> = hosts.iter().enumerate().collect();
-    order.sort_by_key(|(at, host)| (!matters(host), at.abs_diff(centre)));
+    order.sort_by_key(|(index, host)| (!is_notable(host), index.abs_diff(centre)));
     let hidden = order.split_off(max.max(1));
-    order.sort_by_key(|(at, _)| *at);
-    let words = [
+    order.sort_by_key(|(index, _)| *index);
+
+    let labels = [
         (HostGroup::Done, "done"),
         (HostGroup::Pending, "waiting"),
         (HostGroup::Skipped, "left out"),
         (HostGroup::Failed, "failed"),
     ];
-    let many = |group: HostGroup| hidden.iter().filter(|(_, host)| host.group == group).count();
-    let words = words.into_iter().map(|(group, word)| (many(group), word));
-    let words = words.filter(|(many, _)| *many > 0).map(|(many, word)| format!("{many} {word}"));
-    let words: Vec<String> = words.collect();
-    let mut others = pluralize(hidden.len(), "more host");
-    if !words.is_empty() {
-        others.push_str(&format!(": {}", words.join(", ")));
+    let count_of = |group: HostGroup| hidden.iter().filter(|(_, host)| host.group == group).count();
+    let counts = labels.into_iter().map(|(group, label)| (count_of(group), label));
+    let parts =
+        counts.filter(|(count, _)| *count > 0).map(|(count, label)| format!("{count} {label}"));
+    let parts: Vec<String> = parts.collect();
+    let mut summary = pluralize(hidden.len(), "more host");
+    if !parts.is_empty() {
+        summary.push_str(&format!(": {}", parts.join(", ")));
     }
-    (order.into_iter().map(|(_, host)| host).collect(), others)
+    (order.into_iter().map(|(_, host)| host).collect(), summary)
 }
 
 /// Labels who must act; "wait" if the condition clears automatically.
@@ -312,10 +331,10 @@ fn translate_cause(wait: &Wait) -> String {
 
 /// Only its cause is shortened to `lines_max`: half a remedy could lack its warning.
 fn draw_wait(out: &mut Text, wait: &Wait, cause: &str, lines_max: usize, layout: StatusLayout) {
-    let itself = wait.who == Responsible::Automatic;
-    let tone = if itself { Tone::Wait } else { Tone::Bad };
+    let is_automatic = wait.who == Responsible::Automatic;
+    let tone = if is_automatic { Tone::Wait } else { Tone::Bad };
     out.abridged_paragraph(tone, cause, lines_max, layout.width);
-    if !wait.remedy.is_empty() && (layout.full || !itself) {
+    if !wait.remedy.is_empty() && (layout.full || !is_automatic) {
         let label = format!("  {}: ", responsible_label(wait.who));
         out.paragraph(Tone::Plain, &label, &wait.remedy, layout.width);
     }
@@ -324,12 +343,13 @@ fn draw_wait(out: &mut Text, wait: &Wait, cause: &str, lines_max: usize, layout:
 /// A rollout that goes well, or has gone well, needs no line for a healthy cluster.
 pub(super) fn draw_rollout_health(
     out: &mut Text,
-    now: &StatusView,
+    view: &StatusView,
     names_cluster: bool,
     width: usize,
 ) {
-    let stands = matches!(now.standing, RolloutHealth::NeedsOperator | RolloutHealth::Halted);
-    if let Some(health) = now.health.as_ref().filter(|it| stands || it.is_notable()) {
+    let needs_operator =
+        matches!(view.standing, RolloutHealth::NeedsOperator | RolloutHealth::Halted);
+    if let Some(health) = view.health.as_ref().filter(|it| needs_operator || it.is_notable()) {
         draw_health(out, health, names_cluster, width);
     }
 }
@@ -345,6 +365,7 @@ pub(super) fn draw_health(
         HealthLevel::Degraded if !health.alarm => Tone::Wait,
         HealthLevel::Degraded | HealthLevel::Outage | HealthLevel::Unknown => Tone::Bad,
     };
+
     if names_cluster {
         out.named_paragraph(tone, health.cluster.as_str(), &health.text, width);
     } else {
@@ -354,15 +375,15 @@ pub(super) fn draw_health(
 }
 
 /// Draws the hosts that are out of the site's load balancer, and the failed ones that are not.
-pub(super) fn draw_traffic(out: &mut Text, now: &StatusView, width: usize) {
-    for note in &now.traffic {
+pub(super) fn draw_traffic(out: &mut Text, view: &StatusView, width: usize) {
+    for note in &view.traffic {
         out.paragraph(Tone::Plain, "traffic: ", note, width);
     }
 }
 
 /// Draws the notifications that failed: an operator may rely on them.
-pub(super) fn draw_failed_notifications(out: &mut Text, now: &StatusView, width: usize) {
-    for why in &now.unsent {
+pub(super) fn draw_failed_notifications(out: &mut Text, view: &StatusView, width: usize) {
+    for why in &view.unsent {
         out.blank_line();
         let text = format!("You were not told of this: {why} ({})", Code::NoticeFailed);
         out.paragraph(Tone::Bad, "", &text, width);
@@ -371,12 +392,12 @@ pub(super) fn draw_failed_notifications(out: &mut Text, now: &StatusView, width:
 }
 
 /// Draws the available actions. The live view omits the `watch` command.
-fn draw_actions(out: &mut Text, now: &StatusView, layout: StatusLayout) {
+fn draw_actions(out: &mut Text, view: &StatusView, layout: StatusLayout) {
     let mut rows = vec![TableRow::new(Tone::Title, ["YOU CAN", ""])];
-    for action in now.actions.iter().filter(|action| layout.full || !is_watch(action)) {
+    for action in view.actions.iter().filter(|action| layout.full || !is_watch(action)) {
         rows.push(TableRow::new(Tone::Plain, [&format!("  {}", action.command), &action.effect]));
     }
-    if let Some(wait) = now.waits.iter().find(|wait| wait.who != Responsible::Automatic) {
+    if let Some(wait) = view.waits.iter().find(|wait| wait.who != Responsible::Automatic) {
         let command = format!("  grayfin help {}", wait.code);
         rows.push(TableRow::new(Tone::Plain, [&command, "explain this code"]));
     }
@@ -418,13 +439,16 @@ fn draw_notes(out: &mut Text, findings: &[Finding], width: usize) {
 }
 
 /// Draws the checks that do not pass, and counts the others.
-pub(crate) fn draw_blockers(out: &mut Text, all: &[Check], width: usize) {
-    let stands = |check: &&Check| !matches!(check.result, CheckResult::Pass);
-    let open: Vec<Check> = all.iter().filter(stands).cloned().collect();
-    if !open.is_empty() {
-        draw_checks(out, &open, width);
+pub(crate) fn draw_blockers(out: &mut Text, checks: &[Check], width: usize) {
+    let is_blocker = |check: &&Check| !matches!(check.result, CheckResult::Pass);
+    let blockers: Vec<Check> = checks.iter().filter(is_blocker).cloned().collect();
+    if !blockers.is_empty() {
+        draw_checks(out, &blockers, width);
     }
-    out.line(Tone::Plain, format!("{} of {} checks pass", all.len() - open.len(), all.len()));
+    out.line(
+        Tone::Plain,
+        format!("{} of {} checks pass", checks.len() - blockers.len(), checks.len()),
+    );
 }
 
 /// Draws the checks listed in an explanation.
@@ -432,7 +456,8 @@ pub(crate) fn draw_findings(out: &mut Text, findings: &[Finding], width: usize) 
     draw_blockers(out, &lists::describe_checks(findings), width);
 }
 
-/// Returns the coordinator's preflight result, or a fallback derived from an older coordinator's response.
+/// Returns the coordinator's preflight result, or a fallback derived from an older coordinator's
+/// response.
 pub(crate) fn preflight_result(answer: &PlanResponse) -> Preflight {
     answer.preflight.clone().unwrap_or_else(|| fallback_preflight(answer))
 }
@@ -449,7 +474,7 @@ pub(crate) const fn outcome_tone(outcome: PreflightOutcome) -> Tone {
 fn draw_checks(out: &mut Text, checks: &[Check], width: usize) {
     let mut rows = vec![TableRow::new(Tone::Title, ["CHECK", "RESULT", "WHAT WAS SEEN"])];
     for check in checks {
-        let (word, tone) = match check.result {
+        let (label, tone) = match check.result {
             CheckResult::Block => ("BLOCK", Tone::Bad),
             CheckResult::Wait => ("WAIT", Tone::Wait),
             CheckResult::Overridden => ("ignored", Tone::Wait),
@@ -457,8 +482,9 @@ fn draw_checks(out: &mut Text, checks: &[Check], width: usize) {
             CheckResult::Pass => ("pass", Tone::Plain),
             CheckResult::Other => ("?", Tone::Plain),
         };
+
         let code = check.code.map_or_else(String::new, |code| format!(" ({code})"));
-        let row = TableRow::new(tone, [&check.name, word, &format!("{}{code}", check.seen)]);
+        let row = TableRow::new(tone, [&check.name, label, &format!("{}{code}", check.seen)]);
         let who = check.who.filter(|_| !check.remedy.is_empty());
         rows.push(match who {
             // A command wrapped inside a column cannot be copied.

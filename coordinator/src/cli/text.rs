@@ -1,4 +1,5 @@
-//! Translated, wrapped text with a tone for each line. Colours never carry information that the text lacks.
+//! Translated, wrapped text with a tone for each line. Colours never carry information that the
+//! text lacks.
 
 mod screen;
 
@@ -18,7 +19,8 @@ const INDENT: usize = 4;
 /// Stands for the omitted part of a text.
 const GAP: &str = " […]";
 
-/// Headers of columns that hold only names, commands or operators' reasons, which are never translated.
+/// Headers of columns that hold only names, commands or operators' reasons, which are never
+/// translated.
 const NAMES: [&str; 11] =
     ["BY", "CHECK", "CLUSTER", "HOST", "ID", "LABELS", "NODE", "WAVE", "WHO", "WHY", "YOU CAN"];
 
@@ -58,7 +60,7 @@ pub(crate) struct TableRow {
     tone: Tone,
     pub(crate) cells: Vec<String>,
     /// The label and text of a paragraph below the row.
-    below: Option<(String, String)>,
+    note: Option<(String, String)>,
 }
 
 impl TableRow {
@@ -68,12 +70,12 @@ impl TableRow {
 
     /// Creates a row from any number of cells.
     pub(crate) fn from_cells(tone: Tone, cells: Vec<String>) -> Self {
-        Self { tone, cells, below: None }
+        Self { tone, cells, note: None }
     }
 
     /// Adds a labelled, full-width paragraph below the row.
     pub(crate) fn with_note(self, label: &str, text: &str) -> Self {
-        Self { below: Some((label.to_owned(), text.to_owned())), ..self }
+        Self { note: Some((label.to_owned(), text.to_owned())), ..self }
     }
 }
 
@@ -106,7 +108,8 @@ impl Text {
         self.paragraph_of_names(tone, label, &translate(text), width);
     }
 
-    /// Adds a translated text in at most `lines_max` lines. A longer one keeps its beginning and its end.
+    /// Adds a translated text in at most `lines_max` lines. A longer one keeps its beginning and
+    /// its end.
     pub(crate) fn abridged_paragraph(
         &mut self,
         tone: Tone,
@@ -124,6 +127,7 @@ impl Text {
             }
             lines.extend(tail);
         }
+
         for line in lines {
             self.push(tone, line);
         }
@@ -136,15 +140,17 @@ impl Text {
 
     /// Like `paragraph`, but the text consists of names and is not translated.
     pub(crate) fn paragraph_of_names(&mut self, tone: Tone, label: &str, text: &str, width: usize) {
-        let said = translate(label);
-        let is_closed = said.ends_with('：');
-        if said == label || is_closed && !label.ends_with("  ") {
-            return self.push_wrapped(tone, &said, text, width);
+        let translated = translate(label);
+        let has_wide_colon = translated.ends_with('：');
+        if translated == label || has_wide_colon && !label.ends_with("  ") {
+            return self.push_wrapped(tone, &translated, text, width);
         }
+
         // Texts that are aligned in English stay aligned in any language.
-        let said = said.trim_end();
-        let pad = label.width().saturating_sub(said.width()).max(usize::from(!is_closed));
-        self.push_wrapped(tone, &format!("{said}{:pad$}", ""), text, width);
+        let translated = translated.trim_end();
+        let pad =
+            label.width().saturating_sub(translated.width()).max(usize::from(!has_wide_colon));
+        self.push_wrapped(tone, &format!("{translated}{:pad$}", ""), text, width);
     }
 
     /// Like `paragraph`, but the label is a name and is not translated.
@@ -152,7 +158,8 @@ impl Text {
         self.push_wrapped(tone, &format!("{name}: "), &translate(text), width);
     }
 
-    /// Wraps a text after its label. A long text goes below a label that takes more than half of the width.
+    /// Wraps a text after its label. A long text goes below a label that takes more than half of
+    /// the width.
     fn push_wrapped(&mut self, tone: Tone, label: &str, text: &str, width: usize) {
         let indent = label.width();
         let is_narrow = indent > width / 2 && indent.saturating_add(text.width()) > width;
@@ -161,52 +168,68 @@ impl Text {
             self.push_wrapped(tone, &" ".repeat(INDENT), text, width);
             return;
         }
-        for (at, part) in wrap(text, width.saturating_sub(indent)).into_iter().enumerate() {
+
+        for (index, part) in wrap(text, width.saturating_sub(indent)).into_iter().enumerate() {
             let line =
-                if at == 0 { format!("{label}{part}") } else { format!("{:indent$}{part}", "") };
+                if index == 0 { format!("{label}{part}") } else { format!("{:indent$}{part}", "") };
             self.push(tone, line.trim_end());
         }
     }
 
-    /// Adds a table whose first row is the header. Column `flex` takes the remaining width. If that is too narrow, long
-    /// text goes below its row, and a table of short cells becomes a list. The last cell of a short row spans the
-    /// missing columns.
+    /// Adds a table whose first row is the header. Column `flex` takes the remaining width. If that
+    /// is too narrow, long text goes below its row, and a table of short cells becomes a list.
+    /// The last cell of a short row spans the missing columns.
     pub(crate) fn table(&mut self, rows: &[TableRow], flex: usize, width: usize) {
         let rows = &translate_rows(rows);
         let columns = rows.iter().map(|row| row.cells.len()).max().unwrap_or(0);
-        let runs_on =
-            |row: &TableRow, at: usize| row.cells.len() < columns && at + 1 == row.cells.len();
-        let cell = |row: &TableRow, at: usize| {
-            row.cells.get(at).filter(|_| !runs_on(row, at)).map_or(0, |cell| cell.width())
+        let is_spanning = |row: &TableRow, column: usize| {
+            row.cells.len() < columns && column + 1 == row.cells.len()
+        };
+        let cell_width = |row: &TableRow, column: usize| {
+            row.cells
+                .get(column)
+                .filter(|_| !is_spanning(row, column))
+                .map_or(0, |cell| cell.width())
         };
         let mut widths: Vec<usize> = (0..columns)
-            .map(|at| rows.iter().map(|row| cell(row, at)).max().unwrap_or(0))
+            .map(|column| rows.iter().map(|row| cell_width(row, column)).max().unwrap_or(0))
             .collect();
-        let others: usize =
-            widths.iter().enumerate().filter(|(at, _)| *at != flex).map(|(_, w)| w + 2).sum();
-        let wanted = widths.get(flex).copied().unwrap_or(0);
-        let room = width.saturating_sub(others).min(wanted);
+
+        let fixed_width: usize = widths
+            .iter()
+            .enumerate()
+            .filter(|(column, _)| *column != flex)
+            .map(|(_, w)| w + 2)
+            .sum();
+        let natural_width = widths.get(flex).copied().unwrap_or(0);
+        let flex_width = width.saturating_sub(fixed_width).min(natural_width);
+
         // A name is never wrapped.
-        let breaks = |cell: &String| cell.contains([' ', '，', '：', '；']);
-        let is_text = rows.iter().any(|row| row.cells.get(flex).is_some_and(breaks));
-        let beside = room >= if is_text { wanted.min(ROOM_MIN) } else { wanted };
-        let below = is_text && wanted > ROOM_MIN && others <= width.saturating_add(2);
-        if !beside && !below {
+        let can_wrap = |cell: &String| cell.contains([' ', '，', '：', '；']);
+        let is_text = rows.iter().any(|row| row.cells.get(flex).is_some_and(can_wrap));
+        let fits_beside =
+            flex_width >= if is_text { natural_width.min(ROOM_MIN) } else { natural_width };
+        let fits_below =
+            is_text && natural_width > ROOM_MIN && fixed_width <= width.saturating_add(2);
+        if !fits_beside && !fits_below {
             self.push_as_list(rows, width);
             return;
         }
-        if let Some(own) = widths.get_mut(flex) {
-            *own = if beside { room } else { 0 };
+
+        if let Some(column_width) = widths.get_mut(flex) {
+            *column_width = if fits_beside { flex_width } else { 0 };
         }
+
         for (number, row) in rows.iter().enumerate() {
             let text = row.cells.get(flex).map_or("", String::as_str);
-            let mut parts = if beside { wrap(text, room) } else { vec![String::new()] };
+            let mut parts = if fits_beside { wrap(text, flex_width) } else { vec![String::new()] };
             let first = if parts.is_empty() { String::new() } else { parts.remove(0) };
             self.push(row.tone, format_row(&row.cells, &widths, flex, &first));
             for part in parts {
                 self.push(row.tone, format_row(&[], &widths, flex, &part));
             }
-            if !beside && number > 0 {
+
+            if !fits_beside && number > 0 {
                 for part in
                     wrap(text, width.saturating_sub(4)).iter().filter(|part| !part.is_empty())
                 {
@@ -218,27 +241,31 @@ impl Text {
     }
 
     fn push_row_note(&mut self, row: &TableRow, width: usize) {
-        if let Some((label, text)) = &row.below {
+        if let Some((label, text)) = &row.note {
             self.paragraph(Tone::Plain, label, text, width);
         }
     }
 
-    /// Adds a table that is too wide as a list: each row's first cell, followed by the others, wrapped.
+    /// Adds a table that is too wide as a list: each row's first cell, followed by the others,
+    /// wrapped.
     fn push_as_list(&mut self, rows: &[TableRow], width: usize) {
-        let first = |row: &TableRow| row.cells.first().map_or(0, |cell| cell.trim_end().width());
-        let longest = rows.iter().map(first).max().unwrap_or(0);
+        let name_width =
+            |row: &TableRow| row.cells.first().map_or(0, |cell| cell.trim_end().width());
+        let longest = rows.iter().map(name_width).max().unwrap_or(0);
         // Longer names have lines of their own.
-        let beside = longest <= width / 3;
+        let fits_beside = longest <= width / 3;
+
         for row in rows {
             let Some((name, others)) = row.cells.split_first() else { continue };
             let name = name.trim_end();
             let others = join_cells(others, name.is_empty());
-            if beside {
+            if fits_beside {
                 let pad = longest + 2 - name.width();
                 self.push_wrapped(row.tone, &format!("{name}{:pad$}", ""), &others, width);
                 self.push_row_note(row, width);
                 continue;
             }
+
             if !name.is_empty() {
                 self.push(row.tone, name);
             }
@@ -259,7 +286,8 @@ impl Text {
         self.lines.len()
     }
 
-    /// Returns how many rows it takes in a live view. Only commands are not truncated there: the terminal wraps them.
+    /// Returns how many rows it takes in a live view. Only commands are not truncated there: the
+    /// terminal wraps them.
     pub(crate) fn terminal_rows(&self, columns: usize) -> usize {
         let rows = |line: &str| if has_command(line) { count_rows(line, columns) } else { 1 };
         self.lines.iter().map(|(_, line)| rows(line)).sum()
@@ -306,8 +334,8 @@ impl Text {
 }
 
 fn translate_rows(rows: &[TableRow]) -> Vec<TableRow> {
-    let head = rows.first().map(|head| head.cells.as_slice()).unwrap_or_default();
-    let is_name = |at: usize| head.get(at).is_some_and(|it| NAMES.contains(&it.as_str()));
+    let header = rows.first().map(|header| header.cells.as_slice()).unwrap_or_default();
+    let is_name = |column: usize| header.get(column).is_some_and(|it| NAMES.contains(&it.as_str()));
     let mut rows = rows.to_vec();
     for (number, row) in rows.iter_mut().enumerate() {
         for (_, cell) in row.cells.iter_mut().enumerate().filter(|it| number == 0 || !is_name(it.0))
@@ -318,24 +346,24 @@ fn translate_rows(rows: &[TableRow]) -> Vec<TableRow> {
     rows
 }
 
-/// Joins cells into one line. An empty cell between others becomes a dash, so that columns are not confused; a row that
-/// `continues` the previous one starts at its first non-empty cell.
+/// Joins cells into one line. An empty cell between others becomes a dash, so that columns are not
+/// confused; a row that `continues` the previous one starts at its first non-empty cell.
 fn join_cells(cells: &[String], continues: bool) -> String {
-    let is_full = |cell: &String| !cell.trim().is_empty();
-    let end = cells.iter().rposition(is_full).map_or(0, |last| last + 1);
-    let begin = if continues { cells.iter().position(is_full).unwrap_or(0) } else { 0 };
-    let shown = cells.get(begin..end).unwrap_or_default().iter();
-    let words: Vec<&str> =
-        shown.map(|cell| if is_full(cell) { cell.trim() } else { "-" }).collect();
-    words.join("; ")
+    let has_text = |cell: &String| !cell.trim().is_empty();
+    let end = cells.iter().rposition(has_text).map_or(0, |last| last + 1);
+    let begin = if continues { cells.iter().position(has_text).unwrap_or(0) } else { 0 };
+    let visible = cells.get(begin..end).unwrap_or_default().iter();
+    let parts: Vec<&str> =
+        visible.map(|cell| if has_text(cell) { cell.trim() } else { "-" }).collect();
+    parts.join("; ")
 }
 
 /// Pads cells to their widths, two columns apart, without trailing whitespace.
 fn format_row(cells: &[String], widths: &[usize], flex: usize, part: &str) -> String {
     let mut line = String::new();
-    for (at, width) in widths.iter().enumerate() {
-        let cell = if at == flex { part } else { cells.get(at).map_or("", String::as_str) };
-        if at == flex && *width == 0 {
+    for (column, width) in widths.iter().enumerate() {
+        let cell = if column == flex { part } else { cells.get(column).map_or("", String::as_str) };
+        if column == flex && *width == 0 {
             continue;
         }
         line.push_str(cell);
@@ -359,10 +387,10 @@ fn count_rows(line: &str, columns: usize) -> usize {
 
 /// Truncates a line to a display width; a Chinese character takes two columns.
 fn truncate_to_width(line: &str, columns: usize) -> String {
-    let mut taken = 0;
+    let mut used_width = 0;
     let fits = |letter: &char| {
-        taken += letter.width().unwrap_or(0);
-        taken <= columns
+        used_width += letter.width().unwrap_or(0);
+        used_width <= columns
     };
     line.chars().take_while(fits).collect()
 }

@@ -47,7 +47,8 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 /// A client that runs renews its turn within this time.
 const RENEWS_WITHIN: Duration = Duration::from_secs(5);
 
-/// The maximum backoff between requests for a turn: each one triggers a full inspection of the cluster.
+/// The maximum backoff between requests for a turn: each one triggers a full inspection of the
+/// cluster.
 const REQUEST_AGAIN_MAX: Duration = Duration::from_secs(30);
 
 /// How long to wait for an abandoned turn to end, or to be lent after all.
@@ -66,10 +67,12 @@ pub(crate) struct TurnArgs {
     /// Ignore a check, with a reason for the event log; may be repeated
     #[arg(long = "override", value_name = "CHECK=REASON")]
     overrides: Vec<Override>,
-    /// The command reboots the host, perhaps after its own exit: keep the turn until the host has rebooted
+    /// The command reboots the host, perhaps after its own exit: keep the turn until the host has
+    /// rebooted
     #[arg(long)]
     reboots: bool,
-    /// End a turn when nothing of its command runs any more; the host stays locked until the cluster is healthy
+    /// End a turn when nothing of its command runs any more; the host stays locked until the
+    /// cluster is healthy
     #[arg(long, conflicts_with_all = ["command", "wait", "overrides", "reboots"])]
     end: bool,
     /// With `--end`: also while its `grayfin turn` still runs
@@ -85,9 +88,9 @@ struct TurnContext<'a> {
     client: &'a Client,
     output: Output,
     turn: &'a MaintenanceTurn,
-    until: Instant,
+    deadline: Instant,
     /// The code of the last wait reason printed.
-    said: Option<Code>,
+    last_wait_code: Option<Code>,
     /// With `--reboots`, the host's boot ID just before the command began.
     boot_id: Option<String>,
 }
@@ -97,6 +100,7 @@ pub(crate) async fn run(client: &Client, args: &TurnArgs, output: Output) -> Res
     let Some((program, arguments)) = args.command.split_first() else {
         return end_turn(client, &args.host, args.force, output).await;
     };
+
     let tool = Path::new(program).file_name().unwrap_or(program).to_string_lossy().into_owned();
     let turn = MaintenanceTurn {
         host: args.host.clone(),
@@ -105,6 +109,7 @@ pub(crate) async fn run(client: &Client, args: &TurnArgs, output: Output) -> Res
         renews: true,
         reboots: args.reboots,
     };
+
     let hosts = show::fetch_hosts(client).await?;
     // Any of its clusters: the coordinators lock and check all that the host serves.
     let line = hosts.iter().find(|line| line.host == turn.host);
@@ -116,54 +121,63 @@ pub(crate) async fn run(client: &Client, args: &TurnArgs, output: Output) -> Res
         .hint("`grayfin hosts` lists them"));
     };
     print_command_location(&hosts, &turn, output);
+
     let request = PlanRequest {
         turn: Some(turn.clone()),
         overrides: args.overrides.iter().map(|it| (it.gate.clone(), it.reason.clone())).collect(),
         ..PlanRequest::new(cluster.clone(), "")
     };
     let mut signals = Signals::new().map_err(|e| Error::from_chain(Exit::Internal, &e))?;
-    let until = Instant::now() + Duration::from_millis(args.wait.ms);
-    let mut taking = TurnContext { client, output, turn: &turn, until, said: None, boot_id: None };
-    let Some(id) = taking.request_turn(&request, &mut signals).await? else {
+    let deadline = Instant::now() + Duration::from_millis(args.wait.ms);
+    let mut ctx =
+        TurnContext { client, output, turn: &turn, deadline, last_wait_code: None, boot_id: None };
+    let Some(id) = ctx.request_turn(&request, &mut signals).await? else {
         return Ok(Exit::Interrupted);
     };
+
     let lent = tokio::select! {
         biased;
         _ = signals.next() => Ok(false),
-        lent = taking.wait_until_lent(&id) => lent.map(|()| true),
+        lent = ctx.wait_until_lent(&id) => lent.map(|()| true),
     };
-    let not_run = match lent {
+    let result = match lent {
         Ok(true) => {
             output.print_note(&format!("{} has its turn, as rollout {id}.", turn.host));
             match Process::spawn(program, arguments) {
-                Ok(process) => return taking.supervise(&id, process, &mut signals).await,
+                Ok(process) => return ctx.supervise(&id, process, &mut signals).await,
                 Err(e) => Err(Error::usage(format!("run `{}`: {e}", program.to_string_lossy()))),
             }
         }
         Ok(false) => Ok(Exit::Interrupted),
         Err(error) => Err(error),
     };
+
     tokio::select! {
         released = release_turn(client, &id) => if let Err(error) = released {
             output::print_error(&error.hint(end_turn_hint(&turn.host)), output.json);
         },
         _ = signals.next() => {}
     }
-    not_run
+    result
 }
 
 /// Prints which machine runs the command. Users expect it to be the host that they named.
 fn print_command_location(hosts: &[HostLine], turn: &MaintenanceTurn, output: Output) {
     let MaintenanceTurn { host, tool, boot_id, .. } = turn;
-    let is_here = |line: &&HostLine| boot_id.is_some() && line.boot_id == *boot_id;
-    match hosts.iter().filter(is_here).collect::<Vec<_>>().as_slice() {
-        [here] if here.host == *host => {
+    let is_local = |line: &&HostLine| boot_id.is_some() && line.boot_id == *boot_id;
+    match hosts.iter().filter(is_local).collect::<Vec<_>>().as_slice() {
+        [local] if local.host == *host => {
             output.print_note(&format!("`{tool}` will run on this machine, which is {host}."));
         }
-        [HostLine { host: here, .. }] => Output { quiet: false, ..output }.print_note(&format!(
-            "WARNING: `{tool}` will run on THIS machine, which is {here}, NOT on {host}. Only {host} gets locked, so the command must not take {here} down. Use `ssh {host}` in it."
-        )),
-        _ => output.print_note(&format!("`{tool}` will run on THIS machine. {host} only gets locked.")),
+        [HostLine { host: local_host, .. }] => {
+            Output { quiet: false, ..output }.print_note(&format!(
+                "WARNING: `{tool}` will run on THIS machine, which is {local_host}, NOT on \
+                 {host}. Only {host} gets locked, so the command must not take {local_host} down. \
+                 Use `ssh {host}` in it."
+            ));
+        }
+        _ => output
+            .print_note(&format!("`{tool}` will run on THIS machine. {host} only gets locked.")),
     }
 }
 
@@ -173,13 +187,15 @@ fn end_turn_hint(host: &HostId) -> String {
 
 /// Retries a call on transient errors until the deadline.
 async fn retry_until<T>(
-    until: Instant,
+    deadline: Instant,
     call: impl AsyncFn() -> Result<T, Error>,
 ) -> Result<T, Error> {
     loop {
         match call().await {
-            Err(error) if error.is_transient() && Instant::now() < until => sleep(ASK_AGAIN).await,
-            done => return done,
+            Err(error) if error.is_transient() && Instant::now() < deadline => {
+                sleep(ASK_AGAIN).await;
+            }
+            result => return result,
         }
     }
 }
@@ -191,13 +207,14 @@ impl TurnContext<'_> {
         request: &PlanRequest,
         signals: &mut Signals,
     ) -> Result<Option<RolloutId>, Error> {
-        let (mut backoff, mut request_id) =
-            (Backoff::starting_at(Duration::from_secs(1)), new_request_id());
+        let mut backoff = Backoff::starting_at(Duration::from_secs(1));
+        let mut request_id = new_request_id();
         loop {
-            // A signal is handled only after the response, so that a turn that has begun is withdrawn immediately.
-            let sent =
+            // A signal is handled only after the response, so that a turn that has begun is
+            // withdrawn immediately.
+            let result =
                 plan::send_start(self.client, request, request_id.clone(), String::new()).await;
-            let error = match sent {
+            let error = match result {
                 // Retry with the same ID: only the response may have been lost.
                 Err(error) if error.is_transient() => {
                     self.print_unreachable(&error);
@@ -205,22 +222,23 @@ impl TurnContext<'_> {
                 }
                 Err(error) => return Err(error),
                 Ok(started) => {
-                    let answer: PlanResponse =
+                    let response: PlanResponse =
                         super::names::read_document("PlanAnswer", started.answer.as_ref())?;
                     if let Ok(id) = started.rollout.parse() {
-                        print_memory(&answer, &self.turn.host, self.output);
-                        return self.check_support(id, &answer).await.map(Some);
+                        print_memory(&response, &self.turn.host, self.output);
+                        return self.check_support(id, &response).await.map(Some);
                     }
                     request_id = new_request_id();
-                    self.handle_refusal(request, &answer)?
+                    self.handle_refusal(request, &response)?
                 }
             };
-            let left = self.until.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+
+            let remaining = self.deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 return Err(Error { exit: Exit::Waiting, ..error });
             }
             tokio::select! {
-                () = sleep(backoff.advance(REQUEST_AGAIN_MAX).min(left)) => {}
+                () = sleep(backoff.advance(REQUEST_AGAIN_MAX).min(remaining)) => {}
                 _ = signals.next() => return Ok(None),
             }
         }
@@ -230,18 +248,18 @@ impl TurnContext<'_> {
     fn handle_refusal(
         &mut self,
         request: &PlanRequest,
-        answer: &PlanResponse,
+        response: &PlanResponse,
     ) -> Result<Error, Error> {
-        let against = gates::failures(&answer.findings);
-        let error = plan::not_started_error(request, &answer.findings);
-        if against.iter().any(|why| why.code == Code::UnknownVersion) {
+        let failures = gates::failures(&response.findings);
+        let error = plan::not_started_error(request, &response.findings);
+        if failures.iter().any(|why| why.code == Code::UnknownVersion) {
             return Err(Error::refused(Code::BadRequest, "the coordinators know no turns")
                 .hint("upgrade them"));
         }
-        if against.iter().any(|why| why.code == Code::BadRequest) {
+        if failures.iter().any(|why| why.code == Code::BadRequest) {
             return Err(error);
         }
-        self.print_wait_reason(&against);
+        self.print_wait_reason(&failures);
         Ok(error)
     }
 
@@ -249,9 +267,9 @@ impl TurnContext<'_> {
     async fn check_support(
         &self,
         id: RolloutId,
-        answer: &PlanResponse,
+        response: &PlanResponse,
     ) -> Result<RolloutId, Error> {
-        if can_keep_turn(answer, self.turn) {
+        if can_keep_turn(response, self.turn) {
             return Ok(id);
         }
         let message = "the command was not run: the coordinators are too old to keep its turn";
@@ -262,14 +280,15 @@ impl TurnContext<'_> {
         })
     }
 
-    /// Waits until the host is lent and the cluster can still spare it: its agent's report may have arrived late.
+    /// Waits until the host is lent and the cluster can still spare it: its agent's report may have
+    /// arrived late.
     async fn wait_until_lent(&mut self, id: &RolloutId) -> Result<(), Error> {
         loop {
             let error = match self.poll_blockers(id).await {
                 Ok(None) => return Ok(()),
-                Ok(Some(against)) => {
-                    self.print_wait_reason(&against);
-                    Error::from_reasons("the turn has not come in time", &against)
+                Ok(Some(blockers)) => {
+                    self.print_wait_reason(&blockers);
+                    Error::from_reasons("the turn has not come in time", &blockers)
                 }
                 Err(error) if error.is_transient() => {
                     self.print_unreachable(&error);
@@ -277,7 +296,8 @@ impl TurnContext<'_> {
                 }
                 Err(error) => return Err(error),
             };
-            if Instant::now() >= self.until {
+
+            if Instant::now() >= self.deadline {
                 return Err(Error { exit: Exit::Waiting, ..error });
             }
             sleep(ASK_AGAIN).await;
@@ -301,6 +321,7 @@ impl TurnContext<'_> {
         if !is_lent(&status) {
             return Ok(Some(status.waiting));
         }
+
         if self.turn.reboots {
             // Not earlier: a reboot while the turn was awaited proves nothing.
             let mut hosts = show::fetch_hosts(self.client).await?.into_iter();
@@ -309,10 +330,11 @@ impl TurnContext<'_> {
                 return Ok(Some(status.waiting));
             }
         }
-        let now = show::fetch_explanation(self.client, Some(id)).await?;
-        let against = gates::failures(&now.gates);
-        let taken = now.waiting.iter().any(|why| why.code == Code::TurnTaken);
-        Ok(Some(against).filter(|against| !against.is_empty() || !taken))
+
+        let explanation = show::fetch_explanation(self.client, Some(id)).await?;
+        let failures = gates::failures(&explanation.gates);
+        let is_taken = explanation.waiting.iter().any(|why| why.code == Code::TurnTaken);
+        Ok(Some(failures).filter(|failures| !failures.is_empty() || !is_taken))
     }
 
     async fn renew(&self, id: &RolloutId) -> Result<RolloutStatus, Error> {
@@ -330,46 +352,47 @@ impl TurnContext<'_> {
     ) -> Result<Exit, Error> {
         // The command owns the terminal from here on.
         self.client.silence_retries();
-        let lost = Cell::new(false);
-        let ended = tokio::select! {
-            ended = process.wait(signals) => ended,
-            never = self.monitor_turn(id, &lost) => match never {},
+        let is_lost = Cell::new(false);
+        let result = tokio::select! {
+            result = process.wait(signals) => result,
+            never = self.monitor_turn(id, &is_lost) => match never {},
         };
-        let (exit, code) = ended.map_err(|e| {
+        let (exit, code) = result.map_err(|e| {
             Error::from_chain(Exit::Internal, &e).hint(end_turn_hint(&self.turn.host))
         })?;
+
         // A caller that checks only the exit code must not mistake these cases for success.
-        let failed = Exit::OfCommand(code.max(1));
-        if !exit.proves_completion() && !lost.get() {
-            return Err(Error { exit: failed, ..self.in_doubt_error(exit) });
+        let failure_exit = Exit::OfCommand(code.max(1));
+        if !exit.proves_completion() && !is_lost.get() {
+            return Err(Error { exit: failure_exit, ..self.in_doubt_error(exit) });
         }
         if exit.proves_completion() {
             tokio::select! {
-                () = self.finish_turn(id, &lost, code) => {}
+                () = self.finish_turn(id, &is_lost, code) => {}
                 _ = signals.next() => self.output.print_note(&end_turn_hint(&self.turn.host)),
             }
         }
-        Ok(if lost.get() { failed } else { Exit::OfCommand(code) })
+        Ok(if is_lost.get() { failure_exit } else { Exit::OfCommand(code) })
     }
 
-    async fn monitor_turn(&self, id: &RolloutId, lost: &Cell<bool>) -> Infallible {
+    async fn monitor_turn(&self, id: &RolloutId, is_lost: &Cell<bool>) -> Infallible {
         loop {
             // Unreachable coordinators change nothing: the host stays lent.
-            drop(self.check_held(id, lost).await);
+            drop(self.check_held(id, is_lost).await);
             sleep(WATCH_INTERVAL).await;
         }
     }
 
-    /// Reports once if the turn no longer protects the command. The command keeps running: killing it half-way may do
-    /// more harm.
-    async fn check_held(&self, id: &RolloutId, lost: &Cell<bool>) -> Result<(), Error> {
-        let held = match self.renew(id).await {
+    /// Reports once if the turn no longer protects the command. The command keeps running: killing
+    /// it half-way may do more harm.
+    async fn check_held(&self, id: &RolloutId, is_lost: &Cell<bool>) -> Result<(), Error> {
+        let is_held = match self.renew(id).await {
             Ok(status) => status.stale || is_lent(&status) && !status.state.is_final(),
             // The coordinators' state was restored from before the turn.
             Err(error) if error.code == Some(Code::NoSuchObject) => false,
             Err(error) => return Err(error),
         };
-        if !held && !lost.replace(true) {
+        if !is_held && !is_lost.replace(true) {
             let MaintenanceTurn { host, tool, .. } = self.turn;
             let message = format!("`{tool}` has LOST the turn of {host}: another host may go down");
             let error = Error::refused(Code::TurnLost, message)
@@ -379,28 +402,33 @@ impl TurnContext<'_> {
         Ok(())
     }
 
-    async fn finish_turn(&self, id: &RolloutId, lost: &Cell<bool>, code: u8) {
-        let until = Instant::now() + GIVE_BACK_MAX;
-        let checked = match self.check_held(id, lost).await {
+    async fn finish_turn(&self, id: &RolloutId, is_lost: &Cell<bool>, code: u8) {
+        let deadline = Instant::now() + GIVE_BACK_MAX;
+        let check_result = match self.check_held(id, is_lost).await {
             Err(error) if error.is_transient() => {
                 self.output.print_note(
                     "The command has ended. Waiting for the coordinators, to give the turn back.",
                 );
-                retry_until(until, async || self.check_held(id, lost).await).await
+                retry_until(deadline, async || self.check_held(id, is_lost).await).await
             }
-            checked => checked,
+            result => result,
         };
-        let released = match checked {
+
+        let release_result = match check_result {
             Ok(()) => {
-                retry_until(until, async || self.report_exit(id, lost.get(), code).await).await
+                retry_until(deadline, async || self.report_exit(id, is_lost.get(), code).await)
+                    .await
             }
             Err(error) => Err(error),
         };
-        match released {
-            Ok(()) if self.boot_id.is_some() && !lost.get() => {
+
+        match release_result {
+            Ok(()) if self.boot_id.is_some() && !is_lost.get() => {
                 let host = &self.turn.host;
                 self.output.print_note(&format!(
-                    "The turn of {host} ends when it has rebooted and the cluster is healthy: `grayfin rollout watch {id}`. If no reboot comes: `grayfin turn {host} --end`."
+                    "The turn of {host} ends when it has rebooted and the cluster is healthy: \
+                     `grayfin rollout watch {id}`. If no reboot comes: `grayfin turn {host} \
+                     --end`."
                 ));
             }
             Ok(()) => self.output.print_note(&ending_message(&self.turn.host, id)),
@@ -437,15 +465,15 @@ impl TurnContext<'_> {
             }
         };
         let message = format!("the turn of {host} stays taken: the command's work may continue");
-        let end = format!("grayfin turn {host} --end");
-        Error::refused(Code::TurnInDoubt, message)
-            .cause(cause)
-            .hint(format!("when nothing of that command runs any more, on any machine: `{end}`"))
+        let end_command = format!("grayfin turn {host} --end");
+        Error::refused(Code::TurnInDoubt, message).cause(cause).hint(format!(
+            "when nothing of that command runs any more, on any machine: `{end_command}`"
+        ))
     }
 
-    fn print_wait_reason(&mut self, against: &[Reason]) {
-        if let Some(wait) = describe_waits(against).first() {
-            let is_new = self.said != Some(wait.code);
+    fn print_wait_reason(&mut self, blockers: &[Reason]) {
+        if let Some(wait) = describe_waits(blockers).first() {
+            let is_new = self.last_wait_code != Some(wait.code);
             self.print_once(wait.code, &wait.text);
             if is_new && wait.who != Responsible::Automatic && !wait.remedy.is_empty() {
                 self.output.print_note(&format!("hint: {}", wait.remedy));
@@ -458,7 +486,7 @@ impl TurnContext<'_> {
     }
 
     fn print_once(&mut self, code: Code, text: &str) {
-        if self.said.replace(code) != Some(code) {
+        if self.last_wait_code.replace(code) != Some(code) {
             self.output.print_note(&format!("Waiting: {text} ({code})"));
         }
     }
@@ -471,16 +499,16 @@ fn is_lent(status: &RolloutStatus) -> bool {
 /// Tells whether the host was given back.
 fn has_had_turn(status: &RolloutStatus) -> bool {
     status.hosts.iter().any(|run| {
-        let joins = HostPhase::Working { step: Step::Join };
-        [joins, HostPhase::Recovering, HostPhase::Done].contains(&run.phase)
+        let join_phase = HostPhase::Working { step: Step::Join };
+        [join_phase, HostPhase::Recovering, HostPhase::Done].contains(&run.phase)
             || matches!(run.sequence, Some(SequenceState::Up | SequenceState::Failed { .. }))
     })
 }
 
-/// Returns a lent host, or withdraws the request if it is not lent yet. A turn that has halted after its command
-/// resumes.
+/// Returns a lent host, or withdraws the request if it is not lent yet. A turn that has halted
+/// after its command resumes.
 async fn release_turn(client: &Client, id: &RolloutId) -> Result<(), Error> {
-    let until = Instant::now() + GIVE_UP_MAX;
+    let deadline = Instant::now() + GIVE_UP_MAX;
     loop {
         let status = show::fetch_rollout(client, Some(id)).await?;
         if is_lent(&status) || status.state == RolloutState::Halted && has_had_turn(&status) {
@@ -489,10 +517,11 @@ async fn release_turn(client: &Client, id: &RolloutId) -> Result<(), Error> {
         if !status.stale && (status.state.is_final() || has_had_turn(&status)) {
             return Ok(());
         }
+
         if !status.stale && status.state != RolloutState::Aborting {
             send_action(client, id, ControlAction::Abort).await?;
         }
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return Err(Error::from_reasons("the turn is not over yet", &status.waiting));
         }
         sleep(ASK_AGAIN).await;
@@ -519,39 +548,44 @@ fn ending_message(host: &HostId, id: &RolloutId) -> String {
     format!("The turn of {host} ends when the cluster is healthy: `grayfin rollout watch {id}`.")
 }
 
-/// Whether a turn's client renews it from now on. One that has just exited has a recent renewal too.
+/// Whether a turn's client renews it from now on. One that has just exited has a recent renewal
+/// too.
 async fn is_renewed(
     client: &Client,
     id: &RolloutId,
     mut silent_ms: Option<u64>,
 ) -> Result<bool, Error> {
-    let (began, mut waited) = (Instant::now(), Duration::ZERO);
-    while let Some(silent) = silent_ms.map(Duration::from_millis).filter(|it| *it < RENEWS_WITHIN) {
-        if silent < waited {
+    let started_at = Instant::now();
+    let mut waited = Duration::ZERO;
+    while let Some(silence) = silent_ms.map(Duration::from_millis).filter(|it| *it < RENEWS_WITHIN)
+    {
+        if silence < waited {
             return Ok(true);
         }
         sleep(ASK_AGAIN).await;
         // Before the request, so that a slow response is not taken for a renewal.
-        waited = began.elapsed();
+        waited = started_at.elapsed();
         // Its own status would count as a renewal of an older client.
-        let all = show::fetch_rollouts(client).await?;
-        silent_ms = all.iter().find(|it| it.id == *id).and_then(|it| it.silent_ms);
+        let rollouts = show::fetch_rollouts(client).await?;
+        silent_ms = rollouts.iter().find(|it| it.id == *id).and_then(|it| it.silent_ms);
     }
     Ok(false)
 }
 
-/// Warns of what a restart of the host's nodes loses. Grayfin cannot know whether the command restarts them.
-fn print_memory(answer: &PlanResponse, host: &HostId, output: Output) {
-    let planned = answer.plan.as_ref().and_then(|plan| plan.host(host));
-    let lost = planned.iter().flat_map(|it| &it.memory).filter(|it| !it.provided_for);
-    let names: Vec<String> = lost.map(MemoryObject::loss_name).collect();
+/// Warns of what a restart of the host's nodes loses. Grayfin cannot know whether the command
+/// restarts them.
+fn print_memory(response: &PlanResponse, host: &HostId, output: Output) {
+    let host_plan = response.plan.as_ref().and_then(|plan| plan.host(host));
+    let lost_objects = host_plan.iter().flat_map(|it| &it.memory).filter(|it| !it.provided_for);
+    let names: Vec<String> = lost_objects.map(MemoryObject::loss_name).collect();
     if !names.is_empty() {
         let names = names.join(", ");
         output.print_warning(&format!(
             "a restart of the nodes on {host} loses what is only in memory: {names}"
         ));
     }
-    let graphs = answer.findings.iter().filter(|it| it.gate == gates::Gate::StreamGraphs.name());
+
+    let graphs = response.findings.iter().filter(|it| it.gate == gates::Gate::StreamGraphs.name());
     graphs.filter_map(|it| it.note.as_deref()).for_each(|note| output.print_warning(note));
 }
 
@@ -566,32 +600,37 @@ async fn end_turn(
         status.turn.as_ref().is_some_and(|turn| turn.host == *host)
             && (!status.state.is_final() || is_lent(status))
     };
-    let mut open: Vec<RolloutStatus> = show::fetch_rollouts(client).await?;
-    open.retain(is_open);
+    let mut open_turns: Vec<RolloutStatus> = show::fetch_rollouts(client).await?;
+    open_turns.retain(is_open);
+
     // A turn that is lent under a broken lock takes precedence over one queued behind it.
-    let first = open.into_iter().max_by_key(|it| (is_lent(it), it.started_ms));
-    let Some(RolloutStatus { id, state, by, silent_ms, .. }) = first else {
+    let current = open_turns.into_iter().max_by_key(|it| (is_lent(it), it.started_ms));
+    let Some(RolloutStatus { id, state, by, silent_ms, .. }) = current else {
         let hosts = show::fetch_hosts(client).await?;
         let line = hosts.iter().find(|line| line.host == *host);
-        if let Some((what, remedy)) = line.and_then(show::forgotten_turn) {
-            return Err(Error::refused(Code::LockOpen, what).hint(remedy));
+        if let Some((message, remedy)) = line.and_then(show::forgotten_turn) {
+            return Err(Error::refused(Code::LockOpen, message).hint(remedy));
         }
         return Err(Error::refused(Code::NoSuchObject, format!("nobody has the turn of `{host}`"))
             .hint("`grayfin lock show` says which hosts are locked"));
     };
+
     if !force && is_renewed(client, &id, silent_ms).await? {
         let message =
             format!("the turn of {host} was not ended: the `grayfin turn` of {by} still runs");
         return Err(Error::refused(Code::TurnTaken, message).hint(format!(
-            "ask {by}. To end it all the same, although another host may then go down: `grayfin turn {host} --end --force`"
+            "ask {by}. To end it all the same, although another host may then go down: `grayfin \
+             turn {host} --end --force`"
         )));
     }
+
     release_turn(client, &id).await?;
     // A paused turn would keep the cluster busy after its end.
     if state == RolloutState::Paused && show::fetch_rollout(client, Some(&id)).await?.state == state
     {
         send_action(client, &id, ControlAction::Resume).await?;
     }
+
     output.print_json_or_text(&json!({ "id": id, "host": host }), || {
         ending_message(host, &id) + "\n"
     })?;

@@ -1,5 +1,5 @@
-//! `rollout watch`: a live view on a terminal; elsewhere a log. It reads every event exactly once and in order, across
-//! coordinator failovers, until the final one.
+//! `rollout watch`: a live view on a terminal; elsewhere a log. It reads every event exactly once
+//! and in order, across coordinator failovers, until the final one.
 
 pub(super) mod short_log;
 
@@ -49,7 +49,9 @@ const LINE_AGE: Duration = Duration::from_mins(1);
 const REMINDER_RETRY: Duration = Duration::from_secs(3);
 
 /// The warning shown when no coordinator responds.
-pub(super) const SILENCE: &str = "No coordinator answers. A host that is being upgraded comes up automatically; no other host is stopped. `grayfin coordinators` says how to start one.";
+pub(super) const SILENCE: &str = "No coordinator answers. A host that is being upgraded comes up \
+                                  automatically; no other host is stopped. `grayfin coordinators` \
+                                  says how to start one.";
 
 /// The timeout for a status query between events, which matter more.
 const NEWS_MAX: Duration = Duration::from_secs(2);
@@ -73,17 +75,18 @@ pub(crate) async fn run(
     if output.terminal && !output.json && !output.quiet && from.is_none() {
         return run_live(client, &id, output).await;
     }
+
     let until_halt = until_halt || (output.terminal && !output.json);
-    let shown = EventFormat::new(output, from.is_none());
+    let format = EventFormat::new(output, from.is_none());
     let mut reader = EventReader {
         client,
         id: id.clone(),
-        next: from.unwrap_or(1).max(1),
-        alone_since: None,
-        learned: false,
+        next_seq: from.unwrap_or(1).max(1),
+        unreachable_since: None,
+        knows_coordinators: false,
         until_halt,
         state: None,
-        shown,
+        format,
     };
     let state = tokio::select! {
         state = reader.read() => state?,
@@ -92,6 +95,7 @@ pub(crate) async fn run(
             return Ok(Exit::Interrupted);
         }
     };
+
     if !output.json
         && let Ok(Ok(status)) = timeout(OPEN_MAX, show::fetch_rollout(client, Some(&id))).await
     {
@@ -127,33 +131,34 @@ pub(super) async fn wait_for_interrupt() {
 
 /// The message after CTRL-C: the rollout is unaffected.
 fn detach_message(id: &RolloutId, state: Option<RolloutState>) -> String {
-    let stays = match state {
+    let outcome = match state {
         Some(RolloutState::Paused) => "stays paused",
         Some(RolloutState::Halted) => "stays halted",
         Some(_) | None => "continues",
     };
     format!(
-        "You only closed the view: rollout {id} {stays}. `grayfin rollout watch {id}` shows it again."
+        "You only closed the view: rollout {id} {outcome}. `grayfin rollout watch {id}` shows it \
+         again."
     )
 }
 
 /// Whether a rollout is halted with no work still in progress.
 fn is_halted(status: &RolloutStatus) -> bool {
-    let standing = status.situation.as_ref().map(|now| now.standing);
-    status.state == RolloutState::Halted && standing.is_none_or(|it| it == RolloutHealth::Halted)
+    let health = status.situation.as_ref().map(|situation| situation.standing);
+    status.state == RolloutState::Halted && health.is_none_or(|it| it == RolloutHealth::Halted)
 }
 
 /// Streams a rollout's events, and resumes at another coordinator after a failover.
 struct EventReader<'a> {
     client: &'a Client,
     id: RolloutId,
-    next: u64,
-    alone_since: Option<Instant>,
-    learned: bool,
+    next_seq: u64,
+    unreachable_since: Option<Instant>,
+    knows_coordinators: bool,
     until_halt: bool,
     /// The state from the last state event; `None` until one is read.
     state: Option<RolloutState>,
-    shown: EventFormat,
+    format: EventFormat,
 }
 
 impl EventReader<'_> {
@@ -162,7 +167,7 @@ impl EventReader<'_> {
             for address in self.client.candidates() {
                 match self.open(&address).await? {
                     Ok(stream) => {
-                        self.alone_since = None;
+                        self.unreachable_since = None;
                         self.discover_coordinators(&address).await;
                         if let Some(state) = self.follow(stream).await? {
                             return Ok(state);
@@ -177,21 +182,22 @@ impl EventReader<'_> {
 
     /// Discovers the other coordinators, once: the current one may fail a moment later.
     async fn discover_coordinators(&mut self, address: &str) {
-        if self.learned {
+        if self.knows_coordinators {
             return;
         }
         let Ok(mut operator) = self.client.operator_at(address) else { return };
-        if let Ok(Ok(answer)) = timeout(OPEN_MAX, operator.coordinators(Empty {})).await {
-            self.learned = true;
-            let all = answer.into_inner().coordinators;
-            self.client.learn_addresses(all.into_iter().map(|coordinator| coordinator.address));
+        if let Ok(Ok(response)) = timeout(OPEN_MAX, operator.coordinators(Empty {})).await {
+            self.knows_coordinators = true;
+            let coordinators = response.into_inner().coordinators;
+            self.client
+                .learn_addresses(coordinators.into_iter().map(|coordinator| coordinator.address));
         }
     }
 
     /// Opens a stream. The inner error may be specific to this coordinator.
     async fn open(&self, address: &str) -> Result<Result<Streaming<Document>, String>, Error> {
         let mut operator = self.client.operator_at(address)?;
-        let request = WatchRequest { rollout: self.id.to_string(), from: self.next };
+        let request = WatchRequest { rollout: self.id.to_string(), from: self.next_seq };
         match timeout(OPEN_MAX, operator.watch(request)).await {
             Err(_) => Ok(Err("no answer in time".to_owned())),
             Ok(Ok(stream)) => Ok(Ok(stream.into_inner())),
@@ -199,17 +205,18 @@ impl EventReader<'_> {
                 Some(code @ (Code::BadRequest | Code::NotAllowed)) => {
                     Err(Error::refused(code, status.message()))
                 }
-                // A coordinator that has just restarted may not know the rollout yet; the leader decides.
+                // A coordinator that has just restarted may not know the rollout yet; the leader
+                // decides.
                 Some(Code::NoSuchObject) => {
                     self.try_fetch_status().await?;
                     Ok(Err("does not know this rollout yet".to_owned()))
                 }
                 Some(_) | None => {
-                    // Waiting does not fix a wrong address or certificate. A regular query returns the error with its
-                    // remedy.
-                    let lasts = ConnectError::find_in_chain(&status)
+                    // Waiting does not fix a wrong address or certificate. A regular query returns
+                    // the error with its remedy.
+                    let is_permanent = ConnectError::find_in_chain(&status)
                         .is_some_and(ConnectError::is_permanent);
-                    if lasts && !self.learned {
+                    if is_permanent && !self.knows_coordinators {
                         show::fetch_rollout(self.client, Some(&self.id)).await?;
                     }
                     Ok(Err(status_chain(&status)))
@@ -225,34 +232,37 @@ impl EventReader<'_> {
     ) -> Result<Option<RolloutState>, Error> {
         let mut tick = interval(Duration::from_secs(1));
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             let message = tokio::select! {
                 // An event that has arrived may end a wait that seems due.
                 biased;
                 message = stream.message() => message,
                 _ = tick.tick() => {
-                    self.shown.print_due_waits()?;
+                    self.format.print_due_waits()?;
                     if self.poll_status().await? {
                         return Ok(Some(RolloutState::Halted));
                     }
                     continue;
                 }
             };
+
             let document = match message {
                 Ok(Some(document)) => document,
                 Ok(None) => return self.check_finished().await,
                 Err(_) => return Ok(None),
             };
             let event: Event = super::names::read_document("Event", Some(&document))?;
-            if event.seq.0 < self.next {
+            if event.seq.0 < self.next_seq {
                 continue;
             }
-            if event.seq.0 > self.next {
+            if event.seq.0 > self.next_seq {
                 // A gap in the sequence: drop this stream, and resume from `next` on a new one.
                 return Ok(None);
             }
-            self.next = event.seq.next().0;
-            self.shown.print_event(&event)?;
+
+            self.next_seq = event.seq.next().0;
+            self.format.print_event(&event)?;
             if let EventBody::State { state } = &event.body {
                 self.state = Some(*state);
                 if state.is_final() {
@@ -262,33 +272,35 @@ impl EventReader<'_> {
         }
     }
 
-    /// Periodically prints what the rollout still waits for. Returns whether it is halted and that ends the watch. A
-    /// failed query is retried later.
+    /// Periodically prints what the rollout still waits for. Returns whether it is halted and that
+    /// ends the watch. A failed query is retried later.
     async fn poll_status(&mut self) -> Result<bool, Error> {
         // A watcher that starts mid-stream has not seen an earlier halt event.
-        let ends = self.until_halt && matches!(self.state, None | Some(RolloutState::Halted));
-        if !ends && !self.shown.is_reminder_due() {
+        let checks_halt =
+            self.until_halt && matches!(self.state, None | Some(RolloutState::Halted));
+        if !checks_halt && !self.format.is_reminder_due() {
             return Ok(false);
         }
-        let asked = timeout(NEWS_MAX, show::fetch_rollout(self.client, Some(&self.id))).await;
+
+        let result = timeout(NEWS_MAX, show::fetch_rollout(self.client, Some(&self.id))).await;
         // A status that is ahead of the events shown so far would mislead.
-        let status = asked.ok().and_then(Result::ok);
-        let status = status.filter(|status| status.last_seq.next().0 == self.next);
-        if ends && status.as_ref().is_some_and(|it| is_halted(it) && !it.stale) {
+        let status = result.ok().and_then(Result::ok);
+        let status = status.filter(|status| status.last_seq.next().0 == self.next_seq);
+        if checks_halt && status.as_ref().is_some_and(|it| is_halted(it) && !it.stale) {
             return Ok(true);
         }
-        if self.shown.is_reminder_due() {
-            self.shown.print_reminder(status.as_ref())?;
+        if self.format.is_reminder_due() {
+            self.format.print_reminder(status.as_ref())?;
         }
         Ok(false)
     }
 
-    /// Handles a stream that ended without a final event: either `--from` is beyond that event, or the coordinator
-    /// stopped.
+    /// Handles a stream that ended without a final event: either `--from` is beyond that event, or
+    /// the coordinator stopped.
     async fn check_finished(&self) -> Result<Option<RolloutState>, Error> {
         let status = self.try_fetch_status().await?;
-        let over = status.filter(|it| it.state.is_final() && it.last_seq.0 < self.next);
-        Ok(over.map(|status| status.state))
+        let final_status = status.filter(|it| it.state.is_final() && it.last_seq.0 < self.next_seq);
+        Ok(final_status.map(|status| status.state))
     }
 
     /// Fetches the rollout's status. `None` on a transient error, such as during a leader election.
@@ -301,10 +313,10 @@ impl EventReader<'_> {
     }
 
     fn warn_unreachable(&mut self, address: &str, why: &str) {
-        let since = *self.alone_since.get_or_insert_with(Instant::now);
+        let since = *self.unreachable_since.get_or_insert_with(Instant::now);
         if since.elapsed() >= TELL_AFTER {
-            self.alone_since = Some(Instant::now());
-            self.shown.output.print_note(&format!("{SILENCE} {}", prefix_address(address, why)));
+            self.unreachable_since = Some(Instant::now());
+            self.format.output.print_note(&format!("{SILENCE} {}", prefix_address(address, why)));
         }
     }
 }
@@ -319,7 +331,8 @@ struct EventFormat {
     canary: String,
     /// `None` if every event is printed.
     short_log: Option<ShortLog>,
-    /// The time of the newest event, and when it arrived. This machine's wall clock may differ from the coordinator's.
+    /// The time of the newest event, and when it arrived. This machine's wall clock may differ
+    /// from the coordinator's.
     newest: (u64, Instant),
 }
 
@@ -345,8 +358,8 @@ impl EventFormat {
 
     fn print_due_waits(&mut self) -> Result<(), Error> {
         let Some(log) = &mut self.short_log else { return Ok(()) };
-        let (at_ms, arrived) = self.newest;
-        let lines = log.due_lines(at_ms.saturating_add(millis(arrived.elapsed())));
+        let (at_ms, arrived_at) = self.newest;
+        let lines = log.due_lines(at_ms.saturating_add(millis(arrived_at.elapsed())));
         self.print_lines(&lines)
     }
 
@@ -356,6 +369,7 @@ impl EventFormat {
             let lines = log.push(event);
             return self.print_lines(&lines);
         }
+
         if matches!(event.body, EventBody::Waiting { .. }) {
             self.reminder_at = Instant::now() + LINE_AGE;
         }
@@ -365,12 +379,13 @@ impl EventFormat {
         if self.output.quiet && !is_major(&event.body) {
             return Ok(());
         }
+
         if let EventBody::Canary { canary } = &event.body {
-            let said = describe_canary(canary);
-            if said == self.canary {
+            let text = describe_canary(canary);
+            if text == self.canary {
                 return Ok(());
             }
-            self.canary = said;
+            self.canary = text;
         }
         self.output.print_result(&format!("{}\n", event_line(event, &self.zone)))
     }
@@ -384,16 +399,16 @@ impl EventFormat {
     fn print_reminder(&mut self, status: Option<&RolloutStatus>) -> Result<(), Error> {
         self.reminder_at = Instant::now() + status.map_or(REMINDER_RETRY, |_| LINE_AGE);
         let Some(status) = status else { return Ok(()) };
-        let now = status_view::from_status(status);
+        let view = status_view::from_status(status);
         match &mut self.short_log {
-            Some(log) => log.on_reminder(now.at_ms),
-            None if now.waits.is_empty() || status.stale => return Ok(()),
+            Some(log) => log.on_reminder(view.at_ms),
+            None if view.waits.is_empty() || status.stale => return Ok(()),
             None => {}
         }
         if status.stale {
             self.output.print_note(status_view::STALE);
         }
-        self.output.print_result(&format!("{}\n", reminder_line(status, &now, &self.zone)))
+        self.output.print_result(&format!("{}\n", reminder_line(status, &view, &self.zone)))
     }
 }
 
@@ -411,7 +426,8 @@ pub(crate) trait WatchTarget {
     /// Its display name.
     const NAME: &'static str;
 
-    /// Draws it for a terminal of this size; `silent` is the age of the response. The final view is not truncated.
+    /// Draws it for a terminal of this size; `silent` is the age of the response. The final view is
+    /// not truncated.
     fn draw(&self, size: TerminalSize, silent: Duration) -> Text;
 
     /// The exit code, if there is nothing more to watch.
@@ -423,54 +439,58 @@ pub(crate) trait WatchTarget {
 
 /// Shows a rollout until it ends or halts.
 async fn run_live(client: &Client, id: &RolloutId, output: Output) -> Result<Exit, Error> {
-    let ask = async || {
+    let fetch = async || {
         let status = show::fetch_rollout(client, Some(id)).await;
         client.silence_retries();
         status
     };
-    poll_and_draw(ask, output).await
+    poll_and_draw(fetch, output).await
 }
 
 /// Polls, and draws each response over the previous one.
 pub(crate) async fn poll_and_draw<S: WatchTarget>(
-    ask: impl AsyncFn() -> Result<S, Error>,
+    fetch: impl AsyncFn() -> Result<S, Error>,
     output: Output,
 ) -> Result<Exit, Error> {
-    let mut leaves = pin!(wait_for_interrupt());
+    let mut interrupt = pin!(wait_for_interrupt());
     let first = tokio::select! {
-        first = ask() => first?,
-        () = &mut leaves => return Ok(Exit::Interrupted),
+        first = fetch() => first?,
+        () = &mut interrupt => return Ok(Exit::Interrupted),
     };
-    let (mut seen, mut heard) = (first, Instant::now());
+
+    let mut target = first;
+    let mut fetched_at = Instant::now();
     let mut screen = Screen::default();
     loop {
         let size = Screen::size();
-        let text = draw_with_footer(&seen, size, heard.elapsed());
-        if let Some(exit) = seen.exit_code() {
+        let text = draw_with_footer(&target, size, fetched_at.elapsed());
+        if let Some(exit) = target.exit_code() {
             output.print_raw(&screen.render_final(&text, size, output.colour))?;
             return Ok(exit);
         }
         output.print_raw(&screen.render_frame(&text, size, output.colour))?;
-        let mut answer = pin!(async {
+
+        let mut next_poll = pin!(async {
             sleep(NEXT_DRAWING).await;
-            ask().await
+            fetch().await
         });
-        let answer = loop {
+        let result = loop {
             tokio::select! {
-                answer = &mut answer => break answer,
-                () = &mut leaves => {
-                    output.print_note(&format!("\n{}", seen.detach_message()));
+                next_poll = &mut next_poll => break next_poll,
+                () = &mut interrupt => {
+                    output.print_note(&format!("\n{}", target.detach_message()));
                     return Ok(Exit::Interrupted);
                 }
                 () = sleep(NEXT_DRAWING * 2) => {
                     let size = Screen::size();
-                    let text = draw_with_footer(&seen, size, heard.elapsed());
+                    let text = draw_with_footer(&target, size, fetched_at.elapsed());
                     output.print_raw(&screen.render_frame(&text, size, output.colour))?;
                 }
             }
         };
-        match answer {
-            Ok(answer) => (seen, heard) = (answer, Instant::now()),
+
+        match result {
+            Ok(latest) => (target, fetched_at) = (latest, Instant::now()),
             // Retry: an unreachable coordinator does not end the view.
             Err(error) if error.is_transient() => {}
             Err(error) => return Err(error),
@@ -479,47 +499,50 @@ pub(crate) async fn poll_and_draw<S: WatchTarget>(
 }
 
 /// Draws the target with the live view's footer.
-fn draw_with_footer<S: WatchTarget>(seen: &S, size: TerminalSize, silent: Duration) -> Text {
-    if seen.exit_code().is_some() {
+fn draw_with_footer<S: WatchTarget>(target: &S, size: TerminalSize, age: Duration) -> Text {
+    if target.exit_code().is_some() {
         // The prompt comes below.
-        return seen
+        return target
             .draw(TerminalSize { rows: size.rows.saturating_sub(1), ..size }, Duration::ZERO);
     }
-    let mut foot = Text::default();
-    if silent >= SILENT {
-        foot.paragraph(Tone::Wait, "", SILENCE, size.columns.saturating_sub(1).min(WIDTH));
+
+    let mut footer = Text::default();
+    if age >= SILENT {
+        footer.paragraph(Tone::Wait, "", SILENCE, size.columns.saturating_sub(1).min(WIDTH));
     }
-    foot.line(Tone::Faint, format!("CTRL-C ends this view, not the {}.", S::NAME));
+    footer.line(Tone::Faint, format!("CTRL-C ends this view, not the {}.", S::NAME));
+
     // Reserve one line for the cursor, and one between body and footer.
-    let rows = size.rows.saturating_sub(foot.height() + 2);
-    let mut text = seen.draw(TerminalSize { rows, ..size }, silent);
+    let rows = size.rows.saturating_sub(footer.height() + 2);
+    let mut text = target.draw(TerminalSize { rows, ..size }, age);
     text.truncate(rows, size.columns);
     text.blank_line();
-    text.append(foot);
+    text.append(footer);
     text
 }
 
 impl WatchTarget for RolloutStatus {
     const NAME: &'static str = "rollout";
 
-    fn draw(&self, size: TerminalSize, silent: Duration) -> Text {
+    fn draw(&self, size: TerminalSize, age: Duration) -> Text {
         let width = size.columns.saturating_sub(1);
         let layout =
-            StatusLayout { width, hosts_max: usize::MAX, later_ms: millis(silent), full: false };
-        let whole = draw_rollout(self, layout);
-        if whole.terminal_rows(size.columns) <= size.rows {
-            return whole;
+            StatusLayout { width, hosts_max: usize::MAX, later_ms: millis(age), full: false };
+        let full_view = draw_rollout(self, layout);
+        if full_view.terminal_rows(size.columns) <= size.rows {
+            return full_view;
         }
-        let ends = self.exit_code().is_some();
-        let least = if ends { HOSTS_AT_END } else { 1 };
+
+        let is_final = self.exit_code().is_some();
+        let hosts_min = if is_final { HOSTS_AT_END } else { 1 };
         // A host may take several lines.
-        let mut fewer = (least..size.rows)
+        let mut shorter_views = (hosts_min..size.rows)
             .rev()
             .map(|hosts_max| draw_rollout(self, StatusLayout { hosts_max, ..layout }));
-        let fits = fewer.find(|text| text.terminal_rows(size.columns) <= size.rows);
-        fits.unwrap_or_else(|| {
-            let mut text = draw_rollout(self, StatusLayout { hosts_max: least, ..layout });
-            if !ends {
+        let fitting_view = shorter_views.find(|text| text.terminal_rows(size.columns) <= size.rows);
+        fitting_view.unwrap_or_else(|| {
+            let mut text = draw_rollout(self, StatusLayout { hosts_max: hosts_min, ..layout });
+            if !is_final {
                 text.truncate(size.rows.saturating_sub(1), size.columns);
                 text.line(Tone::Wait, format!("… `grayfin explain {}` says more", self.id));
             }
@@ -529,8 +552,8 @@ impl WatchTarget for RolloutStatus {
 
     fn exit_code(&self) -> Option<Exit> {
         // A follower may not know yet that the rollout was resumed.
-        let over = self.state.is_final() || is_halted(self) && !self.stale;
-        over.then(|| exit_code_for(self.state))
+        let is_over = self.state.is_final() || is_halted(self) && !self.stale;
+        is_over.then(|| exit_code_for(self.state))
     }
 
     fn detach_message(&self) -> String {
@@ -556,27 +579,29 @@ pub(crate) fn short_line(line: &Line, zone: &TimeZone) -> String {
 }
 
 /// Formats what a rollout still does or waits for, or why it is still halted.
-pub(crate) fn reminder_line(status: &RolloutStatus, now: &StatusView, zone: &TimeZone) -> String {
-    if now.waits.is_empty() {
-        let host = now.hosts.iter().find(|it| it.group == HostGroup::InProgress);
+pub(crate) fn reminder_line(status: &RolloutStatus, view: &StatusView, zone: &TimeZone) -> String {
+    if view.waits.is_empty() {
+        let host = view.hosts.iter().find(|it| it.group == HostGroup::InProgress);
         let step = host.map(|it| format!("{}: {}", it.host, it.step));
-        return unnumbered_line(now.at_ms, step.as_ref().unwrap_or(&now.now), zone);
+        return unnumbered_line(view.at_ms, step.as_ref().unwrap_or(&view.now), zone);
     }
-    let is_halted = now.standing == RolloutHealth::Halted;
+
+    let is_halted = view.standing == RolloutHealth::Halted;
     let since_ms = status.waiting_since_ms;
-    let long = since_ms.map(|since_ms| format_duration(now.at_ms.saturating_sub(since_ms)));
-    let stands = match (is_halted, long) {
-        (true, Some(long)) => format!("halted for {long}"),
+    let duration = since_ms.map(|since_ms| format_duration(view.at_ms.saturating_sub(since_ms)));
+    let label = match (is_halted, duration) {
+        (true, Some(duration)) => format!("halted for {duration}"),
         (true, None) => "still halted".to_owned(),
-        (false, Some(long)) => format!("has waited for {long}"),
+        (false, Some(duration)) => format!("has waited for {duration}"),
         (false, None) => "still waits".to_owned(),
     };
+
     let help = if is_halted {
         format!("; `grayfin explain {}` says what you can do", status.id)
     } else {
         String::new()
     };
-    unnumbered_line(now.at_ms, &format!("{stands}: {}{help}", join_waits(&now.waits)), zone)
+    unnumbered_line(view.at_ms, &format!("{label}: {}{help}", join_waits(&view.waits)), zone)
 }
 
 /// Whether an event is shown with `--quiet`.

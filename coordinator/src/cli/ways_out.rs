@@ -5,13 +5,8 @@ use grayfin_types::ways_out::{WayOut, WayStep, WaysOut};
 use crate::cli::text::{Text, Tone};
 
 /// Draws the four goals, and the other ways below them. `draw_way` adds the lines under a title.
-fn draw_goals(
-    out: &mut Text,
-    found: &WaysOut,
-    width: usize,
-    draw_way: impl Fn(&mut Text, &WayOut),
-) {
-    for item in found.menu() {
+fn draw_goals(out: &mut Text, ways: &WaysOut, width: usize, draw_way: impl Fn(&mut Text, &WayOut)) {
+    for item in ways.menu() {
         let tone = match item.way {
             Ok(_) if item.is_recommended => Tone::Title,
             Ok(_) => Tone::Plain,
@@ -25,31 +20,33 @@ fn draw_goals(
         );
         item.way.into_iter().for_each(|way| draw_way(out, way));
     }
-    for way in found.other_ways() {
+
+    for way in ways.other_ways() {
         out.paragraph(Tone::Plain, "Or: ", &way.title, width);
         draw_way(out, way);
     }
-    found.notes.iter().for_each(|note| out.paragraph(Tone::Faint, "", note, width));
+    ways.notes.iter().for_each(|note| out.paragraph(Tone::Faint, "", note, width));
 }
 
 /// Draws whether the database serves after a failure, and whether that can wait.
-pub(super) fn draw_impact(out: &mut Text, found: &WaysOut, width: usize) {
-    let lines = [&found.serves, &found.urgency].into_iter();
-    for line in lines.filter(|it| found.is_repair() && !it.is_empty()) {
+pub(super) fn draw_impact(out: &mut Text, ways: &WaysOut, width: usize) {
+    let lines = [&ways.serves, &ways.urgency].into_iter();
+    for line in lines.filter(|it| ways.is_repair() && !it.is_empty()) {
         out.paragraph(Tone::Plain, "", line, width);
     }
 }
 
 /// Draws what `rollout repair` asks about.
-pub(super) fn draw_menu(found: &WaysOut, width: usize) -> Text {
+pub(super) fn draw_menu(ways: &WaysOut, width: usize) -> Text {
     let mut out = Text::default();
-    found.failures.iter().for_each(|failure| out.paragraph(Tone::Bad, "", failure, width));
-    draw_impact(&mut out, found, width);
-    if !found.progress.is_empty() {
-        out.paragraph(Tone::Plain, "", &found.progress, width);
+    ways.failures.iter().for_each(|failure| out.paragraph(Tone::Bad, "", failure, width));
+    draw_impact(&mut out, ways, width);
+    if !ways.progress.is_empty() {
+        out.paragraph(Tone::Plain, "", &ways.progress, width);
     }
+
     out.blank_line();
-    draw_goals(&mut out, found, width, |out, way| {
+    draw_goals(&mut out, ways, width, |out, way| {
         out.paragraph_of_names(Tone::Faint, "   ", &format!("--way {}", way.kind.name()), width);
         let package = way
             .steps
@@ -63,13 +60,14 @@ pub(super) fn draw_menu(found: &WaysOut, width: usize) -> Text {
 }
 
 /// Draws the ways with their commands, below something else.
-pub(super) fn append(out: &mut Text, found: &WaysOut, width: usize) {
+pub(super) fn append(out: &mut Text, ways: &WaysOut, width: usize) {
     out.blank_line();
-    if !found.progress.is_empty() {
-        out.paragraph(Tone::Plain, "", &found.progress, width);
+    if !ways.progress.is_empty() {
+        out.paragraph(Tone::Plain, "", &ways.progress, width);
     }
-    out.paragraph(Tone::Title, "", &found.heading(), width);
-    draw_goals(out, found, width, |out, way| {
+    out.paragraph(Tone::Title, "", &ways.heading(), width);
+
+    draw_goals(out, ways, width, |out, way| {
         for command in &way.commands {
             out.paragraph_of_names(Tone::Faint, "   ", &format!("`{command}`"), width);
         }
@@ -78,7 +76,8 @@ pub(super) fn append(out: &mut Text, found: &WaysOut, width: usize) {
             out.paragraph(Tone::Plain, "   ", &why.remedy, width);
         }
     });
-    if let Some(note) = found.unchecked_note() {
+
+    if let Some(note) = ways.unchecked_note() {
         out.paragraph(Tone::Plain, "", note, width);
     }
 }

@@ -51,10 +51,10 @@ pub(crate) async fn report(
 ) -> Result<Exit, Error> {
     let id = show::fetch_rollout(client, id).await?.id;
     let language = language.map(Language::code).unwrap_or_default().to_owned();
-    let language_option = PageWish { path: format!("/report/{id}"), for_operator: false, language };
+    let request = PageWish { path: format!("/report/{id}"), for_operator: false, language };
     let call = async |channel| {
         let mut pages = WebClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
-        pages.draw(language_option.clone()).await.map_err(explain_missing_pages)
+        pages.draw(request.clone()).await.map_err(explain_missing_pages)
     };
     let page: Page = client.fetch_document("Page", DRAW_MAX, call).await?;
     if page.is_missing {
@@ -63,8 +63,10 @@ pub(crate) async fn report(
             format!("rollout `{id}` was just forgotten"),
         ));
     }
-    let written = tokio::fs::write(file, page.to_standalone_html()).await;
-    written.map_err(|e| Error::usage(format!("write `{}`: {e}", file.display())))?;
+
+    let result = tokio::fs::write(file, page.to_standalone_html()).await;
+    result.map_err(|e| Error::usage(format!("write `{}`: {e}", file.display())))?;
+
     let text = || format!("The report of {} is in {}.\n", page.title, file.display());
     let document = json!({ "id": id, "file": file.to_string_lossy(), "summary": page.summary });
     output.print_json_or_text(&document, text)?;

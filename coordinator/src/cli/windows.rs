@@ -32,8 +32,8 @@ use crate::fleet::review::{self, Change, Review};
 pub(crate) enum FreezeCommand {
     /// Forbid upgrades for some time, also in maintenance windows
     Add {
-        /// When it begins: `now`, `2026-12-24`, `2026-12-24T18:00`, with `+08:00` behind it in another zone than
-        /// this machine's
+        /// When it begins: `now`, `2026-12-24`, `2026-12-24T18:00`, with `+08:00` behind it in
+        /// another zone than this machine's
         #[arg(long, value_name = "TIME", default_value = "now", value_parser = TimeArg::parse_start)]
         from: TimeArg,
         /// When it ends; a day counts whole
@@ -91,33 +91,37 @@ pub(super) async fn apply(
     output: Output,
 ) -> Result<Exit, Error> {
     let file = &args.file;
-    let (settings, of_file) =
+    let (settings, file_warnings) =
         crate::fleet::file::read(file).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
     let request = build_apply_request(file, &settings)?;
     let overview = fetch_overview(client).await?;
     crate::fleet::file::check_new_calendars(file, &settings, &overview.settings)
         .map_err(|e| Error::from_chain(Exit::Usage, &e))?;
-    let mut found = review::review(&settings, &overview);
-    found.warnings.splice(..0, of_file);
+
+    let mut review = review::review(&settings, &overview);
+    review.warnings.splice(..0, file_warnings);
     if args.dry_run {
-        output.print_view(&found, |width| draw_changes(&found.changes, width))?;
-        found.warnings.iter().for_each(|text| output.print_warning(text));
+        output.print_view(&review, |width| draw_changes(&review.changes, width))?;
+        review.warnings.iter().for_each(|text| output.print_warning(text));
         return Ok(Exit::Done);
     }
+
     let (removals, others): (Vec<_>, Vec<_>) =
-        found.changes.iter().partition(|it| it.removes_protection);
+        review.changes.iter().partition(|it| it.removes_protection);
     others.iter().for_each(|change| output.print_note(&change.text));
-    let warnings = removals.iter().map(|it| &it.text).chain(&found.warnings);
+    let warnings = removals.iter().map(|it| &it.text).chain(&review.warnings);
     warnings.for_each(|text| output.print_warning(text));
     let must_ask = !removals.is_empty() && !args.yes && output.is_interactive();
     if must_ask && !output.confirm("This removes protection. Apply it?")? {
         return Err(Error { exit: Exit::Refused, ..Error::usage("nothing was changed") });
     }
-    let answer = client
+
+    let response = client
         .call(CONTROL_MAX, async |channel| fleet_client(channel).apply(request.clone()).await)
         .await?;
-    ensure_accepted(answer, format!("`{}` was refused", file.display()))?;
-    if found != Review::default() {
+    ensure_accepted(response, format!("`{}` was refused", file.display()))?;
+
+    if review != Review::default() {
         output.print_note("");
     }
     show(client, output).await
@@ -130,12 +134,12 @@ fn draw_changes(changes: &[Change], width: usize) -> Text {
             if change.removes_protection { (Tone::Bad, "! ") } else { (Tone::Plain, "  ") };
         out.paragraph(tone, mark, &change.text, width);
     }
-    let end = if changes.is_empty() {
+    let footer = if changes.is_empty() {
         "The file changes nothing."
     } else {
         "This was a dry run: nothing was changed."
     };
-    out.line(Tone::Plain, end);
+    out.line(Tone::Plain, footer);
     out
 }
 
@@ -147,20 +151,22 @@ fn build_apply_request(file: &Path, settings: &FleetConfig) -> Result<FleetSetti
     if size <= REQUEST_MAX {
         return Ok(request);
     }
+
     let [size, max] = [size, REQUEST_MAX].map(|size| format_bytes(size as u64));
     let text = format!(
         "the settings in `{}` are too large: they take {size}, and {max} are allowed",
         file.display()
     );
     Err(Error::usage(text).hint(
-        "drop past trading days from calendars, share one calendar, and select clusters by their labels",
+        "drop past trading days from calendars, share one calendar, and select clusters by their \
+         labels",
     ))
 }
 
 /// `fleet show`.
 pub(super) async fn show(client: &Client, output: Output) -> Result<Exit, Error> {
-    let shown = fetch_overview(client).await?;
-    output.print_view(&shown, |width| draw_overview(&shown, &TimeZone::system(), width))?;
+    let overview = fetch_overview(client).await?;
+    output.print_view(&overview, |width| draw_overview(&overview, &TimeZone::system(), width))?;
     Ok(Exit::Done)
 }
 
@@ -176,13 +182,13 @@ pub(super) async fn fetch_overview(client: &Client) -> Result<FleetOverview, Err
 /// Runs a `freeze` subcommand.
 pub(crate) async fn freeze(
     client: &Client,
-    verb: &FreezeCommand,
+    command: &FreezeCommand,
     output: Output,
 ) -> Result<Exit, Error> {
-    match verb {
+    match command {
         FreezeCommand::List => {
-            let shown = fetch_overview(client).await?;
-            output.print_view(&shown.freezes, |width| draw_freeze_list(&shown, width))?;
+            let overview = fetch_overview(client).await?;
+            output.print_view(&overview.freezes, |width| draw_freeze_list(&overview, width))?;
         }
         FreezeCommand::Add { from, until, reason, select } => {
             let request = FreezeWish {
@@ -194,12 +200,15 @@ pub(crate) async fn freeze(
                 select: select.to_string(),
             };
             change_freeze(client, request, "the freeze").await?;
+
             // The list shows the new freeze's number, and all other freezes in force.
-            let shown = fetch_overview(client).await?;
-            output.print_view(&shown.freezes, |width| draw_freeze_list(&shown, width))?;
-            let labels = shown.clusters.iter().filter(|it| it.hosts > 0).map(|it| &it.labels);
-            let added = shown.freezes.iter().max_by_key(|freeze| freeze.id);
-            if let Some(text) = added.and_then(|freeze| review::unmatched_freeze(freeze, labels)) {
+            let overview = fetch_overview(client).await?;
+            output.print_view(&overview.freezes, |width| draw_freeze_list(&overview, width))?;
+            let labels = overview.clusters.iter().filter(|it| it.hosts > 0).map(|it| &it.labels);
+            let new_freeze = overview.freezes.iter().max_by_key(|freeze| freeze.id);
+            if let Some(text) =
+                new_freeze.and_then(|freeze| review::unmatched_freeze(freeze, labels))
+            {
                 output.print_warning(&text);
             }
         }
@@ -218,37 +227,39 @@ pub(crate) async fn freeze(
     Ok(Exit::Done)
 }
 
-fn draw_freeze_list(shown: &FleetOverview, width: usize) -> Text {
+fn draw_freeze_list(overview: &FleetOverview, width: usize) -> Text {
     let mut text = Text::default();
-    draw_freezes(&mut text, &shown.freezes, shown.at_ms, &TimeZone::system(), width);
+    draw_freezes(&mut text, &overview.freezes, overview.at_ms, &TimeZone::system(), width);
     text
 }
 
-async fn change_freeze(client: &Client, request: FreezeWish, what: &str) -> Result<(), Error> {
-    let answer = client
+async fn change_freeze(client: &Client, request: FreezeWish, subject: &str) -> Result<(), Error> {
+    let response = client
         .call(CONTROL_MAX, async |channel| {
             fleet_client(channel).change_freeze(request.clone()).await
         })
         .await?;
-    ensure_accepted(answer, format!("{what} was refused"))
+    ensure_accepted(response, format!("{subject} was refused"))
 }
 
 /// Runs a `window` subcommand.
 pub(crate) async fn window(
     client: &Client,
-    verb: &WindowCommand,
+    command: &WindowCommand,
     output: Output,
 ) -> Result<Exit, Error> {
-    let WindowCommand::Next { cluster } = verb;
-    let shown = fetch_overview(client).await?;
-    let wanted = |line: &&ClusterLine| cluster.as_ref().is_none_or(|name| *name == line.cluster);
-    let lines: Vec<&ClusterLine> = shown.clusters.iter().filter(wanted).collect();
+    let WindowCommand::Next { cluster } = command;
+    let overview = fetch_overview(client).await?;
+    let is_selected =
+        |line: &&ClusterLine| cluster.as_ref().is_none_or(|name| *name == line.cluster);
+    let lines: Vec<&ClusterLine> = overview.clusters.iter().filter(is_selected).collect();
     if let (Some(cluster), []) = (cluster, lines.as_slice()) {
         return Err(Error::refused(Code::NoSuchObject, format!("there is no cluster {cluster}"))
             .hint("`grayfin fleet show` lists the clusters"));
     }
+
     output.print_view(&lines, |width| {
-        draw_window_view(&lines, shown.at_ms, &TimeZone::system(), width)
+        draw_window_view(&lines, overview.at_ms, &TimeZone::system(), width)
     })?;
     Ok(Exit::Done)
 }
@@ -287,13 +298,13 @@ impl TimeArg {
         let Some(time) = input::parse_clock_time(text) else {
             return Self::parse_in_zone(text, false, zone);
         };
-        let on =
+        let time_on =
             |day: jiff::civil::Date| Self::parse_in_zone(&format!("{day}T{time}"), false, zone);
-        let today = on(now.date())?;
+        let today = time_on(now.date())?;
         if i128::from(today.ms) > i128::from(now.timestamp().as_millisecond()) {
             return Ok(today);
         }
-        on(now.date().tomorrow().map_err(|error| error.to_string())?)
+        time_on(now.date().tomorrow().map_err(|error| error.to_string())?)
     }
 
     /// Parses an end time; a bare date includes that whole day.
@@ -302,38 +313,40 @@ impl TimeArg {
     }
 
     fn parse_in_zone(text: &str, whole_day: bool, zone: &TimeZone) -> Result<Self, String> {
-        let at = match input::parse_moment(text, &Timestamp::now().to_zoned(zone.clone()))? {
+        let timestamp = match input::parse_moment(text, &Timestamp::now().to_zoned(zone.clone()))? {
             Moment::At(at) => Ok(at),
             Moment::Day(day) => {
                 let day = if whole_day { day.tomorrow() } else { Ok(day) };
                 day.and_then(|day| day.to_zoned(zone.clone())).map(|at| at.timestamp())
             }
         };
-        let ms = at.ok().and_then(|at| u64::try_from(at.as_millisecond()).ok());
+        let ms = timestamp.ok().and_then(|at| u64::try_from(at.as_millisecond()).ok());
         ms.map(|ms| Self { ms })
             .ok_or_else(|| format!("`{text}` is too far in the past or the future"))
     }
 }
 
 /// Draws the declared settings and their current effect.
-pub(crate) fn draw_overview(shown: &FleetOverview, zone: &TimeZone, width: usize) -> Text {
+pub(crate) fn draw_overview(overview: &FleetOverview, zone: &TimeZone, width: usize) -> Text {
     let mut out = Text::default();
-    match shown.applied_ms {
+    match overview.applied_ms {
         Some(at_ms) => {
             out.line(
                 Tone::Plain,
-                format!("applied by {}, {}", shown.applied_by, format_day_time(at_ms, zone)),
+                format!("applied by {}, {}", overview.applied_by, format_day_time(at_ms, zone)),
             );
             out.line(Tone::Faint, zone_note(at_ms, zone));
         }
         None => {
-            let text = "Nothing was declared yet: hosts may be taken down at any time. `grayfin fleet apply FILE` declares labels, windows and strategies.";
+            let text = "Nothing was declared yet: hosts may be taken down at any time. `grayfin \
+                        fleet apply FILE` declares labels, windows and strategies.";
             out.paragraph(Tone::Plain, "", text, width);
         }
     }
+
     out.blank_line();
     let mut rows = vec![TableRow::new(Tone::Title, ["CLUSTER", "HOSTS", "LABELS", "WINDOW"])];
-    for line in &shown.clusters {
+    for line in &overview.clusters {
         let hosts = if line.hosts == 0 {
             // The name may be misspelt, which would leave its partner unprotected.
             "none yet".to_owned()
@@ -344,26 +357,29 @@ pub(crate) fn draw_overview(shown: &FleetOverview, zone: &TimeZone, width: usize
         };
         let labels: Vec<String> =
             line.labels.iter().map(|(label, value)| format!("{label}={value}")).collect();
-        let there = line.hosts > 0 && line.connected == line.hosts;
-        let tone = if there { Tone::Plain } else { Tone::Wait };
-        let now = describe_window(line, shown.at_ms, zone);
-        rows.push(TableRow::new(tone, [line.cluster.as_str(), &hosts, &labels.join(","), &now]));
+        let is_connected = line.hosts > 0 && line.connected == line.hosts;
+        let tone = if is_connected { Tone::Plain } else { Tone::Wait };
+        let window = describe_window(line, overview.at_ms, zone);
+        rows.push(TableRow::new(tone, [line.cluster.as_str(), &hosts, &labels.join(","), &window]));
     }
     out.table(&rows, 3, width);
-    for (cluster, declared) in &shown.settings.clusters {
+
+    for (cluster, settings) in &overview.settings.clusters {
         // The relation is symmetric, so each pair is listed once.
-        let partners: Vec<_> = declared.never_with.range::<ClusterId, _>(cluster..).collect();
+        let partners: Vec<_> = settings.never_with.range::<ClusterId, _>(cluster..).collect();
         if !partners.is_empty() {
             let label = format!("{cluster} is never upgraded together with: ");
             out.paragraph_of_names(Tone::Plain, &label, &format_names(&partners), width);
         }
     }
-    for (name, strategy) in &shown.settings.strategies {
+
+    for (name, strategy) in &overview.settings.strategies {
         out.blank_line();
         out.line(Tone::Title, format!("strategy {name}"));
         draw_waves(&mut out, strategy, width);
     }
-    for (name, calendar) in &shown.settings.calendars {
+
+    for (name, calendar) in &overview.settings.calendars {
         let days = &calendar.trading_days;
         if let (Some(first), Some(last)) = (days.first(), days.last()) {
             out.blank_line();
@@ -371,16 +387,17 @@ pub(crate) fn draw_overview(shown: &FleetOverview, zone: &TimeZone, width: usize
             out.paragraph(Tone::Plain, &format!("calendar {name}: "), &text, width);
         }
     }
-    if !shown.freezes.is_empty() {
+
+    if !overview.freezes.is_empty() {
         out.blank_line();
-        draw_freezes(&mut out, &shown.freezes, shown.at_ms, zone, width);
+        draw_freezes(&mut out, &overview.freezes, overview.at_ms, zone, width);
     }
     out
 }
 
 fn draw_waves(out: &mut Text, strategy: &Strategy, width: usize) {
-    let head = ["WAVE", "CLUSTERS", "AT ONCE", "MAY FAIL", "THEN WATCHED", "APPROVAL"];
-    let mut rows = vec![TableRow::new(Tone::Title, head)];
+    let header = ["WAVE", "CLUSTERS", "AT ONCE", "MAY FAIL", "THEN WATCHED", "APPROVAL"];
+    let mut rows = vec![TableRow::new(Tone::Title, header)];
     for wave in &strategy.waves {
         let approval = if wave.approval { "needed" } else { "" };
         let soak = if wave.soak_ms == 0 { String::new() } else { format_duration(wave.soak_ms) };
@@ -399,16 +416,16 @@ fn draw_waves(out: &mut Text, strategy: &Strategy, width: usize) {
 
 /// Describes which clusters a wave selects.
 fn describe_selection(wave: &Wave) -> String {
-    let named: Vec<_> = wave.clusters.iter().collect();
-    let which = match (wave.select.is_empty(), named.is_empty()) {
+    let clusters: Vec<_> = wave.clusters.iter().collect();
+    let selection = match (wave.select.is_empty(), clusters.is_empty()) {
         (true, true) => "all that are left".to_owned(),
-        (true, false) => format_names(&named),
+        (true, false) => format_names(&clusters),
         (false, true) => wave.select.to_string(),
-        (false, false) => format!("{}, and {}", wave.select, format_names(&named)),
+        (false, false) => format!("{}, and {}", wave.select, format_names(&clusters)),
     };
     match wave.take {
-        Some(take) => format!("{take} of {which}"),
-        None => which,
+        Some(take) => format!("{take} of {selection}"),
+        None => selection,
     }
 }
 
@@ -424,8 +441,9 @@ pub(crate) fn draw_freezes(
         out.line(Tone::Plain, "There is no freeze.");
         return;
     }
-    let head = ["FREEZE", "FROM", "UNTIL", "CLUSTERS", "BY", "WHY"];
-    let mut rows = vec![TableRow::new(Tone::Title, head)];
+
+    let header = ["FREEZE", "FROM", "UNTIL", "CLUSTERS", "BY", "WHY"];
+    let mut rows = vec![TableRow::new(Tone::Title, header)];
     for freeze in freezes {
         let clusters =
             if freeze.select.is_empty() { "all".to_owned() } else { freeze.select.to_string() };
@@ -466,6 +484,7 @@ pub(crate) fn draw_windows(
             );
         }
     }
+
     out.table(&rows, 1, width);
     out.line(Tone::Faint, zone_note(now_ms, zone));
     out
@@ -476,8 +495,8 @@ fn describe_window(line: &ClusterLine, now_ms: u64, zone: &TimeZone) -> String {
     match line.window.next.first() {
         _ if !line.window.open => line.window.text.clone(),
         Some(span) if span.until_ms < u64::MAX => {
-            let left = format_duration(span.until_ms.saturating_sub(now_ms));
-            format!("open until {}, {left} more", format_day_time(span.until_ms, zone))
+            let remaining = format_duration(span.until_ms.saturating_sub(now_ms));
+            format!("open until {}, {remaining} more", format_day_time(span.until_ms, zone))
         }
         Some(_) | None => "always open".to_owned(),
     }
@@ -504,7 +523,8 @@ mod tests {
 
     #[test]
     fn the_calendar_of_one_cluster_is_told_below_its_windows() {
-        let closed = "no maintenance window is open; the next one that fits opens Sat 2026-12-26 18:00 (UTC)";
+        let closed = "no maintenance window is open; the next one that fits opens Sat 2026-12-26 \
+                      18:00 (UTC)";
         let line = |name: &str| ClusterLine {
             cluster: name.parse().unwrap(),
             labels: std::collections::BTreeMap::new(),
@@ -532,7 +552,8 @@ calendar `XSHG` of its DolphinDB ends on 2026-12-31
         assert!(!drawn(&[&trade, &risk]).contains("XSHG"));
     }
 
-    /// So many clusters, each with all that can be declared of one, and the trading days of ten years.
+    /// So many clusters, each with all that can be declared of one, and the trading days of ten
+    /// years.
     fn settings(clusters: usize) -> FleetConfig {
         let one = r#"
 [cluster.trade]

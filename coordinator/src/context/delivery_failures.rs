@@ -22,34 +22,41 @@ impl DeliveryFailures {
     }
 
     /// Records a notifier's delivery result; success clears its failure.
-    pub(crate) fn record(&self, notice: &Notice, way: &str, told: &Result<(), DeliveryError>) {
+    pub(crate) fn record(
+        &self,
+        notice: &Notice,
+        notifier: &str,
+        result: &Result<(), DeliveryError>,
+    ) {
         let Some(rollout) = &notice.rollout else { return };
-        let mut all = self.lock();
-        match told {
+        let mut failures = self.lock();
+        match result {
             Ok(()) => {
-                let ways = all.get_mut(rollout);
-                ways.and_then(|ways| ways.remove(way));
+                let by_notifier = failures.get_mut(rollout);
+                by_notifier.and_then(|by_notifier| by_notifier.remove(notifier));
             }
             Err(failure) => {
-                let ways = all.entry(rollout.clone()).or_default();
-                ways.insert(way.to_owned(), failure.clone());
+                let by_notifier = failures.entry(rollout.clone()).or_default();
+                by_notifier.insert(notifier.to_owned(), failure.clone());
             }
         }
-        all.retain(|_, ways| !ways.is_empty());
-        if all.len() > ROLLOUTS_MAX {
-            all.pop_first();
+
+        failures.retain(|_, by_notifier| !by_notifier.is_empty());
+        if failures.len() > ROLLOUTS_MAX {
+            failures.pop_first();
         }
     }
 
-    /// Describes a rollout's failed notifications. The output of the site's command may hold secrets, so only operators
-    /// see it.
+    /// Describes a rollout's failed notifications. The output of the site's command may hold
+    /// secrets, so only operators see it.
     pub(crate) fn describe(&self, rollout: &RolloutId, for_operator: bool) -> Vec<String> {
-        let all = self.lock();
-        let ways = all.get(rollout).into_iter().flatten();
-        ways.map(|(way, failure)| {
-            let said = if for_operator { failure.describe() } else { failure.why.clone() };
-            format!("{way}: {said}")
-        })
-        .collect()
+        let failures = self.lock();
+        let by_notifier = failures.get(rollout).into_iter().flatten();
+        by_notifier
+            .map(|(notifier, failure)| {
+                let text = if for_operator { failure.describe() } else { failure.why.clone() };
+                format!("{notifier}: {text}")
+            })
+            .collect()
     }
 }

@@ -1,4 +1,5 @@
-//! Event fan-out: each event is read and encoded once, and wakes only the subscribers of its rollout.
+//! Event fan-out: each event is read and encoded once, and wakes only the subscribers of its
+//! rollout.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -31,7 +32,7 @@ pub(crate) struct Feeds {
 #[derive(Debug)]
 struct Feed {
     rollout: RolloutId,
-    kept: Mutex<EventBuffer>,
+    buffer: Mutex<EventBuffer>,
     /// Counts updates; its receivers are the subscribers.
     last_seq: watch::Sender<u64>,
 }
@@ -43,7 +44,8 @@ struct EventBuffer {
     bytes: usize,
     /// The next sequence number to read.
     next: Seq,
-    /// The last read failed: each subscriber queries the store directly, and gets the error itself.
+    /// The last read failed: each subscriber queries the store directly, and gets the error
+    /// itself.
     failed: bool,
 }
 
@@ -65,28 +67,31 @@ impl Feeds {
         if let Some(feed) = feeds.get(rollout) {
             return feed.subscribe();
         }
-        let last = ctx.store.state().rollouts.get(rollout).map_or(Seq(0), |known| known.last_seq);
-        let kept = u64::try_from(KEPT_MAX).unwrap_or(u64::MAX);
-        let next = Seq(last.0.saturating_sub(kept)).next();
+
+        let last_seq =
+            ctx.store.state().rollouts.get(rollout).map_or(Seq(0), |record| record.last_seq);
+        let capacity = u64::try_from(KEPT_MAX).unwrap_or(u64::MAX);
+        let next = Seq(last_seq.0.saturating_sub(capacity)).next();
         let feed = Arc::new(Feed {
             rollout: rollout.clone(),
-            kept: Mutex::new(EventBuffer::new(next)),
+            buffer: Mutex::new(EventBuffer::new(next)),
             last_seq: watch::channel(0).0,
         });
+
         feeds.insert(rollout.clone(), Arc::clone(&feed));
-        let follower = feed.subscribe();
+        let subscriber = feed.subscribe();
         tokio::spawn(run_feed(Arc::clone(ctx), feed));
-        follower
+        subscriber
     }
 
     /// Removes a feed that has no subscribers. Returns false if it still has some.
     fn remove_if_unused(&self, feed: &Feed) -> bool {
         let mut feeds = self.lock();
-        let nobody = feed.last_seq.receiver_count() == 0;
-        if nobody {
+        let is_unused = feed.last_seq.receiver_count() == 0;
+        if is_unused {
             feeds.remove(&feed.rollout);
         }
-        nobody
+        is_unused
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<RolloutId, Arc<Feed>>> {
@@ -120,19 +125,20 @@ impl Feed {
     }
 
     fn lock(&self) -> MutexGuard<'_, EventBuffer> {
-        self.kept.lock()
+        self.buffer.lock()
     }
 
     /// Reads and encodes new events. Returns whether subscribers must be woken.
     fn read_new(&self, store: &dyn Store) -> bool {
         let state = store.state();
-        let known = state.rollouts.get(&self.rollout).map(|known| known.last_seq);
+        let newest = state.rollouts.get(&self.rollout).map(|newest| newest.last_seq);
         drop(state);
         let mut next = self.lock().next;
         // Subscribers of an evicted rollout are woken too, so that they end.
-        if known.is_some_and(|last| last < next) {
+        if newest.is_some_and(|last| last < next) {
             return false;
         }
+
         loop {
             let events = match store.events_from(&self.rollout, next, KEPT_MAX) {
                 Ok(events) => events,
@@ -142,18 +148,19 @@ impl Feed {
                     return true;
                 }
             };
-            let full = events.len() == KEPT_MAX;
+            let is_full_batch = events.len() == KEPT_MAX;
             let encoded: Vec<_> = events
                 .into_iter()
                 .map(|event| (event.seq, documents::to_document_with_facts(event)))
                 .collect();
-            let mut kept = self.lock();
-            kept.failed = false;
+
+            let mut buffer = self.lock();
+            buffer.failed = false;
             for (seq, document) in encoded {
                 next = seq.next();
-                kept.push(seq, document);
+                buffer.push(seq, document);
             }
-            if !full {
+            if !is_full_batch {
                 return true;
             }
         }
@@ -175,8 +182,8 @@ impl EventBuffer {
         }
     }
 
-    /// Returns events from a sequence number on; `None` if the store must be queried, as for events older than the
-    /// buffer.
+    /// Returns events from a sequence number on; `None` if the store must be queried, as for events
+    /// older than the buffer.
     fn events_from(&self, from: Seq, max: usize) -> Option<Vec<(Seq, Document)>> {
         if self.failed {
             return None;
@@ -206,8 +213,8 @@ impl EventSubscriber {
         from: Seq,
         max: usize,
     ) -> Result<Vec<(Seq, Document)>, Error> {
-        if let Some(kept) = self.feed.lock().events_from(from, max) {
-            return Ok(kept);
+        if let Some(events) = self.feed.lock().events_from(from, max) {
+            return Ok(events);
         }
         let events = store.events_from(&self.feed.rollout, from, max)?;
         Ok(events

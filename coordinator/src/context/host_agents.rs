@@ -27,30 +27,32 @@ use tonic::Status;
 pub use self::refusals::Refusals;
 use crate::raft::monotonic_ms;
 
-/// An unanswered order or promise request is resent after this: the session is up, so either the host agent is slow or
-/// its response could not be committed.
+/// An unanswered order or promise request is resent after this: the session is up, so either the
+/// host agent is slow or its response could not be committed.
 const RESEND_AFTER: Duration = Duration::from_secs(5);
 
-/// A refused promise request is retried after this; the usual cause is a lock that is about to be closed.
+/// A refused promise request is retried after this; the usual cause is a lock that is about to be
+/// closed.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// The reconnect budget per host agent when all reconnect together. A handshake, an enrolment and a first probe take
-/// about half of it on one processor.
+/// The reconnect budget per host agent when all reconnect together. A handshake, an enrolment and a
+/// first probe take about half of it on one processor.
 const BACK_EACH: Duration = Duration::from_millis(1);
 
 /// The longest window over which reconnects are spread: no rollout should wait longer for them.
 const BACK_MAX: Duration = Duration::from_secs(15);
 
-/// The number of host agents that makes a large fleet. Answering a ping from each every two seconds would dominate an
-/// idle coordinator's work, so they ping after [`SELDOM`]: they detect a hung coordinator in 15 s, and still find
-/// another leader within the 30 s permit timeout.
+/// The number of host agents that makes a large fleet. Answering a ping from each every two seconds
+/// would dominate an idle coordinator's work, so they ping after [`SELDOM`]: they detect a hung
+/// coordinator in 15 s, and still find another leader within the 30 s permit timeout.
 pub(crate) const LARGE_FLEET: usize = 500;
 const SELDOM: Duration = Duration::from_secs(12);
 
 /// The minimum gap between expedited probes: probing a host costs its nodes some 10 ms.
 const HURRY_GAP: Duration = Duration::from_millis(50);
 
-/// The sender of a session's stream. Messages are boxed because even an empty channel allocates 32 slots.
+/// The sender of a session's stream. Messages are boxed because even an empty channel allocates 32
+/// slots.
 pub(crate) type Outgoing = mpsc::Sender<Result<Box<ToHost>, Status>>;
 
 /// Identifies a sent request, so that it is not resent too soon.
@@ -70,7 +72,8 @@ enum ResendKey {
 pub struct ProbeInterval {
     /// The default, where nothing urgent is awaited.
     pub look_interval: Duration,
-    /// The faster interval for clusters where something is; probing never takes more than half of the time.
+    /// The faster interval for clusters where something is; probing never takes more than half of
+    /// the time.
     pub pace: BTreeMap<ClusterId, Duration>,
     /// The last known chunk scan of each cluster, which need not be sent again.
     pub scans: BTreeMap<ClusterId, u64>,
@@ -80,17 +83,17 @@ pub struct ProbeInterval {
 #[derive(Debug)]
 struct Sent {
     at: Instant,
-    look: Option<ProbeDemand>,
+    probe: Option<ProbeDemand>,
     /// How long the probe took.
-    took: Option<Duration>,
+    duration: Option<Duration>,
 }
 
 impl Sent {
-    /// Returns when the next early probe may be requested: this one was answered, and the time it took has passed
-    /// again. A wait of a few seconds loses half a probe interval, so the gap is short; longer waits are probed less
-    /// often, by `pace`.
+    /// Returns when the next early probe may be requested: this one was answered, and the time it
+    /// took has passed again. A wait of a few seconds loses half a probe interval, so the gap
+    /// is short; longer waits are probed less often, by `pace`.
     fn next_probe_at(&self, pace: Duration) -> Option<Instant> {
-        self.took.map(|took| self.at + pace.max(took * 2))
+        self.duration.map(|duration| self.at + pace.max(duration * 2))
     }
 }
 
@@ -103,10 +106,10 @@ struct Link {
     /// Ends the session, with the reason for the host agent.
     end: oneshot::Sender<Status>,
     /// Its host agent was told that it may work.
-    works: bool,
+    may_work: bool,
     sent: BTreeMap<ResendKey, Sent>,
     /// `None` for a required host agent that connected while all slots were taken.
-    seat: Option<OwnedSemaphorePermit>,
+    slot: Option<OwnedSemaphorePermit>,
 }
 
 /// The open sessions of host agents, behind the registry's lock.
@@ -115,17 +118,17 @@ struct Inner {
     serial: u64,
     agent_sessions: HashMap<HostId, Link>,
     /// Hosts with requests that may have to be resent.
-    asked: BTreeSet<HostId>,
-    hurry: BTreeSet<ClusterId>,
-    hurried: BTreeMap<ClusterId, Instant>,
+    pending_hosts: BTreeSet<HostId>,
+    to_expedite: BTreeSet<ClusterId>,
+    expedited_at: BTreeMap<ClusterId, Instant>,
 }
 
 /// The connected host agents.
 #[derive(Debug)]
 pub struct AgentSessions {
     inner: Mutex<Inner>,
-    seats: Arc<Semaphore>,
-    hurrying: Notify,
+    slots: Arc<Semaphore>,
+    expedite_signal: Notify,
 }
 
 /// The handle of a registered session.
@@ -139,7 +142,7 @@ pub(crate) struct Registered {
 /// The requests that are due for one host agent.
 #[derive(Debug, Default)]
 struct HostRequests<'a> {
-    looks: Vec<&'a ProbeDemand>,
+    probes: Vec<&'a ProbeDemand>,
     promises: Vec<&'a PendingPromise>,
     orders: Vec<&'a PendingOrder>,
     temporary: Vec<&'a DesiredSettings>,
@@ -149,17 +152,17 @@ struct HostRequests<'a> {
 impl AgentSessions {
     /// Creates a registry for at most `max` host agents.
     pub fn new(max: u32) -> Self {
-        let seats = usize::try_from(max).unwrap_or(Semaphore::MAX_PERMITS);
+        let slots = usize::try_from(max).unwrap_or(Semaphore::MAX_PERMITS);
         Self {
             inner: Mutex::default(),
-            seats: Arc::new(Semaphore::new(seats.min(Semaphore::MAX_PERMITS))),
-            hurrying: Notify::new(),
+            slots: Arc::new(Semaphore::new(slots.min(Semaphore::MAX_PERMITS))),
+            expedite_signal: Notify::new(),
         }
     }
 
     /// Acquires a session slot, if one is free.
     pub(crate) fn acquire_slot(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.seats).try_acquire_owned().ok()
+        Arc::clone(&self.slots).try_acquire_owned().ok()
     }
 
     /// Whether a host has a session.
@@ -167,22 +170,23 @@ impl AgentSessions {
         self.lock().agent_sessions.contains_key(host)
     }
 
-    /// Registers a session. An existing session of the host ends, and passes on its slot. `works` is whether the host
-    /// agent was told that it may work.
+    /// Registers a session. An existing session of the host ends, and passes on its slot.
+    /// `may_work` is whether the host agent was told that it may work.
     pub(crate) fn register(
         &self,
         host: &HostId,
         out: Outgoing,
-        works: bool,
-        seat: Option<OwnedSemaphorePermit>,
+        may_work: bool,
+        slot: Option<OwnedSemaphorePermit>,
     ) -> Registered {
         let (end, ended) = oneshot::channel();
         let mut inner = self.lock();
         inner.serial += 1;
         let serial = inner.serial;
+
         let mut old = inner.agent_sessions.remove(host);
-        let seat = seat.or_else(|| old.as_mut()?.seat.take()).or_else(|| self.acquire_slot());
-        let link = Link { serial, out, end, works, sent: BTreeMap::new(), seat };
+        let slot = slot.or_else(|| old.as_mut()?.slot.take()).or_else(|| self.acquire_slot());
+        let link = Link { serial, out, end, may_work, sent: BTreeMap::new(), slot };
         inner.agent_sessions.insert(host.clone(), link);
         if let Some(old) = old {
             old.close(Status::aborted("the host agent has opened another session"));
@@ -200,13 +204,13 @@ impl AgentSessions {
 
     /// Requests a cluster's next probes ahead of schedule, because something just happened there.
     pub fn expedite(&self, cluster: &ClusterId) {
-        self.lock().hurry.insert(cluster.clone());
-        self.hurrying.notify_one();
+        self.lock().to_expedite.insert(cluster.clone());
+        self.expedite_signal.notify_one();
     }
 
     /// Waits for the next [`Self::expedite`]; for the driver alone.
     pub(crate) async fn wait_for_expedite(&self) {
-        self.hurrying.notified().await;
+        self.expedite_signal.notified().await;
     }
 
     /// Records that a host agent answered a probe of its own host or of the whole cluster.
@@ -214,74 +218,84 @@ impl AgentSessions {
         let mut inner = self.lock();
         let Some(link) = inner.agent_sessions.get_mut(host) else { return };
         if let Some(sent) = link.sent.get_mut(&ResendKey::Probe(cluster.clone()))
-            && sent.took.is_none()
-            && sent.look.as_ref().is_some_and(|look| look.whole_cluster == whole_cluster)
+            && sent.duration.is_none()
+            && sent.probe.as_ref().is_some_and(|probe| probe.whole_cluster == whole_cluster)
         {
-            sent.took = Some(sent.at.elapsed());
+            sent.duration = Some(sent.at.elapsed());
         }
     }
 
     /// Sends the desired requests that are due. Returns when the next early probe is due, if known.
     pub fn send_due(
         &self,
-        wanted: &DesiredRequests,
+        desired: &DesiredRequests,
         state: &State,
         authority: &Authority,
-        tempo: &ProbeInterval,
+        intervals: &ProbeInterval,
     ) -> Option<Instant> {
         let now = Instant::now();
-        let mut by_host = group_by_host(wanted);
+        let mut by_host = group_by_host(desired);
         let mut inner = self.lock();
-        let hurry = inner.take_expedited(now);
-        let Inner { agent_sessions, asked, hurry: later, hurried, .. } = &mut *inner;
-        let mut next = later.iter().filter_map(|it| Some(*hurried.get(it)? + HURRY_GAP)).min();
+        let expedited = inner.take_expedited(now);
+        let Inner { agent_sessions, pending_hosts, to_expedite: deferred, expedited_at, .. } =
+            &mut *inner;
+        let mut next_probe_at =
+            deferred.iter().filter_map(|it| Some(*expedited_at.get(it)? + HURRY_GAP)).min();
+
         // Visit only hosts with something to send: thousands of others are idle.
         let mut hosts: BTreeSet<HostId> = by_host.keys().map(|host| (*host).clone()).collect();
-        hosts.append(asked);
-        for cluster in &hurry {
+        hosts.append(pending_hosts);
+        for cluster in &expedited {
             hosts.extend(state.hosts_of(cluster).map(|enrolment| enrolment.host.clone()));
         }
-        let mut stuck = Vec::new();
+
+        let mut stuck_hosts = Vec::new();
         for host in &hosts {
             let Some(link) = agent_sessions.get_mut(host) else { continue };
-            let wanted = by_host.remove(host).unwrap_or_default();
+            let requests = by_host.remove(host).unwrap_or_default();
+
             let mut messages = Vec::new();
-            let due = link.queue_probes(&wanted.looks, now, tempo, &hurry, &mut messages);
-            next = next.into_iter().chain(due).min();
-            let own = state.hosts.get(host).map(|enrolment| &enrolment.clusters);
-            let others = own.into_iter().flatten().filter(|cluster| {
-                hurry.contains(*cluster) && wanted.looks.iter().all(|l| &l.cluster != *cluster)
+            let due_at =
+                link.queue_probes(&requests.probes, now, intervals, &expedited, &mut messages);
+            next_probe_at = next_probe_at.into_iter().chain(due_at).min();
+            let clusters = state.hosts.get(host).map(|enrolment| &enrolment.clusters);
+            let unprobed = clusters.into_iter().flatten().filter(|cluster| {
+                expedited.contains(*cluster)
+                    && requests.probes.iter().all(|probe| &probe.cluster != *cluster)
             });
-            messages.extend(others.map(host_probe_request));
-            link.queue_promises(&wanted.promises, now, state, authority, &mut messages);
-            link.queue_settings(&wanted.temporary, now, authority, &mut messages);
-            link.queue_hooks(&wanted.hooks, now, authority, &mut messages);
-            link.queue_orders(&wanted.orders, now, state, authority, &mut messages);
-            let sends = |kind| wanted.orders.iter().any(|wanted| wanted.order.kind == kind);
-            if !wanted.promises.is_empty() {
+            messages.extend(unprobed.map(host_probe_request));
+            link.queue_promises(&requests.promises, now, state, authority, &mut messages);
+            link.queue_settings(&requests.temporary, now, authority, &mut messages);
+            link.queue_hooks(&requests.hooks, now, authority, &mut messages);
+            link.queue_orders(&requests.orders, now, state, authority, &mut messages);
+
+            let has_order = |kind| requests.orders.iter().any(|pending| pending.order.kind == kind);
+            if !requests.promises.is_empty() {
                 failpoint::hit_fail_point(&["send", "promise", "before"]);
             }
-            if sends(OrderKind::Run) {
+            if has_order(OrderKind::Run) {
                 failpoint::hit_fail_point(&["send", "run", "before"]);
             }
-            if sends(OrderKind::Close) {
+            if has_order(OrderKind::Close) {
                 failpoint::hit_fail_point(&["send", "close", "before"]);
             }
+
             if !messages.into_iter().all(|m| link.out.try_send(Ok(to_host(m))).is_ok()) {
-                stuck.push(host.clone());
+                stuck_hosts.push(host.clone());
             }
             if !link.sent.is_empty() {
-                asked.insert(host.clone());
+                pending_hosts.insert(host.clone());
             }
         }
-        for host in stuck {
+
+        for host in stuck_hosts {
             // The host agent is not draining its stream. A new session is sent everything again.
             if let Some(link) = inner.agent_sessions.remove(&host) {
                 tracing::warn!(%host, "the host agent does not take what it is sent");
                 link.close(Status::resource_exhausted("the host agent does not read its session"));
             }
         }
-        next
+        next_probe_at
     }
 
     /// Ends a host's session, so that its agent repeats the hello.
@@ -291,15 +305,16 @@ impl AgentSessions {
         }
     }
 
-    /// Ends the sessions of those `hosts` that were told they may work, but whose ledger another agent's hello has
-    /// since shown to be restored from an older copy (S8). They learn this at their next hello.
+    /// Ends the sessions of those `hosts` that were told they may work, but whose ledger another
+    /// agent's hello has since shown to be restored from an older copy (S8). They learn this at
+    /// their next hello.
     pub(crate) fn disconnect_stale(&self, state: &State, hosts: impl IntoIterator<Item = HostId>) {
-        let stale_ledger =
+        let has_stale_ledger =
             |host: &HostId| state.hosts.get(host).is_some_and(|e| e.stale_ledger.is_some());
         let mut inner = self.lock();
         for host in hosts {
-            if stale_ledger(&host)
-                && inner.agent_sessions.get(&host).is_some_and(|link| link.works)
+            if has_stale_ledger(&host)
+                && inner.agent_sessions.get(&host).is_some_and(|link| link.may_work)
                 && let Some(link) = inner.agent_sessions.remove(&host)
             {
                 tracing::warn!(%host, "another host agent has shown that the ledger of this one is old");
@@ -310,8 +325,8 @@ impl AgentSessions {
 
     /// Ends all sessions.
     pub fn disconnect_all(&self, why: &Status) {
-        let ended = std::mem::take(&mut self.lock().agent_sessions);
-        for link in ended.into_values() {
+        let sessions = std::mem::take(&mut self.lock().agent_sessions);
+        for link in sessions.into_values() {
             link.close(why.clone());
         }
     }
@@ -324,47 +339,48 @@ impl AgentSessions {
 impl Inner {
     /// Takes the clusters to probe immediately; those probed too recently stay for the next round.
     fn take_expedited(&mut self, now: Instant) -> BTreeSet<ClusterId> {
-        let hurried = &mut self.hurried;
+        let expedited_at = &mut self.expedited_at;
         let ready = self
-            .hurry
+            .to_expedite
             .extract_if(.., |cluster| {
-                hurried.get(cluster).is_none_or(|at| now.duration_since(*at) >= HURRY_GAP)
+                expedited_at.get(cluster).is_none_or(|at| now.duration_since(*at) >= HURRY_GAP)
             })
             .collect::<BTreeSet<_>>();
-        hurried.extend(ready.iter().map(|cluster| (cluster.clone(), now)));
+        expedited_at.extend(ready.iter().map(|cluster| (cluster.clone(), now)));
         ready
     }
 }
 
-/// Returns the window over which this many host agents should reconnect after all lose their sessions together: a
-/// coordinator accepts a few thousand per second.
+/// Returns the window over which this many host agents should reconnect after all lose their
+/// sessions together: a coordinator accepts a few thousand per second.
 pub(crate) fn reconnect_window(hosts: usize) -> Duration {
     BACK_EACH.saturating_mul(u32::try_from(hosts).unwrap_or(u32::MAX)).min(BACK_MAX)
 }
 
-/// Returns the idle time after which this many host agents should ping a coordinator; zero for the default.
+/// Returns the idle time after which this many host agents should ping a coordinator; zero for the
+/// default.
 pub(crate) const fn ping_after(hosts: usize) -> Duration {
     if hosts >= LARGE_FLEET { SELDOM } else { Duration::ZERO }
 }
 
-fn group_by_host(wanted: &DesiredRequests) -> BTreeMap<&HostId, HostRequests<'_>> {
-    let mut out: BTreeMap<&HostId, HostRequests<'_>> = BTreeMap::new();
-    for look in &wanted.looks {
-        out.entry(&look.host).or_default().looks.push(look);
+fn group_by_host(desired: &DesiredRequests) -> BTreeMap<&HostId, HostRequests<'_>> {
+    let mut by_host: BTreeMap<&HostId, HostRequests<'_>> = BTreeMap::new();
+    for probe in &desired.probes {
+        by_host.entry(&probe.host).or_default().probes.push(probe);
     }
-    for promise in &wanted.promises {
-        out.entry(&promise.host).or_default().promises.push(promise);
+    for promise in &desired.promises {
+        by_host.entry(&promise.host).or_default().promises.push(promise);
     }
-    for order in &wanted.orders {
-        out.entry(&order.host).or_default().orders.push(order);
+    for order in &desired.orders {
+        by_host.entry(&order.host).or_default().orders.push(order);
     }
-    for temporary in &wanted.temporary {
-        out.entry(&temporary.host).or_default().temporary.push(temporary);
+    for temporary in &desired.temporary {
+        by_host.entry(&temporary.host).or_default().temporary.push(temporary);
     }
-    for hook in &wanted.hooks {
-        out.entry(&hook.host).or_default().hooks.push(hook);
+    for hook in &desired.hooks {
+        by_host.entry(&hook.host).or_default().hooks.push(hook);
     }
-    out
+    by_host
 }
 
 impl Link {
@@ -375,36 +391,38 @@ impl Link {
 
     fn queue_probes(
         &mut self,
-        looks: &[&ProbeDemand],
+        probes: &[&ProbeDemand],
         now: Instant,
-        tempo: &ProbeInterval,
-        hurry: &BTreeSet<ClusterId>,
+        intervals: &ProbeInterval,
+        expedited: &BTreeSet<ClusterId>,
         out: &mut Vec<Message>,
     ) -> Option<Instant> {
-        let mut kept = BTreeSet::new();
-        let mut next: Option<Instant> = None;
-        for look in looks {
-            let key = ResendKey::Probe(look.cluster.clone());
-            let before = self.sent.get(&key);
-            let pace = tempo.pace.get(&look.cluster);
-            let rested = before.zip(pace).and_then(|(sent, pace)| sent.next_probe_at(*pace));
-            let due = before.is_none_or(|sent| {
-                now.duration_since(sent.at) >= tempo.look_interval
-                    || sent.look.as_ref() != Some(*look)
-                    || rested.is_some_and(|at| at <= now)
+        let mut live_keys = BTreeSet::new();
+        let mut next_probe_at: Option<Instant> = None;
+        for probe in probes {
+            let key = ResendKey::Probe(probe.cluster.clone());
+            let previous = self.sent.get(&key);
+            let pace = intervals.pace.get(&probe.cluster);
+            let earliest = previous.zip(pace).and_then(|(sent, pace)| sent.next_probe_at(*pace));
+            let is_due = previous.is_none_or(|sent| {
+                now.duration_since(sent.at) >= intervals.look_interval
+                    || sent.probe.as_ref() != Some(*probe)
+                    || earliest.is_some_and(|at| at <= now)
             });
-            if due || hurry.contains(&look.cluster) {
-                let sent = Sent { at: now, look: Some((*look).clone()), took: None };
+
+            if is_due || expedited.contains(&probe.cluster) {
+                let sent = Sent { at: now, probe: Some((*probe).clone()), duration: None };
                 self.sent.insert(key.clone(), sent);
-                let scan = tempo.scans.get(&look.cluster).copied().unwrap_or(0);
-                out.push(probe_request(look, scan));
+                let scan = intervals.scans.get(&probe.cluster).copied().unwrap_or(0);
+                out.push(probe_request(probe, scan));
             } else {
-                next = next.into_iter().chain(rested).min();
+                next_probe_at = next_probe_at.into_iter().chain(earliest).min();
             }
-            kept.insert(key);
+            live_keys.insert(key);
         }
-        self.sent.retain(|key, _| !matches!(key, ResendKey::Probe(_)) || kept.contains(key));
-        next
+
+        self.sent.retain(|key, _| !matches!(key, ResendKey::Probe(_)) || live_keys.contains(key));
+        next_probe_at
     }
 
     fn queue_promises(
@@ -415,16 +433,17 @@ impl Link {
         authority: &Authority,
         out: &mut Vec<Message>,
     ) {
-        let mut kept = BTreeSet::new();
-        for wanted in promises {
-            let key = ResendKey::Promise(wanted.cluster.clone(), wanted.token);
-            let after = if was_refused(state, wanted) { ASK_AGAIN_AFTER } else { RESEND_AFTER };
-            if self.mark_if_due(&key, now, after) {
-                out.push(promise_request(wanted, authority));
+        let mut live_keys = BTreeSet::new();
+        for promise in promises {
+            let key = ResendKey::Promise(promise.cluster.clone(), promise.token);
+            let delay = if was_refused(state, promise) { ASK_AGAIN_AFTER } else { RESEND_AFTER };
+            if self.mark_if_due(&key, now, delay) {
+                out.push(promise_request(promise, authority));
             }
-            kept.insert(key);
+            live_keys.insert(key);
         }
-        self.sent.retain(|key, _| !matches!(key, ResendKey::Promise(..)) || kept.contains(key));
+        self.sent
+            .retain(|key, _| !matches!(key, ResendKey::Promise(..)) || live_keys.contains(key));
     }
 
     fn queue_settings(
@@ -434,15 +453,16 @@ impl Link {
         authority: &Authority,
         out: &mut Vec<Message>,
     ) {
-        let mut kept = BTreeSet::new();
-        for wanted in temporary {
-            let key = ResendKey::Temporary(wanted.cluster.clone(), wanted.asked.version);
+        let mut live_keys = BTreeSet::new();
+        for settings in temporary {
+            let key = ResendKey::Temporary(settings.cluster.clone(), settings.settings.version);
             if self.mark_if_due(&key, now, RESEND_AFTER) {
-                out.push(settings_request(wanted, authority));
+                out.push(settings_request(settings, authority));
             }
-            kept.insert(key);
+            live_keys.insert(key);
         }
-        self.sent.retain(|key, _| !matches!(key, ResendKey::Temporary(..)) || kept.contains(key));
+        self.sent
+            .retain(|key, _| !matches!(key, ResendKey::Temporary(..)) || live_keys.contains(key));
     }
 
     fn queue_hooks(
@@ -452,7 +472,7 @@ impl Link {
         authority: &Authority,
         out: &mut Vec<Message>,
     ) {
-        let mut kept = BTreeSet::new();
+        let mut live_keys = BTreeSet::new();
         for PendingHook { cluster, request, .. } in hooks {
             let key = ResendKey::Hook(cluster.clone(), request.hook.name(), request.revision);
             if self.mark_if_due(&key, now, RESEND_AFTER) {
@@ -462,13 +482,13 @@ impl Link {
                     document: Some(documents::to_document(request)),
                 }));
             }
-            kept.insert(key);
+            live_keys.insert(key);
         }
-        self.sent.retain(|key, _| !matches!(key, ResendKey::Hook(..)) || kept.contains(key));
+        self.sent.retain(|key, _| !matches!(key, ResendKey::Hook(..)) || live_keys.contains(key));
     }
 
-    /// Orders run sequentially, and a host agent remembers only its last response, so a cluster's next order is sent
-    /// only after the previous one is answered.
+    /// Orders run sequentially, and a host agent remembers only its last response, so a cluster's
+    /// next order is sent only after the previous one is answered.
     fn queue_orders(
         &mut self,
         orders: &[&PendingOrder],
@@ -477,43 +497,46 @@ impl Link {
         authority: &Authority,
         out: &mut Vec<Message>,
     ) {
-        let mut first: BTreeMap<&ClusterId, &PendingOrder> = BTreeMap::new();
-        for wanted in orders {
-            let slot = first.entry(&wanted.cluster).or_insert(wanted);
-            if wanted.order.number < slot.order.number {
-                *slot = wanted;
+        let mut first_orders: BTreeMap<&ClusterId, &PendingOrder> = BTreeMap::new();
+        for pending in orders {
+            let slot = first_orders.entry(&pending.cluster).or_insert(pending);
+            if pending.order.number < slot.order.number {
+                *slot = pending;
             }
         }
-        let mut kept = BTreeSet::new();
-        for wanted in first.into_values() {
-            let key = ResendKey::Order(wanted.cluster.clone(), wanted.order.number);
+
+        let mut live_keys = BTreeSet::new();
+        for pending in first_orders.into_values() {
+            let key = ResendKey::Order(pending.cluster.clone(), pending.order.number);
             if self.mark_if_due(&key, now, RESEND_AFTER)
-                && let Some(order) = build_order(wanted, state, authority)
+                && let Some(order) = build_order(pending, state, authority)
             {
-                let (rollout, cluster, host) =
-                    (&wanted.order.rollout, &wanted.cluster, &wanted.host);
+                let rollout = &pending.order.rollout;
+                let cluster = &pending.cluster;
+                let host = &pending.host;
                 let _span = tracing::error_span!("rollout", %rollout, %cluster, %host).entered();
                 tracing::info!(
-                    host = %wanted.host,
-                    cluster = %wanted.cluster,
-                    number = %wanted.order.number,
-                    token = %wanted.order.token,
-                    kind = ?wanted.order.kind,
+                    host = %pending.host,
+                    cluster = %pending.cluster,
+                    number = %pending.order.number,
+                    token = %pending.order.token,
+                    kind = ?pending.order.kind,
                     "order sent"
                 );
                 out.push(Message::Order(order));
             }
-            kept.insert(key);
+            live_keys.insert(key);
         }
-        self.sent.retain(|key, _| !matches!(key, ResendKey::Order(..)) || kept.contains(key));
+
+        self.sent.retain(|key, _| !matches!(key, ResendKey::Order(..)) || live_keys.contains(key));
     }
 
-    fn mark_if_due(&mut self, key: &ResendKey, now: Instant, after: Duration) -> bool {
-        let due = self.sent.get(key).is_none_or(|sent| now.duration_since(sent.at) >= after);
-        if due {
-            self.sent.insert(key.clone(), Sent { at: now, look: None, took: None });
+    fn mark_if_due(&mut self, key: &ResendKey, now: Instant, delay: Duration) -> bool {
+        let is_due = self.sent.get(key).is_none_or(|sent| now.duration_since(sent.at) >= delay);
+        if is_due {
+            self.sent.insert(key.clone(), Sent { at: now, probe: None, duration: None });
         }
-        due
+        is_due
     }
 }
 
@@ -528,19 +551,19 @@ pub(crate) fn committed_message(position: u64) -> Box<ToHost> {
 }
 
 /// Builds a probe request. `known_scan` is the chunk scan that this coordinator already has.
-fn probe_request(look: &ProbeDemand, known_scan: u64) -> Message {
-    let list = look.list.as_ref();
+fn probe_request(probe: &ProbeDemand, known_scan: u64) -> Message {
+    let list = probe.list.as_ref();
     Message::Observe(v1::Observe {
-        cluster: look.cluster.to_string(),
-        whole_cluster: look.whole_cluster,
-        chunks: look.chunks,
-        package_version: look.package.as_ref().map(ToString::to_string).unwrap_or_default(),
+        cluster: probe.cluster.to_string(),
+        whole_cluster: probe.whole_cluster,
+        chunks: probe.chunks,
+        package_version: probe.package.as_ref().map(ToString::to_string).unwrap_or_default(),
         asked_ms: monotonic_ms(),
         known_scan,
         list_rollout: list.map(|list| list.rollout.to_string()).unwrap_or_default(),
         list_digest: list.and_then(|list| list.digest.clone()).unwrap_or_default(),
-        write_probe: look.writes.as_ref().map(documents::to_document),
-        read_probe: look.reads.as_ref().map(documents::to_document),
+        write_probe: probe.writes.as_ref().map(documents::to_document),
+        read_probe: probe.reads.as_ref().map(documents::to_document),
     })
 }
 
@@ -550,51 +573,52 @@ fn host_probe_request(cluster: &ClusterId) -> Message {
     Message::Observe(v1::Observe { cluster, asked_ms: monotonic_ms(), ..v1::Observe::default() })
 }
 
-fn promise_request(wanted: &PendingPromise, authority: &Authority) -> Message {
+fn promise_request(promise: &PendingPromise, authority: &Authority) -> Message {
     Message::Promise(v1::PromiseRequest {
         authority: Some(authority.clone()),
-        cluster: wanted.cluster.to_string(),
-        token: wanted.token.0,
-        held: wanted.held.to_string(),
+        cluster: promise.cluster.to_string(),
+        token: promise.token.0,
+        held: promise.held.to_string(),
     })
 }
 
 /// Builds a request for temporary settings of a host's controller.
-fn settings_request(wanted: &DesiredSettings, authority: &Authority) -> Message {
+fn settings_request(settings: &DesiredSettings, authority: &Authority) -> Message {
     Message::Temporary(v1::TemporarySettings {
         authority: Some(authority.clone()),
-        cluster: wanted.cluster.to_string(),
-        document: Some(documents::to_document(&wanted.asked)),
+        cluster: settings.cluster.to_string(),
+        document: Some(documents::to_document(&settings.settings)),
     })
 }
 
 /// Whether an earlier request for this promise was refused.
-fn was_refused(state: &State, wanted: &PendingPromise) -> bool {
-    state.locks.values().filter(|lock| lock.token == wanted.token).any(|lock| {
+fn was_refused(state: &State, pending: &PendingPromise) -> bool {
+    state.locks.values().filter(|lock| lock.token == pending.token).any(|lock| {
         lock.promises.iter().any(|promise| {
-            promise.host == wanted.host
-                && promise.cluster == wanted.cluster
+            promise.host == pending.host
+                && promise.cluster == pending.cluster
                 && promise.refusal.is_some()
         })
     })
 }
 
 /// Builds an order; `None` if it carries the plan of a rollout that no longer exists.
-fn build_order(wanted: &PendingOrder, state: &State, authority: &Authority) -> Option<v1::Order> {
-    let order = &wanted.order;
+fn build_order(pending: &PendingOrder, state: &State, authority: &Authority) -> Option<v1::Order> {
+    let order = &pending.order;
     let document = match &order.body {
         OrderBody::Nothing => None,
         OrderBody::Plan => Some(documents::plan_document(
-            &state.rollouts.get(&order.rollout)?.plan.for_host(&wanted.host).for_agent(),
+            &state.rollouts.get(&order.rollout)?.plan.for_host(&pending.host).for_agent(),
         )),
         OrderBody::Canary(canary) => Some(documents::to_document(canary)),
         OrderBody::Vouch(vouch) => Some(documents::to_document(vouch)),
     };
+
     let is_turn = state.rollouts.get(&order.rollout).is_some_and(|it| it.plan.kind().is_turn());
     let lends = is_turn && order.kind == OrderKind::Run;
     Some(v1::Order {
         authority: Some(authority.clone()),
-        cluster: wanted.cluster.to_string(),
+        cluster: pending.cluster.to_string(),
         number: order.number.0,
         token: order.token.0,
         kind: i32::from(if lends { v1::OrderKind::Lend } else { proto_order_kind(order.kind) }),

@@ -28,7 +28,8 @@ use crate::{
     raft::{Leadership, Store, StoreRefusal, monotonic_ms},
 };
 
-/// A host agent that has lost its session finds the new leader within this time, after its reconnect delay.
+/// A host agent that has lost its session finds the new leader within this time, after its
+/// reconnect delay.
 const FINDS_WITHIN: Duration = Duration::from_secs(5);
 
 /// Configuration, store, view and sessions: the state that all services of a coordinator share.
@@ -52,7 +53,8 @@ pub struct CoordinatorContext {
     pub(crate) unsent: DeliveryFailures,
     /// Rounds of on-demand quick probes of all hosts.
     pub(crate) rounds: ProbeRounds,
-    /// Held while a page or the metrics are rendered, so that any number of viewers use at most one processor.
+    /// Held while a page or the metrics are rendered, so that any number of viewers use at most
+    /// one processor.
     pub(crate) drawing: tokio::sync::Mutex<()>,
     /// The packages that were added.
     pub package_store: Arc<PackageStore>,
@@ -85,8 +87,8 @@ impl CoordinatorContext {
         self.store.leadership().borrow().clone()
     }
 
-    /// Whether this coordinator drives: it is the leader as far as it knows, and its leadership was confirmed and
-    /// recorded in this term.
+    /// Whether this coordinator drives: it is the leader as far as it knows, and its leadership was
+    /// confirmed and recorded in this term.
     pub fn is_driving(&self) -> bool {
         let leadership = self.leadership();
         leadership.leads && *self.driving.borrow() == Some(leadership.term)
@@ -106,24 +108,28 @@ impl CoordinatorContext {
         Authority { group: state.group.clone(), incarnation: state.incarnation.0, term: term.0 }
     }
 
-    /// Explains that it is not known yet whether a host's agent runs: every agent must first reconnect to a new leader.
-    /// `None` if the agent was seen since, had enough time, or was declared dead before. Call only on the leader.
+    /// Explains that it is not known yet whether a host's agent runs: every agent must first
+    /// reconnect to a new leader. `None` if the agent was seen since, had enough time, or was
+    /// declared dead before. Call only on the leader.
     pub(crate) fn pending_reconnect(&self, host: &HostId) -> Option<String> {
         let state = self.store.state();
         if state.hosts.get(host)?.gone.is_some() {
             return None;
         }
+
         let hosts = state.hosts.len();
-        let within_ms = millis(ping_after(hosts) + reconnect_window(hosts) + FINDS_WITHIN);
-        let left_ms = self.view.read(|view| {
-            let began_ms = view.fleet.since_ms.unwrap_or_else(monotonic_ms);
-            let left_ms = (began_ms + within_ms).saturating_sub(monotonic_ms());
-            if view.hosts.contains_key(host) { 0 } else { left_ms }
+        let grace_ms = millis(ping_after(hosts) + reconnect_window(hosts) + FINDS_WITHIN);
+        let remaining_ms = self.view.read(|view| {
+            let leading_since_ms = view.fleet.since_ms.unwrap_or_else(monotonic_ms);
+            let remaining_ms = (leading_since_ms + grace_ms).saturating_sub(monotonic_ms());
+            if view.hosts.contains_key(host) { 0 } else { remaining_ms }
         });
-        (left_ms > 0).then(|| {
+
+        (remaining_ms > 0).then(|| {
             format!(
-                "this coordinator has just taken the lead, and does not know yet whether the agent of `{host}` runs: try again in {} s",
-                left_ms.div_ceil(1_000)
+                "this coordinator has just taken the lead, and does not know yet whether the \
+                 agent of `{host}` runs: try again in {} s",
+                remaining_ms.div_ceil(1_000)
             )
         })
     }
@@ -218,7 +224,7 @@ mod tests {
         let unsent = DeliveryFailures::default();
         let mut notice = Notice::for_test("a".to_owned(), String::new(), 0);
         let failed =
-            DeliveryError { said: "s3cret".to_owned(), .."it ended with 1".to_owned().into() };
+            DeliveryError { output: "s3cret".to_owned(), .."it ended with 1".to_owned().into() };
         unsent.record(&notice, "command x", &Err(failed.clone()));
         let rollout: RolloutId = "933f2e6c".parse().unwrap();
         assert!(unsent.describe(&rollout, true).is_empty(), "it is about no rollout");

@@ -4,8 +4,8 @@
 //! DolphinDB_Linux64_V2.00.16.2.zip.4f1c…          whole and checked
 //! DolphinDB_Linux64_V2.00.16.2.zip.4f1c….part     on its way, from an operator or another coordinator
 //! ```
-//! The first digits of its SHA-256 are part of the name: another file of the same name and size is another
-//! package.
+//! The first digits of its SHA-256 are part of the name: another file of the same name and size is
+//! another package.
 
 use std::{
     collections::BTreeMap,
@@ -29,8 +29,8 @@ use crate::config::{self, Config};
 /// An upload that has been idle for this long is discarded.
 const GIVEN_UP_AFTER: Duration = Duration::from_hours(7 * 24);
 
-/// The minimum age before a file that matches no known package is removed: a coordinator that has just started may not
-/// know the newest packages yet.
+/// The minimum age before a file that matches no known package is removed: a coordinator that has
+/// just started may not know the newest packages yet.
 const STRAY_AFTER: Duration = Duration::from_hours(24);
 
 /// The suffix of a partially transferred package.
@@ -123,15 +123,15 @@ impl Error {
 pub struct PackageStore {
     folder: PathBuf,
     /// The directory of packages that the site placed there manually.
-    by_hand: Option<PathBuf>,
+    manual_dir: Option<PathBuf>,
     package_bytes_max: u64,
     floor_bytes: u64,
     /// Limits the rate at which chunks are sent.
-    pace: BandwidthLimiter,
+    limiter: BandwidthLimiter,
     /// Serializes writers.
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
     /// Fetch errors, by file name.
-    troubles: Mutex<BTreeMap<String, String>>,
+    fetch_errors: Mutex<BTreeMap<String, String>>,
 }
 
 impl PackageStore {
@@ -140,12 +140,12 @@ impl PackageStore {
         let folder = config.package_dir.as_ref().map(|dir| dir.join("added"));
         Self {
             folder: folder.unwrap_or_else(|| config.state_dir.join("packages")),
-            by_hand: config.package_dir.clone(),
+            manual_dir: config.package_dir.clone(),
             package_bytes_max: config.packages.package_bytes_max,
             floor_bytes: config.policy.free_floor_bytes,
-            pace: BandwidthLimiter::new(config.packages.bytes_per_second_max),
-            writing: Mutex::default(),
-            troubles: Mutex::default(),
+            limiter: BandwidthLimiter::new(config.packages.bytes_per_second_max),
+            write_lock: Mutex::default(),
+            fetch_errors: Mutex::default(),
         }
     }
 
@@ -153,7 +153,8 @@ impl PackageStore {
         &self.folder
     }
 
-    /// Validates the metadata of an incoming package: its name allows no path traversal, and it is not too large.
+    /// Validates the metadata of an incoming package: its name allows no path traversal, and it is
+    /// not too large.
     pub fn validate(&self, package: &PackageFile) -> Result<(), Error> {
         validate_metadata(package)?;
         if package.bytes > self.package_bytes_max {
@@ -167,13 +168,15 @@ impl PackageStore {
         if self.contains(package) {
             return package.bytes;
         }
-        let part = fs::metadata(self.partial_path(package)).map_or(0, |found| found.size());
-        if part > package.bytes { 0 } else { part }
+        let partial_bytes =
+            fs::metadata(self.partial_path(package)).map_or(0, |metadata| metadata.size());
+        if partial_bytes > package.bytes { 0 } else { partial_bytes }
     }
 
     /// Whether a package is stored and verified.
     pub fn contains(&self, package: &PackageFile) -> bool {
-        fs::metadata(self.complete_path(package)).is_ok_and(|found| found.size() == package.bytes)
+        fs::metadata(self.complete_path(package))
+            .is_ok_and(|metadata| metadata.size() == package.bytes)
     }
 
     /// Stores the next chunk; an empty one only queries. Returns the number of bytes stored so far.
@@ -187,108 +190,125 @@ impl PackageStore {
         if data.len() > PIECE {
             return Err(Error::Bad(format!("a piece has {PIECE} bytes at most")));
         }
-        let _writing = lock(&self.writing);
-        let have = self.received_bytes(package);
-        if have == package.bytes {
-            return Ok(have);
+
+        let _writing = lock(&self.write_lock);
+        let received = self.received_bytes(package);
+        if received == package.bytes {
+            return Ok(received);
         }
+
         self.create_dir()?;
-        self.ensure_free_space(package.bytes - have)?;
+        self.ensure_free_space(package.bytes - received)?;
         if data.is_empty() {
-            return Ok(have);
+            return Ok(received);
         }
+
         let path = self.partial_path(package);
         let mut part = open_partial(&path, package.bytes)?;
         part.write_chunk(offset, data).map_err(Error::io_context("write", &path))
     }
 
-    /// Verifies the digest of a fully received package. It stays a partial file until [`Self::commit`].
+    /// Verifies the digest of a fully received package. It stays a partial file until
+    /// [`Self::commit`].
     pub fn verify(&self, package: &PackageFile) -> Result<(), Error> {
         self.validate(package)?;
-        let _writing = lock(&self.writing);
+        let _writing = lock(&self.write_lock);
         if self.contains(package) {
             return Ok(());
         }
+
         let path = self.partial_path(package);
         if !path.exists() {
             return Err(Error::Missing(package.file.clone()));
         }
         let part = open_partial(&path, package.bytes)?;
         if !part.is_complete() {
-            let (have, all) = (part.received_bytes(), package.bytes);
-            return Err(Error::Bad(format!("only {have} of {all} bytes have arrived")));
+            let (received, total) = (part.received_bytes(), package.bytes);
+            return Err(Error::Bad(format!("only {received} of {total} bytes have arrived")));
         }
-        let found = part.finish().map_err(Error::io_context("read", &path))?;
-        if found == package.sha256 {
+
+        let digest = part.finish().map_err(Error::io_context("read", &path))?;
+        if digest == package.sha256 {
             return Ok(());
         }
         // There is no telling which chunk is corrupt.
         fs::remove_file(&path).map_err(Error::io_context("remove", &path))?;
-        let (file, expected) = (package.file.clone(), package.sha256.clone());
-        Err(Error::Differs { file, found, expected })
+        let file = package.file.clone();
+        let expected = package.sha256.clone();
+        Err(Error::Differs { file, found: digest, expected })
     }
 
     /// Renames a verified package to its final name.
     pub fn commit(&self, package: &PackageFile) -> Result<(), Error> {
-        let _writing = lock(&self.writing);
-        let (part, whole) = (self.partial_path(package), self.complete_path(package));
-        if part.exists() {
-            fs::rename(&part, &whole).map_err(Error::io_context("rename", &part))?;
+        let _writing = lock(&self.write_lock);
+        let (partial, complete) = (self.partial_path(package), self.complete_path(package));
+        if partial.exists() {
+            fs::rename(&partial, &complete).map_err(Error::io_context("rename", &partial))?;
             let folder = File::open(&self.folder).and_then(|folder| folder.sync_all());
             folder.map_err(Error::io_context("make durable", &self.folder))?;
         }
         Ok(())
     }
 
-    /// Reads a chunk of at most `most` bytes. Also serves a package that the site put into `package_dir` manually: the
-    /// caller checks its digest.
+    /// Reads a chunk of at most `bytes_max` bytes. Also serves a package that the site put into
+    /// `package_dir` manually: the caller checks its digest.
     pub fn read_chunk(
         &self,
         package: &PackageFile,
         offset: u64,
-        most: usize,
+        bytes_max: usize,
     ) -> Result<Vec<u8>, Error> {
         validate_metadata(package)?;
-        let by_hand = self.by_hand.as_ref().map(|folder| folder.join(&package.file));
-        let fits = |path: &PathBuf| {
-            fs::metadata(path).is_ok_and(|found| found.is_file() && found.size() == package.bytes)
+
+        let manual_path = self.manual_dir.as_ref().map(|folder| folder.join(&package.file));
+        let has_right_size = |path: &PathBuf| {
+            fs::metadata(path)
+                .is_ok_and(|metadata| metadata.is_file() && metadata.size() == package.bytes)
         };
-        let path = [Some(self.complete_path(package)), by_hand].into_iter().flatten().find(fits);
+        let path = [Some(self.complete_path(package)), manual_path]
+            .into_iter()
+            .flatten()
+            .find(has_right_size);
         let path = path.ok_or_else(|| Error::Missing(package.file.clone()))?;
+
         let file = File::open(&path).map_err(Error::io_context("open", &path))?;
-        let left = usize::try_from(package.bytes.saturating_sub(offset)).unwrap_or(most);
-        let mut data = vec![0; left.min(most)];
+        let remaining = usize::try_from(package.bytes.saturating_sub(offset)).unwrap_or(bytes_max);
+        let mut data = vec![0; remaining.min(bytes_max)];
         file.read_exact_at(&mut data, offset).map_err(Error::io_context("read", &path))?;
         Ok(data)
     }
 
-    /// Reserves bandwidth for `bytes`. Returns the delay before sending or, as `Err`, before a retry makes sense.
+    /// Reserves bandwidth for `bytes`. Returns the delay before sending or, as `Err`, before a
+    /// retry makes sense.
     pub(crate) fn reserve_bandwidth(
         &self,
         now: Instant,
         bytes: usize,
     ) -> Result<Duration, Duration> {
-        self.pace.reserve(now, bytes as u64)
+        self.limiter.reserve(now, bytes as u64)
     }
 
-    /// Deletes the files of packages that are in `before` but not in `now`, and abandoned files. Returns the deleted
-    /// names.
+    /// Deletes the files of packages that are in `previous` but not in `current`, and abandoned
+    /// files. Returns the deleted names.
     pub fn clean_up(
         &self,
-        before: &BTreeMap<String, PackageRecord>,
-        now: &BTreeMap<String, PackageRecord>,
+        previous: &BTreeMap<String, PackageRecord>,
+        current: &BTreeMap<String, PackageRecord>,
     ) -> Vec<String> {
-        let _writing = lock(&self.writing);
-        lock(&self.troubles).retain(|file, _| now.contains_key(file));
+        let _writing = lock(&self.write_lock);
+        lock(&self.fetch_errors).retain(|file, _| current.contains_key(file));
+
         let mut removed = Vec::new();
-        let Ok(all) = fs::read_dir(&self.folder) else { return removed };
-        for entry in all.flatten() {
+        let Ok(entries) = fs::read_dir(&self.folder) else { return removed };
+        for entry in entries.flatten() {
             let Ok(name) = entry.file_name().into_string() else { continue };
-            let age = entry.metadata().and_then(|found| found.modified());
-            let age = age.ok().and_then(|at| at.elapsed().ok()).unwrap_or_default();
+            let modified = entry.metadata().and_then(|metadata| metadata.modified());
+            let age = modified.ok().and_then(|at| at.elapsed().ok()).unwrap_or_default();
             // A partial upload may be resumed.
-            let patience = if name.ends_with(PART) { GIVEN_UP_AFTER } else { STRAY_AFTER };
-            if !is_package_file(&name, now) && (is_package_file(&name, before) || age > patience) {
+            let age_max = if name.ends_with(PART) { GIVEN_UP_AFTER } else { STRAY_AFTER };
+            if !is_package_file(&name, current)
+                && (is_package_file(&name, previous) || age > age_max)
+            {
                 match fs::remove_file(entry.path()) {
                     Ok(()) => removed.push(name),
                     Err(error) => tracing::warn!(file = name, %error, "remove an old package"),
@@ -300,15 +320,15 @@ impl PackageStore {
 
     /// Records why a package cannot be fetched; `None` clears the error.
     pub(crate) fn set_fetch_error(&self, file: &str, why: Option<String>) {
-        let mut troubles = lock(&self.troubles);
+        let mut errors = lock(&self.fetch_errors);
         match why {
             Some(why) => {
-                if troubles.get(file) != Some(&why) {
+                if errors.get(file) != Some(&why) {
                     tracing::warn!(file, why, "a package cannot be fetched yet");
                 }
-                troubles.insert(file.to_owned(), why);
+                errors.insert(file.to_owned(), why);
             }
-            None => drop(troubles.remove(file)),
+            None => drop(errors.remove(file)),
         }
     }
 
@@ -317,11 +337,11 @@ impl PackageStore {
         if self.contains(package) {
             return String::new();
         }
-        lock(&self.troubles).get(&package.file).cloned().unwrap_or_default()
+        lock(&self.fetch_errors).get(&package.file).cloned().unwrap_or_default()
     }
 
-    /// Returns the path of a package for callers that do not know its size; `None` if name or digest is invalid. The
-    /// file may be missing.
+    /// Returns the path of a package for callers that do not know its size; `None` if name or
+    /// digest is invalid. The file may be missing.
     pub(crate) fn path_by_digest(&self, file: &str, sha256: &str) -> Option<PathBuf> {
         let bytes = 1;
         let package = PackageFile { file: file.to_owned(), sha256: sha256.to_owned(), bytes };
@@ -337,16 +357,17 @@ impl PackageStore {
     }
 
     fn create_dir(&self) -> Result<(), Error> {
-        let mut folder = fs::DirBuilder::new();
-        let made = folder.recursive(true).mode(0o700).create(&self.folder);
-        made.map_err(Error::io_context("make the directory", &self.folder))
+        let mut builder = fs::DirBuilder::new();
+        let result = builder.recursive(true).mode(0o700).create(&self.folder);
+        result.map_err(Error::io_context("make the directory", &self.folder))
     }
 
     fn ensure_free_space(&self, needed: u64) -> Result<(), Error> {
-        let all = rustix::fs::statvfs(&self.folder)
+        let stats = rustix::fs::statvfs(&self.folder)
             .map_err(|e| Error::io_context("ask for the free space of", &self.folder)(e.into()))?;
-        let unit = if all.f_frsize == 0 { all.f_bsize } else { all.f_frsize };
-        let (free, floor) = (all.f_bavail.saturating_mul(unit), self.floor_bytes);
+        let unit = if stats.f_frsize == 0 { stats.f_bsize } else { stats.f_frsize };
+        let free = stats.f_bavail.saturating_mul(unit);
+        let floor = self.floor_bytes;
         if free < needed.saturating_add(floor) {
             return Err(Error::NoRoom { folder: self.folder.clone(), free, needed, floor });
         }
@@ -359,12 +380,13 @@ fn validate_metadata(package: &PackageFile) -> Result<(), Error> {
     if parse_added_name(&package.file).is_none() {
         let name = text::truncate_foreign(&package.file).escape_default().to_string();
         return Err(Error::Bad(format!(
-            "`{name}` is not named like a DolphinDB package: keep the vendor's name, such as `DolphinDB_Linux64_V2.00.16.2.zip`"
+            "`{name}` is not named like a DolphinDB package: keep the vendor's name, such as \
+             `DolphinDB_Linux64_V2.00.16.2.zip`"
         )));
     }
-    let digest = package.sha256.len() == 64
+    let is_valid_digest = package.sha256.len() == 64
         && package.sha256.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b));
-    if !digest || package.bytes == 0 {
+    if !is_valid_digest || package.bytes == 0 {
         return Err(Error::Bad("a package has a size, and SHA-256 in lower case".to_owned()));
     }
     Ok(())
@@ -379,7 +401,7 @@ fn stored_name(file: &str, sha256: &str) -> String {
 /// Whether a file name belongs to one of these packages, complete or partial.
 fn is_package_file(name: &str, packages: &BTreeMap<String, PackageRecord>) -> bool {
     let name = name.strip_suffix(PART).unwrap_or(name);
-    packages.iter().any(|(file, added)| stored_name(file, &added.sha256) == name)
+    packages.iter().any(|(file, record)| stored_name(file, &record.sha256) == name)
 }
 
 fn open_partial(path: &Path, bytes: u64) -> Result<PartialFile, Error> {
@@ -393,8 +415,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock()
 }
 
-/// The maximum bytes in flight to all hosts together. On a slow link, more would delay the pings queued behind them,
-/// and the host agents would lose their connections.
+/// The maximum bytes in flight to all hosts together. On a slow link, more would delay the pings
+/// queued behind them, and the host agents would lose their connections.
 const UNDER_WAY: usize = 2 << 20;
 
 /// Smaller chunks are not worth their overhead.
@@ -405,7 +427,8 @@ pub(crate) fn chunk_size_for(hosts: usize) -> usize {
     (UNDER_WAY / hosts.max(1)).clamp(PIECE_MIN, PIECE)
 }
 
-/// A caller that would wait longer must retry instead: an open call costs both sides more than a new one.
+/// A caller that would wait longer must retry instead: an open call costs both sides more than a
+/// new one.
 const LINE_MAX: Duration = Duration::from_secs(3);
 
 /// Limits the rate at which packages are sent.
@@ -421,20 +444,21 @@ impl BandwidthLimiter {
         Self { bytes_per_second, free_at: Mutex::default() }
     }
 
-    /// Reserves bandwidth for `bytes`. Returns the delay before sending or, as `Err`, before a retry makes sense.
+    /// Reserves bandwidth for `bytes`. Returns the delay before sending or, as `Err`, before a
+    /// retry makes sense.
     fn reserve(&self, now: Instant, bytes: u64) -> Result<Duration, Duration> {
         if self.bytes_per_second == 0 {
             return Ok(Duration::ZERO);
         }
         let mut free_at = self.free_at.lock();
-        let begins = free_at.map_or(now, |at| at.max(now));
-        let line = begins.duration_since(now);
-        if line > LINE_MAX {
-            return Err(line);
+        let starts_at = free_at.map_or(now, |at| at.max(now));
+        let delay = starts_at.duration_since(now);
+        if delay > LINE_MAX {
+            return Err(delay);
         }
-        let takes_us = bytes.saturating_mul(1_000_000) / self.bytes_per_second;
-        *free_at = Some(begins + Duration::from_micros(takes_us));
-        Ok(line)
+        let duration_us = bytes.saturating_mul(1_000_000) / self.bytes_per_second;
+        *free_at = Some(starts_at + Duration::from_micros(duration_us));
+        Ok(delay)
     }
 }
 

@@ -30,9 +30,9 @@ use crate::{
 pub(crate) async fn require_leader(ctx: &CoordinatorContext) -> Result<(), Status> {
     let Err(why) = confirm_leadership(ctx).await else { return Ok(()) };
     if matches!(why, StoreRefusal::NoQuorum | StoreRefusal::NotLeader { leader: None })
-        && let Some(missing) = explain_no_leader(ctx).await
+        && let Some(explanation) = explain_no_leader(ctx).await
     {
-        return Err(auth::status_with(Code::NoQuorum, tonic::Code::Unavailable, &missing));
+        return Err(auth::status_with(Code::NoQuorum, tonic::Code::Unavailable, &explanation));
     }
     Err(auth::refusal_status(&why))
 }
@@ -53,23 +53,26 @@ const ADDRESS_MAX: usize = 4_096;
 /// Describes the group as this coordinator sees it.
 pub(crate) async fn describe_group(ctx: &CoordinatorContext) -> CoordinatorsAnswer {
     let members = ctx.store.members();
-    let (confirmed, reached) = tokio::join!(
+    let (confirmation, probes) = tokio::join!(
         ctx.store.ensure_linearizable(),
         probe_members(&ctx.config.tls, ctx.store.as_ref(), &members)
     );
     let leadership = ctx.leadership();
     let state = ctx.store.state();
-    let line = |member: Member| {
-        let found = reached.iter().find(|reached| reached.id == member.id);
-        let silent = found.and_then(|reached| reached.silent.clone());
-        let who = found.and_then(|reached| reached.who.as_ref());
-        let (group, incarnation, diverged) = match who {
+
+    let to_line = |member: Member| {
+        let probe = probes.iter().find(|it| it.id == member.id);
+        let error = probe.and_then(|probe| probe.silent.clone());
+        let peer = probe.and_then(|probe| probe.who.as_ref());
+        let (group, incarnation, diverged) = match peer {
             _ if member.id == ctx.store.id() => {
                 (state.group.clone(), state.incarnation.0, ctx.store.is_diverged())
             }
-            Some(who) => {
-                (who.group.clone(), who.incarnation.unwrap_or(0), is_diverged(&state, &member, who))
-            }
+            Some(peer) => (
+                peer.group.clone(),
+                peer.incarnation.unwrap_or(0),
+                is_diverged(&state, &member, peer),
+            ),
             None => (String::new(), 0, false),
         };
         CoordinatorLine {
@@ -79,16 +82,20 @@ pub(crate) async fn describe_group(ctx: &CoordinatorContext) -> CoordinatorsAnsw
             id: member.id,
             address: member.address,
             voter: member.voter,
-            reached: silent.is_none(),
-            why: silent.unwrap_or_default(),
+            reached: error.is_none(),
+            why: error.unwrap_or_default(),
             behind: member.behind.unwrap_or(0),
         }
     };
-    let coordinators: Vec<CoordinatorLine> = members.into_iter().map(line).collect();
+    let coordinators: Vec<CoordinatorLine> = members.into_iter().map(to_line).collect();
+
     // A diverged coordinator starts no election, so it remembers its last leader forever.
-    let is_gone = |one: &CoordinatorLine| one.diverged || !one.reached && ctx.store.is_diverged();
+    let is_defunct =
+        |line: &CoordinatorLine| line.diverged || !line.reached && ctx.store.is_diverged();
     let leader = leadership.leader.map(|(id, _)| id);
-    let leader = leader.filter(|id| !coordinators.iter().any(|one| one.id == *id && is_gone(one)));
+    let leader =
+        leader.filter(|id| !coordinators.iter().any(|line| line.id == *id && is_defunct(line)));
+
     CoordinatorsAnswer {
         answering: ctx.store.id(),
         leader: leader.unwrap_or(0),
@@ -96,76 +103,81 @@ pub(crate) async fn describe_group(ctx: &CoordinatorContext) -> CoordinatorsAnsw
         coordinators,
         group: state.group.clone(),
         incarnation: state.incarnation.0,
-        confirmed: confirmed.is_ok(),
+        confirmed: confirmation.is_ok(),
         acts: state.coordinators.acts.iter().map(record_to_proto).collect(),
     }
 }
 
-/// Whether a member lacks the state that was restored before it was added. It may not know that itself.
-fn is_diverged(own: &State, member: &Member, who: &Introduction) -> bool {
-    let differs = match who.incarnation {
+/// Whether a member lacks the state that was restored before it was added. It may not know that
+/// itself.
+fn is_diverged(state: &State, member: &Member, peer: &Introduction) -> bool {
+    let differs = match peer.incarnation {
         // Without a group it may still be waiting for its snapshot.
-        Some(incarnation) => !who.group.is_empty() && Incarnation(incarnation) < own.incarnation,
-        None => member.voter && who.group != own.group,
+        Some(incarnation) => !peer.group.is_empty() && Incarnation(incarnation) < state.incarnation,
+        None => member.voter && peer.group != state.group,
     };
-    who.diverged || is_restored(own.incarnation) && differs
+    peer.diverged || is_restored(state.incarnation) && differs
 }
 
 /// Returns the ids of the probed members that are diverged.
-fn diverged_members(own: &State, members: &[Member], reached: &[MemberReachability]) -> Vec<u64> {
-    let answer = |id| reached.iter().find(|reached| reached.id == id)?.who.as_ref();
-    let diverged =
-        members.iter().filter(|it| answer(it.id).is_some_and(|who| is_diverged(own, it, who)));
+fn diverged_members(state: &State, members: &[Member], probes: &[MemberReachability]) -> Vec<u64> {
+    let introduction_of = |id| probes.iter().find(|probe| probe.id == id)?.who.as_ref();
+    let diverged = members.iter().filter(|member| {
+        introduction_of(member.id).is_some_and(|peer| is_diverged(state, member, peer))
+    });
     diverged.map(|member| member.id).collect()
 }
 
-fn record_to_proto(act: &GroupChangeRecord) -> CoordinatorsAct {
+fn record_to_proto(record: &GroupChangeRecord) -> CoordinatorsAct {
     CoordinatorsAct {
-        at_ms: act.at_ms,
-        by: act.by.clone(),
-        signed_with: act.signed_with.clone(),
-        what: act.what.to_string(),
-        id: act.id,
-        address: act.address.clone(),
-        certificate: act.certificate.clone(),
-        reason: act.reason.clone(),
+        at_ms: record.at_ms,
+        by: record.by.clone(),
+        signed_with: record.signed_with.clone(),
+        what: record.what.to_string(),
+        id: record.id,
+        address: record.address.clone(),
+        certificate: record.certificate.clone(),
+        reason: record.reason.clone(),
     }
 }
 
-/// Explains why there is no leader: which coordinators are unreachable, or diverged. `None` if no cause is found.
+/// Explains why there is no leader: which coordinators are unreachable, or diverged. `None` if no
+/// cause is found.
 async fn explain_no_leader(ctx: &CoordinatorContext) -> Option<String> {
     let voters: Vec<Member> = ctx.store.members().into_iter().filter(|m| m.voter).collect();
     if voters.len() < 2 {
         return None;
     }
-    let reached = probe_members(&ctx.config.tls, ctx.store.as_ref(), &voters).await;
-    let diverged = diverged_members(&ctx.store.state(), &voters, &reached);
-    let silent: Vec<String> = reached
+
+    let probes = probe_members(&ctx.config.tls, ctx.store.as_ref(), &voters).await;
+    let diverged = diverged_members(&ctx.store.state(), &voters, &probes);
+    let unreachable: Vec<String> = probes
         .into_iter()
-        .filter_map(|reached| {
-            let why = reached.silent?;
-            let member = voters.iter().find(|member| member.id == reached.id)?;
+        .filter_map(|probe| {
+            let why = probe.silent?;
+            let member = voters.iter().find(|member| member.id == probe.id)?;
             Some(format!("coordinator {} at {} ({why})", member.id, member.address))
         })
         .collect();
-    let needed = voters.len() / 2 + 1;
-    let here = voters.len() - silent.len();
-    if here >= needed {
+
+    let quorum = voters.len() / 2 + 1;
+    let reachable = voters.len() - unreachable.len();
+    if reachable >= quorum {
         return diverged.first().map(|id| auth::describe_divergence(*id));
     }
-    let missing = format!(
-        "{here} of {} coordinators answer and {needed} are needed; missing: {}",
+    let detail = format!(
+        "{reachable} of {} coordinators answer and {quorum} are needed; missing: {}",
         voters.len(),
-        silent.join(", ")
+        unreachable.join(", ")
     );
-    Some(format!("the coordinators have no majority: {missing}"))
+    Some(format!("the coordinators have no majority: {detail}"))
 }
 
 /// Changes the group in steps; a retry resumes where the first attempt stopped.
 pub(crate) async fn change_group(
     ctx: &CoordinatorContext,
     request: CoordinatorsRequest,
-    by: auth::Operator,
+    operator: auth::Operator,
 ) -> Result<ControlAnswer, Status> {
     check_request_id(&request.request_id)?;
     check_reason(&request.reason)?;
@@ -177,22 +189,24 @@ pub(crate) async fn change_group(
     if request.action() != CoordinatorsAction::Repair {
         require_leader(ctx).await?;
     }
-    let done = match request.action() {
-        CoordinatorsAction::Add => add_member(ctx, request, by).await,
-        CoordinatorsAction::Remove => remove_member(ctx, request, by).await,
-        CoordinatorsAction::TransferLead => transfer_leadership(ctx, request, by).await,
-        CoordinatorsAction::Revoke => revoke_certificate(ctx, request, by).await,
-        CoordinatorsAction::Repair => repair_diverged(ctx, by).await,
+
+    let result = match request.action() {
+        CoordinatorsAction::Add => add_member(ctx, request, operator).await,
+        CoordinatorsAction::Remove => remove_member(ctx, request, operator).await,
+        CoordinatorsAction::TransferLead => transfer_leadership(ctx, request, operator).await,
+        CoordinatorsAction::Revoke => revoke_certificate(ctx, request, operator).await,
+        CoordinatorsAction::Repair => repair_diverged(ctx, operator).await,
         CoordinatorsAction::Unspecified => {
             return Err(auth::bad_request("the action is missing or unknown"));
         }
     };
-    match done {
+
+    match result {
         Ok(()) => Ok(control_answer(Response::Done)),
         Err(StoreRefusal::Group(why)) => {
             Ok(control_answer(Response::Refused { code: Code::GroupChange, why }))
         }
-        Err(refused) => Err(auth::refusal_status(&refused)),
+        Err(refusal) => Err(auth::refusal_status(&refusal)),
     }
 }
 
@@ -200,29 +214,32 @@ pub(crate) async fn change_group(
 async fn add_member(
     ctx: &CoordinatorContext,
     request: CoordinatorsRequest,
-    by: auth::Operator,
+    operator: auth::Operator,
 ) -> Result<(), StoreRefusal> {
-    let (id, address) = (request.id, request.address.clone());
+    let id = request.id;
+    let address = request.address.clone();
     let revoked = revoked_certificates(ctx.store.as_ref());
-    let who = identify_peer(&ctx.config.tls, &address, revoked).await.map_err(|why| {
+    let peer = identify_peer(&ctx.config.tls, &address, revoked).await.map_err(|why| {
         StoreRefusal::Group(format!(
-            "no new coordinator answers at `{address}`: {why}; start `grayfin serve` there with `id = {id}`, `join = true` and an empty state directory"
+            "no new coordinator answers at `{address}`: {why}; start `grayfin serve` there with \
+             `id = {id}`, `join = true` and an empty state directory"
         ))
     })?;
-    check_new_member(ctx, &request, &who)?;
-    record_change(ctx, request, GroupAction::Add, by).await?;
-    let known = || ctx.store.members().into_iter().find(|member| member.id == id);
-    if known().is_none() {
+    check_new_member(ctx, &request, &peer)?;
+
+    record_change(ctx, request, GroupAction::Add, operator).await?;
+    let find_member = || ctx.store.members().into_iter().find(|member| member.id == id);
+    if find_member().is_none() {
         tracing::info!(coordinator = id, address, "a newcomer learns the log");
-        let instance = who.instance;
+        let instance = peer.instance;
         let address = address.clone();
         ctx.store.change_membership(MembershipChange::Learn { id, address, instance }).await?;
     }
-    if known().is_some_and(|member| member.address != address) {
+    if find_member().is_some_and(|member| member.address != address) {
         tracing::info!(coordinator = id, address, "it is reached at another address");
         ctx.store.change_membership(MembershipChange::Move { id, address }).await?;
     }
-    if known().is_some_and(|member| !member.voter) {
+    if find_member().is_some_and(|member| !member.voter) {
         ctx.store.change_membership(MembershipChange::Vote(id)).await?;
     }
     tracing::info!(coordinator = id, "it votes");
@@ -232,51 +249,62 @@ async fn add_member(
 fn check_new_member(
     ctx: &CoordinatorContext,
     request: &CoordinatorsRequest,
-    who: &Introduction,
+    peer: &Introduction,
 ) -> Result<(), StoreRefusal> {
-    let (id, address) = (request.id, &request.address);
-    if who.id != id {
+    let id = request.id;
+    let address = &request.address;
+    if peer.id != id {
         return Err(StoreRefusal::Group(format!(
             "coordinator {} answers at `{address}`, not coordinator {id}",
-            who.id
+            peer.id
         )));
     }
+
     match ctx.store.members().into_iter().find(|member| member.id == id) {
-        Some(known) if known.instance == who.instance && !known.voter && who.diverged => {
+        Some(member) if member.instance == peer.instance && !member.voter && peer.diverged => {
             Err(StoreRefusal::Group(auth::describe_divergence(id)))
         }
-        Some(known) if known.instance == who.instance => Ok(()),
+        Some(member) if member.instance == peer.instance => Ok(()),
         Some(_) => Err(StoreRefusal::Group(format!(
-            "coordinator {id} has another state directory than before, and may have forgotten its votes: remove it from the group, and add the new one under a number that was never used"
+            "coordinator {id} has another state directory than before, and may have forgotten its \
+             votes: remove it from the group, and add the new one under a number that was never \
+             used"
         ))),
-        None if who.grouped => Err(StoreRefusal::Group(format!(
-            "coordinator {id} at `{address}` is, or was, part of a group (`{}`): give it an empty state directory and `join = true`",
-            who.group
+        None if peer.grouped => Err(StoreRefusal::Group(format!(
+            "coordinator {id} at `{address}` is, or was, part of a group (`{}`): give it an empty \
+             state directory and `join = true`",
+            peer.group
         ))),
         None => Ok(()),
     }
 }
 
-/// Copies this coordinator's state to every diverged member. The log cannot record this, as there may be no leader;
-/// nothing that the group has committed changes.
-async fn repair_diverged(ctx: &CoordinatorContext, by: auth::Operator) -> Result<(), StoreRefusal> {
-    let (state, members) = (ctx.store.state(), ctx.store.members());
+/// Copies this coordinator's state to every diverged member. The log cannot record this, as there
+/// may be no leader; nothing that the group has committed changes.
+async fn repair_diverged(
+    ctx: &CoordinatorContext,
+    operator: auth::Operator,
+) -> Result<(), StoreRefusal> {
+    let state = ctx.store.state();
+    let members = ctx.store.members();
     if !is_restored(state.incarnation) {
         return Err(StoreRefusal::Group(format!(
             "coordinator {} does not have a restored state",
             ctx.store.id()
         )));
     }
-    let reached = probe_members(&ctx.config.tls, ctx.store.as_ref(), &members).await;
+
+    let probes = probe_members(&ctx.config.tls, ctx.store.as_ref(), &members).await;
     let mut outcome = Ok(());
-    for id in diverged_members(&state, &members, &reached) {
+    for id in diverged_members(&state, &members, &probes) {
         tracing::info!(
             coordinator = id,
-            by = by.name,
-            certificate = by.certificate,
+            by = operator.name,
+            certificate = operator.certificate,
             "repair the state"
         );
-        // Continue after a failure: a repaired member may make a leader possible, which the next one needs.
+        // Continue after a failure: a repaired member may make a leader possible, which the next
+        // one needs.
         outcome = outcome.and(ctx.store.change_membership(MembershipChange::Repair(id)).await);
     }
     outcome
@@ -285,13 +313,13 @@ async fn repair_diverged(ctx: &CoordinatorContext, by: auth::Operator) -> Result
 async fn remove_member(
     ctx: &CoordinatorContext,
     request: CoordinatorsRequest,
-    by: auth::Operator,
+    operator: auth::Operator,
 ) -> Result<(), StoreRefusal> {
     let id = request.id;
     let members = ctx.store.members();
-    let gone = ctx.store.state().coordinators.removed.contains(&id);
+    let is_removed = ctx.store.state().coordinators.removed.contains(&id);
     let Some(member) = members.iter().find(|member| member.id == id) else {
-        return if gone {
+        return if is_removed {
             Ok(())
         } else {
             Err(StoreRefusal::Group(format!("there is no coordinator {id} in the group")))
@@ -302,20 +330,23 @@ async fn remove_member(
             "coordinator {id} leads: `grayfin coordinator transfer-lead` first"
         )));
     }
+
     if member.voter {
-        let rest: Vec<Member> =
+        let other_voters: Vec<Member> =
             members.iter().filter(|it| it.voter && it.id != id).cloned().collect();
-        let reached = probe_members(&ctx.config.tls, ctx.store.as_ref(), &rest).await;
-        let silent: Vec<u64> =
-            reached.iter().filter(|it| it.silent.is_some()).map(|it| it.id).collect();
-        if rest.len() - silent.len() < rest.len() / 2 + 1 {
+        let probes = probe_members(&ctx.config.tls, ctx.store.as_ref(), &other_voters).await;
+        let unreachable: Vec<u64> =
+            probes.iter().filter(|it| it.silent.is_some()).map(|it| it.id).collect();
+        if other_voters.len() - unreachable.len() < other_voters.len() / 2 + 1 {
             return Err(StoreRefusal::Group(format!(
-                "the group would lose its majority: of the {} that stay, coordinators {silent:?} do not answer",
-                rest.len()
+                "the group would lose its majority: of the {} that stay, coordinators \
+                 {unreachable:?} do not answer",
+                other_voters.len()
             )));
         }
     }
-    record_change(ctx, request, GroupAction::Remove, by).await?;
+
+    record_change(ctx, request, GroupAction::Remove, operator).await?;
     ctx.store.change_membership(MembershipChange::Drop(id)).await?;
     tracing::info!(coordinator = id, "it was removed from the group");
     Ok(())
@@ -324,47 +355,50 @@ async fn remove_member(
 async fn transfer_leadership(
     ctx: &CoordinatorContext,
     mut request: CoordinatorsRequest,
-    by: auth::Operator,
+    operator: auth::Operator,
 ) -> Result<(), StoreRefusal> {
-    let own = ctx.store.id();
-    if is_already_transferred(&ctx.store.state(), own, &request.request_id) {
+    let local_id = ctx.store.id();
+    if is_already_transferred(&ctx.store.state(), local_id, &request.request_id) {
         // Otherwise each retry would transfer the leadership again.
         return Ok(());
     }
+
     let voters: Vec<Member> = ctx.store.members().into_iter().filter(|m| m.voter).collect();
-    let reached = probe_members(&ctx.config.tls, ctx.store.as_ref(), &voters).await;
-    let alive = reached.iter().filter(|it| it.silent.is_none()).count();
-    if let Some(id) = diverged_members(&ctx.store.state(), &voters, &reached).first() {
+    let probes = probe_members(&ctx.config.tls, ctx.store.as_ref(), &voters).await;
+    let reachable = probes.iter().filter(|it| it.silent.is_none()).count();
+    if let Some(id) = diverged_members(&ctx.store.state(), &voters, &probes).first() {
         return Err(StoreRefusal::Group(auth::describe_divergence(*id)));
     }
     // The others elect a leader while this one stays silent, though it still votes.
-    if voters.len() < 2 || alive < voters.len() / 2 + 1 || alive < 2 {
+    if voters.len() < 2 || reachable < voters.len() / 2 + 1 || reachable < 2 {
         return Err(StoreRefusal::Group(format!(
-            "nobody could take over: {alive} of {} coordinators answer",
+            "nobody could take over: {reachable} of {} coordinators answer",
             voters.len()
         )));
     }
-    request.id = own;
-    record_change(ctx, request, GroupAction::TransferLead, by).await?;
+
+    request.id = local_id;
+    record_change(ctx, request, GroupAction::TransferLead, operator).await?;
     ctx.store.change_membership(MembershipChange::StepAside).await
 }
 
-/// Whether another coordinator has already transferred the leadership for this request. A transfer is recorded first
-/// and may then fail, which leaves the old leader in place.
-fn is_already_transferred(state: &State, own: u64, request_id: &str) -> bool {
+/// Whether another coordinator has already transferred the leadership for this request. A transfer
+/// is recorded first and may then fail, which leaves the old leader in place.
+fn is_already_transferred(state: &State, local_id: u64, request_id: &str) -> bool {
     let mut newest_first = state.coordinators.acts.iter().rev();
-    let last = newest_first.find(|act| act.what == GroupAction::TransferLead);
-    let transfer =
+    let last_transfer = newest_first.find(|record| record.what == GroupAction::TransferLead);
+    let digest =
         grayfin_coordinator_core::apply::requests::transfer_digest(&crate::raft::sha256_hex);
-    state.request_digests.get(request_id) == Some(&transfer)
-        && last.is_some_and(|act| act.id != own)
+    state.request_digests.get(request_id) == Some(&digest)
+        && last_transfer.is_some_and(|record| record.id != local_id)
 }
 
-/// Revokes a certificate. Every coordinator refuses it from then on, and host agents learn of it at their next hello.
+/// Revokes a certificate. Every coordinator refuses it from then on, and host agents learn of it at
+/// their next hello.
 async fn revoke_certificate(
     ctx: &CoordinatorContext,
     mut request: CoordinatorsRequest,
-    by: auth::Operator,
+    operator: auth::Operator,
 ) -> Result<(), StoreRefusal> {
     request.certificate =
         certificates::normalize_serial(&request.certificate).ok_or_else(|| {
@@ -373,18 +407,21 @@ async fn revoke_certificate(
                 request.certificate
             ))
         })?;
-    let agent = |holder: &str| matches!(holder.parse(), Ok(Identity::HostAgent { .. }));
-    if !request.holder.is_empty() && !agent(&request.holder) {
+    let is_agent = |holder: &str| matches!(holder.parse(), Ok(Identity::HostAgent { .. }));
+    if !request.holder.is_empty() && !is_agent(&request.holder) {
         return Err(StoreRefusal::Group(format!("`{}` is not a host agent", request.holder)));
     }
-    let own = ctx.config.tls.serial().map_err(|e| StoreRefusal::Group(e.to_string()))?;
-    if own == request.certificate {
+
+    let local_serial = ctx.config.tls.serial().map_err(|e| StoreRefusal::Group(e.to_string()))?;
+    if local_serial == request.certificate {
         return Err(StoreRefusal::Group(
-            "it is the certificate of the coordinator that leads: copy the file, give the coordinator another key and certificate, then revoke the copy"
+            "it is the certificate of the coordinator that leads: copy the file, give the \
+             coordinator another key and certificate, then revoke the copy"
                 .to_owned(),
         ));
     }
-    record_change(ctx, request, GroupAction::Revoke, by).await?;
+
+    record_change(ctx, request, GroupAction::Revoke, operator).await?;
     // Some of these hosts are read-only because of what the certificate's holder reported.
     let state = ctx.store.state();
     for host in state.hosts.values().filter(|it| it.stale_ledger.is_some()) {
@@ -398,7 +435,8 @@ async fn revoke_certificate(
 
 /// Updates this coordinator's address in the membership to match its configuration.
 pub(crate) async fn sync_own_address(ctx: &CoordinatorContext) {
-    let (id, address) = (ctx.store.id(), ctx.config.advertise.clone());
+    let id = ctx.store.id();
+    let address = ctx.config.advertise.clone();
     let members = ctx.store.members();
     if members.iter().all(|member| member.id != id || member.address == address) {
         return;
@@ -414,30 +452,30 @@ pub(crate) async fn sync_own_address(ctx: &CoordinatorContext) {
 pub(crate) fn next_member_id(ctx: &CoordinatorContext) -> u64 {
     let state = ctx.store.state();
     let members = ctx.store.members().into_iter().map(|member| member.id);
-    let given = state.coordinators.removed.iter().chain(&state.joining.coordinators).copied();
-    members.chain(given).max().unwrap_or_default().saturating_add(1)
+    let used_ids = state.coordinators.removed.iter().chain(&state.joining.coordinators).copied();
+    members.chain(used_ids).max().unwrap_or_default().saturating_add(1)
 }
 
 /// Persists who requested a change and when, before it is carried out.
 async fn record_change(
     ctx: &CoordinatorContext,
     request: CoordinatorsRequest,
-    what: GroupAction,
-    by: auth::Operator,
+    action: GroupAction,
+    operator: auth::Operator,
 ) -> Result<(), StoreRefusal> {
-    tracing::info!(%what, coordinator = request.id, by = by.name, reason = request.reason, "operator's request");
+    tracing::info!(what = %action, coordinator = request.id, by = operator.name, reason = request.reason, "operator's request");
     let command = Cmd::Coordinators(GroupChangeRequest {
         request_id: request.request_id,
-        what,
+        what: action,
         id: request.id,
         address: request.address,
         certificate: request.certificate,
         holder: request.holder,
         reason: request.reason,
-        by: by.name,
+        by: operator.name,
     });
-    let answer = control_answer(ctx.store.propose_signed(&by.certificate, command).await?);
-    if answer.accepted { Ok(()) } else { Err(StoreRefusal::Group(answer.why)) }
+    let response = control_answer(ctx.store.propose_signed(&operator.certificate, command).await?);
+    if response.accepted { Ok(()) } else { Err(StoreRefusal::Group(response.why)) }
 }
 
 /// The timeout for a live peer's response, which needs no disk I/O.
@@ -459,26 +497,27 @@ pub fn revoked_certificates(store: &dyn Store) -> Arc<BTreeSet<String>> {
     Arc::new(store.state().coordinators.revoked.clone())
 }
 
-/// Asks the coordinator at an address for its identity. A peer with a revoked certificate is rejected.
+/// Asks the coordinator at an address for its identity. A peer with a revoked certificate is
+/// rejected.
 pub async fn identify_peer(
     files: &certificate_files::TlsFiles,
     address: &str,
     revoked: Arc<BTreeSet<String>>,
 ) -> Result<Introduction, String> {
-    call_introduce(files, address, revoked).await.map_err(|refused| auth::describe_status(&refused))
+    call_introduce(files, address, revoked).await.map_err(|status| auth::describe_status(&status))
 }
 
-/// Asks the coordinator at an address whether it considers this one removed, and returns its message if so. A peer with
-/// a revoked certificate is rejected.
+/// Asks the coordinator at an address whether it considers this one removed, and returns its
+/// message if so. A peer with a revoked certificate is rejected.
 async fn query_removal(
     files: &certificate_files::TlsFiles,
     address: &str,
     revoked: Arc<BTreeSet<String>>,
 ) -> Option<String> {
-    let refused = call_introduce(files, address, revoked).await.err()?;
-    let removed = refused.code() == tonic::Code::PermissionDenied
-        && auth::has_code(&refused, Code::CoordinatorRefused);
-    removed.then(|| refused.message().to_owned())
+    let status = call_introduce(files, address, revoked).await.err()?;
+    let is_removed = status.code() == tonic::Code::PermissionDenied
+        && auth::has_code(&status, Code::CoordinatorRefused);
+    is_removed.then(|| status.message().to_owned())
 }
 
 async fn call_introduce(
@@ -488,11 +527,12 @@ async fn call_introduce(
 ) -> Result<Introduction, Status> {
     let channel = files.channel_with_revoked(address, revoked);
     let channel = channel.map_err(|e| Status::unavailable(e.to_string()))?;
+
     let mut request = Request::new(Empty {});
     request.set_timeout(ANSWER_MAX);
     let call = async move { GroupClient::new(channel).introduce(request).await };
     match tokio::time::timeout(ANSWER_MAX, call).await {
-        Ok(answer) => answer.map(tonic::Response::into_inner),
+        Ok(result) => result.map(tonic::Response::into_inner),
         Err(_) => {
             let why = format!("no answer within {} s", ANSWER_MAX.as_secs());
             Err(Status::deadline_exceeded(why))
@@ -506,29 +546,32 @@ pub async fn probe_members(
     store: &dyn Store,
     members: &[Member],
 ) -> Vec<MemberReachability> {
-    let (own, revoked) = (store.id(), revoked_certificates(store));
-    let mut asked = JoinSet::new();
-    for member in members.iter().filter(|member| member.id != own).cloned() {
-        let (files, revoked) = (files.clone(), Arc::clone(&revoked));
-        asked.spawn(async move {
-            let answer = match identify_peer(&files, &member.address, revoked).await {
-                Ok(who) if who.id != member.id => {
-                    Err(format!("coordinator {} answers there", who.id))
+    let local_id = store.id();
+    let revoked = revoked_certificates(store);
+    let mut tasks = JoinSet::new();
+    for member in members.iter().filter(|member| member.id != local_id).cloned() {
+        let files = files.clone();
+        let revoked = Arc::clone(&revoked);
+        tasks.spawn(async move {
+            let result = match identify_peer(&files, &member.address, revoked).await {
+                Ok(peer) if peer.id != member.id => {
+                    Err(format!("coordinator {} answers there", peer.id))
                 }
-                Ok(who) if who.instance != member.instance => {
+                Ok(peer) if peer.instance != member.instance => {
                     Err("it has another state directory than the group knows".to_owned())
                 }
-                answer => answer,
+                result => result,
             };
             MemberReachability {
                 id: member.id,
-                silent: answer.as_ref().err().cloned(),
-                who: answer.ok(),
+                silent: result.as_ref().err().cloned(),
+                who: result.ok(),
             }
         });
     }
-    let mut all = asked.join_all().await;
-    all.push(MemberReachability { id: own, silent: None, who: None });
-    all.sort_by_key(|reached| reached.id);
-    all
+
+    let mut probes = tasks.join_all().await;
+    probes.push(MemberReachability { id: local_id, silent: None, who: None });
+    probes.sort_by_key(|probe| probe.id);
+    probes
 }

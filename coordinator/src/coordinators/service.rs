@@ -42,7 +42,7 @@ pub struct GroupService {
     raft: Raft,
     instance: String,
     tls: certificate_files::TlsFiles,
-    strangers: Arc<UnknownPeers>,
+    unknown_peers: Arc<UnknownPeers>,
     /// The peer that treats this coordinator as a member of a group unknown here.
     claimed_by: watch::Sender<Option<u64>>,
 }
@@ -54,20 +54,22 @@ impl fmt::Debug for GroupService {
 }
 
 impl GroupService {
-    /// Serves this store's Raft engine; `tls` is for asking the other members about an unknown peer.
+    /// Serves this store's Raft engine; `tls` is for asking the other members about an unknown
+    /// peer.
     pub fn new(store: &ReplicatedStore, tls: &certificate_files::TlsFiles) -> Self {
         Self {
             store: store.clone(),
             raft: store.raft().clone(),
             instance: store.instance().to_owned(),
             tls: tls.clone(),
-            strangers: Arc::default(),
+            unknown_peers: Arc::default(),
             claimed_by: watch::Sender::default(),
         }
     }
 
-    /// Waits until the state directory proves to be a stale copy, and returns the error message. A coordinator alone in
-    /// its group is its leader, and would answer operators from long outdated state.
+    /// Waits until the state directory proves to be a stale copy, and returns the error message. A
+    /// coordinator alone in its group is its leader, and would answer operators from long
+    /// outdated state.
     pub async fn detect_stale_copy(&self) -> String {
         let mut claims = self.claimed_by.subscribe();
         loop {
@@ -78,8 +80,8 @@ impl GroupService {
                 && !self.store.members().iter().any(|member| member.id == id)
             {
                 return format!(
-                    "{}: coordinator {id} calls this one as a member of its group, which this one does not know: its \
-                     state directory is an older copy",
+                    "{}: coordinator {id} calls this one as a member of its group, which this one \
+                     does not know: its state directory is an older copy",
                     Code::CoordinatorRefused
                 );
             }
@@ -87,18 +89,20 @@ impl GroupService {
         }
     }
 
-    /// Asks the peers whether the group began with a restore that is missing here. Once the start of the log is purged,
-    /// only they can tell. Call this before the coordinator's first decision.
+    /// Asks the peers whether the group began with a restore that is missing here. Once the start
+    /// of the log is purged, only they can tell. Call this before the coordinator's first
+    /// decision.
     pub async fn compare_with_peers(&self) {
         let state = self.store.state();
         if is_restored(state.incarnation) {
             return;
         }
-        let reached = probe_members(&self.tls, &self.store, &self.store.members()).await;
-        let mut peers = reached.into_iter().filter_map(|reached| reached.who);
-        if peers.any(|who| {
-            who.incarnation.map_or_else(
-                || is_restored_group(&who.group, &state.group),
+
+        let probes = probe_members(&self.tls, &self.store, &self.store.members()).await;
+        let mut peers = probes.into_iter().filter_map(|probe| probe.who);
+        if peers.any(|peer| {
+            peer.incarnation.map_or_else(
+                || is_restored_group(&peer.group, &state.group),
                 |it| is_restored(Incarnation(it)),
             )
         }) && let Err(error) = self.store.record_restored_peer().await
@@ -107,12 +111,12 @@ impl GroupService {
         }
     }
 
-    /// A member that descends from a restore neither follows nor votes for one that does not, regardless of the
-    /// majority: that one's snapshot would destroy the only complete state.
+    /// A member that descends from a restore neither follows nor votes for one that does not,
+    /// regardless of the majority: that one's snapshot would destroy the only complete state.
     async fn check_incarnation(&self, caller: u64, message: &Sealed) -> Result<(), Status> {
-        let Some(theirs) = message.incarnation.map(Incarnation) else { return Ok(()) };
-        let own = self.store.state().incarnation;
-        if is_restored(own) && theirs < own {
+        let Some(remote) = message.incarnation.map(Incarnation) else { return Ok(()) };
+        let local = self.store.state().incarnation;
+        if is_restored(local) && remote < local {
             let why = format!(
                 "coordinator {caller} lacks the state that was restored before it was added"
             );
@@ -122,7 +126,8 @@ impl GroupService {
                 &why,
             ));
         }
-        if is_restored(theirs) {
+
+        if is_restored(remote) {
             self.store
                 .record_restored_peer()
                 .await
@@ -134,12 +139,12 @@ impl GroupService {
     /// Admits coordinators that were not removed, and returns the caller's id.
     fn check_caller<T>(&self, request: &Request<T>) -> Result<u64, Status> {
         let id = auth::require_coordinator(request)?;
-        let removed = self.store.state().coordinators.removed.contains(&id);
-        if removed { Err(self.refuse_removed(id)) } else { Ok(id) }
+        let is_removed = self.store.state().coordinators.removed.contains(&id);
+        if is_removed { Err(self.refuse_removed(id)) } else { Ok(id) }
     }
 
-    /// Tells a removed coordinator to exit, but only once it is out of the membership. A removal is recorded before it
-    /// is carried out, and may need that coordinator's vote until then.
+    /// Tells a removed coordinator to exit, but only once it is out of the membership. A removal is
+    /// recorded before it is carried out, and may need that coordinator's vote until then.
     fn refuse_removed(&self, id: u64) -> Status {
         let (kind, why) = if self.store.applied_members().contains(&id) {
             (tonic::Code::FailedPrecondition, "is being removed from the group")
@@ -149,21 +154,24 @@ impl GroupService {
         auth::status_with(Code::CoordinatorRefused, kind, &format!("coordinator {id} {why}"))
     }
 
-    /// Both sides must have the state directory that the group knows: a wiped voter under its old id may have lost a
-    /// vote or acknowledged entries.
+    /// Both sides must have the state directory that the group knows: a wiped voter under its old
+    /// id may have lost a vote or acknowledged entries.
     fn check_instances(&self, caller: u64, message: &Sealed) -> Result<(), Status> {
         if message.to_instance != self.instance {
             return Err(Status::failed_precondition(format!(
-                "the group knows this coordinator as instance `{}`, but its state directory is `{}`: remove it from the group and add it again",
+                "the group knows this coordinator as instance `{}`, but its state directory is \
+                 `{}`: remove it from the group and add it again",
                 message.to_instance, self.instance
             )));
         }
+
         let metrics = self.raft.metrics().borrow().clone();
-        let known = metrics.membership_config.membership().get_node(&caller).cloned();
-        match known {
+        let node = metrics.membership_config.membership().get_node(&caller).cloned();
+        match node {
             Some(NodeInfo { instance, .. }) if instance != message.from_instance => {
                 Err(Status::failed_precondition(format!(
-                    "coordinator {caller} is known as instance `{instance}`, but the call comes from `{}`: remove it from the group and add it again",
+                    "coordinator {caller} is known as instance `{instance}`, but the call comes \
+                     from `{}`: remove it from the group and add it again",
                     message.from_instance
                 )))
             }
@@ -172,37 +180,42 @@ impl GroupService {
         }
     }
 
-    /// A coordinator without a group accepts any caller. In a group it accepts one that the others have added.
+    /// A coordinator without a group accepts any caller. In a group it accepts one that the others
+    /// have added.
     fn check_unknown_peer(&self, caller: u64, instance: &str) -> Result<(), Status> {
         let members = self.store.members();
         if members.is_empty() {
             return Ok(());
         }
-        let own = self.store.id();
-        let others: Vec<Member> = members.into_iter().filter(|member| member.id != own).collect();
+
+        let local_id = self.store.id();
+        let others: Vec<Member> =
+            members.into_iter().filter(|member| member.id != local_id).collect();
         if others.is_empty() {
-            // This coordinator is alone in its group, and has not added the caller. Yet the caller knows this very
-            // state directory, so it is from a group that this one belonged to.
+            // This coordinator is alone in its group, and has not added the caller. Yet the caller
+            // knows this very state directory, so it is from a group that this one
+            // belonged to.
             self.claimed_by.send_replace(Some(caller));
             return Err(never_added_error(caller));
         }
-        let ask = PeerLookup {
+
+        let lookup = PeerLookup {
             files: self.tls.clone(),
             revoked: revoked_certificates(&self.store),
             others,
         };
-        self.strangers.check(ask, caller, instance)
+        self.unknown_peers.check(lookup, caller, instance)
     }
 }
 
 /// The sender named in a message's vote must be the caller.
 fn check_sender(caller: u64, vote: &Vote<u64>) -> Result<(), Status> {
-    let named = vote.leader_id().node_id;
-    if named == caller {
+    let sender = vote.leader_id().node_id;
+    if sender == caller {
         return Ok(());
     }
     Err(Status::permission_denied(format!(
-        "GF0708: coordinator {caller} sent a message in the name of coordinator {named}"
+        "GF0708: coordinator {caller} sent a message in the name of coordinator {sender}"
     )))
 }
 
@@ -213,11 +226,11 @@ async fn read_snapshot_header(stream: &mut Streaming<Sealed>) -> Result<Sealed, 
 /// Reads the chunks of a snapshot that follow its header.
 async fn read_snapshot_body(mut stream: Streaming<Sealed>) -> Result<Vec<u8>, Status> {
     let mut data = Vec::new();
-    while let Some(piece) = stream.message().await? {
-        if data.len() + piece.data.len() > SNAPSHOT_MAX {
+    while let Some(chunk) = stream.message().await? {
+        if data.len() + chunk.data.len() > SNAPSHOT_MAX {
             return Err(Status::resource_exhausted("the snapshot is larger than 1 GiB"));
         }
-        data.extend_from_slice(&piece.data);
+        data.extend_from_slice(&chunk.data);
     }
     Ok(data)
 }
@@ -257,31 +270,33 @@ impl Group for GroupService {
     ) -> Result<Response<Sealed>, Status> {
         let caller = self.check_caller(&request)?;
         let mut stream = request.into_inner();
-        let head = read_snapshot_header(&mut stream).await?;
-        self.check_instances(caller, &head)?;
+        let header = read_snapshot_header(&mut stream).await?;
+        self.check_instances(caller, &header)?;
         let (vote, meta): (Vote<u64>, SnapshotMeta<u64, NodeInfo>) =
-            network::decode_message(&head)?;
+            network::decode_message(&header)?;
         check_sender(caller, &vote)?;
-        self.check_incarnation(caller, &head).await?;
+        self.check_incarnation(caller, &header).await?;
+
         let _receiving = self.store.suspend_elections();
         let snapshot =
             Snapshot { meta, snapshot: Box::new(Cursor::new(read_snapshot_body(stream).await?)) };
         let outcome = self.raft.install_full_snapshot(vote, snapshot).await;
-        // The install may have outlasted the election timeout, so reset the timer. A failure shows in the next call.
+        // The install may have outlasted the election timeout, so reset the timer. A failure shows
+        // in the next call.
         drop(self.raft.append_entries(network::heartbeat(vote)).await);
-        network::encode_message(&outcome, &self.instance, &head.from_instance).map(Response::new)
+        network::encode_message(&outcome, &self.instance, &header.from_instance).map(Response::new)
     }
 
     async fn repair(&self, request: Request<Streaming<Sealed>>) -> Result<Response<Empty>, Status> {
         let caller = self.check_caller(&request)?;
         let mut stream = request.into_inner();
-        let head = read_snapshot_header(&mut stream).await?;
-        self.check_instances(caller, &head)?;
-        let meta = network::decode_message(&head)?;
-        self.check_incarnation(caller, &head).await?;
+        let header = read_snapshot_header(&mut stream).await?;
+        self.check_instances(caller, &header)?;
+        let meta = network::decode_message(&header)?;
+        self.check_incarnation(caller, &header).await?;
         if self.store.is_diverged() {
-            let repaired = self.store.accept_repair(meta, read_snapshot_body(stream).await?).await;
-            repaired.map_err(|e| Status::failed_precondition(error_chain(&e)))?;
+            let result = self.store.accept_repair(meta, read_snapshot_body(stream).await?).await;
+            result.map_err(|e| Status::failed_precondition(error_chain(&e)))?;
             tracing::info!(from = caller, "the state was repaired");
         }
         Ok(Response::new(Empty {}))
@@ -289,9 +304,9 @@ impl Group for GroupService {
 
     async fn knows(&self, request: Request<Introduction>) -> Result<Response<Known>, Status> {
         self.check_caller(&request)?;
-        let who = request.into_inner();
+        let peer = request.into_inner();
         let members = self.store.members();
-        let member = members.iter().any(|it| it.id == who.id && it.instance == who.instance);
+        let member = members.iter().any(|it| it.id == peer.id && it.instance == peer.instance);
         Ok(Response::new(Known { member }))
     }
 
@@ -314,7 +329,8 @@ impl Group for GroupService {
 /// The timeout for one member's response, which comes from memory.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// How long a verdict is cached. A caller that was really added is known here soon after its first message.
+/// How long a verdict is cached. A caller that was really added is known here soon after its first
+/// message.
 const HOLDS_FOR: Duration = Duration::from_secs(10);
 
 /// The maximum number of cached verdicts; further unknown peers are refused until some expire.
@@ -345,23 +361,29 @@ struct UnknownPeers {
 }
 
 impl UnknownPeers {
-    /// Refuses a caller that the group never added. The first call only starts the lookup: the engine retries soon, and
-    /// must not block.
-    fn check(self: &Arc<Self>, ask: PeerLookup, caller: u64, instance: &str) -> Result<(), Status> {
+    /// Refuses a caller that the group never added. The first call only starts the lookup: the
+    /// engine retries soon, and must not block.
+    fn check(
+        self: &Arc<Self>,
+        lookup: PeerLookup,
+        caller: u64,
+        instance: &str,
+    ) -> Result<(), Status> {
         let key = (caller, instance.to_owned());
         let mut verdicts = self.lock();
         verdicts
             .retain(|_, (verdict, at)| *verdict == PeerVerdict::Asking || at.elapsed() < HOLDS_FOR);
+
         match verdicts.get(&key) {
             Some((PeerVerdict::Welcome, _)) => return Ok(()),
             Some((PeerVerdict::Refused, _)) => return Err(never_added_error(caller)),
             Some((PeerVerdict::Asking, _)) => {}
             None if verdicts.len() < KEPT => {
                 verdicts.insert(key.clone(), (PeerVerdict::Asking, Instant::now()));
-                let strangers = Arc::clone(self);
+                let peers = Arc::clone(self);
                 tokio::spawn(async move {
-                    let verdict = ask.query_members(&key).await;
-                    strangers.lock().insert(key, (verdict, Instant::now()));
+                    let verdict = lookup.query_members(&key).await;
+                    peers.lock().insert(key, (verdict, Instant::now()));
                 });
             }
             None => {}
@@ -385,23 +407,27 @@ fn never_added_error(caller: u64) -> Status {
 }
 
 impl PeerLookup {
-    /// Asks all members concurrently. One that knows the peer is enough. If none responds, the peer is accepted: it may
-    /// be the one that keeps the group alive.
-    async fn query_members(self, who: &(u64, String)) -> PeerVerdict {
-        let mut asked = JoinSet::new();
-        for member in self.others.into_iter().filter(|member| member.id != who.0) {
-            let (files, revoked) = (self.files.clone(), Arc::clone(&self.revoked));
-            let (id, instance) = who.clone();
-            asked.spawn(async move {
+    /// Asks all members concurrently. One that knows the peer is enough. If none responds, the peer
+    /// is accepted: it may be the one that keeps the group alive.
+    async fn query_members(self, peer: &(u64, String)) -> PeerVerdict {
+        let mut tasks = JoinSet::new();
+        for member in self.others.into_iter().filter(|member| member.id != peer.0) {
+            let files = self.files.clone();
+            let revoked = Arc::clone(&self.revoked);
+            let (id, instance) = peer.clone();
+            tasks.spawn(async move {
                 let channel = files.channel_with_revoked(&member.address, revoked).ok()?;
-                let who = Introduction { id, instance, ..Introduction::default() };
-                let call = async move { GroupClient::new(channel).knows(Request::new(who)).await };
-                let answer = tokio::time::timeout(ANSWER_MAX, call).await.ok()?.ok()?;
-                Some(answer.into_inner().member)
+                let introduction = Introduction { id, instance, ..Introduction::default() };
+                let call = async move {
+                    GroupClient::new(channel).knows(Request::new(introduction)).await
+                };
+                let response = tokio::time::timeout(ANSWER_MAX, call).await.ok()?.ok()?;
+                Some(response.into_inner().member)
             });
         }
-        let answers: Vec<bool> = asked.join_all().await.into_iter().flatten().collect();
-        if answers.is_empty() || answers.contains(&true) {
+
+        let responses: Vec<bool> = tasks.join_all().await.into_iter().flatten().collect();
+        if responses.is_empty() || responses.contains(&true) {
             PeerVerdict::Welcome
         } else {
             PeerVerdict::Refused
@@ -411,30 +437,32 @@ impl PeerLookup {
 
 // Detecting that this coordinator was removed from its group.
 //
-// The others send a removed coordinator nothing more, not even its removal. It would keep starting elections forever,
-// or believe that it is the leader. So it polls the others, and exits.
+// The others send a removed coordinator nothing more, not even its removal. It would keep starting
+// elections forever, or believe that it is the leader. So it polls the others, and exits.
 
 /// The poll interval. A removed coordinator decides nothing meanwhile: it has no quorum.
 const ASK_EVERY: Duration = Duration::from_secs(2);
 
-/// Waits until a member reports that this coordinator was removed, and returns its message. Does not poll while
-/// following a leader, or while leading with a quorum.
+/// Waits until a member reports that this coordinator was removed, and returns its message. Does
+/// not poll while following a leader, or while leading with a quorum.
 pub async fn wait_until_removed(
     store: &ReplicatedStore,
     files: &certificate_files::TlsFiles,
 ) -> String {
     loop {
         tokio::time::sleep(ASK_EVERY).await;
-        let now = store.leadership().borrow().clone();
-        let follows = now.leader.as_ref().is_some_and(|(id, _)| *id != store.id());
-        if follows || now.leads && store.ensure_linearizable().await.is_ok() {
+        let leadership = store.leadership().borrow().clone();
+        let is_follower = leadership.leader.as_ref().is_some_and(|(id, _)| *id != store.id());
+        if is_follower || leadership.leads && store.ensure_linearizable().await.is_ok() {
             continue;
         }
+
         let revoked = revoked_certificates(store);
         let others = store.members().into_iter().filter(|member| member.id != store.id());
         for member in others {
-            if let Some(words) = query_removal(files, &member.address, Arc::clone(&revoked)).await {
-                return words;
+            if let Some(message) = query_removal(files, &member.address, Arc::clone(&revoked)).await
+            {
+                return message;
             }
         }
     }

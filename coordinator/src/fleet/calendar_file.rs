@@ -1,7 +1,8 @@
-//! Reads trading days or holidays from a text file: one in each line, or a column of a spreadsheet's export.
+//! Reads trading days or holidays from a text file: one in each line, or a column of a
+//! spreadsheet's export.
 //!
-//! Read as their opposite, they would open windows during trading. So a file is refused if its header or a column
-//! contradicts what it is given as.
+//! Read as their opposite, they would open windows during trading. So a file is refused if its
+//! header or a column contradicts what it is given as.
 
 mod labels;
 
@@ -25,6 +26,7 @@ pub(super) fn parse(text: &str, kind: DayKind) -> Result<BTreeSet<Date>, LineErr
     let mut headings = Vec::from_iter(rows.drain(..count_headings(&rows)));
     let (header_line, header) = headings.pop().unwrap_or_default();
     let column = date_column(&header, &rows, kind).map_err(|why| (header_line, why))?;
+
     let mut titles = headings.iter().filter_map(|(line, fields)| Some((*line, fields.first()?)));
     if header.get(column).and_then(|it| labels::header_kind(it)).is_none()
         && let Some((line, title)) =
@@ -32,6 +34,7 @@ pub(super) fn parse(text: &str, kind: DayKind) -> Result<BTreeSet<Date>, LineErr
     {
         return Err((line, describe_header(title, kind)));
     }
+
     if let Some((line, _)) =
         rows.iter().find(|(_, fields)| fields.get(column).is_some_and(|it| is_range(it)))
     {
@@ -40,15 +43,17 @@ pub(super) fn parse(text: &str, kind: DayKind) -> Result<BTreeSet<Date>, LineErr
     if let Some((line, value)) = first_contradiction(&header, &rows, kind) {
         return Err((line, describe_mark(value, kind)));
     }
-    let day = |(line, fields): &(usize, Vec<String>)| {
-        let is_titled = |at: usize| header.get(at).is_some_and(|title| !title.is_empty());
-        let dates = Vec::from_iter((0..).zip(fields).filter(|(_, it)| is_date(it)).map(|it| it.0));
-        if dates.len() > 1 && !dates.into_iter().skip(1).all(is_titled) {
+
+    let parse_row = |(line, fields): &(usize, Vec<String>)| {
+        let is_titled = |column: usize| header.get(column).is_some_and(|title| !title.is_empty());
+        let date_columns =
+            Vec::from_iter((0..).zip(fields).filter(|(_, it)| is_date(it)).map(|it| it.0));
+        if date_columns.len() > 1 && !date_columns.into_iter().skip(1).all(is_titled) {
             return Err((*line, "it has several dates: write one in each line".to_owned()));
         }
         parse_date(fields.get(column).map_or("", String::as_str)).map_err(|why| (*line, why))
     };
-    rows.iter().map(day).collect()
+    rows.iter().map(parse_row).collect()
 }
 
 fn is_date(field: &str) -> bool {
@@ -78,12 +83,13 @@ fn count_headings(rows: &Rows) -> usize {
     let labels = Vec::from_iter(
         candidates.map(|(_, fields)| fields).take_while(|it| it.iter().all(is_label)),
     );
+
     // What follows the header is data, however it is spelt.
     let is_header = |fields: &&Vec<String>| !fields.concat().contains(char::is_numeric);
     let names_dates = |fields: &&Vec<String>| fields.iter().any(|it| labels::names_dates(it));
     let header =
         labels.iter().rposition(names_dates).or_else(|| labels.iter().rposition(is_header));
-    header.map_or_else(|| labels.len().min(1), |at| at + 1)
+    header.map_or_else(|| labels.len().min(1), |index| index + 1)
 }
 
 /// The first column of dates; among holidays, rather the one that is titled so.
@@ -93,12 +99,14 @@ fn date_column(header: &[String], rows: &Rows, kind: DayKind) -> Result<usize, S
         cells.filter(|(_, it)| is_date(it) || is_range(it)).map(|it| it.0).collect();
     let title = |column: &usize| header.get(*column).map_or("", String::as_str);
     let first = columns.first().copied().unwrap_or(0);
+
     if labels::header_kind(title(&first)).is_some_and(|it| it != kind) {
         return Err(describe_header(title(&first), kind));
     }
     if labels::are_bounds(&Vec::from_iter(columns.iter().map(title)), kind) {
         return Err(RANGE.to_owned());
     }
+
     Ok(columns
         .into_iter()
         .find(|it| kind == DayKind::Closed && labels::header_kind(title(it)) == Some(kind))
@@ -109,10 +117,12 @@ fn describe_header(title: &str, expected: DayKind) -> String {
     let title = quoted(&truncate_foreign(title));
     match expected {
         DayKind::Trading => format!(
-            "the header {title} says that these days are closed: name the file with `holidays_file` instead of `file`"
+            "the header {title} says that these days are closed: name the file with \
+             `holidays_file` instead of `file`"
         ),
         DayKind::Closed => format!(
-            "the header {title} says that these are trading days: name the file with `file` instead of `holidays_file`"
+            "the header {title} says that these are trading days: name the file with `file` \
+             instead of `holidays_file`"
         ),
     }
 }
@@ -121,10 +131,12 @@ fn describe_mark(value: &str, expected: DayKind) -> String {
     let value = quoted(&truncate_foreign(value));
     match expected {
         DayKind::Trading => format!(
-            "{value} seems to mark this day as closed: keep only the rows of trading days, or remove that column. Name a list of holidays with `holidays_file`"
+            "{value} seems to mark this day as closed: keep only the rows of trading days, or \
+             remove that column. Name a list of holidays with `holidays_file`"
         ),
         DayKind::Closed => format!(
-            "{value} seems to mark this day as a trading day: keep only the rows of holidays, or remove that column. Name a list of trading days with `file`"
+            "{value} seems to mark this day as a trading day: keep only the rows of holidays, or \
+             remove that column. Name a list of trading days with `file`"
         ),
     }
 }
@@ -166,12 +178,13 @@ fn first_contradiction<'a>(
             }
         }
     }
+
     let contradiction = |(column, cells): (usize, Vec<(usize, &'a str)>)| {
         let values: Vec<&str> = cells.iter().map(|(_, value)| *value).collect();
         let title = header.get(column).map_or("", String::as_str);
         let marks = labels::column_kinds(title, &values, rows.len(), kind);
-        let at = marks.iter().position(|mark| mark.is_some_and(|it| it != kind))?;
-        cells.get(at).copied()
+        let index = marks.iter().position(|mark| mark.is_some_and(|it| it != kind))?;
+        cells.get(index).copied()
     };
     columns.into_iter().filter_map(contradiction).min()
 }
@@ -185,7 +198,8 @@ mod tests {
         for text in [
             "2026-01-05 # Monday\n\n2026.01.06\n",
             "日期\r\n\"2026/1/5\"\r\n\"2026/1/6\"\r\n",
-            "sep=;\nmarket;date;open;before\n\"Shanghai, main\";20260105;1;20251231\nSSE;20260106;1;20260105\n;;;\n",
+            "sep=;\nmarket;date;open;before\n\"Shanghai, \
+             main\";20260105;1;20251231\nSSE;20260106;1;20260105\n;;;\n",
             "日期,夜盘日期\n2026-01-05,2026-01-02\n2026-01-06,2026-01-05\n",
             "date,is_holiday\n2026-01-05,0\n2026-01-06,false\n",
             "2026-01-05\t周一\n2026-01-06\t周二\n",

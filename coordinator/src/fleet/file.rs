@@ -181,7 +181,7 @@ fn one_or_many<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
         }
 
         fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Vec<T>, A::Error> {
-            T::deserialize(MapAccessDeserializer::new(map)).map(|one| vec![one])
+            T::deserialize(MapAccessDeserializer::new(map)).map(|item| vec![item])
         }
 
         fn visit_seq<A: SeqAccess<'de>>(self, seq: A) -> Result<Vec<T>, A::Error> {
@@ -207,147 +207,161 @@ impl<'de> Deserialize<'de> for CalendarRef {
 
             fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<CalendarRef, A::Error> {
                 RawMarket::deserialize(MapAccessDeserializer::new(map))
-                    .map(|form| CalendarRef::Market(form.market))
+                    .map(|raw| CalendarRef::Market(raw.market))
             }
         }
         deserializer.deserialize_any(Either)
     }
 }
 
-/// Reads and validates a fleet file, and warns of what it may not mean. Calendar paths are resolved against its
-/// directory.
+/// Reads and validates a fleet file, and warns of what it may not mean. Calendar paths are resolved
+/// against its directory.
 pub fn read(file: &Path) -> Result<(FleetConfig, Vec<String>), Error> {
     parse_with_warnings(file, &read_text(file)?)
 }
 
-/// Parses and validates a file's text; `file` is named in errors, and calendar paths are relative to its directory.
+/// Parses and validates a file's text; `file` is named in errors, and calendar paths are relative
+/// to its directory.
 pub fn parse(file: &Path, text: &str) -> Result<FleetConfig, Error> {
     parse_with_warnings(file, text).map(|(settings, _)| settings)
 }
 
 /// As [`parse`]. Each warning names the file and a key.
 pub fn parse_with_warnings(file: &Path, text: &str) -> Result<(FleetConfig, Vec<String>), Error> {
-    let form: RawFleet =
+    let raw: RawFleet =
         toml::from_str(text).map_err(|e| crate::config::line_error(file, text, &e))?;
     let locate = |(key, why): (String, String)| format!("`{}`, `{key}`: {why}", file.display());
-    let warnings = find_warnings(&form).into_iter().map(locate).collect();
+    let warnings = find_warnings(&raw).into_iter().map(locate).collect();
+
     let mut calendars = BTreeMap::new();
-    for (name, calendar) in form.calendar {
+    for (name, calendar) in raw.calendar {
         calendars.insert(name, read_calendar(file, text, calendar)?);
     }
-    let clusters: BTreeMap<ClusterId, ClusterSettings> = form
+    let clusters: BTreeMap<ClusterId, ClusterSettings> = raw
         .cluster
         .into_iter()
         .map(|(name, cluster)| (name, to_cluster_settings(cluster)))
         .collect();
-    let strategies = form.strategy.into_iter().map(|(name, strategy)| {
+    let strategies = raw.strategy.into_iter().map(|(name, strategy)| {
         let waves = strategy.waves.into_iter().enumerate();
-        (name, Strategy { waves: waves.map(|(at, wave)| to_wave(at, wave, &clusters)).collect() })
+        (
+            name,
+            Strategy {
+                waves: waves.map(|(index, wave)| to_wave(index, wave, &clusters)).collect(),
+            },
+        )
     });
     let strategies = strategies.collect();
+
     let settings = FleetConfig { clusters, strategies, calendars };
-    validate(&settings).map_err(|wrong| locate_error(file, text, wrong))?;
+    validate(&settings).map_err(|error| locate_error(file, text, error))?;
     Ok((settings, warnings))
 }
 
 /// What only the file's own spelling shows, each with its key.
-fn find_warnings(form: &RawFleet) -> Vec<(String, String)> {
-    let mut found = Vec::new();
-    for (name, cluster) in &form.cluster {
+fn find_warnings(raw: &RawFleet) -> Vec<(String, String)> {
+    let mut warnings = Vec::new();
+    for (name, cluster) in &raw.cluster {
         for window in &cluster.window {
             let key = format!("cluster.{name}.window");
-            found.extend(window.duration.0.warning().map(|why| (key.clone(), why)));
+            warnings.extend(window.duration.0.warning().map(|why| (key.clone(), why)));
             if window.days.as_ref().is_some_and(Vec::is_empty) {
-                found.push((
+                warnings.push((
                     key,
                     "an empty `days` means every day: name the days, or leave the key out"
                         .to_owned(),
                 ));
             }
         }
-        for typed in cluster.labels.iter().flat_map(|(name, value)| [name, value]) {
-            found.extend(documents::misread_gbk(typed).map(|meant| {
+
+        for text in cluster.labels.iter().flat_map(|(name, value)| [name, value]) {
+            warnings.extend(documents::misread_gbk(text).map(|intended| {
                 let why = format!(
-                    "`{typed}` may be `{meant}` in the encoding GBK: save the file as UTF-8"
+                    "`{text}` may be `{intended}` in the encoding GBK: save the file as UTF-8"
                 );
                 (format!("cluster.{name}.labels"), why)
             }));
         }
     }
-    for (name, strategy) in &form.strategy {
-        let warnings = strategy.waves.iter().filter_map(|wave| wave.soak.0.warning());
-        found.extend(warnings.map(|why| (format!("strategy.{name}.waves"), why)));
+
+    for (name, strategy) in &raw.strategy {
+        let soak_warnings = strategy.waves.iter().filter_map(|wave| wave.soak.0.warning());
+        warnings.extend(soak_warnings.map(|why| (format!("strategy.{name}.waves"), why)));
     }
-    found
+    warnings
 }
 
-fn to_cluster_settings(form: RawCluster) -> ClusterSettings {
-    let windows = form.window.into_iter().map(|window| MaintenanceWindow {
+fn to_cluster_settings(raw: RawCluster) -> ClusterSettings {
+    let windows = raw.window.into_iter().map(|window| MaintenanceWindow {
         zone: input::normalize(&window.zone),
         days: window.days.into_iter().flatten().map(|day| day.0).collect(),
         start: window.start.0,
         duration_ms: window.duration.0.ms,
     });
-    let (calendar, market) = match form.calendar {
+    let (calendar, market) = match raw.calendar {
         Some(CalendarRef::File(name)) => (Some(name), None),
         Some(CalendarRef::Market(market)) => (None, Some(market)),
         None => (None, None),
     };
+
     ClusterSettings {
-        labels: form.labels,
+        labels: raw.labels,
         windows: windows.collect(),
         calendar,
         market,
-        never_with: form.never_with,
+        never_with: raw.never_with,
     }
 }
 
-fn to_wave(at: usize, form: RawWave, clusters: &BTreeMap<ClusterId, ClusterSettings>) -> Wave {
+fn to_wave(index: usize, raw: RawWave, clusters: &BTreeMap<ClusterId, ClusterSettings>) -> Wave {
     Wave {
-        name: form.name.unwrap_or_else(|| (at + 1).to_string()),
-        select: input::respell(&form.select.0, clusters.values().map(|it| &it.labels)),
-        clusters: form.clusters,
-        take: form.take,
-        at_once: form.at_once,
-        soak_ms: form.soak.0.ms,
-        approval: form.approval,
-        tolerate: form.tolerate,
+        name: raw.name.unwrap_or_else(|| (index + 1).to_string()),
+        select: input::respell(&raw.select.0, clusters.values().map(|it| &it.labels)),
+        clusters: raw.clusters,
+        take: raw.take,
+        at_once: raw.at_once,
+        soak_ms: raw.soak.0.ms,
+        approval: raw.approval,
+        tolerate: raw.tolerate,
     }
 }
 
 /// Makes a calendar of its trading days, or of its holidays.
-fn read_calendar(file: &Path, text: &str, form: RawCalendar) -> Result<Calendar, Error> {
+fn read_calendar(file: &Path, text: &str, raw: RawCalendar) -> Result<Calendar, Error> {
     let first_span = |days: &[Spanned<toml::Value>], path: &Option<Spanned<PathBuf>>| {
         days.first().map(Spanned::span).or_else(|| path.as_ref().map(Spanned::span))
     };
-    let holidays_span = first_span(&form.holidays, &form.holidays_file);
+    let holidays_span = first_span(&raw.holidays, &raw.holidays_file);
     if let Some(span) = &holidays_span
-        && first_span(&form.trading_days, &form.file).is_some()
+        && first_span(&raw.trading_days, &raw.file).is_some()
     {
         let why = "a calendar lists trading days or holidays, not both".to_owned();
         return Err(error_at_span(file, text, span, why));
     }
-    let (kind, listed, path) = match holidays_span {
-        Some(_) => (DayKind::Closed, form.holidays, form.holidays_file),
-        None => (DayKind::Trading, form.trading_days, form.file),
+
+    let (kind, inline_days, path) = match holidays_span {
+        Some(_) => (DayKind::Closed, raw.holidays, raw.holidays_file),
+        None => (DayKind::Trading, raw.trading_days, raw.file),
     };
     let mut days = BTreeSet::new();
-    for day in listed {
+    for day in inline_days {
         let date = input::parse_date(&as_typed(day.get_ref()));
         days.insert(date.map_err(|why| error_at_span(file, text, &day.span(), why))?);
     }
-    if let Some(named) = path {
-        let span = named.span();
-        let path = file.parent().unwrap_or_else(|| Path::new(".")).join(named.into_inner());
-        let lines = documents::read_text_file(&path).map_err(|e| {
+
+    if let Some(relative_path) = path {
+        let span = relative_path.span();
+        let path = file.parent().unwrap_or_else(|| Path::new(".")).join(relative_path.into_inner());
+        let content = documents::read_text_file(&path).map_err(|e| {
             error_at_span(file, text, &span, format!("read the calendar `{}`: {e}", path.display()))
         })?;
-        days.extend(calendar_file::parse(&lines, kind).map_err(|(line, why)| {
-            let text = lines.lines().nth(line - 1).unwrap_or_default();
+        days.extend(calendar_file::parse(&content, kind).map_err(|(line, why)| {
+            let text = content.lines().nth(line - 1).unwrap_or_default();
             let text = grayfin_types::text::truncate_foreign(text).into_owned();
             Error::Line { file: path.clone(), line, text, why }
         })?);
     }
+
     let mut years = BTreeSet::new();
     if kind == DayKind::Closed {
         years = days.iter().map(|day| day.year()).collect();
@@ -355,14 +369,18 @@ fn read_calendar(file: &Path, text: &str, form: RawCalendar) -> Result<Calendar,
         days = weekdays.filter(|day| !days.contains(day)).collect();
     }
     if days.is_empty() {
-        let why = "a calendar needs some trading days: give it `trading_days`, `file`, `holidays` or `holidays_file`".to_owned();
+        let why = "a calendar needs some trading days: give it `trading_days`, `file`, `holidays` \
+                   or `holidays_file`"
+            .to_owned();
         return Err(Error::Value { file: file.to_owned(), field: "calendar".to_owned(), why });
     }
+
     let trading_days = days.iter().map(ToString::to_string).collect();
-    Ok(Calendar { trading_days, years, mostly_closed: form.mostly_closed })
+    Ok(Calendar { trading_days, years, mostly_closed: raw.mostly_closed })
 }
 
-/// Refuses a calendar in which most weekdays are closed, unless that is meant, or it is stored already.
+/// Refuses a calendar in which most weekdays are closed, unless that is meant, or it is stored
+/// already.
 pub(crate) fn validate_new_calendars(
     settings: &FleetConfig,
     stored: Option<&FleetConfig>,
@@ -371,7 +389,11 @@ pub(crate) fn validate_new_calendars(
         let is_new = stored.and_then(|it| it.calendars.get(name)) != Some(calendar);
         let days = TradingDays::new(&calendar.trading_days, &calendar.years);
         if is_new && !calendar.mostly_closed && days.looks_inverted() {
-            let why = "most of its weekdays are closed, so hosts could be stopped during trading. Holidays belong in `holidays` or `holidays_file`, trading days in `trading_days` or `file`. Look for a mistyped year too. If this is meant, add `mostly_closed = true`".to_owned();
+            let why = "most of its weekdays are closed, so hosts could be stopped during trading. \
+                       Holidays belong in `holidays` or `holidays_file`, trading days in \
+                       `trading_days` or `file`. Look for a mistyped year too. If this is meant, \
+                       add `mostly_closed = true`"
+                .to_owned();
             return Err(SettingsError { key: vec!["calendar".to_owned(), name.clone()], why });
         }
     }
@@ -385,24 +407,25 @@ pub(crate) fn check_new_calendars(
     stored: &FleetConfig,
 ) -> Result<(), Error> {
     validate_new_calendars(settings, Some(stored))
-        .map_err(|wrong| locate_error(file, &read_text(file).unwrap_or_default(), wrong))
+        .map_err(|error| locate_error(file, &read_text(file).unwrap_or_default(), error))
 }
 
 /// Converts a validation error into one that names the line of its key.
-fn locate_error(file: &Path, text: &str, wrong: SettingsError) -> Error {
+fn locate_error(file: &Path, text: &str, error: SettingsError) -> Error {
     let document = DeTable::parse(text).ok();
     let mut table = document.as_ref().map(Spanned::get_ref);
     let mut span = None;
-    for part in &wrong.key {
-        let found = table.and_then(|table| table.iter().find(|(key, _)| key.get_ref() == part));
-        let Some((key, value)) = found else { break };
+    for part in &error.key {
+        let entry = table.and_then(|table| table.iter().find(|(key, _)| key.get_ref() == part));
+        let Some((key, value)) = entry else { break };
         span = Some(key.span());
         table = value.get_ref().as_table();
     }
-    let why = wrong.to_string();
+
+    let why = error.to_string();
     match span {
         Some(span) => error_at_span(file, text, &span, why),
-        None => Error::Value { file: file.to_owned(), field: wrong.key.join("."), why: wrong.why },
+        None => Error::Value { file: file.to_owned(), field: error.key.join("."), why: error.why },
     }
 }
 
@@ -416,21 +439,23 @@ fn error_at_span(file: &Path, text: &str, span: &Range<usize>, why: String) -> E
 /// Validates what the core cannot: time zones and dates.
 pub(crate) fn validate(settings: &FleetConfig) -> Result<(), SettingsError> {
     settings.validate()?;
-    for (cluster, declared) in &settings.clusters {
-        for window in &declared.windows {
+    for (cluster, cluster_settings) in &settings.clusters {
+        for window in &cluster_settings.windows {
             if TimeZone::get(&window.zone).is_err() {
                 let key = ["cluster", cluster.as_str(), "window"].map(str::to_owned).to_vec();
                 let zone = grayfin_types::text::truncate_foreign(&window.zone);
                 let why = format!(
-                    "the zone `{zone}` is not known here: use a name such as `Asia/Shanghai`, and see that tzdata is installed"
+                    "the zone `{zone}` is not known here: use a name such as `Asia/Shanghai`, and \
+                     see that tzdata is installed"
                 );
                 return Err(SettingsError { key, why });
             }
         }
     }
+
     for (name, calendar) in &settings.calendars {
-        let bad = calendar.trading_days.iter().find(|day| day.parse::<Date>().is_err());
-        if let Some(day) = bad {
+        let invalid_day = calendar.trading_days.iter().find(|day| day.parse::<Date>().is_err());
+        if let Some(day) = invalid_day {
             let key = ["calendar", name.as_str(), "trading_days"].map(str::to_owned).to_vec();
             return Err(SettingsError { key, why: invalid_date_message(day) });
         }

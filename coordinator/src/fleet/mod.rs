@@ -78,62 +78,71 @@ impl FleetService {
 
     async fn propose_action(
         &self,
-        by: auth::Operator,
+        operator: auth::Operator,
         request_id: String,
-        act: FleetAction,
+        action: FleetAction,
         reason: String,
     ) -> Result<ControlAnswer, Status> {
         check_request_id(&request_id)?;
         check_reason(&reason)?;
         require_leader(&self.ctx).await?;
-        let request =
-            FleetCmd::Request(FleetChangeRequest { request_id, act, reason, by: by.name });
-        let applied = self.ctx.store.propose_signed(&by.certificate, Cmd::Fleet(request)).await;
-        applied.map(control_answer).map_err(|e| auth::refusal_status(&e))
+
+        let request = FleetCmd::Request(FleetChangeRequest {
+            request_id,
+            act: action,
+            reason,
+            by: operator.name,
+        });
+        let result =
+            self.ctx.store.propose_signed(&operator.certificate, Cmd::Fleet(request)).await;
+        result.map(control_answer).map_err(|e| auth::refusal_status(&e))
     }
 
     /// A repeated request finds its fleet rollout started, and is not judged again.
     fn start_blocker(
         &self,
-        wanted: &FleetRequest,
+        request: &FleetRequest,
         fleet_rollout: &FleetRolloutId,
     ) -> Option<String> {
         let state = self.ctx.store.state();
-        let strategy = fleet::find_strategy(state.fleet.settings(), &wanted.strategy).ok()?;
+        let strategy = fleet::find_strategy(state.fleet.settings(), &request.strategy).ok()?;
         fleet::start_blocker(&state, &strategy)
             .filter(|_| !state.fleet.fleet_rollouts.contains_key(fleet_rollout))
     }
 
-    /// Describes a proof that an operator must accept before a fleet rollout starts, so that no cluster stalls on it at
-    /// night.
+    /// Describes a proof that an operator must accept before a fleet rollout starts, so that no
+    /// cluster stalls on it at night.
     fn unaccepted_proof(
         &self,
-        wanted: &FleetRequest,
+        request: &FleetRequest,
         target: &DdbVersion,
         fleet_rollout: &FleetRolloutId,
     ) -> Option<String> {
         let state = self.ctx.store.state();
-        let terms = &wanted.terms;
-        let answered = terms.accept_proof || terms.accept_compat_risk.is_some();
-        if answered || state.fleet.fleet_rollouts.contains_key(fleet_rollout) {
+        let terms = &request.terms;
+        let is_accepted = terms.accept_proof || terms.accept_compat_risk.is_some();
+        if is_accepted || state.fleet.fleet_rollouts.contains_key(fleet_rollout) {
             return None;
         }
-        let strategy = fleet::find_strategy(state.fleet.settings(), &wanted.strategy).ok()?;
+
+        let strategy = fleet::find_strategy(state.fleet.settings(), &request.strategy).ok()?;
         let clusters = fleet::assign_waves(&state, &strategy).of;
-        let proven = self
+        let proof = self
             .ctx
             .view
             .read(|view| proofs::find_unaccepted_proof(&state, view, clusters.keys(), target))?;
         Some(format!(
-            "{} to {} is proven on {}, and no operator has relied on that yet: `--accept-proof` does",
-            proven.pair.from, proven.pair.to, proven.cluster
+            "{} to {} is proven on {}, and no operator has relied on that yet: `--accept-proof` \
+             does",
+            proof.pair.from, proof.pair.to, proof.cluster
         ))
     }
 
-    /// Checks every reachable cluster of the waves, with bounded concurrency. Also returns their notes on edited files.
+    /// Checks every reachable cluster of the waves, with bounded concurrency. Also returns their
+    /// notes on edited files.
     async fn check_candidates(
         &self,
-        wanted: &FleetRequest,
+        fleet_request: &FleetRequest,
         strategy: &Strategy,
         target: &DdbVersion,
         by: &str,
@@ -141,39 +150,43 @@ impl FleetService {
         let state = self.ctx.store.state();
         let mut candidates = BTreeMap::new();
         let mut notes = BTreeSet::new();
-        let mut there = Vec::new();
+        let mut reachable = Vec::new();
         for cluster in fleet::assign_waves(&state, strategy).of.into_keys() {
-            let all = self
+            let is_connected = self
                 .ctx
                 .view
                 .read(|view| state.hosts_of(&cluster).all(|it| view.is_connected(&it.host)));
-            if all {
-                there.push(cluster);
+            if is_connected {
+                reachable.push(cluster);
             } else {
                 candidates.insert(cluster, Candidate::Away);
             }
         }
         drop(state);
-        let mut looking = JoinSet::new();
-        let mut left = there.into_iter();
+
+        let mut tasks = JoinSet::new();
+        let mut remaining = reachable.into_iter();
         loop {
-            while looking.len() < ASKED_PLANS_AT_ONCE
-                && let Some(cluster) = left.next()
+            while tasks.len() < ASKED_PLANS_AT_ONCE
+                && let Some(cluster) = remaining.next()
             {
-                let request = wanted.terms.plan_request(&cluster, target, by);
-                let (ctx, by) = (Arc::clone(&self.ctx), by.to_owned());
-                looking.spawn(async move { (cluster, planning::plan(&ctx, request, by).await) });
+                let request = fleet_request.terms.plan_request(&cluster, target, by);
+                let ctx = Arc::clone(&self.ctx);
+                let by = by.to_owned();
+                tasks.spawn(async move { (cluster, planning::plan(&ctx, request, by).await) });
             }
-            let Some(looked) = looking.join_next().await else { return Ok((candidates, notes)) };
-            let (cluster, answer) = looked.map_err(|e| {
+
+            let Some(joined) = tasks.join_next().await else { return Ok((candidates, notes)) };
+            let (cluster, result) = joined.map_err(|e| {
                 Status::internal(format!("{}: a plan was not made: {e}", Code::Internal))
             })?;
-            let answer = answer?;
-            let edits = answer.findings.iter().find(|it| it.gate == Gate::EditedFiles.name());
+            let response = result?;
+
+            let edits = response.findings.iter().find(|it| it.gate == Gate::EditedFiles.name());
             notes.extend(
                 edits.and_then(|it| it.note.as_ref()).map(|note| format!("{cluster}: {note}")),
             );
-            candidates.insert(cluster, Candidate::Checked(preflight_outcome(&answer)));
+            candidates.insert(cluster, Candidate::Checked(preflight_outcome(&response)));
         }
     }
 }
@@ -190,15 +203,15 @@ impl Fleet for FleetService {
         auth::require_viewer(&request)?;
         require_leader(&self.ctx).await?;
         let state = self.ctx.store.state();
-        let shown = self.ctx.view.read(|view| fleet::fleet_overview(&state, view));
-        Ok(Response::new(documents::to_document(&shown)))
+        let overview = self.ctx.view.read(|view| fleet::fleet_overview(&state, view));
+        Ok(Response::new(documents::to_document(&overview)))
     }
 
     async fn apply(
         &self,
         request: Request<FleetSettings>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        let by = auth::require_operator(&request)?;
+        let operator = auth::require_operator(&request)?;
         let message = request.into_inner();
         let settings: FleetConfig = parse_document("Settings", message.settings.as_ref())?;
         // Only the leader is sure to know which calendars are stored.
@@ -207,50 +220,62 @@ impl Fleet for FleetService {
             .and_then(|()| {
                 file::validate_new_calendars(&settings, self.ctx.store.state().fleet.settings())
             })
-            .map_err(|wrong| bad_request(&wrong.to_string()))?;
-        let act = FleetAction::Declare { settings: Box::new(settings) };
-        self.propose_action(by, message.request_id, act, String::new()).await.map(Response::new)
+            .map_err(|error| bad_request(&error.to_string()))?;
+
+        let action = FleetAction::Declare { settings: Box::new(settings) };
+        self.propose_action(operator, message.request_id, action, String::new())
+            .await
+            .map(Response::new)
     }
 
     async fn change_freeze(
         &self,
         request: Request<FreezeWish>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        let by = auth::require_operator(&request)?;
+        let operator = auth::require_operator(&request)?;
         let message = request.into_inner();
+
         // An older command line passes on what was typed.
         let select = grayfin_proto::input::parse_selector(&message.select)
             .map_err(|why| bad_request(&why))?;
         let state = self.ctx.store.state();
-        let declared = state.fleet.settings().into_iter().flat_map(|it| it.clusters.values());
-        let select = grayfin_proto::input::respell(&select, declared.map(|it| &it.labels));
+        let clusters = state.fleet.settings().into_iter().flat_map(|it| it.clusters.values());
+        let select = grayfin_proto::input::respell(&select, clusters.map(|it| &it.labels));
         drop(state);
-        let act = if message.end == 0 {
+
+        let action = if message.end == 0 {
             FleetAction::Freeze { from_ms: message.from_ms, until_ms: message.until_ms, select }
         } else {
             FleetAction::Unfreeze { id: message.end }
         };
-        self.propose_action(by, message.request_id, act, message.reason).await.map(Response::new)
+        self.propose_action(operator, message.request_id, action, message.reason)
+            .await
+            .map(Response::new)
     }
 
     async fn plan(&self, request: Request<Document>) -> Result<Response<Document>, Status> {
-        let by = auth::require_viewer(&request)?;
-        let wanted: FleetRequest = parse_document("FleetRequest", Some(request.get_ref()))?;
-        let target = parse_version(&wanted.target)?;
+        let viewer = auth::require_viewer(&request)?;
+        let fleet_request: FleetRequest = parse_document("FleetRequest", Some(request.get_ref()))?;
+        let target = parse_version(&fleet_request.target)?;
         require_leader(&self.ctx).await?;
-        let strategy = |state: &grayfin_coordinator_core::State| {
-            fleet::find_strategy(state.fleet.settings(), &wanted.strategy)
+
+        let find_strategy = |state: &grayfin_coordinator_core::State| {
+            fleet::find_strategy(state.fleet.settings(), &fleet_request.strategy)
                 .map_err(|why| not_found(&why))
         };
         // Fail fast on an unknown strategy name.
-        let planned = strategy(&self.ctx.store.state())?;
-        let (candidates, notes) = self.check_candidates(&wanted, &planned, &target, &by).await?;
+        let initial_strategy = find_strategy(&self.ctx.store.state())?;
+        let (candidates, notes) =
+            self.check_candidates(&fleet_request, &initial_strategy, &target, &viewer).await?;
+
         let state = self.ctx.store.state();
-        let strategy = strategy(&state)?;
-        let named = (wanted.strategy.as_str(), &strategy);
-        let wished = (&target, &wanted.terms);
-        let mut plan =
-            self.ctx.view.read(|view| fleet::plan(&state, view, named, wished, &candidates));
+        let strategy = find_strategy(&state)?;
+        let named_strategy = (fleet_request.strategy.as_str(), &strategy);
+        let target_and_terms = (&target, &fleet_request.terms);
+        let mut plan = self
+            .ctx
+            .view
+            .read(|view| fleet::plan(&state, view, named_strategy, target_and_terms, &candidates));
         plan.warnings.extend(notes);
         Ok(Response::new(documents::to_document(&plan)))
     }
@@ -259,33 +284,38 @@ impl Fleet for FleetService {
         &self,
         request: Request<CampaignStart>,
     ) -> Result<Response<CampaignStarted>, Status> {
-        let by = auth::require_operator(&request)?;
+        let operator = auth::require_operator(&request)?;
         let CampaignStart { request_id, request } = request.into_inner();
-        let wanted: FleetRequest = parse_document("FleetRequest", request.as_ref())?;
-        let target = parse_version(&wanted.target)?;
+        let fleet_request: FleetRequest = parse_document("FleetRequest", request.as_ref())?;
+        let target = parse_version(&fleet_request.target)?;
         let fleet_rollout = fleet_rollout_id_for(&request_id);
+
         require_leader(&self.ctx).await?;
-        if let Some(why) = self.start_blocker(&wanted, &fleet_rollout) {
+        if let Some(why) = self.start_blocker(&fleet_request, &fleet_rollout) {
             let code = Code::BadRequest.to_string();
             return Ok(Response::new(CampaignStarted { campaign: String::new(), code, why }));
         }
-        if let Some(why) = self.unaccepted_proof(&wanted, &target, &fleet_rollout) {
+        if let Some(why) = self.unaccepted_proof(&fleet_request, &target, &fleet_rollout) {
             let code = Code::ProofNew.to_string();
             return Ok(Response::new(CampaignStarted { campaign: String::new(), code, why }));
         }
-        let (strategy, terms) = (wanted.strategy, wanted.terms);
-        let launch =
+
+        let strategy = fleet_request.strategy;
+        let terms = fleet_request.terms;
+        let spec =
             FleetRolloutSpec { fleet_rollout: fleet_rollout.clone(), target, strategy, terms };
-        let act = FleetAction::Launch(Box::new(launch));
-        let answer = self.propose_action(by, request_id, act, String::new()).await?;
-        let fleet_rollout = if answer.accepted { fleet_rollout.to_string() } else { String::new() };
-        let ControlAnswer { code, why, .. } = answer;
+        let action = FleetAction::Launch(Box::new(spec));
+        let response = self.propose_action(operator, request_id, action, String::new()).await?;
+        let fleet_rollout =
+            if response.accepted { fleet_rollout.to_string() } else { String::new() };
+        let ControlAnswer { code, why, .. } = response;
         Ok(Response::new(CampaignStarted { campaign: fleet_rollout, code, why }))
     }
 
     async fn status(&self, request: Request<CampaignName>) -> Result<Response<Document>, Status> {
         auth::require_viewer(&request)?;
         require_leader(&self.ctx).await?;
+
         let id = &request.get_ref().id;
         let state = self.ctx.store.state();
         let fleet_rollout = if id.is_empty() {
@@ -295,14 +325,15 @@ impl Fleet for FleetService {
                 )
             })?
         } else {
-            let mut all = state.fleet.fleet_rollouts.values();
-            all.find(|fleet_rollout| fleet_rollout.id.as_str() == id).ok_or_else(|| {
+            let mut rollouts = state.fleet.fleet_rollouts.values();
+            rollouts.find(|fleet_rollout| fleet_rollout.id.as_str() == id).ok_or_else(|| {
                 not_found(&format!(
                     "there is no fleet rollout `{}`",
                     grayfin_types::text::truncate_foreign(id)
                 ))
             })?
         };
+
         let now_ms = monotonic_ms();
         let status = self.ctx.view.read(|view| {
             let mut status = fleet::fleet_rollout_status(&state, view, fleet_rollout, now_ms);
@@ -316,9 +347,9 @@ impl Fleet for FleetService {
         &self,
         request: Request<CampaignControl>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        let by = auth::require_operator(&request)?;
+        let operator = auth::require_operator(&request)?;
         let message = request.into_inner();
-        let steer = match message.action() {
+        let rollout_action = match message.action() {
             v1::CampaignAction::Unspecified => {
                 return Err(bad_request("the action is missing or unknown"));
             }
@@ -336,10 +367,13 @@ impl Fleet for FleetService {
             }
             v1::CampaignAction::Stop => FleetRolloutAction::Stop,
         };
-        let named = Some(message.campaign).filter(|id| !id.is_empty()).map(FleetRolloutId::new);
-        let fleet_rollout = named.transpose().map_err(|e| bad_request(&e.to_string()))?;
-        let act = FleetAction::Control { fleet_rollout, steer };
-        self.propose_action(by, message.request_id, act, message.reason).await.map(Response::new)
+
+        let parsed_id = Some(message.campaign).filter(|id| !id.is_empty()).map(FleetRolloutId::new);
+        let fleet_rollout = parsed_id.transpose().map_err(|e| bad_request(&e.to_string()))?;
+        let action = FleetAction::Control { fleet_rollout, steer: rollout_action };
+        self.propose_action(operator, message.request_id, action, message.reason)
+            .await
+            .map(Response::new)
     }
 }
 
@@ -352,15 +386,16 @@ const OWN_PLANS_AT_ONCE: usize = 4;
 /// Drives fleet rollouts while this coordinator is the leader.
 pub(crate) async fn run(ctx: &Arc<CoordinatorContext>) {
     let mut plans = JoinSet::new();
-    let mut planned: HashMap<Id, ClusterId> = HashMap::new();
+    let mut in_flight: HashMap<Id, ClusterId> = HashMap::new();
     loop {
         tokio::select! {
             () = tokio::time::sleep(LOOK_EVERY) => {}
             Some(done) = plans.join_next_with_id() => {
                 let id = done.map_or_else(|error| error.id(), |(id, ())| id);
-                planned.remove(&id);
+                in_flight.remove(&id);
             }
         }
+
         let state = ctx.store.state();
         let Some(fleet_rollout) =
             state.fleet.active().map(|fleet_rollout| fleet_rollout.id.clone())
@@ -370,26 +405,31 @@ pub(crate) async fn run(ctx: &Arc<CoordinatorContext>) {
         if !ctx.is_driving() {
             continue;
         }
+
         let decision = ctx.view.read(|view| decide(&state, view, monotonic_ms()));
         drop(state);
         if !decision.commands.is_empty()
-            && let Err(refused) = ctx.store.propose_all(decision.commands).await
+            && let Err(refusal) = ctx.store.propose_all(decision.commands).await
         {
-            tracing::warn!(%refused, "the coordinators could not record the next step of a fleet rollout; this one retries");
+            tracing::warn!(refused = %refusal, "the coordinators could not record the next step of a fleet rollout; this one retries");
         }
-        for wanted in decision.wanted {
-            let cluster = wanted.request.cluster.clone();
-            if plans.len() >= OWN_PLANS_AT_ONCE || planned.values().any(|other| other == &cluster) {
+
+        for pending in decision.pending_plans {
+            let cluster = pending.request.cluster.clone();
+            if plans.len() >= OWN_PLANS_AT_ONCE || in_flight.values().any(|other| other == &cluster)
+            {
                 continue;
             }
-            let (ctx, fleet_rollout, of) =
-                (Arc::clone(ctx), fleet_rollout.clone(), cluster.clone());
-            let plan = plans.spawn(async move {
-                if let Err(why) = check_and_start(&ctx, fleet_rollout, wanted).await {
-                    tracing::warn!(cluster = %of, %why, "the fleet rollout cannot continue with this cluster yet; it retries later");
+
+            let ctx = Arc::clone(ctx);
+            let fleet_rollout = fleet_rollout.clone();
+            let task_cluster = cluster.clone();
+            let task = plans.spawn(async move {
+                if let Err(why) = check_and_start(&ctx, fleet_rollout, pending).await {
+                    tracing::warn!(cluster = %task_cluster, %why, "the fleet rollout cannot continue with this cluster yet; it retries later");
                 }
             });
-            planned.insert(plan.id(), cluster);
+            in_flight.insert(task.id(), cluster);
         }
     }
 }
@@ -398,42 +438,48 @@ pub(crate) async fn run(ctx: &Arc<CoordinatorContext>) {
 async fn check_and_start(
     ctx: &Arc<CoordinatorContext>,
     fleet_rollout: FleetRolloutId,
-    wanted: PendingPlan,
+    pending: PendingPlan,
 ) -> Result<(), String> {
-    let PendingPlan { request, start } = wanted;
-    let (cluster, by) = (request.cluster.clone(), request.by.clone());
-    let answer = planning::plan(ctx, request, by.clone()).await;
-    let answer = answer.map_err(|status| status.message().to_owned())?;
-    let found = preflight_outcome(&answer);
-    let hosts_ms = found.hosts_ms.clone();
-    let may_start = start && answer.ready && !found.done && !found.blocked;
-    let plan = answer.plan.filter(|_| may_start);
-    let checked = |found| FleetCmd::Checked {
+    let PendingPlan { request, start } = pending;
+    let cluster = request.cluster.clone();
+    let by = request.by.clone();
+    let result = planning::plan(ctx, request, by.clone()).await;
+    let response = result.map_err(|status| status.message().to_owned())?;
+
+    let outcome = preflight_outcome(&response);
+    let hosts_ms = outcome.hosts_ms.clone();
+    let may_start = start && response.ready && !outcome.done && !outcome.blocked;
+    let plan = response.plan.filter(|_| may_start);
+    let checked_command = |outcome| FleetCmd::Checked {
         fleet_rollout: fleet_rollout.clone(),
         cluster: cluster.clone(),
-        found,
+        found: outcome,
     };
-    let Some(plan) = plan else { return propose(ctx, checked(found)).await.map(drop) };
+    let Some(plan) = plan else { return propose(ctx, checked_command(outcome)).await.map(drop) };
+
     let rollout = auth::new_rollout_id(&ctx.store.state());
     let start = RolloutStart {
         request_id: format!("{fleet_rollout}/{rollout}"),
         rollout,
         plan,
-        findings: answer.findings,
+        findings: response.findings,
         by,
     };
     let begin =
         FleetCmd::Begin { fleet_rollout: fleet_rollout.clone(), start: Box::new(start), hosts_ms };
-    // An ignored command came too late. The same cause also keeps the cluster from being requested again.
+    // An ignored command came too late. The same cause also keeps the cluster from being requested
+    // again.
     if let grayfin_coordinator_core::Response::Refused { code, why } = propose(ctx, begin).await? {
         let remedy = if code == Code::PackageDiffers {
-            "give its hosts the package with which the fleet rollout began, and it is retried automatically; if this one is right, `grayfin fleet stop` and start another fleet rollout"
+            "give its hosts the package with which the fleet rollout began, and it is retried \
+             automatically; if this one is right, `grayfin fleet stop` and start another fleet \
+             rollout"
         } else {
             "it is retried automatically"
         };
         let reason = Reason::new(code, cluster.as_str(), why, remedy);
-        let found = CheckOutcome { reason: Some(reason), ..found };
-        propose(ctx, checked(found)).await?;
+        let outcome = CheckOutcome { reason: Some(reason), ..outcome };
+        propose(ctx, checked_command(outcome)).await?;
     }
     Ok(())
 }
@@ -442,6 +488,6 @@ async fn propose(
     ctx: &CoordinatorContext,
     cmd: FleetCmd,
 ) -> Result<grayfin_coordinator_core::Response, String> {
-    let applied = ctx.store.propose(Cmd::Fleet(cmd)).await;
-    applied.map_err(|refused: StoreRefusal| refused.to_string())
+    let result = ctx.store.propose(Cmd::Fleet(cmd)).await;
+    result.map_err(|refusal: StoreRefusal| refusal.to_string())
 }

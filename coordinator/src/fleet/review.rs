@@ -1,4 +1,5 @@
-//! Reviews fleet settings before they are applied: what they change, and which of them protect nothing.
+//! Reviews fleet settings before they are applied: what they change, and which of them protect
+//! nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,23 +32,30 @@ pub struct Change {
 }
 
 /// Compares new settings with the fleet as it is.
-pub fn review(new: &FleetConfig, now: &FleetOverview) -> Review {
-    let joined = now.clusters.iter().filter(|it| it.hosts > 0).map(|it| &it.cluster).collect();
-    let (old, new) =
-        (now.settings.clone().with_mutual_partners(), new.clone().with_mutual_partners());
-    let mut reviewer =
-        Reviewer { old: &old, new: &new, joined, freezes: &now.freezes, found: Review::default() };
+pub fn review(new: &FleetConfig, current: &FleetOverview) -> Review {
+    let joined = current.clusters.iter().filter(|it| it.hosts > 0).map(|it| &it.cluster).collect();
+    let old = current.settings.clone().with_mutual_partners();
+    let new = new.clone().with_mutual_partners();
+    let mut reviewer = Reviewer {
+        old: &old,
+        new: &new,
+        joined,
+        freezes: &current.freezes,
+        review: Review::default(),
+    };
+
     reviewer.compare_clusters();
     reviewer.compare_strategies();
     reviewer.compare_calendars();
+
     reviewer.check_names();
     reviewer.check_selectors();
     reviewer.check_label_case();
     for (name, calendar) in &new.calendars {
-        reviewer.found.warnings.extend(missing_years(name, calendar));
-        reviewer.found.warnings.extend(long_closures(name, calendar));
+        reviewer.review.warnings.extend(missing_years(name, calendar));
+        reviewer.review.warnings.extend(long_closures(name, calendar));
     }
-    reviewer.found
+    reviewer.review
 }
 
 /// Warns of a freeze that selects none of the clusters with these labels.
@@ -57,7 +65,10 @@ pub fn unmatched_freeze<'a>(
 ) -> Option<String> {
     let Freeze { id, select, .. } = freeze;
     (!select.is_empty() && !clusters.any(|labels| select.matches(labels))).then(|| {
-        format!("freeze {id} protects no cluster: none has the labels `{select}`. `grayfin fleet show` lists them")
+        format!(
+            "freeze {id} protects no cluster: none has the labels `{select}`. `grayfin fleet \
+             show` lists them"
+        )
     })
 }
 
@@ -67,7 +78,7 @@ struct Reviewer<'a> {
     /// The clusters that have host agents.
     joined: BTreeSet<&'a ClusterId>,
     freezes: &'a [Freeze],
-    found: Review,
+    review: Review,
 }
 
 /// A cluster that the settings do not name has the default ones.
@@ -81,11 +92,11 @@ fn keys_of<'a, K: Ord, V>(old: &'a BTreeMap<K, V>, new: &'a BTreeMap<K, V>) -> B
 
 impl Reviewer<'_> {
     fn change(&mut self, text: String) {
-        self.found.changes.push(Change { text, removes_protection: false });
+        self.review.changes.push(Change { text, removes_protection: false });
     }
 
     fn removal(&mut self, text: String) {
-        self.found.changes.push(Change { text, removes_protection: true });
+        self.review.changes.push(Change { text, removes_protection: true });
     }
 
     fn compare_clusters(&mut self) {
@@ -109,6 +120,7 @@ impl Reviewer<'_> {
                     ));
                 }
             }
+
             if (&old.calendar, &old.market) != (&new.calendar, &new.market) {
                 self.change(match new.calendar.as_ref().or(new.market.as_ref()) {
                     Some(name) => format!("`{cluster}` gets the calendar `{name}`"),
@@ -116,6 +128,7 @@ impl Reviewer<'_> {
                 });
             }
             self.compare_labels(cluster, &old.labels, &new.labels);
+
             // The relation is symmetric, so each pair is named once.
             for partner in old.never_with.difference(&new.never_with).filter(|it| *it > cluster) {
                 self.removal(format!(
@@ -138,7 +151,7 @@ impl Reviewer<'_> {
     ) {
         for name in keys_of(old, new) {
             match (old.get(name), new.get(name)) {
-                (before, Some(value)) if before != Some(value) => {
+                (previous, Some(value)) if previous != Some(value) => {
                     self.change(format!("`{cluster}` gets the label `{name}={value}`"));
                 }
                 (Some(value), None) => {
@@ -147,6 +160,7 @@ impl Reviewer<'_> {
                 _ => {}
             }
         }
+
         for freeze in
             self.freezes.iter().filter(|it| it.select.matches(old) && !it.select.matches(new))
         {
@@ -167,6 +181,7 @@ impl Reviewer<'_> {
             if old != new {
                 self.change(format!("the strategy `{name}` has other waves"));
             }
+
             for cluster in self.joined.clone() {
                 if needs_approval(self.old, old, cluster) == Some(true)
                     && needs_approval(self.new, new, cluster) == Some(false)
@@ -180,10 +195,10 @@ impl Reviewer<'_> {
     }
 
     fn compare_calendars(&mut self) {
-        let none = Calendar::default();
+        let empty = Calendar::default();
         for name in keys_of(&self.old.calendars, &self.new.calendars) {
             let [old, new] = [self.old, self.new]
-                .map(|it| &it.calendars.get(name).unwrap_or(&none).trading_days);
+                .map(|it| &it.calendars.get(name).unwrap_or(&empty).trading_days);
             if old != new {
                 let (added, removed) = (new.difference(old).count(), old.difference(new).count());
                 self.change(format!(
@@ -196,13 +211,19 @@ impl Reviewer<'_> {
     /// A misspelt name leaves the real cluster without its windows, partner or wave.
     fn check_names(&mut self) {
         let waves = self.new.strategies.values().flat_map(|it| &it.waves);
-        let named: BTreeSet<&ClusterId> =
+        let names: BTreeSet<&ClusterId> =
             self.new.clusters.keys().chain(waves.flat_map(|it| &it.clusters)).collect();
-        for name in named.difference(&self.joined) {
-            let meant = self.joined.iter().find(|it| fold(it.as_str()) == fold(name.as_str()));
-            self.found.warnings.push(match meant {
-                Some(meant) => format!("no host of `{name}` has joined, so its settings protect nothing: did you mean `{meant}`?"),
-                None => format!("no host of `{name}` has joined, so its settings protect nothing yet: is the name right?"),
+        for name in names.difference(&self.joined) {
+            let suggestion = self.joined.iter().find(|it| fold(it.as_str()) == fold(name.as_str()));
+            self.review.warnings.push(match suggestion {
+                Some(suggestion) => format!(
+                    "no host of `{name}` has joined, so its settings protect nothing: did you \
+                     mean `{suggestion}`?"
+                ),
+                None => format!(
+                    "no host of `{name}` has joined, so its settings protect nothing yet: is the \
+                     name right?"
+                ),
             });
         }
     }
@@ -211,17 +232,21 @@ impl Reviewer<'_> {
         let labels: Vec<_> =
             self.joined.iter().map(|it| settings_of(self.new, it).labels).collect();
         for (name, strategy) in &self.new.strategies {
-            let selects = |select: &grayfin_types::windows::Selector| {
+            let matches_any = |select: &grayfin_types::windows::Selector| {
                 labels.iter().any(|it| select.matches(it))
             };
             for wave in
-                strategy.waves.iter().filter(|it| !it.select.is_empty() && !selects(&it.select))
+                strategy.waves.iter().filter(|it| !it.select.is_empty() && !matches_any(&it.select))
             {
                 let (wave, select) = (&wave.name, &wave.select);
-                self.found.warnings.push(format!("no cluster has the labels `{select}` of the wave `{wave}` in the strategy `{name}`"));
+                self.review.warnings.push(format!(
+                    "no cluster has the labels `{select}` of the wave `{wave}` in the strategy \
+                     `{name}`"
+                ));
             }
         }
-        self.found
+
+        self.review
             .warnings
             .extend(self.freezes.iter().filter_map(|it| unmatched_freeze(it, labels.iter())));
     }
@@ -232,9 +257,12 @@ impl Reviewer<'_> {
             let label = format!("{name}={value}");
             spellings.entry(fold(&label)).or_default().insert(label);
         }
-        for alike in spellings.values().filter(|it| it.len() > 1) {
-            if let Some((one, other)) = alike.first().zip(alike.last()) {
-                self.found.warnings.push(format!("the labels `{one}` and `{other}` differ only in case: a selector matches just one of them"));
+        for variants in spellings.values().filter(|it| it.len() > 1) {
+            if let Some((first, last)) = variants.first().zip(variants.last()) {
+                self.review.warnings.push(format!(
+                    "the labels `{first}` and `{last}` differ only in case: a selector matches \
+                     just one of them"
+                ));
             }
         }
     }
@@ -243,15 +271,15 @@ impl Reviewer<'_> {
 /// Whether every wave that may take a cluster waits for an approval; `None` if no wave selects it.
 fn needs_approval(config: &FleetConfig, strategy: &Strategy, cluster: &ClusterId) -> Option<bool> {
     let labels = settings_of(config, cluster).labels;
-    let mut needed = None;
+    let mut is_needed = None;
     for wave in strategy.waves.iter().filter(|it| it.selects(cluster, &labels)) {
-        needed = Some(needed.unwrap_or(true) && wave.approval);
+        is_needed = Some(is_needed.unwrap_or(true) && wave.approval);
         // A wave that takes only some clusters may leave this one to the next.
         if wave.take.is_none() {
             break;
         }
     }
-    needed
+    is_needed
 }
 
 fn describe_window(window: &MaintenanceWindow) -> String {
@@ -267,34 +295,39 @@ fn missing_years(name: &str, calendar: &Calendar) -> Vec<String> {
     let pairs = calendar.years.iter().zip(calendar.years.iter().skip(1));
     let warning = |(from, to): (&i16, &i16)| {
         format!(
-            "the calendar `{name}` has no holiday between the years {from} and {to}, so no window that needs it opens in between"
+            "the calendar `{name}` has no holiday between the years {from} and {to}, so no window \
+             that needs it opens in between"
         )
     };
     pairs.filter(|(from, to)| *to - *from > 1).map(warning).collect()
 }
 
-/// They come from a mistyped year, or from trading days that were given as holidays. Those of years long past do no harm.
+/// They come from a mistyped year, or from trading days that were given as holidays. Those of years
+/// long past do no harm.
 fn long_closures(name: &str, calendar: &Calendar) -> Vec<String> {
     if calendar.mostly_closed {
         return Vec::new();
     }
+
     let mut days: BTreeSet<Date> =
         calendar.trading_days.iter().filter_map(|day| day.parse().ok()).collect();
     let years = &calendar.years;
-    let firsts =
+    let period_starts =
         years.iter().filter(|it| !years.contains(&(*it - 1))).map(|it| Date::new(*it, 1, 1));
-    let lasts =
+    let period_ends =
         years.iter().filter(|it| !years.contains(&(*it + 1))).map(|it| Date::new(*it, 12, 31));
-    days.extend(firsts.chain(lasts).flatten());
+    days.extend(period_starts.chain(period_ends).flatten());
+
     let this_year = jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).year();
-    let since = days.last().map_or(this_year, |last| last.year().min(this_year)) - 1;
+    let since_year = days.last().map_or(this_year, |last| last.year().min(this_year)) - 1;
     let gaps = days.iter().zip(days.iter().skip(1)).filter(|(from, to)| {
         let is_covered = years.is_empty() || (from.year()..to.year()).all(|it| years.contains(&it));
-        is_covered && to.year() >= since && (**to - **from).get_days() > GAP_DAYS_MAX
+        is_covered && to.year() >= since_year && (**to - **from).get_days() > GAP_DAYS_MAX
     });
     let warning = |(from, to): (&Date, &Date)| {
         format!(
-            "the calendar `{name}` has no trading day between {from} and {to}, so all those days count as `closed`: is a date mistyped, or are trading days given as holidays?"
+            "the calendar `{name}` has no trading day between {from} and {to}, so all those days \
+             count as `closed`: is a date mistyped, or are trading days given as holidays?"
         )
     };
     gaps.map(warning).collect()

@@ -57,7 +57,8 @@ pub(crate) enum Error {
     Identity(String),
     #[error("GF0703: {0}")]
     Malformed(String),
-    /// The message refers to facts that are not known here. The next session starts with the full facts.
+    /// The message refers to facts that are not known here. The next session starts with the full
+    /// facts.
     #[error("the probe that it names is not known here: connect again")]
     LookUnknown,
 }
@@ -97,31 +98,38 @@ pub(crate) struct Peer {
 impl Peer {
     /// Checks a hello against the certificate's identity.
     pub(crate) fn handshake(holder: CertHolder, hello: &Hello) -> Result<Self, Error> {
-        let CertHolder { host, generation, clusters: named } = holder;
+        let CertHolder { host, generation, clusters: allowed_clusters } = holder;
         if hello.wire != WIRE {
             return Err(Error::Malformed(format!(
-                "the host agent of `{host}` does not fit this coordinator (wire version {}, not {WIRE}): upgrade the older side",
+                "the host agent of `{host}` does not fit this coordinator (wire version {}, not \
+                 {WIRE}): upgrade the older side",
                 hello.wire
             )));
         }
         if hello.host != host.as_str() {
             return Err(Error::Identity(format!(
-                "the certificate is of `{host}`, but the host agent says it is on `{}`: correct `host` in its configuration, or issue a certificate for that host",
+                "the certificate is of `{host}`, but the host agent says it is on `{}`: correct \
+                 `host` in its configuration, or issue a certificate for that host",
                 truncate_to(&hello.host, 128)
             )));
         }
         if hello.clusters.len() > CLUSTERS_MAX {
             return Err(Error::Malformed(format!("more than {CLUSTERS_MAX} clusters")));
         }
-        if let Some(other) =
-            hello.clusters.iter().find(|it| !named.is_empty() && !named.contains(it))
+        if let Some(other) = hello
+            .clusters
+            .iter()
+            .find(|it| !allowed_clusters.is_empty() && !allowed_clusters.contains(it))
         {
             return Err(Error::Identity(format!(
-                "the certificate of `{host}` is for {}, but its host agent has an installation of `{}`: if the cluster was renamed, correct `cluster` in its agent.toml; otherwise issue one with `--cluster` for each, or type `grayfin-agent join --replace` there",
-                named.join(", "),
+                "the certificate of `{host}` is for {}, but its host agent has an installation of \
+                 `{}`: if the cluster was renamed, correct `cluster` in its agent.toml; otherwise \
+                 issue one with `--cluster` for each, or type `grayfin-agent join --replace` there",
+                allowed_clusters.join(", "),
                 truncate_to(other, 128)
             )));
         }
+
         let clusters = hello
             .clusters
             .iter()
@@ -149,7 +157,7 @@ impl Peer {
         proof: Option<LedgerMark>,
     ) -> Result<Enrol, Error> {
         let fences = self.parse_fences(hello)?;
-        let said = LedgerClaims {
+        let claims = LedgerClaims {
             chain: sanitize_hash(&hello.ledger_chain),
             proof,
             floor: fences.values().map(|fence| fence.floor).max().unwrap_or_default(),
@@ -160,6 +168,7 @@ impl Peer {
             left_down: self.parse_left_down(hello)?,
             lost: Some(truncate_to(&hello.ledger_lost, WHY_MAX)).filter(|why| !why.is_empty()),
         };
+
         Ok(Enrol {
             host: self.host.clone(),
             clusters: self.clusters.clone(),
@@ -169,7 +178,7 @@ impl Peer {
             agent_version: truncate_to(&hello.agent_version, 64),
             last_orders: fences.into_iter().map(|(c, fence)| (c, fence.last_order)).collect(),
             // A host agent that predates the running hash does not send it.
-            ledger: (!hello.ledger_chain.is_empty()).then_some(said),
+            ledger: (!hello.ledger_chain.is_empty()).then_some(claims),
         })
     }
 
@@ -251,8 +260,9 @@ impl Peer {
     }
 
     pub(crate) fn parse_order_answer(&self, answer: &v1::OrderAnswer) -> Result<Cmd, Error> {
-        let read = |state| documents::read("SequenceState", Some(state)).map_err(malformed);
-        let mut state: Option<SequenceState> = answer.state.as_ref().map(read).transpose()?;
+        let parse_state = |state| documents::read("SequenceState", Some(state)).map_err(malformed);
+        let mut state: Option<SequenceState> =
+            answer.state.as_ref().map(parse_state).transpose()?;
         state.iter_mut().filter_map(SequenceState::message_mut).for_each(truncate_in_place);
         Ok(Cmd::OrderAnswered(OrderAnswered {
             host: self.host.clone(),
@@ -317,7 +327,8 @@ impl Peer {
     pub(crate) fn resolve_cluster(&self, text: &str) -> Result<ClusterId, Error> {
         self.clusters.iter().find(|cluster| cluster.as_str() == text).cloned().ok_or_else(|| {
             Error::Identity(format!(
-                "`{}` has records of cluster `{}`, which its agent.toml does not name: if the cluster was renamed there, change it back",
+                "`{}` has records of cluster `{}`, which its agent.toml does not name: if the \
+                 cluster was renamed there, change it back",
                 self.host,
                 truncate_to(text, 128)
             ))
@@ -330,10 +341,10 @@ fn parse_promised_tokens(hello: &Hello) -> Result<BTreeMap<HostId, Token>, Error
     if hello.promised_for.len() > HELD_MAX {
         return Err(Error::Malformed(format!("promises for more than {HELD_MAX} hosts")));
     }
-    let read = |said: &v1::PromisedFor| {
-        Ok((HostId::new(said.host.clone()).map_err(malformed)?, Token(said.token)))
+    let parse = |promise: &v1::PromisedFor| {
+        Ok((HostId::new(promise.host.clone()).map_err(malformed)?, Token(promise.token)))
     };
-    hello.promised_for.iter().map(read).collect()
+    hello.promised_for.iter().map(parse).collect()
 }
 
 /// A running hash has 32 characters; it is only ever compared.
@@ -361,8 +372,8 @@ fn truncate_to(text: &str, max: usize) -> String {
 /// The maximum batch size; a batch's commands become one log entry.
 const BATCH_MAX: usize = 256;
 
-/// How long a permit request waits for missing facts (after a failover, during an election): less than the 10 s after
-/// which the host agent retries.
+/// How long a permit request waits for missing facts (after a failover, during an election): less
+/// than the 10 s after which the host agent retries.
 const PERMIT_WAITS_MAX: Duration = Duration::from_secs(8);
 
 /// Missing facts are requested again after this.
@@ -377,8 +388,8 @@ pub(crate) enum AgentUpdate {
     Permit(permit::Request),
 }
 
-/// Commits until the session ends, and returns the reason. The host agent then reconnects, and resends whatever is
-/// unanswered.
+/// Commits until the session ends, and returns the reason. The host agent then reconnects, and
+/// resends whatever is unanswered.
 pub(crate) async fn commit_in_order(
     ctx: Arc<CoordinatorContext>,
     peer: Peer,
@@ -386,25 +397,26 @@ pub(crate) async fn commit_in_order(
     out: Outgoing,
 ) -> Status {
     let committer = Committer { ctx, peer, out };
-    let mut taken = Vec::new();
-    while queue.recv_many(&mut taken, BATCH_MAX).await > 0 {
+    let mut updates = Vec::new();
+    while queue.recv_many(&mut updates, BATCH_MAX).await > 0 {
         let mut batch = Vec::new();
-        for item in taken.drain(..) {
-            match item {
+        for update in updates.drain(..) {
+            match update {
                 AgentUpdate::Command(command) => batch.push(*command),
-                AgentUpdate::Permit(ask) => {
-                    let answered = match committer.commit(&mut batch).await {
-                        Ok(()) => committer.answer_permit(ask).await,
-                        failed => failed,
+                AgentUpdate::Permit(request) => {
+                    let result = match committer.commit(&mut batch).await {
+                        Ok(()) => committer.answer_permit(request).await,
+                        error => error,
                     };
-                    if let Err(end) = answered {
-                        return end;
+                    if let Err(status) = result {
+                        return status;
                     }
                 }
             }
         }
-        if let Err(end) = committer.commit(&mut batch).await {
-            return end;
+
+        if let Err(status) = committer.commit(&mut batch).await {
+            return status;
         }
     }
     Status::cancelled("the session ended")
@@ -422,18 +434,23 @@ impl Committer {
         if batch.is_empty() {
             return Ok(());
         }
+
         let commands = std::mem::take(batch);
-        let telling = commands.iter().any(is_cluster_change);
+        let changes_cluster = commands.iter().any(is_cluster_change);
         let responses = self.ctx.store.propose_all(commands).await;
-        let responses = responses.map_err(|refused| auth::refusal_status(&refused))?;
-        if telling {
-            // Nodes have just come up or gone down: the next step depends on fresh facts about the cluster.
+        let responses = responses.map_err(|refusal| auth::refusal_status(&refusal))?;
+        if changes_cluster {
+            // Nodes have just come up or gone down: the next step depends on fresh facts about the
+            // cluster.
             self.peer.clusters.iter().for_each(|cluster| self.ctx.agent_sessions.expedite(cluster));
         }
+
         let mut position = None;
         for response in responses {
             match response {
-                Response::Committed { position: p } => position = position.max(Some(p)),
+                Response::Committed { position: committed } => {
+                    position = position.max(Some(committed));
+                }
                 Response::Ignored { why } => {
                     tracing::debug!(host = %self.peer.host, %why, "ignored");
                 }
@@ -451,84 +468,89 @@ impl Committer {
     }
 
     /// Confirms leadership, decides, commits the decision, and only then responds (Commitment).
-    async fn answer_permit(&self, ask: permit::Request) -> Result<(), Status> {
-        let (allowed, reasons) = match self.decide_permit(&ask).await {
-            Ok(Some(judged)) => judged,
+    async fn answer_permit(&self, request: permit::Request) -> Result<(), Status> {
+        let (allowed, reasons) = match self.decide_permit(&request).await {
+            Ok(Some(decision)) => decision,
             // The missing facts did not arrive in time: send no response, the host agent retries.
             Ok(None) => return Ok(()),
-            Err(refused) => (false, vec![denial_reason(&ask, &refused)]),
+            Err(refusal) => (false, vec![denial_reason(&request, &refusal)]),
         };
         tracing::info!(
-            host = %ask.host,
-            cluster = %ask.cluster,
-            token = %ask.token,
-            request = ask.request,
-            nodes = ?ask.nodes,
+            host = %request.host,
+            cluster = %request.cluster,
+            token = %request.token,
+            request = request.request,
+            nodes = ?request.nodes,
             allowed,
             "permit answered"
         );
-        let answer = v1::GoAnswer {
+
+        let response = v1::GoAnswer {
             authority: Some(self.ctx.authority()),
-            cluster: ask.cluster.to_string(),
-            token: ask.token.0,
-            request: ask.request,
+            cluster: request.cluster.to_string(),
+            token: request.token.0,
+            request: request.request,
             allowed,
             reasons: Some(documents::to_document(&reasons)),
         };
-        send_to_host(&self.out, to_host(to_host::Message::Go(answer)))
+        send_to_host(&self.out, to_host(to_host::Message::Go(response)))
     }
 
     /// Waits until all facts needed for the decision are present.
-    async fn wait_for_facts(&self, ask: &permit::Request) {
+    async fn wait_for_facts(&self, request: &permit::Request) {
         let CoordinatorContext { store, view, .. } = &*self.ctx;
-        let mut seen = view.changes();
-        while seen.changed().await.is_ok() {
+        let mut changes = view.changes();
+        while changes.changed().await.is_ok() {
             let state = store.state();
-            if !view.read(|view| permit(&state, view, ask, monotonic_ms())).wait {
+            if !view.read(|view| permit(&state, view, request, monotonic_ms())).wait {
                 return;
             }
         }
     }
 
-    /// Decides a permit request, and commits the decision. `None` if facts were missing until the timeout.
+    /// Decides a permit request, and commits the decision. `None` if facts were missing until the
+    /// timeout.
     async fn decide_permit(
         &self,
-        ask: &permit::Request,
+        request: &permit::Request,
     ) -> Result<Option<(bool, Vec<Reason>)>, StoreRefusal> {
         let store = &self.ctx.store;
-        let waits_since = tokio::time::Instant::now();
+        let started_at = tokio::time::Instant::now();
         loop {
             if !mutant_active("lead-confirmed") {
                 store.ensure_linearizable().await?;
             }
             let state = store.state();
-            let answer = self.ctx.view.read(|view| permit(&state, view, ask, monotonic_ms()));
+            let decision = self.ctx.view.read(|view| permit(&state, view, request, monotonic_ms()));
             drop(state);
-            if answer.wait {
-                if waits_since.elapsed() > PERMIT_WAITS_MAX {
-                    tracing::info!(host = %ask.host, reasons = ?answer.reasons, "permit waits");
+
+            if decision.wait {
+                if started_at.elapsed() > PERMIT_WAITS_MAX {
+                    tracing::info!(host = %request.host, reasons = ?decision.reasons, "permit waits");
                     return Ok(None);
                 }
-                self.ctx.agent_sessions.expedite(&ask.cluster);
-                tokio::time::timeout(PERMIT_AGAIN, self.wait_for_facts(ask)).await.ok();
+                self.ctx.agent_sessions.expedite(&request.cluster);
+                tokio::time::timeout(PERMIT_AGAIN, self.wait_for_facts(request)).await.ok();
                 continue;
             }
-            let Some(record) = answer.record else {
+
+            let Some(record) = decision.record else {
                 // Without a lock there is nothing to record, and nothing to allow either.
-                return Ok(Some((false, answer.reasons)));
+                return Ok(Some((false, decision.reasons)));
             };
             let recorded = store.propose(record).await?;
             if let Response::Permit { allowed, reasons } = recorded {
                 return Ok(Some((allowed, reasons)));
             }
-            tracing::warn!(host = %ask.host, ?recorded, "a permit was not recorded");
-            return Ok(Some((false, answer.reasons)));
+            tracing::warn!(host = %request.host, ?recorded, "a permit was not recorded");
+            return Ok(Some((false, decision.reasons)));
         }
     }
 }
 
-/// Sends a response without blocking. The stream must have no gaps, so a host agent that does not read loses its
-/// session. A closed stream is not an error: the agent's messages are still committed.
+/// Sends a response without blocking. The stream must have no gaps, so a host agent that does not
+/// read loses its session. A closed stream is not an error: the agent's messages are still
+/// committed.
 fn send_to_host(out: &Outgoing, message: Box<v1::ToHost>) -> Result<(), Status> {
     match out.try_send(Ok(message)) {
         Ok(()) | Err(TrySendError::Closed(_)) => Ok(()),
@@ -538,11 +560,11 @@ fn send_to_host(out: &Outgoing, message: Box<v1::ToHost>) -> Result<(), Status> 
     }
 }
 
-fn denial_reason(ask: &permit::Request, refused: &StoreRefusal) -> Reason {
+fn denial_reason(request: &permit::Request, refusal: &StoreRefusal) -> Reason {
     Reason::new(
         Code::NoPermit,
-        ask.host.to_string(),
-        refused.to_string(),
+        request.host.to_string(),
+        refusal.to_string(),
         "it is asked again when a coordinator leads and has a majority",
     )
 }
@@ -551,39 +573,45 @@ fn is_cluster_change(command: &Cmd) -> bool {
     matches!(command, Cmd::Reported { report } if report.happened.affects_cluster())
 }
 
-/// A certificate that names no clusters is valid only for those that its host enrolled with. Any other cluster needs a
-/// new certificate from an operator.
+/// A certificate that names no clusters is valid only for those that its host enrolled with. Any
+/// other cluster needs a new certificate from an operator.
 pub(super) fn reject_other_cluster(ctx: &CoordinatorContext, peer: &Peer) -> Result<(), Status> {
     let state = ctx.store.state();
-    let known = state.hosts.get(&peer.host).filter(|it| it.generation == peer.generation);
-    let another = known.and_then(|known| peer.clusters.difference(&known.clusters).next());
-    let Some(another) = another else { return Ok(()) };
+    let enrolment = state.hosts.get(&peer.host).filter(|it| it.generation == peer.generation);
+    let new_cluster = enrolment.and_then(|it| peer.clusters.difference(&it.clusters).next());
+    let Some(new_cluster) = new_cluster else { return Ok(()) };
     let why = format!(
-        "`{}` has not enrolled for `{another}`, and its certificate names no clusters: if the cluster was renamed, correct `cluster` in its agent.toml; otherwise issue one with `--cluster` for each of its clusters, or type `grayfin-agent join --replace` there",
+        "`{}` has not enrolled for `{new_cluster}`, and its certificate names no clusters: if the \
+         cluster was renamed, correct `cluster` in its agent.toml; otherwise issue one with \
+         `--cluster` for each of its clusters, or type `grayfin-agent join --replace` there",
         peer.host
     );
     Err(auth::status_with(Code::BadIdentity, tonic::Code::PermissionDenied, &why))
 }
 
-/// Refuses a second host agent, with a different ledger, under the name of a connected one. The connected one keeps its
-/// session; if it is the wrong one, an operator must intervene.
+/// Refuses a second host agent, with a different ledger, under the name of a connected one. The
+/// connected one keeps its session; if it is the wrong one, an operator must intervene.
 pub(super) fn reject_duplicate_host(ctx: &CoordinatorContext, hello: &Enrol) -> Result<(), Status> {
     let state = ctx.store.state();
-    let Some(known) = state.hosts.get(&hello.host) else { return Ok(()) };
-    let double = known.generation == hello.generation
-        && known.ledger_id != hello.ledger_id
-        && known.stale_ledger.is_none()
+    let Some(enrolment) = state.hosts.get(&hello.host) else { return Ok(()) };
+    let is_duplicate = enrolment.generation == hello.generation
+        && enrolment.ledger_id != hello.ledger_id
+        && enrolment.stale_ledger.is_none()
         && ctx.view.read(|view| view.is_connected(&hello.host));
-    if !double {
+    if !is_duplicate {
         return Ok(());
     }
+
     ctx.refusals.record_duplicate(
         &hello.host,
-        "a second host agent comes with its certificate and another ledger, and is refused: find the server that has a copy of `/etc/grayfin`, and type `sudo grayfin-agent leave --alone` there; then it may join under its own name",
+        "a second host agent comes with its certificate and another ledger, and is refused: find \
+         the server that has a copy of `/etc/grayfin`, and type `sudo grayfin-agent leave \
+         --alone` there; then it may join under its own name",
     );
     let why = format!(
-        "another host agent is connected as `{}`, with ledger `{}`: give each host a name and a certificate of its own; if this one is to take its place, stop the other first",
-        hello.host, known.ledger_id
+        "another host agent is connected as `{}`, with ledger `{}`: give each host a name and a \
+         certificate of its own; if this one is to take its place, stop the other first",
+        hello.host, enrolment.ledger_id
     );
     Err(auth::status_with(Code::BadIdentity, tonic::Code::PermissionDenied, &why))
 }
@@ -597,37 +625,44 @@ fn limit_mark(mark: &mut LeftDown, token: Token) {
     mark.failure.message_mut().into_iter().for_each(truncate_in_place);
 }
 
-/// Refuses an implausibly large fencing token, since other agents would be told to refuse all tokens up to it. No host
-/// agent can know one far beyond these coordinators' own: restoring their state leaps past all allotted tokens.
+/// Refuses an implausibly large fencing token, since other agents would be told to refuse all
+/// tokens up to it. No host agent can know one far beyond these coordinators' own: restoring their
+/// state leaps past all allotted tokens.
 pub(super) fn reject_forged_tokens(ctx: &CoordinatorContext, hello: &Hello) -> Result<(), Status> {
-    let last = ctx.store.state().last_token;
+    let last_token = ctx.store.state().last_token;
     let fences = hello.fences.iter().flat_map(|fence| [fence.floor, fence.open_lock]);
-    let promised = hello.promised_for.iter().map(|said| said.token);
+    let promised = hello.promised_for.iter().map(|promise| promise.token);
     let largest = fences.chain(promised).fold(hello.own_token, u64::max);
-    if largest <= last.0.saturating_add(2 * TOKEN_LEAP) {
+    if largest <= last_token.0.saturating_add(2 * TOKEN_LEAP) {
         return Ok(());
     }
+
     let why = format!(
-        "`{}` knows of fencing token {largest}, and the newest one here is {last}. If somebody copied an old state back by hand, restore it with `grayfin state restore` instead. If not, revoke this host agent's certificate: `grayfin coordinator revoke`",
+        "`{}` knows of fencing token {largest}, and the newest one here is {last_token}. If \
+         somebody copied an old state back by hand, restore it with `grayfin state restore` \
+         instead. If not, revoke this host agent's certificate: `grayfin coordinator revoke`",
         hello.host
     );
     Err(auth::status_with(Code::CoordinatorRefused, tonic::Code::PermissionDenied, &why))
 }
 
-/// The hosts that an agent has promised fencing tokens for are stored permanently, so it may not invent names without
-/// bound.
+/// The hosts that an agent has promised fencing tokens for are stored permanently, so it may not
+/// invent names without bound.
 pub(super) fn reject_forged_hosts(state: &State, hello: &Hello) -> Result<(), Status> {
-    let is_new = |said: &&v1::PromisedFor| {
-        let host = HostId::new(said.host.clone());
+    let is_new = |promise: &&v1::PromisedFor| {
+        let host = HostId::new(promise.host.clone());
         host.is_ok_and(|host| !state.witnessed.contains_key(&host))
     };
-    let new = hello.promised_for.iter().filter(is_new).count();
-    let its_own = || state.witnessed.values().filter(|word| word.by.as_str() == hello.host).count();
-    if new == 0 || its_own() + new <= HELD_MAX {
+    let new_count = hello.promised_for.iter().filter(is_new).count();
+    let stored_count =
+        || state.witnessed.values().filter(|record| record.by.as_str() == hello.host).count();
+    if new_count == 0 || stored_count() + new_count <= HELD_MAX {
         return Ok(());
     }
+
     let why = format!(
-        "`{}` has promised fencing tokens away for more than {HELD_MAX} hosts, which no genuine host agent does: revoke its certificate with `grayfin coordinator revoke`",
+        "`{}` has promised fencing tokens away for more than {HELD_MAX} hosts, which no genuine \
+         host agent does: revoke its certificate with `grayfin coordinator revoke`",
         hello.host
     );
     Err(auth::status_with(Code::CoordinatorRefused, tonic::Code::PermissionDenied, &why))

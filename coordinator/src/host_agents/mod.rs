@@ -41,8 +41,8 @@ use crate::{
     windows,
 };
 
-/// The capacity of one host agent's outgoing queue. Orders and promise requests are few, and probes are requested three
-/// times a second at most: an agent that is this far behind is not reading.
+/// The capacity of one host agent's outgoing queue. Orders and promise requests are few, and probes
+/// are requested three times a second at most: an agent that is this far behind is not reading.
 const QUEUE: usize = 256;
 
 /// The `HostAgentLink` service of this coordinator.
@@ -70,10 +70,11 @@ impl HostAgentLink for HostAgentLinkService {
         let holder =
             CertHolder { host, generation, clusters: certificates::peer_clusters(&request) };
         let (out, stream) = mpsc::channel(QUEUE);
-        let (ctx, counted) = (Arc::clone(&self.ctx), slot_of(&request));
+        let ctx = Arc::clone(&self.ctx);
+        let slot = slot_of(&request);
         tokio::spawn(async move {
             run_session(ctx, holder, request.into_inner(), out).await;
-            drop(counted);
+            drop(slot);
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(stream).map(|next| next.map(|it| *it)))))
     }
@@ -85,8 +86,8 @@ impl HostAgentLink for HostAgentLinkService {
         request: Request<FetchPackageRequest>,
     ) -> Result<Response<Self::FetchPackageStream>, Status> {
         let (host, _) = auth::require_current_agent(&request, &self.ctx.store.state())?;
-        let counted = slot_of(&request);
-        legacy::package_stream::send_to_host(&host, &self.ctx, request.get_ref(), counted)
+        let slot = slot_of(&request);
+        legacy::package_stream::send_to_host(&host, &self.ctx, request.get_ref(), slot)
             .await
             .map(Response::new)
     }
@@ -97,26 +98,30 @@ impl HostAgentLink for HostAgentLinkService {
     ) -> Result<Response<Certificate>, Status> {
         let state = self.ctx.store.state();
         let (host, generation) = auth::require_current_agent(&request, &state)?;
-        let refused =
+        let refusal =
             |why: &str| Status::failed_precondition(format!("{}: {why}", Code::CertificateEnds));
         let Some(ca) = self.ctx.config.issuer_dir.clone() else {
-            return Err(refused(
-                "this coordinator renews no certificates (`issuer_dir`): issue a new one with `grayfin pki issue`",
+            return Err(refusal(
+                "this coordinator renews no certificates (`issuer_dir`): issue a new one with \
+                 `grayfin pki issue`",
             ));
         };
-        if state.hosts.get(&host).is_none_or(|known| known.generation != generation) {
-            return Err(refused("only the certificate of an enrolled host is renewed"));
+        if state.hosts.get(&host).is_none_or(|enrolment| enrolment.generation != generation) {
+            return Err(refusal("only the certificate of an enrolled host is renewed"));
         }
+
         let certificates = request.peer_certs().unwrap_or_default();
-        let own = certificates.first().map(|der| der.to_vec()).unwrap_or_default();
-        let renewed =
-            tokio::task::spawn_blocking(move || certificates::renew(&ca, &own, certificates::YEAR))
-                .await;
-        let renewed = renewed.map_err(|e| Status::internal(format!("GF9999: {e}")))?;
-        let pem = renewed.map_err(|e| {
+        let current_der = certificates.first().map(|der| der.to_vec()).unwrap_or_default();
+        let joined = tokio::task::spawn_blocking(move || {
+            certificates::renew(&ca, &current_der, certificates::YEAR)
+        })
+        .await;
+        let result = joined.map_err(|e| Status::internal(format!("GF9999: {e}")))?;
+        let pem = result.map_err(|e| {
             tracing::error!(%host, error = %e, "a certificate could not be renewed");
-            refused("the coordinator cannot issue certificates: its log says why")
+            refusal("the coordinator cannot issue certificates: its log says why")
         })?;
+
         tracing::info!(%host, "its certificate was renewed");
         Ok(Response::new(Certificate { pem }))
     }
@@ -139,10 +144,12 @@ const DRIVING_MAX: Duration = Duration::from_secs(5);
 /// A host agent sends facts or a ping at every probe interval, which is a minute at most.
 const SILENT_MAX: Duration = Duration::from_mins(3);
 
-/// The capacity of the commit queue. When it is full, backpressure stops reading from the host agent.
+/// The capacity of the commit queue. When it is full, backpressure stops reading from the host
+/// agent.
 const COMMIT_QUEUE: usize = 256;
 
-/// Larger facts are parsed on a blocking thread: a chunk scan from an older host agent can have tens of megabytes.
+/// Larger facts are parsed on a blocking thread: a chunk scan from an older host agent can have
+/// tens of megabytes.
 const SMALL_FACTS: usize = 256 << 10;
 
 /// The timeout for telling a host agent why its session ends.
@@ -157,7 +164,7 @@ async fn run_session(
 ) {
     let host = holder.host.clone();
     let who = Identity::HostAgent { host: host.clone(), generation: holder.generation };
-    let end = match Box::pin(accept_session(&ctx, holder, &mut incoming, &out)).await {
+    let status = match Box::pin(accept_session(&ctx, holder, &mut incoming, &out)).await {
         Ok(Some(session)) => session.serve(&mut incoming).await,
         Ok(None) => return,
         Err(status) => {
@@ -165,18 +172,21 @@ async fn run_session(
             status
         }
     };
-    let (code, reason) = (end.code(), end.message());
-    if auth::is_refusal(&end) {
+
+    let code = status.code();
+    let reason = status.message();
+    if auth::is_refusal(&status) {
         let route = "/grayfin.v1.HostAgentLink/Session";
         tracing::warn!(route, %who, ?code, why = reason, "call refused");
     } else {
         tracing::info!(%host, ?code, reason, "host agent's session ended");
     }
     // The other end may already be gone, which is a normal way for a session to end.
-    drop(tokio::time::timeout(FAREWELL_MAX, out.send(Err(end))).await);
+    drop(tokio::time::timeout(FAREWELL_MAX, out.send(Err(status))).await);
 }
 
-/// Performs the handshake: hello, enrolment, welcome. Returns `None` if the host agent was redirected to the leader.
+/// Performs the handshake: hello, enrolment, welcome. Returns `None` if the host agent was
+/// redirected to the leader.
 async fn accept_session(
     ctx: &Arc<CoordinatorContext>,
     holder: CertHolder,
@@ -189,21 +199,25 @@ async fn accept_session(
     let Some(from_host::Message::Hello(hello)) = first.and_then(|m| m.message) else {
         return Err(Status::invalid_argument("GF0703: a session begins with a hello"));
     };
+
     let names_clusters = !holder.clusters.is_empty();
     let peer = Peer::handshake(holder, &hello).map_err(|e| e.to_status())?;
     if !wait_until_driving(ctx).await {
         send(out, build_welcome(ctx, None)).await?;
         return Ok(None);
     }
+
     messages::reject_forged_tokens(ctx, &hello)?;
     messages::reject_forged_hosts(&ctx.store.state(), &hello)?;
     if !names_clusters {
         messages::reject_other_cluster(ctx, &peer)?;
     }
-    let seat = reserve_slot(ctx, &peer.host)?;
+
+    let slot = reserve_slot(ctx, &peer.host)?;
     let proof = request_ledger_proof(ctx, &peer, &hello, incoming, out).await?;
     let enrol = peer.build_enrolment(&hello, proof).map_err(|e| e.to_status())?;
     messages::reject_duplicate_host(ctx, &enrol)?;
+
     let enrol = Cmd::Enrol(enrol);
     match ctx.store.propose(enrol).await {
         Ok(grayfin_coordinator_core::Response::Enrolled {
@@ -215,32 +229,33 @@ async fn accept_session(
                 tracing::warn!(host = %peer.host, %why, "the host agent is read-only");
             }
             let enrolled = Enrolled { stale_ledger, committed_position, readmit };
-            open_session(ctx, peer, &hello, &enrolled, out, seat).await.map(Some)
+            open_session(ctx, peer, &hello, &enrolled, out, slot).await.map(Some)
         }
         Ok(grayfin_coordinator_core::Response::Ignored { why }) => Err(Status::unavailable(why)),
         Ok(grayfin_coordinator_core::Response::Refused { code, why }) => {
             Err(auth::status_with(code, tonic::Code::PermissionDenied, &why))
         }
         Ok(other) => Err(Status::internal(format!("GF9999: an enrolment was answered {other:?}"))),
-        Err(refused) => Err(auth::refusal_status(&refused)),
+        Err(refusal) => Err(auth::refusal_status(&refusal)),
     }
 }
 
-/// Acquires a session slot. A reconnecting host agent needs none, nor does one whose host is part of a rollout in
-/// progress.
+/// Acquires a session slot. A reconnecting host agent needs none, nor does one whose host is part
+/// of a rollout in progress.
 fn reserve_slot(
     ctx: &CoordinatorContext,
     host: &HostId,
 ) -> Result<Option<OwnedSemaphorePermit>, Status> {
-    let seat = ctx.agent_sessions.acquire_slot();
-    if seat.is_some()
+    let slot = ctx.agent_sessions.acquire_slot();
+    if slot.is_some()
         || ctx.agent_sessions.is_connected(host)
         || is_needed(&ctx.store.state(), host)
     {
-        return Ok(seat);
+        return Ok(slot);
     }
     let why = format!(
-        "this coordinator serves {} host agents and has no capacity for `{host}`: raise `host_agents_max` in its configuration",
+        "this coordinator serves {} host agents and has no capacity for `{host}`: raise \
+         `host_agents_max` in its configuration",
         ctx.config.host_agents_max
     );
     Err(auth::status_with(Code::TooManyHosts, tonic::Code::ResourceExhausted, &why))
@@ -258,8 +273,8 @@ struct Enrolled {
     readmit: Option<Readmit>,
 }
 
-/// Requests the running hash of the host agent's ledger at its last known position (S8). `None` if no position is
-/// known, or if the host agent predates the running hash.
+/// Requests the running hash of the host agent's ledger at its last known position (S8). `None` if
+/// no position is known, or if the host agent predates the running hash.
 async fn request_ledger_proof(
     ctx: &CoordinatorContext,
     peer: &Peer,
@@ -269,12 +284,13 @@ async fn request_ledger_proof(
 ) -> Result<Option<LedgerMark>, Status> {
     let mark = ctx.store.state().hosts.get(&peer.host).and_then(|e| e.mark.clone());
     let Some(mark) = mark.filter(|_| !hello.ledger_chain.is_empty()) else { return Ok(None) };
+
     let position = mark.position;
     send(out, to_host(to_host::Message::Prove(v1::ProveLedger { position }))).await?;
-    let answer = tokio::time::timeout(HELLO_MAX, incoming.message())
+    let response = tokio::time::timeout(HELLO_MAX, incoming.message())
         .await
         .map_err(|_| Status::deadline_exceeded("no proof of the ledger came"))??;
-    if let Some(from_host::Message::Proof(proof)) = answer.and_then(|m| m.message)
+    if let Some(from_host::Message::Proof(proof)) = response.and_then(|m| m.message)
         && proof.position == position
     {
         return Ok(Some(LedgerMark { position, chain: messages::sanitize_hash(&proof.chain) }));
@@ -285,10 +301,11 @@ async fn request_ledger_proof(
 /// Waits until this coordinator drives, or is not the leader. Returns whether it drives.
 async fn wait_until_driving(ctx: &CoordinatorContext) -> bool {
     let mut driving = ctx.driving.subscribe();
-    // `CoordinatorContext::is_driving` would take the same read lock again, which deadlocks if a writer comes in between.
+    // `CoordinatorContext::is_driving` would take the same read lock again, which deadlocks if a
+    // writer comes in between.
     let settled = driving.wait_for(|term| {
-        let lead = ctx.leadership();
-        !lead.leads || *term == Some(lead.term)
+        let leadership = ctx.leadership();
+        !leadership.leads || *term == Some(leadership.term)
     });
     drop(tokio::time::timeout(DRIVING_MAX, settled).await);
     ctx.is_driving()
@@ -299,7 +316,8 @@ fn build_welcome(ctx: &CoordinatorContext, enrolled: Option<&Enrolled>) -> Box<T
     let leads = enrolled.is_some();
     let leader = ctx.leadership().leader.map(|(_, address)| address);
     let hosts = ctx.store.state().hosts.len();
-    let ms = |time| u32::try_from(millis(time)).unwrap_or(u32::MAX);
+    let to_ms = |time| u32::try_from(millis(time)).unwrap_or(u32::MAX);
+
     to_host(to_host::Message::Welcome(Welcome {
         authority: Some(ctx.authority()),
         coordinator: ctx.store.id(),
@@ -307,7 +325,7 @@ fn build_welcome(ctx: &CoordinatorContext, enrolled: Option<&Enrolled>) -> Box<T
         leader_address: leader.filter(|_| !leads).unwrap_or_default(),
         coordinators: ctx.store.members().into_iter().map(|m| m.address).collect(),
         committed_position: enrolled.map_or(0, |e| e.committed_position),
-        look_interval_ms: ms(ctx.config.look_interval),
+        look_interval_ms: to_ms(ctx.config.look_interval),
         membership: ctx.store.membership_index(),
         recovery_act: ctx
             .store
@@ -319,10 +337,10 @@ fn build_welcome(ctx: &CoordinatorContext, enrolled: Option<&Enrolled>) -> Box<T
         stale_ledger: enrolled.and_then(|e| e.stale_ledger.clone()).unwrap_or_default(),
         readmit: enrolled.and_then(|e| e.readmit.as_ref()).map(documents::to_document),
         revoked: ctx.store.state().coordinators.revoked.iter().cloned().collect(),
-        come_back_within_ms: ms(reconnect_window(hosts)),
+        come_back_within_ms: to_ms(reconnect_window(hosts)),
         takes_looked_again: true,
         requests_admit: true,
-        ping_after_ms: ms(ping_after(hosts)),
+        ping_after_ms: to_ms(ping_after(hosts)),
     }))
 }
 
@@ -332,25 +350,31 @@ async fn open_session(
     hello: &Hello,
     enrolled: &Enrolled,
     out: &Outgoing,
-    seat: Option<OwnedSemaphorePermit>,
+    slot: Option<OwnedSemaphorePermit>,
 ) -> Result<AgentSession, Status> {
     let committed_position = enrolled.committed_position;
     let connection = peer.build_connection(hello, monotonic_ms()).map_err(|e| e.to_status())?;
     // Sent before the session is registered, so that no message can precede it.
     send(out, build_welcome(ctx, Some(enrolled))).await?;
+
     let registered =
-        ctx.agent_sessions.register(&peer.host, out.clone(), enrolled.stale_ledger.is_none(), seat);
+        ctx.agent_sessions.register(&peer.host, out.clone(), enrolled.stale_ledger.is_none(), slot);
     if !ctx.is_driving() {
-        // All sessions were ended when leadership was lost. Nothing would end this one, and the next leader would wait
-        // for the host.
+        // All sessions were ended when leadership was lost. Nothing would end this one, and the
+        // next leader would wait for the host.
         ctx.agent_sessions.remove(&peer.host, registered.serial);
         return Err(ctx.redirect_to_leader());
     }
+
     let connection = AgentConnection { session: registered.serial, ..connection };
     ctx.view.update(|view| view.on_connected(&peer.host, connection));
-    // This agent's promises may show that other ledgers are stale; and theirs may have just shown that its own is.
-    let named = hello.promised_for.iter().filter_map(|said| HostId::new(said.host.clone()).ok());
-    ctx.agent_sessions.disconnect_stale(&ctx.store.state(), named.chain([peer.host.clone()]));
+    // This agent's promises may show that other ledgers are stale; and theirs may have just shown
+    // that its own is.
+    let promised_hosts =
+        hello.promised_for.iter().filter_map(|promise| HostId::new(promise.host.clone()).ok());
+    ctx.agent_sessions
+        .disconnect_stale(&ctx.store.state(), promised_hosts.chain([peer.host.clone()]));
+
     tracing::info!(
         host = %peer.host,
         version = hello.agent_version,
@@ -381,20 +405,21 @@ struct AgentSession {
     last_ping: Option<u64>,
 }
 
-/// The task that commits a host agent's durable messages. Most agents only ever probe, so it starts with the first
-/// item. It outlives the session until everything received is committed.
+/// The task that commits a host agent's durable messages. Most agents only ever probe, so it starts
+/// with the first item. It outlives the session until everything received is committed.
 struct Committer {
-    items: mpsc::Sender<AgentUpdate>,
-    ended: JoinHandle<Status>,
+    updates: mpsc::Sender<AgentUpdate>,
+    task: JoinHandle<Status>,
 }
 
 impl Committer {
     fn start(session: &AgentSession) -> Self {
-        let (items, queue) = mpsc::channel(COMMIT_QUEUE);
-        let (ctx, peer) = (Arc::clone(&session.ctx), session.peer.clone());
+        let (updates, queue) = mpsc::channel(COMMIT_QUEUE);
+        let ctx = Arc::clone(&session.ctx);
+        let peer = session.peer.clone();
         Self {
-            items,
-            ended: tokio::spawn(messages::commit_in_order(ctx, peer, queue, session.out.clone())),
+            updates,
+            task: tokio::spawn(messages::commit_in_order(ctx, peer, queue, session.out.clone())),
         }
     }
 
@@ -402,8 +427,8 @@ impl Committer {
     async fn wait_for_failure(this: &mut Option<Self>) -> Status {
         match this {
             Some(committer) => {
-                let failed = (&mut committer.ended).await;
-                failed.unwrap_or_else(|e| Status::internal(format!("GF9999: {e}")))
+                let result = (&mut committer.task).await;
+                result.unwrap_or_else(|e| Status::internal(format!("GF9999: {e}")))
             }
             None => std::future::pending().await,
         }
@@ -413,17 +438,20 @@ impl Committer {
 impl AgentSession {
     async fn serve(mut self, incoming: &mut Streaming<FromHost>) -> Status {
         let mut committer: Option<Committer> = None;
-        // Created once: with thousands of sessions, re-registering these futures for each message is costly.
+        // Created once: with thousands of sessions, re-registering these futures for each message
+        // is costly.
         let ctx = Arc::clone(&self.ctx);
-        let (mut stopped, mut silent) = (pin!(ctx.stopped()), pin!(tokio::time::sleep(SILENT_MAX)));
-        let end = loop {
+        let mut stopped = pin!(ctx.stopped());
+        let mut idle_timeout = pin!(tokio::time::sleep(SILENT_MAX));
+
+        let status = loop {
             let message = tokio::select! {
                 ended = &mut self.ended => {
                     break ended.unwrap_or_else(|_| Status::aborted("the session was removed"));
                 }
                 failed = Committer::wait_for_failure(&mut committer) => break failed,
                 () = &mut stopped => break Status::unavailable("the coordinator stops"),
-                () = &mut silent => break Status::deadline_exceeded("the host agent was silent for too long"),
+                () = &mut idle_timeout => break Status::deadline_exceeded("the host agent was silent for too long"),
                 message = incoming.message() => message,
             };
             match message {
@@ -437,12 +465,14 @@ impl AgentSession {
                 // A newer host agent's message that this build does not know.
                 Ok(Some(FromHost { message: None })) => {}
             }
-            silent.as_mut().reset(tokio::time::Instant::now() + SILENT_MAX);
+            idle_timeout.as_mut().reset(tokio::time::Instant::now() + SILENT_MAX);
         };
+
         self.ctx.agent_sessions.remove(&self.peer.host, self.serial);
-        let (host, session) = (&self.peer.host, self.serial);
+        let host = &self.peer.host;
+        let session = self.serial;
         self.ctx.view.update(|view| view.on_disconnected(host, session, monotonic_ms()));
-        end
+        status
     }
 
     async fn handle_message(
@@ -454,22 +484,25 @@ impl AgentSession {
             return self.echo_ping(&ping);
         }
         if let from_host::Message::Refusal(refusal) = message {
-            let (host, ctx) = (&self.peer.host, &self.ctx);
+            let host = &self.peer.host;
+            let ctx = &self.ctx;
             ctx.refusals.record_agent_refusal(host, &refusal, &ctx.config);
             return Err(Status::cancelled("the host agent does not follow this coordinator"));
         }
-        let read = if let from_host::Message::ClusterFacts(facts) = message {
+
+        let result = if let from_host::Message::ClusterFacts(facts) = message {
             self.handle_cluster_facts(facts).await.map(|()| None)
         } else {
             self.dispatch(message)
         };
-        let item = read.map_err(|e| {
+        let update = result.map_err(|e| {
             tracing::warn!(host = %self.peer.host, error = %e, "message not accepted");
             e.to_status()
         })?;
-        if let Some(item) = item {
-            let started = committer.get_or_insert_with(|| Committer::start(self));
-            if started.items.send(item).await.is_err() {
+
+        if let Some(update) = update {
+            let active = committer.get_or_insert_with(|| Committer::start(self));
+            if active.updates.send(update).await.is_err() {
                 return Err(Committer::wait_for_failure(committer).await);
             }
         }
@@ -482,10 +515,11 @@ impl AgentSession {
             self.peer.parse_cluster_facts(&document)?
         } else {
             let peer = self.peer.clone();
-            let read =
+            let result =
                 tokio::task::spawn_blocking(move || peer.parse_cluster_facts(&document)).await;
-            read.map_err(|e| Error::Malformed(format!("facts could not be read: {e}")))??
+            result.map_err(|e| Error::Malformed(format!("facts could not be read: {e}")))??
         };
+
         let ctx = &self.ctx;
         ctx.agent_sessions.record_probe(&facts.seen_from, &facts.cluster, true);
         let state = ctx.store.state();
@@ -508,8 +542,8 @@ impl AgentSession {
                 });
                 None
             }
-            from_host::Message::LookedAgain(again) => {
-                self.handle_reprobe(&again)?;
+            from_host::Message::LookedAgain(reprobe) => {
+                self.handle_reprobe(&reprobe)?;
                 None
             }
             from_host::Message::Report(report) => {
@@ -528,7 +562,8 @@ impl AgentSession {
             from_host::Message::Canary(report) => {
                 let report = self.peer.parse_canary_report(&report)?;
                 if report.order.0 == 0 {
-                    let (state, now) = (ctx.store.state(), monotonic_ms());
+                    let state = ctx.store.state();
+                    let now = monotonic_ms();
                     let CanaryReported { rollout, host, epoch, status, .. } = report;
                     ctx.view.update(|view| {
                         view.record_canary_report(&state, &rollout, &host, epoch, status, now);
@@ -557,17 +592,20 @@ impl AgentSession {
         })
     }
 
-    fn handle_reprobe(&self, again: &v1::LookedAgain) -> Result<(), Error> {
-        let (ctx, host, cluster) =
-            (&self.ctx, &self.peer.host, self.peer.resolve_cluster(&again.cluster)?);
+    fn handle_reprobe(&self, reprobe: &v1::LookedAgain) -> Result<(), Error> {
+        let ctx = &self.ctx;
+        let host = &self.peer.host;
+        let cluster = self.peer.resolve_cluster(&reprobe.cluster)?;
         ctx.agent_sessions.record_probe(host, &cluster, false);
-        let (state, mut is_known) = (ctx.store.state(), false);
+
+        let state = ctx.store.state();
+        let mut is_known = false;
         ctx.view.update_if_changed(|view| {
-            let Some(mut facts) = view.take_facts(host, &cluster, again.same_as) else {
+            let Some(mut facts) = view.take_facts(host, &cluster, reprobe.same_as) else {
                 return false;
             };
             is_known = true;
-            again.apply_to(&mut facts);
+            reprobe.apply_to(&mut facts);
             view.ingest_host_facts(&state, facts, monotonic_ms())
         });
         is_known.then_some(()).ok_or(Error::LookUnknown)

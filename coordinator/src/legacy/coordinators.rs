@@ -1,4 +1,5 @@
-//! Reads the answers of older coordinators. Where they lack a view, it is derived from the fields that they do send.
+//! Reads the answers of older coordinators. Where they lack a view, it is derived from the fields
+//! that they do send.
 
 use grayfin_coordinator_core::{
     legacy::status_view::view_from_reasons,
@@ -22,16 +23,16 @@ pub(crate) fn fallback_status(status: &RolloutStatus) -> StatusView {
 }
 
 /// Needed up to format 2.
-pub(crate) fn fallback_explanation(explained: &Explanation) -> StatusView {
+pub(crate) fn fallback_explanation(explanation: &Explanation) -> StatusView {
     let action =
         |command: &String| OperatorAction { command: command.clone(), effect: String::new() };
-    let actions = explained.commands.iter().map(action).collect();
-    view_from_reasons(explained.state, &explained.waiting, actions, system_ms())
+    let actions = explanation.commands.iter().map(action).collect();
+    view_from_reasons(explanation.state, &explanation.waiting, actions, system_ms())
 }
 
 /// Needed up to format 2.
-pub(crate) fn fallback_preflight(answer: &PlanResponse) -> Preflight {
-    lists::preflight_summary(answer)
+pub(crate) fn fallback_preflight(response: &PlanResponse) -> Preflight {
+    lists::preflight_summary(response)
 }
 
 /// The note on what a fallback view lacks.
@@ -39,7 +40,8 @@ pub(crate) fn fallback_preflight(answer: &PlanResponse) -> Preflight {
 /// Needed up to format 2.
 pub(crate) fn fallback_note(rollout: &RolloutId) -> String {
     format!(
-        "The coordinator is older than this program, so this view lacks progress and times. `grayfin explain {rollout}` names the commands."
+        "The coordinator is older than this program, so this view lacks progress and times. \
+         `grayfin explain {rollout}` names the commands."
     )
 }
 
@@ -61,12 +63,13 @@ pub(crate) fn explain_missing_pages(status: Status) -> Status {
 /// Older coordinators drop `renews` and `reboots` from the plan. They would end the turn too early.
 ///
 /// Needed up to format 11.
-pub(crate) fn can_keep_turn(answer: &PlanResponse, requested: &MaintenanceTurn) -> bool {
-    let planned = answer.plan.as_ref().and_then(|plan| plan.turn.as_ref());
+pub(crate) fn can_keep_turn(response: &PlanResponse, requested: &MaintenanceTurn) -> bool {
+    let planned = response.plan.as_ref().and_then(|plan| plan.turn.as_ref());
     planned.is_some_and(|it| it.renews && it.reboots == requested.reboots)
 }
 
-/// An older peer reports only its group. Members that descend from no restore all have the same one.
+/// An older peer reports only its group. Members that descend from no restore all have the same
+/// one.
 ///
 /// Needed up to format 10.
 pub(crate) fn is_restored_group(peer_group: &str, own_group: &str) -> bool {
@@ -101,7 +104,8 @@ pub(crate) fn explain_missing_call(status: Status) -> Status {
 }
 
 fn too_old_status() -> Status {
-    let why = "nothing was changed: the coordinators are too old for this. Upgrade them: `grayfin help migration`";
+    let why = "nothing was changed: the coordinators are too old for this. Upgrade them: `grayfin \
+               help migration`";
     auth::status_with(Code::BadRequest, tonic::Code::InvalidArgument, why)
 }
 

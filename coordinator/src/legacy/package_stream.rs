@@ -1,5 +1,5 @@
-//! Packages for host agents that are too old to fetch them chunk by chunk: from the coordinator's `package_dir`, and
-//! those that were added by command.
+//! Packages for host agents that are too old to fetch them chunk by chunk: from the coordinator's
+//! `package_dir`, and those that were added by command.
 
 use std::{
     fs,
@@ -27,71 +27,75 @@ const PIECE: usize = 1 << 20;
 /// Chunks buffered for the host agent: 4 MiB of memory per transfer.
 const AHEAD: usize = 4;
 
-/// Streams a package. The digest that the plan pins is checked while reading: a mismatch ends the stream with an error,
-/// and the host agent checks it again anyway. The slot `counted` is held until then.
+/// Streams a package. The digest that the plan pins is checked while reading: a mismatch ends the
+/// stream with an error, and the host agent checks it again anyway. The slot `slot` is held until
+/// then.
 ///
 /// Needed up to format 2.
 pub(crate) async fn send_to_host(
     host: &HostId,
     ctx: &CoordinatorContext,
     request: &FetchPackageRequest,
-    counted: Option<Arc<CallSlot>>,
+    slot: Option<Arc<CallSlot>>,
 ) -> Result<ReceiverStream<Result<PackageChunk, Status>>, Status> {
-    let missing = |why: &str| auth::status_with(Code::PackageMissing, tonic::Code::NotFound, why);
+    let not_found = |why: &str| auth::status_with(Code::PackageMissing, tonic::Code::NotFound, why);
     // The directory is the site's: other files in it must not be served.
     if parse_added_name(&request.file).is_none() {
         return Err(auth::bad_request(
             "a package is asked for by the name that the vendor gave it",
         ));
     }
-    let by_hand = ctx.config.package_dir.as_ref().map(|dir| dir.join(&request.file));
-    let paths = [ctx.package_store.path_by_digest(&request.file, &request.sha256), by_hand];
-    let opened = tokio::task::spawn_blocking(move || open_first(paths.into_iter().flatten()));
-    let opened = opened.await.map_err(|e| Status::internal(e.to_string()))?;
-    let file = opened.map_err(|e| {
-        missing(&format!(
+
+    let manual_path = ctx.config.package_dir.as_ref().map(|dir| dir.join(&request.file));
+    let paths = [ctx.package_store.path_by_digest(&request.file, &request.sha256), manual_path];
+    let task = tokio::task::spawn_blocking(move || open_first(paths.into_iter().flatten()));
+    let result = task.await.map_err(|e| Status::internal(e.to_string()))?;
+    let file = result.map_err(|e| {
+        not_found(&format!(
             "this coordinator does not have `{}` ({e}): bring it with `grayfin package add`",
             request.file
         ))
     })?;
+
     tracing::info!(%host, package = request.file, "package is fetched");
     let (out, stream) = mpsc::channel(AHEAD);
-    let wanted = request.sha256.clone();
+    let expected = request.sha256.clone();
     tokio::spawn(async move {
-        if let Err(end) = send_file(file, &wanted, &out).await {
+        if let Err(status) = send_file(file, &expected, &out).await {
             // A closed stream needs no error.
-            drop(out.send(Err(end)).await);
+            drop(out.send(Err(status)).await);
         }
-        drop(counted);
+        drop(slot);
     });
     Ok(ReceiverStream::new(stream))
 }
 
 /// Opens the first path that can be opened.
 fn open_first(paths: impl Iterator<Item = PathBuf>) -> io::Result<fs::File> {
-    let mut last = io::Error::from(io::ErrorKind::NotFound);
+    let mut last_error = io::Error::from(io::ErrorKind::NotFound);
     for path in paths {
         match fs::File::open(path) {
             Ok(file) => return Ok(file),
-            Err(error) => last = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
-/// Sends a file in chunks. A slow host agent holds no blocking thread meanwhile: there are only a few hundred in total.
+/// Sends a file in chunks. A slow host agent holds no blocking thread meanwhile: there are only a
+/// few hundred in total.
 async fn send_file(
     mut file: fs::File,
-    wanted: &str,
+    expected: &str,
     out: &mpsc::Sender<Result<PackageChunk, Status>>,
 ) -> Result<(), Status> {
     let mut digest = Sha256::new();
     loop {
-        let read = tokio::task::spawn_blocking(move || read_chunk(file, digest)).await;
-        let read = read.map_err(|e| Status::internal(e.to_string()))?;
-        let (rest, so_far, data) =
-            read.map_err(|e| Status::data_loss(format!("read the package: {e}")))?;
-        (file, digest) = (rest, so_far);
+        let joined = tokio::task::spawn_blocking(move || read_chunk(file, digest)).await;
+        let result = joined.map_err(|e| Status::internal(e.to_string()))?;
+        let (next_file, next_digest, data) =
+            result.map_err(|e| Status::data_loss(format!("read the package: {e}")))?;
+        (file, digest) = (next_file, next_digest);
         if data.is_empty() {
             break;
         }
@@ -99,11 +103,12 @@ async fn send_file(
             return Ok(());
         }
     }
-    let found = HEXLOWER.encode(&digest.finalize());
-    if found == wanted {
+
+    let actual = HEXLOWER.encode(&digest.finalize());
+    if actual == expected {
         return Ok(());
     }
-    let why = format!("the coordinator's package has SHA-256 {found}, the plan pins {wanted}");
+    let why = format!("the coordinator's package has SHA-256 {actual}, the plan pins {expected}");
     Err(auth::status_with(Code::PackageDiffers, tonic::Code::FailedPrecondition, &why))
 }
 

@@ -17,19 +17,21 @@ pub(super) fn detect_divergence(log: &LogStore, machine: &StateMachine) -> Resul
     if is_restored(state.incarnation) || log.log_state()?.last_purged_log_id.is_some() {
         return Ok(());
     }
+
     let entries = log.entries(&(..), BEGINNING_BYTES)?;
     let batches = entries.iter().filter_map(|entry| match &entry.payload {
         EntryPayload::Normal(batch) => Some(&batch.commands),
         EntryPayload::Blank | EntryPayload::Membership(_) => None,
     });
     let mut commands = batches.flatten().map(|stamped| &stamped.cmd);
-    // The first leader founds the group before it takes the lease, unless it has a group from a restore.
+    // The first leader founds the group before it takes the lease, unless it has a group from a
+    // restore.
     let first = commands.find(|cmd| matches!(cmd, Cmd::Found { .. } | Cmd::Lease { .. }));
     if matches!(first, Some(Cmd::Lease { .. })) { machine.mark_diverged() } else { Ok(()) }
 }
 
-/// Keeps a diverged coordinator from resuming the leadership that it had when it exited: openraft would do so without
-/// an election.
+/// Keeps a diverged coordinator from resuming the leadership that it had when it exited: openraft
+/// would do so without an election.
 ///
 /// Needed up to format 10.
 pub(crate) fn resign_if_diverged(
@@ -47,8 +49,9 @@ pub(crate) fn resign_if_diverged(
 }
 
 impl LogStore {
-    /// Older builds purged the log before the snapshot that replaces it was installed, so a crash could leave a gap
-    /// between state and log. The log is cut back to the state, and the leader sends the rest again.
+    /// Older builds purged the log before the snapshot that replaces it was installed, so a crash
+    /// could leave a gap between state and log. The log is cut back to the state, and the
+    /// leader sends the rest again.
     ///
     /// Needed up to format 10.
     pub(super) fn roll_back_interrupted_install(&self) -> Result<(), Error> {
@@ -57,14 +60,15 @@ impl LogStore {
         let Some(last) = last_log_id.filter(|_| last_purged_log_id > applied) else {
             return Ok(());
         };
+
         let saved = self.file.save_copy()?;
         self.mark.record_truncation(applied.map_or(0, |id| id.index + 1))?;
-        self.machine.roll_back(last, |c| {
-            c.execute("DELETE FROM log", []).map_err(|e| self.file.sql_error(e))?;
-            self.file.put_meta(c, COMMITTED, &applied)?;
+        self.machine.roll_back(last, |connection| {
+            connection.execute("DELETE FROM log", []).map_err(|e| self.file.sql_error(e))?;
+            self.file.put_meta(connection, COMMITTED, &applied)?;
             match applied {
-                Some(applied) => self.file.put_meta(c, PURGED, &applied),
-                None => self.file.delete_meta(c, PURGED),
+                Some(applied) => self.file.put_meta(connection, PURGED, &applied),
+                None => self.file.delete_meta(connection, PURGED),
             }
         })?;
         tracing::warn!(saved = %saved.display(), "a snapshot was not installed to its end: the leader sends it again");

@@ -1,7 +1,8 @@
 //! Repairs the damage that older builds left behind.
 //!
-//! A restored state is not in its log. Older builds sent new members only the log, so those have a *diverged* state:
-//! the right entries, applied to an empty state. Their logs and votes are intact, and a repair replaces only the state.
+//! A restored state is not in its log. Older builds sent new members only the log, so those have a
+//! *diverged* state: the right entries, applied to an empty state. Their logs and votes are intact,
+//! and a repair replaces only the state.
 
 use std::sync::Arc;
 
@@ -24,17 +25,18 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Whether the state would be diverged if its group began with a restore, and is not marked so yet. False for a new
-    /// member that has applied nothing: it gets a snapshot.
+    /// Whether the state would be diverged if its group began with a restore, and is not marked so
+    /// yet. False for a new member that has applied nothing: it gets a snapshot.
     ///
     /// Needed up to format 10.
     pub(crate) fn may_be_diverged(&self) -> bool {
-        let marked = self.health.borrow().diverged;
-        let shown = self.read_published();
-        !marked && shown.applied.is_some() && !is_restored(shown.state.incarnation)
+        let is_marked = self.health.borrow().diverged;
+        let published = self.read_published();
+        !is_marked && published.applied.is_some() && !is_restored(published.state.incarnation)
     }
 
-    /// Records that the group began with a restore. Unless the state descends from that, it is diverged from now on.
+    /// Records that the group began with a restore. Unless the state descends from that, it is
+    /// diverged from now on.
     ///
     /// Needed up to format 10.
     pub(crate) fn mark_diverged(&self) -> Result<(), Error> {
@@ -47,7 +49,8 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Replaces a diverged state with a healthy member's snapshot, plus the entries that were applied here since.
+    /// Replaces a diverged state with a healthy member's snapshot, plus the entries that were
+    /// applied here since.
     ///
     /// Needed up to format 10.
     pub(crate) fn repair(
@@ -57,7 +60,8 @@ impl StateMachine {
         data: &[u8],
     ) -> Result<(), Error> {
         let (mut state, events) = decode_snapshot(data)
-            .map_err(|what| self.file.damaged_error("a received snapshot", what))?;
+            .map_err(|detail| self.file.damaged_error("a received snapshot", detail))?;
+
         let mut live = self.lock_live();
         if !live.health().diverged {
             return Ok(());
@@ -70,31 +74,36 @@ impl StateMachine {
                 "it has not caught up with the log yet: type the command again in a moment",
             ));
         }
+
         let [from, end] =
             [meta.last_log_id, live.applied].map(|id| id.map_or(0, |id| id.index + 1));
         let entries = log.entries(&(from..end), usize::MAX)?;
         if !entries.iter().map(|entry| entry.log_id.index).eq(from..end) {
             return Err(Error::Unusable(
-                "the restored coordinator is too far behind it: continue with that one alone, as `grayfin help GF0609` says",
+                "the restored coordinator is too far behind it: continue with that one alone, as \
+                 `grayfin help GF0609` says",
             ));
         }
+
         let mut effects = Vec::new();
         for entry in &entries {
             if let EntryPayload::Normal(batch) = &entry.payload {
                 apply_batch(&mut state, batch, &mut effects);
             }
         }
+
         self.save_copy()?;
         let mut next = LiveState { state: Arc::new(state), diverged: false, ..live.clone() };
-        self.file.write(Durability::Full, |c| {
-            self.replace_events(c, &events)?;
-            self.store_effects(c, &effects)?;
+        self.file.write(Durability::Full, |connection| {
+            self.replace_events(connection, &events)?;
+            self.store_effects(connection, &effects)?;
             // The stored snapshot is diverged too, and would go to the next newcomer.
-            let data = encode_snapshot(&next.state, &self.all_events(c)?)?;
-            self.store_snapshot(c, &snapshot_meta(next.applied, &next.membership), &data)?;
-            self.file.delete_meta(c, DIVERGED)?;
-            self.store_state(c, &mut next)
+            let data = encode_snapshot(&next.state, &self.all_events(connection)?)?;
+            self.store_snapshot(connection, &snapshot_meta(next.applied, &next.membership), &data)?;
+            self.file.delete_meta(connection, DIVERGED)?;
+            self.store_state(connection, &mut next)
         })?;
+
         *live = next;
         self.publish(live);
         self.report_violations(&effects);
@@ -102,8 +111,9 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Runs `cut`, which truncates the log from `last` back to the state. A quorum may have counted on those entries,
-    /// so their last id is persisted: no candidate with a shorter log gets this coordinator's vote.
+    /// Runs `cut`, which truncates the log from `last` back to the state. A quorum may have counted
+    /// on those entries, so their last id is persisted: no candidate with a shorter log gets
+    /// this coordinator's vote.
     ///
     /// Needed up to format 10.
     pub(crate) fn roll_back(
@@ -112,14 +122,15 @@ impl StateMachine {
         cut: impl FnOnce(&Connection) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let mut live = self.lock_live();
-        let last = live.acknowledged.map_or(last, |before| before.max(last));
-        self.file.write(Durability::Full, |c| {
-            self.file.put_meta(c, ACKNOWLEDGED, &last)?;
+        let last = live.acknowledged.map_or(last, |previous| previous.max(last));
+        self.file.write(Durability::Full, |connection| {
+            self.file.put_meta(connection, ACKNOWLEDGED, &last)?;
             // The snapshot ends before the start of the truncated log. openraft builds another one.
-            self.file.delete_meta(c, SNAPSHOT_META)?;
-            self.file.delete_meta(c, SNAPSHOT_DATA)?;
-            cut(c)
+            self.file.delete_meta(connection, SNAPSHOT_META)?;
+            self.file.delete_meta(connection, SNAPSHOT_DATA)?;
+            cut(connection)
         })?;
+
         live.acknowledged = Some(last);
         self.publish(live);
         Ok(())

@@ -1,8 +1,10 @@
-//! Facts that are stored or sent only inside a text. Rewording it takes a new format, with a field for the fact.
+//! Facts that are stored or sent only inside a text. Rewording it takes a new format, with a field
+//! for the fact.
 
 use grayfin_types::{status_view::OperatorAction, text::quoted};
 
-/// An operator's reason is stored with the name after it: ``REASON (`NAME`)``. Any other is Grayfin's own.
+/// An operator's reason is stored with the name after it: ``REASON (`NAME`)``. Any other is
+/// Grayfin's own.
 ///
 /// Needed up to format 15.
 pub(crate) fn quote_skip_reason(stored: &str) -> String {

@@ -90,8 +90,10 @@ mod tests {
     const HEAD: &str = "\
 # Metrics
 
-Every metric is a gauge. A value that is unknown has no sample. Only the leading coordinator reports hosts, nodes,
-rollouts and fleets. [web.md](../operate/web.md#metrics) says how to turn metrics on. This page is generated from the code.
+Every metric is a gauge. A value that is unknown has no sample. Only the leading coordinator \
+                        reports hosts, nodes,
+rollouts and fleets. [web.md](../operate/web.md#metrics) says how to turn metrics on. This page is \
+                        generated from the code.
 
 | metric | labels | meaning |
 |---|---|---|

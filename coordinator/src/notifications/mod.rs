@@ -1,9 +1,10 @@
-//! Notifications: the leader notifies the site when a rollout halts, is overdue or ends, when an alarm begins or ends,
-//! and when a fleet rollout waits for an operator.
+//! Notifications: the leader notifies the site when a rollout halts, is overdue or ends, when an
+//! alarm begins or ends, and when a fleet rollout waits for an operator.
 //!
-//! Pending notifications are part of the replicated state, written atomically with their cause, and removed only after
-//! delivery on every channel. Until then, each new leader sends them on all channels, as it does not know what its
-//! predecessor delivered; the id in the document stays the same.
+//! Pending notifications are part of the replicated state, written atomically with their cause, and
+//! removed only after delivery on every channel. Until then, each new leader sends them on all
+//! channels, as it does not know what its predecessor delivered; the id in the document stays the
+//! same.
 
 mod outbox;
 
@@ -44,27 +45,32 @@ async fn delivery_loop(ctx: &CoordinatorContext) {
     loop {
         tokio::time::sleep(TICK).await;
         if !ctx.is_driving() {
-            // The new leader sends them anyway, but a running command of the site is not killed for that.
+            // The new leader sends them anyway, but a running command of the site is not killed for
+            // that.
             outbox.abandon();
             waits = WaitTracker::default();
             continue;
         }
+
         let state = ctx.store.state();
         let mut pending: Vec<Notice> = state.notices.pending.iter().cloned().collect();
-        // Without `[notify]`, pending notifications are dropped, so a site that configures it later gets no stale ones.
+        // Without `[notify]`, pending notifications are dropped, so a site that configures it later
+        // gets no stale ones.
         let mut ids: Vec<String> = pending.iter().map(|notice| notice.id.clone()).collect();
         if let Some(settings) = &ctx.config.notify {
-            let (now_ms, wait_ms) = (wall_ms(), millis(settings.wait));
+            let now_ms = wall_ms();
+            let wait_ms = millis(settings.wait);
             pending.extend(waits.overdue_fleet_notice(&state, now_ms, wait_ms));
             let message = &|notice: &Notice| build_message(ctx, &state, notice);
             let since_ms = ctx.view.read(|view| view.fleet.since_ms);
-            let led_ms = since_ms.map_or(0, |ms| monotonic_ms().saturating_sub(ms));
-            pending.retain(|it| outbox.contains(&it.id) || can_send(led_ms, || message(it)));
+            let leading_ms = since_ms.map_or(0, |ms| monotonic_ms().saturating_sub(ms));
+            pending.retain(|it| outbox.contains(&it.id) || can_send(leading_ms, || message(it)));
             let delivery = DeliveryContext { settings, unsent: &ctx.unsent, message };
-            let over = outbox.advance(&delivery, &pending, Instant::now());
-            ids.retain(|id| over.contains(id));
+            let finished = outbox.advance(&delivery, &pending, Instant::now());
+            ids.retain(|id| finished.contains(id));
         }
         drop(state);
+
         if !ids.is_empty()
             && let Err(refused) =
                 ctx.store.propose(Cmd::Notice(NoticeAction::Delivered { ids })).await
@@ -74,9 +80,9 @@ async fn delivery_loop(ctx: &CoordinatorContext) {
     }
 }
 
-/// Whether a coordinator that has been the leader for `led_ms` may send a message.
-fn can_send(led_ms: u64, message: impl FnOnce() -> Message) -> bool {
-    led_ms >= FIRST_LOOKS_MS || !message().outlook.urgent
+/// Whether a coordinator that has been the leader for `leading_ms` may send a message.
+fn can_send(leading_ms: u64, message: impl FnOnce() -> Message) -> bool {
+    leading_ms >= FIRST_LOOKS_MS || !message().outlook.urgent
 }
 
 fn build_message(ctx: &CoordinatorContext, state: &State, notice: &Notice) -> Message {
@@ -85,9 +91,12 @@ fn build_message(ctx: &CoordinatorContext, state: &State, notice: &Notice) -> Me
         Some(cluster) => impact::for_cluster(state, view, cluster, rollout, monotonic_ms()),
         None => impact::for_fleet(state, view, monotonic_ms()),
     });
+
     let path = rollout.map_or_else(|| "fleet".to_owned(), |it| format!("rollout/{}", it.id));
     let page = ctx.config.web.as_ref().map(|web| format!("{}/{path}", web.url));
-    let (page, language) = (page.unwrap_or_default(), ctx.config.language);
+    let page = page.unwrap_or_default();
+    let language = ctx.config.language;
+
     let cluster = rollout.filter(|it| it.plan.kind().controls_nodes()).map(|it| &it.cluster);
     let ways_out = cluster.and_then(|it| {
         ctx.view.read(|view| ways_out::for_cluster(state, view, it, monotonic_ms()))
@@ -112,30 +121,34 @@ impl NoticeService {
 impl Notices for NoticeService {
     /// Works on any coordinator: each may become the leader and have to notify.
     async fn test(&self, request: Request<Empty>) -> Result<Response<NoticesTried>, Status> {
-        let by = auth::require_operator(&request)?.name;
+        let operator = auth::require_operator(&request)?.name;
         let coordinator = self.ctx.store.id();
-        let text = format!("A test by {by}: coordinator {coordinator} can send you notifications");
+        let text =
+            format!("A test by {operator}: coordinator {coordinator} can send you notifications");
         let id = format!("test-{}", uuid::Uuid::new_v4().simple());
         let language = self.ctx.config.language;
         let message =
             Message { language, ..Message::for_test(Notice::for_test(id, text, wall_ms())) };
-        let mut trying = JoinSet::new();
+
+        let mut tasks = JoinSet::new();
         let Some(settings) = &self.ctx.config.notify else {
             return Ok(Response::new(NoticesTried { coordinator, ways: Vec::new() }));
         };
-        for (number, way) in settings.ways.iter().cloned().enumerate() {
-            let (message, limit) = (message.clone(), settings.limit);
-            trying.spawn(async move {
-                let problem = match way.send(&message, &[], limit).await {
+        for (number, notifier) in settings.ways.iter().cloned().enumerate() {
+            let message = message.clone();
+            let limit = settings.limit;
+            tasks.spawn(async move {
+                let problem = match notifier.send(&message, &[], limit).await {
                     Ok(()) => String::new(),
                     Err(failure) => failure.describe(),
                 };
-                (number, NoticeWay { way: way.name(), problem })
+                (number, NoticeWay { way: notifier.name(), problem })
             });
         }
-        let mut tried = trying.join_all().await;
-        tried.sort_by_key(|(number, _)| *number);
-        let ways = tried.into_iter().map(|(_, way)| way).collect();
+
+        let mut results = tasks.join_all().await;
+        results.sort_by_key(|(number, _)| *number);
+        let ways = results.into_iter().map(|(_, way)| way).collect();
         Ok(Response::new(NoticesTried { coordinator, ways }))
     }
 }

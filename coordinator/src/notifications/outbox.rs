@@ -1,7 +1,8 @@
 //! What is sent when: retries, and each channel's rate limit.
 //!
-//! A channel with a rate limit sends one message per interval, so a new leader needs no history to keep below it. The
-//! most urgent notification goes first, and queued successes share a message. Nothing here is replicated.
+//! A channel with a rate limit sends one message per interval, so a new leader needs no history to
+//! keep below it. The most urgent notification goes first, and queued successes share a message.
+//! Nothing here is replicated.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -21,7 +22,8 @@ use crate::{
     notifiers::{DeliveryError, Message, Notifier, NotifyConfig, Retry},
 };
 
-/// Retries last some three hours: a site's alerting may be down for an hour, and the news still counts then.
+/// Retries last some three hours: a site's alerting may be down for an hour, and the news still
+/// counts then.
 const BACKOFF: Backoff = Backoff::starting_at(Duration::from_secs(5));
 const BACKOFF_MAX: Duration = Duration::from_mins(60);
 const ATTEMPTS_MAX: usize = 13;
@@ -101,6 +103,7 @@ impl Delivery {
             tracing::info!(notice, way, "a notification was sent");
             return;
         };
+
         self.reached.extend_from_slice(reached);
         let code = Code::NoticeFailed;
         tracing::warn!(%code, notice, way, attempt = self.attempts + 1, why, "a notification could not be sent");
@@ -138,7 +141,8 @@ impl Outbox {
         while self.in_flight.try_join_next().is_some() {}
     }
 
-    /// Collects results, and starts the deliveries that are due. Returns the ids of finished notifications.
+    /// Collects results, and starts the deliveries that are due. Returns the ids of finished
+    /// notifications.
     pub(super) fn advance(
         &mut self,
         ctx: &DeliveryContext<'_>,
@@ -146,31 +150,35 @@ impl Outbox {
         now: Instant,
     ) -> Vec<String> {
         let channels = &ctx.settings.ways;
-        let is_finished =
-            |all: &[Delivery]| all.iter().all(|it| it.state == DeliveryState::Finished);
+        let is_finished = |deliveries: &[Delivery]| {
+            deliveries.iter().all(|it| it.state == DeliveryState::Finished)
+        };
         while let Some(joined) = self.in_flight.try_join_next_with_id() {
             self.record(ctx, joined, now);
         }
+
         self.entries.retain(|id, (notice, deliveries)| {
-            let stays = pending.iter().any(|it| &it.id == id);
+            let is_pending = pending.iter().any(|it| &it.id == id);
             // That of a fleet rollout is withdrawn when its wait ends.
-            if !stays && !is_finished(deliveries) && notice.rollout.is_some() {
+            if !is_pending && !is_finished(deliveries) && notice.rollout.is_some() {
                 tracing::error!(code = %Code::NoticeFailed, notice = id, "a notification was dropped: too many are queued");
             }
-            stays
+            is_pending
         });
         for notice in pending {
-            let new = || (notice.clone(), vec![Delivery::new(now); channels.len()]);
-            self.entries.entry(notice.id.clone()).or_insert_with(new);
+            let new_entry = || (notice.clone(), vec![Delivery::new(now); channels.len()]);
+            self.entries.entry(notice.id.clone()).or_insert_with(new_entry);
         }
+
         for (index, channel) in channels.iter().enumerate() {
             if self.free_at.get(&index).is_none_or(|at| *at <= now) {
                 self.start_due(ctx, (index, channel), pending, now);
             }
         }
+
         self.entries
             .iter()
-            .filter(|(_, (_, all))| is_finished(all))
+            .filter(|(_, (_, deliveries))| is_finished(deliveries))
             .map(|(id, _)| id.clone())
             .collect()
     }
@@ -183,9 +191,9 @@ impl Outbox {
     ) {
         let (task, result) = &joined.unwrap_or_else(|e| (e.id(), Err(e.to_string().into())));
         for (notice, deliveries) in self.entries.values_mut() {
-            let all = deliveries.iter_mut().zip(&ctx.settings.ways).enumerate();
+            let by_channel = deliveries.iter_mut().zip(&ctx.settings.ways).enumerate();
             for (index, (delivery, channel)) in
-                all.filter(|(_, (it, _))| it.state == DeliveryState::InFlight(*task))
+                by_channel.filter(|(_, (it, _))| it.state == DeliveryState::InFlight(*task))
             {
                 ctx.unsent.record(notice, &channel.name(), result);
                 delivery.record(&notice.id, &channel.name(), result, now);
@@ -204,26 +212,29 @@ impl Outbox {
         pending: &[Notice],
         now: Instant,
     ) {
-        let due = |notice: &Notice| {
+        let due_message = |notice: &Notice| {
             let delivery = self.entries.get(&notice.id)?.1.get(index)?;
             let is_due = matches!(delivery.state, DeliveryState::Due(at) if at <= now);
             is_due.then(|| ((ctx.message)(notice), delivery.reached.clone()))
         };
-        let mut batch: Vec<(Message, Vec<String>)> = pending.iter().filter_map(due).collect();
+        let mut batch: Vec<(Message, Vec<String>)> =
+            pending.iter().filter_map(due_message).collect();
         if let Some(interval) = channel.interval().filter(|_| !batch.is_empty()) {
             batch = next_message(batch).into_iter().collect();
             self.free_at.insert(index, now + interval);
         }
+
         for (message, reached) in batch {
             let ids: Vec<String> = message.notices().map(|it| it.id.clone()).collect();
-            let (channel, limit) = (channel.clone(), ctx.settings.limit);
+            let channel = channel.clone();
+            let limit = ctx.settings.limit;
             let task = self
                 .in_flight
                 .spawn(async move { channel.send(&message, &reached, limit).await })
                 .id();
             for id in ids {
                 if let Some(delivery) =
-                    self.entries.get_mut(&id).and_then(|(_, all)| all.get_mut(index))
+                    self.entries.get_mut(&id).and_then(|(_, deliveries)| deliveries.get_mut(index))
                 {
                     delivery.state = DeliveryState::InFlight(task);
                 }
@@ -232,7 +243,8 @@ impl Outbox {
     }
 }
 
-/// Picks the most urgent message, and the oldest among equals. If that is a success, others join it.
+/// Picks the most urgent message, and the oldest among equals. If that is a success, others join
+/// it.
 fn next_message(mut due: Vec<(Message, Vec<String>)>) -> Option<(Message, Vec<String>)> {
     due.sort_by_key(|(message, _)| Priority::of(message));
     let mut due = due.into_iter();
@@ -240,12 +252,12 @@ fn next_message(mut due: Vec<(Message, Vec<String>)>) -> Option<(Message, Vec<St
     if Priority::of(&first) == Priority::Success {
         let mut bytes = first.notice.text.len();
         let others =
-            due.filter(|(_, others)| *others == reached).map(|(message, _)| message.notice);
-        let fit = others.take_while(|notice| {
+            due.filter(|(_, recipients)| *recipients == reached).map(|(message, _)| message.notice);
+        let fitting = others.take_while(|notice| {
             bytes += notice.text.len();
             bytes <= MERGED_BYTES_MAX
         });
-        first.merged = fit.take(MERGED_MAX - 1).collect();
+        first.merged = fitting.take(MERGED_MAX - 1).collect();
     }
     Some((first, reached))
 }

@@ -1,4 +1,5 @@
-//! Group chat bots: each service's request format, and how it reports errors. Most report them in a 200 response.
+//! Group chat bots: each service's request format, and how it reports errors. Most report them in a
+//! 200 response.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -23,9 +24,9 @@ const MENTION_BYTES_MAX: usize = 64;
 /// In `mention`: everybody in the group.
 const EVERYBODY: &str = "all";
 
-fn is_phone_number(who: &str) -> bool {
-    who.len() == 11 && who.starts_with('1') && who.bytes().all(|it| it.is_ascii_digit())
-        || who.starts_with('+')
+fn is_phone_number(mention: &str) -> bool {
+    mention.len() == 11 && mention.starts_with('1') && mention.bytes().all(|it| it.is_ascii_digit())
+        || mention.starts_with('+')
 }
 
 /// A chat service that gets notifications by webhook.
@@ -64,19 +65,25 @@ impl ChatService {
         })
     }
 
-    pub(super) fn check_mentions(self, all: &[String]) -> Result<(), String> {
-        if all.len() > MENTIONS_MAX {
+    pub(super) fn check_mentions(self, mentions: &[String]) -> Result<(), String> {
+        if mentions.len() > MENTIONS_MAX {
             return Err(format!("has more than {MENTIONS_MAX} entries: use `all`"));
         }
-        for who in all {
+
+        for mention in mentions {
             let is_plain =
-                who.bytes().all(|it| it.is_ascii_alphanumeric() || b"+-_.@".contains(&it));
-            if !is_plain || who.starts_with('@') || !(1..=MENTION_BYTES_MAX).contains(&who.len()) {
-                return Err(format!("`{who}` is no user ID and no mobile number, and not `all`"));
-            }
-            if is_phone_number(who) && matches!(self, Self::Feishu | Self::Slack) {
+                mention.bytes().all(|it| it.is_ascii_alphanumeric() || b"+-_.@".contains(&it));
+            if !is_plain
+                || mention.starts_with('@')
+                || !(1..=MENTION_BYTES_MAX).contains(&mention.len())
+            {
                 return Err(format!(
-                    "has `{who}`, but this service knows people only by their user ID"
+                    "`{mention}` is no user ID and no mobile number, and not `all`"
+                ));
+            }
+            if is_phone_number(mention) && matches!(self, Self::Feishu | Self::Slack) {
+                return Err(format!(
+                    "has `{mention}`, but this service knows people only by their user ID"
                 ));
             }
         }
@@ -84,41 +91,44 @@ impl ChatService {
     }
 
     /// Adds mentions to a request's body.
-    fn mention(self, document: &mut Value, all: &[String]) {
+    fn mention(self, document: &mut Value, mentions: &[String]) {
         let (phones, users): (Vec<&str>, Vec<&str>) =
-            all.iter().map(String::as_str).partition(|who| is_phone_number(who));
+            mentions.iter().map(String::as_str).partition(|user| is_phone_number(user));
         let append = |text: &mut Value, tag: fn(&str) -> String| {
-            let tags: Vec<String> = users.iter().map(|who| tag(who)).collect();
+            let tags: Vec<String> = users.iter().map(|user| tag(user)).collect();
             *text = format!("{}\n{}", text.as_str().unwrap_or_default(), tags.join(" ")).into();
         };
+
         match self {
             Self::DingTalk => {
-                let named: Vec<&&str> = users.iter().filter(|who| **who != EVERYBODY).collect();
+                let user_ids: Vec<&&str> =
+                    users.iter().filter(|user| **user != EVERYBODY).collect();
                 // DingTalk wants them in the text too.
-                let tags: String = all
+                let tags: String = mentions
                     .iter()
-                    .filter(|who| *who != EVERYBODY)
-                    .map(|who| format!(" @{who}"))
+                    .filter(|user| *user != EVERYBODY)
+                    .map(|user| format!(" @{user}"))
                     .collect();
                 let text = &mut document["text"]["content"];
                 *text = format!("{}{tags}", text.as_str().unwrap_or_default()).into();
-                document["at"] = json!({ "atMobiles": phones, "atUserIds": named, "isAtAll": users.contains(&EVERYBODY) });
+                document["at"] = json!({ "atMobiles": phones, "atUserIds": user_ids, "isAtAll": users.contains(&EVERYBODY) });
             }
             Self::WeCom => {
-                let users = users.iter().map(|who| if *who == EVERYBODY { "@all" } else { who });
+                let users = users.iter().map(|user| if *user == EVERYBODY { "@all" } else { user });
                 document["text"]["mentioned_list"] = users.collect();
                 document["text"]["mentioned_mobile_list"] = phones.into();
             }
-            Self::Feishu => append(&mut document["content"]["text"], |who| {
-                format!("<at user_id=\"{who}\"></at>")
+            Self::Feishu => append(&mut document["content"]["text"], |user| {
+                format!("<at user_id=\"{user}\"></at>")
             }),
-            Self::Slack => append(&mut document["text"], |who| {
-                if who == EVERYBODY { "<!channel>".to_owned() } else { format!("<@{who}>") }
+            Self::Slack => append(&mut document["text"], |user| {
+                if user == EVERYBODY { "<!channel>".to_owned() } else { format!("<@{user}>") }
             }),
         }
     }
 
-    /// Escapes untrusted text, so that it is not parsed as a mention or a link. Feishu has no escape syntax.
+    /// Escapes untrusted text, so that it is not parsed as a mention or a link. Feishu has no
+    /// escape syntax.
     fn escape(self, text: &str) -> String {
         match self {
             Self::Slack => text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"),
@@ -134,6 +144,7 @@ impl ChatService {
             BASE64.encode(hmac::sign(&key, data.as_bytes()).as_ref())
         };
         let plain = json!({ "msgtype": "text", "text": { "content": text } });
+
         match (self, secret) {
             (Self::DingTalk, Some(secret)) => {
                 let sign = signature(secret, &format!("{now_ms}\n{secret}"));
@@ -155,22 +166,23 @@ impl ChatService {
     }
 
     /// Only the service's own success marker counts: a proxy's login page comes with 200, too.
-    fn check_response(self, answer: &WebhookResponse) -> Result<(), DeliveryError> {
-        ensure_accepted(answer)?;
-        let document: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+    fn check_response(self, response: &WebhookResponse) -> Result<(), DeliveryError> {
+        ensure_accepted(response)?;
+        let document: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let code = match self {
-            Self::Slack if answer.body.trim_ascii() == b"ok" => Some(0),
+            Self::Slack if response.body.trim_ascii() == b"ok" => Some(0),
             Self::Slack => None,
             Self::DingTalk | Self::WeCom => integer_field(&document, "errcode"),
             Self::Feishu => {
                 integer_field(&document, "code").or_else(|| integer_field(&document, "StatusCode"))
             }
         };
+
         match code {
             Some(0) => Ok(()),
-            Some(code) => Err(refusal_error(code, answer)),
+            Some(code) => Err(refusal_error(code, response)),
             None => {
-                Err(response_error(format!("its answer is not that of {}", self.name()), answer))
+                Err(response_error(format!("its answer is not that of {}", self.name()), response))
             }
         }
     }
@@ -212,11 +224,12 @@ impl Chat {
         (query, document)
     }
 
-    /// Truncates the longest lines until the text fits: the command to type comes last, and must stay.
+    /// Truncates the longest lines until the text fits: the command to type comes last, and must
+    /// stay.
     fn render_text(&self, message: &Message) -> String {
         let keyword = self.keyword.iter().cloned();
-        let said = message.lines().into_iter().map(|line| self.service.escape(&line));
-        let mut lines: Vec<String> = keyword.chain(said).collect();
+        let escaped_lines = message.lines().into_iter().map(|line| self.service.escape(&line));
+        let mut lines: Vec<String> = keyword.chain(escaped_lines).collect();
         while lines.iter().map(|line| line.len() + 1).sum::<usize>() > TEXT_MAX
             && let Some(longest) = lines.iter_mut().max_by_key(|line| line.len())
         {
@@ -227,26 +240,29 @@ impl Chat {
     }
 }
 
-/// Checks any webhook's response for a refusal: a status other than 2xx, or one of the chat services' error formats.
-pub(super) fn ensure_accepted(answer: &WebhookResponse) -> Result<(), DeliveryError> {
-    if answer.status == StatusCode::TOO_MANY_REQUESTS {
-        return Err(rate_limit_error(RATE_LIMIT_DELAY, answer));
+/// Checks any webhook's response for a refusal: a status other than 2xx, or one of the chat
+/// services' error formats.
+pub(super) fn ensure_accepted(response: &WebhookResponse) -> Result<(), DeliveryError> {
+    if response.status == StatusCode::TOO_MANY_REQUESTS {
+        return Err(rate_limit_error(RATE_LIMIT_DELAY, response));
     }
-    if !answer.status.is_success() {
-        let why = format!("it answered {}{}", answer.status.as_u16(), status_hint(answer.status));
-        let retry = answer.retry_after.map_or(Retry::Backoff, Retry::After);
-        return Err(DeliveryError { retry, ..response_error(why, answer) });
+    if !response.status.is_success() {
+        let why =
+            format!("it answered {}{}", response.status.as_u16(), status_hint(response.status));
+        let retry = response.retry_after.map_or(Retry::Backoff, Retry::After);
+        return Err(DeliveryError { retry, ..response_error(why, response) });
     }
-    let document: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+
+    let document: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     // Other services send `"code": 200` for success, so only Feishu's own codes count here.
-    let of_feishu =
+    let feishu_code =
         integer_field(&document, "code").filter(|code| matches!(code, 9499 | 19000..20000));
-    match integer_field(&document, "errcode").or(of_feishu) {
+    match integer_field(&document, "errcode").or(feishu_code) {
         None | Some(0) if document["ok"] == false => {
-            Err(response_error("it refused".to_owned(), answer))
+            Err(response_error("it refused".to_owned(), response))
         }
         None | Some(0) => Ok(()),
-        Some(code) => Err(refusal_error(code, answer)),
+        Some(code) => Err(refusal_error(code, response)),
     }
 }
 
@@ -255,35 +271,36 @@ fn integer_field(document: &Value, name: &str) -> Option<i64> {
     value.as_i64().or_else(|| value.as_str()?.parse().ok())
 }
 
-fn refusal_error(code: i64, answer: &WebhookResponse) -> DeliveryError {
+fn refusal_error(code: i64, response: &WebhookResponse) -> DeliveryError {
     let remedy = match code {
         // DingTalk bans for ten minutes.
-        130_101 | 410_100 => return rate_limit_error(Duration::from_mins(10), answer),
+        130_101 | 410_100 => return rate_limit_error(Duration::from_mins(10), response),
         // WeCom and Feishu count by the minute.
-        45_009 | 11_232 => return rate_limit_error(RATE_LIMIT_DELAY, answer),
+        45_009 | 11_232 => return rate_limit_error(RATE_LIMIT_DELAY, response),
         310_000 => ": compare `keyword`, `secret_file` and the allowed addresses with the robot's",
         19_021 => ": compare `secret_file` with the robot's, and look at this machine's clock",
         19_022 => ": the robot does not allow this machine's address",
         19_024 => ": set `keyword` to one of the robot's",
         _ => "",
     };
-    response_error(format!("it refused with code {code}{remedy}"), answer)
+    response_error(format!("it refused with code {code}{remedy}"), response)
 }
 
-fn rate_limit_error(usual: Duration, answer: &WebhookResponse) -> DeliveryError {
-    let delay = answer.retry_after.unwrap_or(usual);
+fn rate_limit_error(default_delay: Duration, response: &WebhookResponse) -> DeliveryError {
+    let delay = response.retry_after.unwrap_or(default_delay);
     let why = format!(
-        "its rate limit was exceeded, so it takes nothing for {}: give Grayfin a robot or webhook of its own",
+        "its rate limit was exceeded, so it takes nothing for {}: give Grayfin a robot or webhook \
+         of its own",
         format_duration(millis(delay))
     );
-    DeliveryError { retry: Retry::After(delay), ..response_error(why, answer) }
+    DeliveryError { retry: Retry::After(delay), ..response_error(why, response) }
 }
 
 /// Keeps the response body apart from the reason: it may echo a secret from the URL.
-fn response_error(why: String, answer: &WebhookResponse) -> DeliveryError {
-    let said = String::from_utf8_lossy(&answer.body).replace(char::is_control, " ");
+fn response_error(why: String, response: &WebhookResponse) -> DeliveryError {
+    let body = String::from_utf8_lossy(&response.body).replace(char::is_control, " ");
     DeliveryError {
-        said: grayfin_types::text::truncate_foreign(said.trim()).into_owned(),
+        output: grayfin_types::text::truncate_foreign(body.trim()).into_owned(),
         ..why.into()
     }
 }

@@ -12,12 +12,14 @@ pub(super) async fn run_command(
     document: &str,
     limit: Duration,
 ) -> Result<(), DeliveryError> {
-    let command = SiteCommand { words: command, environment: &[], capture: Capture::Errors, limit };
-    let Finished { status, output: said } = command.run(document).await;
+    let command = SiteCommand { argv: command, environment: &[], capture: Capture::Errors, limit };
+    let Finished { status, output: stderr } = command.run(document).await;
     match status {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(DeliveryError { said, ..format!("it ended with {status}").into() }),
-        Err(why) => Err(DeliveryError { said, ..why.into() }),
+        Ok(status) => {
+            Err(DeliveryError { output: stderr, ..format!("it ended with {status}").into() })
+        }
+        Err(why) => Err(DeliveryError { output: stderr, ..why.into() }),
     }
 }
 
@@ -37,7 +39,7 @@ mod tests {
         assert_eq!(shell(expected, long).await, Ok(()));
         assert_eq!(shell("exit 0", long).await, Ok(()), "it need not read");
         let failed = shell("echo no route >&2; exit 3", long).await.unwrap_err();
-        assert!(failed.why.contains('3') && failed.said == "no route", "{failed:?}");
+        assert!(failed.why.contains('3') && failed.output == "no route", "{failed:?}");
         let absent = run_command(&["/no/such".to_owned()], "{}", long).await.unwrap_err();
         assert!(absent.why.contains("does not start"), "{absent:?}");
     }

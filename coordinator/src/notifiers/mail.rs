@@ -55,35 +55,38 @@ pub(super) struct RawMailConfig {
 
 impl RawMailConfig {
     pub(super) fn validate(self, base: &Path) -> Result<Mail, FieldError> {
-        let wrong = |key: &str, why: &str| (format!("notify.mail.{key}"), why.to_owned());
-        let mailbox = |key: &str, text: &str| {
-            text.parse().map_err(|_| wrong(key, &format!("`{text}` is no mail address")))
+        let field_error = |key: &str, why: &str| (format!("notify.mail.{key}"), why.to_owned());
+        let parse_mailbox = |key: &str, text: &str| {
+            text.parse().map_err(|_| field_error(key, &format!("`{text}` is no mail address")))
         };
+
         let server = self.server.rsplit_once(':');
         let server = server.and_then(|(host, port)| Some((host, port.parse().ok()?)));
-        let (host, port) = server.ok_or_else(|| wrong("server", "must be `HOST:PORT`"))?;
+        let (host, port) = server.ok_or_else(|| field_error("server", "must be `HOST:PORT`"))?;
         if self.to.is_empty() {
-            return Err(wrong("to", "names nobody"));
+            return Err(field_error("to", "names nobody"));
         }
-        let usual =
+
+        let default_security =
             if port == IMPLICIT_TLS_PORT { SmtpSecurity::Tls } else { SmtpSecurity::StartTls };
-        let security = self.security.unwrap_or(usual);
+        let security = self.security.unwrap_or(default_security);
         let login = match (self.user, self.password_file) {
             (None, None) => None,
             (Some(_), None) | (None, Some(_)) => {
-                return Err(wrong("user", "and `password_file` go together"));
+                return Err(field_error("user", "and `password_file` go together"));
             }
             (Some(_), Some(_)) if security == SmtpSecurity::None => {
-                return Err(wrong("security", "is `none`: no password is sent without TLS"));
+                return Err(field_error("security", "is `none`: no password is sent without TLS"));
             }
             (Some(user), Some(file)) => Some((user, base.join(file))),
         };
+
         Ok(Mail {
             host: host.trim_matches(['[', ']']).to_owned(),
             port,
             security,
-            from: mailbox("from", &self.from)?,
-            to: self.to.iter().map(|to| mailbox("to", to)).collect::<Result<_, _>>()?,
+            from: parse_mailbox("from", &self.from)?,
+            to: self.to.iter().map(|to| parse_mailbox("to", to)).collect::<Result<_, _>>()?,
             login,
             ca: self.ca.map(|file| base.join(file)),
         })
@@ -108,13 +111,14 @@ impl Mail {
         format!("{}:{}", self.host, self.port)
     }
 
-    /// Sends one mail to all recipients but those `reached` before. One that is refused does not stop the others.
+    /// Sends one mail to all recipients but those `reached` before. One that is refused does not
+    /// stop the others.
     pub(super) async fn send(
         &self,
         message: &Message,
         reached: &[String],
     ) -> Result<(), DeliveryError> {
-        let letter = self.compose(message)?;
+        let email = self.compose(message)?;
         let mut server = self.connect().await?;
         let is_ascii = self.to.iter().chain([&self.from]).all(|it| it.email.to_string().is_ascii());
         let options = if is_ascii { Vec::new() } else { vec![MailParameter::SmtpUtfEight] };
@@ -122,26 +126,31 @@ impl Mail {
             .command(commands::Mail::new(Some(self.from.email.clone()), options))
             .await
             .map_err(smtp_error)?;
-        let (mut accepted, mut refused) = (Vec::new(), Vec::new());
-        for to in self.to.iter().map(|it| &it.email).filter(|it| !reached.contains(&it.to_string()))
+
+        let mut accepted = Vec::new();
+        let mut refused = Vec::new();
+        for recipient in
+            self.to.iter().map(|it| &it.email).filter(|it| !reached.contains(&it.to_string()))
         {
-            match server.command(commands::Rcpt::new(to.clone(), Vec::new())).await {
-                Ok(_) => accepted.push(to.to_string()),
-                Err(error) if error.status().is_some() => refused.push((to, error)),
+            match server.command(commands::Rcpt::new(recipient.clone(), Vec::new())).await {
+                Ok(_) => accepted.push(recipient.to_string()),
+                Err(error) if error.status().is_some() => refused.push((recipient, error)),
                 Err(error) => return Err(smtp_error(error)),
             }
         }
+
         if !accepted.is_empty() {
             server.command(commands::Data).await.map_err(smtp_error)?;
-            server.message(&letter.formatted()).await.map_err(smtp_error)?;
+            server.message(&email.formatted()).await.map_err(smtp_error)?;
         }
         // The mail is sent, so a server that hangs now must not fail the attempt.
         drop(tokio::time::timeout(QUIT_MAX, server.quit()).await);
+
         if refused.is_empty() {
             return Ok(());
         }
-        let others_have_it = !accepted.is_empty() || !reached.is_empty();
-        Err(DeliveryError { reached: accepted, ..recipients_error(&refused, others_have_it) })
+        let is_partly_delivered = !accepted.is_empty() || !reached.is_empty();
+        Err(DeliveryError { reached: accepted, ..recipients_error(&refused, is_partly_delivered) })
     }
 
     fn compose(&self, message: &Message) -> Result<lettre::Message, String> {
@@ -150,29 +159,33 @@ impl Mail {
             Some(last) => format!("{}.{}", message.notice.id, last.id),
             None => message.notice.id.clone(),
         };
-        let letter = lettre::Message::builder()
+        let builder = lettre::Message::builder()
             .from(self.from.clone())
             .subject(message.subject())
             .message_id(Some(format!("<{id}.grayfin@{}>", self.from.email.domain())))
             .header(MIME_VERSION_1_0)
             .header(ContentType::TEXT_PLAIN);
-        let letter = self.to.iter().cloned().fold(letter, |letter, to| letter.to(to));
-        letter.body(message.lines().join("\n\n")).map_err(|e| e.to_string())
+        let builder = self.to.iter().cloned().fold(builder, |builder, to| builder.to(to));
+        builder.body(message.lines().join("\n\n")).map_err(|e| e.to_string())
     }
 
     /// Connects and logs in. The caller must set a timeout.
     async fn connect(&self) -> Result<AsyncSmtpConnection, DeliveryError> {
-        let (address, name) = ((self.host.as_str(), self.port), ClientId::default());
-        let implicit = match self.security {
+        let address = (self.host.as_str(), self.port);
+        let client_id = ClientId::default();
+        let implicit_tls = match self.security {
             SmtpSecurity::Tls => Some(self.tls_parameters().await?),
             SmtpSecurity::StartTls | SmtpSecurity::None => None,
         };
-        let server = AsyncSmtpConnection::connect_tokio1(address, None, &name, implicit, None);
+        let server =
+            AsyncSmtpConnection::connect_tokio1(address, None, &client_id, implicit_tls, None);
         let mut server = Box::pin(server).await.map_err(smtp_error)?;
+
         if self.security == SmtpSecurity::StartTls {
             // It fails if the server does not offer it.
-            server.starttls(self.tls_parameters().await?, &name).await.map_err(smtp_error)?;
+            server.starttls(self.tls_parameters().await?, &client_id).await.map_err(smtp_error)?;
         }
+
         if let Some((user, file)) = &self.login {
             let credentials =
                 Credentials::new(user.clone(), read_secret("password_file", file).await?);
@@ -182,54 +195,64 @@ impl Mail {
     }
 
     async fn tls_parameters(&self) -> Result<TlsParameters, String> {
-        let mut trust =
+        let mut builder =
             TlsParameters::builder(self.host.clone()).certificate_store(CertificateStore::None);
         for authority in load_root_certificates(self.ca.as_deref()).await? {
             let authority = Certificate::from_der(authority.to_vec()).map_err(|e| e.to_string())?;
-            trust = trust.add_root_certificate(authority);
+            builder = builder.add_root_certificate(authority);
         }
-        trust.build().map_err(|e| e.to_string())
+        builder.build().map_err(|e| e.to_string())
     }
 }
 
 /// Keeps the server's reply apart from the reason: it may echo what it was sent.
 fn smtp_error(error: smtp::Error) -> DeliveryError {
-    let said = error.to_string();
+    let reply = error.to_string();
     let why = match error.status().map(u16::from) {
         Some(421) => {
             let why = "it is busy, or its rate limit was exceeded (421)".to_owned();
-            return DeliveryError { said, retry: Retry::After(RATE_LIMIT_DELAY), ..why.into() };
+            return DeliveryError {
+                output: reply,
+                retry: Retry::After(RATE_LIMIT_DELAY),
+                ..why.into()
+            };
         }
         Some(535) => format!("it refused the login (535): {LOGIN_HINT}"),
         Some(code) => format!("it refused with {code}"),
         // Its text is lost, and with it the code.
-        None if said.contains("valid UTF-8") => {
+        None if reply.contains("valid UTF-8") => {
             format!("its answer is not in UTF-8, which is mostly a refused login: {LOGIN_HINT}")
         }
-        None => match tls_hint(&said) {
+        None => match tls_hint(&reply) {
             Some(hint) => hint.to_owned(),
-            None => return said.into(),
+            None => return reply.into(),
         },
     };
-    DeliveryError { said, ..why.into() }
+    DeliveryError { output: reply, ..why.into() }
 }
 
-const LOGIN_HINT: &str = "check `user` and `password_file`; QQ Mail and 163 Mail want the authorisation code (授权码), not the password";
+const LOGIN_HINT: &str = "check `user` and `password_file`; QQ Mail and 163 Mail want the \
+                          authorisation code (授权码), not the password";
 
-/// If the server took the mail for others, a permanent refusal is about the address, and a retry would not help.
-fn recipients_error(refused: &[(&Address, smtp::Error)], others_have_it: bool) -> DeliveryError {
-    let name = |(to, error): &(&Address, smtp::Error)| {
+/// If the server took the mail for others, a permanent refusal is about the address, and a retry
+/// would not help.
+fn recipients_error(
+    refused: &[(&Address, smtp::Error)],
+    is_partly_delivered: bool,
+) -> DeliveryError {
+    let describe = |(to, error): &(&Address, smtp::Error)| {
         format!("{to} ({})", error.status().map_or(0, u16::from))
     };
-    let recipients = refused.iter().map(name).collect::<Vec<_>>().join(", ");
-    let why = if others_have_it {
+    let recipients = refused.iter().map(describe).collect::<Vec<_>>().join(", ");
+    let why = if is_partly_delivered {
         format!("it refused {recipients}; the other recipients have it")
     } else {
         format!("it refused every recipient: {recipients}")
     };
-    let is_final = others_have_it && refused.iter().all(|(_, error)| error.is_permanent());
+
+    let is_final = is_partly_delivered && refused.iter().all(|(_, error)| error.is_permanent());
     DeliveryError {
-        said: refused.first().map(|(_, error)| error.to_string()).unwrap_or_default(),
+        output: refused.first().map(|(_, error)| error.to_string()).unwrap_or_default(),
         retry: if is_final { Retry::Never } else { Retry::Backoff },
         ..why.into()
     }

@@ -51,7 +51,7 @@ pub(crate) struct DeliveryError {
     /// What went wrong. No secrets: it is logged.
     pub(crate) why: String,
     /// The other side's own output. It may hold secrets, so it is only for operators.
-    pub(crate) said: String,
+    pub(crate) output: String,
     pub(crate) retry: Retry,
     /// The recipients of a mail who got it all the same.
     pub(crate) reached: Vec<String>,
@@ -74,17 +74,17 @@ const MAIL_INTERVAL: Duration = Duration::from_secs(4);
 
 impl From<String> for DeliveryError {
     fn from(why: String) -> Self {
-        Self { why, said: String::new(), retry: Retry::Backoff, reached: Vec::new() }
+        Self { why, output: String::new(), retry: Retry::Backoff, reached: Vec::new() }
     }
 }
 
 impl DeliveryError {
     /// The full description, for operators.
     pub(crate) fn describe(&self) -> String {
-        if self.said.is_empty() {
+        if self.output.is_empty() {
             return self.why.clone();
         }
-        format!("{}; it said: {}", self.why, quoted(&self.said))
+        format!("{}; it said: {}", self.why, quoted(&self.output))
     }
 }
 
@@ -134,24 +134,26 @@ impl Notifier {
 
 async fn with_timeout(
     limit: Duration,
-    telling: impl Future<Output = Result<(), DeliveryError>>,
+    delivery: impl Future<Output = Result<(), DeliveryError>>,
 ) -> Result<(), DeliveryError> {
-    let late = |_| format!("no answer within {}", format_duration(millis(limit)));
-    tokio::time::timeout(limit, telling).await.map_err(late)?
+    let timeout_error = |_| format!("no answer within {}", format_duration(millis(limit)));
+    tokio::time::timeout(limit, delivery).await.map_err(timeout_error)?
 }
 
 /// Explains the TLS errors whose own words name no cause.
 fn tls_hint(error: &str) -> Option<&'static str> {
     if error.contains("CaUsedAsEndEntity") {
         Some(
-            "the server presents a CA certificate as its own, as `openssl req -x509` makes them: give it one with `basicConstraints=CA:FALSE`",
+            "the server presents a CA certificate as its own, as `openssl req -x509` makes them: \
+             give it one with `basicConstraints=CA:FALSE`",
         )
     } else if ["HandshakeFailure", "ProtocolVersion", "peer is incompatible"]
         .iter()
         .any(|it| error.contains(it))
     {
         Some(
-            "the server has no TLS that Grayfin speaks, which is 1.2 with ECDHE and GCM, or 1.3: send through a relay of your own",
+            "the server has no TLS that Grayfin speaks, which is 1.2 with ECDHE and GCM, or 1.3: \
+             send through a relay of your own",
         )
     } else {
         None
@@ -165,8 +167,8 @@ async fn read_secret(key: &str, file: &Path) -> Result<String, String> {
 
 async fn read_text(key: &str, file: &Path) -> Result<String, String> {
     let path = file.to_owned();
-    let read = tokio::task::spawn_blocking(move || documents::read_text_file(&path)).await;
-    read.unwrap_or_else(|e| Err(e.into())).map_err(|e| unreadable_message(key, file, &e))
+    let result = tokio::task::spawn_blocking(move || documents::read_text_file(&path)).await;
+    result.unwrap_or_else(|e| Err(e.into())).map_err(|e| unreadable_message(key, file, &e))
 }
 
 fn unreadable_message(key: &str, file: &Path, error: &std::io::Error) -> String {
@@ -178,17 +180,17 @@ fn unreadable_message(key: &str, file: &Path, error: &std::io::Error) -> String 
 
 /// Loads the trusted root certificates from a file, or else from the system.
 async fn load_root_certificates(ca: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, String> {
-    let mut all = if let Some(file) = ca {
+    let mut certificates = if let Some(file) = ca {
         let pem = read_text("ca", file).await?;
         CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect()
     } else {
-        let own = tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await;
-        own.map_err(|e| e.to_string())?.certs
+        let native = tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await;
+        native.map_err(|e| e.to_string())?.certs
     };
     // A system's trust store may hold old certificates that cannot be parsed.
-    all.retain(|one| RootCertStore::empty().add(one.clone()).is_ok());
+    certificates.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
     match ca {
-        _ if !all.is_empty() => Ok(all),
+        _ if !certificates.is_empty() => Ok(certificates),
         Some(file) => Err(format!("no certificate in `{}` can be used", file.display())),
         None => Err("this machine has no list of trusted authorities: set `ca`".to_owned()),
     }
@@ -239,32 +241,35 @@ impl Message {
 
     /// The subject line, which a phone's lock screen shows.
     fn subject(&self) -> String {
-        let (notice, say) = (&self.notice, |text: &str| self.language.translate(text).into_owned());
-        let urgent = if self.outlook.urgent { say("URGENT ") } else { String::new() };
-        let about =
-            notice.cluster.as_ref().map_or_else(|| say("fleet rollout"), ToString::to_string);
+        let notice = &self.notice;
+        let translate = |text: &str| self.language.translate(text).into_owned();
+        let urgent = if self.outlook.urgent { translate("URGENT ") } else { String::new() };
+        let topic =
+            notice.cluster.as_ref().map_or_else(|| translate("fleet rollout"), ToString::to_string);
+
         match (notice.event, notice.state) {
-            (NoticeKind::Test, _) => say("Grayfin: a test"),
+            (NoticeKind::Test, _) => translate("Grayfin: a test"),
             _ if !self.merged.is_empty() => {
-                say(&format!("Grayfin: {} rollouts have succeeded", self.merged.len() + 1))
+                translate(&format!("Grayfin: {} rollouts have succeeded", self.merged.len() + 1))
             }
-            _ if is_pause(notice) => format!("{urgent}Grayfin: {about} {}", say("paused")),
+            _ if is_pause(notice) => format!("{urgent}Grayfin: {topic} {}", translate("paused")),
             (NoticeKind::Resolved, _) => {
-                format!("{urgent}Grayfin: {about} {}", say("alarm has ended"))
+                format!("{urgent}Grayfin: {topic} {}", translate("alarm has ended"))
             }
             _ if notice.code.is_some_and(is_alarm) => {
-                format!("{urgent}Grayfin: {about} {}", say("needs you"))
+                format!("{urgent}Grayfin: {topic} {}", translate("needs you"))
             }
             (NoticeKind::Waiting, _) | (_, None) => {
-                format!("{urgent}Grayfin: {about} {}", say("waits"))
+                format!("{urgent}Grayfin: {topic} {}", translate("waits"))
             }
             (NoticeKind::Halted | NoticeKind::Ended, Some(state)) => {
-                format!("{urgent}Grayfin: {about} {}", say(&state.to_string()))
+                format!("{urgent}Grayfin: {topic} {}", translate(&state.to_string()))
             }
         }
     }
 
-    /// The human-readable text: what happened, whether the database is serving, whether it can wait, and what to type.
+    /// The human-readable text: what happened, whether the database is serving, whether it can
+    /// wait, and what to type.
     fn lines(&self) -> Vec<String> {
         let Self { notice, outlook, ways_out, page, language, merged } = self;
         let clusters = self.notices().filter_map(|it| Some(it.cluster.as_ref()?.as_str()));
@@ -274,6 +279,7 @@ impl Message {
             let texts = self.notices().map(|it| language.translate(&it.text).into_owned());
             return [self.subject()].into_iter().chain(texts).collect();
         }
+
         let code = notice.code.filter(|_| !is_pause(notice)).map(|code| format!(" ({code})"));
         let labelled = |label: &str, text: &str| match text {
             "" => String::new(),
@@ -287,21 +293,23 @@ impl Message {
             labelled("To do: ", &notice.remedy),
             explain.map(|id| format!("More: `grayfin explain {id}`")).unwrap_or_default(),
         ];
-        let mut said = lines.map(|line| language.translate(&line).into_owned()).to_vec();
-        if let Some(found) = ways_out {
-            said.extend(
-                [&found.progress, &found.heading()].map(|it| language.translate(it).into_owned()),
+        let mut body = lines.map(|line| language.translate(&line).into_owned()).to_vec();
+
+        if let Some(ways) = ways_out {
+            body.extend(
+                [&ways.progress, &ways.heading()].map(|it| language.translate(it).into_owned()),
             );
-            for item in found.menu() {
+            for item in ways.menu() {
                 let text = item.text(|way| way.title.clone());
-                said.push(format!("{}. {}", item.number, language.translate(&text)));
+                body.push(format!("{}. {}", item.number, language.translate(&text)));
                 let lack = item.way.ok().and_then(|way| way.describe_lack());
-                said.extend(lack.map(|line| language.translate(&line).into_owned()));
+                body.extend(lack.map(|line| language.translate(&line).into_owned()));
             }
         }
+
         [self.subject()]
             .into_iter()
-            .chain(said)
+            .chain(body)
             .chain([page.clone()])
             .filter(|line| !line.is_empty())
             .collect()
@@ -351,18 +359,22 @@ struct RawChatConfig {
 
 impl RawChatConfig {
     fn to_webhook(&self, table: &str, base: &Path) -> Result<Webhook, FieldError> {
-        let wrong = |key: &'static str| move |why: String| (format!("{table}.{key}"), why);
-        let address = WebhookUrl::new(&self.url, "token_file").map_err(wrong("url"))?;
+        let field_error = |key: &'static str| move |why: String| (format!("{table}.{key}"), why);
+        let address = WebhookUrl::new(&self.url, "token_file").map_err(field_error("url"))?;
         let proxy = self.proxy.as_deref().map(|url| WebhookUrl::new(url, "proxy_login_file"));
-        let proxy = proxy.transpose().map_err(wrong("proxy"))?;
+        let proxy = proxy.transpose().map_err(field_error("proxy"))?;
         if proxy.as_ref().is_some_and(WebhookUrl::is_secure) {
-            return Err(wrong("proxy")("must begin with `http://`".to_owned()));
+            return Err(field_error("proxy")("must begin with `http://`".to_owned()));
         }
         if proxy.is_none() && self.proxy_login_file.is_some() {
-            return Err(wrong("proxy")("is missing: `proxy_login_file` is for it".to_owned()));
+            return Err(field_error("proxy")(
+                "is missing: `proxy_login_file` is for it".to_owned(),
+            ));
         }
-        let file = |path: &Option<PathBuf>| path.as_ref().map(|path| base.join(path));
-        let (ca, proxy_login) = (file(&self.ca), file(&self.proxy_login_file));
+
+        let resolve = |path: &Option<PathBuf>| path.as_ref().map(|path| base.join(path));
+        let ca = resolve(&self.ca);
+        let proxy_login = resolve(&self.proxy_login_file);
         Ok(Webhook { address, token: None, ca, proxy, proxy_login })
     }
 
@@ -394,52 +406,63 @@ pub struct NotifyConfig {
     pub(crate) ways: Vec<Notifier>,
     /// The timeout for one attempt on one channel.
     pub(crate) limit: Duration,
-    /// A notification is sent once a rollout or fleet rollout has waited this long for an operator.
+    /// A notification is sent once a rollout or fleet rollout has waited this long for an
+    /// operator.
     pub(crate) wait: Duration,
 }
 
 impl RawNotifyConfig {
-    /// Validates the section; relative paths are resolved against `base`. An error names the field and what is wrong
-    /// with it.
+    /// Validates the section; relative paths are resolved against `base`. An error names the field
+    /// and what is wrong with it.
     pub fn validate(self, base: &Path) -> Result<NotifyConfig, (String, String)> {
-        let wrong = |field: &str, why: &str| Err((field.to_owned(), why.to_owned()));
-        let mut ways = Vec::new();
+        let field_error = |field: &str, why: &str| Err((field.to_owned(), why.to_owned()));
+        let mut notifiers = Vec::new();
         if let Some(command) = self.command {
             let command = crate::site_command::resolve(command, base)
                 .map_err(|why| ("notify.command".to_owned(), why))?;
-            ways.push(Notifier::Command(command));
+            notifiers.push(Notifier::Command(command));
         }
+
         let Self { ca, proxy, proxy_login_file, token_file, .. } = self;
         if let Some(url) = self.url {
-            let own =
+            let raw_webhook =
                 RawChatConfig { url, ca, proxy, proxy_login_file, ..RawChatConfig::default() };
             let token = token_file.map(|file| base.join(file));
-            ways.push(Notifier::Webhook(Webhook { token, ..own.to_webhook("notify", base)? }));
+            notifiers.push(Notifier::Webhook(Webhook {
+                token,
+                ..raw_webhook.to_webhook("notify", base)?
+            }));
         } else if token_file.is_some() || ca.is_some() || proxy.is_some() {
-            let why = "is missing: `token_file`, `ca` and `proxy` are for it; those of a chat service go into its own table";
-            return wrong("notify.url", why);
+            let why = "is missing: `token_file`, `ca` and `proxy` are for it; those of a chat \
+                       service go into its own table";
+            return field_error("notify.url", why);
         }
-        for (service, robot) in [
+
+        for (service, chat) in [
             (ChatService::DingTalk, self.dingtalk),
             (ChatService::WeCom, self.wecom),
             (ChatService::Feishu, self.feishu),
             (ChatService::Slack, self.slack),
         ] {
-            ways.extend(
-                robot.map(|robot| robot.validate(service, base)).transpose()?.map(Notifier::Chat),
+            notifiers.extend(
+                chat.map(|raw| raw.validate(service, base)).transpose()?.map(Notifier::Chat),
             );
         }
-        ways.extend(self.mail.map(|mail| mail.validate(base)).transpose()?.map(Notifier::Mail));
-        if ways.is_empty() {
-            let why = "needs a `command` or a `url`, or a table `dingtalk`, `wecom`, `feishu`, `slack` or `mail`";
-            return wrong("notify", why);
+        notifiers
+            .extend(self.mail.map(|mail| mail.validate(base)).transpose()?.map(Notifier::Mail));
+
+        if notifiers.is_empty() {
+            let why = "needs a `command` or a `url`, or a table `dingtalk`, `wecom`, `feishu`, \
+                       `slack` or `mail`";
+            return field_error("notify", why);
         }
         if !TIMEOUT_MS.contains(&self.timeout_ms) {
             let why = format!("must be from {} to {}", TIMEOUT_MS.start(), TIMEOUT_MS.end());
-            return wrong("notify.timeout_ms", &why);
+            return field_error("notify.timeout_ms", &why);
         }
+
         Ok(NotifyConfig {
-            ways,
+            ways: notifiers,
             limit: Duration::from_millis(self.timeout_ms),
             wait: Duration::from_millis(self.wait_ms),
         })
@@ -502,7 +525,8 @@ mod tests {
             ("mail = { server = 'h', from = 'a@b', to = ['a@b'] }", "server must be `HOST:PORT`"),
             ("mail = { server = 'h:25', from = 'a@b', to = ['ann'] }", "`ann` is no mail address"),
             (
-                "mail = { server = 'h:25', from = 'a@b', to = ['a@b'], security = 'none', user = 'a', password_file = 'p' }",
+                "mail = { server = 'h:25', from = 'a@b', to = ['a@b'], security = 'none', user = \
+                 'a', password_file = 'p' }",
                 "no password is sent without TLS",
             ),
             ("command = [\"true\"]\ncolour = 1", "unknown field `colour`"),

@@ -48,7 +48,8 @@ impl fmt::Debug for WebhookUrl {
 }
 
 impl WebhookUrl {
-    /// Validates a URL. The error does not echo it; `login` is the key that takes a password instead.
+    /// Validates a URL. The error does not echo it; `login` is the key that takes a password
+    /// instead.
     pub(super) fn new(url: &str, login: &str) -> Result<Self, String> {
         let uri: Uri = url.parse().map_err(|_| "is not a URL".to_owned())?;
         let secure = match uri.scheme_str() {
@@ -56,9 +57,10 @@ impl WebhookUrl {
             Some("http") => false,
             Some(_) | None => return Err("must begin with `https://` or `http://`".to_owned()),
         };
-        if uri.authority().is_some_and(|all| all.as_str().contains('@')) {
+        if uri.authority().is_some_and(|authority| authority.as_str().contains('@')) {
             return Err(format!("has a password in it: use `{login}`"));
         }
+
         // An IPv6 address is bracketed in a URL, but nowhere else.
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         if host.is_empty() {
@@ -117,8 +119,8 @@ impl Webhook {
         document: String,
     ) -> Result<WebhookResponse, String> {
         let request = self.build_request(query, document).await?;
-        let first = self.proxy.as_ref().unwrap_or(&self.address);
-        let stream = dial::connect((first.host.as_str(), first.port)).await;
+        let first_hop = self.proxy.as_ref().unwrap_or(&self.address);
+        let stream = dial::connect((first_hop.host.as_str(), first_hop.port)).await;
         let stream = stream.map_err(|e| match &self.proxy {
             Some(proxy) => format!("the proxy {} cannot be reached: {e}", proxy.name()),
             None => format!("it cannot be reached: {e}"),
@@ -131,42 +133,44 @@ impl Webhook {
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         request: Request<String>,
     ) -> Result<WebhookResponse, String> {
-        let mut serving = ConnectionTasks::new();
-        let answer = if !self.address.secure {
-            send(stream, request, &mut serving).await?
+        let mut tasks = ConnectionTasks::new();
+        let response = if !self.address.secure {
+            send(stream, request, &mut tasks).await?
         } else if self.proxy.is_some() {
-            let tunnel = self.open_tunnel(stream, &mut serving).await?;
-            send(self.connect_tls(tunnel).await?, request, &mut serving).await?
+            let tunnel = self.open_tunnel(stream, &mut tasks).await?;
+            send(self.connect_tls(tunnel).await?, request, &mut tasks).await?
         } else {
-            send(self.connect_tls(stream).await?, request, &mut serving).await?
+            send(self.connect_tls(stream).await?, request, &mut tasks).await?
         };
-        let status = answer.status();
-        let retry_after = answer.headers().get(RETRY_AFTER);
+
+        let status = response.status();
+        let retry_after = response.headers().get(RETRY_AFTER);
         let retry_after =
             retry_after.and_then(|it| parse_retry_after(it.to_str().ok()?, system_ms()));
-        let body = Limited::new(answer.into_body(), ANSWER_MAX).collect().await;
+        let body = Limited::new(response.into_body(), ANSWER_MAX).collect().await;
         Ok(WebhookResponse {
             status,
             retry_after,
-            body: body.map(|all| all.to_bytes().into()).unwrap_or_default(),
+            body: body.map(|collected| collected.to_bytes().into()).unwrap_or_default(),
         })
     }
 
-    /// Opens a CONNECT tunnel, so that the proxy sees neither the URL's secret nor the notification.
+    /// Opens a CONNECT tunnel, so that the proxy sees neither the URL's secret nor the
+    /// notification.
     async fn open_tunnel(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        serving: &mut ConnectionTasks,
+        tasks: &mut ConnectionTasks,
     ) -> Result<impl AsyncRead + AsyncWrite + Unpin + Send + 'static, String> {
-        let to = self.address.name();
-        let request = self.add_proxy_auth(Request::connect(&to).header(HOST, &to)).await?;
+        let target = self.address.name();
+        let request = self.add_proxy_auth(Request::connect(&target).header(HOST, &target)).await?;
         let request = request.body(String::new()).map_err(|e| e.to_string())?;
-        let answer = send(stream, request, serving).await.map_err(|e| format!("the proxy: {e}"))?;
-        let status = answer.status();
+        let response = send(stream, request, tasks).await.map_err(|e| format!("the proxy: {e}"))?;
+        let status = response.status();
         if !status.is_success() {
             return Err(format!("the proxy answered {}{}", status.as_u16(), status_hint(status)));
         }
-        hyper::upgrade::on(answer).await.map(TokioIo::new).map_err(|e| format!("the proxy: {e}"))
+        hyper::upgrade::on(response).await.map(TokioIo::new).map_err(|e| format!("the proxy: {e}"))
     }
 
     async fn add_proxy_auth(&self, request: Builder) -> Result<Builder, String> {
@@ -193,11 +197,12 @@ impl Webhook {
         document: String,
     ) -> Result<Request<String>, String> {
         let uri = &self.address.uri;
-        let authority = uri.authority().map(|all| all.as_str()).unwrap_or_default();
+        let authority = uri.authority().map(|it| it.as_str()).unwrap_or_default();
         let mut target = uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
         if !query.is_empty() {
             target = format!("{target}{}{query}", if uri.query().is_some() { '&' } else { '?' });
         }
+
         let mut request = Request::post(&target);
         if self.proxy.is_some() && !self.address.secure {
             request =
@@ -207,6 +212,7 @@ impl Webhook {
             let token = read_secret("token_file", file).await?;
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
+
         request
             .header(HOST, authority)
             .header(CONTENT_TYPE, "application/json; charset=utf-8")
@@ -243,12 +249,13 @@ async fn tls_config(ca: Option<&Path>) -> Result<ClientConfig, String> {
 async fn send(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     request: Request<String>,
-    serving: &mut ConnectionTasks,
+    tasks: &mut ConnectionTasks,
 ) -> Result<Response<Incoming>, String> {
-    let lost = |e: hyper::Error| format!("the connection broke: {e}");
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(lost)?;
-    serving.spawn(connection.with_upgrades());
-    sender.send_request(request).await.map_err(lost)
+    let connection_error = |e: hyper::Error| format!("the connection broke: {e}");
+    let (mut sender, connection) =
+        http1::handshake(TokioIo::new(stream)).await.map_err(connection_error)?;
+    tasks.spawn(connection.with_upgrades());
+    sender.send_request(request).await.map_err(connection_error)
 }
 
 #[cfg(test)]

@@ -36,14 +36,14 @@ const SEAL_HEAD: usize = 5;
 /// How long to wait while an external `sqlite3` locks the file.
 const BUSY_MAX: Duration = Duration::from_secs(5);
 
-/// How long to wait for another coordinator's lock. If that process was killed, the kernel releases the lock a moment
-/// later, when its last thread has exited.
+/// How long to wait for another coordinator's lock. If that process was killed, the kernel releases
+/// the lock a moment later, when its last thread has exited.
 const LOCK_PATIENCE: Duration = Duration::from_secs(3);
 /// The delay between attempts to take the lock.
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
-/// All pages are copied in one step. The coordinator keeps writing meanwhile; an incremental copy would restart with
-/// each command, and never finish under load.
+/// All pages are copied in one step. The coordinator keeps writing meanwhile; an incremental copy
+/// would restart with each command, and never finish under load.
 const PAGES: i32 = i32::MAX;
 
 /// The delay before retrying the copy, if the file is locked.
@@ -74,7 +74,7 @@ pub(crate) struct SqliteFile {
     path: PathBuf,
     instance: String,
     /// An older build wrote it.
-    older: bool,
+    has_older_format: bool,
     writer: Mutex<Connection>,
     reader: Mutex<Connection>,
     // Held while the file is open: two coordinators on one directory would both vote.
@@ -90,27 +90,30 @@ impl SqliteFile {
             .create(dir)
             .map_err(|source| Error::Folder { folder: dir.to_owned(), source })?;
         let lock = lock_dir(dir)?;
+
         let path = dir.join(FILE_NAME);
-        let fresh = !path.exists();
+        let is_new = !path.exists();
         let writer = Connection::open(&path).map_err(|e| map_sql_error(&path, e))?;
         writer.busy_timeout(BUSY_MAX).map_err(|e| map_sql_error(&path, e))?;
-        if !fresh {
+        if !is_new {
             check_integrity(&writer, &path)?;
         }
-        let older = init_schema(&writer, &path)? < FORMAT;
+        let has_older_format = init_schema(&writer, &path)? < FORMAT;
         let instance = instance_id(&writer).map_err(|e| map_sql_error(&path, e))?;
-        let folder = |source| Error::Folder { folder: dir.to_owned(), source };
-        fs::File::open(dir).and_then(|d| d.sync_all()).map_err(folder)?;
+        let folder_error = |source| Error::Folder { folder: dir.to_owned(), source };
+        fs::File::open(dir).and_then(|d| d.sync_all()).map_err(folder_error)?;
+
         let reader = Connection::open_with_flags(
             &path,
             OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX,
         )
         .map_err(|e| map_sql_error(&path, e))?;
         reader.busy_timeout(BUSY_MAX).map_err(|e| map_sql_error(&path, e))?;
+
         Ok(Self {
             path,
             instance,
-            older,
+            has_older_format,
             writer: Mutex::new(writer),
             reader: Mutex::new(reader),
             _lock: lock,
@@ -122,10 +125,10 @@ impl SqliteFile {
         &self.instance
     }
 
-    /// Upgrades a file of an older build to this build's format, which the older build then refuses. Its whole log must
-    /// be `finished`: applied to the stored state.
+    /// Upgrades a file of an older build to this build's format, which the older build then
+    /// refuses. Its whole log must be `finished`: applied to the stored state.
     pub(crate) fn upgrade_format(&self, finished: bool) -> Result<(), Error> {
-        if !self.older {
+        if !self.has_older_format {
             return Ok(());
         }
         if !finished {
@@ -153,17 +156,19 @@ impl SqliteFile {
             Durability::Deferred => "PRAGMA synchronous=NORMAL; BEGIN IMMEDIATE",
         };
         connection.execute_batch(begin).map_err(|e| map_sql_error(&self.path, e))?;
-        let done = work(&connection).and_then(|value| {
+
+        let result = work(&connection).and_then(|value| {
             connection.execute_batch("COMMIT").map_err(|e| map_sql_error(&self.path, e))?;
             Ok(value)
         });
-        if done.is_err()
+        if result.is_err()
             && let Err(error) = connection.execute_batch("ROLLBACK")
         {
-            // The caller gets the first error. After most errors, SQLite has rolled back automatically.
+            // The caller gets the first error. After most errors, SQLite has rolled back
+            // automatically.
             tracing::debug!(%error, "roll back a failed transaction");
         }
-        done
+        result
     }
 
     /// Moves everything from the WAL into the file proper.
@@ -173,20 +178,25 @@ impl SqliteFile {
             .map_err(|e| map_sql_error(&self.path, e))
     }
 
-    /// Saves a durable copy next to the file, before a repair overwrites something. Returns its path.
+    /// Saves a durable copy next to the file, before a repair overwrites something. Returns its
+    /// path.
     pub(crate) fn save_copy(&self) -> Result<PathBuf, Error> {
         let target = self.path.with_file_name(format!("before-repair-{}.db", system_ms()));
         let part = target.with_extension("part");
-        let folder = |source| Error::Folder { folder: target.clone(), source };
+        let folder_error = |source| Error::Folder { folder: target.clone(), source };
         let save = || {
             let mut options = fs::OpenOptions::new();
-            let file =
-                options.create_new(true).write(true).mode(0o600).open(&part).map_err(folder)?;
+            let file = options
+                .create_new(true)
+                .write(true)
+                .mode(0o600)
+                .open(&part)
+                .map_err(folder_error)?;
             self.read(|source| copy_database(source, &part))?;
-            file.sync_all().and_then(|()| fs::rename(&part, &target)).map_err(folder)?;
+            file.sync_all().and_then(|()| fs::rename(&part, &target)).map_err(folder_error)?;
             fs::File::open(self.path.with_file_name("."))
                 .and_then(|it| it.sync_all())
-                .map_err(folder)
+                .map_err(folder_error)
         };
         save().inspect_err(|_| drop(fs::remove_file(&part)))?;
         Ok(target)
@@ -259,7 +269,7 @@ impl SqliteFile {
         place: &str,
         sealed: &[u8],
     ) -> Result<T, Error> {
-        let json = open_seal(sealed).map_err(|what| self.damaged_error(place, what))?;
+        let json = open_seal(sealed).map_err(|detail| self.damaged_error(place, detail))?;
         serde_json::from_slice(json).map_err(|e| self.damaged_error(place, e.to_string()))
     }
 
@@ -271,11 +281,11 @@ impl SqliteFile {
 
 /// Copies a consistent snapshot of a database into a file.
 pub(super) fn copy_database(source: &Connection, target: &Path) -> Result<(), Error> {
-    let sql = |source| Error::Sql { file: target.to_owned(), source };
-    let mut to = Connection::open(target).map_err(sql)?;
-    Backup::new(source, &mut to)
-        .and_then(|run| run.run_to_completion(PAGES, PAUSE, None))
-        .map_err(sql)
+    let sql_error = |source| Error::Sql { file: target.to_owned(), source };
+    let mut destination = Connection::open(target).map_err(sql_error)?;
+    Backup::new(source, &mut destination)
+        .and_then(|backup| backup.run_to_completion(PAGES, PAUSE, None))
+        .map_err(sql_error)
 }
 
 /// Puts version byte and checksum in front of a value's JSON.
@@ -295,11 +305,11 @@ pub(crate) fn seal_bytes(content: &[u8]) -> Vec<u8> {
 /// Checks version byte and checksum and returns the JSON.
 pub fn open_seal(sealed: &[u8]) -> Result<&[u8], String> {
     let (head, json) = sealed.split_at_checked(SEAL_HEAD).ok_or("it is cut short")?;
-    let (version, sum) = head.split_first().ok_or("it is empty")?;
+    let (version, checksum) = head.split_first().ok_or("it is empty")?;
     if *version != SEAL_VERSION {
         return Err(format!("its version byte is {version}, this build reads {SEAL_VERSION}"));
     }
-    if sum == crc32fast::hash(json).to_le_bytes() {
+    if checksum == crc32fast::hash(json).to_le_bytes() {
         Ok(json)
     } else {
         Err("its checksum does not match".to_owned())
@@ -313,25 +323,26 @@ fn lock_connection(mutex: &Mutex<Connection>) -> MutexGuard<'_, Connection> {
 
 #[expect(clippy::disallowed_methods, reason = "before anything else runs in this process")]
 fn lock_dir(dir: &Path) -> Result<fs::File, Error> {
-    let folder = |source| Error::Folder { folder: dir.to_owned(), source };
+    let folder_error = |source| Error::Folder { folder: dir.to_owned(), source };
     let lock = fs::OpenOptions::new()
         .create(true)
         .truncate(false)
         .write(true)
         .mode(0o600)
         .open(dir.join("coordinator.lock"))
-        .map_err(folder)?;
-    let until = Instant::now() + LOCK_PATIENCE;
+        .map_err(folder_error)?;
+
+    let deadline = Instant::now() + LOCK_PATIENCE;
     loop {
         match rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(lock),
-            Err(rustix::io::Errno::WOULDBLOCK) if Instant::now() < until => {
+            Err(rustix::io::Errno::WOULDBLOCK) if Instant::now() < deadline => {
                 std::thread::sleep(LOCK_PAUSE);
             }
             Err(rustix::io::Errno::WOULDBLOCK) => {
                 return Err(Error::Busy { folder: dir.to_owned() });
             }
-            Err(errno) => return Err(folder(errno.into())),
+            Err(errno) => return Err(folder_error(errno.into())),
         }
     }
 }
@@ -342,10 +353,10 @@ fn check_integrity(connection: &Connection, path: &Path) -> Result<(), Error> {
         place: "the SQLite file itself".to_owned(),
         what,
     };
-    let found: Result<Vec<String>, _> = connection
+    let result: Result<Vec<String>, _> = connection
         .prepare("PRAGMA integrity_check(10)")
         .and_then(|mut s| s.query_map([], |row| row.get(0))?.collect());
-    match found {
+    match result {
         Ok(lines) if lines.iter().all(|line| line == "ok") => Ok(()),
         Ok(lines) => Err(damaged(lines.join("; "))),
         Err(error) => Err(damaged(error.to_string())),
@@ -354,35 +365,36 @@ fn check_integrity(connection: &Connection, path: &Path) -> Result<(), Error> {
 
 /// Sets up pragmas and schema, and returns the file's format version; a new file gets this build's.
 fn init_schema(connection: &Connection, path: &Path) -> Result<i64, Error> {
-    let sql = |e| map_sql_error(path, e);
+    let sql_error = |e| map_sql_error(path, e);
     let format: i64 =
-        connection.pragma_query_value(None, "user_version", |row| row.get(0)).map_err(sql)?;
+        connection.pragma_query_value(None, "user_version", |row| row.get(0)).map_err(sql_error)?;
     if format > FORMAT {
         return Err(Error::Newer { file: path.to_owned(), found: format, known: FORMAT });
     }
-    connection.pragma_update(None, "journal_mode", "WAL").map_err(sql)?;
-    connection.pragma_update(None, "synchronous", "FULL").map_err(sql)?;
+
+    connection.pragma_update(None, "journal_mode", "WAL").map_err(sql_error)?;
+    connection.pragma_update(None, "synchronous", "FULL").map_err(sql_error)?;
     connection.set_prepared_statement_cache_capacity(64);
-    connection.execute_batch(SCHEMA).map_err(sql)?;
+    connection.execute_batch(SCHEMA).map_err(sql_error)?;
     if format > 0 {
         return Ok(format);
     }
-    connection.pragma_update(None, "user_version", FORMAT).map_err(sql)?;
+    connection.pragma_update(None, "user_version", FORMAT).map_err(sql_error)?;
     Ok(FORMAT)
 }
 
 fn instance_id(connection: &Connection) -> rusqlite::Result<String> {
     let key = "instance";
-    let found: Option<Vec<u8>> = connection
+    let stored: Option<Vec<u8>> = connection
         .query_row("SELECT v FROM meta WHERE k = ?1", [key], |row| row.get(0))
         .optional()?;
-    if let Some(found) = found {
-        return Ok(String::from_utf8_lossy(&found).into_owned());
+    if let Some(stored) = stored {
+        return Ok(String::from_utf8_lossy(&stored).into_owned());
     }
-    let made = uuid::Uuid::new_v4().to_string();
+    let id = uuid::Uuid::new_v4().to_string();
     connection
-        .execute("INSERT INTO meta(k, v) VALUES(?1, ?2)", params![key, made.as_bytes()])
-        .map(|_| made)
+        .execute("INSERT INTO meta(k, v) VALUES(?1, ?2)", params![key, id.as_bytes()])
+        .map(|_| id)
 }
 
 fn map_sql_error(path: &Path, source: rusqlite::Error) -> Error {

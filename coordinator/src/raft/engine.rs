@@ -33,7 +33,8 @@ use crate::raft::{
     state_machine::{Health, StateMachine},
 };
 
-/// Entries between two snapshots. A rollout of 100 hosts creates some 5,000; its snapshot takes a few megabytes.
+/// Entries between two snapshots. A rollout of 100 hosts creates some 5,000; its snapshot takes a
+/// few megabytes.
 const SNAPSHOT_EVERY: u64 = 5_000;
 
 /// Entries retained after a snapshot, for a peer that was briefly disconnected.
@@ -65,8 +66,9 @@ pub struct Options {
     pub tls: grayfin_proto::certificate_files::TlsFiles,
     /// Heartbeat interval and election timeouts.
     pub timing: crate::config::RaftConfig,
-    /// If set, an empty directory becomes a group of one; otherwise the coordinator waits to be added to a group. A
-    /// state that was restored, or continues alone, becomes a group of one in any case.
+    /// If set, an empty directory becomes a group of one; otherwise the coordinator waits to be
+    /// added to a group. A state that was restored, or continues alone, becomes a group of one
+    /// in any case.
     pub form: bool,
 }
 
@@ -81,16 +83,17 @@ pub struct ReplicatedStore {
     network: Network,
     proposer: Proposer,
     leadership: watch::Receiver<Leadership>,
-    /// True while this coordinator steps down: it accepts no commands, so that the others elect a new leader.
-    aside: watch::Sender<bool>,
+    /// True while this coordinator steps down: it accepts no commands, so that the others elect a
+    /// new leader.
+    stepping_down: watch::Sender<bool>,
     /// The timeout for stepping down: another leader is elected within this time.
-    aside_max: Duration,
+    step_down_max: Duration,
     /// How many snapshots are being received.
-    receiving: watch::Sender<usize>,
+    incoming_snapshots: watch::Sender<usize>,
     /// A learner has caught up when it lags by at most this.
     lag_max: Duration,
     /// Held while a member is repaired from here.
-    repairing: Arc<Mutex<()>>,
+    repair_lock: Arc<Mutex<()>>,
 }
 
 /// Keeps this coordinator from calling an election until it is dropped.
@@ -124,29 +127,41 @@ impl ReplicatedStore {
 
     /// Opens the store and starts the engine.
     pub async fn open(dir: &Path, options: &Options) -> Result<Self, Error> {
-        let (dir, id, address) = (dir.to_owned(), options.id, options.address.clone());
-        let (log, machine, own) = run_blocking(move || {
+        let dir = dir.to_owned();
+        let id = options.id;
+        let address = options.address.clone();
+        let (log, machine, local_node) = run_blocking(move || {
             let (log, machine, instance) = Self::open_files(&dir)?;
-            let own = NodeInfo { address, instance };
-            startup::purge_first_entry(&log, &machine, (id, own.clone()))?;
+            let local_node = NodeInfo { address, instance };
+            startup::purge_first_entry(&log, &machine, (id, local_node.clone()))?;
             super::log::legacy::resign_if_diverged(&log, &machine, id)?;
-            Ok((log, machine, own))
+            Ok((log, machine, local_node))
         })
         .await?;
-        let instance = own.instance.clone();
+
+        let instance = local_node.instance.clone();
         let network = Network::new(options.tls.clone(), instance.clone(), machine.clone());
-        let engine = |e: &dyn fmt::Display| Error::Engine(e.to_string());
+        let engine_error = |e: &dyn fmt::Display| Error::Engine(e.to_string());
         let config = Arc::new(engine_config(options.timing)?);
         let raft = Raft::new(id, config, network.clone(), log.clone(), machine.clone())
             .await
-            .map_err(|e| engine(&e))?;
-        if options.form && !raft.is_initialized().await.map_err(|e| engine(&e))? {
-            raft.initialize(BTreeMap::from([(id, own)])).await.map_err(|e| engine(&e))?;
+            .map_err(|e| engine_error(&e))?;
+        if options.form && !raft.is_initialized().await.map_err(|e| engine_error(&e))? {
+            raft.initialize(BTreeMap::from([(id, local_node)]))
+                .await
+                .map_err(|e| engine_error(&e))?;
             tracing::info!(coordinator = id, "formed a group of one");
         }
-        let (aside, receiving) = (watch::channel(false).0, watch::channel(0).0);
-        let leadership =
-            track_leadership(id, &raft, aside.subscribe(), receiving.subscribe(), machine.health());
+
+        let stepping_down = watch::channel(false).0;
+        let incoming_snapshots = watch::channel(0).0;
+        let leadership = track_leadership(
+            id,
+            &raft,
+            stepping_down.subscribe(),
+            incoming_snapshots.subscribe(),
+            machine.health(),
+        );
         let store = Self {
             id,
             instance,
@@ -156,18 +171,18 @@ impl ReplicatedStore {
             machine,
             network,
             leadership,
-            aside,
-            aside_max: ASIDE_MIN + Duration::from_millis(options.timing.election_max_ms) * 4,
-            receiving,
+            stepping_down,
+            step_down_max: ASIDE_MIN + Duration::from_millis(options.timing.election_max_ms) * 4,
+            incoming_snapshots,
             lag_max: Duration::from_millis(options.timing.election_min_ms),
-            repairing: Arc::default(),
+            repair_lock: Arc::default(),
         };
         store.await_self_election().await?;
         Ok(store)
     }
 
-    /// A group of one elects itself before serving, so that its first caller is not turned away. In a larger group the
-    /// others may be down, so it serves what it has.
+    /// A group of one elects itself before serving, so that its first caller is not turned away. In
+    /// a larger group the others may be down, so it serves what it has.
     async fn await_self_election(&self) -> Result<(), Error> {
         let voters = self
             .raft
@@ -179,10 +194,11 @@ impl ReplicatedStore {
         if voters != [self.id] || !can_start_election(*self.machine.health().borrow(), true) {
             return Ok(());
         }
+
         let mut leadership = self.leadership.clone();
-        let led = leadership.wait_for(|l| l.leads || l.fatal.is_some());
-        match tokio::time::timeout(FORM_MAX, led).await {
-            Ok(Ok(now)) => match &now.fatal {
+        let elected = leadership.wait_for(|l| l.leads || l.fatal.is_some());
+        match tokio::time::timeout(FORM_MAX, elected).await {
+            Ok(Ok(current)) => match &current.fatal {
                 Some(why) => Err(Error::Engine(why.clone())),
                 None => Ok(()),
             },
@@ -201,7 +217,8 @@ impl ReplicatedStore {
         &self.instance
     }
 
-    /// Returns the ids of the members as applied here: a change that is not yet committed is not seen.
+    /// Returns the ids of the members as applied here: a change that is not yet committed is not
+    /// seen.
     pub fn applied_members(&self) -> Vec<u64> {
         self.machine.members()
     }
@@ -209,21 +226,23 @@ impl ReplicatedStore {
     /// Stops the engine and persists the current state.
     pub async fn close(&self) -> Result<(), Error> {
         self.raft.shutdown().await.map_err(|e| Error::Engine(e.to_string()))?;
-        let (log, machine) = (self.log.clone(), self.machine.clone());
+        let log = self.log.clone();
+        let machine = self.machine.clone();
         // The engine's last commits may not have been applied yet.
         let committed = run_blocking(move || log.committed()).await?;
         tokio::time::timeout(APPLY_MAX, machine.wait_applied(committed)).await.ok().transpose()?;
         run_blocking(move || machine.flush()).await
     }
 
-    /// Call this while a snapshot is being received. The leader sends no heartbeats meanwhile, and an election would
-    /// restart the transfer.
+    /// Call this while a snapshot is being received. The leader sends no heartbeats meanwhile, and
+    /// an election would restart the transfer.
     pub(crate) fn suspend_elections(&self) -> ElectionGuard {
-        self.receiving.send_modify(|count| *count += 1);
-        ElectionGuard(self.receiving.clone())
+        self.incoming_snapshots.send_modify(|count| *count += 1);
+        ElectionGuard(self.incoming_snapshots.clone())
     }
 
-    /// Returns the entry that a candidate's log must reach for this coordinator's vote, if its own log is too short to tell.
+    /// Returns the entry that a candidate's log must reach for this coordinator's vote, if its own
+    /// log is too short to tell.
     pub(crate) fn missing_entry(&self) -> Option<LogId> {
         self.machine.health().borrow().missing
     }
@@ -243,10 +262,12 @@ impl ReplicatedStore {
         meta: SnapshotMeta<u64, NodeInfo>,
         data: Vec<u8>,
     ) -> Result<(), Error> {
-        let (log, machine) = (self.log.clone(), self.machine.clone());
+        let log = self.log.clone();
+        let machine = self.machine.clone();
         // If the state machine is still behind, the repair reports that.
         drop(tokio::time::timeout(APPLY_MAX, machine.wait_applied(meta.last_log_id)).await);
-        // As at the start of a restored coordinator, and before this one can lead: see `startup::purge_first_entry`.
+        // As at the start of a restored coordinator, and before this one can lead: see
+        // `startup::purge_first_entry`.
         self.purge_first_entry().await.map_err(Error::Engine)?;
         run_blocking(move || machine.repair(&log, &meta, &data)).await
     }
@@ -276,7 +297,7 @@ impl Store for ReplicatedStore {
     async fn ensure_linearizable(&self) -> Result<(), StoreRefusal> {
         // Contacting the followers would reset their election timers.
         self.ensure_active()?;
-        let confirmed = async {
+        let confirmation = async {
             loop {
                 match self.raft.ensure_linearizable().await {
                     // On a busy machine a response can be late: retry.
@@ -287,7 +308,8 @@ impl Store for ReplicatedStore {
                 }
             }
         };
-        match tokio::time::timeout(CONFIRM_MAX, confirmed).await {
+
+        match tokio::time::timeout(CONFIRM_MAX, confirmation).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward)))) => {
                 Err(not_leader_refusal(forward))
@@ -327,15 +349,16 @@ impl Store for ReplicatedStore {
         let metrics = self.raft.metrics().borrow().clone();
         let membership = metrics.membership_config.membership();
         let voters: Vec<u64> = membership.voter_ids().collect();
-        let last = metrics.last_log_index.unwrap_or(0);
-        let behind = |id: &u64| {
+        let last_index = metrics.last_log_index.unwrap_or(0);
+        let lag_of = |id: &u64| {
             let replication = metrics.replication.as_ref()?;
             if *id == self.id {
                 return Some(0);
             }
-            let matched = replication.get(id).copied().flatten().map_or(0, |at| at.index);
-            Some(last.saturating_sub(matched))
+            let matched = replication.get(id).copied().flatten().map_or(0, |log_id| log_id.index);
+            Some(last_index.saturating_sub(matched))
         };
+
         membership
             .nodes()
             .map(|(id, node)| Member {
@@ -343,7 +366,7 @@ impl Store for ReplicatedStore {
                 address: node.address.clone(),
                 instance: node.instance.clone(),
                 voter: voters.contains(id),
-                behind: behind(id),
+                behind: lag_of(id),
             })
             .collect()
     }
@@ -374,18 +397,19 @@ fn engine_config(timing: crate::config::RaftConfig) -> Result<Config, Error> {
     .map_err(|e| Error::Engine(e.to_string()))
 }
 
-/// Whether a coordinator may start an election. One without a group id may only if it is `alone`: it founds the group.
+/// Whether a coordinator may start an election. One without a group id may only if it is `alone`:
+/// it founds the group.
 const fn can_start_election(health: Health, alone: bool) -> bool {
     !health.diverged && health.missing.is_none() && (health.founded || alone)
 }
 
-/// Derives the leadership from the engine's metrics, filtering out their many other changes. This is also the only
-/// place that enables or disables the engine's elections and heartbeats.
+/// Derives the leadership from the engine's metrics, filtering out their many other changes. This
+/// is also the only place that enables or disables the engine's elections and heartbeats.
 fn track_leadership(
     id: u64,
     raft: &Raft,
-    mut aside: watch::Receiver<bool>,
-    mut receiving: watch::Receiver<usize>,
+    mut stepping_down: watch::Receiver<bool>,
+    mut incoming_snapshots: watch::Receiver<usize>,
     mut health: watch::Receiver<Health>,
 ) -> watch::Receiver<Leadership> {
     let (raft, mut metrics) = (raft.clone(), raft.metrics());
@@ -393,58 +417,62 @@ fn track_leadership(
     tokio::spawn(async move {
         let mut was_diverged = false;
         loop {
-            let now = {
+            let current = {
                 let health = *health.borrow_and_update();
                 if !std::mem::replace(&mut was_diverged, health.diverged) && health.diverged {
                     tracing::error!(code = %Code::StateDiverged, "this coordinator lacks the state that was restored before it was added, and does not lead: `grayfin coordinator status` names the repair");
                 }
-                let aside = *aside.borrow_and_update() || health.diverged;
-                let is_receiving = *receiving.borrow_and_update() > 0;
-                let m = metrics.borrow_and_update();
-                let alone = m.membership_config.membership().voter_ids().eq([id]);
-                raft.runtime_config().heartbeat(!aside);
+
+                let is_passive = *stepping_down.borrow_and_update() || health.diverged;
+                let is_receiving = *incoming_snapshots.borrow_and_update() > 0;
+                let latest = metrics.borrow_and_update();
+                let is_alone = latest.membership_config.membership().voter_ids().eq([id]);
+                raft.runtime_config().heartbeat(!is_passive);
                 raft.runtime_config()
-                    .elect(!aside && !is_receiving && can_start_election(health, alone));
+                    .elect(!is_passive && !is_receiving && can_start_election(health, is_alone));
+
                 let address = |leader: u64| {
-                    let node = m.membership_config.membership().get_node(&leader);
+                    let node = latest.membership_config.membership().get_node(&leader);
                     node.map_or_else(String::new, |node| node.address.clone())
                 };
-                let fatal = m.running_state.as_ref().err().map(ToString::to_string);
+                let fatal = latest.running_state.as_ref().err().map(ToString::to_string);
                 Leadership {
                     leads: fatal.is_none()
-                        && !aside
-                        && m.state == ServerState::Leader
-                        && m.current_leader == Some(id),
-                    term: Term(m.current_term),
-                    leader: m
+                        && !is_passive
+                        && latest.state == ServerState::Leader
+                        && latest.current_leader == Some(id),
+                    term: Term(latest.current_term),
+                    leader: latest
                         .current_leader
-                        .filter(|leader| !aside || *leader != id)
+                        .filter(|leader| !is_passive || *leader != id)
                         .map(|leader| (leader, address(leader))),
                     fatal,
                 }
             };
+
             sender.send_if_modified(|last| {
-                let changed = *last != now;
-                *last = now;
+                let changed = *last != current;
+                *last = current;
                 changed
             });
+
             let changed = tokio::select! {
                 changed = metrics.changed() => changed,
                 // These senders live as long as the store; once they are gone, only the engine's end is awaited.
-                Ok(()) = aside.changed() => Ok(()),
-                Ok(()) = receiving.changed() => Ok(()),
+                Ok(()) = stepping_down.changed() => Ok(()),
+                Ok(()) = incoming_snapshots.changed() => Ok(()),
                 Ok(()) = health.changed() => Ok(()),
                 () = sender.closed() => return,
             };
             if changed.is_err() {
                 // The engine has exited without an error: this coordinator is not the leader.
                 sender.send_if_modified(|last| {
-                    let unsaid = last.fatal.is_none();
+                    let is_unreported = last.fatal.is_none();
                     last.leads = false;
-                    if unsaid {
+                    if is_unreported {
                         last.fatal = Some("the Raft engine has ended".to_owned());
                     }
-                    unsaid
+                    is_unreported
                 });
                 return;
             }
@@ -453,7 +481,8 @@ fn track_leadership(
     receiver
 }
 
-/// A new member must catch up within this time. Otherwise it stays a learner, and replication continues.
+/// A new member must catch up within this time. Otherwise it stays a learner, and replication
+/// continues.
 const LEARN_MAX: Duration = Duration::from_mins(1);
 
 /// Quorums of both the old and the new membership must agree within this time.
@@ -467,7 +496,11 @@ impl ReplicatedStore {
                 leader: self.leadership.borrow().leader.clone(),
             });
         }
-        if *self.aside.borrow() { Err(StoreRefusal::NotLeader { leader: None }) } else { Ok(()) }
+        if *self.stepping_down.borrow() {
+            Err(StoreRefusal::NotLeader { leader: None })
+        } else {
+            Ok(())
+        }
     }
 
     async fn run_change(&self, change: MembershipChange) -> Result<(), StoreRefusal> {
@@ -482,17 +515,17 @@ impl ReplicatedStore {
                 self.change_members(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
             }
             MembershipChange::Move { id, address } => {
-                let known = self.node_info(id).await?;
-                let nodes = BTreeMap::from([(id, NodeInfo { address, ..known })]);
+                let node = self.node_info(id).await?;
+                let nodes = BTreeMap::from([(id, NodeInfo { address, ..node })]);
                 self.change_members(ChangeMembers::SetNodes(nodes)).await
             }
             MembershipChange::Drop(id) => {
                 let voter = self.newest_membership().await?.voter_ids().any(|voter| voter == id);
-                let one = BTreeSet::from([id]);
+                let ids = BTreeSet::from([id]);
                 self.change_members(if voter {
-                    ChangeMembers::RemoveVoters(one)
+                    ChangeMembers::RemoveVoters(ids)
                 } else {
-                    ChangeMembers::RemoveNodes(one)
+                    ChangeMembers::RemoveNodes(ids)
                 })
                 .await
             }
@@ -500,43 +533,49 @@ impl ReplicatedStore {
             MembershipChange::Repair(id) => {
                 let store = self.clone();
                 // A separate task: on a slow link it takes longer than the caller waits.
-                let sent = tokio::spawn(async move { store.repair_member(id).await }).await;
-                sent.map_err(|error| StoreRefusal::Stopped(error.to_string()))?
+                let result = tokio::spawn(async move { store.repair_member(id).await }).await;
+                result.map_err(|error| StoreRefusal::Stopped(error.to_string()))?
             }
         }
     }
 
-    /// Waits until a learner keeps up with the log. A lagging voter would cost the group its quorum.
+    /// Waits until a learner keeps up with the log. A lagging voter would cost the group its
+    /// quorum.
     async fn await_caught_up(&self, id: u64) -> Result<(), StoreRefusal> {
         let mut metrics = self.raft.metrics();
-        // Each round waits for the log as of its start. A short round shows that little was appended meanwhile.
+        // Each round waits for the log as of its start. A short round shows that little was
+        // appended meanwhile.
         let rounds = async {
             loop {
-                let began = Instant::now();
-                let last = self.raft.with_raft_state(|state| state.committed).await;
-                let last = last.map_err(|fatal| StoreRefusal::Stopped(fatal.to_string()))?;
+                let started_at = Instant::now();
+                let committed = self.raft.with_raft_state(|state| state.committed).await;
+                let committed =
+                    committed.map_err(|fatal| StoreRefusal::Stopped(fatal.to_string()))?;
                 let matched = |m: &RaftMetrics<u64, NodeInfo>| {
-                    m.replication.as_ref().map(|all| all.get(&id).copied().flatten())
+                    m.replication.as_ref().map(|progress| progress.get(&id).copied().flatten())
                 };
-                let ended = metrics.wait_for(|m| matched(m).is_none_or(|at| at >= last)).await;
-                if !ended.is_ok_and(|m| matched(&m).is_some()) {
+                let result =
+                    metrics.wait_for(|m| matched(m).is_none_or(|log_id| log_id >= committed)).await;
+                if !result.is_ok_and(|m| matched(&m).is_some()) {
                     return Err(StoreRefusal::NotLeader { leader: None });
                 }
-                if began.elapsed() <= self.lag_max {
+                if started_at.elapsed() <= self.lag_max {
                     return Ok(());
                 }
             }
         };
+
         tokio::time::timeout(LEARN_MAX, rounds).await.unwrap_or_else(|_| {
             Err(StoreRefusal::Group(format!(
-                "coordinator {id} has not caught up within {} s, so it has no vote yet. It continues copying the state: type the command again",
+                "coordinator {id} has not caught up within {} s, so it has no vote yet. It \
+                 continues copying the state: type the command again",
                 LEARN_MAX.as_secs()
             )))
         })
     }
 
     async fn repair_member(&self, id: u64) -> Result<(), StoreRefusal> {
-        let _one_at_a_time = self.repairing.lock().await;
+        let _guard = self.repair_lock.lock().await;
         let member = self.node_info(id).await?;
         let builder = self.machine.snapshot_builder();
         let encoded = run_blocking(move || builder.encode()).await;
@@ -553,8 +592,8 @@ impl ReplicatedStore {
     }
 
     async fn node_info(&self, id: u64) -> Result<NodeInfo, StoreRefusal> {
-        let known = self.newest_membership().await?.get_node(&id).cloned();
-        known.ok_or_else(|| {
+        let node = self.newest_membership().await?.get_node(&id).cloned();
+        node.ok_or_else(|| {
             StoreRefusal::Group(format!("there is no coordinator {id} in the group"))
         })
     }
@@ -574,21 +613,23 @@ impl ReplicatedStore {
         write_with_timeout(CHANGE_MAX, self.raft.change_membership(members, false)).await
     }
 
-    /// The engine has no leadership transfer, so the leader goes silent and accepts nothing until the others time out
-    /// and elect a new one. It costs as much as a failover.
+    /// The engine has no leadership transfer, so the leader goes silent and accepts nothing until
+    /// the others time out and elect a new one. It costs as much as a failover.
     async fn step_down(&self) -> Result<(), StoreRefusal> {
         let store = self.clone();
         // A separate task: the caller may be cancelled, and the silence must end in any case.
-        let waited = tokio::spawn(async move {
-            let own = store.id;
+        let task = tokio::spawn(async move {
+            let local_id = store.id;
             let mut metrics = store.raft.metrics();
-            store.aside.send_replace(true);
-            let other = metrics.wait_for(|m| m.current_leader.is_some_and(|it| it != own));
-            let led = tokio::time::timeout(store.aside_max, other).await.is_ok();
-            store.aside.send_replace(false);
-            led
+            store.stepping_down.send_replace(true);
+            let new_leader =
+                metrics.wait_for(|m| m.current_leader.is_some_and(|it| it != local_id));
+            let is_replaced = tokio::time::timeout(store.step_down_max, new_leader).await.is_ok();
+            store.stepping_down.send_replace(false);
+            is_replaced
         });
-        match waited.await {
+
+        match task.await {
             Ok(true) => Ok(()),
             Ok(false) => Err(StoreRefusal::Group(
                 "no other coordinator took over in time; this one still leads".to_owned(),
@@ -602,8 +643,8 @@ async fn write_with_timeout(
     limit: Duration,
     work: impl Future<Output = WriteResponse>,
 ) -> Result<(), StoreRefusal> {
-    let written = tokio::time::timeout(limit, work).await.map_err(|_| StoreRefusal::NoQuorum)?;
-    written.map(drop).map_err(write_refusal)
+    let result = tokio::time::timeout(limit, work).await.map_err(|_| StoreRefusal::NoQuorum)?;
+    result.map(drop).map_err(write_refusal)
 }
 
 #[cfg(test)]

@@ -30,8 +30,8 @@ const VOTE: &str = "vote";
 const PURGED: &str = "purged";
 const COMMITTED: &str = "committed";
 
-/// The maximum bytes of entries in one append to a peer, exceeded by at most one entry. At 10 Mbit/s they take a third
-/// of the default heartbeat, after which openraft logs a timeout.
+/// The maximum bytes of entries in one append to a peer, exceeded by at most one entry. At 10
+/// Mbit/s they take a third of the default heartbeat, after which openraft logs a timeout.
 const SENT_BYTES: usize = 64 << 10;
 
 /// Handle to log and vote.
@@ -44,7 +44,8 @@ pub struct LogStore {
 }
 
 impl LogStore {
-    /// Opens the log and verifies every entry: no gap, no bad checksum, no malformed entry, none missing at the end.
+    /// Opens the log and verifies every entry: no gap, no bad checksum, no malformed entry, none
+    /// missing at the end.
     pub(crate) fn open(
         dir: &Path,
         file: Arc<SqliteFile>,
@@ -82,11 +83,13 @@ impl LogStore {
         Ok(())
     }
 
-    /// Purges the entries up to this one, and persists the state in the same transaction. The state must contain them.
+    /// Purges the entries up to this one, and persists the state in the same transaction. The state
+    /// must contain them.
     pub fn purge_up_to(&self, upto: LogId) -> Result<(), Error> {
-        self.machine.with_durable_state(upto, |c| {
-            self.file.put_meta(c, PURGED, &upto)?;
-            c.execute("DELETE FROM log WHERE idx <= ?1", [sql_index(upto.index)?])
+        self.machine.with_durable_state(upto, |connection| {
+            self.file.put_meta(connection, PURGED, &upto)?;
+            connection
+                .execute("DELETE FROM log WHERE idx <= ?1", [sql_index(upto.index)?])
                 .map(drop)
                 .map_err(|e| self.file.sql_error(e))
         })
@@ -113,20 +116,23 @@ impl LogStore {
         bytes_max: usize,
     ) -> Result<Vec<Entry>, Error> {
         let (from, end) = sql_bounds(range);
-        let sql = |e| self.file.sql_error(e);
-        self.file.read(|c| {
-            let mut statement = c
+        let sql_error = |e| self.file.sql_error(e);
+        self.file.read(|connection| {
+            let mut statement = connection
                 .prepare_cached(
                     "SELECT idx, body FROM log WHERE idx >= ?1 AND idx < ?2 ORDER BY idx",
                 )
-                .map_err(sql)?;
-            let mut rows = statement.query([from, end]).map_err(sql)?;
-            let (mut entries, mut bytes) = (Vec::new(), 0);
+                .map_err(sql_error)?;
+            let mut rows = statement.query([from, end]).map_err(sql_error)?;
+
+            let mut entries = Vec::new();
+            let mut bytes = 0;
             while bytes < bytes_max
-                && let Some(row) = rows.next().map_err(sql)?
+                && let Some(row) = rows.next().map_err(sql_error)?
             {
-                bytes += row.get_ref(1).and_then(|body| Ok(body.as_blob()?.len())).map_err(sql)?;
-                entries.push(decode_entry(&self.file, row).map_err(sql)??);
+                bytes +=
+                    row.get_ref(1).and_then(|body| Ok(body.as_blob()?.len())).map_err(sql_error)?;
+                entries.push(decode_entry(&self.file, row).map_err(sql_error)??);
             }
             Ok(entries)
         })
@@ -160,12 +166,13 @@ impl LogStore {
         let mut insert = connection
             .prepare_cached("INSERT INTO log(idx, body) VALUES(?1, ?2)")
             .map_err(|e| self.file.sql_error(e))?;
+
         for entry in entries {
             let index = entry.log_id.index;
             // Otherwise a gap is only noticed at the next start, which cannot read the store then.
-            let wanted = previous.map_or(0, |previous| previous + 1);
-            if index != wanted {
-                return Err(Error::Gap { wanted, found: index });
+            let expected = previous.map_or(0, |previous| previous + 1);
+            if index != expected {
+                return Err(Error::Gap { wanted: expected, found: index });
             }
             insert
                 .execute(params![sql_index(index)?, seal(&entry)?])
@@ -178,12 +185,14 @@ impl LogStore {
 
 /// Checks the whole log; returns the term of the vote and the index after the last entry.
 fn verify(file: &SqliteFile) -> Result<(u64, u64), Error> {
-    file.read(|c| {
-        let vote = file.get_meta::<Vote<u64>>(c, VOTE)?;
-        file.get_meta::<Option<LogId>>(c, COMMITTED)?;
-        let mut expected = file.get_meta::<LogId>(c, PURGED)?.map_or(0, |id| id.index + 1);
-        let mut statement =
-            c.prepare("SELECT idx, body FROM log ORDER BY idx").map_err(|e| file.sql_error(e))?;
+    file.read(|connection| {
+        let vote = file.get_meta::<Vote<u64>>(connection, VOTE)?;
+        file.get_meta::<Option<LogId>>(connection, COMMITTED)?;
+        let mut expected = file.get_meta::<LogId>(connection, PURGED)?.map_or(0, |id| id.index + 1);
+
+        let mut statement = connection
+            .prepare("SELECT idx, body FROM log ORDER BY idx")
+            .map_err(|e| file.sql_error(e))?;
         let mut rows = statement.query([]).map_err(|e| file.sql_error(e))?;
         while let Some(row) = rows.next().map_err(|e| file.sql_error(e))? {
             let index = decode_entry(file, row).map_err(|e| file.sql_error(e))??.log_id.index;
@@ -193,6 +202,7 @@ fn verify(file: &SqliteFile) -> Result<(u64, u64), Error> {
             }
             expected = index + 1;
         }
+
         Ok((vote.map_or(0, |vote| vote.leader_id.term), expected))
     })
 }
@@ -273,8 +283,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), EngineError> {
         let vote = *vote;
-        let stored = self.run_blocking(move |log| log.store_vote(&vote));
-        stored.await.map_err(|e| StorageIOError::write_vote(&e).into())
+        let task = self.run_blocking(move |log| log.store_vote(&vote));
+        task.await.map_err(|e| StorageIOError::write_vote(&e).into())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, EngineError> {
@@ -283,22 +293,22 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), EngineError> {
         // Writes to the file are ordered, so the commit index never gets ahead of its entries.
-        let stored = self.run_blocking(move |log| {
+        let task = self.run_blocking(move |log| {
             log.file.write(Durability::Deferred, |c| log.file.put_meta(c, COMMITTED, &committed))
         });
-        stored.await.map_err(|e| log_write_error(&e))
+        task.await.map_err(|e| log_write_error(&e))
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, EngineError> {
-        // At startup openraft first replays the log from the stored state up to this log id, so that a restarted
-        // coordinator immediately has its previous state.
+        // At startup openraft first replays the log from the stored state up to this log id, so
+        // that a restarted coordinator immediately has its previous state.
         self.run_blocking(Self::committed).await.map_err(|e| log_read_error(&e))
     }
 
     async fn append<I>(
         &mut self,
         entries: I,
-        done: LogFlushed<TypeConfig>,
+        callback: LogFlushed<TypeConfig>,
     ) -> Result<(), EngineError>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
@@ -309,25 +319,27 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .await
             .map_err(|e| log_write_error(&e))?;
         // Acknowledge only once the entries are on disk.
-        done.log_io_completed(Ok(()));
+        callback.log_io_completed(Ok(()));
         Ok(())
     }
 
     async fn truncate(&mut self, from: LogId) -> Result<(), EngineError> {
-        let truncated = self.run_blocking(move |log| {
+        let task = self.run_blocking(move |log| {
             log.mark.record_truncation(from.index)?;
-            log.file.write(Durability::Full, |c| {
-                c.execute("DELETE FROM log WHERE idx >= ?1", [sql_index(from.index)?])
+            log.file.write(Durability::Full, |connection| {
+                connection
+                    .execute("DELETE FROM log WHERE idx >= ?1", [sql_index(from.index)?])
                     .map(drop)
                     .map_err(|e| log.file.sql_error(e))
             })
         });
-        truncated.await.map_err(|e| log_write_error(&e))
+        task.await.map_err(|e| log_write_error(&e))
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), EngineError> {
-        // The engine hands a received snapshot to another task, and purges without waiting for it. A crash
-        // in between would leave neither the entries nor the state that replaces them.
+        // The engine hands a received snapshot to another task, and purges without waiting for it.
+        // A crash in between would leave neither the entries nor the state that replaces
+        // them.
         self.machine.wait_applied(Some(upto)).await.map_err(|e| log_write_error(&e))?;
         self.run_blocking(move |log| log.purge_up_to(upto)).await.map_err(|e| log_write_error(&e))
     }

@@ -1,7 +1,7 @@
 //! The durable store: proposals, linearizable reads, the event log and leadership.
 //!
-//! The rest of the coordinator sees only the [`Store`] trait. Behind it is the Raft engine with one SQLite file
-//! ([`ReplicatedStore`]); a single coordinator is a group of one.
+//! The rest of the coordinator sees only the [`Store`] trait. Behind it is the Raft engine with one
+//! SQLite file ([`ReplicatedStore`]); a single coordinator is a group of one.
 
 mod database;
 pub mod engine;
@@ -110,7 +110,8 @@ async fn run_blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await?
 }
 
-/// Whether a state of this incarnation descends from a restore or a forced recovery. Its log alone cannot rebuild it.
+/// Whether a state of this incarnation descends from a restore or a forced recovery. Its log alone
+/// cannot rebuild it.
 pub const fn is_restored(incarnation: Incarnation) -> bool {
     incarnation.0 > 1
 }
@@ -126,7 +127,8 @@ pub enum StoreRefusal {
     },
     /// No quorum responded in time. A command may still take effect later.
     #[error(
-        "GF0702: the coordinators have no majority: the outcome is unknown; ask again, the same request is not done twice"
+        "GF0702: the coordinators have no majority: the outcome is unknown; ask again, the same \
+         request is not done twice"
     )]
     NoQuorum,
     #[error("GF0709: {0}")]
@@ -157,8 +159,8 @@ fn leader_hint(leader: Option<&(u64, String)>) -> String {
 /// The current leader, as far as this coordinator knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Leadership {
-    /// This coordinator believes that it is the leader. It may be wrong: confirm with [`Store::ensure_linearizable`] before
-    /// acting on it.
+    /// This coordinator believes that it is the leader. It may be wrong: confirm with
+    /// [`Store::ensure_linearizable`] before acting on it.
     pub leads: bool,
     pub term: Term,
     /// Id and address of the leader.
@@ -212,8 +214,8 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     /// Returns this coordinator's id.
     fn id(&self) -> u64;
 
-    /// Makes commands durable on a quorum and applies them in order, atomically. Returns one response for each. Bounded
-    /// by a timeout.
+    /// Makes commands durable on a quorum and applies them in order, atomically. Returns one
+    /// response for each. Bounded by a timeout.
     async fn commit(&self, commands: Vec<StampedCmd>) -> Result<Vec<Response>, StoreRefusal>;
 
     /// Commits commands that no operator has requested.
@@ -228,21 +230,25 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     }
 
     /// Proposes an operator's command, and records the serial number of the certificate.
-    async fn propose_signed(&self, with: &str, command: Cmd) -> Result<Response, StoreRefusal> {
+    async fn propose_signed(
+        &self,
+        certificate: &str,
+        command: Cmd,
+    ) -> Result<Response, StoreRefusal> {
         let digest = requests::digest(&command, &sha256_hex);
-        self.propose_request(with, digest, command).await
+        self.propose_request(certificate, digest, command).await
     }
 
     /// Proposes an operator's request whose digest cannot be derived from its command.
     async fn propose_request(
         &self,
-        with: &str,
+        certificate: &str,
         request_digest: String,
         cmd: Cmd,
     ) -> Result<Response, StoreRefusal> {
         let stamped = StampedCmd {
             at_ms: wall_ms(),
-            signed_with: with.to_owned(),
+            signed_with: certificate.to_owned(),
             request_digest,
             form: grayfin_coordinator_core::FORM,
             cmd,
@@ -253,8 +259,8 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
             .ok_or_else(|| StoreRefusal::Stopped("a command was not answered".to_owned()))
     }
 
-    /// Confirms that this coordinator is the leader and that [`Store::state`] has everything that was acknowledged
-    /// before. Bounded by a timeout.
+    /// Confirms that this coordinator is the leader and that [`Store::state`] has everything that
+    /// was acknowledged before. Bounded by a timeout.
     async fn ensure_linearizable(&self) -> Result<(), StoreRefusal>;
 
     /// Returns the state as applied here; it may lag behind the leader's.
@@ -272,14 +278,16 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     /// Fires when an applied command broke an invariant: a bug.
     fn violations(&self) -> watch::Receiver<Vec<Violation>>;
 
-    /// Whether this coordinator lacks the state that was restored before it was added. If so, it still stores the log
-    /// and votes, but does not become leader, and [`Store::state`] is wrong.
+    /// Whether this coordinator lacks the state that was restored before it was added. If so, it
+    /// still stores the log and votes, but does not become leader, and [`Store::state`] is
+    /// wrong.
     fn is_diverged(&self) -> bool;
 
     /// Returns the members of the group.
     fn members(&self) -> Vec<Member>;
 
-    /// The log index of the newest membership that is applied here; it only grows within an incarnation.
+    /// The log index of the newest membership that is applied here; it only grows within an
+    /// incarnation.
     fn membership_index(&self) -> u64;
 
     /// Bounded by a timeout; a change that was begun may be retried.
@@ -308,7 +316,8 @@ pub struct BatchResponse {
 pub struct NodeInfo {
     /// Where the others reach it, `host:port`.
     pub address: String,
-    /// The random instance id of its state directory: it exposes a wiped or cloned directory under an old id.
+    /// The random instance id of its state directory: it exposes a wiped or cloned directory under
+    /// an old id.
     pub instance: String,
 }
 
@@ -345,8 +354,8 @@ pub type Membership = openraft::StoredMembership<u64, NodeInfo>;
 /// The engine's storage error.
 pub type EngineError = openraft::StorageError<u64>;
 
-/// The monotonic clock starts at one day, so that observations from before this process started (a scan that is minutes
-/// old when it arrives) have a time too.
+/// The monotonic clock starts at one day, so that observations from before this process started (a
+/// scan that is minutes old when it arrives) have a time too.
 const ORIGIN_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// The uptime of this process.
@@ -357,15 +366,16 @@ pub fn uptime_ms() -> u64 {
 /// Returns milliseconds of this process's monotonic clock.
 pub fn monotonic_ms() -> u64 {
     static ORIGIN: OnceLock<Instant> = OnceLock::new();
-    let since = ORIGIN.get_or_init(Instant::now).elapsed();
-    millis(since).saturating_add(ORIGIN_MS)
+    let elapsed = ORIGIN.get_or_init(Instant::now).elapsed();
+    millis(elapsed).saturating_add(ORIGIN_MS)
 }
 
 // The coordinator's fail points. Their actions and syntax are in `grayfin_proto::failpoint`.
 //
-// `commit.KIND.before` is hit when a command of this kind is about to be proposed, `commit.KIND.after` when it is
-// committed and applied, but no response has been sent. The kinds come from the core's own enum, so that a new one
-// cannot be missed. `grayfin fail-points` prints the list.
+// `commit.KIND.before` is hit when a command of this kind is about to be proposed,
+// `commit.KIND.after` when it is committed and applied, but no response has been sent. The kinds
+// come from the core's own enum, so that a new one cannot be missed. `grayfin fail-points` prints
+// the list.
 
 /// Messages that a leader is about to send; by then it may have lost leadership.
 const SENDS: [&str; 3] = ["promise", "run", "close"];
@@ -380,5 +390,5 @@ pub fn fail_points() -> Vec<String> {
     let commits = Cmd::KINDS
         .iter()
         .flat_map(|kind| ["before", "after"].map(|side| format!("commit.{kind}.{side}")));
-    commits.chain(SENDS.map(|what| format!("send.{what}.before"))).collect()
+    commits.chain(SENDS.map(|message| format!("send.{message}.before"))).collect()
 }

@@ -42,27 +42,30 @@ const APPEND_DEADLINE: Duration = Duration::from_secs(10);
 /// For a heartbeat that is queued behind a large entry.
 const HEARTBEAT_DEADLINE: Duration = Duration::from_secs(2);
 
-/// The bandwidth that deadlines assume, in bytes per second: half a Mbit/s. Keepalive detects a dead link sooner.
+/// The bandwidth that deadlines assume, in bytes per second: half a Mbit/s. Keepalive detects a
+/// dead link sooner.
 const SLOWEST_LINK: usize = 64 << 10;
 
 fn transfer_time(bytes: usize) -> Duration {
     Duration::from_secs((bytes / SLOWEST_LINK) as u64)
 }
 
-/// Backoff after a peer was unreachable. It bounds both the load caused by a dead peer (five attempts a second) and the
-/// delay when it returns.
+/// Backoff after a peer was unreachable. It bounds both the load caused by a dead peer (five
+/// attempts a second) and the delay when it returns.
 const UNREACHABLE_PAUSE: Duration = Duration::from_millis(200);
 
 type CallError = RPCError<u64, NodeInfo, RaftError<u64>>;
 
-/// The maximum age of a connection. The next call then reconnects: it presents the certificate that is in the file by
-/// then, and refuses a peer whose certificate was revoked. A failed connection is replaced immediately.
+/// The maximum age of a connection. The next call then reconnects: it presents the certificate that
+/// is in the file by then, and refuses a peer whose certificate was revoked. A failed connection is
+/// replaced immediately.
 const CHANNEL_AGE_MAX: Duration = Duration::from_mins(10);
 
 /// Creates clients for the group's members.
 ///
-/// openraft requests a new client for every vote and every leadership confirmation. They share one connection per
-/// member, because a TLS handshake costs each side about two milliseconds of CPU time.
+/// openraft requests a new client for every vote and every leadership confirmation. They share one
+/// connection per member, because a TLS handshake costs each side about two milliseconds of CPU
+/// time.
 #[derive(Debug, Clone)]
 pub struct Network {
     files: certificate_files::TlsFiles,
@@ -75,15 +78,15 @@ pub struct Network {
 /// The connections by address.
 #[derive(Debug, Default)]
 struct Channels {
-    kept: HashMap<String, CachedChannel>,
+    by_address: HashMap<String, CachedChannel>,
     /// The number of connections created so far.
-    made: u64,
+    created_count: u64,
 }
 
 /// A gRPC channel to a member, reused between calls.
 #[derive(Debug, Clone)]
 struct CachedChannel {
-    since: Instant,
+    created_at: Instant,
     /// Distinguishes this channel from its replacement.
     number: u64,
     client: GroupClient<Channel>,
@@ -99,24 +102,28 @@ impl Network {
         Self { files, instance, machine, channels: Arc::default() }
     }
 
-    /// The connection to an address. A certificate file that cannot be read at the moment must not bring
-    /// the coordinator down.
+    /// The connection to an address. A certificate file that cannot be read at the moment must not
+    /// bring the coordinator down.
     fn connection(&self, address: &str) -> Result<CachedChannel, Status> {
         let mut channels = self.channels.lock();
-        let before = channels.kept.get(address);
-        if let Some(kept) = before.filter(|kept| kept.since.elapsed() < CHANNEL_AGE_MAX) {
-            return Ok(kept.clone());
+        let existing = channels.by_address.get(address);
+        if let Some(cached) =
+            existing.filter(|cached| cached.created_at.elapsed() < CHANNEL_AGE_MAX)
+        {
+            return Ok(cached.clone());
         }
+
         let revoked = Arc::new(self.machine.state().coordinators.revoked.clone());
         let channel = self.files.channel_with_revoked(address, revoked);
         let channel = channel.map_err(|e| Status::unavailable(e.to_string()))?;
         let client = GroupClient::new(channel)
             .max_decoding_message_size(MESSAGE_MAX)
             .max_encoding_message_size(MESSAGE_MAX);
-        channels.made += 1;
-        let kept = CachedChannel { since: Instant::now(), number: channels.made, client };
-        channels.kept.insert(address.to_owned(), kept.clone());
-        Ok(kept)
+        channels.created_count += 1;
+        let cached =
+            CachedChannel { created_at: Instant::now(), number: channels.created_count, client };
+        channels.by_address.insert(address.to_owned(), cached.clone());
+        Ok(cached)
     }
 
     /// Wraps a request to the member with this instance id.
@@ -128,13 +135,13 @@ impl Network {
     /// Builds the stream for a snapshot: its header, then its chunks.
     fn snapshot_request<T: Serialize>(
         &self,
-        head: &T,
+        header: &T,
         data: &[u8],
         to: &str,
     ) -> Result<tonic::Request<tokio_stream::Iter<std::vec::IntoIter<Sealed>>>, Status> {
-        let pieces = data.chunks(PIECE).map(|it| Sealed { data: it.to_vec(), ..Sealed::default() });
+        let chunks = data.chunks(PIECE).map(|it| Sealed { data: it.to_vec(), ..Sealed::default() });
         let messages: Vec<Sealed> =
-            std::iter::once(self.seal_request(head, to)?).chain(pieces).collect();
+            std::iter::once(self.seal_request(header, to)?).chain(chunks).collect();
         let mut request = tonic::Request::new(tokio_stream::iter(messages));
         request.set_timeout(SNAPSHOT_DEADLINE + transfer_time(data.len()));
         Ok(request)
@@ -151,11 +158,12 @@ impl Network {
         self.connection(&member.address)?.client.repair(request).await.map(drop)
     }
 
-    /// Evicts a failed connection so that the next call reconnects, unless it has already been replaced.
+    /// Evicts a failed connection so that the next call reconnects, unless it has already been
+    /// replaced.
     fn evict_connection(&self, address: &str, number: u64) {
         let mut channels = self.channels.lock();
-        if channels.kept.get(address).is_some_and(|kept| kept.number == number) {
-            channels.kept.remove(address);
+        if channels.by_address.get(address).is_some_and(|cached| cached.number == number) {
+            channels.by_address.remove(address);
         }
     }
 }
@@ -178,8 +186,9 @@ struct Route {
 
 /// An append that is in flight to a member.
 ///
-/// openraft gives an append one heartbeat interval, then drops the call and retries. An append that takes longer, on a
-/// slow link or disk, would never arrive. So the call runs in a task, and the retries wait for that task.
+/// openraft gives an append one heartbeat interval, then drops the call and retries. An append that
+/// takes longer, on a slow link or disk, would never arrive. So the call runs in a task, and the
+/// retries wait for that task.
 #[derive(Debug)]
 struct InFlight {
     vote: Vote<u64>,
@@ -208,12 +217,13 @@ impl Route {
             .await
     }
 
-    /// Calls the member and decodes its response. The request's transfer time is added to the deadline.
+    /// Calls the member and decodes its response. The request's transfer time is added to the
+    /// deadline.
     async fn call<Q, A, F>(
         &self,
         message: &Q,
         deadline: Duration,
-        ask: impl FnOnce(GroupClient<Channel>, tonic::Request<Sealed>) -> F,
+        send: impl FnOnce(GroupClient<Channel>, tonic::Request<Sealed>) -> F,
     ) -> Result<A, CallError>
     where
         Q: Serialize + Sync,
@@ -225,13 +235,15 @@ impl Route {
         let deadline = deadline + transfer_time(sealed.data.len());
         let mut request = tonic::Request::new(sealed);
         request.set_timeout(deadline);
-        let kept = self.network.connection(&self.address).map_err(|s| to_call_error(&s))?;
-        let called = ask(kept.client, request).await;
-        if called.as_ref().is_err_and(|status| !is_timeout(status)) {
-            self.network.evict_connection(&self.address, kept.number);
+
+        let cached = self.network.connection(&self.address).map_err(|s| to_call_error(&s))?;
+        let result = send(cached.client, request).await;
+        if result.as_ref().is_err_and(|status| !is_timeout(status)) {
+            self.network.evict_connection(&self.address, cached.number);
         }
-        let outcome: Result<A, RaftError<u64>> = called
-            .and_then(|answer| decode_message(answer.get_ref()))
+
+        let outcome: Result<A, RaftError<u64>> = result
+            .and_then(|response| decode_message(response.get_ref()))
             .map_err(|status| to_call_error(&status))?;
         outcome.map_err(|e| RPCError::RemoteError(RemoteError::new(self.target, e)))
     }
@@ -242,8 +254,8 @@ pub(crate) const fn heartbeat(vote: Vote<u64>) -> AppendEntriesRequest<TypeConfi
     AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None }
 }
 
-/// Only a timeout may be retried immediately. A refused or reset connection, an untrusted peer and an unsupported
-/// protocol must all back off, or replication spins.
+/// Only a timeout may be retried immediately. A refused or reset connection, an untrusted peer and
+/// an unsupported protocol must all back off, or replication spins.
 fn to_call_error(status: &Status) -> CallError {
     if is_timeout(status) {
         RPCError::Network(NetworkError::new(status))
@@ -267,12 +279,14 @@ impl RaftNetwork<TypeConfig> for Peer {
         let Some(last) = rpc.entries.last().map(|entry| entry.log_id) else {
             return route.append(rpc, option.hard_ttl()).await;
         };
-        let (vote, previous) = (rpc.vote, rpc.prev_log_id);
+
+        let vote = rpc.vote;
+        let previous = rpc.prev_log_id;
         let in_flight = match self.in_flight.take() {
-            Some(same) if (same.vote, same.previous) == (vote, previous) => {
+            Some(pending) if (pending.vote, pending.previous) == (vote, previous) => {
                 // openraft sends no heartbeat meanwhile, and the member would start an election.
                 tokio::spawn(route.append(heartbeat(vote), HEARTBEAT_DEADLINE));
-                same
+                pending
             }
             Some(_) | None => {
                 let mut call = JoinSet::new();
@@ -280,13 +294,14 @@ impl RaftNetwork<TypeConfig> for Peer {
                 InFlight { vote, previous, last, call }
             }
         };
-        let sent = in_flight.last;
-        let ended = self.in_flight.insert(in_flight).call.join_next().await;
+
+        let last_sent = in_flight.last;
+        let result = self.in_flight.insert(in_flight).call.join_next().await;
         self.in_flight = None;
-        match ended {
+        match result {
             // The retry may contain more entries than the first call carried.
-            Some(Ok(Ok(AppendEntriesResponse::Success))) if sent < last => {
-                Ok(AppendEntriesResponse::PartialSuccess(Some(sent)))
+            Some(Ok(Ok(AppendEntriesResponse::Success))) if last_sent < last => {
+                Ok(AppendEntriesResponse::PartialSuccess(Some(last_sent)))
             }
             Some(Ok(outcome)) => outcome,
             Some(Err(_)) | None => Err(to_call_error(&Status::aborted(""))),
@@ -298,8 +313,8 @@ impl RaftNetwork<TypeConfig> for Peer {
         rpc: VoteRequest<u64>,
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, CallError> {
-        let ask = async |mut client: GroupClient<Channel>, request| client.vote(request).await;
-        self.route.call(&rpc, option.hard_ttl(), ask).await
+        let send = async |mut client: GroupClient<Channel>, request| client.vote(request).await;
+        self.route.call(&rpc, option.hard_ttl(), send).await
     }
 
     async fn full_snapshot(
@@ -315,10 +330,11 @@ impl RaftNetwork<TypeConfig> for Peer {
         let request = network.snapshot_request(&(vote, &snapshot.meta), &data, instance);
         let request = request.map_err(|s| unreachable(&s))?;
         drop(data);
-        let mut kept = network.connection(address).map_err(|s| unreachable(&s))?;
+
+        let mut cached = network.connection(address).map_err(|s| unreachable(&s))?;
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            called = kept.client.snapshot(request) => {
+            called = cached.client.snapshot(request) => {
                 // Never `Network`: that would build and send the next snapshot immediately.
                 let answer = called.map_err(|s| unreachable(&s))?;
                 let outcome: Result<SnapshotResponse<u64>, Fatal<u64>> =
@@ -335,7 +351,8 @@ impl RaftNetwork<TypeConfig> for Peer {
     }
 }
 
-/// The format version of the messages. They carry stored data, so it equals the storage format version.
+/// The format version of the messages. They carry stored data, so it equals the storage format
+/// version.
 const VERSION: u8 = FORM;
 
 pub(crate) fn encode_message<T: Serialize>(
@@ -360,7 +377,8 @@ pub(crate) fn decode_message<T: DeserializeOwned>(sealed: &Sealed) -> Result<T, 
             Status::invalid_argument(format!("a malformed message of the group: {e}"))
         }),
         Some((other, _)) => Err(Status::failed_precondition(format!(
-            "a message of the group has version {other}, this build reads {VERSION}: upgrade the older coordinator"
+            "a message of the group has version {other}, this build reads {VERSION}: upgrade the \
+             older coordinator"
         ))),
         None => Err(Status::invalid_argument("an empty message of the group")),
     }

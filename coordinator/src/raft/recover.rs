@@ -1,8 +1,8 @@
 //! Offline operations on a stopped coordinator's files: backup, restore and forced recovery.
 //!
-//! A restored state, or that of a group's sole survivor, begins a new log as a group of one. Its incarnation is raised
-//! by an operator's signed act (S2); the other measures that make an older state safe are in
-//! [`grayfin_coordinator_core::apply::restore`].
+//! A restored state, or that of a group's sole survivor, begins a new log as a group of one. Its
+//! incarnation is raised by an operator's signed act (S2); the other measures that make an older
+//! state safe are in [`grayfin_coordinator_core::apply::restore`].
 
 use std::{
     collections::BTreeSet,
@@ -70,12 +70,12 @@ impl OfflineStore {
         self.machine.members()
     }
 
-    /// Begins a new log with this state, as a group of one that coordinator `own` forms at its next
-    /// start.
+    /// Begins a new log with this state, as a group of one that coordinator `local_id` forms at its
+    /// next start.
     pub fn force_single_member(
         self,
-        own: u64,
-        act: GroupAction,
+        local_id: u64,
+        action: GroupAction,
         recovery_act: &RecoveryAct,
         signed: SignedRecoveryAct,
         by: &str,
@@ -85,19 +85,20 @@ impl OfflineStore {
         }
         // The mark belongs to the log that is discarded here.
         log::remove_mark(&self.dir)?;
-        let others: Vec<u64> = self.members().into_iter().filter(|id| *id != own).collect();
-        let why = format!("{by} did `{act}` to the coordinators: {}", recovery_act.reason);
+
+        let others: Vec<u64> = self.members().into_iter().filter(|id| *id != local_id).collect();
+        let why = format!("{by} did `{action}` to the coordinators: {}", recovery_act.reason);
         self.machine.reset(|state| {
             let group = &mut state.coordinators;
             group.removed.extend(others);
-            group.removed.remove(&own);
+            group.removed.remove(&local_id);
             group.recovery_act = Some(signed);
             group.record(GroupChangeRecord {
                 at_ms: recovery_act.at_ms,
                 by: by.to_owned(),
                 signed_with: String::new(),
-                what: act,
-                id: own,
+                what: action,
+                id: local_id,
                 address: String::new(),
                 certificate: String::new(),
                 reason: recovery_act.reason.clone(),
@@ -107,7 +108,8 @@ impl OfflineStore {
     }
 }
 
-/// Copies the state of a possibly running coordinator into the existing directory `scratch`, and opens the copy.
+/// Copies the state of a possibly running coordinator into the existing directory `scratch`, and
+/// opens the copy.
 fn open_copy(state_dir: &Path, scratch: &Path) -> Result<OfflineStore, Error> {
     let from = state_dir.join(FILE_NAME);
     let source = Connection::open_with_flags(&from, OpenFlags::SQLITE_OPEN_READ_ONLY)
@@ -119,19 +121,20 @@ fn open_copy(state_dir: &Path, scratch: &Path) -> Result<OfflineStore, Error> {
 /// Returns the state of a possibly running coordinator, and the ids of its group's members.
 pub fn read_offline_state(state_dir: &Path) -> Result<(Arc<State>, Vec<u64>), Error> {
     let scratch = state_dir.join(format!("look-{}", std::process::id()));
-    let folder = |source| Error::Folder { folder: scratch.clone(), source };
-    fs::DirBuilder::new().mode(0o700).create(&scratch).map_err(folder)?;
-    let seen = open_copy(state_dir, &scratch).map(|it| (it.machine.state(), it.members()));
-    fs::remove_dir_all(&scratch).map_err(folder)?;
-    seen
+    let folder_error = |source| Error::Folder { folder: scratch.clone(), source };
+    fs::DirBuilder::new().mode(0o700).create(&scratch).map_err(folder_error)?;
+    let result = open_copy(state_dir, &scratch).map(|it| (it.machine.state(), it.members()));
+    fs::remove_dir_all(&scratch).map_err(folder_error)?;
+    result
 }
 
 /// Copies the state of a possibly running coordinator into one file and verifies the copy.
 pub fn backup(state_dir: &Path, target: &Path) -> Result<BackupSummary, Error> {
-    let folder = |source| Error::Folder { folder: target.to_owned(), source };
+    let folder_error = |source| Error::Folder { folder: target.to_owned(), source };
     if target.exists() {
-        return Err(folder(std::io::ErrorKind::AlreadyExists.into()));
+        return Err(folder_error(std::io::ErrorKind::AlreadyExists.into()));
     }
+
     let mut name = target.as_os_str().to_owned();
     name.push(".part");
     let scratch = PathBuf::from(name);
@@ -142,29 +145,33 @@ pub fn backup(state_dir: &Path, target: &Path) -> Result<BackupSummary, Error> {
         );
         return Err(Error::Folder { folder: scratch, source });
     }
-    fs::DirBuilder::new().mode(0o700).create(&scratch).map_err(folder)?;
+    fs::DirBuilder::new().mode(0o700).create(&scratch).map_err(folder_error)?;
+
     let copy = scratch.join(FILE_NAME);
-    let made = (|| {
-        let stopped = open_copy(state_dir, &scratch)?;
-        if stopped.is_diverged() {
+    let result = (|| {
+        let store = open_copy(state_dir, &scratch)?;
+        if store.is_diverged() {
             return Err(Error::Unusable(
-                "GF0609: this coordinator lacks the state that was restored before it was added, and so would its backup: `grayfin coordinator status` names the repair",
+                "GF0609: this coordinator lacks the state that was restored before it was added, \
+                 and so would its backup: `grayfin coordinator status` names the repair",
             ));
         }
-        let backed = BackupSummary { group: stopped.group(), incarnation: stopped.incarnation() };
-        stopped.machine.flush()?;
-        drop(stopped);
+        let summary = BackupSummary { group: store.group(), incarnation: store.incarnation() };
+        store.machine.flush()?;
+        drop(store);
+
         // The copy is about to leave the private directory.
-        fs::set_permissions(&copy, fs::Permissions::from_mode(0o600)).map_err(folder)?;
-        fs::File::open(&copy).and_then(|file| file.sync_all()).map_err(folder)?;
-        fs::rename(&copy, target).map_err(folder)?;
-        let above = target.parent().filter(|it| !it.as_os_str().is_empty());
-        let above = fs::File::open(above.unwrap_or_else(|| Path::new(".")));
-        above.and_then(|above| above.sync_all()).map_err(folder)?;
-        Ok(backed)
+        fs::set_permissions(&copy, fs::Permissions::from_mode(0o600)).map_err(folder_error)?;
+        fs::File::open(&copy).and_then(|file| file.sync_all()).map_err(folder_error)?;
+        fs::rename(&copy, target).map_err(folder_error)?;
+        let parent = target.parent().filter(|it| !it.as_os_str().is_empty());
+        let parent_dir = fs::File::open(parent.unwrap_or_else(|| Path::new(".")));
+        parent_dir.and_then(|dir| dir.sync_all()).map_err(folder_error)?;
+        Ok(summary)
     })();
-    fs::remove_dir_all(&scratch).map_err(folder)?;
-    made
+
+    fs::remove_dir_all(&scratch).map_err(folder_error)?;
+    result
 }
 
 /// The group and incarnation of a state backup.
@@ -175,8 +182,8 @@ pub struct BackupSummary {
     pub incarnation: Incarnation,
 }
 
-/// A backup that is being restored. It lies in a scratch directory until [`Self::commit`]: if the process dies before,
-/// no coordinator finds a state to start on.
+/// A backup that is being restored. It lies in a scratch directory until [`Self::commit`]: if the
+/// process dies before, no coordinator finds a state to start on.
 #[derive(Debug)]
 pub struct PendingRestore {
     state_dir: PathBuf,
@@ -186,18 +193,19 @@ pub struct PendingRestore {
 impl PendingRestore {
     /// Copies a backup for a state directory that has no state yet.
     pub fn begin(file: &Path, state_dir: &Path) -> Result<Self, Error> {
-        let folder = |source| Error::Folder { folder: state_dir.to_owned(), source };
-        ensure_no_state(state_dir).map_err(folder)?;
+        let folder_error = |source| Error::Folder { folder: state_dir.to_owned(), source };
+        ensure_no_state(state_dir).map_err(folder_error)?;
         let scratch = state_dir.join("restore.part");
         // What an interrupted restore has left.
-        ignore_missing(fs::remove_dir_all(&scratch)).map_err(folder)?;
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&scratch).map_err(folder)?;
+        ignore_missing(fs::remove_dir_all(&scratch)).map_err(folder_error)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&scratch).map_err(folder_error)?;
         let pending = Self { state_dir: state_dir.to_owned(), scratch };
+
         let copy = pending.scratch.join(FILE_NAME);
         // The backup may be read-only.
-        let copied = fs::copy(file, &copy)
+        let result = fs::copy(file, &copy)
             .and_then(|_| fs::set_permissions(&copy, fs::Permissions::from_mode(0o600)));
-        copied.map_err(|source| Error::Folder { folder: file.to_owned(), source })?;
+        result.map_err(|source| Error::Folder { folder: file.to_owned(), source })?;
         Ok(pending)
     }
 
@@ -209,23 +217,26 @@ impl PendingRestore {
     /// Makes the copy the state, with one rename.
     pub fn commit(self) -> Result<(), Error> {
         let state_dir = &self.state_dir;
-        let folder = |source| Error::Folder { folder: state_dir.clone(), source };
+        let folder_error = |source| Error::Folder { folder: state_dir.clone(), source };
         // One file, with whatever is still in the copy's write-ahead log.
-        let (from, whole) = (self.scratch.join(FILE_NAME), self.scratch.join("whole.db"));
+        let from = self.scratch.join(FILE_NAME);
+        let merged = self.scratch.join("whole.db");
         let source = Connection::open(&from).map_err(|source| Error::Sql { file: from, source })?;
-        database::copy_database(&source, &whole)?;
-        ensure_no_state(state_dir).map_err(folder)?;
+        database::copy_database(&source, &merged)?;
+
+        ensure_no_state(state_dir).map_err(folder_error)?;
         log::remove_mark(state_dir)?;
         // SQLite would treat leftovers of an earlier state as part of this one.
-        for left in ["-wal", "-shm"] {
-            ignore_missing(fs::remove_file(state_dir.join(format!("{FILE_NAME}{left}"))))
-                .map_err(folder)?;
+        for suffix in ["-wal", "-shm"] {
+            ignore_missing(fs::remove_file(state_dir.join(format!("{FILE_NAME}{suffix}"))))
+                .map_err(folder_error)?;
         }
-        fs::set_permissions(&whole, fs::Permissions::from_mode(0o600))
-            .and_then(|()| fs::File::open(&whole)?.sync_all())
-            .and_then(|()| fs::rename(&whole, state_dir.join(FILE_NAME)))
+
+        fs::set_permissions(&merged, fs::Permissions::from_mode(0o600))
+            .and_then(|()| fs::File::open(&merged)?.sync_all())
+            .and_then(|()| fs::rename(&merged, state_dir.join(FILE_NAME)))
             .and_then(|()| fs::File::open(state_dir)?.sync_all())
-            .map_err(folder)
+            .map_err(folder_error)
     }
 }
 

@@ -6,29 +6,32 @@ use openraft::{EntryPayload, Membership};
 
 use crate::raft::{Entry, Error, LogId, LogStore, NodeInfo, StateMachine, is_restored};
 
-/// Ensures that new members get a restored state. openraft sends a snapshot only in place of purged entries, so the
-/// first entry is purged. A state without a log becomes a group of one here.
+/// Ensures that new members get a restored state. openraft sends a snapshot only in place of purged
+/// entries, so the first entry is purged. A state without a log becomes a group of one here.
 ///
 /// Each step is durable, and the next start resumes an interrupted run.
 pub(super) fn purge_first_entry(
     log: &LogStore,
     machine: &StateMachine,
-    (id, own): (u64, NodeInfo),
+    (id, local_node): (u64, NodeInfo),
 ) -> Result<(), Error> {
-    let before = log.log_state()?;
-    if !is_restored(machine.state().incarnation) || before.last_purged_log_id.is_some() {
+    let log_state = log.log_state()?;
+    if !is_restored(machine.state().incarnation) || log_state.last_purged_log_id.is_some() {
         return Ok(());
     }
+
     // The entry that openraft writes when it initializes a group.
     let first = LogId::default();
-    if before.last_log_id.is_none() {
-        let members = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, own)]));
+    if log_state.last_log_id.is_none() {
+        let members =
+            Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, local_node)]));
         log.append_durably(vec![Entry {
             log_id: first,
             payload: EntryPayload::Membership(members),
         }])?;
         tracing::info!(coordinator = id, "formed a group of one");
     }
+
     if machine.applied().is_none() {
         machine.replay(log.entries(&(..=first.index), usize::MAX)?)?;
     }

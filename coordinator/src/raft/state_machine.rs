@@ -1,9 +1,10 @@
 //! The replicated state: the core's [`State`] in memory, its events in their table.
 //!
-//! The cost of applying an entry does not depend on the size of the state: events are inserted, and the full state is
-//! written only when the commands applied since the last write add up to its size (and before the log that could
-//! rebuild it is purged). After a crash openraft replays the log from the stored state up to the last entry known to be
-//! committed. That yields the events that are already stored, because `apply` is deterministic.
+//! The cost of applying an entry does not depend on the size of the state: events are inserted, and
+//! the full state is written only when the commands applied since the last write add up to its size
+//! (and before the log that could rebuild it is purged). After a crash openraft replays the log
+//! from the stored state up to the last entry known to be committed. That yields the events that
+//! are already stored, because `apply` is deterministic.
 
 #[path = "../legacy/raft_state.rs"]
 mod legacy;
@@ -85,7 +86,8 @@ impl LiveState {
     }
 
     fn as_stored(&self) -> StoredState {
-        let (state, membership) = (Arc::clone(&self.state), self.membership.clone());
+        let state = Arc::clone(&self.state);
+        let membership = self.membership.clone();
         StoredState { applied: self.applied, membership, state }
     }
 }
@@ -97,7 +99,7 @@ pub struct StateMachine {
     /// Held during disk writes.
     live: Arc<Mutex<LiveState>>,
     /// The readers' view: updated from `live` after each write.
-    shown: Arc<RwLock<StoredState>>,
+    published: Arc<RwLock<StoredState>>,
     changes: watch::Sender<u64>,
     health: watch::Sender<Health>,
     violations: watch::Sender<Vec<Violation>>,
@@ -120,6 +122,7 @@ impl StateMachine {
             Some(sealed) => file.unseal("the stored state", sealed)?,
             None => StoredState::default(),
         };
+
         let live = LiveState {
             state: Arc::clone(&stored.state),
             applied: stored.applied,
@@ -130,10 +133,11 @@ impl StateMachine {
             diverged: file.read(|c| file.get_meta(c, DIVERGED))?.unwrap_or(false),
             acknowledged: file.read(|c| file.get_meta(c, ACKNOWLEDGED))?,
         };
+
         let machine = Self {
             health: watch::channel(live.health()).0,
             live: Arc::new(Mutex::new(live)),
-            shown: Arc::new(RwLock::new(stored)),
+            published: Arc::new(RwLock::new(stored)),
             changes: watch::channel(0).0,
             violations: watch::channel(Vec::new()).0,
             file,
@@ -169,7 +173,8 @@ impl StateMachine {
 
     /// Waits until the state contains this entry. Fails if it never will.
     pub(crate) async fn wait_applied(&self, upto: Option<LogId>) -> Result<(), Error> {
-        let (mut changes, mut health) = (self.changes(), self.health());
+        let mut changes = self.changes();
+        let mut health = self.health();
         tokio::select! {
             biased;
             _ = changes.wait_for(|_| self.applied() >= upto) => Ok(()),
@@ -185,8 +190,8 @@ impl StateMachine {
         work: impl FnOnce(&Self) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let machine = self.clone();
-        let done = run_blocking(move || work(&machine)).await;
-        done.inspect_err(|error| {
+        let result = run_blocking(move || work(&machine)).await;
+        result.inspect_err(|error| {
             tracing::error!(error = grayfin_proto::client::error_chain(error), "write the state");
             self.health.send_modify(|health| health.failed = true);
         })
@@ -197,8 +202,8 @@ impl StateMachine {
         self.apply_entries(entries).map(drop)
     }
 
-    /// Changes the state of a stopped coordinator and makes it the start of a new log: no vote, no members, and a new
-    /// instance id.
+    /// Changes the state of a stopped coordinator and makes it the start of a new log: no vote, no
+    /// members, and a new instance id.
     pub(crate) fn reset(&self, change: impl FnOnce(&mut State) -> Applied) -> Result<(), Error> {
         let mut live = self.lock_live();
         let effect = change(Arc::make_mut(&mut live.state));
@@ -206,14 +211,17 @@ impl StateMachine {
         live.applied = None;
         live.membership = Membership::default();
         (live.diverged, live.acknowledged) = (false, None);
-        self.file.write(Durability::Full, |c| {
+
+        self.file.write(Durability::Full, |connection| {
             for event in &effect.events {
-                self.store_event(c, event)?;
+                self.store_event(connection, event)?;
             }
-            c.execute_batch("DELETE FROM log; DELETE FROM meta")
+            connection
+                .execute_batch("DELETE FROM log; DELETE FROM meta")
                 .map_err(|e| self.file.sql_error(e))?;
-            self.store_state(c, &mut live)
+            self.store_state(connection, &mut live)
         })?;
+
         self.publish(live);
         self.file.upgrade_format(true)?;
         self.file.checkpoint()
@@ -238,13 +246,16 @@ impl StateMachine {
     ) -> Result<Vec<Event>, Error> {
         let from = i64::try_from(from.0).unwrap_or(i64::MAX);
         let max = i64::try_from(max).unwrap_or(i64::MAX);
-        self.file.read(|c| {
-            let bodies: Vec<String> = c
+        self.file.read(|connection| {
+            let bodies: Vec<String> = connection
                 .prepare_cached(
-                    "SELECT body FROM events WHERE rollout = ?1 AND seq >= ?2 ORDER BY seq LIMIT ?3",
+                    "SELECT body FROM events WHERE rollout = ?1 AND seq >= ?2 ORDER BY seq LIMIT \
+                     ?3",
                 )
-                .and_then(|mut s| {
-                    s.query_map(params![rollout.as_str(), from, max], |row| row.get(0))?.collect()
+                .and_then(|mut statement| {
+                    statement
+                        .query_map(params![rollout.as_str(), from, max], |row| row.get(0))?
+                        .collect()
                 })
                 .map_err(|e| self.file.sql_error(e))?;
             bodies.iter().map(|body| self.decode_event(rollout.as_str(), body)).collect()
@@ -258,16 +269,16 @@ impl StateMachine {
         work: impl FnOnce(&Connection) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let mut live = self.lock_live();
-        self.file.write(Durability::Full, |c| {
+        self.file.write(Durability::Full, |connection| {
             if live.stored < Some(upto) {
-                self.store_state(c, &mut live)?;
+                self.store_state(connection, &mut live)?;
             }
-            work(c)
+            work(connection)
         })
     }
 
-    /// Persists the current state, so that a clean shutdown leaves nothing to replay. That matters when the next start
-    /// is a newer build.
+    /// Persists the current state, so that a clean shutdown leaves nothing to replay. That matters
+    /// when the next start is a newer build.
     pub(crate) fn flush(&self) -> Result<(), Error> {
         let mut live = self.lock_live();
         if live.stored != live.applied {
@@ -279,24 +290,26 @@ impl StateMachine {
 
     /// Verifies each rollout's hash chain of events and the checksum of every sealed value.
     fn verify(&self) -> Result<(), Error> {
-        self.file.read(|c| {
-            if let Some(data) = self.file.get_meta_bytes(c, SNAPSHOT_DATA)? {
+        self.file.read(|connection| {
+            if let Some(data) = self.file.get_meta_bytes(connection, SNAPSHOT_DATA)? {
                 open_snapshot(&data)
-                    .map_err(|what| self.file.damaged_error("the snapshot", what))?;
-                self.file.get_meta::<SnapshotMeta<u64, NodeInfo>>(c, SNAPSHOT_META)?;
+                    .map_err(|detail| self.file.damaged_error("the snapshot", detail))?;
+                self.file.get_meta::<SnapshotMeta<u64, NodeInfo>>(connection, SNAPSHOT_META)?;
             }
-            let mut statement = c
+
+            let mut statement = connection
                 .prepare("SELECT rollout, body FROM events ORDER BY rollout, seq")
                 .map_err(|e| self.file.sql_error(e))?;
             let mut rows = statement.query([]).map_err(|e| self.file.sql_error(e))?;
-            let mut before: Option<Event> = None;
+            let mut previous: Option<Event> = None;
             while let Some(row) = rows.next().map_err(|e| self.file.sql_error(e))? {
                 let (rollout, body): (String, String) = row
                     .get(0)
-                    .and_then(|a| Ok((a, row.get(1)?)))
+                    .and_then(|id| Ok((id, row.get(1)?)))
                     .map_err(|e| self.file.sql_error(e))?;
                 let event = self.decode_event(&rollout, &body)?;
-                let (seq, hash) = before
+
+                let (seq, hash) = previous
                     .filter(|e| e.rollout == event.rollout)
                     .map_or((0, String::new()), |e| (e.seq.0, e.hash));
                 apply::verify(seq, hash, std::slice::from_ref(&event), &sha256_hex).map_err(
@@ -307,7 +320,7 @@ impl StateMachine {
                         )
                     },
                 )?;
-                before = Some(event);
+                previous = Some(event);
             }
             Ok(())
         })
@@ -320,7 +333,7 @@ impl StateMachine {
     }
 
     fn read_published(&self) -> RwLockReadGuard<'_, StoredState> {
-        self.shown.read()
+        self.published.read()
     }
 
     fn lock_live(&self) -> MutexGuard<'_, LiveState> {
@@ -329,15 +342,15 @@ impl StateMachine {
 
     /// Makes a written change visible to readers, and releases the lock.
     fn publish(&self, live: MutexGuard<'_, LiveState>) {
-        let mut shown = self.shown.write();
-        let before = std::mem::replace(&mut *shown, live.as_stored());
-        drop(shown);
+        let mut published = self.published.write();
+        let previous = std::mem::replace(&mut *published, live.as_stored());
+        drop(published);
         self.health.send_if_modified(|health| {
-            let now = Health { failed: health.failed, ..live.health() };
-            std::mem::replace(health, now) != now
+            let current = Health { failed: health.failed, ..live.health() };
+            std::mem::replace(health, current) != current
         });
         // Readers are not blocked while the old state is freed.
-        drop((live, before));
+        drop((live, previous));
     }
 
     fn store_state(&self, connection: &Connection, live: &mut LiveState) -> Result<(), Error> {
@@ -412,22 +425,22 @@ impl StateMachine {
 
     /// Prepares a snapshot of the current state.
     pub(crate) fn snapshot_builder(&self) -> SnapshotBuilder {
-        let live = self.read_published();
+        let published = self.read_published();
         SnapshotBuilder {
-            state: Arc::clone(&live.state),
-            applied: live.applied,
-            membership: live.membership.clone(),
+            state: Arc::clone(&published.state),
+            applied: published.applied,
+            membership: published.membership.clone(),
             machine: self.clone(),
         }
     }
 
     fn apply_entries(&self, entries: Vec<Entry>) -> Result<Vec<BatchResponse>, Error> {
         let mut live = self.lock_live();
-        let mut answers = Vec::with_capacity(entries.len());
+        let mut responses = Vec::with_capacity(entries.len());
         let mut effects = Vec::new();
         for entry in entries {
             live.applied = Some(entry.log_id);
-            answers.push(match entry.payload {
+            responses.push(match entry.payload {
                 EntryPayload::Blank => BatchResponse::default(),
                 EntryPayload::Membership(membership) => {
                     live.membership = Membership::new(Some(entry.log_id), membership);
@@ -443,60 +456,65 @@ impl StateMachine {
                 }
             });
         }
-        self.file.write(Durability::Deferred, |c| {
-            self.store_effects(c, &effects)?;
+
+        self.file.write(Durability::Deferred, |connection| {
+            self.store_effects(connection, &effects)?;
             if live.pending_bytes >= live.stored_bytes.max(REWRITE_MIN) {
-                self.store_state(c, &mut live)?;
+                self.store_state(connection, &mut live)?;
             }
             Ok(())
         })?;
+
         self.publish(live);
         self.report_violations(&effects);
         self.changes.send_modify(|count| *count = count.wrapping_add(1));
-        Ok(answers)
+        Ok(responses)
     }
 
     fn report_violations(&self, effects: &[Applied]) {
-        let found: Vec<Violation> =
+        let violations: Vec<Violation> =
             effects.iter().flat_map(|e| e.violations.iter().cloned()).collect();
         // Not every test has a rollout that would halt.
-        debug_assert!(found.is_empty(), "an invariant is broken: {found:?}");
-        if found.is_empty() {
+        debug_assert!(violations.is_empty(), "an invariant is broken: {violations:?}");
+        if violations.is_empty() {
             return;
         }
         // Later violations only follow from the first one.
         if self.violations.borrow().is_empty() {
-            for Violation { id, detail } in &found {
+            for Violation { id, detail } in &violations {
                 tracing::error!(id, detail, "an invariant is broken");
             }
         }
-        self.violations.send_replace(found);
+        self.violations.send_replace(violations);
     }
 
     fn install(&self, meta: &SnapshotMeta<u64, NodeInfo>, data: &[u8]) -> Result<(), Error> {
         let (state, events) = decode_snapshot(data)
-            .map_err(|what| self.file.damaged_error("a received snapshot", what))?;
+            .map_err(|detail| self.file.damaged_error("a received snapshot", detail))?;
+
         let mut live = self.lock_live();
-        let (own, theirs) = (live.state.incarnation, state.incarnation);
-        if is_restored(own) && theirs < own {
+        let (local, incoming) = (live.state.incarnation, state.incarnation);
+        if is_restored(local) && incoming < local {
             return Err(Error::Unusable("the snapshot lacks the state that was restored"));
         }
-        if live.applied.is_some() && is_restored(theirs) && theirs > own {
+        if live.applied.is_some() && is_restored(incoming) && incoming > local {
             self.save_copy()?;
         }
+
         let mut next = LiveState {
             state: Arc::new(state),
             applied: meta.last_log_id,
             membership: meta.last_membership.clone(),
-            diverged: live.diverged && !is_restored(theirs),
+            diverged: live.diverged && !is_restored(incoming),
             ..live.clone()
         };
-        self.file.write(Durability::Full, |c| {
-            self.replace_events(c, &events)?;
-            self.store_snapshot(c, meta, data)?;
-            self.file.put_meta(c, DIVERGED, &next.diverged)?;
-            self.store_state(c, &mut next)
+        self.file.write(Durability::Full, |connection| {
+            self.replace_events(connection, &events)?;
+            self.store_snapshot(connection, meta, data)?;
+            self.file.put_meta(connection, DIVERGED, &next.diverged)?;
+            self.store_state(connection, &mut next)
         })?;
+
         *live = next;
         self.publish(live);
         self.changes.send_modify(|count| *count = count.wrapping_add(1));
@@ -522,8 +540,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), EngineError> {
-        let live = self.read_published();
-        Ok((live.applied, live.membership.clone()))
+        let published = self.read_published();
+        Ok((published.applied, published.membership.clone()))
     }
 
     async fn apply<I>(&mut self, entries: I) -> Result<Vec<BatchResponse>, EngineError>
@@ -550,8 +568,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         meta: &SnapshotMeta<u64, NodeInfo>,
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), EngineError> {
-        let own = meta.clone();
-        self.run_blocking(move |machine| machine.install(&own, &snapshot.into_inner()))
+        let task_meta = meta.clone();
+        self.run_blocking(move |machine| machine.install(&task_meta, &snapshot.into_inner()))
             .await
             .map_err(|e| StorageIOError::write_snapshot(Some(meta.signature()), &e).into())
     }
@@ -559,10 +577,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, EngineError> {
         let file = Arc::clone(&self.file);
         let read = run_blocking(move || {
-            file.read(|c| {
+            file.read(|connection| {
                 // One transaction: a newer snapshot may be stored between the two.
-                let c = c.unchecked_transaction().map_err(|e| file.sql_error(e))?;
-                Ok(file.get_meta(&c, SNAPSHOT_META)?.zip(file.get_meta_bytes(&c, SNAPSHOT_DATA)?))
+                let transaction =
+                    connection.unchecked_transaction().map_err(|e| file.sql_error(e))?;
+                Ok(file
+                    .get_meta(&transaction, SNAPSHOT_META)?
+                    .zip(file.get_meta_bytes(&transaction, SNAPSHOT_DATA)?))
             })
         });
         let stored = read.await.map_err(|e| StorageIOError::read_snapshot(None, &e))?;
@@ -582,13 +603,15 @@ impl SnapshotBuilder {
     fn build(&self) -> Result<Snapshot<TypeConfig>, Error> {
         let file = &self.machine.file;
         let (meta, data) = self.encode()?;
-        file.write(Durability::Full, |c| {
-            // Another snapshot may have come from the leader, or with a repair, while this one was built.
-            let stored: Option<SnapshotMeta<u64, NodeInfo>> = file.get_meta(c, SNAPSHOT_META)?;
+        file.write(Durability::Full, |connection| {
+            // Another snapshot may have come from the leader, or with a repair, while this one was
+            // built.
+            let stored: Option<SnapshotMeta<u64, NodeInfo>> =
+                file.get_meta(connection, SNAPSHOT_META)?;
             if stored.is_some_and(|stored| stored.last_log_id >= meta.last_log_id) {
                 return Ok(());
             }
-            self.machine.store_snapshot(c, &meta, &data)
+            self.machine.store_snapshot(connection, &meta, &data)
         })?;
         Ok(Snapshot { meta, snapshot: Box::new(Cursor::new(data)) })
     }
@@ -605,8 +628,8 @@ fn snapshot_meta(applied: Option<LogId>, membership: &Membership) -> SnapshotMet
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, EngineError> {
         let builder = self.clone();
-        let built = run_blocking(move || builder.build()).await;
-        built.map_err(|e| StorageIOError::write_snapshot(None, &e).into())
+        let result = run_blocking(move || builder.build()).await;
+        result.map_err(|e| StorageIOError::write_snapshot(None, &e).into())
     }
 }
 

@@ -1,6 +1,7 @@
 //! Charts with a time axis: a rollout's hosts, and a cluster's maintenance windows.
 //!
-//! Horizontal positions are percentages and nothing is scaled, so text has the same size on a phone.
+//! Horizontal positions are percentages and nothing is scaled, so text has the same size on a
+//! phone.
 
 use grayfin_language::translate;
 use grayfin_types::{
@@ -68,16 +69,17 @@ impl Axis {
 
     /// Round local times, with their labels.
     fn ticks(self, zone: &TimeZone) -> Vec<(u64, String)> {
-        let least_ms = (self.until_ms - self.from_ms).div_ceil(TICKS_MAX).max(1);
+        let interval_min_ms = (self.until_ms - self.from_ms).div_ceil(TICKS_MAX).max(1);
         let mut intervals = TICK_SECONDS.iter().map(|seconds| seconds * SECOND_MS);
         let interval_ms = intervals
-            .find(|ms| *ms >= least_ms)
-            .unwrap_or_else(|| least_ms.next_multiple_of(DAY_MS));
-        let form = match interval_ms {
+            .find(|ms| *ms >= interval_min_ms)
+            .unwrap_or_else(|| interval_min_ms.next_multiple_of(DAY_MS));
+        let format = match interval_ms {
             ..MINUTE_MS => "%H:%M:%S",
             MINUTE_MS..DAY_MS => "%H:%M",
             DAY_MS.. => "%m-%d",
         };
+
         let offset_ms =
             zoned(self.from_ms, zone).map_or(0, |at| i64::from(at.offset().seconds()) * 1_000);
         let local_ms = self.from_ms.saturating_add_signed(offset_ms);
@@ -85,7 +87,7 @@ impl Axis {
             self.from_ms.saturating_add(local_ms.next_multiple_of(interval_ms) - local_ms);
         std::iter::successors(Some(first_ms), |ms| ms.checked_add(interval_ms))
             .take_while(|ms| *ms <= self.until_ms)
-            .filter_map(|ms| Some((ms, format_timestamp(ms, zone, form)?)))
+            .filter_map(|ms| Some((ms, format_timestamp(ms, zone, format)?)))
             .collect()
     }
 }
@@ -113,6 +115,7 @@ pub(super) fn rollout_chart(
     let first_ms =
         hosts.iter().filter_map(|it| it.started_ms).chain(halts().map(|it| it.from_ms)).min();
     let axis = Axis::new(first_ms.unwrap_or(started_ms), end_ms);
+
     let is_dense = hosts.len() > DENSE_ABOVE;
     let lane_height = if is_dense { DENSE_LANE_HEIGHT } else { LANE_HEIGHT };
     let bottom = AXIS_HEIGHT + hosts.len() * lane_height;
@@ -122,7 +125,8 @@ pub(super) fn rollout_chart(
         .iter()
         .map(|it| ("band wait", *it))
         .chain(halts().map(|it| ("band bad", it)));
-    let time = |ms| format_timestamp(ms, zone, "%Y-%m-%d %H:%M:%S").unwrap_or_default();
+    let format_time = |ms| format_timestamp(ms, zone, "%Y-%m-%d %H:%M:%S").unwrap_or_default();
+
     html! {
         .chart.dense[is_dense] {
             .names { div {} @for it in hosts { div title=(it.host) class=[(it.group == HostGroup::Failed).then_some("word bad")] { bdi { (it.host) } } } }
@@ -150,7 +154,7 @@ pub(super) fn rollout_chart(
                 }
                 @for (ms, leader) in timeline.elections.iter().filter(|(ms, _)| *ms >= axis.from_ms) {
                     line.election x1=(axis.x(*ms)) x2=(axis.x(*ms)) y1=(AXIS_HEIGHT - 6) y2=(bottom) {}
-                    circle cx=(axis.x(*ms)) cy=(AXIS_HEIGHT - 6) r="4" { title { (time(*ms)) " " (leader) } }
+                    circle cx=(axis.x(*ms)) cy=(AXIS_HEIGHT - 6) r="4" { title { (format_time(*ms)) " " (leader) } }
                 }
             }
             .figures {
@@ -164,7 +168,7 @@ pub(super) fn rollout_chart(
             }
         }
         (legend(timeline))
-        p.faint { (time(axis.from_ms)) " – " (time(end_ms)) " (" (describe_zone(zone, end_ms)) ")" }
+        p.faint { (format_time(axis.from_ms)) " – " (format_time(end_ms)) " (" (describe_zone(zone, end_ms)) ")" }
     }
 }
 
@@ -190,8 +194,8 @@ const WEEKDAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
 /// The windows of today and the next six days. Nothing for a cluster that is always open.
 pub(super) fn week_chart(window: &WindowStatus, now_ms: u64, zone: &TimeZone) -> Markup {
     let midnight = |day: i64| {
-        let at = zoned(now_ms, zone)?.checked_add(day.days()).ok()?.start_of_day().ok()?;
-        Some((u64::try_from(at.timestamp().as_millisecond()).ok()?, at))
+        let start = zoned(now_ms, zone)?.checked_add(day.days()).ok()?.start_of_day().ok()?;
+        Some((u64::try_from(start.timestamp().as_millisecond()).ok()?, start))
     };
     let days: Vec<(u64, Zoned)> = (0..=7).filter_map(midnight).collect();
     let ([(from_ms, _), .., (until_ms, _)], false) =
@@ -199,6 +203,7 @@ pub(super) fn week_chart(window: &WindowStatus, now_ms: u64, zone: &TimeZone) ->
     else {
         return html! {};
     };
+
     let axis = Axis::new(*from_ms, *until_ms);
     let known_ms = window.next.get(WindowStatus::NEXT_MAX - 1).map(|last| last.until_ms);
     // In hours, so that the page does not change every second.

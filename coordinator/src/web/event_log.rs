@@ -80,8 +80,8 @@ fn split<'a, K: Copy + PartialEq>(
 }
 
 pub(super) fn is_notable(event: &Event) -> bool {
-    let failed = |report: &Report| matches!(report.happened, ReportKind::Failed { .. });
-    matches!(&event.body, EventBody::Reported { report } if failed(report))
+    let has_failed = |report: &Report| matches!(report.happened, ReportKind::Failed { .. });
+    matches!(&event.body, EventBody::Reported { report } if has_failed(report))
         || matches!(
             event.body,
             EventBody::Operator { .. }
@@ -95,7 +95,8 @@ pub(super) fn is_notable(event: &Event) -> bool {
 fn notable_events<'a>(events: &[&'a Event]) -> Vec<&'a Event> {
     let notable = Vec::from_iter(events.iter().copied().filter(|it| is_notable(it)));
     let step = |event: &Event| locked_report(event).map(|report| (report.step, report.undo));
-    let attempts = notable.chunk_by(|one, next| step(one).is_some() && step(one) == step(next));
+    let attempts =
+        notable.chunk_by(|previous, next| step(previous).is_some() && step(previous) == step(next));
     attempts.filter_map(|run| run.last().copied()).collect()
 }
 
@@ -139,13 +140,13 @@ fn fold(
     level: &str,
     title: &str,
     events: &[&Event],
-    inside: &Markup,
+    content: &Markup,
 ) -> Markup {
     let Some(first) = events.first() else { return html! {} };
     html! {
         details.fold id={ (level) "-" (first.seq) } {
             summary { span.faint { (page_ctx.format_time(first.at_ms, "%m-%d %H:%M:%S")) } " " (title) " " span.faint { "(" (events.len()) ")" } }
-            (inside)
+            (content)
         }
     }
 }
@@ -153,7 +154,7 @@ fn fold(
 pub(super) fn event_row(page_ctx: &PageContext<'_>, event: &Event) -> Markup {
     let name = html! { (page_ctx.format_time(event.at_ms, "%m-%d %H:%M:%S")) };
     // An operator's name stays as it is.
-    let is_ours = event.by == "coordinator" || matches!(event.body, EventBody::Reported { .. });
-    let actor = if is_ours { translate(&event.by).into_owned() } else { event.by.clone() };
+    let is_system = event.by == "coordinator" || matches!(event.body, EventBody::Reported { .. });
+    let actor = if is_system { translate(&event.by).into_owned() } else { event.by.clone() };
     row(name, LocalizedText(&describe_event(event)), &actor)
 }

@@ -1,5 +1,5 @@
-//! Live feeds of the pages that have viewers. Each page is rendered once for all of its viewers, and only changed parts
-//! are sent. A slow viewer skips renderings and never blocks anybody.
+//! Live feeds of the pages that have viewers. Each page is rendered once for all of its viewers,
+//! and only changed parts are sent. A slow viewer skips renderings and never blocks anybody.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -20,8 +20,8 @@ use crate::{
 /// Observations that are not written to the replicated state show up within this time.
 const AT_LEAST_EVERY: Duration = Duration::from_secs(1);
 
-/// After a rendering, the feed sleeps for this multiple of the time that it took, queueing included; and at least for
-/// `REST_MIN`.
+/// After a rendering, the feed sleeps for this multiple of the time that it took, queueing
+/// included; and at least for `REST_MIN`.
 const RESTS: u32 = 3;
 const REST_MIN: Duration = Duration::from_millis(100);
 
@@ -53,28 +53,31 @@ type PageKey = (String, bool, String);
 pub(super) struct Feeds(Mutex<BTreeMap<PageKey, watch::Sender<Option<Arc<RenderedPage>>>>>);
 
 impl Feeds {
-    /// Subscribes to a page. A page without viewers needs a slot from `count`, which is held for as long as the page is
-    /// rendered.
+    /// Subscribes to a page. A page without viewers needs a slot from `acquire_slot`, which is held
+    /// for as long as the page is rendered.
     pub(super) fn subscribe(
         self: &Arc<Self>,
         pages: &WebService,
         request: PageWish,
-        count: impl FnOnce() -> Option<CallSlot>,
+        acquire_slot: impl FnOnce() -> Option<CallSlot>,
     ) -> Option<Feed> {
         let key = (request.path.clone(), request.for_operator, request.language.clone());
-        let mut all = self.0.lock();
-        if let Some(feed) = all.get(&key) {
+        let mut senders = self.0.lock();
+        if let Some(feed) = senders.get(&key) {
             return Some(feed.subscribe());
         }
-        let place = count()?;
+
+        let slot = acquire_slot()?;
         let (out, feed) = watch::channel(None);
-        all.insert(key.clone(), out.clone());
-        let (feeds, pages) = (Arc::clone(self), pages.clone());
+        senders.insert(key.clone(), out.clone());
+
+        let feeds = Arc::clone(self);
+        let pages = pages.clone();
         tokio::spawn(async move {
-            let _place = place;
+            let _slot = slot;
             let mut changes = pages.0.ctx.store.changes();
             while feeds.retain_if_watched(&key, &out) {
-                let began = Instant::now();
+                let started_at = Instant::now();
                 changes.mark_unchanged();
                 let page = pages.fetch_page(&request).await.unwrap_or_else(|status| {
                     let last = out.borrow().as_ref().map(|last| last.page.clone());
@@ -83,10 +86,11 @@ impl Feeds {
                         .with_language(|| page::error_page(last, &auth::describe_status(&status)))
                 });
                 out.send_replace(Some(Arc::new(RenderedPage::from_page(page))));
-                sleep((began.elapsed() * RESTS).clamp(REST_MIN, AT_LEAST_EVERY * 5)).await;
+
+                sleep((started_at.elapsed() * RESTS).clamp(REST_MIN, AT_LEAST_EVERY * 5)).await;
                 tokio::select! {
                     Ok(()) = changes.changed() => {}
-                    () = sleep_until(began + AT_LEAST_EVERY) => {}
+                    () = sleep_until(started_at + AT_LEAST_EVERY) => {}
                 }
             }
         });
@@ -99,10 +103,10 @@ impl Feeds {
         key: &PageKey,
         out: &watch::Sender<Option<Arc<RenderedPage>>>,
     ) -> bool {
-        let mut all = self.0.lock();
+        let mut senders = self.0.lock();
         let is_followed = !out.is_closed();
         if !is_followed {
-            all.remove(key);
+            senders.remove(key);
         }
         is_followed
     }

@@ -22,11 +22,11 @@ use crate::{
 };
 
 pub(super) fn fleet_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
-    let shown = fleet::fleet_overview(page_ctx.state, page_ctx.view);
+    let overview = fleet::fleet_overview(page_ctx.state, page_ctx.view);
     let newest = page_ctx.state.fleet.newest();
-    let status = newest.map(|it| {
+    let status = newest.map(|rollout| {
         let mut status =
-            fleet::fleet_rollout_status(page_ctx.state, page_ctx.view, it, page_ctx.now_ms);
+            fleet::fleet_rollout_status(page_ctx.state, page_ctx.view, rollout, page_ctx.now_ms);
         grayfin_coordinator_core::ways_out::add_to_fleet(
             page_ctx.state,
             page_ctx.view,
@@ -39,13 +39,15 @@ pub(super) fn fleet_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     let members: BTreeMap<_, _> = waves
         .flat_map(|wave| wave.clusters.iter().map(|it| (&it.cluster, (&*wave.name, it))))
         .collect();
+
     let freezes = html! {
-        @if !shown.freezes.is_empty() { h2 { (translate("Freezes")) } }
-        @for it in &shown.freezes {
+        @if !overview.freezes.is_empty() { h2 { (translate("Freezes")) } }
+        @for it in &overview.freezes {
             (row(page_ctx.format_date(it.from_ms), html! { (translate(&format!("until {}", page_ctx.format_date(it.until_ms)))) ": " (it.reason) " " span.faint { (it.select) } }, &it.by))
         }
     };
-    let mut lines: Vec<&ClusterLine> = shown.clusters.iter().collect();
+
+    let mut lines: Vec<&ClusterLine> = overview.clusters.iter().collect();
     lines.retain(|line| {
         query.matches_search(line.cluster.as_str()) || query.matches_search(&format_labels(line))
     });
@@ -57,8 +59,10 @@ pub(super) fn fleet_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
         p.faint { (translate(&format!("Hosts may be stopped where a bar is blue. Days are in the time zone {}.", describe_zone(&page_ctx.zone, page_ctx.wall_ms)))) }
         (query.render_list(&lines, "No host has joined yet.", |line| cluster_row(page_ctx, line, members.get(&line.cluster))))
     };
-    let none = || html! { p.faint { (LocalizedText("There was no fleet rollout yet: `grayfin help fleets.md`")) } };
-    let fleet_rollout = status.as_ref().map_or_else(none, |it| fleet_rollout_section(page_ctx, it));
+
+    let placeholder = || html! { p.faint { (LocalizedText("There was no fleet rollout yet: `grayfin help fleets.md`")) } };
+    let fleet_rollout =
+        status.as_ref().map_or_else(placeholder, |it| fleet_rollout_section(page_ctx, it));
     let page = page_ctx.build_page(
         &translate("Fleet"),
         [("campaign", fleet_rollout), ("freezes", freezes), ("list", list)],
@@ -71,7 +75,7 @@ fn remedy_note(remedy: Option<Markup>) -> Markup {
 }
 
 fn fleet_rollout_section(page_ctx: &PageContext<'_>, status: &FleetRolloutStatus) -> Markup {
-    let (tone, word) = match status.state {
+    let (tone, label) = match status.state {
         FleetRolloutState::Halted => (Tone::Bad, "halted"),
         FleetRolloutState::Paused => (Tone::Wait, "paused"),
         FleetRolloutState::Checking | FleetRolloutState::Running
@@ -86,15 +90,17 @@ fn fleet_rollout_section(page_ctx: &PageContext<'_>, status: &FleetRolloutStatus
         FleetRolloutState::Stopped => (Tone::Wait, "stopped"),
         FleetRolloutState::Other => (Tone::Plain, "?"),
     };
-    let ended = status.ended_ms.map(|ms| format!(", ended on {}", page_ctx.format_date(ms)));
-    let ends = status.ends_ms.map(|ms| format!(", done by about {}", page_ctx.format_date(ms)));
-    let end = ended.or(ends).unwrap_or_default();
+
+    let actual_end = status.ended_ms.map(|ms| format!(", ended on {}", page_ctx.format_date(ms)));
+    let expected_end =
+        status.ends_ms.map(|ms| format!(", done by about {}", page_ctx.format_date(ms)));
+    let end = actual_end.or(expected_end).unwrap_or_default();
     html! {
         h2 { (translate(&format!("Fleet rollout to {}", status.target))) }
-        p.lead { (badge(tone, word)) " " (LocalizedText(&status.text)) }
+        p.lead { (badge(tone, label)) " " (LocalizedText(&status.text)) }
         (remedy_note(render_remedy(status.who, &status.remedy)))
         @if let Some(health) = status.health.as_ref().filter(|it| it.is_notable()) { (super::page::render_health(health)) }
-        @for found in &status.ways_out { (super::page::render_ways_out(found, &Markup::default())) }
+        @for ways_out in &status.ways_out { (super::page::render_ways_out(ways_out, &Markup::default())) }
         p.faint { (translate(&format!("Started by {} on {}{end}.", status.by, page_ctx.format_date(status.started_ms)))) }
         @for wave in &status.waves {
             @let is_done = |it: &&ClusterStatus| matches!(it.state, ClusterState::Succeeded | ClusterState::Soaking);
@@ -130,14 +136,15 @@ fn cluster_row(
         (week_chart(&line.window, page_ctx.wall_ms, &page_ctx.zone))
         .faint { (LocalizedText(&format!("Window: {}. ", line.window.text))) (format_labels(line)) }
     };
-    let state = member.map(|(_, it)| {
-        let tone = match it.state {
+
+    let state = member.map(|(_, status)| {
+        let tone = match status.state {
             ClusterState::Halted | ClusterState::Failed => Tone::Bad,
             ClusterState::Running | ClusterState::Soaking => Tone::Works,
             ClusterState::Succeeded => Tone::Good,
             ClusterState::Waiting | ClusterState::Skipped | ClusterState::Other => Tone::Plain,
         };
-        badge(tone, cluster_label(it.state))
+        badge(tone, cluster_label(status.state))
     });
     row(cluster_link(&line.cluster), middle, state.unwrap_or_default())
 }

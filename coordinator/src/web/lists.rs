@@ -1,5 +1,5 @@
-//! The pages of all clusters, of one cluster, and of all rollouts. They show no running clocks, so that unchanged parts
-//! need not be resent.
+//! The pages of all clusters, of one cluster, and of all rollouts. They show no running clocks, so
+//! that unchanged parts need not be resent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,24 +32,24 @@ use crate::{
 
 type ClusterSummary = (RolloutStatus, StatusView);
 
-/// The rollouts that match `wanted`, newest first.
+/// The rollouts that match `predicate`, newest first.
 fn rollout_summaries(
     page_ctx: &PageContext<'_>,
-    wanted: impl Fn(&RolloutStatus) -> bool,
+    predicate: impl Fn(&RolloutStatus) -> bool,
 ) -> Vec<ClusterSummary> {
-    let all = lists::list(page_ctx.state, page_ctx.live_view()).into_iter().filter(wanted);
-    let with_words = |status: RolloutStatus| {
+    let statuses = lists::list(page_ctx.state, page_ctx.live_view()).into_iter().filter(predicate);
+    let with_view = |status: RolloutStatus| {
         let rollout = page_ctx.state.rollouts.get(&status.id)?;
-        let now = status_view::build(
+        let view = status_view::build(
             page_ctx.state,
             rollout,
             &status,
             page_ctx.live_view(),
             page_ctx.wall_ms,
         );
-        Some((status, now))
+        Some((status, view))
     };
-    all.filter_map(with_words).collect()
+    statuses.filter_map(with_view).collect()
 }
 
 /// A cluster's health, and counts of its processes.
@@ -67,7 +67,7 @@ struct ClusterOverview {
 
 impl ClusterOverview {
     fn for_cluster(page_ctx: &PageContext<'_>, cluster: &ClusterId) -> Self {
-        let mut sum = Self {
+        let mut overview = Self {
             failed_hosts: page_ctx.state.failed_hosts(cluster).count(),
             mixed_versions: failures::mixed_versions(page_ctx.state, page_ctx.view, cluster),
             health: health::summarize(page_ctx.state, page_ctx.view, cluster, page_ctx.now_ms),
@@ -77,25 +77,31 @@ impl ClusterOverview {
             problems: 0,
             versions: BTreeSet::new(),
         };
+
         let age_max_ms = page_ctx.ctx.config.policy(cluster).fact_age_max_ms;
         for host in page_ctx.state.hosts_of(cluster) {
-            let seen = page_ctx.view.facts(&host.host, cluster);
-            let Some(seen) =
-                seen.filter(|it| page_ctx.now_ms.saturating_sub(it.at_ms) <= age_max_ms)
+            let facts = page_ctx.view.facts(&host.host, cluster);
+            let Some(facts) =
+                facts.filter(|it| page_ctx.now_ms.saturating_sub(it.at_ms) <= age_max_ms)
             else {
-                sum.unknown += 1;
+                overview.unknown += 1;
                 continue;
             };
-            let nodes = &seen.value.nodes;
-            let many = |runs| nodes.iter().filter(|node| lists::is_running(node) == runs).count();
-            sum.up += many(Some(true));
-            sum.down += many(Some(false));
-            sum.unknown += many(None).min(1);
-            sum.problems += seen.value.problems.len() + usize::from(host.stale_ledger.is_some());
-            sum.versions
+
+            let nodes = &facts.value.nodes;
+            let count_nodes = |is_running| {
+                nodes.iter().filter(|node| lists::is_running(node) == is_running).count()
+            };
+            overview.up += count_nodes(Some(true));
+            overview.down += count_nodes(Some(false));
+            overview.unknown += count_nodes(None).min(1);
+            overview.problems +=
+                facts.value.problems.len() + usize::from(host.stale_ledger.is_some());
+            overview
+                .versions
                 .extend(nodes.iter().filter_map(|it| it.version.known()).map(ToString::to_string));
         }
-        sum
+        overview
     }
 
     fn tone_and_label(&self) -> (Tone, &'static str) {
@@ -113,13 +119,13 @@ impl ClusterOverview {
     }
 
     fn describe(&self) -> String {
-        let mut words =
+        let mut parts =
             vec![format!("{} of {} up", self.up, pluralize(self.up + self.down, "node"))];
         if self.unknown > 0 {
-            words.push(format!("no news of {}", pluralize(self.unknown, "host")));
+            parts.push(format!("no news of {}", pluralize(self.unknown, "host")));
         }
-        let said = words.iter().map(|it| translate(it).into_owned());
-        said.chain(self.versions.iter().cloned()).collect::<Vec<_>>().join(" · ")
+        let translated = parts.iter().map(|it| translate(it).into_owned());
+        translated.chain(self.versions.iter().cloned()).collect::<Vec<_>>().join(" · ")
     }
 }
 
@@ -134,38 +140,38 @@ pub(super) fn cluster_link(cluster: &ClusterId) -> Markup {
 /// All clusters; those that need attention come first.
 pub(super) fn overview_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     let running = rollout_summaries(page_ctx, |status| !status.state.is_final());
-    let lost = rollout_summaries(page_ctx, |status| status.unacknowledged_loss().is_some());
+    let with_loss = rollout_summaries(page_ctx, |status| status.unacknowledged_loss().is_some());
     // A rollout with lost rows represents its cluster, whatever else runs there.
-    let shown: BTreeMap<&ClusterId, &ClusterSummary> =
-        running.iter().chain(&lost).map(|it| (&it.0.cluster, it)).collect();
-    let judge = |line: ClusterLine| {
-        let (nodes, rollout) = (
-            ClusterOverview::for_cluster(page_ctx, &line.cluster),
-            shown.get(&line.cluster).copied(),
-        );
+    let by_cluster: BTreeMap<&ClusterId, &ClusterSummary> =
+        running.iter().chain(&with_loss).map(|it| (&it.0.cluster, it)).collect();
+
+    let assess = |line: ClusterLine| {
+        let nodes = ClusterOverview::for_cluster(page_ctx, &line.cluster);
+        let rollout = by_cluster.get(&line.cluster).copied();
         // A rollout that goes well must not hide a failed host, nor an outage.
-        let label = rollout.map(|(status, now)| health_label(status, now));
+        let label = rollout.map(|(status, view)| health_label(status, view));
         let label =
             label.filter(|(tone, _)| !nodes.health.level.may_not_serve() || *tone == Tone::Bad);
-        let (tone, word) =
+        let (tone, text) =
             match label.filter(|(tone, _)| nodes.failed_hosts == 0 || *tone <= Tone::Wait) {
                 Some(label) => label,
                 None => (nodes.tone_and_label().0, nodes.tone_and_label().1.to_owned()),
             };
-        (tone, word, line, nodes, rollout)
+        (tone, text, line, nodes, rollout)
     };
-    let mut all: Vec<_> = fleet::fleet_overview(page_ctx.state, page_ctx.view)
+    let mut rows: Vec<_> = fleet::fleet_overview(page_ctx.state, page_ctx.view)
         .clusters
         .into_iter()
-        .map(judge)
+        .map(assess)
         .collect();
+
     let hosts = &page_ctx.state.hosts;
-    let sums = html! {
-        (loss_alerts(page_ctx, &lost))
+    let summary = html! {
+        (loss_alerts(page_ctx, &with_loss))
         .tiles {
-            (tile(Tone::Bad, all.iter().filter(|it| it.0 <= Tone::Wait).count(), "need attention"))
+            (tile(Tone::Bad, rows.iter().filter(|it| it.0 <= Tone::Wait).count(), "need attention"))
             (tile(Tone::Works, running.len(), "under way"))
-            (tile(Tone::Plain, all.len(), "clusters"))
+            (tile(Tone::Plain, rows.len(), "clusters"))
             (tile(Tone::Plain, hosts.len(), "hosts"))
             (tile(Tone::Wait, hosts.keys().filter(|host| !page_ctx.view.is_connected(host)).count(), "not connected"))
         }
@@ -174,12 +180,13 @@ pub(super) fn overview_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
             p { a href="/fleet" { (translate(&format!("Fleet rollout to {}", status.target))) } ": " (LocalizedText(&status.text)) }
         }
     };
-    all.retain(|(_, _, line, ..)| {
+
+    rows.retain(|(_, _, line, ..)| {
         query.matches_search(line.cluster.as_str()) || query.matches_search(&format_labels(line))
     });
-    all.sort_by_key(|(tone, ..)| *tone);
-    let none = "No host has joined yet: `grayfin help install.md`.";
-    let list = query.render_list(&all, none, |(tone, word, line, nodes, rollout)| {
+    rows.sort_by_key(|(tone, ..)| *tone);
+    let empty_text = "No host has joined yet: `grayfin help install.md`.";
+    let list = query.render_list(&rows, empty_text, |(tone, label, line, nodes, rollout)| {
         let middle = html! {
             @if let Some((status, now)) = rollout {
                 p { a href={ "/rollout/" (status.id) } { (translate(&rollout_title(status))) } ": " (LocalizedText(&now.now)) }
@@ -187,20 +194,21 @@ pub(super) fn overview_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
             }
             (nodes.describe()) " " span.faint { (format_labels(line)) }
         };
-        row(cluster_link(&line.cluster), middle, badge(*tone, word))
+        row(cluster_link(&line.cluster), middle, badge(*tone, label))
     });
+
     Page {
         find: Some(query.find.clone()),
-        ..page_ctx.build_page(&translate("Clusters"), [("sums", sums), ("list", list)])
+        ..page_ctx.build_page(&translate("Clusters"), [("sums", summary), ("list", list)])
     }
 }
 
 /// Unacknowledged data losses, shown at the top of each list.
 fn loss_alerts(page_ctx: &PageContext<'_>, rollouts: &[ClusterSummary]) -> Markup {
-    let lost =
+    let losses =
         rollouts.iter().filter_map(|(status, _)| Some((status, status.unacknowledged_loss()?)));
     html! {
-        @for (status, loss) in lost {
+        @for (status, loss) in losses {
             p.note.bad {
                 b { (LocalizedText(&data_loss::summary(loss))) } " "
                 a href={ "/rollout/" (status.id) } { (translate(&rollout_title(status))) } " "
@@ -210,10 +218,10 @@ fn loss_alerts(page_ctx: &PageContext<'_>, rollouts: &[ClusterSummary]) -> Marku
     }
 }
 
-pub(super) fn host_progress_bar(now: &StatusView) -> Markup {
+pub(super) fn host_progress_bar(view: &StatusView) -> Markup {
     let is_over = |group| matches!(group, HostGroup::Done | HostGroup::Skipped);
-    let over = now.hosts.iter().filter(|host| is_over(host.group)).count();
-    html! { progress value=(over) max=(now.hosts.len()) aria-label=(translate("hosts that are done")) {} }
+    let finished = view.hosts.iter().filter(|host| is_over(host.group)).count();
+    html! { progress value=(finished) max=(view.hosts.len()) aria-label=(translate("hosts that are done")) {} }
 }
 
 pub(super) fn cluster_page(page_ctx: &PageContext<'_>, name: &str, query: &Query) -> Option<Page> {
@@ -226,36 +234,38 @@ pub(super) fn cluster_page(page_ctx: &PageContext<'_>, name: &str, query: &Query
     if line.is_none() && rollouts.is_empty() {
         return None;
     }
+
     let nodes = ClusterOverview::for_cluster(page_ctx, &cluster);
-    let (tone, word) = nodes.tone_and_label();
+    let (tone, label) = nodes.tone_and_label();
     let ways_out = page_ctx
         .live_view()
         .and_then(|(view, now_ms)| ways_out::for_cluster(page_ctx.state, view, &cluster, now_ms));
-    let sums = html! {
+    let summary = html! {
         (loss_alerts(page_ctx, &rollouts))
-        p.lead { (badge(tone, word)) " " (nodes.describe()) }
+        p.lead { (badge(tone, label)) " " (nodes.describe()) }
         (render_health(&nodes.health))
         @if let Some(why) = &nodes.mixed_versions {
             .note.wait { p { (LocalizedText(&why.evidence)) " (" (why.code) ")" } p { (LocalizedText(&why.remedy)) } }
         }
-        @if let Some(found) = &ways_out { (super::page::render_ways_out(found, &Markup::default())) }
+        @if let Some(ways_out) = &ways_out { (super::page::render_ways_out(ways_out, &Markup::default())) }
         @if let Some(line) = &line { p.faint { (LocalizedText(&format!("Maintenance window: {}. ", line.window.text))) (format_labels(line)) } }
     };
+
     let mut hosts = lists::enrolled_hosts(page_ctx.state, page_ctx.view, page_ctx.now_ms);
     page_ctx.ctx.refusals.annotate_hosts(&mut hosts, page_ctx.state, &page_ctx.ctx.config);
     hosts.retain(|line| line.clusters.contains(&cluster));
-    let usual = usual_version(page_ctx, &cluster);
-    let hosts = html! { h2 { (translate("Hosts")) } (query.render_list(&hosts, "None has joined.", |line| host_row(page_ctx, &cluster, line, usual))) };
+    let majority_version = usual_version(page_ctx, &cluster);
+    let hosts = html! { h2 { (translate("Hosts")) } (query.render_list(&hosts, "None has joined.", |line| host_row(page_ctx, &cluster, line, majority_version))) };
     let rollouts = html! {
-        @if !rollouts.is_empty() { h2 { (translate("Rollouts")) } @for told in &rollouts { (rollout_row(page_ctx, told)) } }
+        @if !rollouts.is_empty() { h2 { (translate("Rollouts")) } @for rollout in &rollouts { (rollout_row(page_ctx, rollout)) } }
     };
-    Some(page_ctx.build_page(name, [("sums", sums), ("hosts", hosts), ("rollouts", rollouts)]))
+    Some(page_ctx.build_page(name, [("sums", summary), ("hosts", hosts), ("rollouts", rollouts)]))
 }
 
 /// Whether a running controller names itself as the leader.
 fn is_leader(node: &NodeFacts) -> bool {
-    let named = node.leader.as_ref().and_then(Observed::known);
-    named == Some(&node.spec.alias) && lists::is_running(node) == Some(true)
+    let leader = node.leader.as_ref().and_then(Observed::known);
+    leader == Some(&node.spec.alias) && lists::is_running(node) == Some(true)
 }
 
 fn format_address(NodeSpec { address, port, .. }: &NodeSpec) -> String {
@@ -270,7 +280,7 @@ fn usual_version<'a>(page_ctx: &PageContext<'a>, cluster: &ClusterId) -> Option<
         Vec::from_iter(facts.flat_map(|it| &it.value.nodes).filter_map(|it| it.version.known()));
     versions.sort();
     versions
-        .chunk_by(|one, next| one.has_same_numbers(next))
+        .chunk_by(|previous, next| previous.has_same_numbers(next))
         .max_by_key(|it| it.len())?
         .first()
         .copied()
@@ -280,11 +290,11 @@ fn host_row(
     page_ctx: &PageContext<'_>,
     cluster: &ClusterId,
     line: &HostLine,
-    usual: Option<&DdbVersion>,
+    majority_version: Option<&DdbVersion>,
 ) -> Markup {
-    let seen = page_ctx.view.facts(&line.host, cluster);
+    let facts = page_ctx.view.facts(&line.host, cluster);
     let middle = html! {
-        @for node in seen.iter().flat_map(|seen| &seen.value.nodes) {
+        @for node in facts.iter().flat_map(|facts| &facts.value.nodes) {
             @let (tone, word) = match lists::is_running(node) {
                 Some(true) => (Tone::Good, "up"),
                 Some(false) => (Tone::Bad, "down"),
@@ -294,15 +304,16 @@ fn host_row(
                 (node.spec.alias) " " span class={ "word " (tone) } { (translate(word)) } " "
                 @if is_leader(node) { (badge(Tone::Plain, "leads")) " " }
                 @if let Some(version) = node.version.known() {
-                    @if usual.is_none_or(|it| it.has_same_numbers(version)) { (version) } @else { span.badge.wait { (version) } } " "
+                    @if majority_version.is_none_or(|it| it.has_same_numbers(version)) { (version) } @else { span.badge.wait { (version) } } " "
                 }
                 span.faint { (format_address(&node.spec)) ", " (translate(&node.spec.role.to_string())) }
             }
         }
         @for problem in &line.problems { p.note.wait { (problem.subject) ": " (LocalizedText(&problem.detail)) " (" (problem.code) ")" } }
     };
+
     let age_max_ms = page_ctx.ctx.config.policy(cluster).fact_age_max_ms;
-    let end = match line {
+    let status = match line {
         HostLine { connected: false, .. } => badge(Tone::Wait, "not connected"),
         _ if line.facts_age_ms.is_none_or(|age_ms| age_ms > age_max_ms) => {
             badge(Tone::Wait, "no news")
@@ -310,30 +321,31 @@ fn host_row(
         HostLine { open_lock: Some(_), .. } => badge(Tone::Works, "locked"),
         HostLine { .. } => html! { "Grayfin " (line.agent_version) },
     };
-    row(html! { b { (line.host) } }, middle, end)
+    row(html! { b { (line.host) } }, middle, status)
 }
 
 pub(super) fn rollouts_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
-    let all = rollout_summaries(page_ctx, |status| {
+    let summaries = rollout_summaries(page_ctx, |status| {
         query.matches_search(&rollout_title(status)) || query.matches_search(status.id.as_str())
     });
-    let list =
-        query.render_list(&all, "There was no rollout yet.", |told| rollout_row(page_ctx, told));
-    let list = html! { (loss_alerts(page_ctx, &all)) (list) };
+    let list = query.render_list(&summaries, "There was no rollout yet.", |summary| {
+        rollout_row(page_ctx, summary)
+    });
+    let list = html! { (loss_alerts(page_ctx, &summaries)) (list) };
     Page {
         find: Some(query.find.clone()),
         ..page_ctx.build_page(&translate("Rollouts"), [("list", list)])
     }
 }
 
-fn rollout_row(page_ctx: &PageContext<'_>, (status, now): &ClusterSummary) -> Markup {
+fn rollout_row(page_ctx: &PageContext<'_>, (status, view): &ClusterSummary) -> Markup {
     let middle = html! {
-        a href={ "/rollout/" (status.id) } { (translate(&rollout_title(status))) } ": " (LocalizedText(&now.now))
+        a href={ "/rollout/" (status.id) } { (translate(&rollout_title(status))) } ": " (LocalizedText(&view.now))
         .faint {
             (translate(&format!("{} by {}", status.id, status.by)))
             @if let Some(ended_ms) = status.ended_ms { (translate(&format!(", took {}", format_duration(ended_ms.saturating_sub(status.started_ms))))) }
         }
     };
-    let (tone, word) = health_label(status, now);
-    row(page_ctx.format_date(status.started_ms), middle, badge(tone, &word))
+    let (tone, label) = health_label(status, view);
+    row(page_ctx.format_date(status.started_ms), middle, badge(tone, &label))
 }

@@ -1,8 +1,8 @@
-//! Web authentication: a single-use link is exchanged for a cookie with the rights of the certificate that requested
-//! it.
+//! Web authentication: a single-use link is exchanged for a cookie with the rights of the
+//! certificate that requested it.
 //!
-//! The cookie is signed with a key derived from the coordinator's own. So it survives a restart, needs no server-side
-//! state, and becomes invalid when the coordinator gets another key.
+//! The cookie is signed with a key derived from the coordinator's own. So it survives a restart,
+//! needs no server-side state, and becomes invalid when the coordinator gets another key.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -46,7 +46,8 @@ impl Principal {
 #[derive(Debug)]
 pub(super) struct Logins {
     secret: Arc<KeyMaterial>,
-    /// Each link's user and creation time, keyed by the signature of its secret so that lookup timing leaks nothing.
+    /// Each link's user and creation time, keyed by the signature of its secret so that lookup
+    /// timing leaks nothing.
     links: Mutex<BTreeMap<String, (Principal, u64)>>,
 }
 
@@ -69,11 +70,11 @@ impl Logins {
     pub(super) fn issue_link(&self, principal: Principal, now_ms: u64) -> String {
         let secret = uuid::Uuid::new_v4().simple().to_string();
         let mut links = self.links.lock();
-        links.retain(|_, (_, made_ms)| now_ms.abs_diff(*made_ms) < LINK_MS);
-        let own = links.iter().filter(|(_, (other, _))| other.name == principal.name);
-        if own.clone().count() >= LINKS_MAX
+        links.retain(|_, (_, created_ms)| now_ms.abs_diff(*created_ms) < LINK_MS);
+        let user_links = links.iter().filter(|(_, (other, _))| other.name == principal.name);
+        if user_links.clone().count() >= LINKS_MAX
             && let Some(oldest) =
-                own.min_by_key(|(_, (_, made_ms))| *made_ms).map(|it| it.0.clone())
+                user_links.min_by_key(|(_, (_, created_ms))| *created_ms).map(|it| it.0.clone())
         {
             links.remove(&oldest);
         }
@@ -84,9 +85,9 @@ impl Logins {
     /// Consumes a login link.
     pub(super) fn redeem(&self, secret: &str, now_ms: u64) -> Option<Principal> {
         let mut links = self.links.lock();
-        let (principal, made_ms) = links.remove(&self.sign(secret))?;
+        let (principal, created_ms) = links.remove(&self.sign(secret))?;
         let until_ms = principal.until_ms.min(now_ms.saturating_add(COOKIE_MS));
-        (now_ms.abs_diff(made_ms) < LINK_MS).then_some(Principal { until_ms, ..principal })
+        (now_ms.abs_diff(created_ms) < LINK_MS).then_some(Principal { until_ms, ..principal })
     }
 
     pub(super) fn issue_cookie(&self, principal: &Principal) -> String {

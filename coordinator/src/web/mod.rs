@@ -1,4 +1,5 @@
-//! `[web]`: read-only pages for browsers. Everything is rendered on the server, from the same data as `watch`.
+//! `[web]`: read-only pages for browsers. Everything is rendered on the server, from the same data
+//! as `watch`.
 //!
 //! The leader renders. The other coordinators fetch the page from it, so that a URL stays valid.
 
@@ -76,11 +77,11 @@ impl WebListener {
     ) -> Result<Option<Self>, certificate_files::Error> {
         let Some(web) = &config.web else { return Ok(None) };
         let connections_max = connections_max as usize;
-        let server = |files: &TlsFiles| {
+        let build_server = |files: &TlsFiles| {
             files.check_pair()?;
             Ok((files.clone(), files.server_for_browsers(connections_max)?))
         };
-        let tls = web.tls.as_ref().map(server).transpose()?;
+        let tls = web.tls.as_ref().map(build_server).transpose()?;
         Ok(Some(Self { tls, connections_max, logins: Arc::new(Logins::new(calls.key_material())) }))
     }
 
@@ -92,6 +93,7 @@ impl WebListener {
             let Some((files, server)) = self.tls else {
                 return serve_plain(&ctx, listener, self.connections_max, &routes).await;
             };
+
             let mut connections = server.incoming(listener);
             let mut reload = tokio::time::interval(RELOAD_EVERY);
             loop {
@@ -108,6 +110,7 @@ impl WebListener {
                 }
             }
         };
+
         tokio::select! {
             () = serving => {}
             () = ctx.stopped() => {}
@@ -127,8 +130,8 @@ async fn serve_plain(
     max: usize,
     routes: &axum::Router,
 ) {
-    let places = Arc::new(Semaphore::new(max));
-    while let Ok(place) = Arc::clone(&places).acquire_owned().await {
+    let slots = Arc::new(Semaphore::new(max));
+    while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
         let Ok((connection, _)) = listener.accept().await else {
             // Out of file descriptors, most likely.
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -139,7 +142,7 @@ async fn serve_plain(
             http::serve(Arc::clone(ctx), connection, ConnectInfo::default(), routes.clone());
         tokio::spawn(async move {
             serving.await;
-            drop(place);
+            drop(slot);
         });
     }
 }
@@ -160,8 +163,8 @@ struct WebContext {
 
 impl WebService {
     /// Serves users and follower coordinators.
-    pub fn new(ctx: &Arc<CoordinatorContext>, entrance: Option<&WebListener>) -> Self {
-        let logins = entrance.map(|it| Arc::clone(&it.logins));
+    pub fn new(ctx: &Arc<CoordinatorContext>, listener: Option<&WebListener>) -> Self {
+        let logins = listener.map(|it| Arc::clone(&it.logins));
         Self(Arc::new(WebContext {
             ctx: Arc::clone(ctx),
             logins,
@@ -173,18 +176,18 @@ impl WebService {
     /// Has the leader render a page.
     async fn fetch_page(&self, request: &PageWish) -> Result<Page, Status> {
         let ctx = &self.0.ctx;
-        let other = ctx.leadership().leader.filter(|(id, _)| *id != ctx.store.id());
+        let remote_leader = ctx.leadership().leader.filter(|(id, _)| *id != ctx.store.id());
         let page = async {
-            let Some((_, address)) = other else {
+            let Some((_, address)) = remote_leader else {
                 return self.render_locally(request.clone()).await;
             };
             let mut leader = WebClient::new(self.leader_channel(address)?)
                 .max_decoding_message_size(MESSAGE_MAX);
             // This coordinator's certificate may have been renewed: the next call reloads it.
-            let forget = |_: &Status| *self.0.leader.lock() = None;
+            let drop_channel = |_: &Status| *self.0.leader.lock() = None;
             auth::parse_document(
                 "Page",
-                Some(leader.draw(request.clone()).await.inspect_err(forget)?.get_ref()),
+                Some(leader.draw(request.clone()).await.inspect_err(drop_channel)?.get_ref()),
             )
         };
         auth::with_deadline(DRAW_MAX, page).await.map(Response::into_inner)
@@ -192,25 +195,30 @@ impl WebService {
 
     fn leader_channel(&self, address: String) -> Result<Channel, Status> {
         let ctx = &self.0.ctx;
-        let mut known = self.0.leader.lock();
-        if let Some((_, channel)) = known.as_ref().filter(|(last, _)| *last == address) {
+        let mut cached = self.0.leader.lock();
+        if let Some((_, channel)) =
+            cached.as_ref().filter(|(cached_address, _)| *cached_address == address)
+        {
             return Ok(channel.clone());
         }
+
         let channel = ctx
             .config
             .tls
             .channel_with_revoked(&address, coordinators::revoked_certificates(ctx.store.as_ref()));
         let channel = channel.map_err(|e| Status::unavailable(error_chain(&e)))?;
-        *known = Some((address, channel.clone()));
+        *cached = Some((address, channel.clone()));
         Ok(channel)
     }
 
     async fn render_locally(&self, request: PageWish) -> Result<Page, Status> {
         let ctx = &self.0.ctx;
         require_leader(ctx).await?;
-        let _turn = ctx.drawing.lock().await;
-        let (ctx, web) = (Arc::clone(ctx), Arc::clone(&self.0));
-        let draw = move || {
+        let _guard = ctx.drawing.lock().await;
+
+        let ctx = Arc::clone(ctx);
+        let web = Arc::clone(&self.0);
+        let render = move || {
             // A copy, so that rendering never blocks a decision.
             let (state, view) = (ctx.store.state(), ctx.view.read(View::clone));
             let page_ctx = PageContext {
@@ -229,8 +237,9 @@ impl WebService {
                 render_route(&page_ctx, &request.path)
             })
         };
-        let drawn = tokio::task::spawn_blocking(draw).await;
-        drawn
+
+        let result = tokio::task::spawn_blocking(render).await;
+        result
             .map_err(|e| Status::internal(format!("{}: a page was not drawn: {e}", Code::Internal)))
     }
 }
@@ -238,7 +247,7 @@ impl WebService {
 fn render_route(page_ctx: &PageContext<'_>, address: &str) -> Page {
     let (path, query) = address.split_once('?').unwrap_or((address, ""));
     let query: page::Query = serde_urlencoded::from_str(query).unwrap_or_default();
-    let drawn = match path.split('/').collect::<Vec<_>>()[..] {
+    let page = match path.split('/').collect::<Vec<_>>()[..] {
         ["", ""] => Some(lists::overview_page(page_ctx, &query)),
         ["", "rollouts"] => Some(lists::rollouts_page(page_ctx, &query)),
         ["", "fleet"] => Some(fleet::fleet_page(page_ctx, &query)),
@@ -247,7 +256,7 @@ fn render_route(page_ctx: &PageContext<'_>, address: &str) -> Page {
         ["", "report", id] => rollout::report_page(page_ctx, id),
         _ => None,
     };
-    drawn.unwrap_or_else(|| page::not_found_page(page_ctx))
+    page.unwrap_or_else(|| page::not_found_page(page_ctx))
 }
 
 #[tonic::async_trait]
@@ -256,11 +265,13 @@ impl Web for WebService {
         let name = auth::require_viewer(&request)?;
         let Some((logins, web)) = self.0.logins.as_ref().zip(self.0.ctx.config.web.as_ref()) else {
             let why = format!(
-                "coordinator {} has no page: its coordinator.toml has no `[web]`. `grayfin help web.md` says what to write",
+                "coordinator {} has no page: its coordinator.toml has no `[web]`. `grayfin help \
+                 web.md` says what to write",
                 self.0.ctx.store.id()
             );
             return Err(auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why));
         };
+
         let validity = request.peer_certs().and_then(|chain| Validity::from_der(chain.first()?));
         let principal = Principal {
             name,
@@ -268,6 +279,7 @@ impl Web for WebService {
             serial: certificates::peer_serial(&request),
             until_ms: validity.map_or(0, |validity| validity.until_ms),
         };
+
         tracing::info!(
             by = principal.name,
             certificate = principal.serial,

@@ -1,5 +1,5 @@
-//! The building blocks of all pages. Maud escapes everything put into a template; only its own output is inserted
-//! unescaped.
+//! The building blocks of all pages. Maud escapes everything put into a template; only its own
+//! output is inserted unescaped.
 
 use grayfin_coordinator_core::{State, View};
 use grayfin_language::{Language, translate};
@@ -50,8 +50,8 @@ impl PageContext<'_> {
     }
 
     /// Formats a time in the coordinator's time zone.
-    pub(super) fn format_time(&self, ms: u64, form: &str) -> String {
-        format_timestamp(ms, &self.zone, form).unwrap_or_default()
+    pub(super) fn format_time(&self, ms: u64, pattern: &str) -> String {
+        format_timestamp(ms, &self.zone, pattern).unwrap_or_default()
     }
 
     pub(super) fn format_date(&self, ms: u64) -> String {
@@ -64,10 +64,11 @@ impl PageContext<'_> {
         title: &str,
         parts: [(&str, Markup); N],
     ) -> Page {
-        let when = format!("as of {}", self.format_time(self.wall_ms, "%Y-%m-%d %H:%M:%S %:z"));
-        let head = html! { h1 { (title) } p.faint { (LocalizedText(&when)) } };
-        let all = [(HEAD, head), (TROUBLE, html! {})].into_iter().chain(parts);
-        let parts = all.map(|(id, html)| (id.to_owned(), html.into_string())).collect();
+        let timestamp =
+            format!("as of {}", self.format_time(self.wall_ms, "%Y-%m-%d %H:%M:%S %:z"));
+        let head = html! { h1 { (title) } p.faint { (LocalizedText(&timestamp)) } };
+        let sections = [(HEAD, head), (TROUBLE, html! {})].into_iter().chain(parts);
+        let parts = sections.map(|(id, html)| (id.to_owned(), html.into_string())).collect();
         Page {
             title: title.to_owned(),
             parts,
@@ -85,7 +86,8 @@ pub(crate) struct Page {
     pub(crate) title: String,
     /// The id and HTML of each part.
     pub(super) parts: Vec<(String, String)>,
-    /// The text of the search field, if there is one. The field is outside the parts, because the user may be typing.
+    /// The text of the search field, if there is one. The field is outside the parts, because the
+    /// user may be typing.
     pub(super) find: Option<String>,
     pub(crate) is_missing: bool,
     #[serde(default)]
@@ -112,15 +114,16 @@ impl Page {
     pub(super) fn to_live_html(&self, principal: &str) -> String {
         let head =
             html! { link rel="stylesheet" href="/style.css"; script defer src="/live.js" {} };
-        let (other, name) = match self.language {
+        let (other_language, other_name) = match self.language {
             Language::English => (Language::Chinese, "中文"),
             Language::Chinese => (Language::English, "English"),
         };
+
         let body = || {
             html! {
                 nav {
                     b { "Grayfin" } a href="/" { (translate("Clusters")) } a href="/rollouts" { (translate("Rollouts")) } a href="/fleet" { (translate("Fleet")) }
-                    a #language href={ "?lang=" (other.code()) } { (name) }
+                    a #language href={ "?lang=" (other_language.code()) } { (other_name) }
                     form method="post" action="/logout" { button { (translate("Log out")) span.name { " " (principal) } } }
                 }
                 p #old role="alert" { (translate("No news from the coordinator: this page is old. If that lasts, load it again.")) }
@@ -141,7 +144,7 @@ impl Page {
 }
 
 fn html_document(title: &str, head: &Markup, body: &Markup) -> String {
-    let all = html! {
+    let document = html! {
         (DOCTYPE)
         html lang=(Language::current_language().code()) {
             head {
@@ -154,7 +157,7 @@ fn html_document(title: &str, head: &Markup, body: &Markup) -> String {
             body { (body) }
         }
     };
-    all.into_string()
+    document.into_string()
 }
 
 /// A page for somebody who is not logged in.
@@ -171,13 +174,14 @@ pub(super) fn not_found_page(page_ctx: &PageContext<'_>) -> Page {
 
 /// The last rendering, if any, with the reason why there is no newer one.
 pub(super) fn error_page(last: Option<Page>, why: &str) -> Page {
-    let empty = || [HEAD, TROUBLE].map(|id| (id.to_owned(), String::new())).into();
+    let empty_parts = || [HEAD, TROUBLE].map(|id| (id.to_owned(), String::new())).into();
     let mut page = last.unwrap_or_else(|| Page {
         title: translate("No news").into_owned(),
         language: Language::current_language(),
-        parts: empty(),
+        parts: empty_parts(),
         ..Page::default()
     });
+
     let text = html! {
         .note.bad {
             p.word { (translate("No news from the leading coordinator. What you see is old.")) }
@@ -231,10 +235,12 @@ pub(super) fn badge(tone: Tone, word: &str) -> Markup {
 }
 
 /// A rollout's status as a colour and a label.
-pub(super) fn health_label(status: &RolloutStatus, now: &StatusView) -> (Tone, String) {
-    match now.standing {
+pub(super) fn health_label(status: &RolloutStatus, situation: &StatusView) -> (Tone, String) {
+    match situation.standing {
         _ if status.unacknowledged_loss().is_some() => (Tone::Bad, "rows lost".to_owned()),
-        _ if now.health.as_ref().is_some_and(|it| it.alarm) => (Tone::Bad, "alarm".to_owned()),
+        _ if situation.health.as_ref().is_some_and(|it| it.alarm) => {
+            (Tone::Bad, "alarm".to_owned())
+        }
         RolloutHealth::Halted => (Tone::Bad, "halted".to_owned()),
         RolloutHealth::NeedsOperator if status.state != RolloutState::Paused => {
             (Tone::Wait, "needs you".to_owned())
@@ -274,13 +280,14 @@ pub(super) fn render_remedy(who: Option<Responsible>, remedy: &str) -> Option<Ma
     Some(html! { b { (translate(&format!("{}: ", who.describe()))) } (LocalizedText(remedy)) })
 }
 
-/// The one command to type, and its goals. The commands for work by hand are folded, with `others` among them.
-pub(super) fn render_ways_out(found: &WaysOut, others: &Markup) -> Markup {
+/// The one command to type, and its goals. The commands for work by hand are folded, with `others`
+/// among them.
+pub(super) fn render_ways_out(ways_out: &WaysOut, others: &Markup) -> Markup {
     html! {
-        p.command { code { (repair_command(&found.cluster)) } }
-        @if !found.progress.is_empty() { p { (LocalizedText(&found.progress)) } }
+        p.command { code { (repair_command(&ways_out.cluster)) } }
+        @if !ways_out.progress.is_empty() { p { (LocalizedText(&ways_out.progress)) } }
         ol {
-            @for item in found.menu() {
+            @for item in ways_out.menu() {
                 @let text = item.text(|way| way.title.clone());
                 li class=[item.way.is_err().then_some("faint")] {
                     @if item.is_recommended { b { (LocalizedText(&text)) } } @else { (LocalizedText(&text)) }
@@ -288,12 +295,12 @@ pub(super) fn render_ways_out(found: &WaysOut, others: &Markup) -> Markup {
                 }
             }
         }
-        details id={ "by-hand-" (found.cluster) } {
+        details id={ "by-hand-" (ways_out.cluster) } {
             summary { (translate("Step by step")) }
-            @for way in &found.ways { p { (LocalizedText(&way.describe())) } }
-            @for note in &found.notes { p { (LocalizedText(note)) } }
+            @for way in &ways_out.ways { p { (LocalizedText(&way.describe())) } }
+            @for note in &ways_out.notes { p { (LocalizedText(note)) } }
             (others)
-            @if let Some(note) = found.unchecked_note() { p.faint { (translate(note)) } }
+            @if let Some(note) = ways_out.unchecked_note() { p.faint { (translate(note)) } }
         }
     }
 }
@@ -304,8 +311,8 @@ pub(super) fn row(name: impl Render, middle: impl Render, end: impl Render) -> M
 }
 
 /// A number with its label. Zero is shown without colour.
-pub(super) fn tile(tone: Tone, number: usize, what: &str) -> Markup {
-    html! { div class=(if number == 0 { Tone::Plain } else { tone }) { b { (format_count(number as u64)) } (translate(what)) } }
+pub(super) fn tile(tone: Tone, number: usize, label: &str) -> Markup {
+    html! { div class=(if number == 0 { Tone::Plain } else { tone }) { b { (format_count(number as u64)) } (translate(label)) } }
 }
 
 /// A bar on a track that stands for `whole`.
@@ -340,11 +347,11 @@ impl Query {
     /// Renders the requested page of the list, and the pagination links.
     pub(super) fn render_list<T>(
         &self,
-        all: &[T],
+        items: &[T],
         none: &str,
-        line: impl Fn(&T) -> Markup,
+        render_item: impl Fn(&T) -> Markup,
     ) -> Markup {
-        let last = all.len().saturating_sub(1) / LINES_MAX;
+        let last = items.len().saturating_sub(1) / LINES_MAX;
         let page = self.page.min(last);
         let link = |page| {
             format!(
@@ -352,9 +359,10 @@ impl Query {
                 serde_urlencoded::to_string(Self { page, ..self.clone() }).unwrap_or_default()
             )
         };
+
         html! {
-            @if all.is_empty() { p.faint { (LocalizedText(if self.find.is_empty() { none } else { "Nothing is found." })) } }
-            @for one in all.iter().skip(page * LINES_MAX).take(LINES_MAX) { (line(one)) }
+            @if items.is_empty() { p.faint { (LocalizedText(if self.find.is_empty() { none } else { "Nothing is found." })) } }
+            @for one in items.iter().skip(page * LINES_MAX).take(LINES_MAX) { (render_item(one)) }
             @if last > 0 {
                 .pages {
                     @if page > 0 { a href=(link(page - 1)) { (translate("Previous page")) } }

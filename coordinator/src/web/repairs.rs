@@ -1,4 +1,5 @@
-//! Links a failure to its repair, so that both reports have the whole outage of a host that was left down.
+//! Links a failure to its repair, so that both reports have the whole outage of a host that was
+//! left down.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,8 @@ pub(super) struct Repairs {
     pub(super) earlier: Vec<RolloutId>,
     /// The rollouts that have taken its failed hosts.
     pub(super) later: Vec<RolloutId>,
-    /// For each host that was left down before or by it: from the first stop until it was up again.
+    /// For each host that was left down before or by it: from the first stop until it was up
+    /// again.
     pub(super) outages: BTreeMap<HostId, Span>,
 }
 
@@ -25,45 +27,51 @@ impl Repairs {
         rollout: &Rollout,
         timeline: impl Fn(&Rollout) -> Option<Timeline>,
     ) -> Self {
-        let mut found = Self::default();
+        let mut repairs = Self::default();
         for host in rollout.hosts.iter().map(|run| &run.host) {
             let history = history_of(state, rollout, host);
-            let Some(own) = history.iter().position(|it| it.id == rollout.id) else { continue };
-            let (before, after) = history.split_at(own);
+            let Some(position) = history.iter().position(|it| it.id == rollout.id) else {
+                continue;
+            };
+            let (before, after) = history.split_at(position);
             let is_repair = |it: &&&Rollout| it.plan.failed_hosts.contains(host);
-            found
+            repairs
                 .earlier
                 .extend(before.last().filter(|_| is_repair(&&rollout)).map(|it| it.id.clone()));
-            found.later.extend(after.get(1).filter(is_repair).map(|it| it.id.clone()));
+            repairs.later.extend(after.get(1).filter(is_repair).map(|it| it.id.clone()));
 
             let has_left_down =
                 |it: &&&Rollout| it.host(host).is_some_and(|run| run.is_left_down());
-            let first = own - before.iter().rev().take_while(has_left_down).count();
-            let last = own + after.iter().take_while(has_left_down).count();
+            let first = position - before.iter().rev().take_while(has_left_down).count();
+            let last = position + after.iter().take_while(has_left_down).count();
             if first == last {
                 continue;
             }
-            let outages = |at: usize| {
-                Some(Vec::from_iter(timeline(history.get(at)?)?.lanes.get(host)?.outages()))
+
+            let outages_at = |index: usize| {
+                Some(Vec::from_iter(timeline(history.get(index)?)?.lanes.get(host)?.outages()))
             };
-            let from_ms = outages(first).and_then(|it| Some(it.last()?.from_ms));
-            let until_ms = outages(last).and_then(|it| it.first()?.until_ms);
-            found.outages.extend(from_ms.map(|from_ms| (host.clone(), Span { from_ms, until_ms })));
+            let from_ms = outages_at(first).and_then(|it| Some(it.last()?.from_ms));
+            let until_ms = outages_at(last).and_then(|it| it.first()?.until_ms);
+            repairs
+                .outages
+                .extend(from_ms.map(|from_ms| (host.clone(), Span { from_ms, until_ms })));
         }
-        found.earlier.dedup();
-        found.later.dedup();
-        found
+
+        repairs.earlier.dedup();
+        repairs.later.dedup();
+        repairs
     }
 }
 
 /// The rollouts of a cluster that have stopped or soaked a host, oldest first.
-fn history_of<'a>(state: &'a State, of: &Rollout, host: &HostId) -> Vec<&'a Rollout> {
-    let has_taken = |it: &&Rollout| {
-        it.cluster == of.cluster
-            && it.plan.kind().controls_nodes()
-            && it.host(host).is_some_and(|run| run.started_ms.is_some() || run.soaked)
+fn history_of<'a>(state: &'a State, rollout: &Rollout, host: &HostId) -> Vec<&'a Rollout> {
+    let has_touched_host = |other: &&Rollout| {
+        other.cluster == rollout.cluster
+            && other.plan.kind().controls_nodes()
+            && other.host(host).is_some_and(|run| run.started_ms.is_some() || run.soaked)
     };
-    let mut history: Vec<&Rollout> = state.rollouts.values().filter(has_taken).collect();
+    let mut history: Vec<&Rollout> = state.rollouts.values().filter(has_touched_host).collect();
     history.sort_by_key(|it| it.started_ms);
     history
 }

@@ -1,5 +1,5 @@
-//! The rollout page. What an on-call operator needs comes first: the status, whether the database is serving, what is
-//! wrong, and what to type.
+//! The rollout page. What an on-call operator needs comes first: the status, whether the database
+//! is serving, what is wrong, and what to type.
 
 use grayfin_coordinator_core::{
     state::Rollout,
@@ -61,35 +61,39 @@ fn render_rollout(page_ctx: &PageContext<'_>, id: &str, is_report: bool) -> Opti
             now_ms,
         );
     }
-    let now = status.situation.take()?;
-    let from = if is_report { 1 } else { rollout.last_seq.0.saturating_sub(EVENTS_READ).max(1) };
-    let read = page_ctx.ctx.store.events_from(&rollout.id, Seq(from), usize::MAX);
-    let events = read.as_deref().unwrap_or_default();
+    let situation = status.situation.take()?;
+
+    let first_seq =
+        if is_report { 1 } else { rollout.last_seq.0.saturating_sub(EVENTS_READ).max(1) };
+    let read_result = page_ctx.ctx.store.events_from(&rollout.id, Seq(first_seq), usize::MAX);
+    let events = read_result.as_deref().unwrap_or_default();
     let timeline = page_ctx.timelines.get(page_ctx.ctx.store.as_ref(), page_ctx.state, rollout);
-    let unreadable = read.as_ref().err().or_else(|| timeline.as_ref().err());
+    let read_error = read_result.as_ref().err().or_else(|| timeline.as_ref().err());
     let log = html! {
         h2 { @if is_report { (translate("Events")) } @else { (translate("Last events")) } }
-        @if let Some(error) = unreadable { p.note.bad { (LocalizedText(&format!("They cannot be read: {error}"))) } }
+        @if let Some(error) = read_error { p.note.bad { (LocalizedText(&format!("They cannot be read: {error}"))) } }
         (events_section(page_ctx, events, is_report))
     };
+
     // Without its events, a summary would claim that nothing has happened.
     let timeline = timeline.as_ref().ok();
     let summary = timeline.filter(|_| is_report || status.state.is_final());
     let timeline_of = |other: &Rollout| {
         page_ctx.timelines.get(page_ctx.ctx.store.as_ref(), page_ctx.state, other).ok()
     };
-    let summary = summary.map(|it| {
+    let summary = summary.map(|timeline| {
         let repairs = super::repairs::Repairs::find(page_ctx.state, rollout, timeline_of);
-        Summary::new(rollout, &status, it, repairs, page_ctx.wall_ms)
+        Summary::new(rollout, &status, timeline, repairs, page_ctx.wall_ms)
     });
     let is_over =
         summary.is_some() && status.state.is_final() && status.unacknowledged_loss().is_none();
+
     let parts = [
         (
             "summary",
             summary
                 .as_ref()
-                .map(|it| it.render(page_ctx, &status, &now, is_report))
+                .map(|it| it.render(page_ctx, &status, &situation, is_report))
                 .unwrap_or_default(),
         ),
         (
@@ -97,14 +101,14 @@ fn render_rollout(page_ctx: &PageContext<'_>, id: &str, is_report: bool) -> Opti
             if is_over {
                 html! {}
             } else {
-                headline(page_ctx, rollout, &status, &now)
+                headline(page_ctx, rollout, &status, &situation)
             },
         ),
-        ("waits", waits_section(page_ctx, &status, &now)),
-        ("actions", actions_section(&status, &now)),
-        ("hosts", hosts_section(page_ctx, &status, &now, timeline)),
-        ("comparison", comparison_section(&now)),
-        ("writes", canary_section(&status, &now)),
+        ("waits", waits_section(page_ctx, &status, &situation)),
+        ("actions", actions_section(&status, &situation)),
+        ("hosts", hosts_section(page_ctx, &status, &situation, timeline)),
+        ("comparison", comparison_section(&situation)),
+        ("writes", canary_section(&status, &situation)),
         ("checks", checks_section(page_ctx, rollout, events, is_report)),
         ("plan", plan_section(page_ctx, rollout, is_report)),
         ("events", log),
@@ -116,13 +120,13 @@ fn render_rollout(page_ctx: &PageContext<'_>, id: &str, is_report: bool) -> Opti
 fn events_section(page_ctx: &PageContext<'_>, events: &[Event], is_report: bool) -> Markup {
     // The canary reports every few seconds, and has a section of its own.
     let is_shown = |it: &&Event| is_report || !matches!(it.body, EventBody::Canary { .. });
-    let mut shown: Vec<&Event> = events.iter().filter(is_shown).collect();
+    let mut visible_events: Vec<&Event> = events.iter().filter(is_shown).collect();
     if !is_report {
-        shown.drain(..shown.len().saturating_sub(EVENTS_SHOWN));
+        visible_events.drain(..visible_events.len().saturating_sub(EVENTS_SHOWN));
     }
     html! {
-        (folded_events(page_ctx, &shown, shown.first().is_some_and(|it| it.seq == Seq(1))))
-        @if let Some(last) = shown.last().filter(|it| !is_notable(it)) { (event_row(page_ctx, last)) }
+        (folded_events(page_ctx, &visible_events, visible_events.first().is_some_and(|it| it.seq == Seq(1))))
+        @if let Some(last) = visible_events.last().filter(|it| !is_notable(it)) { (event_row(page_ctx, last)) }
     }
 }
 
@@ -130,43 +134,50 @@ fn headline(
     page_ctx: &PageContext<'_>,
     rollout: &Rollout,
     status: &RolloutStatus,
-    now: &StatusView,
+    situation: &StatusView,
 ) -> Markup {
-    let (tone, word) = health_label(status, now);
+    let (tone, label) = health_label(status, situation);
     // While a rollout is working, nodes are down and leaders change on purpose.
-    let stands = matches!(now.standing, RolloutHealth::Halted | RolloutHealth::NeedsOperator)
-        || status.unacknowledged_loss().is_some();
-    let outlook = stands
+    let is_stalled =
+        matches!(situation.standing, RolloutHealth::Halted | RolloutHealth::NeedsOperator)
+            || status.unacknowledged_loss().is_some();
+    let outlook = is_stalled
         .then(|| impact::for_rollout(page_ctx.state, page_ctx.view, rollout, page_ctx.now_ms));
     // The headline of a halt or a pause begins with the word of its badge.
-    let names_state = word == status.state.to_string()
+    let names_state = label == status.state.to_string()
         && matches!(status.state, RolloutState::Halted | RolloutState::Paused);
+
     html! {
         p.lead {
-            @if names_state { b class={ "word " (tone) } { (LocalizedText(&now.now)) } }
-            @else { (badge(tone, &word)) " " (LocalizedText(&now.now)) }
+            @if names_state { b class={ "word " (tone) } { (LocalizedText(&situation.now)) } }
+            @else { (badge(tone, &label)) " " (LocalizedText(&situation.now)) }
         }
         @if let Some(outlook) = outlook {
             div class={ "note " (if outlook.urgent { Tone::Bad } else if outlook.health == Some(HealthLevel::Serves) { Tone::Good } else { Tone::Wait }) } {
                 p { (LocalizedText(&outlook.serves)) } p { b { (LocalizedText(&outlook.urgency)) } }
             }
-        } @else if let Some(health) = now.health.as_ref().filter(|it| it.is_notable()) {
+        } @else if let Some(health) = situation.health.as_ref().filter(|it| it.is_notable()) {
             (super::page::render_health(health))
         }
-        (host_progress_bar(now))
-        p.faint { (LocalizedText(&timing_summary(status, now))) }
+        (host_progress_bar(situation))
+        p.faint { (LocalizedText(&timing_summary(status, situation))) }
     }
 }
 
 /// The elapsed and remaining time of the rollout and of its current step.
-fn timing_summary(status: &RolloutStatus, now: &StatusView) -> String {
-    let since = |ms: u64| format_duration(status.ended_ms.unwrap_or(now.at_ms).saturating_sub(ms));
-    let took = since(status.started_ms);
+fn timing_summary(status: &RolloutStatus, situation: &StatusView) -> String {
+    let since =
+        |ms: u64| format_duration(status.ended_ms.unwrap_or(situation.at_ms).saturating_sub(ms));
+    let elapsed = since(status.started_ms);
     if status.state.is_final() {
-        return format!("Took {took}.");
+        return format!("Took {elapsed}.");
     }
-    let left = now.left.as_ref().map(|left| format!(", about {} left", format_estimate(left.ms)));
-    let lasts = now.since_ms.map(since).map(|time| match now.standing {
+
+    let remaining = situation
+        .left
+        .as_ref()
+        .map(|remaining| format!(", about {} left", format_estimate(remaining.ms)));
+    let step_time = situation.since_ms.map(since).map(|time| match situation.standing {
         RolloutHealth::Halted => format!(". Halted for {time}"),
         RolloutHealth::NeedsOperator => format!(". Has waited for {time}"),
         RolloutHealth::Working
@@ -176,26 +187,33 @@ fn timing_summary(status: &RolloutStatus, now: &StatusView) -> String {
             format!(". This step: {time}")
         }
     });
-    let limit =
-        now.since_ms.and(now.limit_ms).map(|ms| format!(", {} at most", format_duration(ms)));
+    let limit = situation
+        .since_ms
+        .and(situation.limit_ms)
+        .map(|ms| format!(", {} at most", format_duration(ms)));
+
     format!(
-        "Under way for {took}{}.",
-        [left, lasts, limit].into_iter().flatten().collect::<String>()
+        "Under way for {elapsed}{}.",
+        [remaining, step_time, limit].into_iter().flatten().collect::<String>()
     )
 }
 
-fn progress_bar(of: Option<&Progress>) -> Markup {
-    html! { @if let Some(of) = of.filter(|it| it.total > 0) { progress value=(of.done) max=(of.total) {} } }
+fn progress_bar(amount: Option<&Progress>) -> Markup {
+    html! { @if let Some(amount) = amount.filter(|it| it.total > 0) { progress value=(amount.done) max=(amount.total) {} } }
 }
 
-fn waits_section(page_ctx: &PageContext<'_>, status: &RolloutStatus, now: &StatusView) -> Markup {
+fn waits_section(
+    page_ctx: &PageContext<'_>,
+    status: &RolloutStatus,
+    situation: &StatusView,
+) -> Markup {
     let unsent = page_ctx.ctx.unsent.describe(&status.id, page_ctx.for_operator);
-    let is_wrong =
-        now.waits.iter().any(|wait| wait.who != Responsible::Automatic) || !unsent.is_empty();
+    let has_problem =
+        situation.waits.iter().any(|wait| wait.who != Responsible::Automatic) || !unsent.is_empty();
     html! {
-        @if is_wrong { h2 { (translate("What is wrong")) } } @else if !now.waits.is_empty() { h2 { (translate("What it waits for")) } }
-        @for wait in &now.waits {
-            @let of_person = if now.standing == RolloutHealth::Halted || status.unacknowledged_loss().is_some() { Tone::Bad } else { Tone::Wait };
+        @if has_problem { h2 { (translate("What is wrong")) } } @else if !situation.waits.is_empty() { h2 { (translate("What it waits for")) } }
+        @for wait in &situation.waits {
+            @let of_person = if situation.standing == RolloutHealth::Halted || status.unacknowledged_loss().is_some() { Tone::Bad } else { Tone::Wait };
             @let tone = if wait.who == Responsible::Automatic { Tone::Works } else { of_person };
             div class={ "note " (tone) } {
                 p { (LocalizedText(&wait.text)) " " span.faint { "(" (wait.code) ")" } }
@@ -203,22 +221,22 @@ fn waits_section(page_ctx: &PageContext<'_>, status: &RolloutStatus, now: &Statu
                 @if let Some(remedy) = render_remedy(Some(wait.who), &wait.remedy) { p { (remedy) } }
             }
         }
-        @for note in &now.traffic { p.note { (LocalizedText(note)) } }
+        @for note in &situation.traffic { p.note { (LocalizedText(note)) } }
         @for why in &unsent { p.note.bad { (LocalizedText(&format!("You were not told of this: {why} ({})", Code::NoticeFailed))) } }
     }
 }
 
-fn actions_section(status: &RolloutStatus, now: &StatusView) -> Markup {
-    let found = status.ways_out.as_ref();
-    let wanted = !now.actions.is_empty()
-        && !matches!(now.standing, RolloutHealth::Working | RolloutHealth::Waiting);
+fn actions_section(status: &RolloutStatus, situation: &StatusView) -> Markup {
+    let ways_out = status.ways_out.as_ref();
+    let has_actions = !situation.actions.is_empty()
+        && !matches!(situation.standing, RolloutHealth::Working | RolloutHealth::Waiting);
     let others = html! {
-        @for action in now.actions.iter().filter(|it| found.is_none_or(|found| !found.has_command(&it.command))) { p { code { (action.command) } " " span.faint { (LocalizedText(&action.effect)) } } }
+        @for action in situation.actions.iter().filter(|it| ways_out.is_none_or(|ways_out| !ways_out.has_command(&it.command))) { p { code { (action.command) } " " span.faint { (LocalizedText(&action.effect)) } } }
     };
     html! {
-        @if wanted || found.is_some() {
+        @if has_actions || ways_out.is_some() {
             h2 { (translate("What you can type")) }
-            @if let Some(found) = found { (super::page::render_ways_out(found, &others)) } @else { (others) }
+            @if let Some(ways_out) = ways_out { (super::page::render_ways_out(ways_out, &others)) } @else { (others) }
         }
     }
 }
@@ -227,21 +245,22 @@ fn actions_section(status: &RolloutStatus, now: &StatusView) -> Markup {
 fn hosts_section(
     page_ctx: &PageContext<'_>,
     status: &RolloutStatus,
-    now: &StatusView,
+    situation: &StatusView,
     timeline: Option<&Timeline>,
 ) -> Markup {
     let end_ms = status.ended_ms.unwrap_or(page_ctx.wall_ms);
-    let (open, others): (Vec<&HostSummary>, Vec<&HostSummary>) = now
+    let (notable, others): (Vec<&HostSummary>, Vec<&HostSummary>) = situation
         .hosts
         .iter()
         .partition(|it| matches!(it.group, HostGroup::InProgress | HostGroup::Failed));
+
     html! {
         h2 { (translate("Hosts")) }
-        @if let Some(timeline) = timeline { (rollout_chart(&now.hosts, timeline, (status.started_ms, end_ms), &page_ctx.zone)) }
-        @for host in &open { (host_row(host, status, end_ms)) }
+        @if let Some(timeline) = timeline { (rollout_chart(&situation.hosts, timeline, (status.started_ms, end_ms), &page_ctx.zone)) }
+        @for host in &notable { (host_row(host, status, end_ms)) }
         @if !others.is_empty() {
             details #other-hosts {
-                summary { (translate(&pluralize(others.len(), if open.is_empty() { "host" } else { "other host" }))) }
+                summary { (translate(&pluralize(others.len(), if notable.is_empty() { "host" } else { "other host" }))) }
                 @for host in &others { (host_row(host, status, end_ms)) }
             }
         }
@@ -257,6 +276,7 @@ fn host_row(host: &HostSummary, status: &RolloutStatus, end_ms: u64) -> Markup {
     };
     let backup =
         status.hosts.iter().find(|it| it.host == host.host).and_then(|it| it.backup.as_ref());
+
     row(
         html! { b { (host.host) } @if host.leads { " " span.faint title=(translate("has the leading DolphinDB controller")) { (translate("leads")) } } },
         html! {
@@ -270,9 +290,9 @@ fn host_row(host: &HostSummary, status: &RolloutStatus, end_ms: u64) -> Markup {
     )
 }
 
-fn comparison_section(now: &StatusView) -> Markup {
+fn comparison_section(situation: &StatusView) -> Markup {
     html! {
-        @if let Some(comparison) = &now.comparison {
+        @if let Some(comparison) = &situation.comparison {
             h2 { (translate("Restarted nodes, before and now")) }
             @for it in &comparison.rows {
                 @let [query_before, query_now, ping_before, ping_now] = it.times().map(|time| translate(&time).into_owned());
@@ -282,7 +302,7 @@ fn comparison_section(now: &StatusView) -> Markup {
                     html! {
                         div { (translate("Query")) " " (query_before) " → " (query_now) }
                         div { (translate("Ping")) " " (ping_before) " → " (ping_now) }
-                        @if let Some([before, now, limit]) = it.memory() { div { (translate("Memory")) " " (before) " → " (now) span.faint { " / " (limit) } } }
+                        @if let Some([before, situation, limit]) = it.memory() { div { (translate("Memory")) " " (before) " → " (situation) span.faint { " / " (limit) } } }
                     },
                     html! { span class=[it.failed.then_some("word bad")] { (LocalizedText(&it.result)) } },
                 ))
@@ -293,22 +313,23 @@ fn comparison_section(now: &StatusView) -> Markup {
 }
 
 /// The canary's rows, and the longest gap of each engine.
-fn canary_section(status: &RolloutStatus, now: &StatusView) -> Markup {
+fn canary_section(status: &RolloutStatus, situation: &StatusView) -> Markup {
     let canary = &status.canary;
     let scale_ms = canary.longest_gap_ms.max(1_000);
-    let gap = |tone, ms| gauge(tone, ms, scale_ms);
+    let gap_gauge = |tone, ms| gauge(tone, ms, scale_ms);
     let scale = format!("a full bar is {time}", time = format_duration(scale_ms));
+
     html! {
         @if status.kind().controls_nodes() {
             h2 { (translate("Test writes")) }
-            p class=[(canary.lost > 0).then_some("word bad")] { (LocalizedText(&now.canary)) }
+            p class=[(canary.lost > 0).then_some("word bad")] { (LocalizedText(&situation.canary)) }
             @if canary.acknowledged > 0 {
                 @let (rows, half, most) = (format_count(canary.acknowledged), format_duration(canary.p50_ms), format_duration(canary.p99_ms));
                 p.faint { (translate(&format!("{rows} rows acknowledged, half within {half}, 99 % within {most}."))) }
                 h3 { (translate("Longest gap between two acknowledgements")) }
                 p.faint { (translate(&scale)) }
                 @for it in &canary.engines {
-                    (row(&it.engine, gap(if it.lost > 0 { Tone::Bad } else { Tone::Works }, it.longest_gap_ms), localized_duration(it.longest_gap_ms)))
+                    (row(&it.engine, gap_gauge(if it.lost > 0 { Tone::Bad } else { Tone::Works }, it.longest_gap_ms), localized_duration(it.longest_gap_ms)))
                 }
             }
         }
@@ -322,12 +343,12 @@ fn checks_section(
     events: &[Event],
     is_report: bool,
 ) -> Markup {
-    let recorded = || {
-        let all = events
+    let last_recorded = || {
+        let newest_first = events
             .iter()
             .rev()
             .filter(|event| event.body.site_check().is_none() && !event.body.has_only_unjudged());
-        let mut all = all.filter_map(|event| {
+        let mut gate_results = newest_first.filter_map(|event| {
             let EventBody::Gates { host, findings } = &event.body else { return None };
             let time = page_ctx.format_time(event.at_ms, "%H:%M:%S");
             let title = match host {
@@ -336,15 +357,19 @@ fn checks_section(
             };
             Some((title, findings.clone()))
         });
-        all.next()
+        gate_results.next()
     };
-    let now =
+
+    let current =
         explain(page_ctx.state, page_ctx.view, &rollout.id, page_ctx.now_ms).map(|it| it.gates);
-    let now = now.filter(|all: &Vec<Finding>| !all.is_empty() && !rollout.state.is_final());
-    let Some((title, findings)) = now.map(|all| ("Checks".to_owned(), all)).or_else(recorded)
+    let current =
+        current.filter(|findings: &Vec<Finding>| !findings.is_empty() && !rollout.state.is_final());
+    let Some((title, findings)) =
+        current.map(|findings| ("Checks".to_owned(), findings)).or_else(last_recorded)
     else {
         return html! {};
     };
+
     let (pass, open): (Vec<Check>, Vec<Check>) = lists::describe_checks(&findings)
         .into_iter()
         .partition(|it| it.result == CheckResult::Pass);
@@ -352,8 +377,9 @@ fn checks_section(
         && rollout
             .current_host()
             .is_some_and(|run| run.phase() == grayfin_types::rollout::HostPhase::Recovering);
-    let (usual, open): (Vec<Check>, Vec<Check>) =
+    let (expected, open): (Vec<Check>, Vec<Check>) =
         open.into_iter().partition(|it| is_recovering && it.who == Some(Responsible::Automatic));
+
     html! {
         h2 { (translate(&title)) }
         @if rollout.state == RolloutState::Halted && !open.is_empty() {
@@ -364,10 +390,10 @@ fn checks_section(
         } @else {
             @for it in &open { (check_row(it)) }
         }
-        @if !usual.is_empty() {
+        @if !expected.is_empty() {
             details #recovering {
-                summary { (translate("Waiting for the cluster to recover, as usual after a host")) " (" (usual.len()) ")" }
-                @for it in &usual { (check_row(it)) }
+                summary { (translate("Waiting for the cluster to recover, as usual after a host")) " (" (expected.len()) ")" }
+                @for it in &expected { (check_row(it)) }
             }
         }
         details #passing open[is_report] {
@@ -378,7 +404,7 @@ fn checks_section(
 }
 
 fn check_row(check: &Check) -> Markup {
-    let (tone, word) = match check.result {
+    let (tone, label) = match check.result {
         CheckResult::Block => (Tone::Bad, "blocks"),
         CheckResult::Wait => (Tone::Wait, "waits"),
         CheckResult::Overridden => (Tone::Wait, "ignored"),
@@ -386,12 +412,12 @@ fn check_row(check: &Check) -> Markup {
         CheckResult::Pass => (Tone::Good, "passes"),
         CheckResult::Other => (Tone::Plain, "?"),
     };
-    let seen = html! {
+    let details = html! {
         (LocalizedText(&check.seen))
         @if let Some(code) = check.code { " " span.faint { "(" (code) ")" } }
         @if let Some(remedy) = render_remedy(check.who, &check.remedy) { p { (remedy) } }
     };
-    row(&check.name, seen, badge(tone, word))
+    row(&check.name, details, badge(tone, label))
 }
 
 fn plan_section(page_ctx: &PageContext<'_>, rollout: &Rollout, is_report: bool) -> Markup {

@@ -36,7 +36,8 @@ const ADDRESS_MAX: usize = 1_024;
 /// Connections per user, as on the gRPC port.
 const CONNECTIONS_MAX: usize = 1_024;
 
-/// Distinct pages rendered for one user at a time. Each one queues with all other pages, and with the metrics.
+/// Distinct pages rendered for one user at a time. Each one queues with all other pages, and with
+/// the metrics.
 const PAGES_MAX: usize = 64;
 
 /// The cookie with the language that a reader has chosen, and its lifetime.
@@ -46,8 +47,8 @@ const LANGUAGE_MS: u64 = 365 * 24 * 3_600_000;
 const HEADERS: [(HeaderName, &str); 5] = [
     (
         header::CONTENT_SECURITY_POLICY,
-        "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src data:; \
-         form-action 'self'; frame-ancestors 'none'; base-uri 'none'",
+        "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src \
+         data:; form-action 'self'; frame-ancestors 'none'; base-uri 'none'",
     ),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     (header::X_FRAME_OPTIONS, "DENY"),
@@ -63,32 +64,33 @@ struct RouterState {
     feeds: Arc<Feeds>,
     /// Limits on connections and pages, by user name.
     connections: Arc<ConcurrencyLimits>,
-    drawn: Arc<ConcurrencyLimits>,
+    open_pages: Arc<ConcurrencyLimits>,
 }
 
 pub(super) fn build_router(pages: WebService, logins: Arc<Logins>) -> Router {
-    let file =
-        |kind: &'static str, text: &'static str| get(async move || ([(CONTENT_TYPE, kind)], text));
+    let static_file = |content_type: &'static str, text: &'static str| {
+        get(async move || ([(CONTENT_TYPE, content_type)], text))
+    };
     Router::new()
-        .route("/style.css", file("text/css; charset=utf-8", STYLE))
-        .route("/live.js", file("text/javascript; charset=utf-8", SCRIPT))
+        .route("/style.css", static_file("text/css; charset=utf-8", STYLE))
+        .route("/live.js", static_file("text/javascript; charset=utf-8", SCRIPT))
         .route("/login/{secret}", get(show_login_form).post(log_in))
         .route("/logout", post(log_out))
         .route("/events/", get(stream_events))
         .route("/events/{*page}", get(stream_events))
         .fallback(get(show_page))
-        .layer(map_response(async |mut answer: Response| {
-            answer
+        .layer(map_response(async |mut response: Response| {
+            response
                 .headers_mut()
                 .extend(HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
-            answer
+            response
         }))
         .with_state(RouterState {
             pages,
             logins,
             feeds: Arc::default(),
             connections: Arc::default(),
-            drawn: Arc::default(),
+            open_pages: Arc::default(),
         })
 }
 
@@ -99,11 +101,11 @@ impl RouterState {
     }
 
     /// Not `Strict`: the link in a notification is opened from another site.
-    fn set_cookie(&self, name: &str, value: &str, for_ms: u64) -> [(HeaderName, String); 1] {
+    fn set_cookie(&self, name: &str, value: &str, lifetime_ms: u64) -> [(HeaderName, String); 1] {
         let web = self.pages.0.ctx.config.web.as_ref();
         let secure =
             if web.is_some_and(|web| web.url.starts_with("https:")) { "; Secure" } else { "" };
-        let age = for_ms / 1_000;
+        let age = lifetime_ms / 1_000;
         [(
             SET_COOKIE,
             format!("{name}={value}; Max-Age={age}; Path=/; HttpOnly; SameSite=Lax{secure}"),
@@ -119,45 +121,47 @@ impl RouterState {
     /// Returns the user of the request's cookie, if that is currently valid.
     fn authenticate(&self, headers: &HeaderMap) -> Option<Principal> {
         let name = self.cookie_name();
-        let mut people =
+        let mut principals =
             cookie_values(headers, &name).filter_map(|cookie| self.logins.verify_cookie(cookie));
-        people.find(|it| self.is_authorized(it))
+        principals.find(|it| self.is_authorized(it))
     }
 
     /// The language in the URL, or else the reader's earlier choice, or else the site's default.
     fn language(&self, headers: &HeaderMap, uri: &Uri) -> Language {
-        let chosen = || cookie_values(headers, LANGUAGE).find_map(|it| it.parse().ok());
-        requested_language(uri).or_else(chosen).unwrap_or(self.pages.0.ctx.config.language)
+        let from_cookie = || cookie_values(headers, LANGUAGE).find_map(|it| it.parse().ok());
+        requested_language(uri).or_else(from_cookie).unwrap_or(self.pages.0.ctx.config.language)
     }
 
     /// Authenticates the request and subscribes its user to the page.
     fn subscribe(
         &self,
         headers: &HeaderMap,
-        visit: &ConnectInfo,
+        connect_info: &ConnectInfo,
         address: &str,
         language: Language,
     ) -> Result<(Principal, Feed), StatusCode> {
         let principal = self.authenticate(headers).ok_or(StatusCode::FORBIDDEN)?;
-        if !visit.try_mark_authenticated(|| {
+        if !connect_info.try_mark_authenticated(|| {
             self.connections.try_acquire(&principal.name, CONNECTIONS_MAX)
         }) {
             return Err(StatusCode::TOO_MANY_REQUESTS);
         }
+
         let path = if address.len() > ADDRESS_MAX { "/none" } else { address };
-        let (path, language) = (path.to_owned(), language.code().to_owned());
+        let path = path.to_owned();
+        let language = language.code().to_owned();
         let request = PageWish { path, for_operator: principal.is_operator, language };
-        let feed = self
-            .feeds
-            .subscribe(&self.pages, request, || self.drawn.try_acquire(&principal.name, PAGES_MAX));
+        let feed = self.feeds.subscribe(&self.pages, request, || {
+            self.open_pages.try_acquire(&principal.name, PAGES_MAX)
+        });
         Ok((principal, feed.ok_or(StatusCode::TOO_MANY_REQUESTS)?))
     }
 }
 
 fn cookie_values<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator<Item = &'a str> {
     let lines = headers.get_all(COOKIE).into_iter().filter_map(|line| line.to_str().ok());
-    let all = lines.flat_map(|line| line.split(';'));
-    all.filter_map(move |it| it.trim().strip_prefix(name)?.strip_prefix('='))
+    let cookies = lines.flat_map(|line| line.split(';'));
+    cookies.filter_map(move |it| it.trim().strip_prefix(name)?.strip_prefix('='))
 }
 
 fn requested_language(uri: &Uri) -> Option<Language> {
@@ -169,16 +173,17 @@ fn anonymous_response(status: StatusCode, title: &str, body: &Markup) -> Respons
 }
 
 fn login_required(title: &str) -> Response {
-    let how = "Type `grayfin web login` in a terminal, and open the link that it prints. It works once, within five minutes.";
-    anonymous_response(StatusCode::FORBIDDEN, title, &html! { p { (LocalizedText(how)) } })
+    let advice = "Type `grayfin web login` in a terminal, and open the link that it prints. It \
+                  works once, within five minutes.";
+    anonymous_response(StatusCode::FORBIDDEN, title, &html! { p { (LocalizedText(advice)) } })
 }
 
 fn too_many_pages() -> Response {
-    let how = "Close some of them, and load this one again.";
+    let advice = "Close some of them, and load this one again.";
     anonymous_response(
         StatusCode::TOO_MANY_REQUESTS,
         "You have too many pages open",
-        &html! { p { (LocalizedText(how)) } },
+        &html! { p { (LocalizedText(advice)) } },
     )
 }
 
@@ -206,6 +211,7 @@ async fn log_in(
         let language = site.language(&headers, &uri);
         return language.with_language(|| login_required("This link was used, or is too old"));
     };
+
     tracing::info!(by = principal.name, certificate = principal.serial, "a browser has logged in");
     let cookie =
         site.set_cookie(&site.cookie_name(), &site.logins.issue_cookie(&principal), COOKIE_MS);
@@ -217,70 +223,76 @@ async fn log_out(State(site): State<RouterState>) -> Response {
 }
 
 fn page_path(uri: &Uri) -> &str {
-    uri.path_and_query().map_or("/", |all| all.as_str())
+    uri.path_and_query().map_or("/", |path| path.as_str())
 }
 
 async fn show_page(
     State(site): State<RouterState>,
-    Extension(visit): Extension<ConnectInfo>,
+    Extension(connect_info): Extension<ConnectInfo>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
     let language = site.language(&headers, &uri);
-    let (principal, mut feed) = match site.subscribe(&headers, &visit, page_path(&uri), language) {
-        Ok(followed) => followed,
-        Err(StatusCode::TOO_MANY_REQUESTS) => return language.with_language(too_many_pages),
-        Err(_) => return language.with_language(|| login_required("You are not logged in")),
-    };
-    let Some(picture) = feed.wait_for(Option::is_some).await.ok().and_then(|it| it.clone()) else {
+    let (principal, mut feed) =
+        match site.subscribe(&headers, &connect_info, page_path(&uri), language) {
+            Ok(subscription) => subscription,
+            Err(StatusCode::TOO_MANY_REQUESTS) => return language.with_language(too_many_pages),
+            Err(_) => return language.with_language(|| login_required("You are not logged in")),
+        };
+    let Some(rendering) = feed.wait_for(Option::is_some).await.ok().and_then(|it| it.clone())
+    else {
         return StatusCode::INTERNAL_SERVER_ERROR.into_response();
     };
-    let status = if picture.page.is_missing { StatusCode::NOT_FOUND } else { StatusCode::OK };
-    let chosen =
+
+    let status = if rendering.page.is_missing { StatusCode::NOT_FOUND } else { StatusCode::OK };
+    let language_cookie =
         requested_language(&uri).map(|it| site.set_cookie(LANGUAGE, it.code(), LANGUAGE_MS));
-    (status, chosen, Html(picture.page.to_live_html(&principal.name))).into_response()
+    (status, language_cookie, Html(rendering.page.to_live_html(&principal.name))).into_response()
 }
 
 async fn stream_events(
     State(site): State<RouterState>,
-    Extension(visit): Extension<ConnectInfo>,
+    Extension(connect_info): Extension<ConnectInfo>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
     let page = page_path(&uri).strip_prefix("/events").unwrap_or_default();
     let language = site.language(&headers, &uri);
-    let mut feed = match site.subscribe(&headers, &visit, page, language) {
+    let mut feed = match site.subscribe(&headers, &connect_info, page, language) {
         Ok((_, feed)) => feed,
         Err(status) => return status.into_response(),
     };
-    let (out, stream) = mpsc::channel::<Bytes>(4);
+
+    let (sender, receiver) = mpsc::channel::<Bytes>(4);
     feed.mark_changed();
     tokio::spawn(async move {
-        let mut sent = Arc::<RenderedPage>::default();
+        let mut previous = Arc::<RenderedPage>::default();
         loop {
             tokio::select! {
                 Ok(()) = feed.changed() => {}
-                () = out.closed() => return,
+                () = sender.closed() => return,
             }
-            let Some(picture) = feed.borrow_and_update().clone() else { continue };
-            // The cookie may have become invalid: it expired, its certificate was revoked, or the coordinator's key
-            // changed.
+            let Some(rendering) = feed.borrow_and_update().clone() else { continue };
+            // The cookie may have become invalid: it expired, its certificate was revoked, or the
+            // coordinator's key changed.
             if site.authenticate(&headers).is_none() {
                 return;
             }
+
             // The head is sent every time: without it the browser warns that the page may be stale.
-            let is_news = |(id, event): &(&String, &Bytes)| {
-                *id == page::HEAD || sent.events.get(*id) != Some(event)
+            let needs_sending = |(id, event): &(&String, &Bytes)| {
+                *id == page::HEAD || previous.events.get(*id) != Some(event)
             };
-            for (_, event) in picture.events.iter().filter(is_news) {
-                if out.send(event.clone()).await.is_err() {
+            for (_, event) in rendering.events.iter().filter(needs_sending) {
+                if sender.send(event.clone()).await.is_err() {
                     return;
                 }
             }
-            sent = picture;
+            previous = rendering;
         }
     });
-    let body = Body::from_stream(ReceiverStream::new(stream).map(Ok::<_, Infallible>));
+
+    let body = Body::from_stream(ReceiverStream::new(receiver).map(Ok::<_, Infallible>));
     // The second header disables buffering in nginx.
     ([("content-type", "text/event-stream"), ("x-accel-buffering", "no")], body).into_response()
 }

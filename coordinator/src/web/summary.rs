@@ -1,4 +1,5 @@
-//! What a change ticket needs to know of a rollout: the first screen of its report, and `summary` in `--json`.
+//! What a change ticket needs to know of a rollout: the first screen of its report, and `summary`
+//! in `--json`.
 
 use std::{
     cmp::Reverse,
@@ -151,29 +152,35 @@ impl WaiverKind {
 }
 
 fn waivers(rollout: &Rollout, timeline: &Timeline) -> Vec<Waiver> {
-    let mut all = Vec::new();
+    let mut waivers = Vec::new();
     let mut add = |kind, subject: &str, by: &str, reason: &str| {
         let [subject, by, reason] = [subject, by, reason].map(str::to_owned);
-        all.push(Waiver { kind, subject, by, reason });
+        waivers.push(Waiver { kind, subject, by, reason });
     };
+
     let plan = &rollout.plan;
-    if let Some(it) = rollout.loss.as_ref().and_then(|it| it.acknowledged.as_ref()) {
-        add(WaiverKind::LostRows, "", &it.by, &it.reason);
+    if let Some(consent) = rollout.loss.as_ref().and_then(|consent| consent.acknowledged.as_ref()) {
+        add(WaiverKind::LostRows, "", &consent.by, &consent.reason);
     }
-    if let Some(it) = rollout.unverified.as_ref().and_then(|it| it.acknowledged.as_ref()) {
-        add(WaiverKind::UnverifiedRows, "", &it.by, &it.reason);
+    if let Some(consent) =
+        rollout.unverified.as_ref().and_then(|consent| consent.acknowledged.as_ref())
+    {
+        add(WaiverKind::UnverifiedRows, "", &consent.by, &consent.reason);
     }
-    if let Some(it) =
+
+    if let Some(evidence) =
         plan.compatibility.evidence.as_ref().filter(|it| it.kind == EvidenceKind::Operator)
     {
-        let (by, reason) = split_name_and_reason(&it.source).unwrap_or((&rollout.by, &it.source));
+        let (by, reason) =
+            split_name_and_reason(&evidence.source).unwrap_or((&rollout.by, &evidence.source));
         add(WaiverKind::Compatibility, "", by, reason);
     }
-    if let Some(it) =
+    if let Some(evidence) =
         plan.compatibility.evidence.as_ref().filter(|it| it.kind == EvidenceKind::Site && it.first)
     {
-        add(WaiverKind::Proof, &it.source, &rollout.by, "");
+        add(WaiverKind::Proof, &evidence.source, &rollout.by, "");
     }
+
     if plan.requested.as_ref().is_some_and(|it| it.allow_kill) {
         add(WaiverKind::Kill, "", &rollout.by, "");
     }
@@ -187,18 +194,20 @@ fn waivers(rollout: &Rollout, timeline: &Timeline) -> Vec<Waiver> {
         }
     }
     plan.overrides.iter().for_each(|it| add(WaiverKind::Override, &it.gate, &it.by, &it.reason));
+
     for run in &rollout.hosts {
-        if let Some(it) = &run.acknowledged {
-            add(WaiverKind::FailedHost, run.host.as_str(), &it.by, &it.reason);
+        if let Some(consent) = &run.acknowledged {
+            add(WaiverKind::FailedHost, run.host.as_str(), &consent.by, &consent.reason);
         }
-        if let Some(it) = &run.disk_risk {
-            add(WaiverKind::DiskRisk, run.host.as_str(), &it.by, &it.reason);
+        if let Some(consent) = &run.disk_risk {
+            add(WaiverKind::DiskRisk, run.host.as_str(), &consent.by, &consent.reason);
         }
-        for it in &run.vouches {
-            let subject = [run.host.as_str(), it.fact.name()].join(", ");
-            add(WaiverKind::Vouch, &subject, &it.by, &it.reason);
+        for vouch in &run.vouches {
+            let subject = [run.host.as_str(), vouch.fact.name()].join(", ");
+            add(WaiverKind::Vouch, &subject, &vouch.by, &vouch.reason);
         }
     }
+
     for (kind, is_kept) in [(WaiverKind::KeptEdits, true), (WaiverKind::ReplacedEdits, false)] {
         if let Some(edits) = &plan.edits
             && let Some(files) =
@@ -211,7 +220,7 @@ fn waivers(rollout: &Rollout, timeline: &Timeline) -> Vec<Waiver> {
         add(WaiverKind::ExpectedBack, &consent.digest, &rollout.by, "");
     }
     plan.accepted_losses.iter().for_each(|it| add(WaiverKind::AcceptedLoss, it, &rollout.by, ""));
-    all
+    waivers
 }
 
 impl Summary {
@@ -223,37 +232,40 @@ impl Summary {
         now_ms: u64,
     ) -> Self {
         let skipped = rollout.skipped_hosts();
-        let host = |it: &HostStatus| {
-            let lane = timeline.lanes.get(&it.host);
-            let own_ms = lane.and_then(|it| it.downtime_ms(status.ended_ms.unwrap_or(now_ms)));
+        let summarize_host = |host: &HostStatus| {
+            let lane = timeline.lanes.get(&host.host);
+            let lane_ms = lane.and_then(|it| it.downtime_ms(status.ended_ms.unwrap_or(now_ms)));
             // Somebody may have started a left-down host by hand, so this is an upper bound.
-            let whole = repairs.outages.get(&it.host);
-            let whole_ms = whole.map(|it| it.duration_ms(status.ended_ms.unwrap_or(now_ms)));
+            let full_outage = repairs.outages.get(&host.host);
+            let full_outage_ms =
+                full_outage.map(|it| it.duration_ms(status.ended_ms.unwrap_or(now_ms)));
             HostSummary {
-                host: it.host.clone(),
-                version: rollout.installed_version(&it.host).cloned(),
-                downtime_ms: own_ms.max(whole_ms),
-                downtime_is_upper_bound: whole.is_some_and(|it| it.until_ms.is_some())
+                host: host.host.clone(),
+                version: rollout.installed_version(&host.host).cloned(),
+                downtime_ms: lane_ms.max(full_outage_ms),
+                downtime_is_upper_bound: full_outage.is_some_and(|it| it.until_ms.is_some())
                     || lane.is_some_and(|it| it.is_upper_bound),
-                down: whole.map_or_else(
+                down: full_outage.map_or_else(
                     || lane.is_some_and(|it| it.is_down()),
                     |it| it.until_ms.is_none(),
                 ),
-                skipped: skipped.contains(&it.host),
-                units_down: it.units_down.clone(),
-                missing_objects: it.missing_objects.clone(),
-                backup: it.backup.clone().map(|(name, bytes)| Backup { name, bytes }),
+                skipped: skipped.contains(&host.host),
+                units_down: host.units_down.clone(),
+                missing_objects: host.missing_objects.clone(),
+                backup: host.backup.clone().map(|(name, bytes)| Backup { name, bytes }),
             }
         };
-        let halt = |Halt { span, reason }: &Halt| HaltSummary {
+
+        let summarize_halt = |Halt { span, reason }: &Halt| HaltSummary {
             at_ms: span.from_ms,
             ended_ms: span.until_ms,
             code: reason.as_ref().map(|it| it.code),
             subject: reason.as_ref().map(|it| it.subject.clone()).unwrap_or_default(),
             evidence: reason.as_ref().map(|it| it.evidence.clone()).unwrap_or_default(),
         };
-        let wrote = rollout.plan.canary != CanarySpec::Off && status.canary.acknowledged > 0;
-        let lost = status.data_loss.as_ref().map(|it| it.rows);
+
+        let has_writes = rollout.plan.canary != CanarySpec::Off && status.canary.acknowledged > 0;
+        let lost_rows = status.data_loss.as_ref().map(|it| it.rows);
         Self {
             cluster: status.cluster.clone(),
             kind: status.kind(),
@@ -264,12 +276,12 @@ impl Summary {
             change: status.change.clone(),
             started_ms: status.started_ms,
             ended_ms: status.ended_ms,
-            hosts: status.hosts.iter().map(host).collect(),
-            longest_write_gap_ms: wrote.then_some(status.canary.longest_gap_ms),
-            lost_rows: lost.or_else(|| wrote.then_some(status.canary.lost)),
+            hosts: status.hosts.iter().map(summarize_host).collect(),
+            longest_write_gap_ms: has_writes.then_some(status.canary.longest_gap_ms),
+            lost_rows: lost_rows.or_else(|| has_writes.then_some(status.canary.lost)),
             data_loss: status.data_loss.clone(),
             unverified_rows: status.unverified_rows.clone(),
-            halts: timeline.halts.iter().map(halt).collect(),
+            halts: timeline.halts.iter().map(summarize_halt).collect(),
             waivers: waivers(rollout, timeline),
             missed_jobs: status.missed_jobs.clone(),
             unjudged_checks: status.unjudged_checks.clone(),
@@ -289,16 +301,17 @@ impl Summary {
         &self,
         page_ctx: &PageContext<'_>,
         status: &RolloutStatus,
-        now: &StatusView,
+        situation: &StatusView,
         is_report: bool,
     ) -> Markup {
-        let (tone, word) = health_label(status, now);
+        let (tone, word) = health_label(status, situation);
         let date = |ms| page_ctx.format_time(ms, "%Y-%m-%d %H:%M:%S %:z");
         let none = || translate("none");
+
         html! {
             (self.render_bad_news(page_ctx))
             dl.facts {
-                (fact("Result", html! { (badge(tone, &word)) " " (LocalizedText(&now.now)) }))
+                (fact("Result", html! { (badge(tone, &word)) " " (LocalizedText(&situation.now)) }))
                 (fact("Version", self.render_versions()))
                 @if self.kind.replaces_software() { (fact("Version of each host", self.render_host_versions())) }
                 @if !self.changed_settings.is_empty() { (fact("Settings, as planned at the start", self.render_settings())) }
@@ -326,15 +339,16 @@ impl Summary {
 
     /// The worst comes first.
     fn render_bad_news(&self, page_ctx: &PageContext<'_>) -> Markup {
-        let hosts = |is: fn(&HostSummary) -> bool| {
+        let hosts_where = |predicate: fn(&HostSummary) -> bool| {
             let names: Vec<&str> =
-                self.hosts.iter().filter(|it| is(it)).map(|it| it.host.as_str()).collect();
+                self.hosts.iter().filter(|it| predicate(it)).map(|it| it.host.as_str()).collect();
             Some(names.join(", ")).filter(|it| !it.is_empty())
         };
-        let stands = self.state.is_final() || self.state == RolloutState::Halted;
+        let has_stopped = self.state.is_final() || self.state == RolloutState::Halted;
+
         html! {
             @if let Some(loss) = &self.data_loss { p.note.bad { b { (LocalizedText(&data_loss::summary(loss))) } } }
-            @if let Some(names) = hosts(|it| it.down).filter(|_| stands) { p.note.bad { (label("Not seen up again")) (names) } }
+            @if let Some(names) = hosts_where(|it| it.down).filter(|_| has_stopped) { p.note.bad { (label("Not seen up again")) (names) } }
             @if let Some(rows) = &self.unverified_rows { p.note.bad { (label("Test rows were not read back")) (LocalizedText(&rows.why)) } }
             @for it in self.hosts.iter().filter(|it| !it.units_down.is_empty()) {
                 p.note.bad { (label("Units that did not start again")) (it.host) ": " (it.units_down.join(", ")) }
@@ -344,7 +358,7 @@ impl Summary {
             }
             @if let Some(text) = describe_unjudged(&self.unjudged_checks) { p.note.bad { (LocalizedText(&text)) } }
             @for it in &self.missed_jobs { p.note.bad { (label("Scheduled job, probably missed")) (it.describe()) } }
-            @if let Some(names) = hosts(|it| it.skipped) { p.note.bad { (label("Skipped hosts")) (names) } }
+            @if let Some(names) = hosts_where(|it| it.skipped) { p.note.bad { (label("Skipped hosts")) (names) } }
             @for it in self.halts.iter().take(HALTS_SHOWN) {
                 @let [day, time] = ["%m-%d", "%H:%M:%S"].map(|form| page_ctx.format_time(it.at_ms, form));
                 @let title = match it.ended_ms {
@@ -385,8 +399,8 @@ impl Summary {
 
     fn render_host_versions(&self) -> Markup {
         let mut hosts: BTreeMap<Option<&DdbVersion>, Vec<&str>> = BTreeMap::new();
-        for it in &self.hosts {
-            hosts.entry(it.version.as_ref()).or_default().push(it.host.as_str());
+        for host in &self.hosts {
+            hosts.entry(host.version.as_ref()).or_default().push(host.host.as_str());
         }
         html! {
             @for (version, names) in &hosts {
@@ -417,13 +431,13 @@ impl Summary {
     }
 
     fn render_backups(&self) -> Markup {
-        let taken: Vec<(&HostId, &Backup)> =
+        let backups: Vec<(&HostId, &Backup)> =
             self.hosts.iter().filter_map(|it| Some((&it.host, it.backup.as_ref()?))).collect();
-        let bytes = taken.iter().map(|(_, it)| it.bytes).fold(0, u64::saturating_add);
+        let bytes = backups.iter().map(|(_, it)| it.bytes).fold(0, u64::saturating_add);
         html! {
-            @if taken.is_empty() { (translate("none")) }
-            @else if taken.len() > HOSTS_SHOWN { (translate(&pluralize(taken.len(), "host"))) ", " (format_bytes(bytes)) }
-            @else { @for (host, it) in taken { div { (host) " " span.faint { (it.name) ", " (format_bytes(it.bytes)) } } } }
+            @if backups.is_empty() { (translate("none")) }
+            @else if backups.len() > HOSTS_SHOWN { (translate(&pluralize(backups.len(), "host"))) ", " (format_bytes(bytes)) }
+            @else { @for (host, it) in backups { div { (host) " " span.faint { (it.name) ", " (format_bytes(it.bytes)) } } } }
         }
     }
 }

@@ -1,4 +1,5 @@
-//! What a rollout's events say about time: each host's downtime, and the halts, pauses and elections.
+//! What a rollout's events say about time: each host's downtime, and the halts, pauses and
+//! elections.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,11 +41,11 @@ impl Span {
     }
 }
 
-/// One host's downtime: from the stop of its first node until its last one is ready. DolphinDB agents do not count,
-/// because they serve no client.
+/// One host's downtime: from the stop of its first node until its last one is ready. DolphinDB
+/// agents do not count, because they serve no client.
 ///
-/// Reports about single nodes are lost while a host agent is disconnected. The start and end of steps then stand in for
-/// them, which gives an upper bound.
+/// Reports about single nodes are lost while a host agent is disconnected. The start and end of
+/// steps then stand in for them, which gives an upper bound.
 #[derive(Debug, Clone)]
 pub(super) struct Lane {
     nodes: BTreeSet<NodeAlias>,
@@ -64,10 +65,10 @@ pub(super) struct Lane {
 
 impl Lane {
     fn new(host: &HostPlan) -> Self {
-        let serving = || host.nodes.iter().filter(|node| node.role != NodeRole::DdbAgent);
-        let only_controllers = serving().all(|node| node.role == NodeRole::Controller);
+        let serving_nodes = || host.nodes.iter().filter(|node| node.role != NodeRole::DdbAgent);
+        let only_controllers = serving_nodes().all(|node| node.role == NodeRole::Controller);
         Self {
-            nodes: serving().map(|node| node.alias.clone()).collect(),
+            nodes: serving_nodes().map(|node| node.alias.clone()).collect(),
             first_stop: if only_controllers { Step::Stop } else { Step::Quiesce },
             stop_began_ms: None,
             stopped: BTreeSet::new(),
@@ -81,9 +82,9 @@ impl Lane {
     /// The times in which it was down, by the coordinator's clock.
     pub(super) fn outages(&self) -> impl Iterator<Item = Span> {
         let shift = |ms: u64| ms.saturating_add_signed(self.offset_ms.unwrap_or(0));
-        let shifted =
+        let shift_span =
             move |it: &Span| Span { from_ms: shift(it.from_ms), until_ms: it.until_ms.map(shift) };
-        self.outages.iter().map(shifted)
+        self.outages.iter().map(shift_span)
     }
 
     /// `None` if it was not stopped.
@@ -95,23 +96,24 @@ impl Lane {
         self.outages.last().is_some_and(|it| it.until_ms.is_none())
     }
 
-    fn apply(&mut self, report: &Report, heard_ms: u64) {
+    fn apply(&mut self, report: &Report, received_ms: u64) {
         let at_ms = report.at_ms;
-        let offset_ms = heard_ms.cast_signed().saturating_sub(at_ms.cast_signed());
-        self.offset_ms = Some(self.offset_ms.map_or(offset_ms, |known| known.min(offset_ms)));
-        let is = |step| report.step == step && !report.undo;
+        let offset_ms = received_ms.cast_signed().saturating_sub(at_ms.cast_signed());
+        self.offset_ms = Some(self.offset_ms.map_or(offset_ms, |previous| previous.min(offset_ms)));
+
+        let is_step = |step| report.step == step && !report.undo;
         match &report.happened {
-            ReportKind::Started if is(Step::Quiesce) || is(Step::Stop) => {
+            ReportKind::Started if is_step(Step::Quiesce) || is_step(Step::Stop) => {
                 self.stop_began_ms.get_or_insert(at_ms);
             }
-            ReportKind::Finished { .. } if is(Step::Stop) && self.stopped != self.nodes => {
+            ReportKind::Finished { .. } if is_step(Step::Stop) && self.stopped != self.nodes => {
                 // The node whose report is lost may have been the first.
                 self.infer_stop();
                 if let (Some(outage), Some(ms)) = (self.outages.last_mut(), self.stop_began_ms) {
                     (outage.from_ms, self.is_upper_bound) = (outage.from_ms.min(ms), true);
                 }
             }
-            ReportKind::Finished { .. } if is(self.first_stop) => self.infer_stop(),
+            ReportKind::Finished { .. } if is_step(self.first_stop) => self.infer_stop(),
             ReportKind::Node { alias, state } if self.nodes.contains(alias) => {
                 self.apply_node_state(alias, state, at_ms);
             }
@@ -200,7 +202,7 @@ pub(super) struct Timeline {
     /// Who has let it continue with a version that has failed elsewhere, and why.
     pub(super) accepted_failures: Vec<(String, String)>,
     /// The first reason of the last wait: a halt's reason comes just before it.
-    waiting: Option<Reason>,
+    wait_reason: Option<Reason>,
     last_seq: Seq,
 }
 
@@ -219,12 +221,13 @@ impl Timeline {
                     lane.apply(report, at_ms);
                 }
             }
-            EventBody::Waiting { reasons } => self.waiting = reasons.first().cloned(),
+            EventBody::Waiting { reasons } => self.wait_reason = reasons.first().cloned(),
             EventBody::State { state } => {
                 close(self.halts.last_mut().map(|halt| &mut halt.span), at_ms);
                 close(self.pauses.last_mut(), at_ms);
                 if *state == RolloutState::Halted {
-                    self.halts.push(Halt { span: Span::open(at_ms), reason: self.waiting.clone() });
+                    self.halts
+                        .push(Halt { span: Span::open(at_ms), reason: self.wait_reason.clone() });
                 } else if *state == RolloutState::Paused {
                     self.pauses.push(Span::open(at_ms));
                 }
@@ -255,7 +258,8 @@ impl Timeline {
     }
 }
 
-/// The timelines of the rollouts that were looked at, so that a live page reads each event only once.
+/// The timelines of the rollouts that were looked at, so that a live page reads each event only
+/// once.
 #[derive(Debug, Default)]
 pub(super) struct TimelineCache(Mutex<BTreeMap<RolloutId, Timeline>>);
 
@@ -266,10 +270,12 @@ impl TimelineCache {
         state: &State,
         rollout: &Rollout,
     ) -> Result<Timeline, Error> {
-        let mut all = self.0.lock();
-        all.retain(|id, _| state.rollouts.contains_key(id));
-        let timeline =
-            all.entry(rollout.id.clone()).or_insert_with(|| Timeline::new(&rollout.plan.hosts));
+        let mut timelines = self.0.lock();
+        timelines.retain(|id, _| state.rollouts.contains_key(id));
+        let timeline = timelines
+            .entry(rollout.id.clone())
+            .or_insert_with(|| Timeline::new(&rollout.plan.hosts));
+
         loop {
             let events = store.events_from(&rollout.id, timeline.last_seq.next(), READ_MAX)?;
             if events.is_empty() {

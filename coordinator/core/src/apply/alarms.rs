@@ -17,8 +17,8 @@ use crate::{
 };
 
 pub(crate) fn mute_command(state: &State, cluster: &ClusterId, host: &HostId) -> String {
-    let place = acknowledge_target(state, cluster, host);
-    format!("grayfin host mute {place} --reason REASON")
+    let target = acknowledge_target(state, cluster, host);
+    format!("grayfin host mute {target} --reason REASON")
 }
 
 /// The text of a notification, with the reason that it is about. `None` if the site knows enough.
@@ -56,14 +56,16 @@ fn is_worse(old: &Alarm, new: &Alarm) -> bool {
     }
 }
 
-/// An alarm that still has a reason ends without a recovery: its host is muted, or its canary has ended.
+/// An alarm that still has a reason ends without a recovery: its host is muted, or its canary has
+/// ended.
 fn describe_end(cluster: &ClusterId, alarm: Option<&Alarm>) -> String {
     let Some(Reason { subject, evidence, .. }) = alarm.and_then(|it| it.reasons.first()) else {
         return format!("The alarm for {cluster} has ended");
     };
     let evidence = truncate_foreign(evidence);
     format!(
-        "The alarm for {cluster} ends only because this is no longer watched: {subject}: {evidence}"
+        "The alarm for {cluster} ends only because this is no longer watched: {subject}: \
+         {evidence}"
     )
 }
 
@@ -76,6 +78,7 @@ impl Applier<'_> {
         if previous.as_ref() == alarm {
             return Response::ignored("the alarm is recorded");
         }
+
         if let Some((text, reason)) = describe_change(cluster, previous.as_ref(), alarm) {
             self.notify_alarm(cluster, text, reason);
         }
@@ -122,20 +125,24 @@ impl Applier<'_> {
         &mut self,
         control: &Control,
         host: &HostId,
-        only: Option<&ClusterId>,
+        only_cluster: Option<&ClusterId>,
     ) -> Response {
         if control.reason.trim().is_empty() {
             return Response::refused(Code::BadRequest, "muting a host needs a reason");
         }
+
         let clusters = self.state.hosts.get(host).into_iter().flat_map(|it| &it.clusters);
-        let clusters =
-            Vec::from_iter(clusters.filter(|it| only.is_none_or(|only| only == *it)).cloned());
+        let clusters = Vec::from_iter(
+            clusters
+                .filter(|cluster| only_cluster.is_none_or(|selected| selected == *cluster))
+                .cloned(),
+        );
         if clusters.is_empty() {
-            let place =
-                only.map_or_else(|| host.to_string(), |cluster| format!("{cluster}/{host}"));
+            let target = only_cluster
+                .map_or_else(|| host.to_string(), |cluster| format!("{cluster}/{host}"));
             return Response::refused(
                 Code::NoSuchObject,
-                format!("there is no host `{place}`: `grayfin hosts` lists all"),
+                format!("there is no host `{target}`: `grayfin hosts` lists all"),
             );
         }
 

@@ -1,5 +1,5 @@
-//! The coordinator's wall clock may be wrong, or jump. Hosts report theirs as a check of it, and stored times follow
-//! its jumps, so that durations do not.
+//! The coordinator's wall clock may be wrong, or jump. Hosts report theirs as a check of it, and
+//! stored times follow its jumps, so that durations do not.
 
 use grayfin_types::{
     ClusterId, Code, HostId,
@@ -19,12 +19,13 @@ const SKEW_MIN_MS: u64 = 120_000;
 /// A step of the wall clock by this much is a jump.
 pub const JUMP_MIN_MS: u64 = 5_000;
 
-/// Returns by how much a host's clock is ahead of the coordinator's; `None` if its agent does not report it.
+/// Returns by how much a host's clock is ahead of the coordinator's; `None` if its agent does not
+/// report it.
 fn skew_ms(view: &View, host: &HostId) -> Option<i64> {
-    let seen = view.hosts.get(host)?.facts.values().max_by_key(|seen| seen.at_ms)?;
-    let theirs = seen.value.standing.wall_ms?.checked_signed_diff(seen.at_ms)?;
-    let ours = view.fleet.wall_ms.checked_signed_diff(view.fleet.wall_read_ms)?;
-    theirs.checked_sub(ours).filter(|_| view.fleet.wall_ms != 0)
+    let facts = view.hosts.get(host)?.facts.values().max_by_key(|facts| facts.at_ms)?;
+    let host_offset = facts.value.standing.wall_ms?.checked_signed_diff(facts.at_ms)?;
+    let coordinator_offset = view.fleet.wall_ms.checked_signed_diff(view.fleet.wall_read_ms)?;
+    host_offset.checked_sub(coordinator_offset).filter(|_| view.fleet.wall_ms != 0)
 }
 
 /// Converts a time of the coordinator's wall clock to that of a host.
@@ -61,7 +62,8 @@ fn skews(state: &State, view: &View, cluster: &ClusterId) -> Vec<i64> {
 /// Describes skews by their median.
 fn describe_all(mut skews: Vec<i64>) -> Option<String> {
     skews.sort_unstable();
-    let (hosts, skew) = (pluralize(skews.len(), "host"), describe(*skews.get(skews.len() / 2)?));
+    let hosts = pluralize(skews.len(), "host");
+    let skew = describe(*skews.get(skews.len() / 2)?);
     Some(format!("on {hosts} the clock is {skew}"))
 }
 
@@ -70,47 +72,57 @@ pub(crate) fn cluster_skew(state: &State, view: &View, cluster: &ClusterId) -> O
     describe_all(skews(state, view, cluster).into_iter().filter(|it| is_large(*it)).collect())
 }
 
-/// Returns a reason if, for most hosts that report their time, `is_open` is not what it is at the coordinator's time.
+/// Returns a reason if, for most hosts that report their time, `is_open` is not what it is at the
+/// coordinator's time.
 pub(crate) fn disagreement(
     state: &State,
     view: &View,
     cluster: &ClusterId,
     is_open: impl Fn(u64) -> bool,
 ) -> Option<Reason> {
-    let (now_ms, mut skews) = (view.fleet.wall_ms, skews(state, view, cluster));
-    let (reporting, ours) = (skews.len(), is_open(now_ms));
-    skews.retain(|skew| is_large(*skew) && is_open(now_ms.saturating_add_signed(*skew)) != ours);
-    if skews.len().saturating_mul(2) <= reporting {
+    let now_ms = view.fleet.wall_ms;
+    let mut skews = skews(state, view, cluster);
+    let host_count = skews.len();
+    let is_open_locally = is_open(now_ms);
+    skews.retain(|skew| {
+        is_large(*skew) && is_open(now_ms.saturating_add_signed(*skew)) != is_open_locally
+    });
+    if skews.len().saturating_mul(2) <= host_count {
         return None;
     }
+
     let clocks = describe_all(skews)?;
-    let evidence = if ours {
+    let evidence = if is_open_locally {
         format!("{clocks}: by their time no host may be stopped now, by the coordinator's it may")
     } else {
         format!(
             "{clocks}: by their time a host may be stopped now, by the coordinator's it may not"
         )
     };
-    let remedy = "compare `date -u` on the hosts and on the leader in `grayfin coordinators`, and set the wrong clock; the rollout then continues";
+    let remedy = "compare `date -u` on the hosts and on the leader in `grayfin coordinators`, and \
+                  set the wrong clock; the rollout then continues";
     Some(Reason::new(Code::ClockSkew, cluster.as_str(), evidence, remedy))
 }
 
 impl Applier<'_> {
-    /// Moves the times of all that is still running along with the clock. If the jump is unknown, the hosts that are
-    /// being upgraded are only left out of forecasts.
+    /// Moves the times of all that is still running along with the clock. If the jump is unknown,
+    /// the hosts that are being upgraded are only left out of forecasts.
     pub(crate) fn follow_clock(&mut self, jump_ms: Option<i64>) -> Response {
-        let (now_ms, by_ms) = (self.at_ms, jump_ms.unwrap_or(0));
+        let now_ms = self.at_ms;
+        let shift_ms = jump_ms.unwrap_or(0);
         // What was recorded in the last moment has the new time already.
         let is_old = |at_ms: u64| at_ms.abs_diff(now_ms) > JUMP_MIN_MS / 2;
         let shift = |at_ms: &mut u64| {
             if is_old(*at_ms) {
-                *at_ms = at_ms.saturating_add_signed(by_ms);
+                *at_ms = at_ms.saturating_add_signed(shift_ms);
             }
         };
         // A start itself stays, because it orders the rollouts.
-        let jump_since = |started_ms| if is_old(started_ms) { by_ms } else { 0 };
-        let running: Vec<_> = self.state.unfinished_rollouts().map(|it| it.id.clone()).collect();
-        for id in running {
+        let jump_since = |started_ms| if is_old(started_ms) { shift_ms } else { 0 };
+
+        let unfinished_ids: Vec<_> =
+            self.state.unfinished_rollouts().map(|it| it.id.clone()).collect();
+        for id in unfinished_ids {
             let Some(rollout) = self.state.rollouts.get_mut(&id) else { continue };
             rollout.jumped_ms = rollout.jumped_ms.saturating_add(jump_since(rollout.started_ms));
             rollout.waiting_since_ms.iter_mut().chain(&mut rollout.halted_ms).for_each(shift);
@@ -121,13 +133,14 @@ impl Applier<'_> {
                 run.started_ms.iter_mut().chain(&mut run.ended_ms).for_each(shift);
             }
         }
-        let active = self.state.fleet.active().map(|it| it.id.clone());
-        if let Some(fleet) = active.and_then(|id| self.state.fleet.fleet_rollouts.get_mut(&id)) {
+
+        let active_id = self.state.fleet.active().map(|it| it.id.clone());
+        if let Some(fleet) = active_id.and_then(|id| self.state.fleet.fleet_rollouts.get_mut(&id)) {
             fleet.jumped_ms = fleet.jumped_ms.saturating_add(jump_since(fleet.started_ms));
             shift(&mut fleet.stage_ms);
             for member in fleet.members.values_mut() {
                 member.started_ms.iter_mut().chain(&mut member.ended_ms).for_each(shift);
-                member.again_ms = member.again_ms.saturating_add_signed(by_ms.min(0));
+                member.again_ms = member.again_ms.saturating_add_signed(shift_ms.min(0));
             }
         }
         Response::Done

@@ -1,4 +1,5 @@
-//! A name is not a cluster. Windows, freezes and history are stored by name, and a name can be changed or used again.
+//! A name is not a cluster. Windows, freezes and history are stored by name, and a name can be
+//! changed or used again.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +20,9 @@ use crate::{
 };
 
 impl Applier<'_> {
-    /// Called before a host enrols. Under a name without hosts it may bring another cluster, which inherits no rollback
-    /// target. Failed versions and lost rows only ask for care, so they stay.
+    /// Called before a host enrols. Under a name without hosts it may bring another cluster, which
+    /// inherits no rollback target. Failed versions and lost rows only ask for care, so they
+    /// stay.
     pub(super) fn detach_upgrade_record(&mut self, cluster: &ClusterId) {
         if !self.is_after_format_15() || self.state.hosts_of(cluster).next().is_some() {
             return;
@@ -46,7 +48,7 @@ impl Applier<'_> {
 
 /// Finds the names whose hosts report a controller of the earlier cluster.
 pub(crate) fn returned_clusters(state: &State, view: &View) -> Vec<Cmd> {
-    let returned = state.detached_upgrades.iter().filter(|(cluster, record)| {
+    let matching_records = state.detached_upgrades.iter().filter(|(cluster, record)| {
         // A new host may have the name of one that has left, whose last facts are still known.
         let facts = state.hosts_of(cluster).filter_map(|enrolment| {
             let facts = &view.facts(&enrolment.host, cluster)?.value;
@@ -55,12 +57,13 @@ pub(crate) fn returned_clusters(state: &State, view: &View) -> Vec<Cmd> {
         let nodes = facts.flat_map(|it| &it.nodes).map(|it| &it.spec);
         !controller_addresses(nodes).is_disjoint(&record.controllers)
     });
-    returned
+    matching_records
         .map(|(cluster, _)| Cmd::Admission(Admission::ClusterReturned { cluster: cluster.clone() }))
         .collect()
 }
 
-/// Says what a known host's clusters lose if it joins with these names in place of its earlier ones.
+/// Says what a known host's clusters lose if it joins with these names in place of its earlier
+/// ones.
 pub fn rename_warnings(
     state: &State,
     host: &HostId,
@@ -69,11 +72,11 @@ pub fn rename_warnings(
 ) -> Vec<String> {
     let enrolled = state.hosts.get(host).into_iter().flat_map(|it| &it.clusters);
     let former = state.joining.hosts.get(host).into_iter().flat_map(|it| &it.former_clusters);
-    let earlier: BTreeSet<ClusterId> = enrolled.chain(former).cloned().collect();
+    let previous_clusters: BTreeSet<ClusterId> = enrolled.chain(former).cloned().collect();
 
     let mut warnings = Vec::new();
-    for old in earlier.difference(clusters) {
-        for new in clusters.difference(&earlier) {
+    for old in previous_clusters.difference(clusters) {
+        for new in clusters.difference(&previous_clusters) {
             let limits = lost_limits(state, old, new, wall_ms);
             let history = lost_history(state, old);
             if limits.is_empty() && history.is_empty() {
@@ -85,7 +88,10 @@ pub fn rename_warnings(
             )];
             lines.extend(limits.iter().chain(&history).map(|loss| format!("  {loss}")));
             if !limits.is_empty() {
-                lines.push(format!("To keep windows, freezes and partners, give `{new}` the settings of `{old}`: `grayfin fleet apply FILE`"));
+                lines.push(format!(
+                    "To keep windows, freezes and partners, give `{new}` the settings of `{old}`: \
+                     `grayfin fleet apply FILE`"
+                ));
             }
             if !history.is_empty() {
                 lines.push(format!("The history stays with the name `{old}`"));
@@ -129,13 +135,13 @@ fn lost_limits(state: &State, old: &ClusterId, new: &ClusterId, wall_ms: u64) ->
 }
 
 fn lost_history(state: &State, old: &ClusterId) -> Vec<String> {
-    let rollouts = state.rollouts.values().filter(|it| it.cluster == *old).count();
+    let rollout_count = state.rollouts.values().filter(|it| it.cluster == *old).count();
     let failed_versions = join_names(state.failed_versions(old).iter().map(|it| &it.version));
     let failed_hosts = join_names(state.failed_hosts(old).map(|it| &it.failure.host));
 
     let losses = [
-        (rollouts > 0)
-            .then(|| format!("the record of {count}", count = pluralize(rollouts, "rollout"))),
+        (rollout_count > 0)
+            .then(|| format!("the record of {count}", count = pluralize(rollout_count, "rollout"))),
         state
             .upgrade_record(old)
             .map(|it| format!("its rollback target, {version}", version = it.previous)),

@@ -32,6 +32,7 @@ impl Applier<'_> {
         if let ControlAction::Readmit { host, ledger, floor, closes } = &control.action {
             return self.readmit(control, host, ledger, *floor, *closes);
         }
+
         let id = &control.rollout;
         if control.action == ControlAction::AcknowledgeLoss && self.state.rollouts.contains_key(id)
         {
@@ -42,42 +43,46 @@ impl Applier<'_> {
         {
             return response;
         }
-        let Some(entry) = self.state.rollouts.get(id) else { return no_such_rollout(id) };
-        let is_turn = entry.plan.kind().is_turn();
+
+        let Some(rollout) = self.state.rollouts.get(id) else { return no_such_rollout(id) };
+        let is_turn = rollout.plan.kind().is_turn();
         let ends_turn =
             matches!(control.action, ControlAction::GiveBack | ControlAction::AwaitReboot { .. });
-        if entry.state.is_final() && !ends_turn {
-            let ended = entry.state;
-            let next_rollout_remedy = operator_actions::fix_remedy(self.state, entry)
+        if rollout.state.is_final() && !ends_turn {
+            let final_state = rollout.state;
+            let next_rollout_remedy = operator_actions::fix_remedy(self.state, rollout)
                 .unwrap_or_else(|| {
                     format!(
                         "`{}` begins another one and skips the hosts that are done",
-                        operator_actions::next_request(self.state, entry).start_command()
+                        operator_actions::next_request(self.state, rollout).start_command()
                     )
                 });
             let next_rollout_remedy =
-                if self.state.has_failed_hosts(&entry.cluster) && self.knows_causes() {
-                    format!("`{}`", repair_command(&entry.cluster))
+                if self.state.has_failed_hosts(&rollout.cluster) && self.knows_causes() {
+                    format!("`{}`", repair_command(&rollout.cluster))
                 } else {
                     next_rollout_remedy
                 };
-            let acknowledge = data_loss::unacknowledged(entry).map(|why| why.remedy);
+            let loss_remedy = data_loss::unacknowledged(rollout).map(|why| why.remedy);
+
             if matches!(control.action, ControlAction::Abort | ControlAction::Retry)
                 && let Some(response) = self.bring_up_broken(id, &control.action)
             {
                 return response;
             }
-            let next = if self.state.broken.iter().any(|broken| &broken.rollout == id) {
+
+            let remedy = if self.state.broken.iter().any(|broken| &broken.rollout == id) {
                 "Grayfin closes its broken lock automatically when the host and its agent are back"
-            } else if let Some(acknowledge) = &acknowledge {
-                acknowledge
+            } else if let Some(loss_remedy) = &loss_remedy {
+                loss_remedy
             } else if is_turn {
                 "`grayfin turn` takes another one"
             } else {
                 &next_rollout_remedy
             };
-            return wrong_state(format!("rollout `{id}` has ended ({ended}): {next}"));
+            return wrong_state(format!("rollout `{id}` has ended ({final_state}): {remedy}"));
         }
+
         let response = match &control.action {
             ControlAction::Pause => self.pause(id),
             ControlAction::Resume => self.resume(id),
@@ -128,18 +133,20 @@ impl Applier<'_> {
         resume: bool,
     ) -> Response {
         let id = &control.rollout;
-        let Some(entry) = self.state.rollouts.get(id).filter(|it| it.host(host).is_some()) else {
+        let Some(rollout) = self.state.rollouts.get(id).filter(|it| it.host(host).is_some()) else {
             let why = format!("`{host}` is not part of rollout `{id}`");
             return Response::refused(Code::NoSuchObject, why);
         };
-        let state = entry.state;
-        let busy = entry.current_host().filter(|run| operator_actions::is_busy(run));
-        if let Some(run) = busy.filter(|_| state == RolloutState::Halted) {
+        let state = rollout.state;
+        let busy_run = rollout.current_host().filter(|run| operator_actions::is_busy(run));
+        if let Some(run) = busy_run.filter(|_| state == RolloutState::Halted) {
             return refuse_busy(&run.host);
         }
+
         for vouch in vouches {
             self.record_vouch(id, host, vouch);
         }
+
         let action = if resume { ControlAction::Resume } else { ControlAction::Retry };
         let response = match state {
             RolloutState::Halted => self.retry(id),
@@ -180,7 +187,8 @@ impl Applier<'_> {
             Some(RolloutState::Halted) => match self.locked_host_sequence(id) {
                 Some(Some(SequenceState::Up)) | None => self.retry(id),
                 Some(_) => wrong_state(format!(
-                    "say first what becomes of the host that failed: `grayfin explain {id}` names the commands"
+                    "say first what becomes of the host that failed: `grayfin explain {id}` names \
+                     the commands"
                 )),
             },
             other => wrong_state(format!("the rollout is not paused but {}", state_label(other))),
@@ -189,51 +197,55 @@ impl Applier<'_> {
 
     /// Continues after a pause or a halt.
     pub(crate) fn continue_rollout(&mut self, id: &RolloutId) {
-        let Some(entry) = self.state.rollouts.get_mut(id) else { return };
-        if entry.halted.as_ref().is_some_and(|why| why.code == Code::NodeExited) {
-            entry.exits.clear();
+        let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
+        if rollout.halted.as_ref().is_some_and(|why| why.code == Code::NodeExited) {
+            rollout.exits.clear();
         }
-        if entry.halted.as_ref().is_some_and(|why| why.code == Code::OldNodeFails) {
-            let old = entry.probes_after.iter().flat_map(|probes| &probes.old);
-            let failing = old.filter(|(_, probes)| probes.failing().is_some());
-            entry.accepted_old_nodes.extend(failing.map(|(alias, _)| alias.clone()));
+        if rollout.halted.as_ref().is_some_and(|why| why.code == Code::OldNodeFails) {
+            let old_nodes = rollout.probes_after.iter().flat_map(|probes| &probes.old);
+            let failing = old_nodes.filter(|(_, probes)| probes.failing().is_some());
+            rollout.accepted_old_nodes.extend(failing.map(|(alias, _)| alias.clone()));
         }
+
         // An earlier release recorded a loss only in the checks, which are cleared below.
-        entry.loss = entry.data_loss();
-        entry.canary.refused.clear();
-        entry.canary.checks.clear();
-        entry.canary.purpose.clear();
-        for run in &mut entry.hosts {
+        rollout.loss = rollout.data_loss();
+        rollout.canary.refused.clear();
+        rollout.canary.checks.clear();
+        rollout.canary.purpose.clear();
+        for run in &mut rollout.hosts {
             if run.is_current() {
                 run.attempt = run.attempt.saturating_add(1);
             }
         }
+
         let next_state =
-            if entry.all_staged() { RolloutState::Running } else { RolloutState::Staging };
+            if rollout.all_staged() { RolloutState::Running } else { RolloutState::Staging };
         self.set_waiting(id, Vec::new());
         self.set_state(id, next_state);
     }
 
     fn retry(&mut self, id: &RolloutId) -> Response {
-        let Some(entry) = self.state.rollouts.get_mut(id) else {
+        let Some(rollout) = self.state.rollouts.get_mut(id) else {
             return no_such_rollout(id);
         };
-        if entry.state != RolloutState::Halted {
-            return wrong_state(format!("nothing failed: the rollout is {}", entry.state));
+        if rollout.state != RolloutState::Halted {
+            return wrong_state(format!("nothing failed: the rollout is {}", rollout.state));
         }
         if let Some(run) =
-            entry.hosts.iter().find(|h| h.is_current() && operator_actions::is_busy(h))
+            rollout.hosts.iter().find(|run| run.is_current() && operator_actions::is_busy(run))
         {
             return refuse_busy(&run.host);
         }
-        let cluster = entry.cluster.clone();
+
+        let cluster = rollout.cluster.clone();
         let lock = self.state.locks.get(&cluster).filter(|it| it.stage == LockStage::Held);
         if lock.is_some_and(|lock| lock.restored_since) {
             // The restore aborted the rollout, so the retry only brings this host up.
             return self.begin_abort(id, &ControlAction::Retry);
         }
+
         let lock = lock.map(|it| (it.host.clone(), it.token));
-        for run in &mut entry.hosts {
+        for run in &mut rollout.hosts {
             if matches!(run.staging, StagingProgress::Failed { .. }) && !run.has_ended() {
                 run.staging = StagingProgress::Ordered;
                 if let Some(enrolment) = self.state.hosts.get_mut(&run.host) {
@@ -241,8 +253,9 @@ impl Applier<'_> {
                 }
             }
         }
+
         if let Some((host, token)) = lock
-            && let Some(run) = entry.host_mut(&host)
+            && let Some(run) = rollout.host_mut(&host)
             && run.phase() == HostPhase::Failed
         {
             run.on_retried(failed_step(run.sequence()), operator_actions::is_on_old_version(run));
@@ -250,18 +263,21 @@ impl Applier<'_> {
                 enrolment.push_order(&cluster, token, OrderKind::Retry, id, OrderBody::Plan);
             }
         }
+
         self.continue_rollout(id);
         Response::Done
     }
 
-    /// An abort would leave a host without an undo down. After a halt it is accepted: the nodes may run again.
+    /// An abort would leave a host without an undo down. After a halt it is accepted: the nodes may
+    /// run again.
     fn refuse_abort(&self, id: &RolloutId) -> Option<Response> {
         let rollout = self.state.rollouts.get(id).filter(|_| self.is_after_format_14())?;
         let run = operator_actions::host_without_undo(rollout)?;
         let host = &run.host;
         matches!(rollout.state, RolloutState::Running | RolloutState::Paused).then(|| {
             let why = format!(
-                "`{host}` is stopped and has no undo, so it is finished first: `grayfin rollout pause {id}`, and abort when it is up"
+                "`{host}` is stopped and has no undo, so it is finished first: `grayfin rollout \
+                 pause {id}`, and abort when it is up"
             );
             Response::refused(Code::WrongState, why)
         })
@@ -276,27 +292,30 @@ impl Applier<'_> {
         if self.state_of(id) == Some(RolloutState::Aborting) {
             return Response::Done;
         }
+
         self.drop_pending(id);
         self.set_state(id, RolloutState::Aborting);
         self.set_waiting(id, Vec::new());
+
         let lock = self.state.lock_of(id).filter(|it| it.stage == LockStage::Held);
         let Some((host, token)) = lock.map(|it| (it.host.clone(), it.token)) else {
             return Response::Done;
         };
-        let untrusted = is_untrusted(self.state, &host);
-        let Some(entry) = self.state.rollouts.get_mut(id) else { return Response::Done };
-        let cluster = entry.cluster.clone();
-        let Some(run) = entry.host_mut(&host) else { return Response::Done };
+        let is_host_untrusted = is_untrusted(self.state, &host);
+        let Some(rollout) = self.state.rollouts.get_mut(id) else { return Response::Done };
+        let cluster = rollout.cluster.clone();
+        let Some(run) = rollout.host_mut(&host) else { return Response::Done };
+
         match run.sequence() {
-            Some(SequenceState::Up) if run.must_soak() && !untrusted => {}
+            Some(SequenceState::Up) if run.must_soak() && !is_host_untrusted => {}
             Some(
                 SequenceState::Up
                 | SequenceState::Refused { .. }
                 | SequenceState::Undone { .. }
                 | SequenceState::Closed,
-            ) if !untrusted => self.order_close(id, &host, CloseAs::Aborted),
-            // An untrusted host agent's last report does not count. The order waits until it may receive orders again,
-            // and its response gives its state then.
+            ) if !is_host_untrusted => self.order_close(id, &host, CloseAs::Aborted),
+            // An untrusted host agent's last report does not count. The order waits until it may
+            // receive orders again, and its response gives its state then.
             None | Some(_) => {
                 let (kind, body) = bring_up_order(run, action);
                 run.on_ordered(failed_step(run.sequence()));
@@ -314,49 +333,55 @@ impl Applier<'_> {
         requested_host: Option<&HostId>,
         control: &Control,
     ) -> Response {
-        let Some(entry) = self.state.rollouts.get_mut(id) else {
+        let Some(rollout) = self.state.rollouts.get_mut(id) else {
             return no_such_rollout(id);
         };
-        if entry.state == RolloutState::Aborting || entry.state == RolloutState::Verifying {
+        if rollout.state == RolloutState::Aborting || rollout.state == RolloutState::Verifying {
             return wrong_state(format!(
                 "the rollout is {}: there is no host to leave out",
-                entry.state
+                rollout.state
             ));
         }
-        let chosen = requested_host.cloned().or_else(|| {
-            let failed = |h: &&HostRun| matches!(h.staging, StagingProgress::Failed { .. });
-            let in_turn = entry.current_host();
-            in_turn.or_else(|| entry.hosts.iter().find(failed)).map(|h| h.host.clone())
+
+        let host = requested_host.cloned().or_else(|| {
+            let has_failed_staging =
+                |run: &&HostRun| matches!(run.staging, StagingProgress::Failed { .. });
+            let current = rollout.current_host();
+            current
+                .or_else(|| rollout.hosts.iter().find(has_failed_staging))
+                .map(|run| run.host.clone())
         });
-        let Some(host) = chosen else {
+        let Some(host) = host else {
             return wrong_state(
                 "no host failed: name the one to leave out with `--host`".to_owned(),
             );
         };
         let is_alive = self.state.hosts.get(&host).is_some_and(|it| it.gone.is_none());
-        if is_alive && entry.unsoaked_hosts().any(|run| run.host == host) {
+        if is_alive && rollout.unsoaked_hosts().any(|run| run.host == host) {
             return refuse_up(id, &host);
         }
+
         let reason = format!("{} (`{}`)", control.reason, control.by);
-        let cluster = entry.cluster.clone();
-        let read_only = is_untrusted(self.state, &host)
+        let cluster = rollout.cluster.clone();
+        let read_only_reason = is_untrusted(self.state, &host)
             .then(|| operator_actions::read_only_reason(self.state, &cluster, &host, true))
             .flatten();
-        let entry = self.state.rollouts.get_mut(id);
-        let Some(run) = entry.and_then(|entry| entry.host_mut(&host)) else {
+        let rollout = self.state.rollouts.get_mut(id);
+        let Some(run) = rollout.and_then(|rollout| rollout.host_mut(&host)) else {
             return Response::refused(
                 Code::NoSuchObject,
                 format!("`{host}` is not part of rollout `{id}`"),
             );
         };
+
         match (run.phase(), run.sequence()) {
             (HostPhase::Waiting | HostPhase::Staged, _) => self.mark_skipped(id, &host, reason),
             (HostPhase::Granting, _) => {
                 self.drop_pending(id);
                 self.mark_skipped(id, &host, reason);
             }
-            (HostPhase::Failed, _) if read_only.is_some() => {
-                let why = read_only.map(|why| format!("{}: {}", why.evidence, why.remedy));
+            (HostPhase::Failed, _) if read_only_reason.is_some() => {
+                let why = read_only_reason.map(|why| format!("{}: {}", why.evidence, why.remedy));
                 return Response::refused(Code::StaleLedger, why.unwrap_or_default());
             }
             (
@@ -370,9 +395,12 @@ impl Applier<'_> {
                 return refuse_up(id, &host);
             }
             (HostPhase::Failed | HostPhase::Working { .. }, _) => {
-                return wrong_state(self.former_skip_refusal(id, &host).unwrap_or_else(|| format!(
-                    "nodes of `{host}` may be down, so it cannot be left out: `grayfin explain {id}` says how it comes up"
-                )));
+                return wrong_state(self.former_skip_refusal(id, &host).unwrap_or_else(|| {
+                    format!(
+                        "nodes of `{host}` may be down, so it cannot be left out: `grayfin \
+                         explain {id}` says how it comes up"
+                    )
+                }));
             }
             (HostPhase::Done | HostPhase::Skipped, _) => {
                 return wrong_state(format!("`{host}` is done or left out already"));
@@ -382,22 +410,28 @@ impl Applier<'_> {
     }
 
     fn mark_skipped(&mut self, id: &RolloutId, host: &HostId, reason: String) {
-        let Some(entry) = self.state.rollouts.get_mut(id) else { return };
-        let cluster = entry.cluster.clone();
-        let failed = |run: &HostRun| matches!(run.staging, StagingProgress::Failed { .. });
+        let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
+        let cluster = rollout.cluster.clone();
+        let has_failed_staging =
+            |run: &HostRun| matches!(run.staging, StagingProgress::Failed { .. });
         let mut caused_halt = false;
-        if let Some(run) = entry.host_mut(host) {
+        if let Some(run) = rollout.host_mut(host) {
             run.on_left_out();
-            caused_halt = failed(run);
+            caused_halt = has_failed_staging(run);
         }
-        let others_failed = entry.hosts.iter().any(|run| !run.has_ended() && failed(run));
-        let halted = entry.state == RolloutState::Halted;
+        let has_other_failure =
+            rollout.hosts.iter().any(|run| !run.has_ended() && has_failed_staging(run));
+        let is_halted = rollout.state == RolloutState::Halted;
+
         if let Some(enrolment) = self.state.hosts.get_mut(host) {
-            enrolment.drop_orders(&cluster, |o| &o.rollout == id && o.kind == OrderKind::Stage);
+            enrolment.drop_orders(&cluster, |order| {
+                &order.rollout == id && order.kind == OrderKind::Stage
+            });
         }
         self.emit(id, "coordinator", EventBody::Skipped { host: host.clone(), reason });
+
         // Skipping a host does not clear a halt with another cause.
-        if halted && caused_halt && !others_failed && self.state.lock_of(id).is_none() {
+        if is_halted && caused_halt && !has_other_failure && self.state.lock_of(id).is_none() {
             self.continue_rollout(id);
         }
         self.finish_staging_if_done(id);
@@ -413,37 +447,43 @@ impl Applier<'_> {
         let Some((host, token)) = lock.map(|it| (it.host.clone(), it.token)) else {
             return wrong_state("no host is locked, so none can roll back".to_owned());
         };
-        let Some(entry) = self.state.rollouts.get_mut(id) else {
+        let Some(rollout) = self.state.rollouts.get_mut(id) else {
             return no_such_rollout(id);
         };
-        let cluster = entry.cluster.clone();
-        let remains = entry
+
+        let cluster = rollout.cluster.clone();
+        let advice = rollout
             .host(&host)
-            .map(|run| operator_actions::fix_forward_advice(entry, run).join("; "))
+            .map(|run| operator_actions::fix_forward_advice(rollout, run).join("; "))
             .unwrap_or_default();
-        let (is_restart, is_rollback) =
-            (entry.plan.kind().is_restart(), entry.plan.kind().is_rollback());
-        let Some(run) = entry.host_mut(&host) else { return no_such_rollout(id) };
+        let is_restart = rollout.plan.kind().is_restart();
+        let is_rollback = rollout.plan.kind().is_rollback();
+        let Some(run) = rollout.host_mut(&host) else { return no_such_rollout(id) };
         if operator_actions::is_busy(run) {
             return refuse_busy(&host);
         }
+
         let step = match run.sequence() {
             Some(SequenceState::Failed { step, first_start: false, .. }) => *step,
             Some(_) if is_rollback => {
                 return wrong_state(format!(
-                    "no step on `{host}` can be undone now: `grayfin explain {id}` names the commands"
+                    "no step on `{host}` can be undone now: `grayfin explain {id}` names the \
+                     commands"
                 ));
             }
             Some(_) if is_restart => {
                 return wrong_state(format!(
-                    "a restart replaces nothing that could roll back: `grayfin explain {id}` names the commands"
+                    "a restart replaces nothing that could roll back: `grayfin explain {id}` \
+                     names the commands"
                 ));
             }
             Some(SequenceState::Failed { .. } | SequenceState::Up) => {
-                let why = self.former_undo_refusal(id, &host, &remains).unwrap_or_else(|| {
+                let why = self.former_undo_refusal(id, &host, &advice).unwrap_or_else(|| {
                     let command = repair_command(&cluster);
                     format!(
-                        "the upgrade of `{host}` cannot be undone: the new version may have started there, and it rewrites the metadata. `{command}` offers the ways out, for a patch also a rollback; {remains}"
+                        "the upgrade of `{host}` cannot be undone: the new version may have \
+                         started there, and it rewrites the metadata. `{command}` offers the ways \
+                         out, for a patch also a rollback; {advice}"
                     )
                 });
                 return Response::refused(Code::UndoImpossible, why);
@@ -456,6 +496,7 @@ impl Applier<'_> {
                 return refuse_busy(&host);
             }
         };
+
         run.on_ordered(step);
         if let Some(enrolment) = self.state.hosts.get_mut(&host) {
             enrolment.push_order(&cluster, token, OrderKind::Undo, id, OrderBody::Nothing);
@@ -481,7 +522,8 @@ fn no_such_rollout(id: &RolloutId) -> Response {
 
 fn refuse_up(id: &RolloutId, host: &HostId) -> Response {
     wrong_state(format!(
-        "`{host}` is up, so there is nothing to leave out: `grayfin explain {id}` says what it waits for"
+        "`{host}` is up, so there is nothing to leave out: `grayfin explain {id}` says what it \
+         waits for"
     ))
 }
 
@@ -495,8 +537,9 @@ fn state_label(state: Option<RolloutState>) -> String {
     state.map_or_else(|| "gone".to_owned(), |s| s.to_string())
 }
 
-/// The order that brings up a host whose rollout is ending or has ended. An abort rolls back if the new version was not
-/// started, even after an operator has made rollback possible again. Only a retry continues without a rollback.
+/// The order that brings up a host whose rollout is ending or has ended. An abort rolls back if the
+/// new version was not started, even after an operator has made rollback possible again. Only a
+/// retry continues without a rollback.
 pub(crate) fn bring_up_order(run: &HostRun, action: &ControlAction) -> (OrderKind, OrderBody) {
     if matches!(action, ControlAction::Retry) && operator_actions::has_failed_before_start(run) {
         (OrderKind::Retry, OrderBody::Plan)

@@ -1,9 +1,11 @@
-//! Data loss outlives its rollout (S11): no host of the cluster goes down until an operator has acknowledged it.
+//! Data loss outlives its rollout (S11): no host of the cluster goes down until an operator has
+//! acknowledged it.
 //!
-//! A loss is stored with the rollout that found it. That rollout, with its events, is retained until then.
+//! A loss is stored with the rollout that found it. That rollout, with its events, is retained
+//! until then.
 //!
-//! So is a rollout that ended without a complete read-back. Its rows are unverified: the next rollout reads them before
-//! its own canary drops their table.
+//! So is a rollout that ended without a complete read-back. Its rows are unverified: the next
+//! rollout reads them before its own canary drops their table.
 
 use grayfin_types::{
     ClusterId, Code, HostId, RolloutId,
@@ -37,13 +39,14 @@ pub(crate) const AFTER_VANISHING: &str = "vanished";
 /// The purpose of a later rollout's read-back is this, and then its id.
 pub(crate) const BEFORE_NEXT: &str = "before ";
 
-/// Records the result of the canary's latest read-back. Only a complete round that finds every row clears a loss.
+/// Records the result of the canary's latest read-back. Only a complete round that finds every row
+/// clears a loss.
 pub(crate) fn record(rollout: &mut Rollout) {
     let canary = &rollout.canary;
     match canary.loss() {
-        Some(found) => {
-            if rollout.loss.as_ref().is_none_or(|known| known.rows < found.rows) {
-                rollout.loss = Some(found);
+        Some(loss) => {
+            if rollout.loss.as_ref().is_none_or(|recorded| recorded.rows < loss.rows) {
+                rollout.loss = Some(loss);
             }
             rollout.hosts.iter_mut().for_each(HostRun::on_check_failed);
         }
@@ -52,8 +55,9 @@ pub(crate) fn record(rollout: &mut Rollout) {
         }
         None => {}
     }
-    if let Some(before) = rollout.unverified.take() {
-        rollout.unverified = why_unverified(canary).map(|why| UnverifiedRows { why, ..before });
+
+    if let Some(previous) = rollout.unverified.take() {
+        rollout.unverified = why_unverified(canary).map(|why| UnverifiedRows { why, ..previous });
     }
 }
 
@@ -75,8 +79,9 @@ pub(crate) fn why_unread(canary: &CanaryRun, host: &HostId) -> Option<String> {
     if !check.is_some_and(ReadBackRound::is_complete) {
         return Some(format!("on {host}, {}", describe_incomplete(answer)));
     }
-    let wrote = canary.writers.iter().any(|it| it.host == *host && it.status.acknowledged > 0);
-    (wrote && answer.acknowledged == 0)
+    let has_written =
+        canary.writers.iter().any(|it| it.host == *host && it.status.acknowledged > 0);
+    (has_written && answer.acknowledged == 0)
         .then(|| format!("{host} has no journal of its rows any more"))
 }
 
@@ -97,7 +102,8 @@ pub fn unverified(rollout: &Rollout) -> Option<Reason> {
         rollout.cluster.as_str(),
         format!("the canary's rows of rollout {} are unverified: {}", rollout.id, rows.why),
         format!(
-            "see that the host agents and data nodes answer: the next rollout reads the rows before it writes its own. Only if they stay unreadable: `{}`",
+            "see that the host agents and data nodes answer: the next rollout reads the rows \
+             before it writes its own. Only if they stay unreadable: `{}`",
             acknowledge_command(&rollout.id)
         ),
     ))
@@ -105,8 +111,8 @@ pub fn unverified(rollout: &Rollout) -> Option<Reason> {
 
 /// What a finished rollout leaves for an operator, the gravest first.
 pub(crate) fn open_findings(rollout: &Rollout) -> Vec<Reason> {
-    let all = unacknowledged(rollout).into_iter().chain(rollout.halted.clone());
-    all.chain(unverified(rollout)).collect()
+    let findings = unacknowledged(rollout).into_iter().chain(rollout.halted.clone());
+    findings.chain(unverified(rollout)).collect()
 }
 
 /// Finds the rollout of a cluster whose rows are to be read before a canary writes again.
@@ -150,14 +156,16 @@ pub fn unacknowledged(rollout: &Rollout) -> Option<Reason> {
                 loss.examples.join(", ")
             ),
             format!(
-                "stop all maintenance, and find out what became of them. No host of this cluster goes down before `{}`",
+                "stop all maintenance, and find out what became of them. No host of this cluster \
+                 goes down before `{}`",
                 acknowledge_command(&rollout.id)
             ),
         )
     })
 }
 
-/// Whether the last read-back is from before a pause, a halt or a wait for a window, or is the one after it.
+/// Whether the last read-back is from before a pause, a halt or a wait for a window, or is the one
+/// after it.
 pub(crate) fn has_rested(rollout: &Rollout) -> bool {
     let canary = &rollout.canary;
     let follows_host =
@@ -199,7 +207,8 @@ pub(crate) fn missing_rows(Rollout { cluster, canary, .. }: &Rollout) -> Reason 
     )
 }
 
-/// Describes the rows that a rollout has lost, also after a later read-back has replaced its results.
+/// Describes the rows that a rollout has lost, also after a later read-back has replaced its
+/// results.
 pub(crate) fn lost_rows(rollout: &Rollout) -> Option<Reason> {
     let DataLoss { rows, examples, .. } = rollout.data_loss()?;
     let evidence = format!("{} acknowledged row(s) are missing: {}", rows, examples.join(", "));
@@ -226,8 +235,8 @@ pub fn blocking_losses<'a>(
     state: &'a State,
     cluster: &'a ClusterId,
 ) -> impl Iterator<Item = Reason> {
-    let own = state.rollouts.values().filter(move |rollout| rollout.cluster == *cluster);
-    own.filter_map(unacknowledged)
+    let rollouts = state.rollouts.values().filter(move |rollout| rollout.cluster == *cluster);
+    rollouts.filter_map(unacknowledged)
 }
 
 /// Whether a host is on the new version, but its check has failed.
@@ -236,44 +245,49 @@ pub(crate) fn has_failed_check(rollout: &Rollout, run: &HostRun) -> bool {
 }
 
 impl Applier<'_> {
-    /// Called when a rollout ends. One that succeeds, or is incomplete, has waited for its read-back.
+    /// Called when a rollout ends. One that succeeds, or is incomplete, has waited for its
+    /// read-back.
     pub(crate) fn record_unverified_rows(&mut self, id: &RolloutId) {
-        let Some(entry) = self.state.rollouts.get_mut(id) else { return };
-        let is_cut_short = matches!(entry.state, RolloutState::Aborted | RolloutState::Failed);
-        if is_cut_short && entry.has_begun() && !entry.canary.wrote.is_empty() {
-            entry.unverified =
-                why_unverified(&entry.canary).map(|why| UnverifiedRows { why, acknowledged: None });
+        let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
+        let is_cut_short = matches!(rollout.state, RolloutState::Aborted | RolloutState::Failed);
+        if is_cut_short && rollout.has_begun() && !rollout.canary.wrote.is_empty() {
+            rollout.unverified = why_unverified(&rollout.canary)
+                .map(|why| UnverifiedRows { why, acknowledged: None });
         }
     }
 
     pub(crate) fn acknowledge_loss(&mut self, control: &Control) -> Response {
         let id = &control.rollout;
-        let entry = self
+        let rollout = self
             .state
             .rollouts
             .get_mut(id)
             .filter(|it| it.has_open_loss() || it.has_unverified_rows());
-        let Some(entry) = entry else {
+        let Some(rollout) = rollout else {
             return wrong_state(format!("rollout `{id}` has no lost rows to acknowledge"));
         };
-        if !entry.state.is_final() {
+        if !rollout.state.is_final() {
             return wrong_state(format!(
-                "the rollout has not ended: `grayfin rollout resume {id}` reads the rows again, `grayfin rollout abort {id}` ends it"
+                "the rollout has not ended: `grayfin rollout resume {id}` reads the rows again, \
+                 `grayfin rollout abort {id}` ends it"
             ));
         }
         if control.reason.trim().is_empty() {
             return Response::refused(Code::BadRequest, "acknowledging lost rows needs a reason");
         }
-        let (by, reason) = (control.by.clone(), control.reason.clone());
+
+        let by = control.by.clone();
+        let reason = control.reason.clone();
         let acknowledged = Some(LossAcknowledgement { by, reason, at_ms: self.at_ms });
-        if let Some(rows) = &mut entry.unverified {
+        if let Some(rows) = &mut rollout.unverified {
             rows.acknowledged.clone_from(&acknowledged);
         }
-        entry.loss = entry.data_loss().map(|loss| DataLoss { acknowledged, ..loss });
-        for host in &entry.canary.wrote {
+        rollout.loss = rollout.data_loss().map(|loss| DataLoss { acknowledged, ..loss });
+
+        for host in &rollout.canary.wrote {
             let Some(enrolment) = self.state.hosts.get_mut(host) else { continue };
-            enrolment.drop_orders(&entry.cluster, |it| {
-                it.rollout == *id && it.kind == OrderKind::CanaryCheck
+            enrolment.drop_orders(&rollout.cluster, |order| {
+                order.rollout == *id && order.kind == OrderKind::CanaryCheck
             });
         }
         Response::Done

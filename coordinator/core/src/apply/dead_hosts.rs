@@ -1,4 +1,5 @@
-//! A machine that is gone: which nodes it leaves behind, and what DolphinDB needs before a rollout can start.
+//! A machine that is gone: which nodes it leaves behind, and what DolphinDB needs before a rollout
+//! can start.
 
 use std::collections::BTreeSet;
 
@@ -19,20 +20,22 @@ use crate::{
 /// What only DolphinDB's administrator can do.
 pub(crate) const REPLACE_REMEDY: &str = "replace the machine: `grayfin help GF0607`";
 
-const REPLACE_OR_REMOVE: &str = "replace the machine, or remove its nodes from DolphinDB's configuration: `grayfin help GF0607`";
+const REPLACE_OR_REMOVE: &str = "replace the machine, or remove its nodes from DolphinDB's \
+                                 configuration: `grayfin help GF0607`";
 
 /// The nodes that a host has had, and that no other host agent claims.
 pub fn nodes_of(state: &State, view: &View, host: &HostId) -> NodesByCluster {
     let clusters =
         state.hosts.get(host).map_or_else(|| state.hosts.clusters(), |it| it.clusters.clone());
-    // If nothing is remembered of it, it is enough that a single machine is unaccounted for, in a single cluster.
+    // If nothing is remembered of it, it is enough that a single machine is unaccounted for, in a
+    // single cluster.
     let is_known_cluster =
         state.hosts.get(host).is_some() || unaccounted_clusters(state, view) == 1;
-    let found = clusters.into_iter().map(|cluster| {
+    let by_cluster = clusters.into_iter().map(|cluster| {
         let nodes = nodes_in(state, view, &cluster, host, is_known_cluster);
         (cluster, nodes)
     });
-    found.filter(|(_, nodes)| !nodes.is_empty()).collect()
+    by_cluster.filter(|(_, nodes)| !nodes.is_empty()).collect()
 }
 
 fn nodes_in(
@@ -45,16 +48,17 @@ fn nodes_in(
     let topology = Topology::from_view(state, view, cluster);
     let reported =
         view.facts(host, cluster).into_iter().flat_map(|it| &it.value.nodes).map(|it| &it.spec);
-    let plans =
+    let rollouts =
         state.rollouts.values().filter(|it| it.cluster == *cluster && it.plan.host(host).is_some());
-    let planned = plans.max_by_key(|it| it.started_ms).and_then(|it| it.plan.host(host));
+    let host_plan = rollouts.max_by_key(|it| it.started_ms).and_then(|it| it.plan.host(host));
     let addresses = state.joining.hosts.get(host).map(|it| &it.addresses);
     let by_address = topology
         .configured
         .values()
-        .filter(|it| addresses.is_some_and(|all| all.contains(&it.address)));
-    let known = reported.chain(planned.into_iter().flat_map(|it| &it.nodes)).chain(by_address);
-    let mut nodes: BTreeSet<NodeAlias> = known.map(|it| it.alias.clone()).collect();
+        .filter(|it| addresses.is_some_and(|addresses| addresses.contains(&it.address)));
+
+    let specs = reported.chain(host_plan.into_iter().flat_map(|it| &it.nodes)).chain(by_address);
+    let mut nodes: BTreeSet<NodeAlias> = specs.map(|it| it.alias.clone()).collect();
     if nodes.is_empty() && is_known_cluster && topology.unheard.iter().all(|it| it == host) {
         nodes = unaccounted_nodes(state, &topology, cluster).unwrap_or_default();
     }
@@ -65,10 +69,10 @@ fn nodes_in(
 }
 
 fn unaccounted_clusters(state: &State, view: &View) -> usize {
-    let has_some = |cluster: &&ClusterId| {
+    let has_unaccounted = |cluster: &&ClusterId| {
         unaccounted_nodes(state, &Topology::from_view(state, view, cluster), cluster).is_some()
     };
-    state.hosts.clusters().iter().filter(has_some).count()
+    state.hosts.clusters().iter().filter(has_unaccounted).count()
 }
 
 /// The nodes that are neither claimed nor dead, if they are on one machine.
@@ -88,37 +92,44 @@ fn unaccounted_nodes(
     (addresses.len() == 1).then(|| unclaimed().map(|it| it.alias.clone()).collect())
 }
 
-/// Refuses to forget a host while DolphinDB lists one of its nodes as down: no rollout could start afterwards, not even
-/// its repair. A host whose nodes all run may leave, or Grayfin could not be uninstalled; `join` claims them again.
+/// Refuses to forget a host while DolphinDB lists one of its nodes as down: no rollout could start
+/// afterwards, not even its repair. A host whose nodes all run may leave, or Grayfin could not be
+/// uninstalled; `join` claims them again.
 pub fn review_removal(state: &State, view: &View, host: &HostId) -> Option<Response> {
     let enrolment = state.hosts.get(host)?;
-    let (mut down, mut has_running_node) = (Vec::new(), false);
+    let mut down_nodes = Vec::new();
+    let mut has_running_node = false;
     for (cluster, nodes) in nodes_of(state, view, host) {
         let facts = view.clusters.get(&cluster).and_then(|it| it.facts.as_ref());
-        let listed = facts.and_then(|it| it.value.nodes.known());
-        let running = listed.into_iter().flatten().filter(|it| it.up).map(|it| &it.spec.alias);
+        let listed_nodes = facts.and_then(|it| it.value.nodes.known());
+        let running =
+            listed_nodes.into_iter().flatten().filter(|it| it.up).map(|it| &it.spec.alias);
         if is_being_uninstalled(state, view, &cluster, running) {
             continue;
         }
-        for node in listed.into_iter().flatten().filter(|it| nodes.contains(&it.spec.alias)) {
+
+        for node in listed_nodes.into_iter().flatten().filter(|it| nodes.contains(&it.spec.alias)) {
             if node.up || node.answers == Observed::Known(true) {
                 has_running_node = true;
             } else {
-                down.push(&node.spec.alias);
+                down_nodes.push(&node.spec.alias);
             }
         }
     }
-    if down.is_empty() {
+    if down_nodes.is_empty() {
         return None;
     }
-    let stranded = join_names(down);
+
+    let names = join_names(down_nodes);
     let why = if enrolment.gone.is_some() {
         format!(
-            "DolphinDB still lists `{stranded}`, so the host stays recorded as dead: {REPLACE_OR_REMOVE}"
+            "DolphinDB still lists `{names}`, so the host stays recorded as dead: \
+             {REPLACE_OR_REMOVE}"
         )
     } else if has_running_node {
-        let failed_in = enrolment.clusters.iter().find(|it| state.failed_host(it, host).is_some());
-        let remedy = failed_in.map_or_else(
+        let failed_cluster =
+            enrolment.clusters.iter().find(|it| state.failed_host(it, host).is_some());
+        let remedy = failed_cluster.map_or_else(
             || {
                 "start each node that is down, or remove it from DolphinDB's configuration"
                     .to_owned()
@@ -126,19 +137,22 @@ pub fn review_removal(state: &State, view: &View, host: &HostId) -> Option<Respo
             |cluster| format!("`{}`", repair_command(cluster)),
         );
         format!(
-            "DolphinDB lists `{stranded}` as down, and no rollout could start without this host. First: {remedy}"
+            "DolphinDB lists `{names}` as down, and no rollout could start without this host. \
+             First: {remedy}"
         )
     } else {
         let command = declare_dead_command(state, host);
         format!(
-            "DolphinDB still lists `{stranded}`, and no rollout could start without their host. Remove them from DolphinDB's configuration first; or, once the machine is off for good, `{command}`"
+            "DolphinDB still lists `{names}`, and no rollout could start without their host. \
+             Remove them from DolphinDB's configuration first; or, once the machine is off for \
+             good, `{command}`"
         )
     };
     Some(Response::refused(Code::NodeUnclaimed, why))
 }
 
-/// Whether a host with a running node has left, and no host agent is connected. Nobody would read DolphinDB's list again,
-/// so a refusal would never end.
+/// Whether a host with a running node has left, and no host agent is connected. Nobody would read
+/// DolphinDB's list again, so a refusal would never end.
 fn is_being_uninstalled<'a>(
     state: &State,
     view: &View,
@@ -162,31 +176,35 @@ pub(crate) fn removed_host_remedy(
     cluster: &ClusterId,
     node: &NodeAlias,
 ) -> Option<String> {
-    let mut removed =
-        state.joining.hosts.iter().filter(|(host, it)| it.left && state.hosts.get(host).is_none());
+    let mut removed_hosts = state
+        .joining
+        .hosts
+        .iter()
+        .filter(|(host, record)| record.left && state.hosts.get(host).is_none());
     let is_known_cluster = std::cell::LazyCell::new(|| unaccounted_clusters(state, view) == 1);
-    let (host, _) = removed
+    let (host, _) = removed_hosts
         .find(|(host, _)| nodes_in(state, view, cluster, host, *is_known_cluster).contains(node))?;
     let command = declare_dead_command(state, host);
     Some(format!("if it was on the removed host `{host}`, and that is off for good: `{command}`"))
 }
 
-/// How many of a cluster's controllers are not dead, and how many it has; by its newest plan that has them all.
+/// How many of a cluster's controllers are not dead, and how many it has; by its newest plan that
+/// has them all.
 fn controller_counts(state: &State, cluster: &ClusterId) -> (usize, usize) {
     let dead = state.dead_nodes(cluster);
-    let plans = state.rollouts.values().filter(|it| it.cluster == *cluster);
-    let plan = plans
+    let rollouts = state.rollouts.values().filter(|it| it.cluster == *cluster);
+    let newest = rollouts
         .filter(|it| it.plan.nodes().any(|node| dead.contains(node)))
         .max_by_key(|it| it.started_ms);
-    let nodes = plan.into_iter().flat_map(|it| &it.plan.hosts).flat_map(|it| &it.nodes);
+    let nodes = newest.into_iter().flat_map(|it| &it.plan.hosts).flat_map(|it| &it.nodes);
     let controllers: Vec<_> = nodes.filter(|it| it.role == NodeRole::Controller).collect();
     (controllers.iter().filter(|it| !dead.contains(&it.alias)).count(), controllers.len())
 }
 
 /// Whether the dead controllers leave none to spare.
 pub(crate) fn blocks_rollouts(state: &State, cluster: &ClusterId) -> bool {
-    let (alive, all) = controller_counts(state, cluster);
-    alive < all && alive.saturating_sub(1) <= all / 2
+    let (alive, total) = controller_counts(state, cluster);
+    alive < total && alive.saturating_sub(1) <= total / 2
 }
 
 /// Says what is at risk since a host was declared dead.
@@ -195,16 +213,21 @@ pub(crate) fn dead_host_reason(
     cluster: &ClusterId,
     host: &HostId,
 ) -> Option<Reason> {
-    let gone = state.hosts.get(host)?.gone.as_ref()?;
+    let declaration = state.hosts.get(host)?.gone.as_ref()?;
     let mut parts = vec![
-        format!("`{}` declared it dead: {}", gone.by, quoted(&gone.reason)),
-        "its chunks have one copy fewer until DolphinDB has copied them, so another failure can lose data".to_owned(),
+        format!("`{}` declared it dead: {}", declaration.by, quoted(&declaration.reason)),
+        "its chunks have one copy fewer until DolphinDB has copied them, so another failure can \
+         lose data"
+            .to_owned(),
     ];
     let mut remedy = REPLACE_OR_REMOVE;
     if blocks_rollouts(state, cluster) {
         remedy = REPLACE_REMEDY;
-        let (alive, all) = controller_counts(state, cluster);
-        parts.push(format!("{alive} of {all} controllers are left, so no rollout can start, and another failure stops the database"));
+        let (alive, total) = controller_counts(state, cluster);
+        parts.push(format!(
+            "{alive} of {total} controllers are left, so no rollout can start, and another \
+             failure stops the database"
+        ));
     }
     Some(Reason::new(Code::PoweredOff, host.as_str(), parts.join("; "), remedy))
 }
@@ -215,8 +238,10 @@ pub(crate) fn update_reasons(state: &State, rollout: &Rollout, reasons: &mut [Re
         reasons.iter_mut().filter(|why| why.code == Code::LockBroken && rollout.state.is_final())
     {
         let host = HostId::new(&*why.subject).ok();
-        if let Some(dead) = host.and_then(|host| dead_host_reason(state, &rollout.cluster, &host)) {
-            *why = dead;
+        if let Some(dead_reason) =
+            host.and_then(|host| dead_host_reason(state, &rollout.cluster, &host))
+        {
+            *why = dead_reason;
         } else if state.broken.iter().all(|it| it.rollout != rollout.id) {
             why.remedy.clear();
         }

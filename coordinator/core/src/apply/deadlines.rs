@@ -1,4 +1,5 @@
-//! What a wait says and notifies once it is past its deadline. That ends no lock, and halts nothing (S3).
+//! What a wait says and notifies once it is past its deadline. That ends no lock, and halts nothing
+//! (S3).
 
 use grayfin_types::{
     Code, HostId, RolloutId,
@@ -36,20 +37,22 @@ pub(crate) fn running_step(rollout: &Rollout) -> Option<(&HostId, Step)> {
     })
 }
 
-/// A rollout's waits as people read them: the alarms first, and no promise that a deadline has broken.
+/// A rollout's waits as people read them: the alarms first, and no promise that a deadline has
+/// broken.
 pub(crate) fn shown_waits(state: &State, rollout: &Rollout, waits: Vec<Reason>) -> Vec<Reason> {
-    let mut shown = Vec::new();
+    let mut reasons = Vec::new();
     if !state.alarms.is_empty() && state.is_latest(rollout) {
-        shown.extend(state.clusters_of(rollout).flat_map(|it| state.alarm_reasons(it)).cloned());
+        reasons.extend(state.clusters_of(rollout).flat_map(|it| state.alarm_reasons(it)).cloned());
     }
-    shown.extend(with_deadlines(rollout, waits));
-    shown
+    reasons.extend(with_deadlines(rollout, waits));
+    reasons
 }
 
 fn with_deadlines(rollout: &Rollout, mut waits: Vec<Reason>) -> Vec<Reason> {
     if !rollout.is_overdue() {
         return waits;
     }
+
     for why in &mut waits {
         let code = why.code;
         if WaitClass::of(code) == WaitClass::Recovery {
@@ -82,6 +85,7 @@ fn stall_reason(rollout: &Rollout) -> Reason {
         Some((_, step)) => format!("the step `{step}` is past its limit"),
         None => "it has made no progress for too long".to_owned(),
     };
+
     match host {
         Some(host) => Reason::new(
             Code::StepTimeout,
@@ -116,8 +120,9 @@ impl Applier<'_> {
         else {
             return Response::ignored("the rollout has made progress");
         };
+
         let was_overdue = rollout.is_overdue();
-        let is_news = clocks
+        let has_new_class = clocks
             .notified
             .iter()
             .any(|class| rollout.current_clocks().is_none_or(|it| !it.notified.contains(class)));
@@ -126,7 +131,7 @@ impl Applier<'_> {
         if rollout.is_overdue() != was_overdue {
             self.emit_waits(id);
         }
-        if is_news && !was_overdue {
+        if has_new_class && !was_overdue {
             self.notify_overdue(id);
         }
         Response::Done

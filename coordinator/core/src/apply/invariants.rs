@@ -1,8 +1,9 @@
-//! The invariants of every state. Checked in tests, in the simulator, and after each command in production (the driver
-//! reports a violation and stops deciding).
+//! The invariants of every state. Checked in tests, in the simulator, and after each command in
+//! production (the driver reports a violation and stops deciding).
 //!
-//! Every host agent that connects causes a command, so a check must not iterate over all hosts: its cost must scale
-//! with the work in progress, not with the fleet. A finished rollout can no longer change, except by being evicted.
+//! Every host agent that connects causes a command, so a check must not iterate over all hosts: its
+//! cost must scale with the work in progress, not with the fleet. A finished rollout can no longer
+//! change, except by being evicted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,8 @@ pub const ALL: &[(&str, &str)] = &[
     ("I3", "the last token never decreases, and no lock or order carries a larger one (S2)"),
     (
         "I4",
-        "a finished rollout has no lock; only closes, canary stops and what ends a broken lock stay",
+        "a finished rollout has no lock; only closes, canary stops and what ends a broken lock \
+         stay",
     ),
     ("I5", "a plan names each host once"),
     ("I6", "order numbers grow within an outbox and never pass the last one given"),
@@ -43,61 +45,63 @@ pub struct Violation {
 
 /// Collects violated invariants of the replicated state.
 struct InvariantChecker {
-    found: Vec<Violation>,
+    violations: Vec<Violation>,
 }
 
 impl InvariantChecker {
     fn expect(&mut self, id: &'static str, holds: bool, detail: impl FnOnce() -> String) {
         if !holds {
-            self.found.push(Violation { id, detail: detail() });
+            self.violations.push(Violation { id, detail: detail() });
         }
     }
 }
 
 /// Checks the invariants of a single state.
 pub fn check_invariants(state: &State) -> Vec<Violation> {
-    let mut checker = InvariantChecker { found: Vec::new() };
+    let mut checker = InvariantChecker { violations: Vec::new() };
     check_locks(state, &mut checker);
     check_outboxes(state, &mut checker);
     check_rollouts(state, &mut checker);
-    checker.found
+    checker.violations
 }
 
 /// Checks the transition from a state whose last fencing token was `before`.
 pub fn check_transition(before: Token, state: &State) -> Vec<Violation> {
-    let mut checker = InvariantChecker { found: Vec::new() };
+    let mut checker = InvariantChecker { violations: Vec::new() };
     checker.expect("I3", state.last_token >= before, || {
         format!("the last token went from {before} to {}", state.last_token)
     });
-    checker.found
+    checker.violations
 }
 
 fn check_locks(state: &State, checker: &mut InvariantChecker) {
     let mut covered: BTreeMap<&ClusterId, &HostLock> = BTreeMap::new();
-    for (cluster, held) in &state.locks {
-        if held.stage != LockStage::Asking {
-            for covers in &held.covers {
-                let other = covered.insert(covers, held);
+    for (cluster, lock) in &state.locks {
+        if lock.stage != LockStage::Asking {
+            for covered_cluster in &lock.covers {
+                let other = covered.insert(covered_cluster, lock);
                 checker.expect("I1", other.is_none(), || {
-                    format!("locks on `{}` and {other:?} cover the same cluster", held.host)
+                    format!("locks on `{}` and {other:?} cover the same cluster", lock.host)
                 });
             }
-            let all = held.promises.iter().all(|p| p.promised);
-            checker.expect("I2", all, || {
-                format!("token {} is in force without all promises", held.token)
+            let has_all_promises = lock.promises.iter().all(|p| p.promised);
+            checker.expect("I2", has_all_promises, || {
+                format!("token {} is in force without all promises", lock.token)
             });
         }
-        checker.expect("I3", held.token <= state.last_token, || {
-            format!("fencing token {} is beyond {}", held.token, state.last_token)
+
+        checker.expect("I3", lock.token <= state.last_token, || {
+            format!("fencing token {} is beyond {}", lock.token, state.last_token)
         });
-        let rollout = state.rollouts.get(&held.rollout);
-        let fits = rollout.is_some_and(|r| {
-            &r.cluster == cluster
-                && !r.state.is_final()
-                && r.host(&held.host).is_some_and(|run| run.token == Some(held.token))
+
+        let rollout = state.rollouts.get(&lock.rollout);
+        let has_owner = rollout.is_some_and(|rollout| {
+            &rollout.cluster == cluster
+                && !rollout.state.is_final()
+                && rollout.host(&lock.host).is_some_and(|run| run.token == Some(lock.token))
         });
-        checker.expect("I9", fits, || {
-            format!("the lock on `{}` belongs to no host in turn", held.host)
+        checker.expect("I9", has_owner, || {
+            format!("the lock on `{}` belongs to no host in turn", lock.host)
         });
     }
 }
@@ -105,13 +109,16 @@ fn check_locks(state: &State, checker: &mut InvariantChecker) {
 fn check_outboxes(state: &State, checker: &mut InvariantChecker) {
     for enrolment in state.hosts.with_orders() {
         for (cluster, outbox) in &enrolment.outboxes {
-            let mut before = OrderNumber(0);
+            let mut previous = OrderNumber(0);
             for order in &outbox.pending {
-                checker.expect("I6", order.number > before && order.number <= outbox.last, || {
-                    format!("order {} to `{}` is out of turn", order.number, enrolment.host)
-                });
-                before = order.number;
-                let works = matches!(
+                checker.expect(
+                    "I6",
+                    order.number > previous && order.number <= outbox.last,
+                    || format!("order {} to `{}` is out of turn", order.number, enrolment.host),
+                );
+                previous = order.number;
+
+                let is_work = matches!(
                     order.kind,
                     OrderKind::Run
                         | OrderKind::Retry
@@ -120,32 +127,34 @@ fn check_outboxes(state: &State, checker: &mut InvariantChecker) {
                         | OrderKind::LeaveDown
                         | OrderKind::Vouch
                 );
-                let in_force = state.locks.get(cluster).is_some_and(|held| {
-                    held.token == order.token
-                        && held.host == enrolment.host
-                        && held.stage != LockStage::Asking
+                let is_in_force = state.locks.get(cluster).is_some_and(|lock| {
+                    lock.token == order.token
+                        && lock.host == enrolment.host
+                        && lock.stage != LockStage::Asking
                 });
-                let broken = state.broken.iter().any(|b| {
-                    b.token == order.token
-                        && b.host == enrolment.host
+                let is_for_broken_lock = state.broken.iter().any(|lock| {
+                    lock.token == order.token
+                        && lock.host == enrolment.host
                         && matches!(
                             order.kind,
                             OrderKind::Abort | OrderKind::Retry | OrderKind::LeaveDown
                         )
                 });
-                checker.expect("I8", !works || in_force || broken, || {
+                checker.expect("I8", !is_work || is_in_force || is_for_broken_lock, || {
                     format!("order {} to `{}` has no lock in force", order.number, enrolment.host)
                 });
-                let over = state.rollouts.get(&order.rollout).is_none_or(|r| r.state.is_final());
+
+                let has_ended =
+                    state.rollouts.get(&order.rollout).is_none_or(|r| r.state.is_final());
                 let reads_back = order.kind == OrderKind::CanaryCheck
                     && state.rollouts.get(&order.rollout).is_some_and(Rollout::has_unverified_rows);
-                let may_stay = broken
+                let may_stay = is_for_broken_lock
                     || reads_back
                     || matches!(
                         order.kind,
                         OrderKind::Close | OrderKind::CanaryStop | OrderKind::Acknowledge
                     );
-                checker.expect("I4", !over || may_stay, || {
+                checker.expect("I4", !has_ended || may_stay, || {
                     format!("order {} to `{}` outlived its rollout", order.number, enrolment.host)
                 });
             }
@@ -154,53 +163,60 @@ fn check_outboxes(state: &State, checker: &mut InvariantChecker) {
 }
 
 fn check_rollouts(state: &State, checker: &mut InvariantChecker) {
-    let mut busy = BTreeSet::new();
+    let mut busy_clusters = BTreeSet::new();
     let locks: BTreeMap<&RolloutId, &HostLock> =
-        state.locks.values().map(|held| (&held.rollout, held)).collect();
+        state.locks.values().map(|lock| (&lock.rollout, lock)).collect();
     for rollout in state.rollouts.values() {
-        let first = !rollout.last_hash.is_empty() || rollout.last_seq.0 == 0;
-        checker
-            .expect("I7", first, || format!("rollout `{}` has events without a hash", rollout.id));
-        let held = locks.get(&rollout.id).copied();
+        let is_hashed = !rollout.last_hash.is_empty() || rollout.last_seq.0 == 0;
+        checker.expect("I7", is_hashed, || {
+            format!("rollout `{}` has events without a hash", rollout.id)
+        });
+
+        let lock = locks.get(&rollout.id).copied();
         if rollout.state.is_final() {
-            checker.expect("I4", held.is_none(), || {
+            checker.expect("I4", lock.is_none(), || {
                 format!("rollout `{}` is {} and holds a host", rollout.id, rollout.state)
             });
             continue;
         }
-        let named: BTreeSet<&HostId> = rollout.plan.hosts.iter().map(|h| &h.host).collect();
-        let runs = if rollout.plan.kind().is_turn() { 1 } else { named.len() };
+
+        let planned_hosts: BTreeSet<&HostId> = rollout.plan.hosts.iter().map(|h| &h.host).collect();
+        let expected_runs = if rollout.plan.kind().is_turn() { 1 } else { planned_hosts.len() };
         checker.expect(
             "I5",
-            named.len() == rollout.plan.hosts.len() && runs == rollout.hosts.len(),
+            planned_hosts.len() == rollout.plan.hosts.len() && expected_runs == rollout.hosts.len(),
             || format!("rollout `{}` names a host twice", rollout.id),
         );
-        checker.expect("I10", busy.insert(&rollout.cluster), || {
+        checker.expect("I10", busy_clusters.insert(&rollout.cluster), || {
             format!("`{}` has two unfinished rollouts", rollout.cluster)
         });
-        let in_turn: Vec<_> = rollout.hosts.iter().filter(|h| h.is_current()).collect();
-        let fits = match (held, in_turn.as_slice()) {
+
+        let current_runs: Vec<_> = rollout.hosts.iter().filter(|h| h.is_current()).collect();
+        let is_consistent = match (lock, current_runs.as_slice()) {
             (None, []) => true,
-            (Some(held), [run]) => held.host == run.host && run.token == Some(held.token),
+            (Some(lock), [run]) => lock.host == run.host && run.token == Some(lock.token),
             (Some(_), _) | (None, [_, ..]) => false,
         };
-        checker.expect("I9", fits, || {
-            let hosts: Vec<_> = in_turn.iter().map(|h| h.host.as_str()).collect();
-            format!("rollout `{}` has {hosts:?} in turn with lock {held:?}", rollout.id)
+        checker.expect("I9", is_consistent, || {
+            let hosts: Vec<_> = current_runs.iter().map(|h| h.host.as_str()).collect();
+            format!("rollout `{}` has {hosts:?} in turn with lock {lock:?}", rollout.id)
         });
-        let working = rollout.hosts.iter().any(|h| matches!(h.phase(), HostPhase::Working { .. }));
-        checker.expect("I11", !working || rollout.baseline.is_some(), || {
+
+        let is_working =
+            rollout.hosts.iter().any(|h| matches!(h.phase(), HostPhase::Working { .. }));
+        checker.expect("I11", !is_working || rollout.baseline.is_some(), || {
             format!("rollout `{}` works without a baseline", rollout.id)
         });
         for run in rollout.hosts.iter().filter(|h| h.is_disturbed()) {
-            let in_force =
-                held.is_some_and(|held| held.host == run.host && held.stage != LockStage::Asking);
-            checker.expect("I12", in_force, || {
+            let is_in_force =
+                lock.is_some_and(|lock| lock.host == run.host && lock.stage != LockStage::Asking);
+            checker.expect("I12", is_in_force, || {
                 format!("`{}` is disturbed without a lock in force", run.host)
             });
         }
-        let over = rollout.state == RolloutState::Verifying && held.is_some();
-        checker.expect("I4", !over, || {
+
+        let is_locked_at_end = rollout.state == RolloutState::Verifying && lock.is_some();
+        checker.expect("I4", !is_locked_at_end, || {
             format!("rollout `{}` is at its final check and holds a host", rollout.id)
         });
     }

@@ -1,7 +1,7 @@
 //! Join tokens, and how hosts join and leave.
 //!
-//! A token is consumed atomically with the assignment of its host's generation, so only one of two concurrent joins
-//! succeeds.
+//! A token is consumed atomically with the assignment of its host's generation, so only one of two
+//! concurrent joins succeeds.
 
 use std::collections::BTreeSet;
 
@@ -17,8 +17,10 @@ use crate::{
     },
 };
 
-/// The message for both an unknown token and a wrong secret, so that the caller cannot tell which it was.
-const UNKNOWN: &str = "the coordinators do not know this join token: it is wrong, or was revoked; `grayfin token create` makes a new one";
+/// The message for both an unknown token and a wrong secret, so that the caller cannot tell which
+/// it was.
+const UNKNOWN: &str = "the coordinators do not know this join token: it is wrong, or was revoked; \
+                       `grayfin token create` makes a new one";
 
 fn join_refusal(why: impl Into<String>) -> Response {
     Response::refused(Code::JoinRefused, why)
@@ -27,7 +29,8 @@ fn join_refusal(why: impl Into<String>) -> Response {
 fn lock_refusal(lock: &HostLock) -> Response {
     let HostLock { host, rollout, token, .. } = lock;
     let why = format!(
-        "rollout `{rollout}` upgrades `{host}` now, under fencing token {token}: wait for its end (`grayfin rollout watch {rollout}`)"
+        "rollout `{rollout}` upgrades `{host}` now, under fencing token {token}: wait for its end \
+         (`grayfin rollout watch {rollout}`)"
     );
     Response::refused(Code::LockOpen, why)
 }
@@ -39,7 +42,8 @@ impl Applier<'_> {
                 self.evict_old_tokens();
                 if self.state.joining.tokens.len() >= TOKENS_KEPT {
                     return join_refusal(format!(
-                        "there are {TOKENS_KEPT} tokens already: `grayfin token revoke` those that nobody needs"
+                        "there are {TOKENS_KEPT} tokens already: `grayfin token revoke` those \
+                         that nobody needs"
                     ));
                 }
                 let token = JoinToken {
@@ -68,9 +72,9 @@ impl Applier<'_> {
 
     fn evict_old_tokens(&mut self) {
         let now_ms = self.at_ms;
-        let shown = |ended_ms: u64| now_ms < ended_ms.saturating_add(TOKEN_SHOWN_MS);
+        let is_still_listed = |ended_ms: u64| now_ms < ended_ms.saturating_add(TOKEN_SHOWN_MS);
         self.state.joining.tokens.retain(|_, token| {
-            shown(token.used.as_ref().map_or(token.until_ms, |used| used.at_ms))
+            is_still_listed(token.used.as_ref().map_or(token.until_ms, |usage| usage.at_ms))
         });
     }
 
@@ -81,13 +85,14 @@ impl Applier<'_> {
         if token.secret != join.secret {
             return join_refusal(UNKNOWN);
         }
-        if let Some(used) = &token.used {
-            if self.is_join_retry(token, used, join) {
+        if let Some(usage) = &token.used {
+            if self.is_join_retry(token, usage, join) {
                 return Response::Done;
             }
             return join_refusal(format!(
-                "the join token was used by `{}`, and is good for one only: `grayfin token create` makes a new one",
-                used.by
+                "the join token was used by `{}`, and is good for one only: `grayfin token \
+                 create` makes a new one",
+                usage.by
             ));
         }
         if self.at_ms >= token.until_ms {
@@ -95,31 +100,37 @@ impl Applier<'_> {
                 "the join token has expired: `grayfin token create` makes a new one",
             );
         }
-        let admits = token.admits.clone();
-        let joined = match (&join.party, admits) {
-            (Joiner::Host { name, machine, addresses, replace }, TokenScope::Host(only)) => {
-                if let Some(only) = only.filter(|only| only != name) {
+
+        let scope = token.admits.clone();
+        let joiner_name = match (&join.party, scope) {
+            (
+                Joiner::Host { name, machine, addresses, replace },
+                TokenScope::Host(allowed_host),
+            ) => {
+                if let Some(allowed) = allowed_host.filter(|allowed| allowed != name) {
                     return join_refusal(format!(
-                        "the join token is for host `{only}`, not for `{name}`"
+                        "the join token is for host `{allowed}`, not for `{name}`"
                     ));
                 }
-                let next = match self.next_generation(name, machine, *replace) {
-                    Ok(next) => next,
+                let generation = match self.next_generation(name, machine, *replace) {
+                    Ok(generation) => generation,
                     Err(refusal) => return refusal,
                 };
-                let (machine, addresses) = (machine.clone(), addresses.clone());
-                let known = self.state.joining.hosts.get(name);
-                let allotted = known.map(|it| it.allotted).unwrap_or_default();
-                let joined = JoinRecord {
+
+                let machine = machine.clone();
+                let addresses = addresses.clone();
+                let previous = self.state.joining.hosts.get(name);
+                let allotted = previous.map(|it| it.allotted).unwrap_or_default();
+                let record = JoinRecord {
                     dead_nodes: crate::state::NodesByCluster::new(),
                     former_clusters: BTreeSet::new(),
-                    generation: next,
+                    generation,
                     machine,
                     addresses,
                     allotted,
                     left: false,
                 };
-                self.state.joining.hosts.insert(name.clone(), joined);
+                self.state.joining.hosts.insert(name.clone(), record);
                 name.to_string()
             }
             (Joiner::Coordinator(id), TokenScope::Coordinator) => {
@@ -130,32 +141,36 @@ impl Applier<'_> {
             }
             (Joiner::Host { .. }, TokenScope::Coordinator) => {
                 return join_refusal(
-                    "the join token is for a coordinator: `grayfin setup --join HOST:PORT` takes it",
+                    "the join token is for a coordinator: `grayfin setup --join HOST:PORT` takes \
+                     it",
                 );
             }
             (Joiner::Coordinator(_), TokenScope::Host(_)) => {
                 return join_refusal(
-                    "the join token is for a host: `grayfin token create --coordinator` makes one for a coordinator",
+                    "the join token is for a host: `grayfin token create --coordinator` makes one \
+                     for a coordinator",
                 );
             }
         };
+
         if let Some(token) = self.state.joining.tokens.get_mut(&join.token) {
-            let (key, at_ms) = (join.key.clone(), self.at_ms);
-            token.used = Some(TokenUse { by: joined, key, at_ms });
+            let key = join.key.clone();
+            let at_ms = self.at_ms;
+            token.used = Some(TokenUse { by: joiner_name, key, at_ms });
         }
         Response::Done
     }
 
-    /// A joiner that lost the response retries with the same key. That is accepted for the same place, before the token
-    /// expires, and until another machine has taken that place.
-    fn is_join_retry(&self, token: &JoinToken, used: &TokenUse, join: &Join) -> bool {
-        let same = match &join.party {
-            Joiner::Host { name, .. } => used.by == name.as_str(),
-            Joiner::Coordinator(_) => used.coordinator().is_some(),
+    /// A joiner that lost the response retries with the same key. That is accepted for the same
+    /// place, before the token expires, and until another machine has taken that place.
+    fn is_join_retry(&self, token: &JoinToken, usage: &TokenUse, join: &Join) -> bool {
+        let is_same_party = match &join.party {
+            Joiner::Host { name, .. } => usage.by == name.as_str(),
+            Joiner::Coordinator(_) => usage.coordinator().is_some(),
         };
-        let mut others = self.state.joining.tokens.values().filter_map(|it| it.used.as_ref());
-        let replaced = others.any(|it| it.by == used.by && it.at_ms > used.at_ms);
-        same && used.key == join.key && self.at_ms < token.until_ms && !replaced
+        let mut usages = self.state.joining.tokens.values().filter_map(|it| it.used.as_ref());
+        let is_replaced = usages.any(|it| it.by == usage.by && it.at_ms > usage.at_ms);
+        is_same_party && usage.key == join.key && self.at_ms < token.until_ms && !is_replaced
     }
 
     /// Returns the generation that a host gets, unless another host has its name or its machine id.
@@ -165,92 +180,111 @@ impl Applier<'_> {
         machine: &str,
         replace: bool,
     ) -> Result<Generation, Response> {
-        let joined = &self.state.joining.hosts;
-        let twin = joined.iter().find(|(host, it)| {
-            *host != name && !it.left && !machine.is_empty() && it.machine == machine
+        let records = &self.state.joining.hosts;
+        let duplicate = records.iter().find(|(host, record)| {
+            *host != name && !record.left && !machine.is_empty() && record.machine == machine
         });
-        if let Some((twin, _)) = twin {
+        if let Some((duplicate, _)) = duplicate {
             return Err(join_refusal(format!(
-                "this machine has the same /etc/machine-id as `{twin}`, which has joined: one is a copy of the other. Give the copy an id of its own (`sudo rm -f /etc/machine-id /var/lib/dbus/machine-id`, then `sudo systemd-machine-id-setup`); if it is `{twin}` itself, `grayfin-agent leave` comes first"
+                "this machine has the same /etc/machine-id as `{duplicate}`, which has joined: \
+                 one is a copy of the other. Give the copy an id of its own (`sudo rm -f \
+                 /etc/machine-id /var/lib/dbus/machine-id`, then `sudo \
+                 systemd-machine-id-setup`); if it is `{duplicate}` itself, `grayfin-agent leave` \
+                 comes first"
             )));
         }
-        let Some(known) = self.state.generation_of(name) else { return Ok(Generation(1)) };
-        let has_left = joined.get(name).is_some_and(|it| it.left);
+
+        let Some(current) = self.state.generation_of(name) else { return Ok(Generation(1)) };
+        let has_left = records.get(name).is_some_and(|it| it.left);
         if !has_left && !replace {
             return Err(join_refusal(format!(
-                "there is a host `{name}` already: if it is this one, installed anew, add `--replace`; otherwise choose another name with `--host`"
+                "there is a host `{name}` already: if it is this one, installed anew, add \
+                 `--replace`; otherwise choose another name with `--host`"
             )));
         }
-        if let Some(held) = self.state.lock_in_force(name) {
-            return Err(lock_refusal(held));
+        if let Some(lock) = self.state.lock_in_force(name) {
+            return Err(lock_refusal(lock));
         }
-        Ok(known.next())
+        Ok(current.next())
     }
 
-    /// Removes a host. Its promise is no longer required afterwards, so nothing that it began may still be open.
+    /// Removes a host. Its promise is no longer required afterwards, so nothing that it began may
+    /// still be open.
     fn leave(&mut self, host: &HostId, reason: &str, by: &str) -> Response {
-        let Some(known) = self.state.hosts.get(host) else {
-            if let Some(joined) = self.state.joining.hosts.get_mut(host) {
+        let Some(enrolment) = self.state.hosts.get(host) else {
+            if let Some(record) = self.state.joining.hosts.get_mut(host) {
                 // The host joined, but its agent never connected.
-                joined.left = true;
-                joined.dead_nodes.clear();
+                record.left = true;
+                record.dead_nodes.clear();
                 return Response::Done;
             }
             let why = format!("there is no host `{host}`: `grayfin hosts` lists all");
             return Response::refused(Code::NoSuchObject, why);
         };
+
         if let Some(held) = self.state.lock_in_force(host) {
             return lock_refusal(held);
         }
         if let Some(broken) = self.state.broken.iter().find(|broken| &broken.host == host) {
             let why = format!(
-                "a lock of `{host}` was broken and is not closed yet: start the host and its agent, and it closes automatically; if the host had failed, `grayfin explain {}` says what brings it up",
+                "a lock of `{host}` was broken and is not closed yet: start the host and its \
+                 agent, and it closes automatically; if the host had failed, `grayfin explain {}` \
+                 says what brings it up",
                 broken.rollout
             );
             return Response::refused(Code::LockOpen, why);
         }
-        let busy = known.clusters.iter().find_map(|cluster| self.state.active_rollout(cluster));
-        if let Some(busy) = busy {
+
+        let active =
+            enrolment.clusters.iter().find_map(|cluster| self.state.active_rollout(cluster));
+        if let Some(active) = active {
             return Response::refused(
                 Code::ClusterBusy,
                 format!(
-                    "rollout `{}` of `{}` has not ended: wait for it, or `grayfin rollout abort {}`",
-                    busy.id, busy.cluster, busy.id
+                    "rollout `{}` of `{}` has not ended: wait for it, or `grayfin rollout abort \
+                     {}`",
+                    active.id, active.cluster, active.id
                 ),
             );
         }
-        let owes = known.clusters.iter().any(|it| !self.state.settings_to_restore(it).is_empty());
-        if owes {
+        let has_unrestored_settings =
+            enrolment.clusters.iter().any(|it| !self.state.settings_to_restore(it).is_empty());
+        if has_unrestored_settings {
             let why = "a setting of its cluster is not restored yet: wait a minute and try again";
             return Response::refused(Code::DebtOpen, why);
         }
-        let allotted = known.allotted.max(known.own);
+
+        let allotted = enrolment.allotted.max(enrolment.own);
         let generation = self.state.generation_of(host).unwrap_or_default();
         let former_clusters =
-            known.clusters.iter().filter(|_| self.is_after_format_15()).cloned().collect();
-        let left = JoinRecord {
+            enrolment.clusters.iter().filter(|_| self.is_after_format_15()).cloned().collect();
+        let record = JoinRecord {
             generation,
             allotted,
             former_clusters,
             left: true,
             ..JoinRecord::default()
         };
-        self.state.joining.hosts.insert(host.clone(), left);
+
+        self.state.joining.hosts.insert(host.clone(), record);
         self.state.hosts.remove(host);
         self.clear_failed_host(host);
         self.refresh_promises();
-        let (action, reason) = (format!("remove host {host}"), reason.to_owned());
+
+        let action = format!("remove host {host}");
+        let reason = reason.to_owned();
         self.broadcast_action(by, &EventBody::Operator { action, reason });
         Response::Done
     }
 
     /// Refuses a host agent whose host has left, or has a newer certificate.
     pub(crate) fn refuse_superseded(&self, hello: &Enrol) -> Option<Response> {
-        let joined = self.state.joining.hosts.get(&hello.host)?;
-        let (host, known) = (&hello.host, joined.generation);
-        let why = if joined.left && hello.generation <= known {
+        let record = self.state.joining.hosts.get(&hello.host)?;
+        let host = &hello.host;
+        let generation = record.generation;
+        let why = if record.left && hello.generation <= generation {
             format!("`{host}` has left: `grayfin-agent join` takes it in again")
-        } else if hello.generation < known {
+        } else if hello.generation < generation {
             format!("a newer certificate was issued for `{host}`: this one is no longer valid")
         } else {
             return None;
@@ -267,7 +301,8 @@ impl Applier<'_> {
                 return Response::refused(
                     Code::GroupChange,
                     format!(
-                        "coordinator {} was removed, and an id is never given again: use another one",
+                        "coordinator {} was removed, and an id is never given again: use another \
+                         one",
                         request.id
                     ),
                 );
@@ -276,12 +311,12 @@ impl Applier<'_> {
                 group.removed.insert(request.id);
             }
             GroupAction::Revoke => {
-                let both = [&request.certificate, &request.holder];
-                group.revoked.extend(both.into_iter().filter(|it| !it.is_empty()).cloned());
-                // What a stolen certificate's holder reported about other ledgers proves nothing. The host's real agent
-                // reports it again.
+                let identifiers = [&request.certificate, &request.holder];
+                group.revoked.extend(identifiers.into_iter().filter(|it| !it.is_empty()).cloned());
+                // What a stolen certificate's holder reported about other ledgers proves nothing.
+                // The host's real agent reports it again.
                 let host = holder_host(&request.holder);
-                self.state.witnessed.retain(|_, word| Some(word.by.as_str()) != host);
+                self.state.witnessed.retain(|_, witness| Some(witness.by.as_str()) != host);
             }
             GroupAction::Add | GroupAction::TransferLead => {}
             GroupAction::Restore | GroupAction::ForceRecover => {
@@ -289,6 +324,7 @@ impl Applier<'_> {
                 return Response::refused(Code::GroupChange, why);
             }
         }
+
         group.record(GroupChangeRecord {
             at_ms: self.at_ms,
             by: request.by.clone(),
@@ -299,6 +335,7 @@ impl Applier<'_> {
             certificate: request.certificate.clone(),
             reason: request.reason.clone(),
         });
+
         let action = if request.what == GroupAction::Revoke {
             format!("revoke certificate {}", request.certificate)
         } else {

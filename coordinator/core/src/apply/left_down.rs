@@ -1,6 +1,7 @@
 //! Closes the lock of a host that does not come up, so that another rollout can repair it (S3).
 //!
-//! The host stays disturbed (S1). Its agent has a mark of that, and promises nothing; the record here follows that mark.
+//! The host stays disturbed (S1). Its agent has a mark of that, and promises nothing; the record
+//! here follows that mark.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +32,8 @@ use crate::{
     view::View,
 };
 
-/// Checks a request against the current facts. Recovery resumes when the lock is closed, whatever room there is.
+/// Checks a request against the current facts. Recovery resumes when the lock is closed, whatever
+/// room there is.
 pub fn review(
     state: &State,
     view: &View,
@@ -39,14 +41,15 @@ pub fn review(
     accepts_disk_risk: bool,
     now_ms: u64,
 ) -> Result<ControlAction, Response> {
-    let failed = locked_host(state, rollout)
+    let failed_run = locked_host(state, rollout)
         .filter(|run| matches!(run.sequence(), Some(SequenceState::Failed { .. })));
-    let (Some(host), cluster) = (failed.map(|run| &run.host), &rollout.cluster) else {
+    let (Some(host), cluster) = (failed_run.map(|run| &run.host), &rollout.cluster) else {
         return Ok(ControlAction::LeaveDown);
     };
     if !view.is_connected(host) || view.facts(host, cluster).is_none() {
         return Err(refuse_without_agent(host));
     }
+
     match disk_risk(state, view, cluster, host, now_ms) {
         None => Ok(ControlAction::LeaveDown),
         Some(_) if accepts_disk_risk => Ok(ControlAction::LeaveDownAtRisk),
@@ -72,7 +75,10 @@ pub(crate) fn disk_risk(
     let may_copy = facts.is_none_or(|it| it.value.recovery_wait_ms != Observed::Known(0))
         && !is_up(view, cluster, host, now_ms);
     (may_copy && would_fill_others(state, view, cluster, host)).then(|| {
-        format!("recovery resumes until the repair begins, and the other hosts may lack the disk space for the chunks of `{host}`")
+        format!(
+            "recovery resumes until the repair begins, and the other hosts may lack the disk \
+             space for the chunks of `{host}`"
+        )
     })
 }
 
@@ -81,10 +87,11 @@ pub fn review_acknowledgement(
     state: &State,
     view: &View,
     host: &HostId,
-    only: Option<&ClusterId>,
+    only_cluster: Option<&ClusterId>,
 ) -> Option<Response> {
-    let mut named = state.failures.keys().filter(|cluster| only.is_none_or(|it| it == *cluster));
-    let cluster = named.find(|cluster| state.is_left_down(cluster, host))?;
+    let mut clusters =
+        state.failures.keys().filter(|cluster| only_cluster.is_none_or(|it| it == *cluster));
+    let cluster = clusters.find(|cluster| state.is_left_down(cluster, host))?;
     let why = acknowledgement_blocker(state, view, cluster, host)?;
     Some(Response::refused(why.code, format!("{}: {}", why.evidence, why.remedy)))
 }
@@ -122,19 +129,24 @@ impl Applier<'_> {
         if let Some(refusal) = refuse_without_reason(control) {
             return Some(refusal);
         }
-        let (id, rollout) = (&control.rollout, self.state.rollouts.get(&control.rollout)?);
+        let id = &control.rollout;
+        let rollout = self.state.rollouts.get(&control.rollout)?;
         if rollout.plan.kind().is_turn() {
             return Some(Response::refused(
                 Code::LeaveDownRefused,
                 "a turn ends only when its nodes are up",
             ));
         }
+
         let run =
             locked_host(self.state, rollout).filter(|run| run.phase() != HostPhase::Granting)?;
-        let (cluster, host, token) = (rollout.cluster.clone(), run.host.clone(), run.token?);
+        let cluster = rollout.cluster.clone();
+        let host = run.host.clone();
+        let token = run.token?;
         if let Some(refusal) = refuse_read_only(self.state, &cluster, &host) {
             return Some(refusal);
         }
+
         let is_ordered =
             self.state.hosts.get(&host)?.is_order_pending(&cluster, id, OrderKind::LeaveDown);
         if is_ordered
@@ -143,9 +155,12 @@ impl Applier<'_> {
         {
             return Some(refuse_busy(&host));
         }
+
         let SequenceState::Failed { step, .. } = *run.sequence()? else { return None };
         let is_broken = rollout.state.is_final();
-        let (by, reason, at_ms) = (control.by.clone(), control.reason.clone(), self.at_ms);
+        let by = control.by.clone();
+        let reason = control.reason.clone();
+        let at_ms = self.at_ms;
         let run = self.run_mut(id, &host)?;
         run.leave_down = Some(LeaveDownStatus::Ordered);
         if control.action == ControlAction::LeaveDownAtRisk {
@@ -156,6 +171,7 @@ impl Applier<'_> {
             self.set_state(id, RolloutState::Aborting);
             self.set_waiting(id, Vec::new());
         }
+
         self.state.hosts.get_mut(&host)?.push_order(
             &cluster,
             token,
@@ -192,12 +208,13 @@ impl Applier<'_> {
         let Some(run) = rollout.host_mut(host).filter(|run| run.token == Some(token)) else {
             return;
         };
+
         if let SequenceState::Failed { message, .. } = sequence {
             run.on_leave_down_refused(message);
         }
-        let closes_up =
+        let is_closed_while_up =
             *sequence == SequenceState::Closed && run.sequence() == Some(&SequenceState::Up);
-        if let Some(record) = record.filter(|_| closes_up) {
+        if let Some(record) = record.filter(|_| is_closed_while_up) {
             record.left_down.take_if(|earlier| *earlier < token);
         }
     }
@@ -211,7 +228,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Needs nothing of the rollout: it may be unknown, or that of an older coordinator, which recorded no failure.
+    /// Needs nothing of the rollout: it may be unknown, or that of an older coordinator, which
+    /// recorded no failure.
     pub(crate) fn record_left_down(&mut self, host: &HostId, mark: &LeftDown) {
         let SequenceState::Failed { step, code, message, .. } = &mark.failure else { return };
         let is_known = self
@@ -224,14 +242,15 @@ impl Applier<'_> {
             .active_rollout(&mark.cluster)
             .and_then(|it| it.host(host))
             .is_some_and(|run| run.soaked && run.token > Some(mark.token));
-        let serves = self
+        let is_member = self
             .state
             .hosts
             .get(host)
             .is_some_and(|it| it.gone.is_none() && it.clusters.contains(&mark.cluster));
-        if is_known || is_repaired || !serves {
+        if is_known || is_repaired || !is_member {
             return;
         }
+
         let failure = Failure {
             rollout: mark.rollout.clone(),
             host: host.clone(),
@@ -244,6 +263,7 @@ impl Applier<'_> {
             other_codes: BTreeSet::new(),
             spares_host: false,
         };
+
         let record = self.insert_failure(
             &mark.cluster,
             failure,
@@ -260,12 +280,14 @@ impl Applier<'_> {
         token: Token,
         mark: &LeftDown,
     ) {
-        let (is_in_force, at_ms) = (self.is_lock_in_force(id, host, token), self.at_ms);
+        let is_in_force = self.is_lock_in_force(id, host, token);
+        let at_ms = self.at_ms;
         let is_open =
             is_in_force || self.state.broken.iter().any(|it| it.token == token && it.host == *host);
         if !is_open || !matches!(mark.failure, SequenceState::Failed { .. }) {
             return;
         }
+
         self.release_lock(id, host, token);
         if let Some(run) = self.run_mut(id, host) {
             run.token = Some(token);

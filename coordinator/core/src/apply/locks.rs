@@ -35,8 +35,9 @@ pub fn covered_clusters(state: &State, host: &HostId, cluster: &ClusterId) -> BT
     covers
 }
 
-/// Returns who must promise before a lock over `covers` takes effect on `host`: every other enrolled host of each of
-/// those clusters, once per cluster. Hosts that were declared dead do not count; they must enrol again.
+/// Returns who must promise before a lock over `covers` takes effect on `host`: every other
+/// enrolled host of each of those clusters, once per cluster. Hosts that were declared dead do not
+/// count; they must enrol again.
 pub fn required_promises(
     state: &State,
     host: &HostId,
@@ -71,7 +72,8 @@ fn is_other_left_down(state: &State, host: &HostId, covers: &BTreeSet<ClusterId>
         && state.left_down_hosts(covers).any(|(_, it)| it.failure.host != *host)
 }
 
-/// Returns the hosts whose promises are missing, including hosts that enrolled after the promises were requested.
+/// Returns the hosts whose promises are missing, including hosts that enrolled after the promises
+/// were requested.
 pub fn missing_promises(state: &State, lock: &HostLock) -> Vec<(HostId, ClusterId)> {
     if mutant_active("every-promise-needed") {
         return Vec::new();
@@ -88,26 +90,32 @@ pub fn missing_promises(state: &State, lock: &HostLock) -> Vec<(HostId, ClusterI
         .collect()
 }
 
-/// Returns why nothing may be stopped under a lock that this state holds to be in force. The lock may have been closed
-/// since, if the coordinators' state was restored or copied after the grant.
+/// Returns why nothing may be stopped under a lock that this state holds to be in force. The lock
+/// may have been closed since, if the coordinators' state was restored or copied after the grant.
 pub fn outdated_reason(state: &State, lock: &HostLock) -> Option<String> {
     if lock.restored_since {
-        return Some("the coordinators' state was restored after this lock was granted: it may have been closed since".to_owned());
+        return Some(
+            "the coordinators' state was restored after this lock was granted: it may have been \
+             closed since"
+                .to_owned(),
+        );
     }
-    // Nobody promises a later token before the earlier one is closed, so a later promise proves the close.
+
+    // Nobody promises a later token before the earlier one is closed, so a later promise proves the
+    // close.
     let is_unknown = |host: &HostId, token: Token| {
         let enrolled_token = state.hosts.get(host).map(|it| it.allotted);
         // Another cluster's host may have been locked meanwhile, and have left since.
         let departed_token = || state.joining.hosts.get(host).map(|it| it.allotted);
         token > lock.token && token > enrolled_token.or_else(departed_token).unwrap_or_default()
     };
-    let (host, later) =
+    let (host, witness) =
         state.witnessed.iter().find(|(host, promise)| is_unknown(host, promise.token))?;
     Some(format!(
-        "`{}` promised fencing token {} so that `{of}` could be locked, which these coordinators did not allot: their state was restored or copied, and this lock may have been closed since",
-        later.by,
-        later.token,
-        of = host
+        "`{}` promised fencing token {} so that `{host}` could be locked, which these \
+         coordinators did not allot: their state was restored or copied, and this lock may have \
+         been closed since",
+        witness.by, witness.token
     ))
 }
 
@@ -127,19 +135,21 @@ pub(crate) fn sync_promises(lock: &mut HostLock, required: Vec<(HostId, ClusterI
 }
 
 impl Applier<'_> {
-    pub(crate) fn allocate_token(&mut self, rollout: &RolloutId, host: &HostId) -> Response {
-        let Some(entry) = self.state.rollouts.get(rollout) else {
+    pub(crate) fn allocate_token(&mut self, id: &RolloutId, host: &HostId) -> Response {
+        let Some(rollout) = self.state.rollouts.get(id) else {
             return Response::ignored("no such rollout");
         };
-        let ready = entry.host(host).is_some_and(|run| {
+        let is_ready = rollout.host(host).is_some_and(|run| {
             matches!(run.phase(), HostPhase::Waiting | HostPhase::Staged)
                 && check_rule("prepared-before-lock", matches!(run.staging, StagingProgress::Done))
         });
-        let paused = entry.state == RolloutState::Paused && mutant_active("pause-between-hosts");
-        if entry.state != RolloutState::Running && !paused || !ready {
+        let ignores_pause =
+            rollout.state == RolloutState::Paused && mutant_active("pause-between-hosts");
+        if rollout.state != RolloutState::Running && !ignores_pause || !is_ready {
             return Response::ignored("the rollout or the host is not ready for a lock");
         }
-        let cluster = entry.cluster.clone();
+
+        let cluster = rollout.cluster.clone();
         if self.state.locks.contains_key(&cluster) {
             return Response::ignored("the cluster has a lock");
         }
@@ -150,13 +160,14 @@ impl Applier<'_> {
         if is_other_left_down(self.state, host, &covers) {
             return Response::ignored(Code::HostLeftDown.title());
         }
+
         let token = self.state.last_token.next();
         self.state.last_token = token;
         let required = required_promises(self.state, host, &covers);
         let mut lock = HostLock {
             token,
             host: host.clone(),
-            rollout: rollout.clone(),
+            rollout: id.clone(),
             covers,
             stage: LockStage::Asking,
             promises: Vec::new(),
@@ -167,13 +178,14 @@ impl Applier<'_> {
         };
         sync_promises(&mut lock, required);
         self.state.locks.insert(cluster, lock);
+
         if let Some(enrolment) = self.state.hosts.get_mut(host) {
             enrolment.allotted = token;
         }
-        if let Some(run) = self.run_mut(rollout, host) {
+        if let Some(run) = self.run_mut(id, host) {
             run.on_lock_asked(token);
         }
-        self.emit(rollout, "coordinator", EventBody::TokenAllotted { host: host.clone(), token });
+        self.emit(id, "coordinator", EventBody::TokenAllotted { host: host.clone(), token });
         Response::Allotted { token }
     }
 
@@ -190,13 +202,13 @@ impl Applier<'_> {
     }
 
     /// Abandons a fencing token that no order ever carried. It is never reused.
-    pub(crate) fn drop_pending(&mut self, rollout: &RolloutId) {
-        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
-        let cluster_lock = self.state.locks.get(&entry.cluster);
+    pub(crate) fn drop_pending(&mut self, id: &RolloutId) {
+        let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
+        let cluster_lock = self.state.locks.get(&rollout.cluster);
         let Some(lock) = cluster_lock.filter(|it| it.stage == LockStage::Asking) else { return };
         let host = lock.host.clone();
-        self.state.locks.remove(&entry.cluster);
-        if let Some(run) = entry.host_mut(&host) {
+        self.state.locks.remove(&rollout.cluster);
+        if let Some(run) = rollout.host_mut(&host) {
             run.on_lock_given_up();
         }
     }
@@ -215,29 +227,33 @@ impl Applier<'_> {
         if enrolment.stale_ledger.is_some() {
             return Response::ignored("the host agent is read-only");
         }
+
         enrolment.record_ledger_position(response.ledger_position, &response.chain);
         if response.promised {
             enrolment.floor = enrolment.floor.max(response.token);
         }
+
         let Some(lock) = self.state.locks.values_mut().find(|it| it.token == response.token) else {
             return Response::ignored("no lock has this fencing token");
         };
         let rollout = lock.rollout.clone();
-        let requested = lock
+        let promise = lock
             .promises
             .iter_mut()
             .find(|p| p.host == response.host && p.cluster == response.cluster);
-        let Some(promise) = requested else {
+        let Some(promise) = promise else {
             return Response::ignored("this promise was not asked for");
         };
         if promise.promised {
             return Response::Done;
         }
+
         promise.promised = check_rule("refusal-is-no-promise", response.promised);
         promise.refusal = (!response.promised)
             .then(|| (response.code.unwrap_or(Code::PromiseMissing), response.why.clone()));
         if response.promised {
-            let (host, token) = (response.host.clone(), response.token);
+            let host = response.host.clone();
+            let token = response.token;
             let by = format!("host {host}");
             self.emit(&rollout, &by, EventBody::Promised { host, token });
         }
@@ -246,30 +262,31 @@ impl Applier<'_> {
 
     pub(crate) fn grant_lock(
         &mut self,
-        rollout: &RolloutId,
+        id: &RolloutId,
         host: &HostId,
         token: Token,
         reason: &str,
         findings: &[Finding],
         skipped: &[(NodeAlias, TemporarySetting)],
     ) -> Response {
-        let Some(entry) = self.state.rollouts.get(rollout) else {
+        let Some(rollout) = self.state.rollouts.get(id) else {
             return Response::ignored("no such rollout");
         };
-        let cluster = entry.cluster.clone();
-        let is_running = entry.state == RolloutState::Running
-            || entry.state == RolloutState::Paused && mutant_active("pause-between-hosts");
+        let cluster = rollout.cluster.clone();
+        let is_running = rollout.state == RolloutState::Running
+            || rollout.state == RolloutState::Paused && mutant_active("pause-between-hosts");
         if !is_running {
             return Response::ignored("the rollout does not run");
         }
         // A problem may have been observed in another cluster since this was decided.
-        if windows::hold_reason(self.state, entry).is_some() {
+        if windows::hold_reason(self.state, rollout).is_some() {
             return Response::ignored("its fleet rollout is held");
         }
+
         let Some(lock) = self.state.locks.get(&cluster) else {
             return Response::ignored("there is no lock to grant");
         };
-        let lock_matches = &lock.rollout == rollout
+        let lock_matches = &lock.rollout == id
             && &lock.host == host
             && lock.token == token
             && lock.stage == LockStage::Asking;
@@ -285,27 +302,30 @@ impl Applier<'_> {
         else {
             return Response::ignored("the host agent may not work");
         };
-        enrolment.push_order(&cluster, token, OrderKind::Run, rollout, OrderBody::Plan);
+
+        enrolment.push_order(&cluster, token, OrderKind::Run, id, OrderBody::Plan);
         if let Some(lock) = self.state.locks.get_mut(&cluster) {
             lock.stage = LockStage::Held;
             lock.granted_ms = Some(self.at_ms);
         }
-        if let Some(run) = self.state.rollouts.get_mut(rollout).and_then(|r| r.host_mut(host)) {
+        if let Some(run) = self.state.rollouts.get_mut(id).and_then(|r| r.host_mut(host)) {
             run.on_granted(self.at_ms);
         }
-        self.record_rollback(rollout, host);
-        self.order_vouches(rollout, host);
+        self.record_rollback(id, host);
+        self.order_vouches(id, host);
+
         let findings = findings.to_vec();
-        self.emit(rollout, "coordinator", EventBody::Gates { host: Some(host.clone()), findings });
-        self.emit_applied(rollout, &cluster, skipped);
-        let (host, reason) = (host.clone(), reason.to_owned());
-        self.emit(rollout, "coordinator", EventBody::Granted { host, token, reason });
-        self.set_waiting(rollout, Vec::new());
+        self.emit(id, "coordinator", EventBody::Gates { host: Some(host.clone()), findings });
+        self.emit_applied(id, &cluster, skipped);
+        let host = host.clone();
+        let reason = reason.to_owned();
+        self.emit(id, "coordinator", EventBody::Granted { host, token, reason });
+        self.set_waiting(id, Vec::new());
         Response::Done
     }
 
     pub(crate) fn record_permit(&mut self, decision: &PermitDecision) -> Response {
-        let denied = |why: &str| Response::Permit {
+        let deny = |why: &str| Response::Permit {
             allowed: false,
             reasons: vec![Reason::new(
                 Code::NoPermit,
@@ -314,27 +334,30 @@ impl Applier<'_> {
                 "the host agent brings back what it stopped",
             )],
         };
+
         let lock = self.state.lock_of(&decision.rollout);
         let lock_matches = lock.is_some_and(|it| {
             it.token == decision.token && it.host == decision.host && it.stage == LockStage::Held
         });
-        let Some(entry) = self.state.rollouts.get_mut(&decision.rollout) else {
-            return denied("there is no such rollout");
+        let Some(rollout) = self.state.rollouts.get_mut(&decision.rollout) else {
+            return deny("there is no such rollout");
         };
         let is_active = check_rule(
             "abort-stops-nothing-more",
-            matches!(entry.state, RolloutState::Running | RolloutState::Paused),
+            matches!(rollout.state, RolloutState::Running | RolloutState::Paused),
         );
         if !lock_matches || !is_active {
-            return denied("the lock or the rollout's state changed meanwhile");
+            return deny("the lock or the rollout's state changed meanwhile");
         }
+
         let record = PermitRecord { request: decision.request, allowed: decision.allowed };
-        let Some(run) = entry.host_mut(&decision.host) else {
-            return denied("the host is not part of the rollout");
+        let Some(run) = rollout.host_mut(&decision.host) else {
+            return deny("the host is not part of the rollout");
         };
         let is_duplicate = run.last_go.as_ref() == Some(&record);
         let can_wait = |code: Code| windows::is_postponement(code) || verdict(code).is_probe_result;
         run.on_permit_answered(record, decision.reasons.iter().any(|why| can_wait(why.code)));
+
         if !is_duplicate {
             let body = EventBody::Permit {
                 host: decision.host.clone(),
@@ -350,60 +373,57 @@ impl Applier<'_> {
 
     pub(crate) fn close_lock(
         &mut self,
-        rollout: &RolloutId,
+        id: &RolloutId,
         host: &HostId,
         token: Token,
         soaked_ms: u64,
     ) -> Response {
-        let lock = self.state.lock_of(rollout);
+        let lock = self.state.lock_of(id);
         let lock_matches = lock
             .is_some_and(|it| it.token == token && &it.host == host && it.stage == LockStage::Held);
-        let aborting = self.state_of(rollout) == Some(RolloutState::Aborting);
-        let up = self.state.rollouts.get(rollout).is_some_and(|r| {
-            let is_active = matches!(r.state, RolloutState::Running | RolloutState::Paused);
-            r.host(host).is_some_and(|run| {
-                (is_active || aborting && run.must_soak())
+        let is_aborting = self.state_of(id) == Some(RolloutState::Aborting);
+        let is_up = self.state.rollouts.get(id).is_some_and(|rollout| {
+            let is_active = matches!(rollout.state, RolloutState::Running | RolloutState::Paused);
+            rollout.host(host).is_some_and(|run| {
+                (is_active || is_aborting && run.must_soak())
                     && run.sequence() == Some(&SequenceState::Up)
             })
         });
-        if !lock_matches || !up {
+        if !lock_matches || !is_up {
             return Response::ignored("the host is not up under this lock");
         }
         if is_untrusted(self.state, host) {
             return Response::ignored("the host agent is read-only, or does not know the lock");
         }
-        self.emit(
-            rollout,
-            "coordinator",
-            EventBody::HostVerified { host: host.clone(), soaked_ms },
-        );
-        let entry = self.state.rollouts.get_mut(rollout).filter(|it| it.keeps_verdicts());
-        if let Some(run) = entry.and_then(|it| it.host_mut(host)) {
+
+        self.emit(id, "coordinator", EventBody::HostVerified { host: host.clone(), soaked_ms });
+        let rollout = self.state.rollouts.get_mut(id).filter(|it| it.keeps_verdicts());
+        if let Some(run) = rollout.and_then(|it| it.host_mut(host)) {
             run.soaked = true;
         }
-        self.order_close(rollout, host, CloseAs::Done);
-        self.set_waiting(rollout, Vec::new());
+        self.order_close(id, host, CloseAs::Done);
+        self.set_waiting(id, Vec::new());
         Response::Done
     }
 
-    /// Orders the host's agent to close the token durably. `close_as` gives the outcome; without one the host is queued
-    /// again.
+    /// Orders the host's agent to close the token durably. `close_as` gives the outcome; without
+    /// one the host is queued again.
     pub(crate) fn order_close(
         &mut self,
-        rollout: &RolloutId,
+        id: &RolloutId,
         host: &HostId,
         close_as: impl Into<Option<CloseAs>>,
     ) {
-        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
-        let cluster = entry.cluster.clone();
+        let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
+        let cluster = rollout.cluster.clone();
         let Some(lock) = self.state.locks.get_mut(&cluster) else { return };
         lock.stage = LockStage::Closing;
         let token = lock.token;
-        if let Some(run) = entry.host_mut(host) {
+        if let Some(run) = rollout.host_mut(host) {
             run.on_close_ordered(close_as.into());
         }
         if let Some(enrolment) = self.state.hosts.get_mut(host) {
-            enrolment.push_order(&cluster, token, OrderKind::Close, rollout, OrderBody::Nothing);
+            enrolment.push_order(&cluster, token, OrderKind::Close, id, OrderBody::Nothing);
         }
     }
 
@@ -416,8 +436,9 @@ impl Applier<'_> {
         }
         // One order per settlement: the next report of the host settles it again.
         broken.settled = false;
-        let (host, cluster, rollout) =
-            (broken.host.clone(), broken.cluster.clone(), broken.rollout.clone());
+        let host = broken.host.clone();
+        let cluster = broken.cluster.clone();
+        let rollout = broken.rollout.clone();
         if let Some(enrolment) = self.state.hosts.get_mut(&host) {
             enrolment.push_order(&cluster, token, OrderKind::Close, &rollout, OrderBody::Nothing);
         }
@@ -438,13 +459,14 @@ impl Applier<'_> {
     }
 
     /// Releases the lock once the host's agent has durably closed the token (S3).
-    pub(crate) fn release_lock(&mut self, rollout: &RolloutId, host: &HostId, token: Token) {
+    pub(crate) fn release_lock(&mut self, id: &RolloutId, host: &HostId, token: Token) {
         self.remove_broken(token);
-        if !self.is_lock_in_force(rollout, host, token) {
+        if !self.is_lock_in_force(id, host, token) {
             return;
         }
-        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
-        let cluster = entry.cluster.clone();
+
+        let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
+        let cluster = rollout.cluster.clone();
         self.state.locks.remove(&cluster);
         if mutant_active("close-ends-one-lock") {
             self.state.locks.clear();
@@ -453,50 +475,55 @@ impl Applier<'_> {
             // Whatever was still to be sent under this token would be refused.
             enrolment.drop_orders(&cluster, |order| order.token == token);
         }
-        let skipped = entry.host_mut(host).and_then(|run| run.on_released(self.at_ms));
-        self.emit(rollout, "coordinator", EventBody::Released { host: host.clone(), token });
-        if let Some(reason) = skipped {
-            self.emit(rollout, "coordinator", EventBody::Skipped { host: host.clone(), reason });
+
+        let skip_reason = rollout.host_mut(host).and_then(|run| run.on_released(self.at_ms));
+        self.emit(id, "coordinator", EventBody::Released { host: host.clone(), token });
+        if let Some(reason) = skip_reason {
+            self.emit(id, "coordinator", EventBody::Skipped { host: host.clone(), reason });
         }
-        self.record_rollback_soak(rollout, host);
-        self.pause_after(rollout, host);
+        self.record_rollback_soak(id, host);
+        self.pause_after(id, host);
     }
 
     /// What S3 forbids: releasing a lock on a timeout.
     pub(crate) fn release_overdue(&mut self, rollout: &RolloutId) {
         let Some(lock) = self.state.lock_of(rollout) else { return };
-        let (host, token) = (lock.host.clone(), lock.token);
+        let host = lock.host.clone();
+        let token = lock.token;
         if lock.granted_ms.is_some_and(|at_ms| self.at_ms > at_ms.saturating_add(500)) {
             self.release_lock(rollout, &host, token);
         }
     }
 
-    /// Pauses as planned after a host is done. A host that was skipped or is queued again does not count.
-    fn pause_after(&mut self, rollout: &RolloutId, host: &HostId) {
-        let Some(entry) = self.state.rollouts.get(rollout) else { return };
-        if entry.host(host).is_none_or(|run| run.phase() != HostPhase::Done) {
+    /// Pauses as planned after a host is done. A host that was skipped or is queued again does not
+    /// count.
+    fn pause_after(&mut self, id: &RolloutId, host: &HostId) {
+        let Some(rollout) = self.state.rollouts.get(id) else { return };
+        if rollout.host(host).is_none_or(|run| run.phase() != HostPhase::Done) {
             return;
         }
-        let done = entry.hosts.iter().filter(|h| h.phase() == HostPhase::Done).count();
-        let pause = match entry.plan.pause_after {
+
+        let done_count = rollout.hosts.iter().filter(|h| h.phase() == HostPhase::Done).count();
+        let should_pause = match rollout.plan.pause_after {
             PauseAfter::Never => false,
-            PauseAfter::First => done == 1,
-            PauseAfter::Each => done > 0,
+            PauseAfter::First => done_count == 1,
+            PauseAfter::Each => done_count > 0,
         };
-        if pause && entry.state == RolloutState::Running && !entry.all_ended() {
-            self.set_state(rollout, RolloutState::Paused);
+        if should_pause && rollout.state == RolloutState::Running && !rollout.all_ended() {
+            self.set_state(id, RolloutState::Paused);
         }
     }
 }
 
-/// Returns whether a host's ledger is stale: then it gets no orders, and no decision rests on its earlier reports (S8).
+/// Returns whether a host's ledger is stale: then it gets no orders, and no decision rests on its
+/// earlier reports (S8).
 fn is_read_only(hosts: &Hosts, host: &HostId) -> bool {
     hosts.get(host).is_some_and(|e| e.stale_ledger.is_some())
         && !mutant_active("old-ledger-decides-nothing")
 }
 
-/// Returns whether an agent's reports about a lock in force on its host must be ignored (S8): it is read-only, or has
-/// re-enrolled since.
+/// Returns whether an agent's reports about a lock in force on its host must be ignored (S8): it is
+/// read-only, or has re-enrolled since.
 pub(crate) fn is_untrusted(state: &State, host: &HostId) -> bool {
     is_read_only(&state.hosts, host)
         || state.locks.values().any(|lock| &lock.host == host && lock.forgotten)

@@ -29,8 +29,9 @@ use crate::{
     view::View,
 };
 
-/// Checks whether a host can be readmitted now. Returns the operator action to propose, or the reasons against it.
-/// Before it applies the action, the host agent itself verifies that nothing it began is still running.
+/// Checks whether a host can be readmitted now. Returns the operator action to propose, or the
+/// reasons against it. Before it applies the action, the host agent itself verifies that nothing it
+/// began is still running.
 pub fn check_readmission(
     state: &State,
     view: &View,
@@ -50,53 +51,62 @@ pub fn check_readmission(
     let Some(connection) = view.hosts.get(host).and_then(|h| h.connection.as_ref()) else {
         return Err(vec![disconnected_reason(state, host, "so the state of its nodes is unknown")]);
     };
-    let mut against = Vec::new();
-    for own in &enrolment.clusters {
-        against.extend(unproven_nodes(view, enrolment, own, now_ms));
+
+    let mut blockers = Vec::new();
+    for cluster in &enrolment.clusters {
+        blockers.extend(unproven_nodes(view, enrolment, cluster, now_ms));
     }
+
     let mut floor = state.last_token;
-    for other in peer_agents(state, enrolment) {
-        match token_floor(view, other) {
-            Some(of_other) => floor = floor.max(of_other),
+    for peer in peer_agents(state, enrolment) {
+        match token_floor(view, peer) {
+            Some(peer_floor) => floor = floor.max(peer_floor),
             None => {
-                against.push(disconnected_reason(
+                blockers.push(disconnected_reason(
                     state,
-                    &other.host,
+                    &peer.host,
                     "so the fencing tokens that it refuses are unknown",
                 ));
             }
         }
     }
-    if !against.is_empty() {
-        return Err(against);
+    if !blockers.is_empty() {
+        return Err(blockers);
     }
-    let closes = enrolment.clusters.iter().find_map(|own| view.open_lock(host, own));
-    let (host, ledger) = (host.clone(), connection.ledger_id.clone());
+
+    let closes = enrolment.clusters.iter().find_map(|cluster| view.open_lock(host, cluster));
+    let host = host.clone();
+    let ledger = connection.ledger_id.clone();
     Ok(ControlAction::Readmit { host, ledger, floor, closes })
 }
 
-pub fn readmission_refusal(host: &HostId, against: &[Reason]) -> Response {
-    let code = against.first().map_or(Code::FactUnknown, |why| why.code);
-    let words: Vec<String> = against
+pub fn readmission_refusal(host: &HostId, blockers: &[Reason]) -> Response {
+    let code = blockers.first().map_or(Code::FactUnknown, |why| why.code);
+    let descriptions: Vec<String> = blockers
         .iter()
         .map(|why| format!("`{}`: {}; {}", why.subject, why.evidence, why.remedy))
         .collect();
-    Response::refused(code, format!("`{host}` cannot be readmitted yet: {}", words.join("; ")))
+    Response::refused(
+        code,
+        format!("`{host}` cannot be readmitted yet: {}", descriptions.join("; ")),
+    )
 }
 
 /// Returns the other host agents that share a cluster with this one.
-fn peer_agents<'a>(state: &'a State, of: &'a Enrolment) -> impl Iterator<Item = &'a Enrolment> {
-    state
-        .hosts
-        .values()
-        .filter(|e| e.host != of.host && e.gone.is_none() && !e.clusters.is_disjoint(&of.clusters))
+fn peer_agents<'a>(
+    state: &'a State,
+    enrolment: &'a Enrolment,
+) -> impl Iterator<Item = &'a Enrolment> {
+    state.hosts.values().filter(|e| {
+        e.host != enrolment.host && e.gone.is_none() && !e.clusters.is_disjoint(&enrolment.clusters)
+    })
 }
 
 /// Returns the largest token that a connected host agent refuses or works under.
-fn token_floor(view: &View, of: &Enrolment) -> Option<Token> {
-    let fences = &view.hosts.get(&of.host)?.connection.as_ref()?.fences;
-    let said = fences.values().map(|fence| fence.floor.max(fence.open_lock.unwrap_or_default()));
-    said.max()
+fn token_floor(view: &View, enrolment: &Enrolment) -> Option<Token> {
+    let fences = &view.hosts.get(&enrolment.host)?.connection.as_ref()?.fences;
+    let floors = fences.values().map(|fence| fence.floor.max(fence.open_lock.unwrap_or_default()));
+    floors.max()
 }
 
 /// Returns the reasons why a host's nodes in one cluster are not proven to be up.
@@ -108,8 +118,8 @@ fn unproven_nodes(
 ) -> Vec<Reason> {
     let host = &enrolment.host;
     let limit_ms = Policy::default().fact_age_max_ms;
-    let seen = view.facts(host, cluster);
-    let Some(seen) = seen.filter(|seen| now_ms.saturating_sub(seen.at_ms) <= limit_ms) else {
+    let facts = view.facts(host, cluster);
+    let Some(facts) = facts.filter(|facts| now_ms.saturating_sub(facts.at_ms) <= limit_ms) else {
         return vec![Reason::new(
             Code::FactStale,
             host.to_string(),
@@ -117,40 +127,41 @@ fn unproven_nodes(
             reprobe_remedy(Some(host)),
         )];
     };
-    node_down_reasons(&seen.value)
+    node_down_reasons(&facts.value)
 }
 
 fn node_down_reasons(facts: &HostFacts) -> Vec<Reason> {
     let host = &facts.host;
-    let mut against = Vec::new();
-    let mut down = |alias: &str, evidence: String| {
+    let mut reasons = Vec::new();
+    let mut report_down = |alias: &str, evidence: String| {
         let remedy = format!("start `{alias}` on `{host}` and see its log, then readmit the host");
-        against.push(Reason::new(Code::NodeDown, alias.to_owned(), evidence, remedy));
+        reasons.push(Reason::new(Code::NodeDown, alias.to_owned(), evidence, remedy));
     };
+
     if facts.nodes.is_empty() {
-        down(host.as_str(), "its configuration names no node".to_owned());
+        report_down(host.as_str(), "its configuration names no node".to_owned());
     }
     for node in &facts.nodes {
         let alias = node.spec.alias.as_str();
         match (&node.process, &node.version) {
             (ProcessState::Running(_), Observed::Known(_)) => {}
             (ProcessState::Running(_), Observed::Unknown(why)) => {
-                down(alias, format!("it does not answer: {why}"));
+                report_down(alias, format!("it does not answer: {why}"));
             }
             (ProcessState::Absent, _) => {
-                down(alias, format!("it has {}", node.no_process_message()));
+                report_down(alias, format!("it has {}", node.no_process_message()));
             }
-            (ProcessState::Unknown(why), _) => down(alias, format!("it may not run: {why}")),
+            (ProcessState::Unknown(why), _) => report_down(alias, format!("it may not run: {why}")),
         }
     }
-    against
+    reasons
 }
 
-fn disconnected_reason(state: &State, host: &HostId, what: &str) -> Reason {
+fn disconnected_reason(state: &State, host: &HostId, consequence: &str) -> Reason {
     Reason::new(
         Code::AgentMissing,
         host.to_string(),
-        format!("its host agent is not connected, {what}"),
+        format!("its host agent is not connected, {consequence}"),
         format!(
             "{}; only if it is switched off for good, `{}`",
             start_agent_remedy(host),
@@ -160,8 +171,8 @@ fn disconnected_reason(state: &State, host: &HostId, what: &str) -> Reason {
 }
 
 impl Applier<'_> {
-    /// Records an operator's attestation that a host's state is proven. The host's agent applies it at its next hello,
-    /// and resumes once it has confirmed that.
+    /// Records an operator's attestation that a host's state is proven. The host's agent applies it
+    /// at its next hello, and resumes once it has confirmed that.
     pub(crate) fn readmit(
         &mut self,
         control: &Control,
@@ -177,20 +188,21 @@ impl Applier<'_> {
             let why = format!("no host agent `{host}` is enrolled");
             return Response::refused(Code::NoSuchObject, why);
         };
-        if let Some(held) = self.state.lock_in_force(host) {
+        if let Some(lock) = self.state.lock_in_force(host) {
             return Response::refused(
                 Code::LockOpen,
                 format!(
                     "`{host}` is locked; break its lock first: `{}`",
-                    operator_actions::break_command(self.state, held)
+                    operator_actions::break_command(self.state, lock)
                 ),
             );
         }
-        let stale_ledger = enrolment.stale_ledger.is_some();
-        let foreign = closes.is_some_and(|token| !self.state.knows_lock(host, token));
-        if !stale_ledger && !foreign {
+        let is_stale = enrolment.stale_ledger.is_some();
+        let has_foreign_lock = closes.is_some_and(|token| !self.state.knows_lock(host, token));
+        if !is_stale && !has_foreign_lock {
             return wrong_state(format!("`{host}` needs no readmission: its ledger is the newest"));
         }
+
         // The agent will refuse a token that is still pending.
         self.drop_all_pending(host);
         self.state.broken.retain(|broken| &broken.host != host);
@@ -203,13 +215,9 @@ impl Applier<'_> {
                 outbox.pending.first().map_or_else(|| outbox.last.next(), |order| order.number);
             orders.insert(cluster.clone(), OrderNumber(next.0.saturating_sub(1)));
         }
-        let readmit = Readmit {
-            act: control.request_id.clone(),
-            floor,
-            closes,
-            orders,
-            forget: stale_ledger,
-        };
+
+        let readmit =
+            Readmit { act: control.request_id.clone(), floor, closes, orders, forget: is_stale };
         enrolment.readmission = Some(Readmission { ledger: ledger.clone(), readmit });
         self.refresh_promises();
         self.emit_readmitted(control, host, floor, closes);
@@ -223,58 +231,63 @@ impl Applier<'_> {
         floor: Token,
         closes: Option<Token>,
     ) {
-        let closed = closes.map(|token| format!(", lock {token} closed")).unwrap_or_default();
-        let reason = format!("`{host}` with token floor {floor}{closed}: {}", control.reason);
+        let suffix = closes.map(|token| format!(", lock {token} closed")).unwrap_or_default();
+        let reason = format!("`{host}` with token floor {floor}{suffix}: {}", control.reason);
         let action = control.action.label().to_owned();
         self.broadcast_action(&control.by, &EventBody::Operator { action, reason });
     }
 
-    /// Handles a host agent's hello: if the agent has applied its readmission, it is trusted again from here on.
+    /// Handles a host agent's hello: if the agent has applied its readmission, it is trusted again
+    /// from here on.
     pub(crate) fn accept_readmission(&mut self, hello: &Enrol) {
-        let Some(entry) = self.state.hosts.get_mut(&hello.host) else { return };
-        let Some(said) = &hello.ledger else { return };
-        let taken = entry.readmission.take_if(|pending| {
+        let Some(enrolment) = self.state.hosts.get_mut(&hello.host) else { return };
+        let Some(claims) = &hello.ledger else { return };
+        let readmission = enrolment.readmission.take_if(|pending| {
             pending.ledger == hello.ledger_id
-                && said.readmitted.as_ref() == Some(&pending.readmit.act)
+                && claims.readmitted.as_ref() == Some(&pending.readmit.act)
         });
-        let Some(taken) = taken else { return };
-        if taken.readmit.is_proven() {
-            entry.own = entry.own.max(taken.readmit.floor);
+        let Some(readmission) = readmission else { return };
+
+        if readmission.readmit.is_proven() {
+            enrolment.own = enrolment.own.max(readmission.readmit.floor);
         }
-        if !taken.readmit.forget {
+        if !readmission.readmit.forget {
             return;
         }
-        entry.ledger_id = hello.ledger_id.clone();
-        entry.mark = None;
-        entry.ledger_position = hello.ledger_position;
-        entry.committed_position = hello.ledger_position;
+
+        enrolment.ledger_id = hello.ledger_id.clone();
+        enrolment.mark = None;
+        enrolment.ledger_position = hello.ledger_position;
+        enrolment.committed_position = hello.ledger_position;
         self.restage(&hello.host);
     }
 
-    /// What a stale ledger reported about staging, or would have reported, does not count; nor does an order that was
-    /// meant for it.
+    /// What a stale ledger reported about staging, or would have reported, does not count; nor does
+    /// an order that was meant for it.
     pub(crate) fn restage(&mut self, host: &HostId) {
         let Some(enrolment) = self.state.hosts.get_mut(host) else { return };
         for rollout in self.state.rollouts.values().filter(|r| !r.state.is_final()) {
-            let (id, cluster) = (&rollout.id, &rollout.cluster);
-            let waits =
+            let id = &rollout.id;
+            let cluster = &rollout.cluster;
+            let is_staging =
                 rollout.host(host).is_some_and(|run| run.staging == StagingProgress::Ordered);
-            if waits && !enrolment.is_order_pending(cluster, id, OrderKind::Stage) {
+            if is_staging && !enrolment.is_order_pending(cluster, id, OrderKind::Stage) {
                 enrolment.push_order(cluster, Token(0), OrderKind::Stage, id, OrderBody::Plan);
             }
         }
     }
 
-    /// Returns the largest token that was allotted, or that any other host agent is known to refuse.
+    /// Returns the largest token that was allotted, or that any other host agent is known to
+    /// refuse.
     pub(crate) fn highest_floor(&self, host: &HostId) -> Token {
-        let others = self.state.hosts.values().filter(|e| &e.host != host).map(|e| e.floor);
+        let peer_floors = self.state.hosts.values().filter(|e| &e.host != host).map(|e| e.floor);
         let witnessed = self.state.witnessed.get(host).map_or(Token(0), |witness| witness.token);
-        others.max().unwrap_or_default().max(self.state.last_token).max(witnessed)
+        peer_floors.max().unwrap_or_default().max(self.state.last_token).max(witnessed)
     }
 }
 
-// What an operator does about a host that nobody can bring up any more: break its lock, or declare the
-// host dead (S2, S3).
+// What an operator does about a host that nobody can bring up any more: break its lock, or declare
+// the host dead (S2, S3).
 
 impl Applier<'_> {
     /// Breaks a lock: the rollout ends, and nothing is closed by it (S3).
@@ -287,30 +300,34 @@ impl Applier<'_> {
         if let Some(refusal) = refuse_without_reason(control) {
             return refusal;
         }
-        let Some(held) = self.state.lock_of(id) else {
+        let Some(lock) = self.state.lock_of(id) else {
             return wrong_state(format!("rollout `{id}` has no lock"));
         };
-        if !check_rule("break-names-token", held.token == token) {
+        if !check_rule("break-names-token", lock.token == token) {
             return Response::refused(
                 Code::TokenStale,
                 format!(
                     "the lock has fencing token {}, not {token}: see `grayfin lock show`",
-                    held.token
+                    lock.token
                 ),
             );
         }
-        let (host, stage) = (held.host.clone(), held.stage);
+
+        let host = lock.host.clone();
+        let stage = lock.stage;
         if stage == LockStage::Asking {
             self.drop_pending(id);
         } else {
             self.move_to_broken(id, &host, token);
         }
+
         let body = EventBody::Operator {
             action: control.action.label().to_owned(),
             reason: format!("token {token} of `{host}`: {}", control.reason),
         };
         self.emit_action(id, &control.by, body);
-        let halted = Reason::new(
+
+        let why = Reason::new(
             Code::LockBroken,
             host.to_string(),
             format!(
@@ -319,36 +336,40 @@ impl Applier<'_> {
                 quoted(&control.reason)
             ),
             format!(
-                "the next lock still needs `{host}`'s promise: bring the host and its agent up, then `grayfin rollout abort {id}`; or, if it is switched off for good, `grayfin host declare-dead {host} --token {token}`"
+                "the next lock still needs `{host}`'s promise: bring the host and its agent up, \
+                 then `grayfin rollout abort {id}`; or, if it is switched off for good, `grayfin \
+                 host declare-dead {host} --token {token}`"
             ),
         );
-        if let Some(entry) = self.state.rollouts.get_mut(id) {
-            entry.halted = Some(halted);
+        if let Some(rollout) = self.state.rollouts.get_mut(id) {
+            rollout.halted = Some(why);
         }
         self.set_state(id, RolloutState::Failed);
         Response::Done
     }
 
     fn move_to_broken(&mut self, id: &RolloutId, host: &HostId, token: Token) {
-        let Some(entry) = self.state.rollouts.get_mut(id) else { return };
-        let cluster = entry.cluster.clone();
+        let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
+        let cluster = rollout.cluster.clone();
         let settled = matches!(
-            entry.host(host).and_then(|run| run.sequence()),
+            rollout.host(host).and_then(|run| run.sequence()),
             Some(SequenceState::Up | SequenceState::Refused { .. } | SequenceState::Undone { .. })
         );
-        if let Some(run) = entry.host_mut(host) {
+        if let Some(run) = rollout.host_mut(host) {
             run.on_lock_broken();
         }
+
         self.state.locks.remove(&cluster);
         if let Some(enrolment) = self.state.hosts.get_mut(host) {
             enrolment.drop_orders(&cluster, |order| order.token == token);
         }
-        let (rollout, host) = (id.clone(), host.clone());
+        let rollout = id.clone();
+        let host = host.clone();
         self.state.broken.push(BrokenLock { token, host, cluster, rollout, settled });
     }
 
-    /// The failed host of a broken lock does nothing without an order. This order lets it undo, or come up where
-    /// rollback is impossible. It takes nothing down.
+    /// The failed host of a broken lock does nothing without an order. This order lets it undo, or
+    /// come up where rollback is impossible. It takes nothing down.
     pub(crate) fn bring_up_broken(
         &mut self,
         id: &RolloutId,
@@ -371,16 +392,17 @@ impl Applier<'_> {
         Some(Response::Done)
     }
 
-    /// If the agent of a broken lock's host does not have the token open, it was never ordered to run and has nothing
-    /// to bring up: the token may be closed. The host agent verifies that again.
+    /// If the agent of a broken lock's host does not have the token open, it was never ordered to
+    /// run and has nothing to bring up: the token may be closed. The host agent verifies that
+    /// again.
     pub(crate) fn settle_unopened(&mut self, token: Token) {
         if let Some(broken) = self.state.broken.iter_mut().find(|b| b.token == token) {
             broken.settled = true;
         }
     }
 
-    /// Records an operator's attestation that a host is permanently powered off. Its promise is no longer required, and
-    /// its agent must re-enrol with a certificate of a higher generation.
+    /// Records an operator's attestation that a host is permanently powered off. Its promise is no
+    /// longer required, and its agent must re-enrol with a certificate of a higher generation.
     pub(crate) fn declare_dead(
         &mut self,
         control: &Control,
@@ -391,47 +413,53 @@ impl Applier<'_> {
         if let Some(refusal) = refuse_without_reason(control) {
             return refusal;
         }
-        // A host that was removed has no lock, and nobody asks it for a promise. Only its nodes are left.
+
+        // A host that was removed has no lock, and nobody asks it for a promise. Only its nodes are
+        // left.
         if self.state.hosts.get(host).is_none()
             && !nodes.is_empty()
             && self.state.joining.hosts.contains_key(host)
         {
             self.remember_dead_nodes(host, nodes);
-            let (action, reason) = (control.action.label().to_owned(), control.reason.clone());
+            let action = control.action.label().to_owned();
+            let reason = control.reason.clone();
             self.broadcast_action(&control.by, &EventBody::Operator { action, reason });
             return Response::Done;
         }
+
         let Some(enrolment) = self.state.hosts.get(host) else {
             return Response::refused(
                 Code::NoSuchObject,
                 format!("there is no host `{host}`: `grayfin hosts` lists all"),
             );
         };
-        if let Some(gone) = &enrolment.gone {
-            return wrong_state(format!("`{}` declared `{host}` dead already", gone.by));
+        if let Some(declaration) = &enrolment.gone {
+            return wrong_state(format!("`{}` declared `{host}` dead already", declaration.by));
         }
-        if let Some(held) =
+        if let Some(lock) =
             self.state.lock_in_force(host).filter(|_| !mutant_active("attested-host-not-held"))
         {
             return Response::refused(
                 Code::LockOpen,
                 format!(
                     "`{host}` is locked; break its lock first: `{}`",
-                    operator_actions::break_command(self.state, held)
+                    operator_actions::break_command(self.state, lock)
                 ),
             );
         }
-        let known = operator_actions::known_tokens(self.state, host);
-        if !check_rule("attestation-names-token", known.contains(&token)) {
-            let words: Vec<String> = known.iter().map(ToString::to_string).collect();
+
+        let known_tokens = operator_actions::known_tokens(self.state, host);
+        if !check_rule("attestation-names-token", known_tokens.contains(&token)) {
+            let tokens: Vec<String> = known_tokens.iter().map(ToString::to_string).collect();
             return Response::refused(
                 Code::TokenStale,
                 format!(
                     "the fencing token of its cluster is {}, not {token}: see `grayfin lock show`",
-                    words.join(" or ")
+                    tokens.join(" or ")
                 ),
             );
         }
+
         self.mark_dead(host, control);
         self.remember_dead_nodes(host, nodes);
         self.clear_failed_host(host);
@@ -443,8 +471,8 @@ impl Applier<'_> {
         let Some(generation) = self.state.generation_of(host).filter(|_| !nodes.is_empty()) else {
             return;
         };
-        let joined = self.state.joining.hosts.entry(host.clone());
-        joined
+        let entry = self.state.joining.hosts.entry(host.clone());
+        entry
             .or_insert_with(|| JoinRecord { generation, ..JoinRecord::default() })
             .dead_nodes
             .clone_from(nodes);
@@ -454,20 +482,22 @@ impl Applier<'_> {
         // A pending token for this host will never be used.
         self.drop_all_pending(host);
         let Some(enrolment) = self.state.hosts.get_mut(host) else { return };
-        let (by, reason) = (control.by.clone(), control.reason.clone());
+        let by = control.by.clone();
+        let reason = control.reason.clone();
         enrolment.gone = Some(DeadHostRecord { by, reason, at_ms: self.at_ms });
         for outbox in enrolment.outboxes.values_mut() {
             outbox.pending.clear();
         }
         self.state.broken.retain(|b| &b.host != host);
         self.refresh_promises();
-        let touched: Vec<RolloutId> = self
+
+        let affected_rollouts: Vec<RolloutId> = self
             .state
             .unfinished_rollouts()
             .filter(|r| r.host(host).is_some())
             .map(|r| r.id.clone())
             .collect();
-        for id in touched {
+        for id in affected_rollouts {
             self.remove_canary_writer(&id, host);
             self.emit_host_gone(&id, host);
         }
@@ -476,8 +506,8 @@ impl Applier<'_> {
     /// The canary's rows that a dead host wrote stay counted as acknowledged, but nobody can
     /// read its journal: they are not waited for.
     fn remove_canary_writer(&mut self, id: &RolloutId, host: &HostId) {
-        let Some(entry) = self.state.rollouts.get_mut(id) else { return };
-        let canary = &mut entry.canary;
+        let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
+        let canary = &mut rollout.canary;
         canary.wrote.remove(host);
         canary.checks.remove(host);
         if canary.phase.host() == Some(host) {
@@ -487,8 +517,8 @@ impl Applier<'_> {
 
     /// Records in a rollout's log who declared a host dead, and why.
     pub(crate) fn emit_host_gone(&mut self, id: &RolloutId, host: &HostId) {
-        let gone = self.state.hosts.get(host).and_then(|e| e.gone.clone());
-        let Some(DeadHostRecord { by, reason, .. }) = gone else { return };
+        let declaration = self.state.hosts.get(host).and_then(|e| e.gone.clone());
+        let Some(DeadHostRecord { by, reason, .. }) = declaration else { return };
         let reason = format!("`{host}` is powered off: {reason}");
         let action = "attest-powered-off".to_owned();
         self.emit(id, &by, EventBody::Operator { action, reason });
@@ -497,6 +527,6 @@ impl Applier<'_> {
 
 /// Refuses an operator action that comes without a reason.
 pub(crate) fn refuse_without_reason(control: &Control) -> Option<Response> {
-    let lacks = control.reason.trim().is_empty();
-    lacks.then(|| Response::refused(Code::BadRequest, "this needs a reason: `--reason TEXT`"))
+    let is_missing = control.reason.trim().is_empty();
+    is_missing.then(|| Response::refused(Code::BadRequest, "this needs a reason: `--reason TEXT`"))
 }

@@ -1,7 +1,7 @@
 //! The one place where the state changes: deterministic and total.
 //!
-//! No command is assumed to be applicable: it may have been decided on an older state, or be a duplicate. A command
-//! that no longer applies gets [`Response::Ignored`] and changes nothing.
+//! No command is assumed to be applicable: it may have been decided on an older state, or be a
+//! duplicate. A command that no longer applies gets [`Response::Ignored`] and changes nothing.
 
 pub(crate) mod alarms;
 pub mod clocks;
@@ -68,7 +68,8 @@ pub fn apply(state: &mut State, command: &StampedCmd, hasher: Hasher<'_>) -> App
     })
 }
 
-/// Changes the state, numbers and hash-chains the emitted events, and checks the invariants afterwards.
+/// Changes the state, numbers and hash-chains the emitted events, and checks the invariants
+/// afterwards.
 fn run_applier(
     state: &mut State,
     at_ms: u64,
@@ -78,13 +79,15 @@ fn run_applier(
     let last_token = state.last_token;
     let mut applier = Applier::new(state, at_ms, hasher);
     let response = work(&mut applier);
-    let (events, forgotten) = (applier.events, applier.forgotten);
+    let events = applier.events;
+    let forgotten = applier.forgotten;
     let mut violations = check_invariants(state);
     violations.extend(check_transition(last_token, state));
     Applied { response, events, forgotten, violations }
 }
 
-/// Returns the state that a change would leave. Its events are dropped, and nothing of it may be stored.
+/// Returns the state that a change would leave. Its events are dropped, and nothing of it may be
+/// stored.
 pub(crate) fn assume(state: &State, at_ms: u64, change: impl FnOnce(&mut Applier<'_>)) -> State {
     let mut state = state.clone();
     change(&mut Applier::new(&mut state, at_ms, &|_| String::new()));
@@ -131,7 +134,7 @@ impl<'a> Applier<'a> {
             Cmd::Package(request) => {
                 self.run_idempotent(&request.request_id, |applier| applier.apply_package(request))
             }
-            Cmd::Notice(act) => self.apply_notice(act),
+            Cmd::Notice(action) => self.apply_notice(action),
             Cmd::Fleet(cmd) => self.apply_fleet_cmd(cmd),
             Cmd::Enrol(enrol) => self.enrol(enrol),
             Cmd::Start(start) => {
@@ -140,7 +143,7 @@ impl<'a> Applier<'a> {
             Cmd::Control(control) => {
                 self.run_idempotent(&control.request_id, |applier| applier.apply_control(control))
             }
-            Cmd::Trial(seen) => self.record_trial_observation(seen),
+            Cmd::Trial(observation) => self.record_trial_observation(observation),
             Cmd::Turn { rollout, change } => self.change_turn(rollout, *change),
             Cmd::Stage { rollout, hosts, watched } => {
                 self.order_staging(rollout, hosts, watched.as_ref())
@@ -168,7 +171,7 @@ impl<'a> Applier<'a> {
             }
             Cmd::OrderAnswered(answer) => self.order_answered(answer),
             Cmd::Reported { report } => self.commit_report(report),
-            Cmd::Permit(decided) => self.record_permit(decided),
+            Cmd::Permit(decision) => self.record_permit(decision),
             Cmd::Close { rollout, host, token, soaked_ms } => {
                 self.close_lock(rollout, host, *token, *soaked_ms)
             }
@@ -237,83 +240,94 @@ impl<'a> Applier<'a> {
     }
 
     /// No event is appended after the final state.
-    fn append(&mut self, rollout: &RolloutId, by: &str, signed_with: String, body: EventBody) {
-        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
-        if entry.ended_ms.is_some() {
+    fn append(&mut self, id: &RolloutId, by: &str, signed_with: String, body: EventBody) {
+        let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
+        if rollout.ended_ms.is_some() {
             return;
         }
-        let mut next = Event {
-            rollout: rollout.clone(),
-            seq: entry.last_seq.next(),
+
+        let mut event = Event {
+            rollout: id.clone(),
+            seq: rollout.last_seq.next(),
             at_ms: self.at_ms,
             by: by.to_owned(),
             signed_with,
             body,
-            previous: entry.last_hash.clone(),
+            previous: rollout.last_hash.clone(),
             hash: String::new(),
         };
-        next.hash = event_hash(&next, self.hasher);
-        entry.last_seq = next.seq;
-        entry.last_hash.clone_from(&next.hash);
-        self.events.push(next);
+        event.hash = event_hash(&event, self.hasher);
+
+        rollout.last_seq = event.seq;
+        rollout.last_hash.clone_from(&event.hash);
+        self.events.push(event);
     }
 
     /// Changes a rollout's state, emits an event, and cleans up if the state is final.
-    pub(crate) fn set_state(&mut self, rollout: &RolloutId, to: RolloutState) {
-        if self.state_of(rollout).is_none_or(|from| from == to || from.is_final()) {
+    pub(crate) fn set_state(&mut self, id: &RolloutId, new_state: RolloutState) {
+        if self.state_of(id).is_none_or(|from| from == new_state || from.is_final()) {
             return;
         }
-        self.update_failures(rollout, to);
-        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
-        entry.state = to;
-        entry.wait_clocks = None;
+
+        self.update_failures(id, new_state);
+        let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
+        rollout.state = new_state;
+        rollout.wait_clocks = None;
         // A failed or incomplete rollout retains its reason.
-        if !matches!(to, RolloutState::Halted | RolloutState::Failed | RolloutState::Incomplete) {
-            entry.halted = None;
+        if !matches!(
+            new_state,
+            RolloutState::Halted | RolloutState::Failed | RolloutState::Incomplete
+        ) {
+            rollout.halted = None;
         }
-        if to.is_final() {
-            self.clean_up(rollout);
-            self.record_unverified_rows(rollout);
+
+        if new_state.is_final() {
+            self.clean_up(id);
+            self.record_unverified_rows(id);
         }
-        self.emit(rollout, "coordinator", EventBody::State { state: to });
-        if to.is_final()
-            && let Some(entry) = self.state.rollouts.get_mut(rollout)
+        self.emit(id, "coordinator", EventBody::State { state: new_state });
+        if new_state.is_final()
+            && let Some(entry) = self.state.rollouts.get_mut(id)
         {
             entry.ended_ms = Some(self.at_ms);
         }
-        self.notify_state_change(rollout, to);
-        self.advance_trial(rollout, to);
-        self.update_fleet_rollout_member(rollout, to);
+
+        self.notify_state_change(id, new_state);
+        self.advance_trial(id, new_state);
+        self.update_fleet_rollout_member(id, new_state);
     }
 
     /// Halts the rollout: the lock stays and an operator decides.
-    pub(crate) fn halt(&mut self, rollout: &RolloutId, reason: Reason) {
+    pub(crate) fn halt(&mut self, id: &RolloutId, reason: Reason) {
         let halted_ms = self.is_after_format_14().then_some(self.at_ms);
-        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
-        if entry.state.is_final() {
+        let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
+        if rollout.state.is_final() {
             return;
         }
-        let (earlier_causes, waits) = (entry.standing_causes(), entry.waiting.clone());
-        entry.halted = Some(reason.clone());
-        (entry.halt_cause, entry.halted_ms) = (None, halted_ms);
-        entry.hosts.iter_mut().for_each(HostRun::on_check_failed);
-        if entry.keeps_verdicts() {
-            entry.hosts.iter_mut().for_each(HostRun::discard_timing);
+
+        let earlier_causes = rollout.standing_causes();
+        let waits = rollout.waiting.clone();
+        rollout.halted = Some(reason.clone());
+        (rollout.halt_cause, rollout.halted_ms) = (None, halted_ms);
+        rollout.hosts.iter_mut().for_each(HostRun::on_check_failed);
+        if rollout.keeps_verdicts() {
+            rollout.hosts.iter_mut().for_each(HostRun::discard_timing);
         }
-        self.set_waiting(rollout, vec![reason]);
-        self.set_state(rollout, RolloutState::Halted);
-        self.collect_halt_causes(rollout, earlier_causes, waits);
+
+        self.set_waiting(id, vec![reason]);
+        self.set_state(id, RolloutState::Halted);
+        self.collect_halt_causes(id, earlier_causes, waits);
     }
 
     /// Records what a rollout waits for, and emits an event if that changed.
-    pub(crate) fn set_waiting(&mut self, rollout: &RolloutId, reasons: Vec<Reason>) {
-        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
-        if entry.waiting == reasons {
+    pub(crate) fn set_waiting(&mut self, id: &RolloutId, reasons: Vec<Reason>) {
+        let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
+        if rollout.waiting == reasons {
             return;
         }
-        entry.waiting.clone_from(&reasons);
-        entry.waiting_since_ms = (!reasons.is_empty()).then_some(self.at_ms);
-        self.emit_waits(rollout);
+        rollout.waiting.clone_from(&reasons);
+        rollout.waiting_since_ms = (!reasons.is_empty()).then_some(self.at_ms);
+        self.emit_waits(id);
     }
 
     /// Older clients know alarms and deadlines only as reasons of a wait.
@@ -324,47 +338,50 @@ impl<'a> Applier<'a> {
     }
 
     /// Drops obsolete orders once a rollout is final, and stops a canary that still runs.
-    fn clean_up(&mut self, rollout: &RolloutId) {
-        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
-        entry.waiting.clear();
-        entry.waiting_since_ms = None;
-        let cluster = entry.cluster.clone();
-        let stop = entry.canary_order();
-        let writer = match &entry.canary.phase {
+    fn clean_up(&mut self, id: &RolloutId) {
+        let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
+        rollout.waiting.clear();
+        rollout.waiting_since_ms = None;
+
+        let cluster = rollout.cluster.clone();
+        let stop_order = rollout.canary_order();
+        let writer = match &rollout.canary.phase {
             CanaryPhase::Starting { host } | CanaryPhase::Writing { host } => Some(host.clone()),
             CanaryPhase::Off
             | CanaryPhase::Idle
             | CanaryPhase::Stopping { .. }
             | CanaryPhase::Ended => None,
         };
-        if entry.canary.phase != CanaryPhase::Off {
-            entry.canary.phase = CanaryPhase::Ended;
+        if rollout.canary.phase != CanaryPhase::Off {
+            rollout.canary.phase = CanaryPhase::Ended;
         }
-        for run in &mut entry.hosts {
+
+        for run in &mut rollout.hosts {
             run.watched = None;
             if run.phase() == HostPhase::Granting {
                 run.on_lock_given_up();
             }
         }
-        let waiting = self.state.hosts.with_orders().map(|e| e.host.clone());
-        for host in waiting.collect::<Vec<HostId>>() {
+
+        let hosts_with_orders = self.state.hosts.with_orders().map(|e| e.host.clone());
+        for host in hosts_with_orders.collect::<Vec<HostId>>() {
             let Some(enrolment) = self.state.hosts.get_mut(&host) else { continue };
             enrolment.drop_orders(&cluster, |order| {
-                &order.rollout == rollout
+                &order.rollout == id
                     && !matches!(order.kind, OrderKind::Close | OrderKind::CanaryStop)
             });
         }
         if let Some(host) = writer.and_then(|host| self.state.hosts.get_mut(&host)) {
-            host.push_order(&cluster, Token(0), OrderKind::CanaryStop, rollout, stop);
+            host.push_order(&cluster, Token(0), OrderKind::CanaryStop, id, stop_order);
         }
     }
 }
 
 /// Computes an event's hash, excluding its own `hash` field and the facts of its reasons.
 pub fn event_hash(event: &Event, hasher: Hasher<'_>) -> String {
-    let mut bare = Event { hash: String::new(), ..event.clone() };
-    bare.reasons_mut().into_iter().for_each(|reason| reason.facts = None);
-    hasher(&serde_json::to_vec(&bare).expect("plain data types always serialise"))
+    let mut stripped = Event { hash: String::new(), ..event.clone() };
+    stripped.reasons_mut().into_iter().for_each(|reason| reason.facts = None);
+    hasher(&serde_json::to_vec(&stripped).expect("plain data types always serialise"))
 }
 
 /// Why a sequence of events is not a valid log.
@@ -384,41 +401,43 @@ pub enum Error {
     },
 }
 
-/// Verifies a run of events that follows the event with number `before` and hash `previous` (0 and the empty string at
-/// the start of the log).
+/// Verifies a run of events that follows the event with number `previous_seq` and hash
+/// `previous_hash` (0 and the empty string at the start of the log).
 pub fn verify(
-    mut before: u64,
-    mut previous: String,
+    mut previous_seq: u64,
+    mut previous_hash: String,
     events: &[Event],
     hasher: Hasher<'_>,
 ) -> Result<(), Error> {
     for event in events {
-        let found = event.seq.0;
-        if found.checked_sub(1) != Some(before) {
-            return Err(Error::Gap { before, found });
+        let seq = event.seq.0;
+        if seq.checked_sub(1) != Some(previous_seq) {
+            return Err(Error::Gap { before: previous_seq, found: seq });
         }
-        if event.previous != previous || event.hash != event_hash(event, hasher) {
-            return Err(Error::Chain { seq: found });
+        if event.previous != previous_hash || event.hash != event_hash(event, hasher) {
+            return Err(Error::Chain { seq });
         }
-        before = found;
-        previous.clone_from(&event.hash);
+        previous_seq = seq;
+        previous_hash.clone_from(&event.hash);
     }
     Ok(())
 }
 
-// Recovery from a stale state: one restored from a backup, or the copy of a group's one surviving coordinator.
+// Recovery from a stale state: one restored from a backup, or the copy of a group's one surviving
+// coordinator.
 
 /// More fencing tokens than a group allocates in its lifetime, at one per host of a rollout.
 pub const TOKEN_LEAP: u64 = 1_000_000;
 
-/// Makes a stale state safe to resume from. Not a command: it is applied to the files of a stopped coordinator, under
-/// an incarnation that an operator raised (S2).
+/// Makes a stale state safe to resume from. Not a command: it is applied to the files of a stopped
+/// coordinator, under an incarnation that an operator raised (S2).
 ///
 /// - Fencing tokens skip every one that may have been allocated since.
-/// - Rollouts in progress are aborted: hosts may be further along than recorded here, and a lock may have been closed
-///   since, and another host held. Nothing more goes down under a lock that was in force; its host comes up (S2, S3).
-///   The next rollout skips hosts that are done.
-/// - The settings on DolphinDB's controllers may be newer than these: host agents report that (S10).
+/// - Rollouts in progress are aborted: hosts may be further along than recorded here, and a lock
+///   may have been closed since, and another host held. Nothing more goes down under a lock that
+///   was in force; its host comes up (S2, S3). The next rollout skips hosts that are done.
+/// - The settings on DolphinDB's controllers may be newer than these: host agents report that
+///   (S10).
 pub fn restore(
     state: &mut State,
     incarnation: Incarnation,
@@ -437,8 +456,9 @@ impl Applier<'_> {
         if mutant_active("lock-ends-with-restore") {
             return Response::Done;
         }
-        for held in self.state.locks.values_mut() {
-            held.restored_since |= held.stage != LockStage::Asking;
+
+        for lock in self.state.locks.values_mut() {
+            lock.restored_since |= lock.stage != LockStage::Asking;
         }
         for id in self.unfinished_ids() {
             let body = EventBody::Operator { action: "abort".to_owned(), reason: why.to_owned() };

@@ -40,35 +40,38 @@ fn is_paused(state: Option<RolloutState>, code: Option<Code>) -> bool {
 /// Tracks since when the fleet rollout has needed an operator, as observed by the leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WaitTracker {
-    /// The id of the notification that the fleet rollout needs an operator, and since when it has needed one.
+    /// The id of the notification that the fleet rollout needs an operator, and since when it has
+    /// needed one.
     fleet_rollout: Option<(String, u64)>,
 }
 
 impl WaitTracker {
-    /// Returns the notification for a fleet rollout that has needed an operator for `after_ms`, for as long as it does.
-    /// It is not persisted: the next leader sends it again, with the same id.
+    /// Returns the notification for a fleet rollout that has needed an operator for `after_ms`, for
+    /// as long as it does. It is not persisted: the next leader sends it again, with the same
+    /// id.
     pub fn overdue_fleet_notice(
         &mut self,
         state: &State,
         now_ms: u64,
         after_ms: u64,
     ) -> Option<Notice> {
-        let known = self.fleet_rollout.take();
+        let previous = self.fleet_rollout.take();
         let notice = state.fleet.active().and_then(fleet_notice)?;
-        let known = known.filter(|(id, _)| *id == notice.id);
-        let since_ms = known.map_or(now_ms, |(_, since_ms)| since_ms);
+        let previous = previous.filter(|(id, _)| *id == notice.id);
+        let since_ms = previous.map_or(now_ms, |(_, since_ms)| since_ms);
         self.fleet_rollout = Some((notice.id.clone(), since_ms));
-        let late = now_ms.saturating_sub(since_ms) >= after_ms;
-        late.then_some(Notice { at_ms: since_ms, ..notice })
+        let is_overdue = now_ms.saturating_sub(since_ms) >= after_ms;
+        is_overdue.then_some(Notice { at_ms: since_ms, ..notice })
     }
 }
 
-/// Builds the notification of why a fleet rollout needs an operator. Its id changes with each operator action.
+/// Builds the notification of why a fleet rollout needs an operator. Its id changes with each
+/// operator action.
 fn fleet_notice(fleet_rollout: &FleetRollout) -> Option<Notice> {
-    let lacks_package = |it: &FleetRolloutMember| {
-        it.state == ClusterState::Waiting && it.found.blocked && !it.found.supplied
+    let lacks_package = |member: &FleetRolloutMember| {
+        member.state == ClusterState::Waiting && member.found.blocked && !member.found.supplied
     };
-    let stands = match fleet_rollout.state() {
+    let is_stalled = match fleet_rollout.state() {
         FleetRolloutState::Halted => true,
         FleetRolloutState::Checking => fleet_rollout.members.values().any(lacks_package),
         FleetRolloutState::Running => false,
@@ -78,21 +81,23 @@ fn fleet_notice(fleet_rollout: &FleetRollout) -> Option<Notice> {
         | FleetRolloutState::Stopped
         | FleetRolloutState::Other => return None,
     };
-    let (code, why, remedy) = if stands {
-        let seen = fleet_rollout.against.as_ref().map_or_else(String::new, |against| {
+
+    let (code, why, remedy) = if is_stalled {
+        let detail = fleet_rollout.against.as_ref().map_or_else(String::new, |objection| {
             format!(
                 ": {}: {}",
-                against.cluster,
-                grayfin_types::text::truncate_foreign(&against.reason.evidence)
+                objection.cluster,
+                grayfin_types::text::truncate_foreign(&objection.reason.evidence)
             )
         });
         let remedy = "`grayfin fleet status` says why, and which command helps";
-        (Code::FleetRolloutHeld, format!("does not continue and needs you{seen}"), remedy)
+        (Code::FleetRolloutHeld, format!("does not continue and needs you{detail}"), remedy)
     } else {
         let wave = &fleet_rollout.planned_wave(fleet_rollout.wave_awaiting_approval()?)?.name;
         let why = format!("waits for your approval of wave `{wave}`");
         (Code::ApprovalMissing, why, "`grayfin fleet approve`")
     };
+
     let last_ms = fleet_rollout.acts.last().map_or(fleet_rollout.started_ms, |act| act.at_ms);
     Some(Notice {
         form: NOTICE_FORM,
@@ -121,9 +126,11 @@ pub(crate) fn rollout_notice(
     let loss = crate::apply::data_loss::unacknowledged(rollout);
     let reason = loss.as_ref().or(reason);
     let host = rollout.current_host().map(|run| run.host.clone());
+
     Notice {
         form: NOTICE_FORM,
-        // The event log's sequence number is unique and increasing; a wait is notified between two events.
+        // The event log's sequence number is unique and increasing; a wait is notified between two
+        // events.
         id: match event {
             NoticeKind::Waiting => format!("{}-{}-waiting", rollout.id, rollout.last_seq),
             NoticeKind::Halted | NoticeKind::Ended | NoticeKind::Resolved | NoticeKind::Test => {
@@ -149,12 +156,12 @@ pub(crate) fn units_down_suffix<'a>(
     hosts: impl Iterator<Item = (&'a HostId, &'a [String])>,
 ) -> String {
     let hosts = hosts.filter(|(_, units)| !units.is_empty());
-    let down: Vec<String> =
+    let descriptions: Vec<String> =
         hosts.map(|(host, units)| format!("{} on {host}", units.join(", "))).collect();
-    if down.is_empty() {
+    if descriptions.is_empty() {
         String::new()
     } else {
-        format!("; did not start again: {}", down.join("; "))
+        format!("; did not start again: {}", descriptions.join("; "))
     }
 }
 
@@ -169,7 +176,8 @@ pub(crate) fn missing_objects_suffix(counts: impl Iterator<Item = usize>) -> Str
     }
 }
 
-/// Names the hosts on which an operator vouched for what Grayfin could not verify, as a sentence suffix.
+/// Names the hosts on which an operator vouched for what Grayfin could not verify, as a sentence
+/// suffix.
 pub(crate) fn vouched_suffix<'a>(hosts: impl Iterator<Item = &'a HostId>) -> String {
     let hosts: Vec<&str> = hosts.map(HostId::as_str).collect();
     if hosts.is_empty() {
@@ -191,7 +199,7 @@ pub(crate) fn unjudged_suffix(checks: &BTreeSet<String>) -> String {
 }
 
 fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) -> String {
-    let what = match (&rollout.plan.turn, rollout.plan.kind()) {
+    let subject = match (&rollout.plan.turn, rollout.plan.kind()) {
         (Some(turn), _) => format!("In {}, the {turn}", rollout.cluster),
         (None, RolloutKind::Restart) => format!("The restart of {}", rollout.cluster),
         (None, RolloutKind::Rollback) => format!(
@@ -203,19 +211,22 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
             format!("The upgrade of {} to {}", rollout.cluster, rollout.plan.target)
         }
     };
-    let what = grayfin_types::plan::with_change(what, rollout.plan.schedule.change.as_deref());
+    let subject =
+        grayfin_types::plan::with_change(subject, rollout.plan.schedule.change.as_deref());
+
     let units =
         units_down_suffix(rollout.hosts.iter().map(|run| (&run.host, run.units_down.as_slice())));
     let with_vouches = rollout.hosts.iter().filter(|run| !run.vouches.is_empty());
     let missed = missed_suffix(&rollout.missed_jobs());
-    let units = units
+    let suffix = units
         + &missing_objects_suffix(rollout.hosts.iter().map(|run| run.missing_objects.len()))
         + &vouched_suffix(with_vouches.map(|run| &run.host))
         + &unapplied_suffix(&rollout.unapplied_settings)
         + &missed
         + &unjudged_suffix(&rollout.unjudged_checks)
         + crate::apply::data_loss::unverified_suffix(rollout.unverified.as_ref());
-    let because = reason.map_or_else(String::new, |reason| {
+
+    let cause = reason.map_or_else(String::new, |reason| {
         let evidence = grayfin_types::text::truncate_foreign(&reason.evidence);
         if reason.subject.is_empty() {
             format!(": {evidence}")
@@ -223,10 +234,11 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
             format!(": {}: {evidence}", reason.subject)
         }
     });
+
     match event {
-        NoticeKind::Halted => format!("{what} has halted and needs you{because}"),
+        NoticeKind::Halted => format!("{subject} has halted and needs you{cause}"),
         NoticeKind::Waiting if rollout.former_alarm().is_some() => {
-            format!("{what} needs you now{because}")
+            format!("{subject} needs you now{cause}")
         }
         NoticeKind::Waiting if is_paused(Some(rollout.state), reason.map(|it| it.code)) => {
             let runs = || {
@@ -235,13 +247,16 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
                     .iter()
                     .filter(|run| rollout.plan.untouched_hosts().all(|host| *host != run.host))
             };
-            let done = runs().filter(|run| run.has_ended()).count();
-            format!("{what} is paused as requested, after {done} of {} hosts", runs().count())
+            let ended_count = runs().filter(|run| run.has_ended()).count();
+            format!(
+                "{subject} is paused as requested, after {ended_count} of {} hosts",
+                runs().count()
+            )
         }
-        NoticeKind::Waiting => format!("{what} does not continue{because}"),
+        NoticeKind::Waiting => format!("{subject} does not continue{cause}"),
         NoticeKind::Ended | NoticeKind::Resolved | NoticeKind::Test => match rollout.state {
             RolloutState::Succeeded if rollout.plan.kind().is_turn() => {
-                format!("{what} is over: every node is up")
+                format!("{subject} is over: every node is up")
             }
             RolloutState::Succeeded
                 if rollout.plan.kind().is_restart()
@@ -250,47 +265,50 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
                             rollout.upgraded_hosts().all(|run| run.host != **host)
                         }) =>
             {
-                format!("{what} is done, but the failed host {host} is not repaired yet{units}")
+                format!("{subject} is done, but the failed host {host} is not repaired yet{suffix}")
             }
             RolloutState::Succeeded if rollout.plan.is_repair() => {
                 let hosts = grayfin_types::text::join_names(&rollout.plan.repair);
-                format!("{what} is done for `{hosts}`; the other hosts keep their version{units}")
+                format!(
+                    "{subject} is done for `{hosts}`; the other hosts keep their version{suffix}"
+                )
             }
             RolloutState::Succeeded if !rollout.plan.kind().is_upgrade() => {
-                format!("{what} is done: every node is up{units}")
+                format!("{subject} is done: every node is up{suffix}")
             }
             RolloutState::Succeeded => {
-                format!("{what} is done: every node runs the new version{units}")
+                format!("{subject} is done: every node runs the new version{suffix}")
             }
             RolloutState::Incomplete => {
-                format!("{what} has ended, but some hosts were left out{because}{units}")
+                format!("{subject} has ended, but some hosts were left out{cause}{suffix}")
             }
             RolloutState::Aborted if reason.is_some() => {
-                format!("{what} was aborted after rows were lost{because}{units}")
+                format!("{subject} was aborted after rows were lost{cause}{suffix}")
             }
             RolloutState::Aborted
                 if let Some(run) = rollout.hosts.iter().find(|run| run.is_left_down()) =>
             {
                 format!(
-                    "{what} was aborted, and {} is left down until a rollout repairs it (GF0610){units}",
+                    "{subject} was aborted, and {} is left down until a rollout repairs it \
+                     (GF0610){suffix}",
                     run.host
                 )
             }
-            RolloutState::Aborted => format!("{what} was aborted; no host is locked{units}"),
+            RolloutState::Aborted => format!("{subject} was aborted; no host is locked{suffix}"),
             RolloutState::Failed
             | RolloutState::Staging
             | RolloutState::Running
             | RolloutState::Paused
             | RolloutState::Halted
             | RolloutState::Aborting
-            | RolloutState::Verifying => format!("{what} has failed{because}") + &missed,
+            | RolloutState::Verifying => format!("{subject} has failed{cause}") + &missed,
         },
     }
 }
 
 impl Applier<'_> {
-    pub(crate) fn apply_notice(&mut self, act: &NoticeAction) -> Response {
-        match act {
+    pub(crate) fn apply_notice(&mut self, action: &NoticeAction) -> Response {
+        match action {
             NoticeAction::Alarm { cluster, alarm } => self.set_alarm(cluster, alarm.as_ref()),
             NoticeAction::Unmute { cluster, host } => self.unmute_host(cluster, host),
             NoticeAction::Clocks { rollout, clocks } => self.record_clocks(rollout, clocks),
@@ -305,10 +323,10 @@ impl Applier<'_> {
     }
 
     /// Queues a notification if the state that a rollout has just entered warrants one.
-    pub(crate) fn notify_state_change(&mut self, rollout: &RolloutId, to: RolloutState) {
-        if to == RolloutState::Halted {
+    pub(crate) fn notify_state_change(&mut self, rollout: &RolloutId, new_state: RolloutState) {
+        if new_state == RolloutState::Halted {
             self.queue_notice(rollout, NoticeKind::Halted);
-        } else if to.is_final() {
+        } else if new_state.is_final() {
             self.queue_notice(rollout, NoticeKind::Ended);
             self.state.notices.waits.remove(rollout);
         }

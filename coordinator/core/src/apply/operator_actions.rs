@@ -1,4 +1,5 @@
-//! What an operator can do: which commands are accepted in which state, and what remains when rollback is impossible.
+//! What an operator can do: which commands are accepted in which state, and what remains when
+//! rollback is impossible.
 
 use std::collections::BTreeSet;
 
@@ -35,31 +36,34 @@ pub(crate) fn start_now_remedy(host: &HostId, node: &NodeFacts) -> String {
     format!("start it now: `{command}` on {host}")
 }
 
-/// Says how a host gets a certificate in place of one that has expired. A higher generation would make its host agent
-/// read-only.
+/// Says how a host gets a certificate in place of one that has expired. A higher generation would
+/// make its host agent read-only.
 pub fn renew_certificate_remedy(host: &HostId, generation: u64) -> String {
     format!(
-        "`grayfin pki issue --dir DIR --out {host} agent {host} --generation {generation}` makes a new one, where DIR has the CA's key; put both files where `[tls]` in its agent.toml names them"
+        "`grayfin pki issue --dir DIR --out {host} agent {host} --generation {generation}` makes \
+         a new one, where DIR has the CA's key; put both files where `[tls]` in its agent.toml \
+         names them"
     )
 }
 
-/// Returns the command that declares a host dead. It includes the fencing token, so that nobody types it from memory.
+/// Returns the command that declares a host dead. It includes the fencing token, so that nobody
+/// types it from memory.
 pub(crate) fn declare_dead_command(state: &State, host: &HostId) -> String {
     let token = known_tokens(state, host).pop_first().unwrap_or(state.last_token);
     format!("grayfin host declare-dead {host} --token {token}")
 }
 
-/// Returns the fencing tokens that an operator may have seen for a host. For each of its clusters: those of the current
-/// lock and of broken locks, or the last one allotted if there is neither.
+/// Returns the fencing tokens that an operator may have seen for a host. For each of its clusters:
+/// those of the current lock and of broken locks, or the last one allotted if there is neither.
 pub fn known_tokens(state: &State, host: &HostId) -> BTreeSet<Token> {
     let mut tokens = BTreeSet::new();
     let clusters = state.hosts.get(host).map(|e| e.clusters.clone()).unwrap_or_default();
     for cluster in clusters {
-        let held = state.locks.get(&cluster).map(|held| held.token);
+        let current = state.locks.get(&cluster).map(|current| current.token);
         let broken = state.broken.iter().filter(|b| b.cluster == cluster).map(|b| b.token);
-        let before = tokens.len();
-        tokens.extend(held.into_iter().chain(broken));
-        if tokens.len() == before {
+        let previous_count = tokens.len();
+        tokens.extend(current.into_iter().chain(broken));
+        if tokens.len() == previous_count {
             tokens.insert(state.last_token);
         }
     }
@@ -119,6 +123,7 @@ pub fn possible_actions(state: &State, rollout: &Rollout) -> Vec<RolloutAction> 
         actions.retain(|it| !matches!(it, RolloutAction::Abort | RolloutAction::RollbackHost));
         return actions;
     }
+
     let is_stuck = |run: &HostRun| {
         can_leave_down(run.sequence())
             && !is_busy(run)
@@ -137,12 +142,14 @@ pub(crate) fn locked_host<'a>(state: &State, rollout: &'a Rollout) -> Option<&'a
         .filter(|run| run.token.is_some_and(|token| state.knows_lock(&run.host, token)))
 }
 
-/// Whether a host has a complete installation whose nodes do not come up: the new one, or the old one after an undo.
+/// Whether a host has a complete installation whose nodes do not come up: the new one, or the old
+/// one after an undo.
 pub(crate) const fn can_leave_down(sequence: Option<&SequenceState>) -> bool {
     matches!(sequence, Some(SequenceState::Failed { step, first_start, .. }) if *first_start || step.takes_nodes_down())
 }
 
-/// The host at work, if an abort would leave it down: it is stopped, has no undo, and its upgrade is not under way.
+/// The host at work, if an abort would leave it down: it is stopped, has no undo, and its upgrade
+/// is not under way.
 pub(crate) fn host_without_undo(rollout: &Rollout) -> Option<&HostRun> {
     rollout.current_host().filter(|run| {
         let would_undo = matches!(run.phase(), HostPhase::Working { step } if step < Step::Upgrade)
@@ -160,7 +167,8 @@ pub(crate) fn lacks_undo(rollout: &Rollout, run: &HostRun) -> bool {
         )
 }
 
-/// Whether a plain abort would fail like the step before it. Missing objects do not keep a host from coming up.
+/// Whether a plain abort would fail like the step before it. Missing objects do not keep a host
+/// from coming up.
 pub(crate) fn is_left_down_at_abort(sequence: Option<&SequenceState>) -> bool {
     let Some(SequenceState::Failed { first_start: true, code, .. }) = sequence else {
         return false;
@@ -179,9 +187,10 @@ fn actions_by_state(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
         RolloutState::Verifying => vec![RolloutAction::Watch, RolloutAction::Abort],
         RolloutState::Succeeded | RolloutState::Incomplete | RolloutState::Aborted => Vec::new(),
         RolloutState::Failed => {
-            let mut open = state.broken.iter().filter(|b| b.rollout == rollout.id && !b.settled);
+            let mut unsettled_locks =
+                state.broken.iter().filter(|b| b.rollout == rollout.id && !b.settled);
             // The host whose lock was broken is ordered to come up; then its lock is closed.
-            match open.next().map(|broken| rollout.host(&broken.host)) {
+            match unsettled_locks.next().map(|broken| rollout.host(&broken.host)) {
                 None => Vec::new(),
                 Some(run) if run.is_some_and(is_undo_impossible) => {
                     vec![RolloutAction::Retry, RolloutAction::Abort]
@@ -197,7 +206,7 @@ fn actions_by_state(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
 }
 
 fn halted_actions(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
-    let unstaged = rollout
+    let has_failed_staging = rollout
         .hosts
         .iter()
         .any(|h| !h.has_ended() && matches!(h.staging, StagingProgress::Failed { .. }));
@@ -214,7 +223,8 @@ fn halted_actions(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
             Some(SequenceState::Failed { .. }) => {
                 vec![RolloutAction::Retry, RolloutAction::Abort]
             }
-            // Skipping the host closes its lock, which must not rest on the report of a read-only agent (S8).
+            // Skipping the host closes its lock, which must not rest on the report of a read-only
+            // agent (S8).
             Some(SequenceState::Refused { .. } | SequenceState::Undone { .. })
                 if read_only_reason(state, &rollout.cluster, &run.host, true).is_some() =>
             {
@@ -228,14 +238,15 @@ fn halted_actions(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
                 vec![RolloutAction::Retry, RolloutAction::Abort]
             }
         },
-        None if unstaged => {
+        None if has_failed_staging => {
             vec![RolloutAction::Retry, RolloutAction::Skip, RolloutAction::Abort]
         }
         None => vec![RolloutAction::Resume, RolloutAction::Abort],
     }
 }
 
-/// Returns whether the host's agent is executing an order, whose outcome decides what is possible next.
+/// Returns whether the host's agent is executing an order, whose outcome decides what is possible
+/// next.
 pub fn is_busy(run: &HostRun) -> bool {
     matches!(run.phase(), HostPhase::Working { .. } | HostPhase::Closing)
 }
@@ -245,8 +256,8 @@ pub(crate) const fn is_on_old_version(run: &HostRun) -> bool {
     matches!(run.sequence(), Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }))
 }
 
-/// Returns whether a host is down and cannot be rolled back because its metadata differs from its backup. An operator's
-/// retry finishes the upgrade there.
+/// Returns whether a host is down and cannot be rolled back because its metadata differs from its
+/// backup. An operator's retry finishes the upgrade there.
 pub(crate) const fn is_undo_impossible(run: &HostRun) -> bool {
     matches!(
         run.sequence(),
@@ -254,8 +265,8 @@ pub(crate) const fn is_undo_impossible(run: &HostRun) -> bool {
     )
 }
 
-/// Returns whether a host failed before its first start and could not be rolled back. An operator may retry the
-/// rollback, or have the upgrade finished.
+/// Returns whether a host failed before its first start and could not be rolled back. An operator
+/// may retry the rollback, or have the upgrade finished.
 pub(crate) const fn has_failed_before_start(run: &HostRun) -> bool {
     matches!(run.sequence(), Some(SequenceState::Failed { first_start: false, .. }))
 }
@@ -263,17 +274,19 @@ pub(crate) const fn has_failed_before_start(run: &HostRun) -> bool {
 /// Renders the possible actions as command lines.
 pub fn suggested_commands(state: &State, rollout: &Rollout, wall_ms: u64) -> Vec<String> {
     let id = &rollout.id;
-    if let Some(held) = state.lock_of(id).filter(|held| held.forgotten) {
+    if let Some(lock) = state.lock_of(id).filter(|lock| lock.forgotten) {
         // The rollout actions would be orders to a host agent that knows nothing of this lock.
-        return vec![format_break_command(&rollout.cluster, held)];
+        return vec![format_break_command(&rollout.cluster, lock)];
     }
-    if let Some(lent) = rollout.hosts.iter().find(|run| run.is_lent()) {
-        return vec![end_turn_command(&lent.host)];
+    if let Some(lent_run) = rollout.hosts.iter().find(|run| run.is_lent()) {
+        return vec![end_turn_command(&lent_run.host)];
     }
-    let verbs = possible_actions(state, rollout);
-    if !verbs.is_empty() {
-        return verbs.iter().map(|verb| verb.command(id)).collect();
+
+    let actions = possible_actions(state, rollout);
+    if !actions.is_empty() {
+        return actions.iter().map(|action| action.command(id)).collect();
     }
+
     if rollout.has_open_loss() {
         return vec![data_loss::acknowledge_command(id)];
     }
@@ -299,7 +312,8 @@ pub(crate) fn fix_remedy(state: &State, rollout: &Rollout) -> Option<String> {
 
 /// Advises a fix in place of a request whose target has failed.
 pub(crate) fn describe_fix(request: PlanRequest) -> String {
-    let (target, fix) = (request.target.clone(), request.for_fixed_version().start_command());
+    let target = request.target.clone();
+    let fix = request.for_fixed_version().start_command();
     format!("{target} has failed, so upgrade to a version with the fix: `{fix}`")
 }
 
@@ -312,6 +326,7 @@ pub(crate) fn next_request(state: &State, rollout: &Rollout) -> PlanRequest {
     if has_failed_target(state, rollout) || rollback::has_failed(state, rollout) {
         return request.for_fixed_version();
     }
+
     // A restart must show that it has mended a failed host before it reaches another one.
     let has_failed = |run: &HostRun| state.failed_host(&rollout.cluster, &run.host).is_some();
     if rollout.hosts.iter().any(has_failed) {
@@ -341,14 +356,18 @@ pub(crate) fn end_turn_command(host: &HostId) -> String {
 /// Describes how to recover a host whose agent has an unknown lock open (S8).
 pub fn unknown_lock_remedy(cluster: &ClusterId, host: &HostId) -> String {
     format!(
-        "the agent of `{host}` finishes or undoes its work automatically, or its log says that the sequence needs a person: then put the host in order by hand. When every node there is up, and no command of `grayfin turn` works on it, `grayfin host readmit {cluster}/{host}`"
+        "the agent of `{host}` finishes or undoes its work automatically, or its log says that \
+         the sequence needs a person: then put the host in order by hand. When every node there \
+         is up, and no command of `grayfin turn` works on it, `grayfin host readmit \
+         {cluster}/{host}`"
     )
 }
 
 /// Describes how to end a turn that the coordinators have forgotten.
 pub fn unknown_turn_remedy(cluster: &ClusterId, host: &HostId) -> String {
     format!(
-        "when nothing of that command runs any more, on any machine, and every node is up: `grayfin host readmit {cluster}/{host}`"
+        "when nothing of that command runs any more, on any machine, and every node is up: \
+         `grayfin host readmit {cluster}/{host}`"
     )
 }
 
@@ -365,21 +384,23 @@ fn format_break_command(cluster: &ClusterId, lock: &HostLock) -> String {
     format!("grayfin lock break {cluster} --token {}", lock.token)
 }
 
-/// Returns why a host's agent is read-only, and how to recover the host (S8); `None` if it may work. `held` means that
-/// the host is locked: a host that has rejoined since may work, but not under that lock.
+/// Returns why a host's agent is read-only, and how to recover the host (S8); `None` if it may
+/// work. `is_locked` means that the host is locked: a host that has rejoined since may work, but
+/// not under that lock.
 pub(crate) fn read_only_reason(
     state: &State,
     cluster: &ClusterId,
     host: &HostId,
-    held: bool,
+    is_locked: bool,
 ) -> Option<Reason> {
-    let forgotten = |it: &&HostLock| held && &it.host == host && it.forgotten;
-    if let Some(lock) = state.locks.values().find(forgotten) {
+    let is_forgotten = |it: &&HostLock| is_locked && &it.host == host && it.forgotten;
+    if let Some(lock) = state.locks.values().find(is_forgotten) {
         return Some(Reason::new(
             Code::StaleLedger,
             host.as_str(),
             format!(
-                "it joined again while it was locked with fencing token {}: its new agent does not know what was begun there",
+                "it joined again while it was locked with fencing token {}: its new agent does \
+                 not know what was begun there",
                 lock.token
             ),
             format!(
@@ -388,23 +409,26 @@ pub(crate) fn read_only_reason(
             ),
         ));
     }
+
     let why = state.hosts.get(host)?.stale_ledger.as_ref()?;
-    let lock = state.locks.get(cluster).filter(|lock| held && &lock.host == host);
+    let lock = state.locks.get(cluster).filter(|lock| is_locked && &lock.host == host);
     // A lock in force there must be broken first.
-    let first = lock
+    let first_step = lock
         .map_or_else(String::new, |lock| format!("`{}`, ", format_break_command(cluster, lock)));
     Some(Reason::new(
         Code::StaleLedger,
         host.as_str(),
         format!("its host agent is read-only until you readmit the host: {why}"),
         format!(
-            "restore the newest copy of its ledger; if there is none, {first}start every node there (install the new version by hand if the others refuse the old one), check that nothing is half done, then `grayfin host readmit {cluster}/{host}`"
+            "restore the newest copy of its ledger; if there is none, {first_step}start every \
+             node there (install the new version by hand if the others refuse the old one), check \
+             that nothing is half done, then `grayfin host readmit {cluster}/{host}`"
         ),
     ))
 }
 
-/// Returns whether the new version may have been started on a host, which rules out a rollback (S12). A restored ledger
-/// may not know of the start, but rewritten metadata shows it.
+/// Returns whether the new version may have been started on a host, which rules out a rollback
+/// (S12). A restored ledger may not know of the start, but rewritten metadata shows it.
 pub fn may_have_started_new(run: &HostRun) -> bool {
     matches!(
         run.sequence(),
@@ -421,8 +445,8 @@ pub fn fix_forward_advice(rollout: &Rollout, run: &HostRun) -> Vec<String> {
     advise_nodes(rollout, run, &|_, _| true, |advice| format!("fix the cause and retry; {advice}"))
 }
 
-/// Describes how to fix forward only the nodes that are down and will not come up automatically, so that healthy nodes
-/// raise no alarm.
+/// Describes how to fix forward only the nodes that are down and will not come up automatically, so
+/// that healthy nodes raise no alarm.
 pub fn repair_advice(
     rollout: &Rollout,
     run: &HostRun,
@@ -438,19 +462,22 @@ fn advise_nodes(
     is_down: &dyn Fn(&HostId, &NodeAlias) -> bool,
     phrase: fn(&str) -> String,
 ) -> Vec<String> {
-    let planned = rollout.plan.host(&run.host);
-    let goes_on = !matches!(run.sequence(), Some(SequenceState::Failed { .. }))
+    let host_plan = rollout.plan.host(&run.host);
+    let is_progressing = !matches!(run.sequence(), Some(SequenceState::Failed { .. }))
         && rollout.state != RolloutState::Halted;
-    let mut lines: Vec<String> = planned
+    let mut lines: Vec<String> = host_plan
         .iter()
         .flat_map(|host| &host.nodes)
-        .filter(|node| !goes_on && is_down(&run.host, &node.alias))
+        .filter(|node| !is_progressing && is_down(&run.host, &node.alias))
         .map(|node| format!("{} `{}`: {}", node.role, node.alias, phrase(role_advice(node.role))))
         .collect();
+
     let backup = run.backup.as_ref().filter(|(name, _)| !name.is_empty() && !lines.is_empty());
     if let Some((name, _)) = backup {
         lines.push(format!(
-            "do not restore the metadata of the backup `{name}` on `{host}`: the cluster has gone on writing, and stale metadata can lose committed data", host = run.host
+            "do not restore the metadata of the backup `{name}` on `{host}`: the cluster has gone \
+             on writing, and stale metadata can lose committed data",
+            host = run.host
         ));
     }
     lines
@@ -459,10 +486,12 @@ fn advise_nodes(
 const fn role_advice(role: NodeRole) -> &'static str {
     match role {
         NodeRole::Controller => {
-            "if its metadata cannot be read, `grayfin help backups` has the vendor's steps to rebuild it from the leader (never tried on a real server)"
+            "if its metadata cannot be read, `grayfin help backups` has the vendor's steps to \
+             rebuild it from the leader (never tried on a real server)"
         }
         NodeRole::DataNode => {
-            "if its storage cannot be read, it can be filled again from the replicas on other hosts (never tried on a real server)"
+            "if its storage cannot be read, it can be filled again from the replicas on other \
+             hosts (never tried on a real server)"
         }
         NodeRole::DdbAgent | NodeRole::ComputeNode => "it keeps no data and can be installed again",
     }
@@ -471,15 +500,16 @@ const fn role_advice(role: NodeRole) -> &'static str {
 /// Describes how to bring back a disconnected host agent.
 pub fn start_agent_remedy(host: &HostId) -> String {
     format!(
-        "`systemctl start grayfin-agent` on {host}; if it ends again or is not let in, `sudo grayfin-agent check-config` there says why"
+        "`systemctl start grayfin-agent` on {host}; if it ends again or is not let in, `sudo \
+         grayfin-agent check-config` there says why"
     )
 }
 
 /// Describes where to look when a host agent stops probing.
 pub(crate) fn reprobe_remedy(host: Option<&HostId>) -> String {
-    let place = host.map_or_else(
+    let command = host.map_or_else(
         || "`grayfin hosts`".to_owned(),
         |host| format!("`journalctl -u grayfin-agent` on {host}"),
     );
-    format!("Grayfin probes again automatically; if this stays, see {place}")
+    format!("Grayfin probes again automatically; if this stays, see {command}")
 }

@@ -11,8 +11,8 @@ pub(crate) fn rollouts_of<'a>(
     state: &'a State,
     cluster: &ClusterId,
 ) -> impl Iterator<Item = &'a Rollout> {
-    let all = state.rollouts.values();
-    all.filter(move |it| it.cluster == *cluster && it.plan.kind().controls_nodes())
+    let rollouts = state.rollouts.values();
+    rollouts.filter(move |it| it.cluster == *cluster && it.plan.kind().controls_nodes())
 }
 
 /// The rollouts that planned to stop a healthy host. Repairs only serve them.
@@ -32,18 +32,18 @@ fn requested_restarts<'a>(state: &'a State, cluster: &ClusterId) -> Vec<&'a Roll
     let mut newest_first = Vec::from_iter(requests(state, cluster));
     newest_first.sort_by_key(|it| Reverse(it.started_ms));
 
-    let standing =
+    let open_requests =
         newest_first.into_iter().enumerate().filter(|(age, it)| *age == 0 || it.has_begun());
-    standing.map(|(_, it)| it).take_while(|it| it.plan.kind().is_restart()).collect()
+    open_requests.map(|(_, it)| it).take_while(|it| it.plan.kind().is_restart()).collect()
 }
 
 /// Whether a restart was to take a host, and no rollout has started it since.
 fn is_due(state: &State, restart: &Rollout, host: &HostId) -> bool {
     let is_restarted = |run: &HostRun| run.started_ms.is_some() && run.is_upgraded();
-    let mut since =
+    let mut later_rollouts =
         rollouts_of(state, &restart.cluster).filter(|it| it.started_ms >= restart.started_ms);
     restart.plan.host(host).is_some_and(|it| !it.already_done)
-        && !since.any(|it| it.host(host).is_some_and(is_restarted))
+        && !later_rollouts.any(|it| it.host(host).is_some_and(is_restarted))
 }
 
 pub(crate) fn unrestarted_hosts(state: &State, cluster: &ClusterId) -> Vec<HostId> {

@@ -1,5 +1,5 @@
-//! Idempotent requests: an ID identifies one request. A retry gets the first response, and a different request is
-//! refused.
+//! Idempotent requests: an ID identifies one request. A retry gets the first response, and a
+//! different request is refused.
 
 use grayfin_types::{Code, plan::PlanRequest};
 use serde::Serialize;
@@ -23,30 +23,31 @@ fn json_digest(request: impl Serialize, hasher: Hasher<'_>) -> String {
     hasher(&serde_json::to_vec(&request).expect("plain data types always serialise"))
 }
 
-/// Returns the digest of the operator's request in a command; empty if the command has no request ID. It excludes what
-/// the leader has filled in, which may differ in a retry. A start uses [`start_digest`]: its command holds only the
-/// plan.
+/// Returns the digest of the operator's request in a command; empty if the command has no request
+/// ID. It excludes what the leader has filled in, which may differ in a retry. A start uses
+/// [`start_digest`]: its command holds only the plan.
 pub fn digest(command: &Cmd, hasher: Hasher<'_>) -> String {
     if let Cmd::Control(control) = command {
         let is_at_risk = control.action == ControlAction::LeaveDownAtRisk;
         let action = if is_at_risk { &ControlAction::LeaveDown } else { &control.action };
-        let asked = (action.label(), &control.reason, &control.by);
+        let common_fields = (action.label(), &control.reason, &control.by);
+
         if let ControlAction::Readmit { host, .. }
         | ControlAction::AcknowledgeHost { host, cluster: None, clears_version: false }
         | ControlAction::AttestPoweredOff { host, .. } = &control.action
         {
-            return json_digest((asked, host), hasher);
+            return json_digest((common_fields, host), hasher);
         }
         if let ControlAction::AcknowledgeHost { .. } | ControlAction::MuteHost { .. } =
             &control.action
         {
-            return json_digest((asked, &control.action), hasher);
+            return json_digest((common_fields, &control.action), hasher);
         }
         if let ControlAction::Vouch { host, vouches, resume } = &control.action {
             let facts: Vec<_> = vouches.iter().map(|it| (it.fact, &it.reason)).collect();
-            return json_digest((asked, &control.rollout, host, facts, resume), hasher);
+            return json_digest((common_fields, &control.rollout, host, facts, resume), hasher);
         }
-        json_digest((asked, &control.rollout, action), hasher)
+        json_digest((common_fields, &control.rollout, action), hasher)
     } else if let Cmd::Coordinators(request) = command {
         if request.what == GroupAction::TransferLead {
             return transfer_digest(hasher);
@@ -81,8 +82,8 @@ pub fn is_start_id_reused(
     request: &PlanRequest,
     hasher: Hasher<'_>,
 ) -> bool {
-    if let Some(first) = state.request_digests.get(id) {
-        return *first != start_digest(request, hasher);
+    if let Some(stored_digest) = state.request_digests.get(id) {
+        return *stored_digest != start_digest(request, hasher);
     }
     legacy::state::is_other_start(state, id, request)
 }
@@ -94,33 +95,35 @@ impl Applier<'_> {
         id: &str,
         run: impl FnOnce(&mut Self) -> Response,
     ) -> Response {
-        if let Some(answer) = self.state.requests.get(id) {
+        if let Some(response) = self.state.requests.get(id) {
             match self.state.request_digests.get(id) {
                 // The log of an earlier release is applied as it was then.
-                _ if self.request_digest.is_empty() => return answer.clone(),
-                Some(first) if *first == self.request_digest => {
-                    return answer.clone();
+                _ if self.request_digest.is_empty() => return response.clone(),
+                Some(stored_digest) if *stored_digest == self.request_digest => {
+                    return response.clone();
                 }
-                // What an earlier release did under this ID is unknown. Replying "done" could be false, so the request
-                // runs.
-                None if !matches!(answer, Response::Started { .. }) => {
+                // What an earlier release did under this ID is unknown. Replying "done" could be
+                // false, so the request runs.
+                None if !matches!(response, Response::Started { .. }) => {
                     self.state.request_order.retain(|other| other != id);
                 }
                 Some(_) | None => return Response::refused(Code::BadRequest, ID_REUSED),
             }
         }
-        let answer = run(self);
-        self.state.requests.insert(id.to_owned(), answer.clone());
+
+        let response = run(self);
+        self.state.requests.insert(id.to_owned(), response.clone());
         if !self.request_digest.is_empty() {
             self.state.request_digests.insert(id.to_owned(), self.request_digest.clone());
         }
         self.state.request_order.push_back(id.to_owned());
+
         while self.state.request_order.len() > REQUESTS_KEPT {
             if let Some(oldest) = self.state.request_order.pop_front() {
                 self.state.requests.remove(&oldest);
                 self.state.request_digests.remove(&oldest);
             }
         }
-        answer
+        response
     }
 }

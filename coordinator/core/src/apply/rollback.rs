@@ -1,4 +1,5 @@
-//! Records the previous version and the hosts that went back to it, and says when a rollback can be offered (S12).
+//! Records the previous version and the hosts that went back to it, and says when a rollback can be
+//! offered (S12).
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutId,
@@ -26,18 +27,19 @@ pub(crate) struct RollbackOffer {
 
 /// The last rollout that has replaced software in the cluster since this one.
 pub(crate) fn successor<'a>(state: &'a State, rollout: &Rollout) -> Option<&'a Rollout> {
-    let is_later = |it: &&Rollout| {
-        it.cluster == rollout.cluster
-            && it.started_ms > rollout.started_ms
-            && it.plan.kind().replaces_software()
-            && it.has_begun()
+    let is_later = |other: &&Rollout| {
+        other.cluster == rollout.cluster
+            && other.started_ms > rollout.started_ms
+            && other.plan.kind().replaces_software()
+            && other.has_begun()
     };
     state.rollouts.values().filter(is_later).max_by_key(|it| it.started_ms)
 }
 
 /// The rollback that could follow an upgrade, unless a later rollout has replaced software.
 pub(crate) fn offer(state: &State, rollout: &Rollout) -> Option<RollbackOffer> {
-    let (cluster, plan) = (&rollout.cluster, &rollout.plan);
+    let cluster = &rollout.cluster;
+    let plan = &rollout.plan;
     if !plan.kind().is_upgrade()
         || successor(state, rollout).is_some()
         || rollout.has_open_loss()
@@ -45,29 +47,34 @@ pub(crate) fn offer(state: &State, rollout: &Rollout) -> Option<RollbackOffer> {
     {
         return None;
     }
+
     let record = state.upgrade_record(cluster)?;
     let mut hosts = Vec::new();
-    let dead = state.dead_hosts(cluster);
-    for host in plan.hosts.iter().filter(|it| !dead.contains(&it.host)) {
+    let dead_hosts = state.dead_hosts(cluster);
+    for host in plan.hosts.iter().filter(|it| !dead_hosts.contains(&it.host)) {
         let version = rollout
             .installed_version(&host.host)
             .or(host.from.as_ref())
             .filter(|it| is_same_release(it, &record.previous))?;
         hosts.extend((version.numbers() > record.previous.numbers()).then(|| host.host.clone()));
     }
-    let whole = PlanRequest { repair: Vec::new(), ..rollout.repeat_request() };
-    let request = whole.for_rollback(record.needs_vendor(&hosts));
+
+    let full_request = PlanRequest { repair: Vec::new(), ..rollout.repeat_request() };
+    let request = full_request.for_rollback(record.needs_vendor(&hosts));
     (!hosts.is_empty()).then_some(RollbackOffer { previous: record.previous, request })
 }
 
 /// Whether it is a rollback in which the older version has failed on a host.
 pub(crate) fn has_failed(state: &State, rollout: &Rollout) -> bool {
-    let is_own = |failure: &Failure| {
+    let is_from_rollback = |failure: &Failure| {
         failure.code != Code::StartObstructed
             && (failure.rollout == rollout.id || failure.is_of(&rollout.plan.target))
     };
     rollout.plan.kind().is_rollback()
-        && (state.failed_hosts(&rollout.cluster).flat_map(FailedHost::entries).any(is_own)
+        && (state
+            .failed_hosts(&rollout.cluster)
+            .flat_map(FailedHost::entries)
+            .any(is_from_rollback)
             || rollout.hosts.iter().any(is_left_down_by_version))
 }
 
@@ -81,19 +88,19 @@ fn is_left_down_by_version(run: &HostRun) -> bool {
 
 /// Whether a rollback to this version has failed a host. Its start may have been undone since.
 pub(crate) fn has_ever_failed(state: &State, cluster: &ClusterId, previous: &DdbVersion) -> bool {
-    let has_failed = |it: &Rollout| {
-        it.hosts.iter().any(|run| {
+    let has_failed = |rollout: &Rollout| {
+        rollout.hosts.iter().any(|run| {
             is_left_down_by_version(run)
                 || run.exits > 0
                 || run.rollback_start_failed
-                || data_loss::has_failed_check(it, run)
+                || data_loss::has_failed_check(rollout, run)
         })
     };
-    state.rollouts.values().any(|it| {
-        it.cluster == *cluster
-            && it.plan.kind().is_rollback()
-            && it.plan.target == *previous
-            && has_failed(it)
+    state.rollouts.values().any(|rollout| {
+        rollout.cluster == *cluster
+            && rollout.plan.kind().is_rollback()
+            && rollout.plan.target == *previous
+            && has_failed(rollout)
     })
 }
 
@@ -103,9 +110,9 @@ pub(crate) fn rollbacks_from<'a>(
     version: &DdbVersion,
 ) -> impl Iterator<Item = &'a Rollout> {
     begun_rollbacks(state).filter(|rollout| {
-        let stopped = rollout.plan.hosts.iter().filter(|it| !it.already_done);
+        let stopped_hosts = rollout.plan.hosts.iter().filter(|it| !it.already_done);
         !rollout.plan.target.has_same_numbers(version)
-            && stopped.flat_map(|it| &it.from).any(|it| it.has_same_numbers(version))
+            && stopped_hosts.flat_map(|it| &it.from).any(|it| it.has_same_numbers(version))
     })
 }
 
@@ -121,7 +128,8 @@ pub(super) fn retained_rollbacks(state: &State) -> impl Iterator<Item = RolloutI
 }
 
 pub(crate) fn refuse_without_consent(plan: &Plan) -> Option<Response> {
-    let why = "a rollback needs a reason for accepting its risk, and the cluster's name as confirmation: `grayfin help rollback`";
+    let why = "a rollback needs a reason for accepting its risk, and the cluster's name as \
+               confirmation: `grayfin help rollback`";
     (!plan.rollback.as_ref()?.is_given_for(&plan.cluster))
         .then(|| Response::refused(Code::RollbackRefused, why))
 }
@@ -162,10 +170,11 @@ impl Applier<'_> {
         }
     }
 
-    /// Called when a lock is released. Its soak has judged the chunks of the hosts that soaked first too.
+    /// Called when a lock is released. Its soak has judged the chunks of the hosts that soaked
+    /// first too.
     pub(crate) fn record_rollback_soak(&mut self, id: &RolloutId, host: &HostId) {
-        let has_soaked = |it: &&Rollout| {
-            it.plan.kind().controls_nodes() && it.host(host).is_some_and(|run| run.soaked)
+        let has_soaked = |rollout: &&Rollout| {
+            rollout.plan.kind().controls_nodes() && rollout.host(host).is_some_and(|run| run.soaked)
         };
         if let Some(rollout) = self.state.rollouts.get(id).filter(has_soaked)
             && let Some(record) = self.state.upgrades.get_mut(&rollout.cluster)

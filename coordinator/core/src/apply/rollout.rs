@@ -38,16 +38,18 @@ impl Applier<'_> {
             return Response::refused(
                 Code::ClusterBusy,
                 format!(
-                    "rollout `{}` of `{cluster}` is {}: wait for its end, or `grayfin rollout abort {}`",
+                    "rollout `{}` of `{cluster}` is {}: wait for its end, or `grayfin rollout \
+                     abort {}`",
                     active.id, active.state, active.id
                 ),
             );
         }
-        let busy = |partner: &&ClusterId| {
+
+        let is_busy = |partner: &&ClusterId| {
             self.state.active_rollout(partner).is_some()
                 || self.state.is_partner_down(cluster, partner)
         };
-        let partner = self.state.fleet.partners(cluster).find(busy);
+        let partner = self.state.fleet.partners(cluster).find(is_busy);
         if let Some(partner) = partner {
             let why = partner_busy_reason(self.state, cluster, partner);
             return Response::refused(why.code, format!("{}: {}", why.evidence, why.remedy));
@@ -55,9 +57,14 @@ impl Applier<'_> {
         if self.state.rollouts.contains_key(&start.rollout) {
             return Response::refused(Code::BadRequest, "there is a rollout with this id");
         }
-        let named: BTreeSet<&HostId> = start.plan.hosts.iter().map(|h| &h.host).collect();
-        let enrolled: BTreeSet<&HostId> = self.state.hosts_of(cluster).map(|e| &e.host).collect();
-        if named.len() != start.plan.hosts.len() || named != enrolled || named.is_empty() {
+
+        let planned_hosts: BTreeSet<&HostId> = start.plan.hosts.iter().map(|h| &h.host).collect();
+        let enrolled_hosts: BTreeSet<&HostId> =
+            self.state.hosts_of(cluster).map(|e| &e.host).collect();
+        if planned_hosts.len() != start.plan.hosts.len()
+            || planned_hosts != enrolled_hosts
+            || planned_hosts.is_empty()
+        {
             return Response::refused(
                 Code::BadRequest,
                 "the cluster's hosts have changed since the plan was made: start the rollout again",
@@ -66,10 +73,12 @@ impl Applier<'_> {
         if let Some(refusal) = rollback::refuse_without_consent(&start.plan) {
             return refusal;
         }
+
         self.insert_rollout(start);
         if start.plan.kind().replaces_software() {
             self.begin_trial(&start.plan, &start.rollout);
         }
+
         let plan = Box::new(start.plan.for_event());
         self.emit_action(&start.rollout, &start.by, EventBody::Started { plan });
         self.emit_rollback_consent(start);
@@ -80,25 +89,27 @@ impl Applier<'_> {
         for host in self.state.dead_hosts(cluster) {
             self.emit_host_gone(&start.rollout, &host);
         }
+
         self.finish_staging_if_done(&start.rollout);
         self.evict_old_rollouts();
         Response::Started { rollout: start.rollout.clone() }
     }
 
     fn insert_rollout(&mut self, start: &RolloutStart) {
-        let run = |planned: &HostPlan| {
-            let staging = if planned.already_done {
+        let new_run = |host_plan: &HostPlan| {
+            let staging = if host_plan.already_done {
                 StagingProgress::NotNeeded
             } else {
                 StagingProgress::Waiting
             };
-            HostRun::new(planned.host.clone(), staging)
+            HostRun::new(host_plan.host.clone(), staging)
         };
-        let mut hosts: Vec<HostRun> = start.plan.hosts.iter().map(run).collect();
+        let mut hosts: Vec<HostRun> = start.plan.hosts.iter().map(new_run).collect();
         if let Some(turn) = &start.plan.turn {
             hosts.retain(|run| run.host == turn.host);
             hosts.iter_mut().for_each(HostRun::on_prepared);
         }
+
         let rollout = Rollout {
             id: start.rollout.clone(),
             cluster: start.plan.cluster.clone(),
@@ -153,17 +164,17 @@ impl Applier<'_> {
             .upgrades_to(&plan.cluster, &plan.target)
             .into_iter()
             .filter(|_| plan.kind().is_upgrade());
-        let restarted = plan.soak_first.iter().filter(|_| plan.kind().is_restart());
-        let cut_short =
-            restarted.filter_map(|host| unfinished_soak(self.state, &plan.cluster, host));
-        let mut baselines = upgrades.chain(cut_short).map(|rollout| &rollout.probes_before);
+        let restarted_hosts = plan.soak_first.iter().filter(|_| plan.kind().is_restart());
+        let unfinished_soaks =
+            restarted_hosts.filter_map(|host| unfinished_soak(self.state, &plan.cluster, host));
+        let mut baselines = upgrades.chain(unfinished_soaks).map(|rollout| &rollout.probes_before);
         let baseline = baselines.find(|it| nodes().any(|node| it.contains_key(&node.alias)));
         baseline.cloned().unwrap_or_default()
     }
 
-    /// Evicts the oldest finished rollouts beyond the limits, so that the state stays bounded. Turns have their own
-    /// limit: there may be several each night. Turns of older builds share the limit of upgrades, and are evicted
-    /// first.
+    /// Evicts the oldest finished rollouts beyond the limits, so that the state stays bounded.
+    /// Turns have their own limit: there may be several each night. Turns of older builds share
+    /// the limit of upgrades, and are evicted first.
     fn evict_old_rollouts(&mut self) {
         let mut pinned: BTreeSet<RolloutId> =
             self.state.broken.iter().map(|b| b.rollout.clone()).collect();
@@ -175,18 +186,18 @@ impl Applier<'_> {
             pinned.extend(rollback::retained_rollbacks(self.state));
         }
 
-        for (tracked, kept) in [(false, FINISHED_KEPT), (true, TURNS_KEPT)] {
+        for (is_turn, limit) in [(false, FINISHED_KEPT), (true, TURNS_KEPT)] {
             let mut finished: Vec<(bool, u64, RolloutId)> = self
                 .state
                 .rollouts
                 .values()
                 .filter(|r| r.state.is_final() && !pinned.contains(&r.id) && !r.has_open_loss())
                 .filter(|r| !r.has_unverified_rows())
-                .filter(|r| r.hosts.iter().any(|run| run.handover().is_some()) == tracked)
+                .filter(|r| r.hosts.iter().any(|run| run.handover().is_some()) == is_turn)
                 .map(|r| (r.plan.kind().controls_nodes(), r.started_ms, r.id.clone()))
                 .collect();
             finished.sort();
-            let surplus = finished.len().saturating_sub(kept);
+            let surplus = finished.len().saturating_sub(limit);
             for (.., id) in finished.into_iter().take(surplus) {
                 self.state.rollouts.remove(&id);
                 self.forgotten.push(id);
@@ -195,22 +206,24 @@ impl Applier<'_> {
     }
 
     pub(crate) fn skip_done(&mut self, id: &RolloutId, host: &HostId, why: &str) -> Response {
-        let Some(entry) = self.state.rollouts.get_mut(id) else {
+        let Some(rollout) = self.state.rollouts.get_mut(id) else {
             return Response::ignored("there is no such rollout");
         };
-        let running = entry.state == RolloutState::Running;
-        let has_soaked = entry.plan.soak_first.contains(host);
-        let fits = entry
-            .host_mut(host)
-            .filter(|run| running && matches!(run.phase(), HostPhase::Waiting | HostPhase::Staged));
-        let Some(run) = fits else {
+        let is_running = rollout.state == RolloutState::Running;
+        let has_soaked = rollout.plan.soak_first.contains(host);
+        let eligible_run = rollout.host_mut(host).filter(|run| {
+            is_running && matches!(run.phase(), HostPhase::Waiting | HostPhase::Staged)
+        });
+        let Some(run) = eligible_run else {
             return Response::ignored("the host's turn is not now");
         };
+
         run.on_left_out();
         run.soaked = has_soaked;
-        if has_soaked && entry.unsoaked_hosts().next().is_none() {
-            // The old nodes get a new baseline, under another load: an inherited one is no longer comparable.
-            entry.probes_before.clear();
+        if has_soaked && rollout.unsoaked_hosts().next().is_none() {
+            // The old nodes get a new baseline, under another load: an inherited one is no longer
+            // comparable.
+            rollout.probes_before.clear();
         }
         let body = EventBody::Skipped { host: host.clone(), reason: why.to_owned() };
         self.emit(id, "coordinator", body);
@@ -225,17 +238,18 @@ impl Applier<'_> {
         lists_of: Option<&RolloutId>,
     ) -> Response {
         let baseline_ms = self.is_after_format_14().then_some(self.at_ms);
-        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+        let Some(rollout) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
-        let begun = entry.hosts.iter().any(|h| h.started_ms.is_some());
-        if entry.baseline.is_some() || begun {
+        let has_begun = rollout.hosts.iter().any(|h| h.started_ms.is_some());
+        if rollout.baseline.is_some() || has_begun {
             return Response::ignored("the baseline is taken once, before the first host");
         }
-        entry.baseline = Some(chunks.to_vec());
-        entry.lists.clone_from(lists);
-        entry.lists_of = lists_of.cloned();
-        entry.baseline_ms = baseline_ms;
+
+        rollout.baseline = Some(chunks.to_vec());
+        rollout.lists.clone_from(lists);
+        rollout.lists_of = lists_of.cloned();
+        rollout.baseline_ms = baseline_ms;
         let kept = lists.values().map(|list| list.chunks).max().unwrap_or_default();
         self.emit(id, "coordinator", EventBody::Baseline { chunks: chunks.to_vec(), kept });
         Response::Done
@@ -250,22 +264,23 @@ impl Applier<'_> {
         clean_exits: &BTreeSet<NodeAlias>,
     ) -> Response {
         let keeps_crashes = self.is_after_format_15();
-        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+        let Some(rollout) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
-        let is_news =
+        let has_changed =
             |run: &&mut HostRun| run.is_upgraded() && run.watched.as_ref() != Some(watched);
-        let Some(run) = entry.host_mut(host).filter(is_news) else {
+        let Some(run) = rollout.host_mut(host).filter(has_changed) else {
             return Response::ignored(
                 "the host is not up on the new version, or nothing has changed",
             );
         };
+
         run.watched = Some(watched.clone());
         run.exits = run.exits.saturating_add(exits.len() as u64);
         for (node, exit) in exits {
-            let would_hide = clean_exits.contains(node) && entry.exits.contains_key(node);
+            let would_hide = clean_exits.contains(node) && rollout.exits.contains_key(node);
             if !(keeps_crashes && would_hide) {
-                entry.exits.insert(node.clone(), exit.clone());
+                rollout.exits.insert(node.clone(), exit.clone());
             }
         }
 
@@ -285,24 +300,24 @@ impl Applier<'_> {
         before: &BTreeMap<NodeAlias, ProbeResults>,
         after: Option<&ProbeSnapshot>,
     ) -> Response {
-        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+        let Some(rollout) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
-        entry.probes_before.extend(before.clone());
-        entry.probes_after = after.cloned().or_else(|| entry.probes_after.take());
+        rollout.probes_before.extend(before.clone());
+        rollout.probes_after = after.cloned().or_else(|| rollout.probes_after.take());
         Response::Done
     }
 
     pub(crate) fn record_leader(&mut self, id: &RolloutId, leader: &NodeAlias) -> Response {
-        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+        let Some(rollout) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
-        if entry.leader.as_ref() == Some(leader) {
+        if rollout.leader.as_ref() == Some(leader) {
             return Response::ignored("it leads already");
         }
-        let from = entry.leader.replace(leader.clone()).map(|alias| alias.to_string());
+        let from = rollout.leader.replace(leader.clone()).map(|alias| alias.to_string());
         if from.is_some() {
-            entry.leader_changes = entry.leader_changes.saturating_add(1);
+            rollout.leader_changes = rollout.leader_changes.saturating_add(1);
         }
         self.emit(id, "coordinator", EventBody::LeaderChanged { from, to: leader.to_string() });
         Response::Done
@@ -338,12 +353,12 @@ impl Applier<'_> {
     }
 
     pub(crate) fn begin_verification(&mut self, id: &RolloutId) -> Response {
-        let ready = self
+        let is_ready = self
             .state
             .rollouts
             .get(id)
             .is_some_and(|r| r.state == RolloutState::Running && r.all_ended());
-        if !ready || self.state.lock_of(id).is_some() {
+        if !is_ready || self.state.lock_of(id).is_some() {
             return Response::ignored("not every host is done");
         }
         self.set_waiting(id, Vec::new());
@@ -364,55 +379,63 @@ impl Applier<'_> {
         if let Some(rollout) = self.state.rollouts.get_mut(id) {
             rollout.unapplied_settings = unapplied_settings.to_vec();
         }
-        let left_out = self.state.rollouts.get(id).map(Rollout::skipped_hosts).unwrap_or_default();
-        let complete = ok && left_out.is_empty();
+
+        let skipped_hosts =
+            self.state.rollouts.get(id).map(Rollout::skipped_hosts).unwrap_or_default();
+        let is_complete = ok && skipped_hosts.is_empty();
         let versions = versions.to_vec();
         let controls_nodes =
             self.state.rollouts.get(id).is_some_and(|r| r.plan.kind().controls_nodes());
         if controls_nodes {
-            self.emit(id, "coordinator", EventBody::FinalVerification { versions, ok: complete });
+            self.emit(
+                id,
+                "coordinator",
+                EventBody::FinalVerification { versions, ok: is_complete },
+            );
         }
+
         let remedy = self.state.rollouts.get(id).map(|rollout| {
             fix_remedy(self.state, rollout).unwrap_or_else(|| {
                 let command = next_request(self.state, rollout).start_command();
                 format!("start a rollout again: hosts that are done are skipped (`{command}`)")
             })
         });
-        if !complete
+        if !is_complete
             && controls_nodes
-            && let Some(entry) = self.state.rollouts.get_mut(id)
+            && let Some(rollout) = self.state.rollouts.get_mut(id)
         {
-            let names: Vec<String> = left_out.iter().map(|h| format!("`{h}`")).collect();
-            let evidence = if ok && (entry.plan.kind().is_restart() || entry.plan.is_repair()) {
+            let names: Vec<String> = skipped_hosts.iter().map(|h| format!("`{h}`")).collect();
+            let evidence = if ok && (rollout.plan.kind().is_restart() || rollout.plan.is_repair()) {
                 format!("an operator left out {}: the other hosts are done", names.join(", "))
             } else if ok {
                 format!(
                     "an operator left out {}: every other node runs {}",
                     names.join(", "),
-                    entry.plan.target
+                    rollout.plan.target
                 )
             } else {
                 "not every node runs the target version".to_owned()
             };
-            entry.halted = Some(Reason::new(
+            rollout.halted = Some(Reason::new(
                 Code::VersionNotReached,
-                entry.cluster.to_string(),
+                rollout.cluster.to_string(),
                 evidence,
                 remedy.unwrap_or_default(),
             ));
         }
-        let to = match (ok, complete) {
+
+        let final_state = match (ok, is_complete) {
             (true, true) => RolloutState::Succeeded,
             (true, false) => RolloutState::Incomplete,
             (false, _) => RolloutState::Failed,
         };
-        self.set_state(id, to);
+        self.set_state(id, final_state);
         Response::Done
     }
 
     pub(crate) fn finish_abort(&mut self, id: &RolloutId) -> Response {
-        let aborting = self.state_of(id) == Some(RolloutState::Aborting);
-        if !aborting || self.state.lock_of(id).is_some() {
+        let is_aborting = self.state_of(id) == Some(RolloutState::Aborting);
+        if !is_aborting || self.state.lock_of(id).is_some() {
             return Response::ignored("the rollout is not aborting, or a host is still held");
         }
         self.set_state(id, RolloutState::Aborted);
@@ -431,15 +454,17 @@ impl Applier<'_> {
         if enrolment.stale_ledger.is_some() {
             return Response::ignored("the host agent is read-only");
         }
-        let durable = report.position > 0;
-        if durable && report.position <= enrolment.committed_position {
+
+        let is_durable = report.position > 0;
+        if is_durable && report.position <= enrolment.committed_position {
             return Response::Committed { position: enrolment.committed_position };
         }
-        if durable {
+        if is_durable {
             enrolment.committed_position = report.position;
             enrolment.record_ledger_position(report.position, &report.chain);
         }
         let position = enrolment.committed_position;
+
         if let ReportKind::LeftDown { mark } = &report.happened
             && mark.token == report.token
             && mark.token <= self.state.last_token
@@ -448,24 +473,29 @@ impl Applier<'_> {
         }
         if let Some(rollout) = self.rollout_for_report(report) {
             let by = format!("host {}", report.host);
-            let mut kept = legacy::peers::report_for_event(report);
-            if self.run_mut(&rollout, &report.host).is_some_and(|run| run.charge_report(&mut kept))
+            let mut event_report = legacy::peers::report_for_event(report);
+            if self
+                .run_mut(&rollout, &report.host)
+                .is_some_and(|run| run.charge_report(&mut event_report))
             {
-                self.emit(&rollout, &by, EventBody::Reported { report: kept });
+                self.emit(&rollout, &by, EventBody::Reported { report: event_report });
             }
             self.apply_report(&rollout, report);
         }
         Response::Committed { position }
     }
 
-    /// Finds the rollout that a report is about. A fencing token identifies one; staging has no token, and belongs to
-    /// the rollout of its cluster that ordered it.
+    /// Finds the rollout that a report is about. A fencing token identifies one; staging has no
+    /// token, and belongs to the rollout of its cluster that ordered it.
     fn rollout_for_report(&self, report: &Report) -> Option<RolloutId> {
-        let about = |r: &&Rollout| {
-            r.host(&report.host).is_some_and(|run| {
+        let is_subject = |rollout: &&Rollout| {
+            rollout.host(&report.host).is_some_and(|run| {
                 if report.token == Token(0) {
-                    let here = report.cluster.as_ref().is_none_or(|of| of == &r.cluster);
-                    here && !r.state.is_final() && run.staging == StagingProgress::Ordered
+                    let is_same_cluster =
+                        report.cluster.as_ref().is_none_or(|cluster| cluster == &rollout.cluster);
+                    is_same_cluster
+                        && !rollout.state.is_final()
+                        && run.staging == StagingProgress::Ordered
                 } else {
                     run.token == Some(report.token)
                 }
@@ -474,17 +504,19 @@ impl Applier<'_> {
         self.state
             .rollouts
             .values()
-            .filter(about)
+            .filter(is_subject)
             .min_by_key(|r| (r.state.is_final(), r.started_ms))
             .map(|r| r.id.clone())
     }
 
     fn apply_report(&mut self, rollout: &RolloutId, report: &Report) {
-        let (host, token) = (&report.host, report.token);
+        let host = &report.host;
+        let token = report.token;
         if token == Token(0) {
             self.apply_staging_report(rollout, report);
             return;
         }
+
         if let Some(Rollout { workloads, plan, .. }) = self.state.rollouts.get_mut(rollout)
             && let Some(workload) = workloads.get_mut(host)
             && let Some(host_plan) = plan.host(host)
@@ -517,9 +549,9 @@ impl Applier<'_> {
                     }
                 }
             }
-            ReportKind::Finished { backup: Some(taken), .. } => {
+            ReportKind::Finished { backup: Some(backup), .. } => {
                 if let Some(run) = self.run_mut(rollout, host) {
-                    run.backup = Some((taken.name.clone(), taken.bytes));
+                    run.backup = Some((backup.name.clone(), backup.bytes));
                 }
             }
             ReportKind::Finished { units_down, processes, .. } if report.step == Step::Join => {
@@ -543,62 +575,65 @@ impl Applier<'_> {
 
     pub(crate) fn apply_sequence_state(
         &mut self,
-        rollout: &RolloutId,
+        id: &RolloutId,
         host: &HostId,
         token: Token,
         state: &SequenceState,
     ) {
-        if self.handle_turn_report(rollout, token, state) {
+        if self.handle_turn_report(id, token, state) {
             return;
         }
+
         if self.state.knows_lock(host, token) {
-            self.record_upgrade(rollout, state);
+            self.record_upgrade(id, state);
         }
-        self.update_left_down(rollout, host, token, state);
+        self.update_left_down(id, host, token, state);
         self.settle_broken(token, state);
-        if !self.is_lock_in_force(rollout, host, token) {
+        if !self.is_lock_in_force(id, host, token) {
             return;
         }
         if *state == SequenceState::Closed {
-            self.release_lock(rollout, host, token);
+            self.release_lock(id, host, token);
             return;
         }
-        self.record_failed_start(rollout, host, state);
-        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
-        let aborting = entry.state == RolloutState::Aborting;
-        let closing = self
+
+        self.record_failed_start(id, host, state);
+        let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
+        let is_aborting = rollout.state == RolloutState::Aborting;
+        let is_closing = self
             .state
             .locks
-            .get(&entry.cluster)
-            .is_some_and(|held| held.stage == LockStage::Closing);
-        let Some(run) = entry.host_mut(host) else { return };
-        if closing {
+            .get(&rollout.cluster)
+            .is_some_and(|lock| lock.stage == LockStage::Closing);
+        let Some(run) = rollout.host_mut(host) else { return };
+        if is_closing {
             // The close was ordered on what was known then; the response to it decides.
             run.record_sequence(state);
             return;
         }
+
         let request = run.on_reported(state);
         match state {
             SequenceState::Up if mutant_active("close-before-release") => {
                 run.on_close_ordered(Some(CloseAs::Done));
-                self.release_lock(rollout, host, token);
+                self.release_lock(id, host, token);
             }
             SequenceState::Up if run.must_soak() => {}
             SequenceState::Up | SequenceState::Refused { .. } | SequenceState::Undone { .. }
-                if aborting =>
+                if is_aborting =>
             {
-                self.order_close(rollout, host, CloseAs::Aborted);
+                self.order_close(id, host, CloseAs::Aborted);
             }
             SequenceState::Refused { code, message, .. }
             | SequenceState::Undone { code, message, .. }
             | SequenceState::Failed { code, message, .. } => match request {
                 Some(PendingHostAction::Close(close_as)) => {
-                    self.order_close(rollout, host, close_as);
+                    self.order_close(id, host, close_as);
                 }
-                Some(PendingHostAction::Again) => self.order_close(rollout, host, None),
+                Some(PendingHostAction::Again) => self.order_close(id, host, None),
                 None => {
-                    let halted = self.held_host_reason(rollout, host, *code, message);
-                    self.halt(rollout, halted);
+                    let why = self.held_host_reason(id, host, *code, message);
+                    self.halt(id, why);
                 }
             },
             SequenceState::Running { .. }
@@ -614,6 +649,7 @@ impl Applier<'_> {
             self.remove_broken(token);
             return;
         }
+
         let Some(broken) = self.state.broken.iter_mut().find(|b| b.token == token) else { return };
         broken.settled = match state {
             SequenceState::Up | SequenceState::Refused { .. } | SequenceState::Undone { .. } => {
@@ -624,8 +660,11 @@ impl Applier<'_> {
             | SequenceState::Failed { .. }
             | SequenceState::Closed => false,
         };
-        // The operator's options for the host depend on this state, even after the rollout has ended.
-        let (rollout, host) = (broken.rollout.clone(), broken.host.clone());
+
+        // The operator's options for the host depend on this state, even after the rollout has
+        // ended.
+        let rollout = broken.rollout.clone();
+        let host = broken.host.clone();
         if let Some(run) = self.run_mut(&rollout, &host).filter(|run| run.token == Some(token)) {
             run.record_sequence(state);
         }

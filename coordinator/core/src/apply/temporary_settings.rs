@@ -20,7 +20,9 @@ use crate::{
 };
 
 /// How to cancel copies that nobody needs. Grayfin cancels none: it cannot tell them from repairs.
-pub(crate) const CANCEL: &str = "getRecoveryTaskStatus() on the leading DolphinDB controller lists the copies, and `cancelRecoveryTask(TaskId)` cancels one that is not needed";
+pub(crate) const CANCEL: &str = "getRecoveryTaskStatus() on the leading DolphinDB controller \
+                                 lists the copies, and `cancelRecoveryTask(TaskId)` cancels one \
+                                 that is not needed";
 
 /// Returns the settings that must be changed while a host of a rollout is down.
 pub(crate) fn needed_settings(
@@ -31,9 +33,10 @@ pub(crate) fn needed_settings(
     if mutant_active("settings-before-lock") || rollout.plan.kind().is_turn() {
         return Vec::new();
     }
+
     let suspends = rollout.plan.policy.recovery == RecoveryPolicy::Suspend;
-    // Otherwise a controller restarts stopped nodes in the middle of their host's upgrade. Where the interval cannot be
-    // read, the interlock alone keeps nodes from starting (S6).
+    // Otherwise a controller restarts stopped nodes in the middle of their host's upgrade. Where
+    // the interval cannot be read, the interlock alone keeps nodes from starting (S6).
     let interval_s = |host: &Enrolment| {
         let facts = view.facts(&host.host, &rollout.cluster)?;
         facts.value.temporary.as_ref()?.restart_interval_s.known().copied()
@@ -44,7 +47,8 @@ pub(crate) fn needed_settings(
     suspends.then_some(TemporarySetting::SuspendedRecovery).into_iter().chain(interval).collect()
 }
 
-/// Returns what a lock lacks before its host may go down; empty if every controller has its settings.
+/// Returns what a lock lacks before its host may go down; empty if every controller has its
+/// settings.
 pub(crate) fn missing_protection(
     state: &State,
     view: &View,
@@ -52,14 +56,15 @@ pub(crate) fn missing_protection(
     token: Token,
     now_ms: u64,
 ) -> Vec<Reason> {
-    let asked = state.requested_settings(&rollout.cluster);
-    if asked.changes.is_empty() && needed_settings(state, view, rollout).is_empty() {
+    let requested = state.requested_settings(&rollout.cluster);
+    if requested.changes.is_empty() && needed_settings(state, view, rollout).is_empty() {
         return Vec::new();
     }
     outstanding_settings(state, view, &rollout.cluster, Some(token), now_ms)
 }
 
-/// Returns which controllers of a cluster do not have a lock's settings yet or, without a lock, are not restored.
+/// Returns which controllers of a cluster do not have a lock's settings yet or, without a lock, are
+/// not restored.
 pub(crate) fn outstanding_settings(
     state: &State,
     view: &View,
@@ -67,18 +72,20 @@ pub(crate) fn outstanding_settings(
     lock: Option<Token>,
     now_ms: u64,
 ) -> Vec<Reason> {
-    let asked = state.requested_settings(cluster);
-    let hosts = state.hosts_of(cluster).filter(|_| !asked.changes.is_empty());
+    let requested = state.requested_settings(cluster);
+    let hosts = state.hosts_of(cluster).filter(|_| !requested.changes.is_empty());
     let mut reasons: Vec<Reason> =
         hosts.filter_map(|host| unconfirmed_reason(state, view, cluster, host, now_ms)).collect();
-    if asked.lock != lock && reasons.is_empty() {
-        let (evidence, remedy) = if asked.lock.is_some() {
+
+    if requested.lock != lock && reasons.is_empty() {
+        let (evidence, remedy) = if requested.lock.is_some() {
             (
                 format!(
                     "the DolphinDB controllers have temporary settings, which Grayfin restores: {}",
-                    describe_changes(&asked.changes)
+                    describe_changes(&requested.changes)
                 ),
-                "they are restored when the host that is upgraded is up again; if that takes long, as soon as the other hosts have disk space for its replicas",
+                "they are restored when the host that is upgraded is up again; if that takes \
+                 long, as soon as the other hosts have disk space for its replicas",
             )
         } else {
             (
@@ -89,36 +96,42 @@ pub(crate) fn outstanding_settings(
         };
         reasons.push(Reason::new(Code::DebtOpen, cluster.to_string(), evidence, remedy));
     }
-    if lock.is_none() && asked.lock.is_none() && asked.changes.is_empty() {
-        let again = |host| reapplied_reason(state, view, cluster, host);
-        reasons.extend(state.hosts_of(cluster).filter_map(again));
+
+    if lock.is_none() && requested.lock.is_none() && requested.changes.is_empty() {
+        let reapplied_on = |host| reapplied_reason(state, view, cluster, host);
+        reasons.extend(state.hosts_of(cluster).filter_map(reapplied_on));
     }
     reasons
 }
 
-/// Lists the settings that a host agent has confirmed without applying them: its controller lacks the function, or has
-/// it only as the leader.
+/// Lists the settings that a host agent has confirmed without applying them: its controller lacks
+/// the function, or has it only as the leader.
 pub(crate) fn skipped_settings(
     state: &State,
     view: &View,
     cluster: &ClusterId,
 ) -> Vec<(NodeAlias, TemporarySetting)> {
-    let asked = state.requested_settings(cluster);
+    let requested = state.requested_settings(cluster);
     let facts = state.hosts_of(cluster).filter_map(|host| view.facts(&host.host, cluster));
-    let said = facts.filter_map(|seen| seen.value.temporary.as_ref());
+    let reports = facts.filter_map(|observation| observation.value.temporary.as_ref());
+
     let mut skipped = Vec::new();
-    for said in said.filter(|said| said.version == asked.version && said.since_ms.is_some()) {
-        let Some(controller) = &said.controller else { continue };
-        let lacks = |effect: &&TemporarySetting| {
-            !said.changed.iter().any(|made| made.is_same_setting(**effect))
+    for report in
+        reports.filter(|report| report.version == requested.version && report.since_ms.is_some())
+    {
+        let Some(controller) = &report.controller else { continue };
+        let is_missing = |setting: &&TemporarySetting| {
+            !report.changed.iter().any(|applied| applied.is_same_setting(**setting))
         };
-        skipped.extend(asked.changes.iter().filter(lacks).map(|it| (controller.clone(), *it)));
+        skipped.extend(
+            requested.changes.iter().filter(is_missing).map(|it| (controller.clone(), *it)),
+        );
     }
     skipped
 }
 
-/// A host agent with an older copy of its ledger may have reapplied settings that were restored since. It restores them
-/// when its host is readmitted; until then its reports are ignored.
+/// A host agent with an older copy of its ledger may have reapplied settings that were restored
+/// since. It restores them when its host is readmitted; until then its reports are ignored.
 fn reapplied_reason(
     state: &State,
     view: &View,
@@ -126,17 +139,18 @@ fn reapplied_reason(
     enrolment: &Enrolment,
 ) -> Option<Reason> {
     let host = &enrolment.host;
-    let stale = operator_actions::read_only_reason(state, cluster, host, false)?;
-    let said = view.facts(host, cluster)?.value.temporary.as_ref()?;
-    if said.changed.is_empty() {
+    let read_only = operator_actions::read_only_reason(state, cluster, host, false)?;
+    let report = view.facts(host, cluster)?.value.temporary.as_ref()?;
+    if report.changed.is_empty() {
         return None;
     }
-    let subject = said.controller.as_ref().map_or_else(|| host.to_string(), ToString::to_string);
+
+    let subject = report.controller.as_ref().map_or_else(|| host.to_string(), ToString::to_string);
     let evidence = format!(
         "the DolphinDB controller of `{host}` may have temporary settings again: {}",
-        describe_changes(&said.changed)
+        describe_changes(&report.changed)
     );
-    Some(Reason::new(Code::DebtOpen, &subject, evidence, stale.remedy))
+    Some(Reason::new(Code::DebtOpen, &subject, evidence, read_only.remedy))
 }
 
 fn unconfirmed_reason(
@@ -146,55 +160,65 @@ fn unconfirmed_reason(
     enrolment: &Enrolment,
     now_ms: u64,
 ) -> Option<Reason> {
-    let (host, asked) = (&enrolment.host, state.requested_settings(cluster));
-    let seen = view.facts(host, cluster);
-    let fresh = seen.filter(|seen| now_ms.saturating_sub(seen.at_ms) <= OBSERVER_SILENT_MS);
-    let said = fresh.and_then(|seen| seen.value.temporary.as_ref());
-    let confirms = |said: &TemporaryFacts| {
-        (said.version, said.lock) == (asked.version, asked.lock) && said.since_ms.is_some()
+    let host = &enrolment.host;
+    let requested = state.requested_settings(cluster);
+    let facts = view.facts(host, cluster);
+    let fresh_facts = facts.filter(|it| now_ms.saturating_sub(it.at_ms) <= OBSERVER_SILENT_MS);
+    let report = fresh_facts.and_then(|it| it.value.temporary.as_ref());
+    let is_confirmation = |report: &TemporaryFacts| {
+        (report.version, report.lock) == (requested.version, requested.lock)
+            && report.since_ms.is_some()
     };
-    let stays_down =
-        asked.lock.is_some() && fresh.is_some_and(|seen| is_controller_down(state, &seen.value));
-    let planned = state.temporary.get(cluster).and_then(|it| it.rollout.as_ref());
-    let planned = planned.and_then(|id| state.rollouts.get(id)?.plan.host(host));
-    let seen_nodes = seen.into_iter().flat_map(|seen| &seen.value.nodes);
-    let mut nodes: Vec<&NodeSpec> = seen_nodes.map(|node| &node.spec).collect();
+    let stays_down = requested.lock.is_some()
+        && fresh_facts.is_some_and(|it| is_controller_down(state, &it.value));
+
+    let rollout_id = state.temporary.get(cluster).and_then(|it| it.rollout.as_ref());
+    let host_plan = rollout_id.and_then(|id| state.rollouts.get(id)?.plan.host(host));
+    let reported_nodes = facts.into_iter().flat_map(|it| &it.value.nodes);
+    let mut nodes: Vec<&NodeSpec> = reported_nodes.map(|node| &node.spec).collect();
     if nodes.is_empty() {
-        nodes.extend(planned.into_iter().flat_map(|host| &host.nodes));
+        nodes.extend(host_plan.into_iter().flat_map(|host| &host.nodes));
     }
     let controller = nodes.iter().find(|node| node.role == NodeRole::Controller);
-    // A host agent may lose sight of its controller for a while, and still know what it has changed there.
-    let last_said = seen.and_then(|seen| seen.value.temporary.as_ref());
-    let has_changed = last_said.is_some_and(|said| !said.changed.is_empty());
-    let none_there = controller.is_none() && !nodes.is_empty() && !has_changed;
-    if none_there || stays_down || said.is_some_and(confirms) {
+
+    // A host agent may lose sight of its controller for a while, and still know what it has changed
+    // there.
+    let last_report = facts.and_then(|it| it.value.temporary.as_ref());
+    let has_changed = last_report.is_some_and(|it| !it.changed.is_empty());
+    let has_no_controller = controller.is_none() && !nodes.is_empty() && !has_changed;
+    if has_no_controller || stays_down || report.is_some_and(is_confirmation) {
         return None;
     }
-    let why = match (said, &enrolment.stale_ledger) {
+
+    let why = match (report, &enrolment.stale_ledger) {
         (_, Some(_)) => "its host agent is read-only".to_owned(),
-        (Some(said), None) => said.problem.clone().unwrap_or_else(|| "it is being told".to_owned()),
-        (None, None) if fresh.is_some() => "its host agent is too old for that".to_owned(),
+        (Some(report), None) => {
+            report.problem.clone().unwrap_or_else(|| "it is being told".to_owned())
+        }
+        (None, None) if fresh_facts.is_some() => "its host agent is too old for that".to_owned(),
         (None, None) => "its host agent is not connected".to_owned(),
     };
     let subject = controller.map_or_else(|| host.to_string(), |node| node.alias.to_string());
-    let state_of =
-        if asked.lock.is_some() { "lacks what was asked" } else { "is not restored yet" };
-    let by_hand: Vec<String> = asked.changes.iter().map(|it| it.undo_script()).collect();
+    let status =
+        if requested.lock.is_some() { "lacks what was asked" } else { "is not restored yet" };
+
+    let undo_scripts: Vec<String> = requested.changes.iter().map(|it| it.undo_script()).collect();
     let evidence = format!(
-        "the DolphinDB controller of `{host}` {state_of}: {}; {why}",
-        describe_changes(&asked.changes)
+        "the DolphinDB controller of `{host}` {status}: {}; {why}",
+        describe_changes(&requested.changes)
     );
     let remedy = format!(
-        "its host agent does that as soon as it can: start it, and fix what it names. By hand, `{}` on `{subject}` restores it. If `{host}` is switched off for good, `{}`",
-        by_hand.join("; "),
+        "its host agent does that as soon as it can: start it, and fix what it names. By hand, \
+         `{}` on `{subject}` restores it. If `{host}` is switched off for good, `{}`",
+        undo_scripts.join("; "),
         operator_actions::declare_dead_command(state, host)
     );
     Some(Reason::new(Code::DebtOpen, &subject, evidence, remedy))
 }
 
 fn describe_changes(changes: &[TemporarySetting]) -> String {
-    let words: Vec<String> = changes.iter().map(ToString::to_string).collect();
-    words.join(", ")
+    let descriptions: Vec<String> = changes.iter().map(ToString::to_string).collect();
+    descriptions.join(", ")
 }
 
 /// A failed controller that does not answer counts as down.
@@ -205,32 +229,33 @@ fn is_controller_down(state: &State, facts: &HostFacts) -> bool {
             && node.ready.known().is_none()
             && record.is_some_and(|it| it.nodes.contains(&node.spec.alias))
     };
-    let own = facts.nodes.iter().filter(|node| node.spec.role == NodeRole::Controller);
-    let mut own = own.peekable();
-    own.peek().is_some() && own.all(|node| node.process == ProcessState::Absent || is_silent(node))
+    let controllers = facts.nodes.iter().filter(|node| node.spec.role == NodeRole::Controller);
+    let mut controllers = controllers.peekable();
+    controllers.peek().is_some()
+        && controllers.all(|node| node.process == ProcessState::Absent || is_silent(node))
 }
 
 /// Returns whether every node of a host runs, according to its agent's fresh facts.
 pub(crate) fn is_up(view: &View, cluster: &ClusterId, host: &HostId, now_ms: u64) -> bool {
-    let seen = view.facts(host, cluster);
-    let fresh = seen.filter(|seen| now_ms.saturating_sub(seen.at_ms) <= OBSERVER_SILENT_MS);
-    let runs = |node: &NodeFacts| matches!(node.process, ProcessState::Running(_));
-    fresh.is_some_and(|seen| !seen.value.nodes.is_empty() && seen.value.nodes.iter().all(runs))
+    let facts = view.facts(host, cluster);
+    let fresh = facts.filter(|it| now_ms.saturating_sub(it.at_ms) <= OBSERVER_SILENT_MS);
+    let is_running = |node: &NodeFacts| matches!(node.process, ProcessState::Running(_));
+    fresh.is_some_and(|it| !it.value.nodes.is_empty() && it.value.nodes.iter().all(is_running))
 }
 
-/// Counts the pending or running copies to nodes of other hosts. DolphinDB may have created them while a host was down,
-/// and its manual does not say whether it drops them when the host is back.
+/// Counts the pending or running copies to nodes of other hosts. DolphinDB may have created them
+/// while a host was down, and its manual does not say whether it drops them when the host is back.
 pub(crate) fn copies_elsewhere(view: &View, cluster: &ClusterId, host: &HostId) -> u64 {
-    let own = view.facts(host, cluster).into_iter().flat_map(|seen| &seen.value.nodes);
-    let own: BTreeSet<&NodeAlias> = own.map(|node| &node.spec.alias).collect();
-    let seen = view.clusters.get(cluster).and_then(|seen| seen.facts.as_ref());
-    let copies = seen.into_iter().flat_map(|seen| &seen.value.copies_to);
-    let elsewhere = copies.filter(|(node, _)| !own.contains(node));
-    elsewhere.map(|(_, count)| *count).fold(0, u64::saturating_add)
+    let nodes = view.facts(host, cluster).into_iter().flat_map(|facts| &facts.value.nodes);
+    let aliases: BTreeSet<&NodeAlias> = nodes.map(|node| &node.spec.alias).collect();
+    let observed = view.clusters.get(cluster).and_then(|observed| observed.facts.as_ref());
+    let copies = observed.into_iter().flat_map(|facts| &facts.value.copies_to);
+    let remote_copies = copies.filter(|(node, _)| !aliases.contains(node));
+    remote_copies.map(|(_, count)| *count).fold(0, u64::saturating_add)
 }
 
-/// Returns whether the other hosts are known to lack the disk space for a host's replicas: DolphinDB would copy them
-/// until those volumes are full and their data nodes exit.
+/// Returns whether the other hosts are known to lack the disk space for a host's replicas:
+/// DolphinDB would copy them until those volumes are full and their data nodes exit.
 pub(crate) fn would_fill_others(
     state: &State,
     view: &View,
@@ -238,13 +263,14 @@ pub(crate) fn would_fill_others(
     host: &HostId,
 ) -> bool {
     let volumes = |host: &HostId| {
-        let volumes = view.facts(host, cluster).into_iter().flat_map(|seen| &seen.value.volumes);
+        let volumes = view.facts(host, cluster).into_iter().flat_map(|facts| &facts.value.volumes);
         volumes.filter(|volume| volume.purpose == VolumeFacts::DATA)
     };
-    let used = volumes(host).map(|it| it.total_bytes.saturating_sub(it.free_bytes));
-    let others = state.hosts_of(cluster).filter(|other| &other.host != host);
-    let free = others.flat_map(|other| volumes(&other.host)).map(|volume| volume.free_bytes);
-    used.fold(0, u64::saturating_add) > free.fold(0, u64::saturating_add)
+    let used_bytes = volumes(host).map(|it| it.total_bytes.saturating_sub(it.free_bytes));
+    let other_hosts = state.hosts_of(cluster).filter(|other| &other.host != host);
+    let free_bytes =
+        other_hosts.flat_map(|other| volumes(&other.host)).map(|volume| volume.free_bytes);
+    used_bytes.fold(0, u64::saturating_add) > free_bytes.fold(0, u64::saturating_add)
 }
 
 impl Applier<'_> {
@@ -252,35 +278,44 @@ impl Applier<'_> {
     pub(crate) fn set_temporary(
         &mut self,
         cluster: &ClusterId,
-        asked: &TemporarySettings,
+        requested: &TemporarySettings,
         copies: u64,
     ) -> Response {
-        let before = self.state.temporary.get(cluster).cloned().unwrap_or_default();
-        let held = self.state.locks.get(cluster).filter(|held| asked.lock == Some(held.token));
-        if asked.version <= before.asked.version || asked.lock.is_some() != held.is_some() {
+        let previous = self.state.temporary.get(cluster).cloned().unwrap_or_default();
+        let lock = self.state.locks.get(cluster).filter(|lock| requested.lock == Some(lock.token));
+        if requested.version <= previous.asked.version || requested.lock.is_some() != lock.is_some()
+        {
             return Response::ignored("the settings or the lock changed meanwhile");
         }
-        let rollout = held.map(|held| held.rollout.clone()).or(before.rollout);
-        let now = DesiredTemporarySettings { asked: asked.clone(), rollout };
-        let rollout = now.rollout.clone();
-        self.state.temporary.insert(cluster.clone(), now);
-        let new = |all: &[TemporarySetting], one: &TemporarySetting| {
-            !all.iter().any(|known| known.is_same_setting(*one))
+
+        let rollout = lock.map(|lock| lock.rollout.clone()).or(previous.rollout);
+        let desired = DesiredTemporarySettings { asked: requested.clone(), rollout };
+        let rollout = desired.rollout.clone();
+        self.state.temporary.insert(cluster.clone(), desired);
+
+        let lacks = |settings: &[TemporarySetting], setting: &TemporarySetting| {
+            !settings.iter().any(|it| it.is_same_setting(*setting))
         };
-        let (old, changes) = (before.asked.changes, &asked.changes);
-        for effect in changes.iter().filter(|one| new(&old, one)) {
-            let detail = "each host agent sets the controller of its host, and restores it when the host that is held is up";
+        let old_changes = previous.asked.changes;
+        let changes = &requested.changes;
+        for effect in changes.iter().filter(|setting| lacks(&old_changes, setting)) {
+            let detail = "each host agent sets the controller of its host, and restores it when \
+                          the host that is held is up";
             self.emit_temporary(rollout.as_ref(), *effect, "recorded", detail);
         }
-        let suspended =
-            changes.iter().find(|one| one.is_same_setting(TemporarySetting::SuspendedRecovery));
-        if let Some(effect) = suspended.filter(|_| copies > 0) {
+
+        let suspension = changes
+            .iter()
+            .find(|setting| setting.is_same_setting(TemporarySetting::SuspendedRecovery));
+        if let Some(effect) = suspension.filter(|_| copies > 0) {
             let detail = format!(
-                "{copies} copies of chunks to other hosts wait, and begin now. The host is up again, so DolphinDB may not need them: {CANCEL}"
+                "{copies} copies of chunks to other hosts wait, and begin now. The host is up \
+                 again, so DolphinDB may not need them: {CANCEL}"
             );
             self.emit_temporary(rollout.as_ref(), *effect, "ends", &detail);
         }
-        for effect in old.iter().filter(|one| new(changes, one)) {
+
+        for effect in old_changes.iter().filter(|setting| lacks(changes, setting)) {
             let detail = match effect {
                 TemporarySetting::SuspendedRecovery => {
                     "Grayfin suspends recovery on no controller any more"
@@ -302,12 +337,12 @@ impl Applier<'_> {
         skipped: &[(NodeAlias, TemporarySetting)],
     ) {
         for effect in self.state.requested_settings(cluster).changes {
-            let without = skipped.iter().filter(|(_, one)| one.is_same_setting(effect));
-            let without: Vec<String> = without.map(|(node, _)| format!("`{node}`")).collect();
-            if without.is_empty() {
+            let unsupported = skipped.iter().filter(|(_, setting)| setting.is_same_setting(effect));
+            let nodes: Vec<String> = unsupported.map(|(node, _)| format!("`{node}`")).collect();
+            if nodes.is_empty() {
                 self.emit_temporary(Some(rollout), effect, "in force", "every controller has it");
             } else {
-                let detail = format!("it is not supported by {}", without.join(", "));
+                let detail = format!("it is not supported by {}", nodes.join(", "));
                 self.emit_temporary(Some(rollout), effect, "skipped", &detail);
             }
         }

@@ -1,18 +1,23 @@
 //! The turn that another tool takes on a host (`grayfin turn`).
 //!
-//! It is a rollout of one host, with the same promises, lock and checks, in which nothing is staged or upgraded: its
-//! plan has a [`MaintenanceTurn`]. When the host agent has its permit it *lends* the host. Grayfin changes no setting
-//! meanwhile: a controller that may not restart nodes would keep them down, and a tool that is gone keeps its turn for
-//! days.
+//! It is a rollout of one host, with the same promises, lock and checks, in which nothing is staged
+//! or upgraded: its plan has a [`MaintenanceTurn`]. When the host agent has its permit it *lends*
+//! the host. Grayfin changes no setting meanwhile: a controller that may not restart nodes would
+//! keep them down, and a tool that is gone keeps its turn for days.
 //!
-//! - A host is lent only while the client renews its request. Without renewals the request is withdrawn.
-//! - A lent host is given back only on proof that the tool has exited, or on an operator's command; never on a timeout
-//!   (S3). With `--reboots` the host must also have another boot ID than just before the tool began.
-//! - A host agent does not know where the tool runs, and resumes automatically after each reboot. So the coordinators
-//!   keep the host lent, whatever the agent reports. That works with host agents of any version.
-//! - Afterwards the nodes come up and the cluster soaks, even in an abort. No timeout halts that: it only observes.
+//! - A host is lent only while the client renews its request. Without renewals the request is
+//!   withdrawn.
+//! - A lent host is given back only on proof that the tool has exited, or on an operator's command;
+//!   never on a timeout (S3). With `--reboots` the host must also have another boot ID than just
+//!   before the tool began.
+//! - A host agent does not know where the tool runs, and resumes automatically after each reboot.
+//!   So the coordinators keep the host lent, whatever the agent reports. That works with host
+//!   agents of any version.
+//! - Afterwards the nodes come up and the cluster soaks, even in an abort. No timeout halts that:
+//!   it only observes.
 //!
-//! The tool takes the whole machine, so every other cluster that the machine serves is probed and checked as well.
+//! The tool takes the whole machine, so every other cluster that the machine serves is probed and
+//! checked as well.
 
 use grayfin_types::{
     Code, RolloutId, Token,
@@ -38,7 +43,8 @@ use crate::{
 /// A host is lent only this soon after a renewal. A waiting client renews four times a second.
 pub const RENEWAL_FRESH_MS: u64 = 2_000;
 
-/// A client that is silent for this long counts as gone. It outlasts a failover of the coordinators.
+/// A client that is silent for this long counts as gone. It outlasts a failover of the
+/// coordinators.
 pub const RENEWAL_TIMEOUT_MS: u64 = 30_000;
 
 /// How a tool's process exited, as its parent saw it.
@@ -51,32 +57,34 @@ pub enum ToolExit {
 }
 
 impl ToolExit {
-    /// Returns whether this exit proves that the tool's work is over. What the tool began elsewhere outlives a signal
-    /// or a lost connection.
+    /// Returns whether this exit proves that the tool's work is over. What the tool began elsewhere
+    /// outlives a signal or a lost connection.
     pub fn proves_completion(self) -> bool {
-        let by_itself = match self {
-            // `timeout` and shells report a signal with these codes, and `ssh` a lost connection with 255.
-            // 4 is Ansible's code for an unreachable host, and any script may pass it on.
+        let is_normal_exit = match self {
+            // `timeout` and shells report a signal with these codes, and `ssh` a lost connection
+            // with 255. 4 is Ansible's code for an unreachable host, and any script may
+            // pass it on.
             Self::Signalled | Self::Code(4 | 124 | 129..) => false,
             Self::Code(_) => true,
         };
-        check_rule("signal-proves-nothing", by_itself)
+        check_rule("signal-proves-nothing", is_normal_exit)
     }
 }
 
 impl Applier<'_> {
     pub(crate) fn change_turn(&mut self, id: &RolloutId, change: TurnChange) -> Response {
         // The abort of a turn that has ended would drop the token of the next rollout.
-        let unfinished = self.state_of(id).is_some_and(|state| !state.is_final());
+        let is_unfinished = self.state_of(id).is_some_and(|state| !state.is_final());
         let Some(run) = self.turn_run_mut(id) else {
             return Response::ignored("there is no such rollout");
         };
+
         let (action, reason) = match change {
             TurnChange::Track => {
                 run.on_tracked();
                 return Response::Done;
             }
-            TurnChange::Withdraw if unfinished && is_requested(run) => {
+            TurnChange::Withdraw if is_unfinished && is_requested(run) => {
                 ("abort", "nobody waits for the turn")
             }
             TurnChange::Rebooted if run.is_lent() && run.lent_for_boot.is_some() => {
@@ -89,28 +97,32 @@ impl Applier<'_> {
                 return Response::ignored("the turn has moved on");
             }
         };
+
         let body = EventBody::Operator { action: action.to_owned(), reason: reason.to_owned() };
         self.emit(id, "coordinator", body);
         if change == TurnChange::Withdraw { self.abort(id) } else { self.give_back(id) }
     }
 
-    /// Gives the host back after the tool has exited. Also for a lock that was broken meanwhile: nothing else lets its
-    /// host agent continue. A turn that has halted since the host was lent resumes.
+    /// Gives the host back after the tool has exited. Also for a lock that was broken meanwhile:
+    /// nothing else lets its host agent continue. A turn that has halted since the host was
+    /// lent resumes.
     pub(crate) fn give_back(&mut self, id: &RolloutId) -> Response {
-        let halted = self.state_of(id) == Some(RolloutState::Halted);
-        let locked = self.state.lock_of(id).is_some();
+        let is_halted = self.state_of(id) == Some(RolloutState::Halted);
+        let is_locked = self.state.lock_of(id).is_some();
         let Some(run) = self.turn_run_mut(id) else {
             return wrong_state(format!("rollout `{id}` is not the turn of another tool"));
         };
-        let resumes = halted && run.handover().is_some() && run.is_disturbed();
-        let Some(token) = run.token.filter(|_| run.is_lent() || resumes) else {
+        let should_resume = is_halted && run.handover().is_some() && run.is_disturbed();
+        let Some(token) = run.token.filter(|_| run.is_lent() || should_resume) else {
             return wrong_state(format!("no tool has `{}` now", run.host));
         };
-        let (up, host) = (run.on_given_back(locked), run.host.clone());
-        if resumes {
+
+        let is_up = run.on_given_back(is_locked);
+        let host = run.host.clone();
+        if should_resume {
             self.continue_rollout(id);
         }
-        if up {
+        if is_up {
             self.apply_sequence_state(id, &host, token, &SequenceState::Up);
         } else {
             self.order_join(id);
@@ -118,15 +130,16 @@ impl Applier<'_> {
         Response::Done
     }
 
-    /// Records that the tool has exited, and keeps the host lent until it has left the boot `boot_id`.
+    /// Records that the tool has exited, and keeps the host lent until it has left the boot
+    /// `boot_id`.
     pub(crate) fn await_reboot(
         &mut self,
         id: &RolloutId,
         boot_id: &str,
         failure: &str,
     ) -> Response {
-        let awaits = |run: &&mut HostRun| run.is_lent() && !mutant_active("turn-awaits-reboot");
-        let Some(run) = self.turn_run_mut(id).filter(awaits) else { return self.give_back(id) };
+        let can_await = |run: &&mut HostRun| run.is_lent() && !mutant_active("turn-awaits-reboot");
+        let Some(run) = self.turn_run_mut(id).filter(can_await) else { return self.give_back(id) };
         run.lent_for_boot = Some(boot_id.to_owned());
         run.tool_failure = (!failure.is_empty()).then(|| failure.to_owned());
         Response::Done
@@ -139,68 +152,77 @@ impl Applier<'_> {
         token: Token,
         state: &SequenceState,
     ) -> bool {
-        // A copy of the coordinators may still ask for promises under the token with which the host was lent (I12).
+        // A copy of the coordinators may still ask for promises under the token with which the host
+        // was lent (I12).
         let lock = self.state.lock_of(id).filter(|lock| lock.stage != LockStage::Asking);
-        let locked = lock.is_some_and(|lock| lock.token == token);
-        let open = locked || self.state.broken.iter().any(|broken| broken.token == token);
-        let Some(run) = self.turn_run_mut(id).filter(|run| open && run.token == Some(token)) else {
+        let is_locked = lock.is_some_and(|lock| lock.token == token);
+        let is_open = is_locked || self.state.broken.iter().any(|broken| broken.token == token);
+        let Some(run) = self.turn_run_mut(id).filter(|run| is_open && run.token == Some(token))
+        else {
             return false;
         };
         if run.phase() == HostPhase::Closing || *state == SequenceState::Closed {
             return false;
         }
+
         // The response to an order may overtake the report of the loan.
         let follows_loan =
             matches!(state, SequenceState::Lent | SequenceState::Up | SequenceState::Failed { .. });
         if run.awaits_tool() && (run.is_lent() || follows_loan) {
-            run.on_lent(*state == SequenceState::Up, locked);
+            run.on_lent(*state == SequenceState::Up, is_locked);
             if let Some(broken) = self.state.broken.iter_mut().find(|it| it.token == token) {
                 broken.settled = false;
             }
             return true;
         }
-        let timed_out = matches!(
+
+        let is_timeout = matches!(
             state,
             SequenceState::Failed { code: Code::JoinFailed | Code::StepTimeout, .. }
         );
-        // `Lent` is an old report, or the order that gave the host back was dropped with a broken lock.
-        let again =
-            *state == SequenceState::Lent || timed_out && !mutant_active("turn-never-times-out");
-        if run.handover() != Some(TurnHandover::Returned) || !again {
+        // `Lent` is an old report, or the order that gave the host back was dropped with a broken
+        // lock.
+        let needs_join =
+            *state == SequenceState::Lent || is_timeout && !mutant_active("turn-never-times-out");
+        if run.handover() != Some(TurnHandover::Returned) || !needs_join {
             return false;
         }
+
         run.record_sequence(&SequenceState::Running { step: Step::Join });
-        run.on_given_back(locked);
+        run.on_given_back(is_locked);
         self.order_join(id);
         true
     }
 
-    /// Orders the host agent to wait for its nodes. One that is already waiting refuses, which is harmless.
+    /// Orders the host agent to wait for its nodes. One that is already waiting refuses, which is
+    /// harmless.
     fn order_join(&mut self, id: &RolloutId) {
-        let Some(entry) = self.state.rollouts.get(id) else { return };
-        let Some((run, token)) = entry.hosts.first().and_then(|run| Some((run, run.token?))) else {
+        let Some(rollout) = self.state.rollouts.get(id) else { return };
+        let Some((run, token)) = rollout.hosts.first().and_then(|run| Some((run, run.token?)))
+        else {
             return;
         };
         // A host that was readmitted or declared dead has no lock to work under (I8).
-        let open = self.state.knows_lock(&run.host, token);
-        if let Some(enrolment) = self.state.hosts.get_mut(&run.host).filter(|_| open) {
-            enrolment.push_order(&entry.cluster, token, OrderKind::Retry, id, OrderBody::Nothing);
+        let is_open = self.state.knows_lock(&run.host, token);
+        if let Some(enrolment) = self.state.hosts.get_mut(&run.host).filter(|_| is_open) {
+            enrolment.push_order(&rollout.cluster, token, OrderKind::Retry, id, OrderBody::Nothing);
         }
     }
 
     fn turn_run_mut(&mut self, id: &RolloutId) -> Option<&mut HostRun> {
-        let entry = self.state.rollouts.get_mut(id)?;
-        let host = entry.plan.turn.as_ref()?.host.clone();
-        entry.host_mut(&host)
+        let rollout = self.state.rollouts.get_mut(id)?;
+        let host = rollout.plan.turn.as_ref()?.host.clone();
+        rollout.host_mut(&host)
     }
 }
 
-/// Returns a turn as its plan stores it. Cloned machines and containers can share a boot ID, which then proves nothing.
-pub(crate) fn planned_turn(view: &View, asked: &MaintenanceTurn) -> MaintenanceTurn {
+/// Returns a turn as its plan stores it. Cloned machines and containers can share a boot ID, which
+/// then proves nothing.
+pub(crate) fn planned_turn(view: &View, requested: &MaintenanceTurn) -> MaintenanceTurn {
     let is_local = |boot_id: &String| {
-        view.hosts.keys().filter(|host| view.boot_id(host) == Some(boot_id)).eq([&asked.host])
+        view.hosts.keys().filter(|host| view.boot_id(host) == Some(boot_id)).eq([&requested.host])
     };
-    MaintenanceTurn { boot_id: asked.boot_id.clone().filter(is_local), ..asked.clone() }
+    MaintenanceTurn { boot_id: requested.boot_id.clone().filter(is_local), ..requested.clone() }
 }
 
 /// Returns whether the host of a turn is still to be lent.
@@ -210,16 +232,18 @@ const fn is_requested(run: &HostRun) -> bool {
 
 /// Returns the command that the coordinators issue about a turn before anything else.
 pub(crate) fn decide_change(view: &View, rollout: &Rollout, now_ms: u64) -> Option<Cmd> {
-    let (turn, run) = (rollout.plan.turn.as_ref()?, rollout.hosts.first()?);
-    let boots =
+    let turn = rollout.plan.turn.as_ref()?;
+    let run = rollout.hosts.first()?;
+    let boot_ids =
         run.lent_for_boot.as_deref().or(turn.boot_id.as_deref()).zip(view.boot_id(&turn.host));
-    let ends = rollout.state == RolloutState::Aborting || rollout.state.is_final();
+    let is_ending = rollout.state == RolloutState::Aborting || rollout.state.is_final();
     let is_silent = silence_ms(view, rollout, now_ms) > RENEWAL_TIMEOUT_MS;
+
     let change = if run.handover().is_none() {
         TurnChange::Track
-    } else if run.is_lent() && boots.is_some_and(|(then, now)| then != now) {
+    } else if run.is_lent() && boot_ids.is_some_and(|(old, new)| old != new) {
         TurnChange::Rebooted
-    } else if is_requested(run) && !ends && is_silent && !mutant_active("turn-needs-client") {
+    } else if is_requested(run) && !is_ending && is_silent && !mutant_active("turn-needs-client") {
         TurnChange::Withdraw
     } else {
         return None;
@@ -227,20 +251,22 @@ pub(crate) fn decide_change(view: &View, rollout: &Rollout, now_ms: u64) -> Opti
     Some(Cmd::Turn { rollout: rollout.id.clone(), change })
 }
 
-/// Returns how long the client of a turn has been silent. A new leader counts from when it first saw the turn.
+/// Returns how long the client of a turn has been silent. A new leader counts from when it first
+/// saw the turn.
 pub(crate) fn silence_ms(view: &View, rollout: &Rollout, now_ms: u64) -> u64 {
-    let first_look = view.stages.get(&rollout.id).map(|seen| seen.at_ms);
-    now_ms.saturating_sub(view.renewals.get(&rollout.id).copied().or(first_look).unwrap_or(now_ms))
+    let first_seen_ms = view.stages.get(&rollout.id).map(|stage| stage.at_ms);
+    now_ms
+        .saturating_sub(view.renewals.get(&rollout.id).copied().or(first_seen_ms).unwrap_or(now_ms))
 }
 
-/// Returns a reason if no client has renewed a turn both recently and since its token was allotted. `None` for an
-/// upgrade.
+/// Returns a reason if no client has renewed a turn both recently and since its token was allotted.
+/// `None` for an upgrade.
 pub(crate) fn unrenewed_reason(view: &View, rollout: &Rollout, now_ms: u64) -> Option<Reason> {
     let turn = rollout.plan.turn.as_ref()?;
-    let allotted_ms = view.held.get(&rollout.id).map_or(0, |seen| seen.at_ms);
+    let allotted_ms = view.held.get(&rollout.id).map_or(0, |lock| lock.at_ms);
     let since_ms = allotted_ms.max(now_ms.saturating_sub(RENEWAL_FRESH_MS));
-    let renewed = view.renewals.get(&rollout.id).is_some_and(|at_ms| *at_ms >= since_ms);
-    (!check_rule("turn-needs-client", renewed)).then(|| {
+    let is_renewed = view.renewals.get(&rollout.id).is_some_and(|at_ms| *at_ms >= since_ms);
+    (!check_rule("turn-needs-client", is_renewed)).then(|| {
         Reason::new(
             Code::TurnNotRenewed,
             turn.host.to_string(),
@@ -255,8 +281,8 @@ pub(crate) fn unrenewed_reason(view: &View, rollout: &Rollout, now_ms: u64) -> O
 
 /// Returns the turn whose host is lent under this token, even if its lock was broken.
 pub(crate) fn find_lent_turn(state: &State, token: Token) -> Option<&Rollout> {
-    let lent = |run: &HostRun| run.is_lent() && run.token == Some(token);
-    state.rollouts.values().find(|rollout| rollout.hosts.iter().any(lent))
+    let is_lent = |run: &HostRun| run.is_lent() && run.token == Some(token);
+    state.rollouts.values().find(|rollout| rollout.hosts.iter().any(is_lent))
 }
 
 /// Describes who has the turn, its state, and what ends it. Empty for an upgrade.
@@ -265,48 +291,57 @@ pub(crate) fn taken_reasons(view: &View, rollout: &Rollout, now_ms: u64) -> Vec<
         return Vec::new();
     };
     let MaintenanceTurn { host, tool, .. } = turn;
-    let (by, id, end) = (&rollout.by, &rollout.id, end_turn_command(host));
-    let why = |code, evidence, remedy| Reason::new(code, host.to_string(), evidence, remedy);
+    let by = &rollout.by;
+    let id = &rollout.id;
+    let end_command = end_turn_command(host);
+    let reason = |code, evidence, remedy| Reason::new(code, host.to_string(), evidence, remedy);
+
     if !run.is_lent() {
-        let now = headline(rollout.state, run.phase(), run.sequence());
-        let evidence = format!("the turn of {by} for `{tool}` is not over: {now}");
+        let status = headline(rollout.state, run.phase(), run.sequence());
+        let evidence = format!("the turn of {by} for `{tool}` is not over: {status}");
         let remedy = format!("`grayfin explain {id}` says what it waits for");
-        return vec![why(Code::TurnTaken, evidence, remedy)];
+        return vec![reason(Code::TurnTaken, evidence, remedy)];
     }
+
     if run.lent_for_boot.is_some() {
         let evidence = match &run.tool_failure {
             Some(failure) => format!(
-                "`{tool}` has failed ({failure}), so the reboot that the turn of {by} waits for may never come"
+                "`{tool}` has failed ({failure}), so the reboot that the turn of {by} waits for \
+                 may never come"
             ),
             None => format!(
                 "`{tool}` has exited, and the turn of {by} lasts until the host has rebooted"
             ),
         };
         let remedy = format!(
-            "it ends when the host agent is back after the reboot; if no reboot comes: `{end}`"
+            "it ends when the host agent is back after the reboot; if no reboot comes: \
+             `{end_command}`"
         );
-        return vec![why(Code::TurnTaken, evidence, remedy)];
+        return vec![reason(Code::TurnTaken, evidence, remedy)];
     }
-    let remedy = format!("when nothing of that command runs any more, on any machine: `{end}`");
+
+    let remedy =
+        format!("when nothing of that command runs any more, on any machine: `{end_command}`");
     let mut reasons = Vec::new();
     // If the client ran on the host, the reboot that ended it will prove so.
-    let reboots = turn.boot_id.is_some() && !view.is_connected(host);
-    if turn.renews && !reboots && silence_ms(view, rollout, now_ms) > RENEWAL_TIMEOUT_MS {
+    let may_be_rebooting = turn.boot_id.is_some() && !view.is_connected(host);
+    if turn.renews && !may_be_rebooting && silence_ms(view, rollout, now_ms) > RENEWAL_TIMEOUT_MS {
         let mut evidence = format!("`grayfin turn` is gone or cut off, and `{tool}` may still run");
         if rollout
             .plan
             .host_boot_id
             .as_deref()
             .zip(view.boot_id(host))
-            .is_some_and(|(then, now)| then != now)
+            .is_some_and(|(old, new)| old != new)
         {
             evidence = format!("{evidence}; the host has rebooted since the turn was requested");
         }
-        reasons.push(why(Code::TurnInDoubt, evidence, remedy.clone()));
+        reasons.push(reason(Code::TurnInDoubt, evidence, remedy.clone()));
     }
+
     let evidence = format!("{by} has its turn, for `{tool}`");
     let remedy = format!("it ends when that command exits; otherwise, {remedy}");
-    reasons.push(why(Code::TurnTaken, evidence, remedy));
+    reasons.push(reason(Code::TurnTaken, evidence, remedy));
     reasons
 }
 

@@ -30,21 +30,24 @@ pub(crate) fn hold_reason(state: &State, rollout: &Rollout) -> Option<Reason> {
 
 /// Returns why no host of any cluster may begin, including those of rollouts in progress.
 pub(crate) fn fleet_hold_reason(state: &State, fleet_rollout: &FleetRollout) -> Option<Reason> {
-    if let Some(against) = &fleet_rollout.against {
+    if let Some(objection) = &fleet_rollout.against {
         let evidence = format!(
             "{} speaks against {}: {}",
-            against.cluster, fleet_rollout.target, against.reason.evidence
+            objection.cluster, fleet_rollout.target, objection.reason.evidence
         );
-        let (cluster, member) = (&against.cluster, fleet_rollout.members.get(&against.cluster));
+        let cluster = &objection.cluster;
+        let member = fleet_rollout.members.get(&objection.cluster);
         let halt = state.active_rollout(cluster).and_then(|it| it.halted.as_ref());
         let has_ended =
             member.is_none_or(|it| !it.is_in_progress() && it.state != ClusterState::Soaking);
+
         let remedy = if state.has_failed_hosts(cluster)
             || halt.is_some_and(|why| verdict(why.code).failure.is_some())
         {
             let repair = repair_command(cluster);
             format!(
-                "`grayfin fleet stop`, then `{repair}`. Only if the version is not at fault: `grayfin fleet resume`"
+                "`grayfin fleet stop`, then `{repair}`. Only if the version is not at fault: \
+                 `grayfin fleet resume`"
             )
         } else if has_ended {
             "`grayfin fleet stop`. Only if the version is not at fault: `grayfin fleet resume`"
@@ -52,16 +55,17 @@ pub(crate) fn fleet_hold_reason(state: &State, fleet_rollout: &FleetRollout) -> 
         } else {
             format!(
                 "{}; then `grayfin fleet resume`, or `grayfin fleet stop`",
-                against.reason.remedy
+                objection.reason.remedy
             )
         };
         return Some(Reason::new(
             Code::FleetRolloutHeld,
-            &against.reason.subject,
+            &objection.reason.subject,
             evidence,
             remedy,
         ));
     }
+
     let text = "the fleet rollout is paused";
     fleet_rollout
         .paused
@@ -70,23 +74,26 @@ pub(crate) fn fleet_hold_reason(state: &State, fleet_rollout: &FleetRollout) -> 
 
 /// Reports which clusters failed, if that is more than a wave tolerates.
 pub(crate) fn wave_failure_reason(fleet_rollout: &FleetRollout) -> Option<Reason> {
-    let now = fleet_rollout.wave()?;
-    let wave = (0..=now).find(|wave| fleet_rollout.has_too_many_failures(*wave))?;
-    let failed: Vec<(&ClusterId, &FleetRolloutMember)> =
+    let current_wave = fleet_rollout.wave()?;
+    let wave = (0..=current_wave).find(|wave| fleet_rollout.has_too_many_failures(*wave))?;
+    let failed_members: Vec<(&ClusterId, &FleetRolloutMember)> =
         fleet_rollout.wave_members(wave).filter(|(_, member)| member.has_failed()).collect();
-    let (first, member) = failed.first()?;
-    let names: Vec<&str> = failed.iter().take(5).map(|(cluster, _)| cluster.as_str()).collect();
+    let (first_cluster, member) = failed_members.first()?;
+    let names: Vec<&str> =
+        failed_members.iter().take(5).map(|(cluster, _)| cluster.as_str()).collect();
     let tolerated = fleet_rollout.planned_wave(wave).map_or(0, |planned| planned.tolerate);
+
     // A cluster with an unfinished rollout cannot be skipped.
     let rollout = member.rollout.as_ref().filter(|_| member.is_in_progress());
-    let abort =
+    let abort_hint =
         rollout.map_or_else(String::new, |id| format!("`grayfin rollout abort {id}`, then "));
     Some(Reason::new(
         Code::FleetRolloutHeld,
         wave_name(fleet_rollout, wave),
         format!("{} cannot continue, and the wave tolerates {tolerated}", names.join(", ")),
         format!(
-            "fix it and `grayfin fleet retry {first}`, or leave it out: {abort}`grayfin fleet skip {first}`"
+            "fix it and `grayfin fleet retry {first_cluster}`, or leave it out: \
+             {abort_hint}`grayfin fleet skip {first_cluster}`"
         ),
     ))
 }
@@ -98,15 +105,17 @@ pub(crate) fn wave_name(fleet_rollout: &FleetRollout, wave: usize) -> String {
         .map_or_else(|| wave.saturating_add(1).to_string(), |planned| planned.name.clone())
 }
 
-/// Reports that a partner is being upgraded, or that one of its hosts may be down since its lock was broken.
+/// Reports that a partner is being upgraded, or that one of its hosts may be down since its lock
+/// was broken.
 pub(crate) fn partner_busy_reason(
     state: &State,
     cluster: &ClusterId,
     partner: &ClusterId,
 ) -> Reason {
-    if let Some((failed_in, failure)) = state.partner_left_down(cluster, partner) {
-        return crate::apply::failures::left_down_reason(state, &failed_in, &failure);
+    if let Some((failed_cluster, failure)) = state.partner_left_down(cluster, partner) {
+        return crate::apply::failures::left_down_reason(state, &failed_cluster, &failure);
     }
+
     let broken =
         state.unsettled_broken_lock(partner).filter(|_| state.active_rollout(partner).is_none());
     if let Some(broken) = broken {
@@ -114,12 +123,14 @@ pub(crate) fn partner_busy_reason(
             Code::LockBroken,
             cluster.as_str(),
             format!(
-                "`{}` of `{partner}` may be down since its lock was broken, and the two are never upgraded at the same time",
+                "`{}` of `{partner}` may be down since its lock was broken, and the two are never \
+                 upgraded at the same time",
                 broken.host
             ),
             format!("bring that host up first: `grayfin explain {}` says how", broken.rollout),
         );
     }
+
     Reason::new(
         Code::PartnerBusy,
         cluster.as_str(),
@@ -130,13 +141,14 @@ pub(crate) fn partner_busy_reason(
 
 /// Returns the command that shows the progress of a cluster's rollout.
 pub(crate) fn status_command(state: &State, cluster: &ClusterId) -> String {
-    let list = || "grayfin rollout list".to_owned();
+    let list_command = || "grayfin rollout list".to_owned();
     state
         .active_rollout(cluster)
-        .map_or_else(list, |it| format!("grayfin rollout status {}", it.id))
+        .map_or_else(list_command, |it| format!("grayfin rollout status {}", it.id))
 }
 
-/// Returns when a host that takes `host_ms` may be taken down. `None` if the windows of its cluster are not known yet.
+/// Returns when a host that takes `host_ms` may be taken down. `None` if the windows of its cluster
+/// are not known yet.
 pub(crate) fn next_opening(
     state: &State,
     view: &View,
@@ -150,7 +162,8 @@ pub(crate) fn next_opening(
     Some(first_fit(spans, view.fleet.wall_ms, with_margin(host_ms)))
 }
 
-/// Returns a reason if most hosts' clocks disagree with the coordinator's about whether such a host may go down now.
+/// Returns a reason if most hosts' clocks disagree with the coordinator's about whether such a host
+/// may go down now.
 pub(crate) fn clock_reason(
     state: &State,
     view: &View,
@@ -164,7 +177,8 @@ pub(crate) fn clock_reason(
     })
 }
 
-/// Returns why a host that takes `host_ms` may not be taken down now, and until when. `None` if it may.
+/// Returns why a host that takes `host_ms` may not be taken down now, and until when. `None` if it
+/// may.
 pub(crate) fn closed_reason(
     state: &State,
     view: &View,
@@ -174,63 +188,72 @@ pub(crate) fn closed_reason(
     if let Some(why) = clock_reason(state, view, cluster, host_ms) {
         return Some((why, None));
     }
-    let opens = next_opening(state, view, cluster, host_ms);
-    if opens == Some(WindowFit::Now) {
+    let fit = next_opening(state, view, cluster, host_ms);
+    if fit == Some(WindowFit::Now) {
         return None;
     }
-    let why = |evidence: String| {
+
+    let window_closed = |evidence: String| {
         Reason::new(
             Code::WindowClosed,
             cluster.as_str(),
             evidence,
-            "it continues when one opens; `grayfin window next` shows them, and `--override window=REASON` at the start sets them aside",
+            "it continues when one opens; `grayfin window next` shows them, and `--override \
+             window=REASON` at the start sets them aside",
         )
     };
     let Some(openings) = view.fleet.openings.get(cluster) else {
-        return Some((why("its maintenance windows are not known yet".to_owned()), None));
+        return Some((window_closed("its maintenance windows are not known yet".to_owned()), None));
     };
+
     let now_ms = view.fleet.wall_ms;
-    let open = |span: Span| span.from_ms <= now_ms && now_ms < span.until_ms;
+    let is_open = |span: Span| span.from_ms <= now_ms && now_ms < span.until_ms;
     let freeze = active_freeze(state, cluster, now_ms);
-    let closed = match freeze {
-        _ if openings.iter().any(|opening| open(opening.span)) => format!(
-            "the next host takes about {}, which does not fit into what is left of the maintenance window",
+    let cause = match freeze {
+        _ if openings.iter().any(|opening| is_open(opening.span)) => format!(
+            "the next host takes about {}, which does not fit into what is left of the \
+             maintenance window",
             grayfin_types::text::format_estimate(host_ms)
         ),
         Some(freeze) => format!("freeze {} is in force: {}", freeze.id, quoted(&freeze.reason)),
         None => "no maintenance window is open".to_owned(),
     };
-    if let Some(WindowFit::From(at_ms)) = opens {
-        let next = openings.iter().find(|opening| opening.span.from_ms == at_ms);
-        let begins = next.map_or("", |opening| &opening.begins);
+
+    if let Some(WindowFit::From(at_ms)) = fit {
+        let opening = openings.iter().find(|opening| opening.span.from_ms == at_ms);
+        let begins = opening.map_or("", |opening| &opening.begins);
         return Some((
-            why(format!("{closed}; the next one that fits opens {begins}")),
+            window_closed(format!("{cause}; the next one that fits opens {begins}")),
             Some(at_ms),
         ));
     }
+
     // Only an operator can end these waits.
-    let why = |evidence: String| {
+    let no_window = |evidence: String| {
         let remedy =
             format!("`grayfin window next {cluster}` shows them: add some, or longer ones");
         Reason::new(Code::NoWindow, cluster.as_str(), evidence, remedy)
     };
     if openings.iter().any(|opening| now_ms < opening.span.until_ms) {
-        let none = "none of the next two months is long enough";
-        return Some((why(format!("{closed}; {none}")), None));
+        let outlook = "none of the next two months is long enough";
+        return Some((no_window(format!("{cause}; {outlook}")), None));
     }
-    let none = format!("{closed}; none opens in the next two months");
+
+    let evidence = format!("{cause}; none opens in the next two months");
     let calendar = required_coverage(&state.fleet, cluster).filter(|_| freeze.is_none());
-    let Some(CalendarCoverage { text, remedy }) = calendar else { return Some((why(none), None)) };
-    Some((Reason { remedy, ..why(format!("{none}, and {text}")) }, None))
+    let Some(CalendarCoverage { text, remedy }) = calendar else {
+        return Some((no_window(evidence), None));
+    };
+    Some((Reason { remedy, ..no_window(format!("{evidence}, and {text}")) }, None))
 }
 
 /// Explains that the known maintenance windows do not suffice for every host of a cluster.
 pub(crate) fn insufficient_reason(state: &State, cluster: &ClusterId) -> Reason {
-    let few = "its maintenance windows of the next two months do not suffice";
+    let shortage = "its maintenance windows of the next two months do not suffice";
     let (evidence, remedy) = match required_coverage(&state.fleet, cluster) {
-        Some(CalendarCoverage { text, remedy }) => (format!("{few}, and {text}"), remedy),
+        Some(CalendarCoverage { text, remedy }) => (format!("{shortage}, and {text}"), remedy),
         None => (
-            few.to_owned(),
+            shortage.to_owned(),
             format!("`grayfin window next {cluster}` shows them: add some, or longer ones"),
         ),
     };
@@ -241,7 +264,8 @@ fn active_freeze<'a>(state: &'a State, cluster: &ClusterId, now_ms: u64) -> Opti
     state.fleet.freezes_of(cluster).find(|it| it.from_ms <= now_ms && now_ms < it.until_ms)
 }
 
-/// Returns whether a code only postpones a host. That may last for days, and the host is queued again automatically.
+/// Returns whether a code only postpones a host. That may last for days, and the host is queued
+/// again automatically.
 pub(crate) const fn is_postponement(code: Code) -> bool {
     matches!(
         code,
@@ -281,7 +305,8 @@ pub const fn with_margin(predicted_ms: u64) -> u64 {
     predicted_ms.saturating_add(predicted_ms / MARGIN_PART)
 }
 
-/// Finds the first span from `now_ms` on that is long enough. Spans are in order and do not overlap.
+/// Finds the first span from `now_ms` on that is long enough. Spans are in order and do not
+/// overlap.
 pub fn first_fit(spans: impl IntoIterator<Item = Span>, now_ms: u64, needs_ms: u64) -> WindowFit {
     for span in spans {
         let from_ms = span.from_ms.max(now_ms);
@@ -300,16 +325,19 @@ struct CalendarCoverage {
     pub(crate) remedy: String,
 }
 
-/// Describes the market calendar that a cluster's own DolphinDB supplies; `None` if it is not meant to supply one.
+/// Describes the market calendar that a cluster's own DolphinDB supplies; `None` if it is not meant
+/// to supply one.
 fn market_coverage(fleet: &Fleet, cluster: &ClusterId) -> Option<CalendarCoverage> {
     let market = fleet.market(cluster)?;
     let Some(MarketCalendar { problem, trading_days, .. }) = fleet.market_calendar(cluster) else {
         return Some(CalendarCoverage {
             text: format!("DolphinDB was not asked for calendar `{market}` yet"),
-            remedy: "wait two minutes; if this stays, see that its host agents are connected and as new as the coordinators"
+            remedy: "wait two minutes; if this stays, see that its host agents are connected and \
+                     as new as the coordinators"
                 .to_owned(),
         });
     };
+
     Some(match (trading_days.last(), problem) {
         (Some(day), None) => CalendarCoverage {
             text: format!("calendar `{market}` of its DolphinDB ends on {day}"),
@@ -318,7 +346,8 @@ fn market_coverage(fleet: &Fleet, cluster: &ClusterId) -> Option<CalendarCoverag
         },
         (Some(day), Some(problem)) => CalendarCoverage {
             text: format!(
-                "calendar `{market}` of its DolphinDB ends on {day}, and is not told any more: {problem}"
+                "calendar `{market}` of its DolphinDB ends on {day}, and is not told any more: \
+                 {problem}"
             ),
             remedy: LISTED.to_owned(),
         },
@@ -334,9 +363,10 @@ fn market_coverage(fleet: &Fleet, cluster: &ClusterId) -> Option<CalendarCoverag
 
 /// Describes a cluster's market calendar in one text, with the remedy if something is wrong.
 pub(crate) fn describe_calendar(fleet: &Fleet, cluster: &ClusterId) -> String {
-    let is_well = fleet.market_calendar(cluster).is_some_and(|calendar| calendar.problem.is_none());
+    let is_healthy =
+        fleet.market_calendar(cluster).is_some_and(|calendar| calendar.problem.is_none());
     match market_coverage(fleet, cluster) {
-        Some(CalendarCoverage { text, .. }) if is_well => text,
+        Some(CalendarCoverage { text, .. }) if is_healthy => text,
         Some(CalendarCoverage { text, remedy }) => format!("{text}; {remedy}"),
         None => String::new(),
     }
@@ -345,16 +375,17 @@ pub(crate) fn describe_calendar(fleet: &Fleet, cluster: &ClusterId) -> String {
 /// The remedy when DolphinDB supplies no calendar.
 const LISTED: &str = "fix that, or list the trading days in a `[calendar]` of the settings";
 
-/// Describes how far the calendar that a cluster's windows depend on reaches; `None` if they depend on none.
+/// Describes how far the calendar that a cluster's windows depend on reaches; `None` if they depend
+/// on none.
 fn required_coverage(fleet: &Fleet, cluster: &ClusterId) -> Option<CalendarCoverage> {
     let settings = fleet.settings()?;
-    let declared = settings.clusters.get(cluster)?;
-    let mut days = declared.windows.iter().flat_map(|window| &window.days);
+    let cluster_settings = settings.clusters.get(cluster)?;
+    let mut days = cluster_settings.windows.iter().flat_map(|window| &window.days);
     if !days.any(|day| day.needs_calendar()) {
         return None;
     }
     market_coverage(fleet, cluster).or_else(|| {
-        let name = declared.calendar.as_ref()?;
+        let name = cluster_settings.calendar.as_ref()?;
         let day = fleet.trading_days(cluster)?.last_day()?;
         Some(CalendarCoverage {
             text: format!("calendar `{name}` ends on {day}"),
@@ -366,13 +397,17 @@ fn required_coverage(fleet: &Fleet, cluster: &ClusterId) -> Option<CalendarCover
 /// Warns if the calendar that a cluster's windows depend on may be a list of holidays.
 pub(crate) fn inverted_calendar_warning(fleet: &Fleet, cluster: &ClusterId) -> Option<String> {
     let settings = fleet.settings()?;
-    let declared = settings.clusters.get(cluster)?;
-    let name = declared.calendar.as_ref().or(declared.market.as_ref())?;
-    let is_meant = declared.calendar.is_some() && settings.calendars.get(name)?.mostly_closed;
-    let is_used = declared.windows.iter().flat_map(|it| &it.days).any(|day| day.needs_calendar());
-    (is_used && !is_meant && fleet.trading_days(cluster)?.looks_inverted()).then(|| {
+    let cluster_settings = settings.clusters.get(cluster)?;
+    let name = cluster_settings.calendar.as_ref().or(cluster_settings.market.as_ref())?;
+    let is_intended =
+        cluster_settings.calendar.is_some() && settings.calendars.get(name)?.mostly_closed;
+    let is_used =
+        cluster_settings.windows.iter().flat_map(|it| &it.days).any(|day| day.needs_calendar());
+    (is_used && !is_intended && fleet.trading_days(cluster)?.looks_inverted()).then(|| {
         format!(
-            "the calendar `{name}` looks like a list of holidays: most weekdays count as `closed`, so hosts may be stopped during trading. `grayfin help fleets.md` says how to correct it"
+            "the calendar `{name}` looks like a list of holidays: most weekdays count as \
+             `closed`, so hosts may be stopped during trading. `grayfin help fleets.md` says how \
+             to correct it"
         )
     })
 }

@@ -1,4 +1,5 @@
-//! Stores the subscriptions and scheduled jobs of hosts and the pipelines of their cluster, and hands them on to later rollouts.
+//! Stores the subscriptions and scheduled jobs of hosts and the pipelines of their cluster, and
+//! hands them on to later rollouts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,21 +22,23 @@ use crate::{
 
 /// A failed host, and one that runs the target already, no longer show how they were before.
 pub(crate) fn inherited(state: &State, plan: &Plan) -> BTreeMap<HostId, HostWorkload> {
-    let mut earlier: Vec<&Rollout> =
+    let mut rollouts: Vec<&Rollout> =
         state.rollouts.values().filter(|it| it.cluster == plan.cluster).collect();
-    earlier.sort_by_key(|rollout| std::cmp::Reverse(rollout.started_ms));
+    rollouts.sort_by_key(|rollout| std::cmp::Reverse(rollout.started_ms));
+
     let inherit = |HostPlan { host, already_done, nodes, .. }: &HostPlan| {
         // A failed publisher's record has the nodes of its subscribers.
-        let mut recorded = state.failed_hosts(&plan.cluster).filter(|it| it.failure.host != *host);
+        let mut other_failures =
+            state.failed_hosts(&plan.cluster).filter(|it| it.failure.host != *host);
         let has_failed = plan.failed_hosts.contains(host)
-            || recorded.any(|it| nodes.iter().any(|node| it.nodes.contains(&node.alias)));
-        let mut sources = earlier.iter().filter(|it| {
+            || other_failures.any(|it| nodes.iter().any(|node| it.nodes.contains(&node.alias)));
+        let mut sources = rollouts.iter().filter(|rollout| {
             has_failed
                 || plan.kind().is_restart() && plan.soak_first.contains(host)
                 || *already_done
                     && plan.kind().replaces_software()
                     && !plan.keeps_version(host)
-                    && it.plan.target == plan.target
+                    && rollout.plan.target == plan.target
         });
         Some((host.clone(), sources.find_map(|it| it.workloads.get(host))?.inherit()))
     };
@@ -53,10 +56,11 @@ impl Applier<'_> {
         else {
             return Response::ignored("there is no such unfinished rollout");
         };
+
         rollout.healthy_pipelines.clone_from(healthy);
         let checks = unjudged.iter().map(|it| it.gate.clone()).collect();
-        let before = std::mem::replace(&mut rollout.unjudged_checks, checks);
-        if !rollout.unjudged_checks.is_subset(&before) {
+        let previous = std::mem::replace(&mut rollout.unjudged_checks, checks);
+        if !rollout.unjudged_checks.is_subset(&previous) {
             self.emit(
                 id,
                 "coordinator",

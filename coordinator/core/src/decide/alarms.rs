@@ -1,4 +1,5 @@
-//! Raises and ends the alarms of the clusters for which Grayfin is on duty. Silence counts too (S9).
+//! Raises and ends the alarms of the clusters for which Grayfin is on duty. Silence counts too
+//! (S9).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +19,8 @@ use crate::{
     view::{View, timers::Duty},
 };
 
-/// Outlasts an election (16 s) and the restart of a host agent. Facts turn stale after 15 s, so an alarm takes less than
-/// a minute.
+/// Outlasts an election (16 s) and the restart of a host agent. Facts turn stale after 15 s, so an
+/// alarm takes less than a minute.
 const GRACE_MS: u64 = 30_000;
 
 /// How long it takes until the end of an election is seen, at a site whose elections take longer.
@@ -47,9 +48,9 @@ impl View {
                 unhealthy.insert(cluster.clone());
             }
             let has_work = on_duty.contains(cluster);
-            let is_kept = has_work || state.alarms.contains_key(cluster);
+            let needs_duty = has_work || state.alarms.contains_key(cluster);
             let Some(mut duty) =
-                self.duties.get(cluster).cloned().or_else(|| is_kept.then(Duty::default))
+                self.duties.get(cluster).cloned().or_else(|| needs_duty.then(Duty::default))
             else {
                 continue;
             };
@@ -58,7 +59,7 @@ impl View {
                 &LossReview { state, view: self, cluster, health: &health, now_ms },
                 has_work,
             );
-            if is_kept || duty.trouble.is_running() {
+            if needs_duty || duty.trouble.is_running() {
                 duties.insert(cluster.clone(), duty);
             }
         }
@@ -70,10 +71,11 @@ impl View {
 impl Duty {
     fn update(&mut self, review: &LossReview<'_>, has_work: bool) {
         let LossReview { state, view, cluster, health, now_ms } = *review;
-        let stored = state.alarms.get(cluster);
-        // No mute ends the alarm of an outage that can be seen. It ends as usual, after its recovery.
+        let stored_alarm = state.alarms.get(cluster);
+        // No mute ends the alarm of an outage that can be seen. It ends as usual, after its
+        // recovery.
         let may_be_outage = health.level == HealthLevel::Outage
-            || health.level == HealthLevel::Degraded && stored.is_some_and(|it| it.is_outage);
+            || health.level == HealthLevel::Degraded && stored_alarm.is_some_and(|it| it.is_outage);
         if !has_work && !may_be_outage && review.are_all_given_up() {
             *self = Self::default();
             return;
@@ -105,17 +107,18 @@ impl Duty {
             && health.facts.hosts.values().any(Option::is_none);
         let is_critical = losses.iter().any(|it| it.is_critical);
         if awaits_agents && !is_critical {
-            self.alarm = stored.cloned();
+            self.alarm = stored_alarm.cloned();
             return;
         }
 
         let is_first = has_trouble_lasted && state.alarm_reasons(cluster).is_empty();
-        let mut alarm = Alarm { reasons: Vec::new(), ..stored.cloned().unwrap_or_default() };
+        let mut alarm = Alarm { reasons: Vec::new(), ..stored_alarm.cloned().unwrap_or_default() };
         let is_outage_due = |is_lasting: bool| {
             alarm.is_outage || has_outage_lasted || is_first || is_lasting && is_critical
         };
         if let Some(symptom) = health.symptom.as_ref().filter(|it| is_outage_due(it.is_lasting)) {
-            let remedy = "call whoever is responsible for DolphinDB now; `grayfin hosts` shows which nodes are down";
+            let remedy = "call whoever is responsible for DolphinDB now; `grayfin hosts` shows \
+                          which nodes are down";
             alarm.reasons.push(Reason::new(
                 Code::PossibleOutage,
                 symptom.subject,
@@ -129,11 +132,12 @@ impl Duty {
             };
             alarm.is_outage = true;
         }
+
         alarm.reasons.extend(unproven.cloned());
         self.add_due_losses(&mut alarm, losses, has_trouble_lasted, is_first, now_ms);
         alarm.is_outage &= !serves_again || alarm.reasons.is_empty();
 
-        let is_open = !alarm.reasons.is_empty() || stored.is_some() && !has_recovered;
+        let is_open = !alarm.reasons.is_empty() || stored_alarm.is_some() && !has_recovered;
         self.alarm = is_open.then_some(alarm);
     }
 
@@ -159,7 +163,8 @@ impl Duty {
         }
     }
 
-    /// Keeps what nobody tells once it matters: a host's planned reboot, and how long an election takes.
+    /// Keeps what nobody tells once it matters: a host's planned reboot, and how long an election
+    /// takes.
     fn remember(&mut self, LossReview { view, health, now_ms, .. }: &LossReview<'_>) {
         let facts = &health.facts;
         self.announced_ms.retain(|host, at_ms| {
@@ -176,14 +181,13 @@ impl Duty {
 }
 
 /// Evidence, with its changing errors and examples, is ignored. A remedy is not: it may be typed.
-fn are_alike(one: &Alarm, other: &Alarm) -> bool {
-    let is_same = |(one, other): (&Reason, &Reason)| {
-        *one == Reason { evidence: one.evidence.clone(), ..other.clone() }
-    };
-    one.is_outage == other.is_outage
-        && one.is_blind == other.is_blind
-        && one.reasons.len() == other.reasons.len()
-        && one.reasons.iter().zip(&other.reasons).all(is_same)
+fn are_alike(first: &Alarm, second: &Alarm) -> bool {
+    let is_same =
+        |(a, b): (&Reason, &Reason)| *a == Reason { evidence: a.evidence.clone(), ..b.clone() };
+    first.is_outage == second.is_outage
+        && first.is_blind == second.is_blind
+        && first.reasons.len() == second.reasons.len()
+        && first.reasons.iter().zip(&second.reasons).all(is_same)
 }
 
 pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {

@@ -1,7 +1,8 @@
 //! The canary: one writer at a time, never on the held host; every writer reads its own rows back.
 //!
-//! It writes at full rate only around the upgrade of a host. While the rollout is paused, halted or postponed, the same
-//! writer continues at an idle rate; before the first host it then does not write at all.
+//! It writes at full rate only around the upgrade of a host. While the rollout is paused, halted or
+//! postponed, the same writer continues at an idle rate; before the first host it then does not
+//! write at all.
 
 use grayfin_types::{
     HostId, OrderNumber, RolloutId, Token,
@@ -24,15 +25,16 @@ impl Rollout {
     /// Sums the canary's counters. `live` is the current writer's latest report.
     pub(crate) fn canary_status(&self, live: Option<&CanaryStatus>) -> CanaryStatus {
         let mut status = self.canary.total(live);
-        let waits = self.state == RolloutState::Paused || is_postponed(&self.waiting);
-        if waits && self.canary.phase == CanaryPhase::Idle && !self.has_judged_hosts() {
+        let is_waiting = self.state == RolloutState::Paused || is_postponed(&self.waiting);
+        if is_waiting && self.canary.phase == CanaryPhase::Idle && !self.has_judged_hosts() {
             "resting".clone_into(&mut status.state);
         }
         status
     }
 }
 
-/// Whether a report answers an open read-back of a finished rollout, with a result that still counts.
+/// Whether a report answers an open read-back of a finished rollout, with a result that still
+/// counts.
 fn is_late_answer(state: &State, rollout: &Rollout, report: &CanaryReported) -> bool {
     let check = rollout.canary.checks.get(&report.host);
     check.is_some_and(|it| it.result.is_none() && it.number == report.order)
@@ -42,78 +44,91 @@ fn is_late_answer(state: &State, rollout: &Rollout, report: &CanaryReported) -> 
 
 impl Applier<'_> {
     pub(crate) fn canary_start(&mut self, id: &RolloutId, host: &HostId, idle: bool) -> Response {
-        let held = self.state.lock_in_force(host).is_some();
-        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+        let is_locked = self.state.lock_in_force(host).is_some();
+        let Some(rollout) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
-        if idle && entry.state == RolloutState::Running && entry.keeps_verdicts() {
+        if idle && rollout.state == RolloutState::Running && rollout.keeps_verdicts() {
             // It waits for a window, which outdates the last read-back. A resume does the same.
-            entry.canary.purpose.clear();
+            rollout.canary.purpose.clear();
         }
-        let writes_there = entry.canary.phase == CanaryPhase::Writing { host: host.clone() };
-        if writes_there && entry.canary.idle != idle {
-            entry.canary.idle = idle;
-            let body = OrderBody::Canary(CanaryOrder { idle, ..entry.canary_writer() });
+
+        let is_writer = rollout.canary.phase == CanaryPhase::Writing { host: host.clone() };
+        if is_writer && rollout.canary.idle != idle {
+            rollout.canary.idle = idle;
+            let body = OrderBody::Canary(CanaryOrder { idle, ..rollout.canary_writer() });
             if let Some(enrolment) = self.state.hosts.get_mut(host) {
-                enrolment.push_order(&entry.cluster, Token(0), OrderKind::CanaryStart, id, body);
+                enrolment.push_order(&rollout.cluster, Token(0), OrderKind::CanaryStart, id, body);
             }
             return Response::Done;
         }
-        if entry.canary.phase != CanaryPhase::Idle || held {
+
+        if rollout.canary.phase != CanaryPhase::Idle || is_locked {
             return Response::ignored("the canary is not idle, or the host is held");
         }
         let Some(enrolment) = self.state.hosts.get_mut(host).filter(|e| e.stale_ledger.is_none())
         else {
             return Response::ignored("the host agent may not work");
         };
-        entry.canary.epoch = entry.canary.epoch.saturating_add(1);
-        entry.canary.phase = CanaryPhase::Starting { host: host.clone() };
-        entry.canary.wrote.insert(host.clone());
-        entry.canary.idle = idle;
-        let reset = entry.canary.epoch == 1 && !entry.has_begun();
-        let body = OrderBody::Canary(CanaryOrder { idle, reset, ..entry.canary_writer() });
-        enrolment.push_order(&entry.cluster, Token(0), OrderKind::CanaryStart, id, body);
+
+        rollout.canary.epoch = rollout.canary.epoch.saturating_add(1);
+        rollout.canary.phase = CanaryPhase::Starting { host: host.clone() };
+        rollout.canary.wrote.insert(host.clone());
+        rollout.canary.idle = idle;
+        let reset = rollout.canary.epoch == 1 && !rollout.has_begun();
+        let body = OrderBody::Canary(CanaryOrder { idle, reset, ..rollout.canary_writer() });
+        enrolment.push_order(&rollout.cluster, Token(0), OrderKind::CanaryStart, id, body);
         self.emit_canary_event(id);
         Response::Done
     }
 
     pub(crate) fn canary_stop(&mut self, id: &RolloutId, end: bool) -> Response {
-        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+        let Some(rollout) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
-        match entry.canary.phase.clone() {
+
+        match rollout.canary.phase.clone() {
             CanaryPhase::Starting { host } | CanaryPhase::Writing { host } => {
-                let body = entry.canary_order();
+                let body = rollout.canary_order();
                 if let Some(enrolment) = self.state.hosts.get_mut(&host) {
-                    enrolment.push_order(&entry.cluster, Token(0), OrderKind::CanaryStop, id, body);
+                    enrolment.push_order(
+                        &rollout.cluster,
+                        Token(0),
+                        OrderKind::CanaryStop,
+                        id,
+                        body,
+                    );
                 }
-                entry.canary.phase = CanaryPhase::Stopping { host };
+                rollout.canary.phase = CanaryPhase::Stopping { host };
             }
             CanaryPhase::Idle if end => {
-                entry.canary.phase = CanaryPhase::Ended;
+                rollout.canary.phase = CanaryPhase::Ended;
             }
             CanaryPhase::Off
             | CanaryPhase::Idle
             | CanaryPhase::Stopping { .. }
             | CanaryPhase::Ended => return Response::ignored("no writer runs"),
         }
+
         self.emit_canary_event(id);
         Response::Done
     }
 
     pub(crate) fn canary_give_up(&mut self, id: &RolloutId) -> Response {
-        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+        let Some(rollout) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
-        let Some(host) = entry.canary.phase.host().cloned() else {
+        let Some(host) = rollout.canary.phase.host().cloned() else {
             return Response::ignored("no writer runs");
         };
-        let stopping = matches!(entry.canary.phase, CanaryPhase::Stopping { .. });
-        entry.canary.phase = CanaryPhase::Idle;
-        if !stopping && let Some(enrolment) = self.state.hosts.get_mut(&host) {
-            // When the host agent reconnects, its writer must not run concurrently with the next one.
-            let body = entry.canary_order();
-            enrolment.push_order(&entry.cluster, Token(0), OrderKind::CanaryStop, id, body);
+
+        let is_stopping = matches!(rollout.canary.phase, CanaryPhase::Stopping { .. });
+        rollout.canary.phase = CanaryPhase::Idle;
+        if !is_stopping && let Some(enrolment) = self.state.hosts.get_mut(&host) {
+            // When the host agent reconnects, its writer must not run concurrently with the next
+            // one.
+            let body = rollout.canary_order();
+            enrolment.push_order(&rollout.cluster, Token(0), OrderKind::CanaryStop, id, body);
         }
         self.emit_canary_event(id);
         Response::Done
@@ -121,48 +136,53 @@ impl Applier<'_> {
 
     pub(crate) fn canary_check(&mut self, id: &RolloutId, purpose: &str) -> Response {
         let is_open = |it: &&mut Rollout| !it.state.is_final() || it.has_unverified_rows();
-        let Some(entry) = self.state.rollouts.get_mut(id).filter(is_open) else {
+        let Some(rollout) = self.state.rollouts.get_mut(id).filter(is_open) else {
             return Response::ignored("there is no such unfinished rollout");
         };
-        entry.canary.rounds = entry.canary.rounds.saturating_add(1);
-        let mut before = std::mem::take(&mut entry.canary.checks);
-        purpose.clone_into(&mut entry.canary.purpose);
-        for host in entry.canary.wrote.clone() {
+
+        rollout.canary.rounds = rollout.canary.rounds.saturating_add(1);
+        let mut previous_checks = std::mem::take(&mut rollout.canary.checks);
+        purpose.clone_into(&mut rollout.canary.purpose);
+        for host in rollout.canary.wrote.clone() {
             let Some(enrolment) = self.state.hosts.get_mut(&host) else { continue };
             // The response to an older check would be ignored.
-            enrolment.drop_orders(&entry.cluster, |order| {
+            enrolment.drop_orders(&rollout.cluster, |order| {
                 &order.rollout == id && order.kind == OrderKind::CanaryCheck
             });
-            let body = entry.canary_order();
+            let body = rollout.canary_order();
             let number =
-                enrolment.push_order(&entry.cluster, Token(0), OrderKind::CanaryCheck, id, body);
-            let before = before.remove(&host).and_then(|check| check.result.or(check.before));
-            entry.canary.checks.insert(host, ReadBackRound { number, result: None, before });
+                enrolment.push_order(&rollout.cluster, Token(0), OrderKind::CanaryCheck, id, body);
+            let before =
+                previous_checks.remove(&host).and_then(|check| check.result.or(check.before));
+            rollout.canary.checks.insert(host, ReadBackRound { number, result: None, before });
         }
         Response::Done
     }
 
     pub(crate) fn canary_reported(&mut self, report: &CanaryReported) -> Response {
-        let is_heard = self.state.rollouts.get(&report.rollout).is_some_and(|it| {
-            it.canary.wrote.contains(&report.host)
-                && (!it.state.is_final() || is_late_answer(self.state, it, report))
+        let is_accepted = self.state.rollouts.get(&report.rollout).is_some_and(|rollout| {
+            rollout.canary.wrote.contains(&report.host)
+                && (!rollout.state.is_final() || is_late_answer(self.state, rollout, report))
         });
-        let Some(entry) = self.state.rollouts.get_mut(&report.rollout).filter(|_| is_heard) else {
+        let Some(rollout) = self.state.rollouts.get_mut(&report.rollout).filter(|_| is_accepted)
+        else {
             return Response::ignored("this rollout has no such canary now");
         };
-        let answers =
-            entry.canary.checks.get_mut(&report.host).filter(|c| c.number == report.order);
-        if let Some(check) = answers {
+
+        let answered_check =
+            rollout.canary.checks.get_mut(&report.host).filter(|c| c.number == report.order);
+        if let Some(check) = answered_check {
             check.result = Some(report.status.clone());
-            let had_loss = entry.loss.is_some();
-            data_loss::record(entry);
-            let is_late_loss = entry.state.is_final() && !had_loss && entry.loss.is_some();
-            let cluster = entry.cluster.clone();
-            let done = entry.canary.is_round_answered();
+            let had_loss = rollout.loss.is_some();
+            data_loss::record(rollout);
+            let is_late_loss = rollout.state.is_final() && !had_loss && rollout.loss.is_some();
+            let cluster = rollout.cluster.clone();
+            let is_round_done = rollout.canary.is_round_answered();
+
             if let Some(enrolment) = self.state.hosts.get_mut(&report.host) {
                 enrolment.drop_orders(&cluster, |order| order.number == report.order);
             }
-            if done {
+            if is_round_done {
                 self.emit_canary_event(&report.rollout);
             }
             if is_late_loss {
@@ -170,45 +190,51 @@ impl Applier<'_> {
             }
             return Response::Done;
         }
-        let stop = self
+
+        let answers_stop = self
             .state
             .hosts
             .get(&report.host)
-            .and_then(|e| e.pending_order(&entry.cluster, report.order))
+            .and_then(|e| e.pending_order(&rollout.cluster, report.order))
             .is_some_and(|order| order.kind == OrderKind::CanaryStop);
-        if stop {
+        if answers_stop {
             if let Some(enrolment) = self.state.hosts.get_mut(&report.host) {
-                enrolment.drop_orders(&entry.cluster, |order| order.number == report.order);
+                enrolment.drop_orders(&rollout.cluster, |order| order.number == report.order);
             }
-            if entry.canary.phase == (CanaryPhase::Stopping { host: report.host.clone() }) {
-                entry.canary.phase = CanaryPhase::Idle;
+            if rollout.canary.phase == (CanaryPhase::Stopping { host: report.host.clone() }) {
+                rollout.canary.phase = CanaryPhase::Idle;
             }
         } else if report.order != OrderNumber(0) {
-            // Resent in a new session. A read-back result is the sum of a host's writers, not the status of one.
+            // Resent in a new session. A read-back result is the sum of a host's writers, not the
+            // status of one.
             return Response::ignored("this answer was heard before");
         }
-        entry.canary.table_vanished |= report.status.table_vanished;
-        let writers = &mut entry.canary.writers;
-        let known = writers.iter_mut().find(|w| w.epoch == report.epoch && w.host == report.host);
-        match known {
+
+        rollout.canary.table_vanished |= report.status.table_vanished;
+        let writers = &mut rollout.canary.writers;
+        let existing =
+            writers.iter_mut().find(|w| w.epoch == report.epoch && w.host == report.host);
+        match existing {
             // A transient report that was overtaken, for example by the response to a stop.
             Some(writer) if report.status.sent < writer.status.sent => {
                 return Response::ignored("a newer report of this writer is known");
             }
             Some(writer) => writer.status = report.status.clone(),
             None => {
-                let (host, epoch) = (report.host.clone(), report.epoch);
+                let host = report.host.clone();
+                let epoch = report.epoch;
                 writers.push(WriterStatus { host, epoch, status: report.status.clone() });
                 writers.sort_by_key(|w| w.epoch);
             }
         }
+
         self.emit_canary_event(&report.rollout);
         Response::Done
     }
 
     fn emit_canary_event(&mut self, id: &RolloutId) {
-        if let Some(entry) = self.state.rollouts.get(id) {
-            let canary = entry.canary_status(None);
+        if let Some(rollout) = self.state.rollouts.get(id) {
+            let canary = rollout.canary_status(None);
             self.emit(id, "coordinator", EventBody::Canary { canary });
         }
     }
@@ -220,8 +246,8 @@ impl RolloutDecider<'_> {
         self.ensure_writer(avoid, false);
     }
 
-    /// Slows the writer down while no host will begin soon. Before the first host it stops the writer, since there is
-    /// nothing to prove.
+    /// Slows the writer down while no host will begin soon. Before the first host it stops the
+    /// writer, since there is nothing to prove.
     pub(crate) fn idle_canary(&mut self, avoid: Option<&HostId>) {
         if self.rollout.has_judged_hosts() {
             self.ensure_writer(avoid, true);
@@ -235,15 +261,16 @@ impl RolloutDecider<'_> {
         }
     }
 
-    /// For when no next host can be chosen. That is no reason to wake the canary, but maintenance windows still apply.
+    /// For when no next host can be chosen. That is no reason to wake the canary, but maintenance
+    /// windows still apply.
     pub(crate) fn maintain_canary(&mut self) {
         let canary = &self.rollout.canary;
-        let rests = canary.phase == CanaryPhase::Idle && !self.rollout.has_judged_hosts();
+        let is_resting = canary.phase == CanaryPhase::Idle && !self.rollout.has_judged_hosts();
         let findings = gates::evaluate_gates(
             [Gate::Window, Gate::FleetRollout],
             &self.gate_input(GatePhase::Grant, None),
         );
-        if rests || canary.idle || is_postponed(&gates::failures(&findings)) {
+        if is_resting || canary.idle || is_postponed(&gates::failures(&findings)) {
             self.idle_canary(None);
         } else {
             self.run_canary(None);
@@ -255,7 +282,8 @@ impl RolloutDecider<'_> {
         if let CanaryPhase::Writing { host } = &self.rollout.canary.phase
             && self.rollout.canary.idle != idle
         {
-            let (rollout, host) = (self.rollout.id.clone(), host.clone());
+            let rollout = self.rollout.id.clone();
+            let host = host.clone();
             self.commands.push(Cmd::CanaryStart { rollout, host, idle });
         }
     }
@@ -265,9 +293,9 @@ impl RolloutDecider<'_> {
         match &self.rollout.canary.phase {
             CanaryPhase::Off | CanaryPhase::Ended => {}
             CanaryPhase::Idle => {
-                let may =
+                let may_start =
                     matches!(self.rollout.state, RolloutState::Running | RolloutState::Paused);
-                if may && let Some(host) = self.choose_writer(avoid) {
+                if may_start && let Some(host) = self.choose_writer(avoid) {
                     self.commands.push(Cmd::CanaryStart { rollout, host, idle });
                 }
             }
@@ -307,53 +335,60 @@ impl RolloutDecider<'_> {
         false
     }
 
-    /// Prefers a host that is done, since the writer need not move again; otherwise the host that is upgraded last.
+    /// Prefers a host that is done, since the writer need not move again; otherwise the host that
+    /// is upgraded last.
     fn choose_writer(&self, avoid: Option<&HostId>) -> Option<HostId> {
-        let fit = |host: &HostId| {
+        let is_eligible = |host: &HostId| {
             Some(host) != avoid
                 && self.view.is_connected(host)
                 && self.state.lock_in_force(host).is_none()
                 && !self.rollout.canary.refused.contains_key(host)
                 && self.state.hosts.get(host).is_some_and(|e| e.stale_ledger.is_none())
         };
+
         let hosts = &self.rollout.hosts;
         hosts
             .iter()
             .filter(|run| run.has_ended())
             .chain(hosts.iter().rev().filter(|run| !run.has_ended()))
             .map(|run| &run.host)
-            .find(|host| fit(host))
+            .find(|host| is_eligible(host))
             .cloned()
     }
 
-    /// Whether a writer has been silent for so long that another must take over. Its host agent is disconnected, is
-    /// connected but silent, or will never get the order: one with a stale ledger gets no orders, and one that
-    /// re-enrolled has lost the earlier ones.
+    /// Whether a writer has been silent for so long that another must take over. Its host agent is
+    /// disconnected, is connected but silent, or will never get the order: one with a stale
+    /// ledger gets no orders, and one that re-enrolled has lost the earlier ones.
     fn is_writer_lost(&self, host: &HostId) -> bool {
-        let patience_ms = self.rollout.plan.policy.fact_age_max_ms.saturating_mul(2);
+        let timeout_ms = self.rollout.plan.policy.fact_age_max_ms.saturating_mul(2);
         let phase = self.view.canary_phases.get(&self.rollout.id);
-        let since = phase.map_or(self.now_ms, |seen| seen.at_ms);
-        let heard = self
+        let since_ms = phase.map_or(self.now_ms, |it| it.at_ms);
+        let last_heard_ms = self
             .view
             .canaries
             .get(&self.rollout.id)
-            .filter(|seen| seen.value.epoch == self.rollout.canary.epoch)
-            .map_or(since, |seen| seen.at_ms.max(since));
+            .filter(|report| report.value.epoch == self.rollout.canary.epoch)
+            .map_or(since_ms, |report| report.at_ms.max(since_ms));
+
         let enrolment = self.state.hosts.get(host);
-        let stale_ledger = enrolment.is_none_or(|e| e.stale_ledger.is_some());
-        // A host agent with a stale ledger may still report its writes, but cannot be ordered to stop.
-        let heard = if stale_ledger { since } else { heard };
-        let away = self.view.hosts.get(host).is_none_or(|h| h.connection.is_none());
-        let awaits = |kind| {
-            let (cluster, id) = (&self.rollout.cluster, &self.rollout.id);
+        let is_stale = enrolment.is_none_or(|e| e.stale_ledger.is_some());
+        // A host agent with a stale ledger may still report its writes, but cannot be ordered to
+        // stop.
+        let last_heard_ms = if is_stale { since_ms } else { last_heard_ms };
+
+        let is_disconnected = self.view.hosts.get(host).is_none_or(|h| h.connection.is_none());
+        let is_pending = |kind| {
+            let cluster = &self.rollout.cluster;
+            let id = &self.rollout.id;
             enrolment.is_some_and(|e| e.is_order_pending(cluster, id, kind))
         };
-        let silent = match self.rollout.canary.phase {
+        let counts_silence = match self.rollout.canary.phase {
             CanaryPhase::Writing { .. } => true,
-            CanaryPhase::Starting { .. } => !awaits(OrderKind::CanaryStart),
-            CanaryPhase::Stopping { .. } => !awaits(OrderKind::CanaryStop),
+            CanaryPhase::Starting { .. } => !is_pending(OrderKind::CanaryStart),
+            CanaryPhase::Stopping { .. } => !is_pending(OrderKind::CanaryStop),
             CanaryPhase::Off | CanaryPhase::Idle | CanaryPhase::Ended => false,
         };
-        (away || stale_ledger || silent) && self.now_ms.saturating_sub(heard) > patience_ms
+        (is_disconnected || is_stale || counts_silence)
+            && self.now_ms.saturating_sub(last_heard_ms) > timeout_ms
     }
 }

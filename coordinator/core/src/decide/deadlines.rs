@@ -1,4 +1,5 @@
-//! Every wait has a deadline. The leader counts the time, and stores it once a minute for its successor.
+//! Every wait has a deadline. The leader counts the time, and stores it once a minute for its
+//! successor.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,7 +61,11 @@ impl Deadlines<'_> {
         let plan = &self.rollout.plan;
         let nodes = plan.host(host).map_or(0, |it| it.nodes.len());
         let is_undo = self.rollout.state == RolloutState::Aborting
-            || self.view.said.get(host).is_some_and(|report| report.undo && report.step == step);
+            || self
+                .view
+                .transient_reports
+                .get(host)
+                .is_some_and(|report| report.undo && report.step == step);
         let timeout_ms = plan
             .step_timeout_ms(step, false, nodes)
             .max(plan.step_timeout_ms(step, is_undo, nodes));
@@ -72,13 +77,15 @@ impl Deadlines<'_> {
         })
     }
 
-    /// The recovery has used up its time in the rollout that failed, and nothing was restarted since.
+    /// The recovery has used up its time in the rollout that failed, and nothing was restarted
+    /// since.
     fn inherits_failed_recovery(&self) -> bool {
         let mut codes = self.state.failed_hosts(&self.rollout.cluster).flat_map(|it| &it.codes);
         !self.rollout.has_begun() && codes.any(|code| WaitClass::of(*code) == WaitClass::Recovery)
     }
 
-    /// The rollouts that may go first: those that share a machine with this one, and their partners.
+    /// The rollouts that may go first: those that share a machine with this one, and their
+    /// partners.
     fn holders(&self) -> impl Iterator<Item = &Rollout> {
         let state = self.state;
         let mut related: BTreeSet<&ClusterId> =
@@ -101,12 +108,12 @@ impl Deadlines<'_> {
     }
 
     fn is_holder_moving(&self) -> bool {
-        let stands = |it: &Rollout| {
-            it.is_overdue()
-                || matches!(it.state, RolloutState::Halted | RolloutState::Paused)
-                    && !it.current_host().is_some_and(is_busy)
+        let is_stalled = |holder: &Rollout| {
+            holder.is_overdue()
+                || matches!(holder.state, RolloutState::Halted | RolloutState::Paused)
+                    && !holder.current_host().is_some_and(is_busy)
         };
-        self.holders().next().is_some() && !self.holders().any(stands)
+        self.holders().next().is_some() && !self.holders().any(is_stalled)
     }
 
     fn is_announced_time_ahead(&self) -> bool {
@@ -117,9 +124,9 @@ impl Deadlines<'_> {
             .filter_map(|it| fleet.openings.get(it))
             .flat_map(|it| it.iter());
         let not_before = self.rollout.plan.schedule.not_before.iter().map(|it| it.at_ms);
-        let thaws = self.state.fleet.freezes.iter().map(|it| it.until_ms);
+        let freeze_ends = self.state.fleet.freezes.iter().map(|it| it.until_ms);
         not_before
-            .chain(thaws)
+            .chain(freeze_ends)
             .chain(openings.map(|it| it.span.from_ms))
             .any(|at_ms| at_ms > fleet.wall_ms)
     }
@@ -142,14 +149,15 @@ impl Deadlines<'_> {
 
     fn advance(&self, timer: &mut WaitTimer, now_ms: u64) {
         let step_ms = now_ms.saturating_sub(std::mem::replace(&mut timer.tick_ms, now_ms));
-        let mut running = self.awaited_classes();
+        let mut running_classes = self.awaited_classes();
         // Until its time has come, only a person's clock runs.
-        let is_scheduled = running.contains(&WaitClass::Schedule) && self.is_announced_time_ahead()
-            || running.contains(&WaitClass::Holder) && self.is_holder_moving();
-        running.retain(|class| !is_scheduled || *class == WaitClass::Person);
+        let is_scheduled = running_classes.contains(&WaitClass::Schedule)
+            && self.is_announced_time_ahead()
+            || running_classes.contains(&WaitClass::Holder) && self.is_holder_moving();
+        running_classes.retain(|class| !is_scheduled || *class == WaitClass::Person);
 
         let WaitClocks { elapsed_ms, overdue, notified, .. } = &mut timer.clocks;
-        for class in running {
+        for class in running_classes {
             let elapsed = elapsed_ms.entry(class).or_default();
             *elapsed = elapsed.saturating_add(step_ms);
             timer.seen_ms.insert(class, now_ms);
@@ -159,7 +167,8 @@ impl Deadlines<'_> {
             }
         }
 
-        // A cause that stays away has ended. One that comes and goes keeps its clock, also from window to window.
+        // A cause that stays away has ended. One that comes and goes keeps its clock, also from
+        // window to window.
         elapsed_ms.retain(|class, _| {
             let seen_ms = timer.seen_ms.entry(*class).or_insert(now_ms);
             if is_scheduled && *class != WaitClass::Person && !notified.contains(class) {
@@ -192,11 +201,12 @@ impl WaitTimer {
 impl View {
     pub(super) fn track_deadlines(&mut self, state: &State, now_ms: u64) {
         for rollout in state.unfinished_rollouts() {
-            // A resume and a new pause between two ticks leave the milestone, but clear the stored clocks.
+            // A resume and a new pause between two ticks leave the milestone, but clear the stored
+            // clocks.
             let is_stored = rollout.current_clocks().is_some();
             let timer = self.wait_timers.remove(&rollout.id);
-            let timer = timer.filter(|it| {
-                it.clocks.milestone == rollout.milestone() && (is_stored || !it.was_stored)
+            let timer = timer.filter(|timer| {
+                timer.clocks.milestone == rollout.milestone() && (is_stored || !timer.was_stored)
             });
 
             let mut timer = timer.unwrap_or_else(|| WaitTimer::resume(rollout, now_ms));
@@ -207,8 +217,8 @@ impl View {
     }
 }
 
-/// Stores the clocks when a deadline has passed, or a clock has moved by a minute. Those of an earlier milestone are
-/// overwritten: a host may come to the same step again.
+/// Stores the clocks when a deadline has passed, or a clock has moved by a minute. Those of an
+/// earlier milestone are overwritten: a host may come to the same step again.
 pub(super) fn checkpoint(view: &View, rollout: &Rollout) -> Option<Cmd> {
     let clocks = &view
         .wait_timers

@@ -1,4 +1,5 @@
-//! Compares the settings once more before a rollout ends: somebody may have changed them after a host was done.
+//! Compares the settings once more before a rollout ends: somebody may have changed them after a
+//! host was done.
 
 use grayfin_types::{
     HostId,
@@ -28,21 +29,23 @@ pub(super) fn is_probe_due(view: &View, rollout: &Rollout, host: &HostId) -> boo
 impl RolloutDecider<'_> {
     /// `None` while probes are awaited. They decide nothing, so a late one is left out.
     pub(super) fn unapplied_settings(&self, waited_ms: u64) -> Option<Vec<PendingSetting>> {
-        let (view, rollout) = (self.view, self.rollout);
-        let done = rollout
+        let view = self.view;
+        let rollout = self.rollout;
+        let finished_runs = rollout
             .hosts
             .iter()
             .filter(|run| run.phase() == HostPhase::Done && rollout.plan.kind().controls_nodes());
-        let (late, probed): (Vec<&HostId>, Vec<&HostId>) =
-            done.map(|run| &run.host).partition(|host| is_probe_due(view, rollout, host));
-        if !late.is_empty() && waited_ms < rollout.plan.policy.fact_age_max_ms {
+        let (late_hosts, probed_hosts): (Vec<&HostId>, Vec<&HostId>) =
+            finished_runs.map(|run| &run.host).partition(|host| is_probe_due(view, rollout, host));
+        if !late_hosts.is_empty() && waited_ms < rollout.plan.policy.fact_age_max_ms {
             return None;
         }
+
         let input = self.gate_input(GatePhase::End, None);
-        let current = probed
+        let reliable_hosts = probed_hosts
             .into_iter()
             .filter(|host| input.host_facts(host).is_ok_and(|it| it.has_reliable_settings()));
-        let pending = current.flat_map(|host| input.pending_settings(host));
+        let pending = reliable_hosts.flat_map(|host| input.pending_settings(host));
         Some(pending.filter(|it| it.is_unapplied()).take(SETTINGS_MAX).cloned().collect())
     }
 }

@@ -1,4 +1,5 @@
-//! Follows the host that is in turn from the grant to the release of its lock, and handles an abort.
+//! Follows the host that is in turn from the grant to the release of its lock, and handles an
+//! abort.
 
 use std::collections::BTreeMap;
 
@@ -28,12 +29,13 @@ use crate::{
 };
 
 impl<'a> RolloutDecider<'a> {
-    /// The nodes that have exited without consent. Only a missing process counts: an election silences nodes too.
+    /// The nodes that have exited without consent. Only a missing process counts: an election
+    /// silences nodes too.
     fn exited_nodes(&self) -> Vec<(&'a HostId, &'a NodeFacts)> {
         let input = self.gate_input(GatePhase::Permit, None);
-        let accepted = input.accepted_down();
+        let accepted_down = input.accepted_down();
         let has_exited = |node: &&NodeFacts| {
-            node.process == ProcessState::Absent && !accepted.contains(&node.spec.alias)
+            node.process == ProcessState::Absent && !accepted_down.contains(&node.spec.alias)
         };
         let mut exited = Vec::new();
         for host in self.state.hosts_of(&self.rollout.cluster).map(|it| &it.host) {
@@ -68,7 +70,8 @@ impl<'a> RolloutDecider<'a> {
                     );
                 } else if let Some((code, why)) = self.view.problem_of(run, self.now_ms) {
                     let remedy = if code == Code::VolumeSilent {
-                        "see whether its server runs: the host agent continues as soon as it answers"
+                        "see whether its server runs: the host agent continues as soon as it \
+                         answers"
                     } else if code == Code::NodeHung {
                         "it continues automatically when the process answers or has ended"
                     } else {
@@ -100,7 +103,8 @@ impl<'a> RolloutDecider<'a> {
         }
     }
 
-    /// A tool has given the host back. No timeout halts this wait, so it is recorded and the site gets a notification.
+    /// A tool has given the host back. No timeout halts this wait, so it is recorded and the site
+    /// gets a notification.
     fn wait_for_nodes(&mut self, run: &HostRun) {
         let findings =
             gates::evaluate_after_host(self.state, self.view, self.rollout, &run.host, self.now_ms);
@@ -121,6 +125,7 @@ impl<'a> RolloutDecider<'a> {
             ));
             return;
         };
+
         // Re-evaluated here: the last sample may have gone stale.
         let findings =
             gates::evaluate_after_host(self.state, self.view, self.rollout, &run.host, self.now_ms);
@@ -131,6 +136,7 @@ impl<'a> RolloutDecider<'a> {
         if !self.verify_rows_of_soak(soak) {
             return;
         }
+
         self.clear_recovered_hosts(&findings);
         self.record_unjudged_pipelines();
         self.commands.push(Cmd::Close {
@@ -141,8 +147,8 @@ impl<'a> RolloutDecider<'a> {
         });
     }
 
-    /// Rows that were read back before a bad sample, or under an earlier leader, may have been lost since. They are read
-    /// again at the end of the final soak.
+    /// Rows that were read back before a bad sample, or under an earlier leader, may have been lost
+    /// since. They are read again at the end of the final soak.
     pub(super) fn verify_rows_of_soak(&mut self, soak: &Soak) -> bool {
         let term = self.state.lease.as_ref().map_or(0, |lease| lease.term.0);
         let Soak { host, token, attempt, restarts, .. } = soak;
@@ -161,6 +167,7 @@ impl<'a> RolloutDecider<'a> {
             self.waiting.extend(blockers);
             return None;
         }
+
         let needed_ms = self.rollout.plan.policy.soak_ms;
         match soak.soaked_ms() {
             Some(soaked_ms) if check_rule("soaked-long-enough", soaked_ms >= needed_ms) => {
@@ -196,43 +203,43 @@ impl<'a> RolloutDecider<'a> {
         if elapsed_ms <= limit_ms {
             return;
         }
+
         if run.must_soak() && !mutant_active("turn-never-times-out") {
             // Not even an abort skips these checks, so the remedy names the only other option.
-            let first = self.waiting.first_mut().filter(|why| why.code != Code::Soaking);
-            if let Some((why, lock)) = first.zip(self.state.lock_of(&self.rollout.id)) {
+            let blocker = self.waiting.first_mut().filter(|why| why.code != Code::Soaking);
+            if let Some((why, lock)) = blocker.zip(self.state.lock_of(&self.rollout.id)) {
                 let command = operator_actions::break_command(self.state, lock);
-                why.remedy = format!(
-                    "{}; only if that cannot be repaired: `{breaks}`",
-                    why.remedy,
-                    breaks = command
-                );
+                why.remedy =
+                    format!("{}; only if that cannot be repaired: `{command}`", why.remedy);
             }
             return;
         }
+
         // An abort records the reason of the halt, so a failure comes before a mere wait.
         let failure = self.waiting.iter().find(|why| verdict(why.code).failure.is_some());
         // Without a login, nodes only seem to fail. What a scan of the chunks has found is real.
         let is_scanned =
             |why: &&Reason| verdict(why.code).check().is_some_and(gates::Gate::scans_chunks);
-        let login = self.waiting.iter().find(|why| why.code == Code::CredentialsRefused);
-        let first = failure
+        let login_failure = self.waiting.iter().find(|why| why.code == Code::CredentialsRefused);
+        let cause = failure
             .filter(is_scanned)
-            .or(login)
+            .or(login_failure)
             .or(failure)
             .or_else(|| self.waiting.first())
             .cloned();
-        let why = first.map_or_else(
+        let why = cause.map_or_else(
             || soaking_reason(run, "the check does not end".to_owned()),
-            |first| Reason {
+            |cause| Reason {
                 evidence: format!(
                     "the cluster has not become healthy in {} after {}: {}",
                     format_duration(limit_ms),
                     run.host,
-                    first.evidence
+                    cause.evidence
                 ),
-                ..first
+                ..cause
             },
         );
+
         let why = Reason { remedy: self.timeout_remedy(&why), ..why };
         let rollout = self.rollout.id.clone();
         self.commands.push(Cmd::Halt { rollout, reason: why });
@@ -243,20 +250,23 @@ impl<'a> RolloutDecider<'a> {
             return format!("{}; then `grayfin rollout resume {}`", why.remedy, self.rollout.id);
         }
         let repair = halt_remedy(&self.rollout.cluster);
-        // These need a person before any way out works. Other checks advise a rollout that still waits.
+        // These need a person before any way out works. Other checks advise a rollout that still
+        // waits.
         if !matches!(why.code, Code::NodeDown | Code::CredentialsRefused | Code::AgentMissing) {
             return repair;
         }
+
         let mut exited = self.exited_nodes().into_iter();
         let old_node = exited
             .find(|(_, node)| why.is_about(&node.spec.alias) && self.rollout.is_old_node_down(why));
-        let start = old_node.map(|(host, node)| operator_actions::start_now_remedy(host, node));
-        format!("{}; {repair}", start.as_ref().unwrap_or(&why.remedy))
+        let start_remedy =
+            old_node.map(|(host, node)| operator_actions::start_now_remedy(host, node));
+        format!("{}; {repair}", start_remedy.as_ref().unwrap_or(&why.remedy))
     }
 
     /// Brings the held host up, stops the canary, reads its rows back, and ends the rollout.
-    pub(super) fn drive_abort(&mut self, in_turn: Option<&HostRun>) {
-        if let Some(run) = in_turn {
+    pub(super) fn drive_abort(&mut self, current_run: Option<&HostRun>) {
+        if let Some(run) = current_run {
             self.set_canary_rate(false);
             if self.lock_stage() == Some(LockStage::Asking)
                 && let Some(token) = run.token
@@ -270,6 +280,7 @@ impl<'a> RolloutDecider<'a> {
             }
             return;
         }
+
         let cluster = &self.rollout.cluster;
         self.waiting.extend(outstanding_settings(
             self.state,
@@ -283,8 +294,9 @@ impl<'a> RolloutDecider<'a> {
                 &self.gate_input(GatePhase::Grant, None),
             ));
         }
-        let restored = self.state.requested_settings(cluster).changes.is_empty();
-        if self.end_canary() && self.read_back_for_abort() && restored {
+
+        let is_restored = self.state.requested_settings(cluster).changes.is_empty();
+        if self.end_canary() && self.read_back_for_abort() && is_restored {
             self.commands.push(Cmd::FinishAbort { rollout: self.rollout.id.clone() });
         }
     }
@@ -299,13 +311,13 @@ fn soaking_reason(run: &HostRun, evidence: String) -> Reason {
     )
 }
 
-/// A wait is recorded only after it has lasted this long: promises and probes arrive within milliseconds, and such
-/// waits are noise.
+/// A wait is recorded only after it has lasted this long: promises and probes arrive within
+/// milliseconds, and such waits are noise.
 const WAIT_DEBOUNCE_MS: u64 = 400;
 
 impl View {
-    /// Stores a host agent's facts about its own host; they are dropped unless it is connected. Returns whether its
-    /// cluster is being watched.
+    /// Stores a host agent's facts about its own host; they are dropped unless it is connected.
+    /// Returns whether its cluster is being watched.
     pub fn ingest_host_facts(&mut self, state: &State, facts: HostFacts, now_ms: u64) -> bool {
         let cluster = facts.cluster.clone();
         if !self.store_host_facts(facts, now_ms) {
@@ -315,8 +327,8 @@ impl View {
         self.is_watched(state, &cluster)
     }
 
-    /// Stores an observer's facts about a cluster; they are dropped unless it is the designated observer (S9). Returns
-    /// whether they were accepted.
+    /// Stores an observer's facts about a cluster; they are dropped unless it is the designated
+    /// observer (S9). Returns whether they were accepted.
     pub fn ingest_cluster_facts(
         &mut self,
         state: &State,
@@ -354,7 +366,8 @@ impl View {
         self.waits_since = waits_since;
     }
 
-    /// Evaluates one soak sample. Every probe counts, so that a bad one between two good ones is not missed.
+    /// Evaluates one soak sample. Every probe counts, so that a bad one between two good ones is
+    /// not missed.
     fn sample_soak(
         &mut self,
         state: &State,
@@ -363,22 +376,23 @@ impl View {
         is_cluster_probe: bool,
     ) {
         let Some(rollout) = state.active_rollout(cluster) else { return };
-        let recovering =
+        let recovering_run =
             rollout.hosts.iter().find(|h| h.is_current() && h.phase() == HostPhase::Recovering);
-        let locked = recovering.and_then(|run| Some((run, run.token?)));
+        let locked_run = recovering_run.and_then(|run| Some((run, run.token?)));
         // Its timeout must not run while it waits for a window.
         let is_due = rollout.state == RolloutState::Running && !is_postponed(&rollout.waiting);
-        let unsoaked = rollout.unsoaked_hosts().next().filter(|_| is_due);
-        let Some((run, token)) = locked.or_else(|| Some((unsoaked?, Token(0)))) else {
+        let unsoaked_run = rollout.unsoaked_hosts().next().filter(|_| is_due);
+        let Some((run, token)) = locked_run.or_else(|| Some((unsoaked_run?, Token(0)))) else {
             self.soaks.remove(&rollout.id);
             return;
         };
-        // A completed soak may still wait for a chunk scan. That must not make a sample bad, so the checks run here
-        // with the soak removed.
+
+        // A completed soak may still wait for a chunk scan. That must not make a sample bad, so the
+        // checks run here with the soak removed.
         let previous = self.soaks.remove(&rollout.id).filter(|soak| {
             soak.host == run.host && soak.token == token && soak.attempt == run.attempt
         });
-        let findings = if locked.is_some() {
+        let findings = if locked_run.is_some() {
             gates::evaluate_after_host(state, self, rollout, &run.host, now_ms)
         } else {
             gates::evaluate_late_soak(state, self, rollout, now_ms)
@@ -389,6 +403,7 @@ impl View {
             .get(cluster)
             .and_then(|c| c.facts.as_ref())
             .and_then(|facts| facts.value.leader.known().cloned());
+
         let mut soak = previous.unwrap_or_else(|| Soak {
             host: run.host.clone(),
             token,
@@ -400,10 +415,11 @@ impl View {
             restarts: 0,
             findings: Vec::new(),
         });
+
         // A leader change or a gap between probes restarts the soak, as a bad sample does.
-        let has_gap = soak
-            .last_look_ms
-            .is_some_and(|last| now_ms.saturating_sub(last) > rollout.plan.policy.fact_age_max_ms);
+        let has_gap = soak.last_look_ms.is_some_and(|last_ms| {
+            now_ms.saturating_sub(last_ms) > rollout.plan.policy.fact_age_max_ms
+        });
         if soak.good_since_ms.is_some() && (!is_healthy || has_gap || soak.leader != leader) {
             soak.good_since_ms = None;
             soak.restarts = soak.restarts.saturating_add(1);
@@ -412,26 +428,29 @@ impl View {
             soak.good_since_ms.get_or_insert(now_ms);
             soak.last_look_ms = Some(now_ms);
         }
+
         soak.leader = leader;
         soak.findings = findings;
         self.soaks.insert(rollout.id.clone(), soak);
     }
 }
 
-// The final check: every configured node of every role reports the target version, according to fresh facts from its
-// own host agent.
+// The final check: every configured node of every role reports the target version, according to
+// fresh facts from its own host agent.
 
 impl RolloutDecider<'_> {
     pub(super) fn drive_final_check(&mut self) {
         if !self.end_canary() || !self.verify_canary_rows(AT_END) {
             return;
         }
+
         let rollout = self.rollout;
-        // Hosts that an operator skipped are not on the target, and a host that was declared dead never responds.
-        let mut excluded = rollout.skipped_hosts();
-        excluded.extend(self.state.dead_hosts(&rollout.cluster));
+        // Hosts that an operator skipped are not on the target, and a host that was declared dead
+        // never responds.
+        let mut excluded_hosts = rollout.skipped_hosts();
+        excluded_hosts.extend(self.state.dead_hosts(&rollout.cluster));
         // A repair has no target for the other hosts.
-        excluded.extend(
+        excluded_hosts.extend(
             rollout
                 .plan
                 .untouched_hosts()
@@ -440,20 +459,23 @@ impl RolloutDecider<'_> {
         );
         let hosts = rollout.hosts.iter().map(|run| run.host.clone());
         let mut hosts_to_verify: Vec<HostId> =
-            hosts.filter(|host| !excluded.contains(host)).collect();
+            hosts.filter(|host| !excluded_hosts.contains(host)).collect();
         hosts_to_verify
             .extend(self.newly_joined_hosts().into_iter().filter(|_| !rollout.plan.is_repair()));
+
         let mut input = self.gate_input(GatePhase::End, None);
         input.hosts = &hosts_to_verify;
         let blockers = gates::failures(&gates::evaluate_all(&input));
         let ok = blockers.is_empty();
+
         let waited_ms = self
             .view
             .stages
             .get(&rollout.id)
             .map_or(0, |stage| self.now_ms.saturating_sub(stage.at_ms));
         let is_timed_out = waited_ms > rollout.plan.policy.recover_timeout_ms;
-        // The state of a disconnected host agent's host is unknown, and no other host agent claims its nodes.
+        // The state of a disconnected host agent's host is unknown, and no other host agent claims
+        // its nodes.
         let is_unobserved = |code: Code| {
             matches!(
                 code,
@@ -466,6 +488,7 @@ impl RolloutDecider<'_> {
             self.waiting.extend(blockers);
             return;
         }
+
         let Some(unapplied_settings) = self.unapplied_settings(waited_ms) else { return };
         let versions = self.node_versions();
         self.commands.extend(proofs::final_observation(self.state, self.view, rollout));
@@ -477,9 +500,11 @@ impl RolloutDecider<'_> {
         });
     }
 
-    /// Lists the hosts that have joined the cluster since the rollout was planned, and that have nodes of it.
+    /// Lists the hosts that have joined the cluster since the rollout was planned, and that have
+    /// nodes of it.
     fn newly_joined_hosts(&self) -> Vec<HostId> {
-        let (view, rollout) = (self.view, self.rollout);
+        let view = self.view;
+        let rollout = self.rollout;
         let enrolled = self.state.hosts_of(&rollout.cluster).map(|it| &it.host);
         let has_nodes = |host: &&HostId| {
             let facts = view.facts(host, &rollout.cluster);
@@ -488,17 +513,19 @@ impl RolloutDecider<'_> {
         enrolled.filter(|host| rollout.host(host).is_none()).filter(has_nodes).cloned().collect()
     }
 
-    /// Lists every node with its role and the version that it reports, or what was observed instead.
+    /// Lists every node with its role and the version that it reports, or what was observed
+    /// instead.
     fn node_versions(&self) -> Vec<(String, String, String)> {
-        let planned = self.rollout.plan.hosts.iter();
+        let host_plans = self.rollout.plan.hosts.iter();
         let mut hosts: Vec<(HostId, Vec<NodeSpec>)> =
-            planned.map(|planned| (planned.host.clone(), planned.nodes.clone())).collect();
+            host_plans.map(|it| (it.host.clone(), it.nodes.clone())).collect();
         for host in self.newly_joined_hosts() {
             let facts = self.view.facts(&host, &self.rollout.cluster);
             let nodes = facts.iter().flat_map(|facts| &facts.value.nodes);
             let nodes = nodes.map(|node| node.spec.clone()).collect();
             hosts.push((host, nodes));
         }
+
         let mut versions = Vec::new();
         for (host, nodes) in &hosts {
             let facts = self.view.facts(host, &self.rollout.cluster);

@@ -1,4 +1,5 @@
-//! Judges the causes of a halt. Each ends only when its own check passes, on fresh facts and without an override (S7).
+//! Judges the causes of a halt. Each ends only when its own check passes, on fresh facts and
+//! without an override (S7).
 
 use grayfin_types::{
     Code,
@@ -18,26 +19,28 @@ impl RolloutDecider<'_> {
     /// They outlast a resume, until the soak has passed.
     pub(super) fn halt_causes_change(&self) -> Option<Cmd> {
         let rollout = self.rollout;
-        let (before, is_halted) =
-            (rollout.standing_causes(), rollout.state == RolloutState::Halted);
-        if before.is_empty() && !is_halted
+        let previous = rollout.standing_causes();
+        let is_halted = rollout.state == RolloutState::Halted;
+        if previous.is_empty() && !is_halted
             || rollout.state == RolloutState::Aborting
             || !rollout.keeps_verdicts()
         {
             return None;
         }
+
         let input = self.gate_input(GatePhase::After, rollout.last_started_host());
         // All checks have passed before a lock is closed, and before the next host is stopped.
         let has_moved_on = rollout.current_host().is_some_and(|run| {
             run.soaked || matches!(run.phase(), HostPhase::Working { .. }) && run.attempt == 0
         });
-        let earlier = before.iter().filter(|_| is_halted || !has_moved_on);
-        let mut causes = Vec::from_iter(earlier.filter_map(|why| self.recheck(&input, why)));
+        let to_recheck = previous.iter().filter(|_| is_halted || !has_moved_on);
+        let mut causes = Vec::from_iter(to_recheck.filter_map(|why| self.recheck(&input, why)));
         if is_halted {
             self.new_causes(&input).into_iter().for_each(|why| add_cause(&mut causes, why));
         }
+
         let (rollout, seq) = (rollout.id.clone(), rollout.last_seq);
-        (causes != before).then_some(Cmd::RecordHaltCauses { rollout, seq, causes })
+        (causes != previous).then_some(Cmd::RecordHaltCauses { rollout, seq, causes })
     }
 
     /// Returns the cause, unless it has ended.
@@ -49,14 +52,17 @@ impl RolloutDecider<'_> {
         {
             return None;
         }
+
         let check = verdict(why.code).check()?;
         let finding = gates::evaluate_gates([check], input).pop()?;
         if self.rollout.has_failed_start() && is_own_halt {
-            // A check that never saw what a host agent reported cannot tell that it is gone. None sees a failed start.
+            // A check that never saw what a host agent reported cannot tell that it is gone. None
+            // sees a failed start.
             let mut reasons = finding.decision.reasons().iter();
-            let seen = reasons.find(|it| it.code == why.code && check != Gate::Versions);
-            return Some(seen.unwrap_or(why).clone());
+            let observed = reasons.find(|it| it.code == why.code && check != Gate::Versions);
+            return Some(observed.unwrap_or(why).clone());
         }
+
         let passes = |gate: Gate| gate.evaluate(input).is_pass();
         // A node that is down fails no probe.
         let is_probe = Gate::PROBES.contains(&check) || check == Gate::OldNodesServe;
@@ -73,8 +79,10 @@ impl RolloutDecider<'_> {
             .state
             .hosts_of(&self.rollout.cluster)
             .filter_map(|it| self.view.hosts.get(&it.host));
-        let changes = hosts.flat_map(|it| {
-            it.changed_ms.values().chain(it.connection.iter().map(|it| &it.since_ms))
+        let changes = hosts.flat_map(|host| {
+            host.changed_ms
+                .values()
+                .chain(host.connection.iter().map(|connection| &connection.since_ms))
         });
         changes.max().is_none_or(|at_ms| {
             self.now_ms.saturating_sub(*at_ms) < self.rollout.plan.policy.recover_timeout_ms
@@ -83,17 +91,20 @@ impl RolloutDecider<'_> {
 
     fn new_causes(&self, input: &GateInput<'_>) -> Vec<Reason> {
         let rollout = self.rollout;
-        let mut probes = gates::evaluate_gates([Gate::Serves, Gate::AcceptsWrites], input);
-        probes.retain(|it| matches!(it.decision, Decision::Block { .. }));
-        let mut causes = gates::failures(&probes);
+        let mut findings = gates::evaluate_gates([Gate::Serves, Gate::AcceptsWrites], input);
+        findings.retain(|it| matches!(it.decision, Decision::Block { .. }));
+        let mut causes = gates::failures(&findings);
         causes.retain(|why| verdict(why.code).fails_clients());
+
         // The cluster cannot recover before the host is up.
         let halt = rollout.pending_failure().filter(|_| !rollout.has_failed_start());
         let Some(halt) = halt.filter(|_| Gate::FactsFresh.evaluate(input).is_pass()) else {
             return causes;
         };
+
         let reasons = gates::failures(&gates::evaluate_all(input));
-        // Missing replicas and elections follow from a node that is down, and so does the recovery afterwards.
+        // Missing replicas and elections follow from a node that is down, and so does the recovery
+        // afterwards.
         let is_node_down = reasons.iter().any(|why| why.code == Code::NodeDown)
             || halt.code == Code::NodeDown && self.may_still_recover();
         causes.extend(reasons.into_iter().filter(|why| {

@@ -11,8 +11,8 @@ use crate::{
     state::{HostRun, Rollout, alarms::is_alarm, verdicts::verdict},
 };
 
-/// Whether the chunks are scanned during a halt: while nodes fail, so that a lost last copy is seen, and while the
-/// chunks are a cause.
+/// Whether the chunks are scanned during a halt: while nodes fail, so that a lost last copy is
+/// seen, and while the chunks are a cause.
 pub(super) fn needs_chunks(rollout: &Rollout) -> bool {
     let mut checks =
         rollout.standing_causes().into_iter().filter_map(|it| verdict(it.code).check());
@@ -28,17 +28,18 @@ impl RolloutDecider<'_> {
         self.set_canary_rate(true);
         self.count_vanished_rows();
         let rollout = self.rollout;
-        let lasts = |why: &&Reason| {
+        let still_applies = |why: &&Reason| {
             rollout.halted.as_ref() == Some(why) || why.code != Code::CredentialsRefused
         };
         // Up to format 15, alarms were among the waits.
         self.waiting.extend(
-            rollout.waiting.iter().filter(|why| !is_alarm(why.code)).filter(lasts).cloned(),
+            rollout.waiting.iter().filter(|why| !is_alarm(why.code)).filter(still_applies).cloned(),
         );
         self.report_failing_clients();
     }
 
-    /// Adds the upgraded nodes that have begun to fail queries or writes, so that an abort records them.
+    /// Adds the upgraded nodes that have begun to fail queries or writes, so that an abort records
+    /// them.
     fn report_failing_clients(&mut self) {
         let input = self.gate_input(GatePhase::Grant, None);
         let mut findings = gates::evaluate_gates([Gate::Serves, Gate::AcceptsWrites], &input);

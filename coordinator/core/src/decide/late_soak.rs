@@ -1,4 +1,5 @@
-//! The soak of hosts that run the target already, but have failed or never passed one (S7). It needs no lock.
+//! The soak of hosts that run the target already, but have failed or never passed one (S7). It
+//! needs no lock.
 
 use crate::{
     apply::windows::is_postponed,
@@ -14,15 +15,17 @@ impl RolloutDecider<'_> {
             self.take_baseline();
             return;
         }
+
         // The canary writes nothing before the rollout's time has come.
-        let schedule = [Gate::NotBefore, Gate::Window, Gate::FleetRollout];
+        let schedule_gates = [Gate::NotBefore, Gate::Window, Gate::FleetRollout];
         let input = self.gate_input(GatePhase::Grant, None);
-        let reasons = gates::failures(&gates::evaluate_gates(schedule, &input));
+        let reasons = gates::failures(&gates::evaluate_gates(schedule_gates, &input));
         if is_postponed(&reasons) {
             self.idle_canary(None);
             self.waiting.extend(reasons);
             return;
         }
+
         self.run_canary(None);
         let Some(soak) = self.view.soaks.get(&self.rollout.id) else { return };
         let findings = gates::evaluate_late_soak(self.state, self.view, self.rollout, self.now_ms);
@@ -33,6 +36,7 @@ impl RolloutDecider<'_> {
         if !self.verify_rows_of_soak(soak) {
             return;
         }
+
         self.clear_recovered_hosts(&findings);
         self.record_unjudged_pipelines();
         self.commands.extend(self.rollout.unsoaked_hosts().map(|run| Cmd::SkipDone {

@@ -2,22 +2,23 @@
 //!
 //! For each unfinished rollout, [`decide`] determines its position and advances it by one step:
 //!
-//! 1. **Prepare.** Record which chunks already lack replicas. Have one host unpack the package, watch its nodes for a
-//!    while, then have the other hosts do the same. Nothing is stopped.
-//! 2. **Choose** the next host, that of the DolphinDB leader controller last. Move the canary to another host. When all
-//!    checks pass, allocate a fencing token. When no host is left, go to 6. Hosts that run the target without a passed
-//!    soak get one first.
-//! 3. **Grant.** Wait until every other host agent has promised the token. Run the checks again. Then the lock is in
-//!    force, and the host agent is ordered to upgrade its host.
-//! 4. **Follow.** The host agent works autonomously. Before it stops nodes it requests a permit, which
-//!    [`crate::permit()`] grants or denies.
-//! 5. **Verify** the host once it is up: the checks must pass for the entire soak time, and every canary row must be
-//!    present. Then the host agent closes the lock. Back to 2.
+//! 1. **Prepare.** Record which chunks already lack replicas. Have one host unpack the package,
+//!    watch its nodes for a while, then have the other hosts do the same. Nothing is stopped.
+//! 2. **Choose** the next host, that of the DolphinDB leader controller last. Move the canary to
+//!    another host. When all checks pass, allocate a fencing token. When no host is left, go to 6.
+//!    Hosts that run the target without a passed soak get one first.
+//! 3. **Grant.** Wait until every other host agent has promised the token. Run the checks again.
+//!    Then the lock is in force, and the host agent is ordered to upgrade its host.
+//! 4. **Follow.** The host agent works autonomously. Before it stops nodes it requests a permit,
+//!    which [`crate::permit()`] grants or denies.
+//! 5. **Verify** the host once it is up: the checks must pass for the entire soak time, and every
+//!    canary row must be present. Then the host agent closes the lock. Back to 2.
 //! 6. **End** when every node reports the target version.
 //!
-//! An unmet condition becomes a reason, and the rollout waits. A timeout halts it, and an operator decides. A paused
-//! rollout continues with 4 and 5 and begins no other host. All the while the upgraded nodes are watched: if one fails,
-//! the rollout halts as soon as no host is being worked on.
+//! An unmet condition becomes a reason, and the rollout waits. A timeout halts it, and an operator
+//! decides. A paused rollout continues with 4 and 5 and begins no other host. All the while the
+//! upgraded nodes are watched: if one fails, the rollout halts as soon as no host is being worked
+//! on.
 //!
 //! Deadlines and alarms stand outside these steps, so no state of a rollout escapes them.
 //!
@@ -25,12 +26,12 @@
 //!
 //! In this order:
 //!
-//! 1. Send the [`wanted`](Decision::wanted) requests to the host agents, and resend them until they respond. They
-//!    follow from committed state, so they need no further commit.
-//! 2. Propose the [`commands`](Decision::commands), in order. Nothing that follows from them may be sent before they
-//!    are committed and applied.
-//! 3. Decide again, on the new state. [`waiting`](Decision::waiting) is for operators, and determines how soon to
-//!    probe.
+//! 1. Send the [`wanted`](Decision::wanted) requests to the host agents, and resend them until they
+//!    respond. They follow from committed state, so they need no further commit.
+//! 2. Propose the [`commands`](Decision::commands), in order. Nothing that follows from them may be
+//!    sent before they are committed and applied.
+//! 3. Decide again, on the new state. [`waiting`](Decision::waiting) is for operators, and
+//!    determines how soon to probe.
 
 mod alarms;
 pub(crate) mod canary;
@@ -89,8 +90,8 @@ use crate::{
 /// Minimum interval between records of a host's transient progress, by the host's own clock.
 const PROGRESS_RECORD_MS: u64 = 2_000;
 
-/// A canary's transient report is recorded when this many seconds' worth of rows have been acknowledged since the last
-/// one: 720 events an hour.
+/// A canary's transient report is recorded when this many seconds' worth of rows have been
+/// acknowledged since the last one: 720 events an hour.
 const CANARY_RECORD_SECS: u64 = 5;
 
 /// At most this many reasons are recorded for one wait.
@@ -99,12 +100,13 @@ const REASONS_MAX: usize = 20;
 /// The requests that the driver should send to host agents.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DesiredRequests {
-    /// Probes, one per host and cluster; request them every probe interval while they are listed. Host agents probe
-    /// their own host automatically; an entry asks for more than that.
-    pub looks: Vec<ProbeDemand>,
+    /// Probes, one per host and cluster; request them every probe interval while they are listed.
+    /// Host agents probe their own host automatically; an entry asks for more than that.
+    pub probes: Vec<ProbeDemand>,
     /// Missing promises; resend until they are given.
     pub promises: Vec<PendingPromise>,
-    /// The oldest unanswered order of each host and cluster; resend until answered. Only for connected hosts.
+    /// The oldest unanswered order of each host and cluster; resend until answered. Only for
+    /// connected hosts.
     pub orders: Vec<PendingOrder>,
     /// Temporary settings that a host agent has not received yet; resend until it has.
     pub temporary: Vec<DesiredSettings>,
@@ -156,7 +158,7 @@ pub struct PendingPromise {
 pub struct DesiredSettings {
     pub host: HostId,
     pub cluster: ClusterId,
-    pub asked: TemporarySettings,
+    pub settings: TemporarySettings,
 }
 
 /// An order that a host agent has yet to answer.
@@ -175,13 +177,13 @@ pub struct Decision {
     /// Commands to propose, in order. The next decision is made after they were applied.
     pub commands: Vec<Cmd>,
     /// Requests to send. They follow from durable state, so they may be sent immediately.
-    pub wanted: DesiredRequests,
+    pub requests: DesiredRequests,
     /// The wait reasons of each rollout that waits.
     pub waiting: BTreeMap<RolloutId, Vec<Reason>>,
 }
 
-/// Computes the next decision. Only the leader calls it, after [`View::tick`], whenever the state or the view changed,
-/// and at least once a second.
+/// Computes the next decision. Only the leader calls it, after [`View::tick`], whenever the state
+/// or the view changed, and at least once a second.
 pub fn decide(state: &State, view: &View, now_ms: u64) -> Decision {
     let mut decision = Decision::default();
     let mut active: Vec<&Rollout> = state.unfinished_rollouts().collect();
@@ -199,24 +201,27 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> Decision {
         decider.finish(&mut decision);
         decision.commands.extend(deadlines::checkpoint(view, rollout));
     }
+
     // A turn whose lock was broken has ended, but its host may still be lent.
     let broken_turns = state.broken.iter().filter_map(|it| state.rollouts.get(&it.rollout));
     decision
         .commands
         .extend(broken_turns.filter_map(|turn| turns::decide_change(view, turn, now_ms)));
     let may_close = |broken: &&BrokenLock| {
-        let stale_ledger = state.hosts.get(&broken.host).is_some_and(|e| e.stale_ledger.is_some());
-        broken.settled && view.is_connected(&broken.host) && !stale_ledger
+        let is_stale = state.hosts.get(&broken.host).is_some_and(|e| e.stale_ledger.is_some());
+        broken.settled && view.is_connected(&broken.host) && !is_stale
     };
     for broken in state.broken.iter().filter(may_close) {
         decision.commands.push(Cmd::CloseBroken { token: broken.token });
     }
+
     decision.commands.extend(temporary_settings::drive(state, view, now_ms));
     decision.commands.extend(alarms::drive(state, view, now_ms));
     decision.commands.extend(proofs::drive(state, view, now_ms));
     decision.commands.extend(crate::apply::cluster_names::returned_clusters(state, view));
-    decision.wanted = desired_requests(state, view);
-    decision.wanted.hooks = pending_hooks(state, view, now_ms);
+
+    decision.requests = desired_requests(state, view);
+    decision.requests.hooks = pending_hooks(state, view, now_ms);
     decision
 }
 
@@ -239,14 +244,15 @@ impl<'a> RolloutDecider<'a> {
         if self.wait_for_duplicates() || self.watch_new_version() {
             return;
         }
-        let in_turn = self.rollout.current_host();
+
+        let current_run = self.rollout.current_host();
         match self.rollout.state {
             RolloutState::Staging => self.decide_staging(),
-            RolloutState::Running => match in_turn {
+            RolloutState::Running => match current_run {
                 Some(run) => self.follow_host(run),
                 None => self.advance_to_next_host(),
             },
-            RolloutState::Paused => match in_turn {
+            RolloutState::Paused => match current_run {
                 Some(run) => self.follow_host(run),
                 None if mutant_active("pause-between-hosts") => self.advance_to_next_host(),
                 None => {
@@ -256,7 +262,7 @@ impl<'a> RolloutDecider<'a> {
                 }
             },
             RolloutState::Halted => self.watch_halt(),
-            RolloutState::Aborting => self.drive_abort(in_turn),
+            RolloutState::Aborting => self.drive_abort(current_run),
             RolloutState::Verifying => self.drive_final_check(),
             RolloutState::Succeeded
             | RolloutState::Incomplete
@@ -298,18 +304,19 @@ impl<'a> RolloutDecider<'a> {
         if failures.is_empty() {
             return;
         }
+
         if self.rollout.state == RolloutState::Halted {
-            let is_named = |why: &Reason| {
+            let is_listed = |why: &Reason| {
                 self.waiting
                     .iter()
                     .any(|it| it.code == why.code && it.subject_key() == why.subject_key())
             };
-            failures.retain(|why| !is_named(why));
+            failures.retain(|why| !is_listed(why));
             self.waiting.append(&mut failures);
         } else {
-            let effects =
+            let side_effects =
                 [Code::CredentialsRefused, Code::FactUnknown, Code::NodeProbed, Code::CanaryDown];
-            self.waiting.retain(|why| !effects.contains(&why.code));
+            self.waiting.retain(|why| !side_effects.contains(&why.code));
             self.waiting.splice(..0, failures);
         }
     }
@@ -320,7 +327,9 @@ impl<'a> RolloutDecider<'a> {
         self.waiting.truncate(REASONS_MAX);
         let is_advancing = !self.commands.is_empty();
         self.record_transient();
-        // A rollout that advances emits its own events; wait reasons are recorded only when it stalls.
+
+        // A rollout that advances emits its own events; wait reasons are recorded only when it
+        // stalls.
         if !is_advancing && !are_same_reasons(&self.waiting, &self.rollout.waiting) {
             self.commands.push(Cmd::Waiting {
                 rollout: self.rollout.id.clone(),
@@ -328,6 +337,7 @@ impl<'a> RolloutDecider<'a> {
             });
         }
         self.record_judged_probes();
+
         // It must come before any command that emits an event.
         decision.commands.extend(self.halt_causes_change());
         if !self.waiting.is_empty() {
@@ -336,7 +346,8 @@ impl<'a> RolloutDecider<'a> {
         decision.commands.append(&mut self.commands);
     }
 
-    /// Proposes, at a limited rate, to record transient observations: the leader, progress, the canary.
+    /// Proposes, at a limited rate, to record transient observations: the leader, progress, the
+    /// canary.
     fn record_transient(&mut self) {
         let id = &self.rollout.id;
         if let Ok(leader) = self.gate_input(GatePhase::Grant, None).leader()
@@ -344,6 +355,7 @@ impl<'a> RolloutDecider<'a> {
         {
             self.commands.push(Cmd::LeaderSeen { rollout: id.clone(), leader: leader.clone() });
         }
+
         for run in &self.rollout.hosts {
             let Some(report) = self.view.progress.get(&run.host) else { continue };
             // Do not propose a report that would be ignored: it would be proposed for ever.
@@ -362,6 +374,7 @@ impl<'a> RolloutDecider<'a> {
                 self.commands.push(Cmd::Reported { report: report.clone() });
             }
         }
+
         if let Some(report) = self.canary_to_record() {
             self.commands.push(Cmd::CanaryReported(report));
         }
@@ -378,14 +391,17 @@ impl<'a> RolloutDecider<'a> {
             // Older than the report that the writer sent when it was stopped.
             return None;
         }
-        let rows = canary_rows_per_second(self.rollout).saturating_mul(CANARY_RECORD_SECS);
+
+        let rows_per_record =
+            canary_rows_per_second(self.rollout).saturating_mul(CANARY_RECORD_SECS);
         let should_record = recorded.is_none_or(|recorded| {
             recorded.state != live.status.state
                 || recorded.problem != live.status.problem
                 || recorded.table_vanished != live.status.table_vanished
-                || live.status.acknowledged >= recorded.acknowledged.saturating_add(rows)
+                || live.status.acknowledged >= recorded.acknowledged.saturating_add(rows_per_record)
                 || live.status.longest_gap_ms >= recorded.longest_gap_ms.saturating_add(1_000)
         });
+
         should_record.then(|| CanaryReported {
             rollout: self.rollout.id.clone(),
             host: live.host.clone(),
@@ -407,19 +423,19 @@ impl<'a> RolloutDecider<'a> {
         self.waiting.push(why);
     }
 
-    pub(crate) fn wait_for_agent(&mut self, host: &HostId, what: &str) {
+    pub(crate) fn wait_for_agent(&mut self, host: &HostId, detail: &str) {
         let mut remedy = format!("{}; the rollout then continues", start_agent_remedy(host));
         // No other host agent can finish a locked host's sequence.
         if let Some(lock) = self.state.lock_in_force(host) {
-            let breaks = operator_actions::break_command(self.state, lock);
-            remedy.push_str(&format!(". Only if the machine never comes back: `{breaks}`"));
+            let command = operator_actions::break_command(self.state, lock);
+            remedy.push_str(&format!(". Only if the machine never comes back: `{command}`"));
         }
-        let evidence = format!("its host agent is not connected: {what}");
+        let evidence = format!("its host agent is not connected: {detail}");
         self.wait(Reason::new(Code::AgentMissing, host.to_string(), evidence, remedy));
     }
 
-    /// Waits for an operator if the host's agent is read-only (S8), in which case none of its reports count. Returns
-    /// false if it may work.
+    /// Waits for an operator if the host's agent is read-only (S8), in which case none of its
+    /// reports count. Returns false if it may work.
     fn wait_for_readmission(&mut self, host: &HostId) -> bool {
         let read_only =
             operator_actions::read_only_reason(self.state, &self.rollout.cluster, host, true);
@@ -430,16 +446,17 @@ impl<'a> RolloutDecider<'a> {
         true
     }
 
-    /// Waits for an operator if the host is declared dead, since it will not return. Returns false otherwise.
+    /// Waits for an operator if the host is declared dead, since it will not return. Returns false
+    /// otherwise.
     pub(crate) fn wait_if_dead(&mut self, host: &HostId) -> bool {
         let enrolment = self.state.hosts.get(host);
-        let Some(gone) = enrolment.and_then(|enrolment| enrolment.gone.as_ref()) else {
+        let Some(declaration) = enrolment.and_then(|enrolment| enrolment.gone.as_ref()) else {
             return false;
         };
         self.wait(Reason::new(
             Code::PoweredOff,
             host.to_string(),
-            format!("`{}` declared it dead: {}", gone.by, quoted(&gone.reason)),
+            format!("`{}` declared it dead: {}", declaration.by, quoted(&declaration.reason)),
             format!(
                 "`grayfin rollout skip {} --host {host}` leaves it out; or enrol it anew",
                 self.rollout.id
@@ -459,15 +476,18 @@ pub(crate) fn are_same_reasons(a: &[Reason], b: &[Reason]) -> bool {
     reason_keys(a) == reason_keys(b)
 }
 
-/// The codes and subjects of the reasons, without what changes between probes. Dozens of chunks come and go while a
-/// host catches up, so they are named only once, with the first such reason. So are nodes that are being probed.
+/// The codes and subjects of the reasons, without what changes between probes. Dozens of chunks
+/// come and go while a host catches up, so they are named only once, with the first such reason. So
+/// are nodes that are being probed.
 fn reason_keys(reasons: &[Reason]) -> std::collections::BTreeSet<(Code, Option<ReasonKey<'_>>)> {
     reasons
         .iter()
-        .map(|r| {
-            let ignores_subject =
-                matches!(r.code, Code::ChunksRecovering | Code::ReplicasMissing | Code::NodeProbed);
-            (r.code, (!ignores_subject).then(|| r.subject_key()))
+        .map(|reason| {
+            let ignores_subject = matches!(
+                reason.code,
+                Code::ChunksRecovering | Code::ReplicasMissing | Code::NodeProbed
+            );
+            (reason.code, (!ignores_subject).then(|| reason.subject_key()))
         })
         .collect()
 }
@@ -483,9 +503,10 @@ fn canary_rows_per_second(rollout: &Rollout) -> u64 {
     }
 }
 
-/// Whether every host agent that a lock concerns has sent its hello to this leader. Each hello lists the hosts for
-/// which it has promised fencing tokens. Only with all of them is it known that no host that is asked to promise was
-/// held while these coordinators, or its ledger, were restored (S8). All must promise in any case.
+/// Whether every host agent that a lock concerns has sent its hello to this leader. Each hello
+/// lists the hosts for which it has promised fencing tokens. Only with all of them is it known that
+/// no host that is asked to promise was held while these coordinators, or its ledger, were restored
+/// (S8). All must promise in any case.
 fn are_all_connected(state: &State, view: &View, lock: &HostLock) -> bool {
     let required = locks::required_promises(state, &lock.host, &lock.covers);
     required.iter().all(|(host, _)| view.is_connected(host)) && view.is_connected(&lock.host)
@@ -498,24 +519,26 @@ fn can_take_orders(view: &View, enrolment: &Enrolment) -> bool {
 }
 
 fn pending_hooks(state: &State, view: &View, now_ms: u64) -> Vec<PendingHook> {
-    let failed = state
+    let failed_hosts = state
         .failures
         .iter()
         .flat_map(|(cluster, it)| it.hosts.keys().map(move |host| (cluster, host)));
     let unadmitted = view.traffic.iter().filter(|(_, state)| **state != TrafficState::Admitted);
-    let halted = state.unfinished_rollouts().filter(|it| it.state == RolloutState::Halted);
-    let halted = halted.flat_map(|it| it.upgraded_hosts().map(|run| (&it.cluster, &run.host)));
+    let halted_rollouts = state.unfinished_rollouts().filter(|it| it.state == RolloutState::Halted);
+    let halted_hosts =
+        halted_rollouts.flat_map(|it| it.upgraded_hosts().map(|run| (&it.cluster, &run.host)));
     let candidates: std::collections::BTreeSet<_> = unadmitted
         .map(|((cluster, host), _)| (cluster, host))
-        .chain(failed)
-        .chain(halted)
+        .chain(failed_hosts)
+        .chain(halted_hosts)
         .collect();
-    let pending = |(cluster, host): (&ClusterId, &HostId)| {
+
+    let pending_hook = |(cluster, host): (&ClusterId, &HostId)| {
         state.hosts.get(host).filter(|it| can_take_orders(view, it))?;
         let request = Traffic { state, view, cluster, now_ms }.request(host)?;
         Some(PendingHook { host: host.clone(), cluster: cluster.clone(), request })
     };
-    candidates.into_iter().filter_map(pending).collect()
+    candidates.into_iter().filter_map(pending_hook).collect()
 }
 
 fn desired_requests(state: &State, view: &View) -> DesiredRequests {
@@ -525,34 +548,39 @@ fn desired_requests(state: &State, view: &View) -> DesiredRequests {
             continue;
         }
         for (host, cluster) in locks::missing_promises(state, lock) {
-            let (token, locked_host) = (lock.token, lock.host.clone());
+            let token = lock.token;
+            let locked_host = lock.host.clone();
             requests.promises.push(PendingPromise { host, cluster, token, held: locked_host });
         }
     }
+
     for (cluster, temporary) in &state.temporary {
         let requested = &temporary.asked;
         for enrolment in state.hosts_of(cluster).filter(|it| can_take_orders(view, it)) {
             let facts = view.facts(&enrolment.host, cluster);
             let reported = facts.and_then(|facts| facts.value.temporary.as_ref());
-            // A host agent that has restored its controller need not learn that all others have, too.
-            let is_outdated = reported.is_none_or(|it| {
-                it.version < requested.version
-                    && (it.lock.is_some() || !requested.changes.is_empty())
+            // A host agent that has restored its controller need not learn that all others have,
+            // too.
+            let is_outdated = reported.is_none_or(|report| {
+                report.version < requested.version
+                    && (report.lock.is_some() || !requested.changes.is_empty())
             });
             if is_outdated && requested.version > 0 {
-                let (host, cluster) = (enrolment.host.clone(), cluster.clone());
+                let host = enrolment.host.clone();
+                let cluster = cluster.clone();
                 requests.temporary.push(DesiredSettings {
                     host,
                     cluster,
-                    asked: requested.clone(),
+                    settings: requested.clone(),
                 });
             }
         }
     }
+
     for enrolment in state.hosts.with_orders().filter(|it| can_take_orders(view, it)) {
         for (cluster, outbox) in &enrolment.outboxes {
-            // One at a time: a host agent remembers only its last response, and refuses an order that arrives after a
-            // later one.
+            // One at a time: a host agent remembers only its last response, and refuses an order
+            // that arrives after a later one.
             requests.orders.extend(outbox.pending.first().map(|order| PendingOrder {
                 host: enrolment.host.clone(),
                 cluster: cluster.clone(),
@@ -560,25 +588,31 @@ fn desired_requests(state: &State, view: &View) -> DesiredRequests {
             }));
         }
     }
+
     for cluster in view.watched_clusters(state) {
         let demand = view.clusters.get(&cluster).and_then(|c| c.demand.as_ref());
         let active = state.active_rollout(&cluster);
         let observer = view.clusters.get(&cluster).and_then(|c| c.observer.as_ref());
         let package = demand.and_then(|d| d.package.clone());
-        // A scan costs memory on the DolphinDB leader controller, so none is requested while nothing depends on it.
-        let chunks = demand.is_some_and(|d| d.package.is_some())
+
+        // A scan costs memory on the DolphinDB leader controller, so none is requested while
+        // nothing depends on it.
+        let needs_chunks = demand.is_some_and(|d| d.package.is_some())
             || view.unhealthy.contains(&cluster)
             || state.failed_hosts(&cluster).flat_map(clearing_checks).any(Gate::scans_chunks)
-            || active.into_iter().chain(state.colocated_turns(&cluster)).any(|r| match r.state {
-                RolloutState::Staging => r.baseline.is_none(),
-                RolloutState::Running | RolloutState::Paused | RolloutState::Verifying => true,
-                RolloutState::Aborting => r.hosts.iter().any(HostRun::must_soak),
-                RolloutState::Halted => halted::needs_chunks(r),
-                RolloutState::Succeeded
-                | RolloutState::Incomplete
-                | RolloutState::Aborted
-                | RolloutState::Failed => false,
-            });
+            || active.into_iter().chain(state.colocated_turns(&cluster)).any(
+                |rollout| match rollout.state {
+                    RolloutState::Staging => rollout.baseline.is_none(),
+                    RolloutState::Running | RolloutState::Paused | RolloutState::Verifying => true,
+                    RolloutState::Aborting => rollout.hosts.iter().any(HostRun::must_soak),
+                    RolloutState::Halted => halted::needs_chunks(rollout),
+                    RolloutState::Succeeded
+                    | RolloutState::Incomplete
+                    | RolloutState::Aborted
+                    | RolloutState::Failed => false,
+                },
+            );
+
         for enrolment in state.hosts_of(&cluster).filter(|e| view.is_connected(&e.host)) {
             let whole_cluster = observer.is_some_and(|o| o.host == enrolment.host);
             let writes = active.and_then(|rollout| view.write_probe(rollout, &enrolment.host));
@@ -586,11 +620,11 @@ fn desired_requests(state: &State, view: &View) -> DesiredRequests {
                 active.filter(|it| final_settings::is_probe_due(view, it, &enrolment.host));
             let package = package.clone().or_else(|| verifying.map(|it| it.plan.target.clone()));
             if whole_cluster || package.is_some() || writes.is_some() {
-                requests.looks.push(ProbeDemand {
+                requests.probes.push(ProbeDemand {
                     host: enrolment.host.clone(),
                     cluster: cluster.clone(),
                     whole_cluster,
-                    chunks: whole_cluster && chunks,
+                    chunks: whole_cluster && needs_chunks,
                     list: active
                         .filter(|_| whole_cluster)
                         .and_then(|rollout| view.baseline_request(rollout, &enrolment.host)),

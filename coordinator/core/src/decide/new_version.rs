@@ -1,4 +1,5 @@
-//! Watches the upgraded nodes, and halts the rollout when they show that the new version is bad (S7).
+//! Watches the upgraded nodes, and halts the rollout when they show that the new version is bad
+//! (S7).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,9 +60,10 @@ impl RolloutDecider<'_> {
     }
 
     fn exit_halt_reason(&self) -> Option<Reason> {
-        // A log line says more than any other evidence, and makes it the longest. The status lists the other exits.
-        let first = self.rollout.exits.values().rev().max_by_key(|why| why.evidence.len())?;
-        Some(self.with_halt_remedy(first))
+        // A log line says more than any other evidence, and makes it the longest. The status lists
+        // the other exits.
+        let exit = self.rollout.exits.values().rev().max_by_key(|why| why.evidence.len())?;
+        Some(self.with_halt_remedy(exit))
     }
 
     /// For what a node has shown. The advice of its check is for a rollout that still waits.
@@ -75,6 +77,7 @@ impl RolloutDecider<'_> {
         if !matches!(self.rollout.state, RolloutState::Running | RolloutState::Paused) {
             return None;
         }
+
         let findings = gates::evaluate_gates(
             [Gate::Serves, Gate::AcceptsWrites, Gate::SiteCheck],
             &self.gate_input(GatePhase::Grant, None),
@@ -102,7 +105,8 @@ impl RolloutDecider<'_> {
         self.waiting.extend(gates::failures::repair::hung_upgraded_nodes(&input));
     }
 
-    /// Called when a soak has passed. It has judged every upgraded host; that of a turn judges none.
+    /// Called when a soak has passed. It has judged every upgraded host; that of a turn judges
+    /// none.
     pub(super) fn clear_recovered_hosts(&mut self, findings: &[Finding]) {
         let rollout = self.rollout;
         let input = self.gate_input(GatePhase::After, None);
@@ -114,24 +118,27 @@ impl RolloutDecider<'_> {
                 .filter(|it| it.left_down.is_none() || it.left_down < run.token);
             let Some(record) = record else { continue };
 
-            let recovered = |only_codes| Cmd::HostRecovered {
+            let recovery_command = |only_codes| Cmd::HostRecovered {
                 rollout: rollout.id.clone(),
                 host: run.host.clone(),
                 only_codes,
             };
             if gates::failures::has_recovered(&input, record, findings) {
-                self.commands.push(recovered(BTreeSet::new()));
+                self.commands.push(recovery_command(BTreeSet::new()));
             } else {
-                self.commands
-                    .extend(gates::failures::ended_codes(&input, record, findings).map(recovered));
+                self.commands.extend(
+                    gates::failures::ended_codes(&input, record, findings).map(recovery_command),
+                );
             }
         }
+
         if gates::failures::proves_version(&input, rollout, findings) {
             self.commands.push(Cmd::VersionProven { rollout: rollout.id.clone() });
         }
     }
 
-    /// Records how the old nodes answer, before the next host. Returns false while that is not known.
+    /// Records how the old nodes answer, before the next host. Returns false while that is not
+    /// known.
     pub(super) fn record_baseline_probes(&mut self) -> bool {
         match gates::new_version::serving::baseline_probes(&self.gate_input(GatePhase::Grant, None))
         {
@@ -148,7 +155,8 @@ impl RolloutDecider<'_> {
         self.waiting.is_empty()
     }
 
-    /// Keeps the figures on which a host is passed or the rollout is held back: probes end with the rollout.
+    /// Keeps the figures on which a host is passed or the rollout is held back: probes end with the
+    /// rollout.
     pub(super) fn record_judged_probes(&mut self) {
         let is_verdict = |command: &Cmd| {
             matches!(command, Cmd::Close { .. } | Cmd::Halt { .. })
@@ -158,6 +166,7 @@ impl RolloutDecider<'_> {
         if !self.commands.iter().any(is_verdict) {
             return;
         }
+
         let after = gates::snapshot(&self.gate_input(GatePhase::Grant, None)).ok();
         if after.is_some() && after != self.rollout.probes_after {
             let rollout = self.rollout.id.clone();
@@ -165,7 +174,8 @@ impl RolloutDecider<'_> {
         }
     }
 
-    /// Halts, unless a host agent is at work: a halted rollout gives no permit, so a half-stopped host would roll back.
+    /// Halts, unless a host agent is at work: a halted rollout gives no permit, so a half-stopped
+    /// host would roll back.
     fn halt_when_up(&mut self, reason: Reason) {
         let rollout = self.rollout.id.clone();
         if let Some(run) = self.rollout.current_host() {

@@ -31,6 +31,7 @@ impl RolloutDecider<'_> {
             self.drive_late_soak(run);
             return;
         }
+
         let choice = match choose_next_host(self.state, self.view, self.rollout, self.now_ms) {
             Ok(Some(choice)) => choice,
             Ok(None) => {
@@ -43,6 +44,7 @@ impl RolloutDecider<'_> {
                 return;
             }
         };
+
         if self.rollout.baseline.is_none() {
             self.take_baseline();
             return;
@@ -51,6 +53,7 @@ impl RolloutDecider<'_> {
             self.maintain_canary();
             return;
         }
+
         let mut findings = gates::evaluate_before_host(
             self.state,
             self.view,
@@ -69,6 +72,7 @@ impl RolloutDecider<'_> {
         if !self.commands.is_empty() {
             return;
         }
+
         self.waiting = gates::failures(&findings);
         if self.waiting.is_empty() && self.verify_rows_after_rest() && self.record_baseline_probes()
         {
@@ -88,17 +92,20 @@ impl RolloutDecider<'_> {
             if self.wait_if_dead(&run.host) || rollout.plan.soak_first.contains(&run.host) {
                 continue;
             }
+
             let input = self.gate_input(GatePhase::After, Some(&run.host));
             let findings = gates::evaluate_gates([Gate::Versions], &input);
             let blockers = gates::failures(&findings);
-            // A repair has no target for the other hosts. `nodes-up` judges them, and says how to take them too.
+            // A repair has no target for the other hosts. `nodes-up` judges them, and says how to
+            // take them too.
             if blockers.is_empty() || rollout.plan.is_repair() {
                 let reason = if rollout.plan.keeps_version(&run.host) {
                     "it stays up".to_owned()
                 } else {
                     format!("every node answers with {} already", rollout.plan.target)
                 };
-                let (rollout, host) = (rollout.id.clone(), run.host.clone());
+                let rollout = rollout.id.clone();
+                let host = run.host.clone();
                 self.commands.push(Cmd::SkipDone { rollout, host, reason });
             } else {
                 self.waiting.extend(blockers);
@@ -122,11 +129,13 @@ impl RolloutDecider<'_> {
             self.inherit_baseline();
             return;
         }
+
         let blockers = gates::failures(&gates::evaluate_gates([Gate::ReplicasWhole], &input));
         if !blockers.is_empty() {
             self.waiting.extend(blockers);
             return;
         }
+
         let factor = input.cluster_facts().and_then(|facts| {
             input.require_known(&facts.replication_factor, "dfsReplicationFactor")
         });
@@ -146,7 +155,8 @@ impl RolloutDecider<'_> {
                 let mut lacking_replicas = under_replicated(chunks, *factor);
                 let mut lists = BTreeMap::new();
                 if !lacking_replicas.is_empty() {
-                    // A chunk that is being recovered is not on the list, though it may still lack replicas afterwards.
+                    // A chunk that is being recovered is not on the list, though it may still lack
+                    // replicas afterwards.
                     let unsettled =
                         gates::failures(&gates::evaluate_gates([Gate::ChunksSettled], &input));
                     if !unsettled.is_empty() {
@@ -164,6 +174,7 @@ impl RolloutDecider<'_> {
                         }
                     }
                 }
+
                 let rollout = self.rollout.id.clone();
                 let chunks = lacking_replicas.into_iter().cloned().collect();
                 self.commands.push(Cmd::SetBaseline { rollout, chunks, lists, lists_of: None });
@@ -178,29 +189,33 @@ impl RolloutDecider<'_> {
         hosts.filter_map(|host| unfinished_soak(self.state, &self.rollout.cluster, host))
     }
 
-    /// A failed data node hides which chunks lacked replicas before. Without an earlier baseline, each needs all.
+    /// A failed data node hides which chunks lacked replicas before. Without an earlier baseline,
+    /// each needs all.
     fn inherit_baseline(&mut self) {
-        let (state, cluster) = (self.state, &self.rollout.cluster);
-        let failed =
+        let state = self.state;
+        let cluster = &self.rollout.cluster;
+        let failed_rollouts =
             state.failed_hosts(cluster).filter_map(|it| state.rollouts.get(&it.failure.rollout));
-        let attempts = state.rollouts.values().filter(|it| {
-            it.cluster == *cluster
-                && it.plan.kind().is_rollback()
-                && it.plan.target == self.rollout.plan.target
+        let attempts = state.rollouts.values().filter(|rollout| {
+            rollout.cluster == *cluster
+                && rollout.plan.kind().is_rollback()
+                && rollout.plan.target == self.rollout.plan.target
         });
-        let since_ms = failed
+        let since_ms = failed_rollouts
             .chain(attempts)
             .chain(self.unfinished_soaks())
             .map(|it| it.started_ms)
             .min()
             .unwrap_or(u64::MAX);
-        let earlier = state
+
+        let candidates = state
             .rollouts
             .values()
             .filter(|it| it.cluster == *cluster && it.started_ms >= since_ms);
         // Host agents keep only the newest lists.
-        let source =
-            earlier.filter(|it| it.has_under_replicated_baseline()).max_by_key(|it| it.started_ms);
+        let source = candidates
+            .filter(|it| it.has_under_replicated_baseline())
+            .max_by_key(|it| it.started_ms);
         self.commands.push(self.copy_baseline(source));
     }
 
@@ -214,7 +229,8 @@ impl RolloutDecider<'_> {
         }
     }
 
-    /// With a fencing token allocated: waits for promises, runs the checks again, and grants the lock.
+    /// With a fencing token allocated: waits for promises, runs the checks again, and grants the
+    /// lock.
     pub(super) fn drive_grant(&mut self, host: &HostId, token: Token) {
         let Some(lock) = self.state.lock_of(&self.rollout.id) else { return };
         let rollout = self.rollout.id.clone();
@@ -222,14 +238,16 @@ impl RolloutDecider<'_> {
             self.commands.push(Cmd::AbandonToken { rollout, token });
             return;
         }
-        // A machine may since have come to serve both clusters. Two locks that wait for each other would deadlock, so
-        // the later one yields.
-        let earlier = locks::conflicting_lock(self.state, &self.rollout.cluster, &lock.covers)
+
+        // A machine may since have come to serve both clusters. Two locks that wait for each other
+        // would deadlock, so the later one yields.
+        let earlier_lock = locks::conflicting_lock(self.state, &self.rollout.cluster, &lock.covers)
             .filter(|other| other.stage == LockStage::Asking && other.token < token);
-        if earlier.is_some() {
+        if earlier_lock.is_some() {
             self.commands.push(Cmd::AbandonToken { rollout, token });
             return;
         }
+
         let choice = match choose_next_host(self.state, self.view, self.rollout, self.now_ms) {
             Ok(Some(choice)) if &choice.host == host => choice,
             // The leader moved onto the host meanwhile, or away from another one.
@@ -242,10 +260,12 @@ impl RolloutDecider<'_> {
                 return;
             }
         };
+
         self.run_canary(Some(host));
         if !self.commands.is_empty() {
             return;
         }
+
         self.wait_for_promises(lock);
         let findings =
             gates::evaluate_before_host(self.state, self.view, self.rollout, host, self.now_ms);
@@ -256,6 +276,7 @@ impl RolloutDecider<'_> {
             return;
         }
         self.waiting.extend(blockers);
+
         let protection_blockers =
             missing_protection(self.state, self.view, self.rollout, token, self.now_ms);
         if self.waiting.is_empty()
@@ -265,10 +286,12 @@ impl RolloutDecider<'_> {
             self.commands.push(Cmd::AbandonToken { rollout, token });
             return;
         }
+
         self.waiting.extend(protection_blockers);
         self.waiting.extend(turns::unrenewed_reason(self.view, self.rollout, self.now_ms));
         if self.waiting.is_empty() {
-            let (host, reason) = (choice.host, choice.reason);
+            let host = choice.host;
+            let reason = choice.reason;
             let skipped = skipped_settings(self.state, self.view, &self.rollout.cluster);
             self.commands.push(Cmd::Grant { rollout, host, token, reason, findings, skipped });
         }
@@ -277,24 +300,24 @@ impl RolloutDecider<'_> {
     fn wait_for_promises(&mut self, lock: &HostLock) {
         let mut missing = locks::missing_promises(self.state, lock);
         // Disconnected hosts, which need an operator, come first.
-        missing.sort_by_key(|(other, _)| self.view.is_connected(other));
-        for (other, cluster) in missing.into_iter().take(REASONS_MAX) {
+        missing.sort_by_key(|(peer, _)| self.view.is_connected(peer));
+        for (peer, cluster) in missing.into_iter().take(REASONS_MAX) {
             let refusal = lock
                 .promises
                 .iter()
-                .find(|p| p.host == other && p.cluster == cluster)
+                .find(|p| p.host == peer && p.cluster == cluster)
                 .and_then(|p| p.refusal.clone());
-            let remedy = if refusal.is_none() && self.view.is_connected(&other) {
+            let remedy = if refusal.is_none() && self.view.is_connected(&peer) {
                 "if that lasts, see whether the disk with its host agent's state answers".to_owned()
             } else {
-                start_agent_remedy(&other)
+                start_agent_remedy(&peer)
             };
             let (code, evidence) = match refusal {
                 Some((code, why)) => (
                     code,
                     format!("its host agent does not agree that another host goes down: {why}"),
                 ),
-                None if self.view.is_connected(&other) => (
+                None if self.view.is_connected(&peer) => (
                     Code::PromiseMissing,
                     format!("it has not agreed yet that {} goes down", lock.host),
                 ),
@@ -306,25 +329,27 @@ impl RolloutDecider<'_> {
                     ),
                 ),
             };
+
             self.wait(Reason::new(
                 code,
-                other.to_string(),
+                peer.to_string(),
                 evidence,
                 format!(
                     "{remedy}; only if the host is switched off for good: `{}`",
-                    operator_actions::declare_dead_command(self.state, &other)
+                    operator_actions::declare_dead_command(self.state, &peer)
                 ),
             ));
         }
     }
 }
 
-// The order of hosts: first those without the DolphinDB leader controller, last the one that has it. A host with nodes
-// down that an operator wants upgraded as it is comes before all others, since no other host may go down at the same
-// time. Next come failed hosts, then hosts with a node that fails queries.
+// The order of hosts: first those without the DolphinDB leader controller, last the one that has
+// it. A host with nodes down that an operator wants upgraded as it is comes before all others,
+// since no other host may go down at the same time. Next come failed hosts, then hosts with a node
+// that fails queries.
 //
-// The leader can move, so it is read again before each choice. A rollout thus causes at most one failover, if nothing
-// else goes wrong.
+// The leader can move, so it is read again before each choice. A rollout thus causes at most one
+// failover, if nothing else goes wrong.
 
 /// Why a host comes before all others.
 const NODES_DOWN: &str =
@@ -377,6 +402,7 @@ pub fn choose_next_host(
             reason: format!("for `{}`", turn.tool),
         }));
     }
+
     let input = GateInput::for_rollout(state, view, rollout, GatePhase::Grant, None, now_ms);
     let leader = input.leader().map_err(|reason| vec![reason])?;
     let topology = Topology::from_view(state, view, &rollout.cluster);
@@ -392,6 +418,7 @@ pub fn choose_next_host(
     {
         return Ok(Some(HostChoice { host: host.clone(), reason: CHOSEN.to_owned() }));
     }
+
     let failing = serving::failing_old_nodes(&input);
     if let Some(host) = remaining.iter().find(|host| serving::has_any(&input, host, &failing)) {
         return Ok(Some(HostChoice {
@@ -399,6 +426,7 @@ pub fn choose_next_host(
             reason: not_serving_reason(&input, host, &failing),
         }));
     }
+
     let reason =
         |host: &HostId| explain_position(Some(host) == leader_host, leader, remaining.len());
     let choice = remaining.iter().find(|host| Some(**host) != leader_host).unwrap_or(first);

@@ -38,49 +38,56 @@ pub struct Permit {
     pub allowed: bool,
     /// The reasons for a denial.
     pub reasons: Vec<Reason>,
-    /// The only objection is that something is currently unknown. Send no response, and evaluate again after more
-    /// observations. The host agent retries automatically.
+    /// The only objection is that something is currently unknown. Send no response, and evaluate
+    /// again after more observations. The host agent retries automatically.
     pub wait: bool,
-    /// The command to commit before responding; the response is then the command's own [`crate::Response::Permit`]. `None`
-    /// if there is no such lock: send the refusal as it is.
+    /// The command to commit before responding; the response is then the command's own
+    /// [`crate::Response::Permit`]. `None` if there is no such lock: send the refusal as it
+    /// is.
     pub record: Option<Cmd>,
 }
 
-/// Decides a permit request. The driver confirms its leadership (a linearizable read) before it calls this.
-pub fn permit(state: &State, view: &View, ask: &Request, now_ms: u64) -> Permit {
-    let held = state.locks.get(&ask.cluster).filter(|held| {
-        held.token == ask.token && held.host == ask.host && held.stage == LockStage::Held
+/// Decides a permit request. The driver confirms its leadership (a linearizable read) before it
+/// calls this.
+pub fn permit(state: &State, view: &View, request: &Request, now_ms: u64) -> Permit {
+    let lock = state.locks.get(&request.cluster).filter(|lock| {
+        lock.token == request.token && lock.host == request.host && lock.stage == LockStage::Held
     });
-    let rollout = held.and_then(|held| state.rollouts.get(&held.rollout));
-    let (Some(held), Some(rollout)) = (held, rollout) else {
-        let why = denial_reason(ask, "no lock with this fencing token is in force on this host");
+    let rollout = lock.and_then(|lock| state.rollouts.get(&lock.rollout));
+    let (Some(lock), Some(rollout)) = (lock, rollout) else {
+        let why =
+            denial_reason(request, "no lock with this fencing token is in force on this host");
         return Permit { allowed: false, reasons: vec![why], wait: false, record: None };
     };
-    let stale_ledger = state.hosts.get(&ask.host).and_then(|e| e.stale_ledger.as_ref());
+
+    let stale_ledger = state.hosts.get(&request.host).and_then(|e| e.stale_ledger.as_ref());
     let reasons = if let Some(why) = stale_ledger {
         vec![denial_reason(
-            ask,
+            request,
             &format!("its host agent is read-only until it is readmitted: {why}"),
         )]
-    } else if let Some(why) = locks::outdated_reason(state, held) {
-        vec![denial_reason(ask, &why)]
+    } else if let Some(why) = locks::outdated_reason(state, lock) {
+        vec![denial_reason(request, &why)]
     } else {
-        evaluate(state, view, held, rollout, ask, now_ms)
+        evaluate(state, view, lock, rollout, request, now_ms)
     };
+
     let record = Cmd::Permit(PermitDecision {
         rollout: rollout.id.clone(),
-        host: ask.host.clone(),
-        token: ask.token,
-        request: ask.request,
-        action: describe_action(rollout, ask),
+        host: request.host.clone(),
+        token: request.token,
+        request: request.request,
+        action: describe_action(rollout, request),
         allowed: reasons.is_empty(),
         reasons: reasons.clone(),
     });
-    // After a failover, during an election, or when another host agent becomes the observer, facts are missing for
-    // seconds and windows are not computed yet. A denial would make the host agent undo what it has stopped.
-    let windows_known = view.fleet.openings.contains_key(&ask.cluster);
-    let passing = |reason: &Reason| {
-        let unseen = matches!(
+
+    // After a failover, during an election, or when another host agent becomes the observer, facts
+    // are missing for seconds and windows are not computed yet. A denial would make the host
+    // agent undo what it has stopped.
+    let are_windows_known = view.fleet.openings.contains_key(&request.cluster);
+    let is_transient = |reason: &Reason| {
+        let is_unknown = matches!(
             reason.code,
             Code::FactUnknown
                 | Code::FactStale
@@ -89,9 +96,9 @@ pub fn permit(state: &State, view: &View, ask: &Request, now_ms: u64) -> Permit 
                 | Code::DebtOpen
                 | Code::TurnNotRenewed
         );
-        unseen || reason.code == Code::WindowClosed && !windows_known
+        is_unknown || reason.code == Code::WindowClosed && !are_windows_known
     };
-    let wait = !reasons.is_empty() && reasons.iter().all(passing);
+    let wait = !reasons.is_empty() && reasons.iter().all(is_transient);
     Permit { allowed: reasons.is_empty(), reasons, wait, record: Some(record) }
 }
 
@@ -101,18 +108,18 @@ fn evaluate(
     view: &View,
     lock: &HostLock,
     rollout: &Rollout,
-    ask: &Request,
+    request: &Request,
     now_ms: u64,
 ) -> Vec<Reason> {
     match rollout.state {
         RolloutState::Paused if mutant_active("pause-lets-host-finish") => {
-            return vec![denial_reason(ask, "the rollout is paused")];
+            return vec![denial_reason(request, "the rollout is paused")];
         }
         RolloutState::Running | RolloutState::Paused => {}
         RolloutState::Aborting if mutant_active("abort-stops-nothing-more") => {}
         RolloutState::Aborting => {
             let remedy = "the host agent brings back what it stopped";
-            let host = ask.host.to_string();
+            let host = request.host.to_string();
             return vec![Reason::new(Code::Aborted, host, "the rollout was aborted", remedy)];
         }
         RolloutState::Staging
@@ -122,97 +129,110 @@ fn evaluate(
         | RolloutState::Incomplete
         | RolloutState::Aborted
         | RolloutState::Failed => {
-            return vec![denial_reason(ask, &format!("the rollout is {}", rollout.state))];
+            return vec![denial_reason(request, &format!("the rollout is {}", rollout.state))];
         }
     }
+
     let mut input =
         GateInput::for_rollout(state, view, rollout, GatePhase::Permit, Some(&lock.host), now_ms);
-    let own = match input.nodes_of(&ask.host) {
-        Ok(own) => own,
+    let host_nodes = match input.nodes_of(&request.host) {
+        Ok(nodes) => nodes,
         Err(why) => return vec![why],
     };
-    let foreign: Vec<_> =
-        ask.nodes.iter().filter(|n| !own.contains(*n)).map(|n| format!("`{n}`")).collect();
-    if ask.nodes.is_empty() || !foreign.is_empty() {
-        let evidence = format!("it asked for nodes that are not its own: {}", foreign.join(", "));
+    let foreign_nodes: Vec<_> = request
+        .nodes
+        .iter()
+        .filter(|n| !host_nodes.contains(*n))
+        .map(|n| format!("`{n}`"))
+        .collect();
+    if request.nodes.is_empty() || !foreign_nodes.is_empty() {
+        let evidence =
+            format!("it asked for nodes that are not its own: {}", foreign_nodes.join(", "));
         let remedy = "see the host agent's configuration";
-        return vec![Reason::new(Code::BadRequest, ask.host.to_string(), evidence, remedy)];
+        return vec![Reason::new(Code::BadRequest, request.host.to_string(), evidence, remedy)];
     }
-    // Before the first node that serves clients goes down, nothing else in the cluster may be down. Afterwards only S4
-    // counts, because a rollback disturbs clients as well. The DolphinDB agent, which is stopped first, serves no
-    // client.
+
+    // Before the first node that serves clients goes down, nothing else in the cluster may be down.
+    // Afterwards only S4 counts, because a rollback disturbs clients as well. The DolphinDB
+    // agent, which is stopped first, serves no client.
     let nodes = input.nodes().unwrap_or_default();
-    let serves = |alias: &&NodeAlias| {
+    let serves_clients = |alias: &&NodeAlias| {
         !nodes.iter().any(|n| n.spec.alias == **alias && n.spec.role == NodeRole::DdbAgent)
     };
-    let untouched =
-        input.live_nodes().is_ok_and(|alive| own.iter().filter(serves).all(|n| alive.contains(n)));
-    let run = rollout.host(&ask.host);
-    // Some of its nodes may be down though Grayfin has stopped none yet: they died, or somebody stopped them.
-    let disturbed = run.is_none_or(|run| run.is_disturbed());
-    let begins = !disturbed || untouched && !follows_data_nodes(nodes, &own, &ask.nodes);
-    if begins {
+    let is_untouched = input
+        .live_nodes()
+        .is_ok_and(|alive| host_nodes.iter().filter(serves_clients).all(|n| alive.contains(n)));
+    let run = rollout.host(&request.host);
+    // Some of its nodes may be down though Grayfin has stopped none yet: they died, or somebody
+    // stopped them.
+    let is_disturbed = run.is_none_or(|run| run.is_disturbed());
+    let is_first_stop =
+        !is_disturbed || is_untouched && !follows_data_nodes(nodes, &host_nodes, &request.nodes);
+    if is_first_stop {
         input.phase = GatePhase::FirstPermit;
     }
-    let mut against = gates::failures(&gates::evaluate_all(&input));
-    against.extend(turns::unrenewed_reason(view, rollout, now_ms));
-    if begins && !mutant_active("promise-gone-with-ledger") {
-        against.extend(lost_promises(state, lock));
+
+    let mut reasons = gates::failures(&gates::evaluate_all(&input));
+    reasons.extend(turns::unrenewed_reason(view, rollout, now_ms));
+    if is_first_stop && !mutant_active("promise-gone-with-ledger") {
+        reasons.extend(lost_promises(state, lock));
     }
-    // Since the grant, a controller may have restarted, or the settings may have been dropped because the host was left
-    // alone and is being retried.
-    let again = run.is_some_and(|run| run.last_go.as_ref().is_none_or(|last| !last.allowed));
-    if (begins || again) && !mutant_active("settings-before-stop") {
-        against.extend(missing_protection(state, view, rollout, lock.token, now_ms));
+    // Since the grant, a controller may have restarted, or the settings may have been dropped
+    // because the host was left alone and is being retried.
+    let lacks_permit = run.is_some_and(|run| run.last_go.as_ref().is_none_or(|last| !last.allowed));
+    if (is_first_stop || lacks_permit) && !mutant_active("settings-before-stop") {
+        reasons.extend(missing_protection(state, view, rollout, lock.token, now_ms));
     }
-    against
+    reasons
 }
 
-/// Returns whether the requested nodes are controllers of a host whose data and compute nodes are stopped before them.
-/// The last probe may still have seen those nodes up.
+/// Returns whether the requested nodes are controllers of a host whose data and compute nodes are
+/// stopped before them. The last probe may still have seen those nodes up.
 fn follows_data_nodes(
     nodes: &[ClusterNode],
-    own: &BTreeSet<NodeAlias>,
-    asked: &[NodeAlias],
+    host_nodes: &BTreeSet<NodeAlias>,
+    requested: &[NodeAlias],
 ) -> bool {
     let role = |alias: &NodeAlias| {
         nodes.iter().find(|node| node.spec.alias == *alias).map(|node| node.spec.role)
     };
-    let works =
+    let is_worker =
         |alias: &NodeAlias| matches!(role(alias), Some(NodeRole::DataNode | NodeRole::ComputeNode));
-    own.iter().any(works)
-        && !asked.iter().any(works)
-        && asked.iter().any(|alias| role(alias) == Some(NodeRole::Controller))
+    host_nodes.iter().any(is_worker)
+        && !requested.iter().any(is_worker)
+        && requested.iter().any(|alias| role(alias) == Some(NodeRole::Controller))
 }
 
-/// A host agent that lost its ledger has forgotten its promise (S2). It could obey another copy of these
-/// coordinators.
+/// A host agent that lost its ledger has forgotten its promise (S2). It could obey another copy of
+/// these coordinators.
 pub(crate) fn lost_promises(state: &State, lock: &HostLock) -> Vec<Reason> {
-    let mut promised = locks::required_promises(state, &lock.host, &lock.covers);
+    let mut required = locks::required_promises(state, &lock.host, &lock.covers);
     // A host may have promised for several clusters.
-    promised.dedup_by(|(one, _), (next, _)| one == next);
-    let lost = promised.iter();
-    lost.filter_map(|(other, cluster)| {
-        operator_actions::read_only_reason(state, cluster, other, false)
-    })
-    .collect()
+    required.dedup_by(|(a, _), (b, _)| a == b);
+    let promises = required.iter();
+    promises
+        .filter_map(|(peer, cluster)| {
+            operator_actions::read_only_reason(state, cluster, peer, false)
+        })
+        .collect()
 }
 
-fn denial_reason(ask: &Request, evidence: &str) -> Reason {
+fn denial_reason(request: &Request, evidence: &str) -> Reason {
     Reason::new(
         Code::NoPermit,
-        ask.host.to_string(),
+        request.host.to_string(),
         evidence,
-        "the host agent brings back what it stopped; `grayfin lock show` says which lock is in force",
+        "the host agent brings back what it stopped; `grayfin lock show` says which lock is in \
+         force",
     )
 }
 
 /// Describes what would go down: `data node node43`, `controller HActl43`.
-fn describe_action(rollout: &Rollout, ask: &Request) -> String {
-    let planned = rollout.plan.host(&ask.host);
+fn describe_action(rollout: &Rollout, request: &Request) -> String {
+    let host_plan = rollout.plan.host(&request.host);
     let roles: BTreeMap<&NodeAlias, NodeRole> =
-        planned.iter().flat_map(|h| &h.nodes).map(|n| (&n.alias, n.role)).collect();
-    let words: Vec<String> = ask
+        host_plan.iter().flat_map(|h| &h.nodes).map(|n| (&n.alias, n.role)).collect();
+    let descriptions: Vec<String> = request
         .nodes
         .iter()
         .map(|alias| match roles.get(alias) {
@@ -220,5 +240,5 @@ fn describe_action(rollout: &Rollout, ask: &Request) -> String {
             None => alias.to_string(),
         })
         .collect();
-    words.join(", ")
+    descriptions.join(", ")
 }

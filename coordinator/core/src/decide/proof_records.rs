@@ -1,4 +1,5 @@
-//! Upgrades that may prove that two versions work side by side: [`crate::gates::software::proofs`] says what they need.
+//! Upgrades that may prove that two versions work side by side: [`crate::gates::software::proofs`]
+//! says what they need.
 
 use std::collections::BTreeMap;
 
@@ -38,11 +39,13 @@ impl Applier<'_> {
                 }
             }
         }
-        let gone: Vec<ClusterId> =
+
+        let removed_clusters: Vec<ClusterId> =
             proofs.trials.keys().filter(|it| !clusters.contains(it)).cloned().collect();
-        for cluster in &gone {
+        for cluster in &removed_clusters {
             proofs.trials.remove(cluster);
         }
+
         if kind == Some(EvidenceKind::Operator) && !plan.is_repair() {
             proofs.trials.insert(plan.cluster.clone(), proofs::begin_trial(plan, rollout));
         } else if proofs.trials.get(&plan.cluster).is_some_and(Trial::is_open) {
@@ -64,9 +67,9 @@ impl Applier<'_> {
     }
 
     /// Handles a rollout's state change, which may end its trial or begin its day of observation.
-    pub(crate) fn advance_trial(&mut self, id: &RolloutId, to: RolloutState) {
+    pub(crate) fn advance_trial(&mut self, id: &RolloutId, new_state: RolloutState) {
         let Some(cluster) = self.state.proofs.cluster_of(id).cloned() else { return };
-        match to {
+        match new_state {
             RolloutState::Staging
             | RolloutState::Running
             | RolloutState::Paused
@@ -80,10 +83,10 @@ impl Applier<'_> {
             }
             RolloutState::Succeeded => {
                 let trial = self.state.proofs.trials.get(&cluster);
-                let lacking = trial
+                let shortfall = trial
                     .zip(self.state.rollouts.get(id))
                     .and_then(|(trial, rollout)| proofs::proof_shortfall(trial, rollout));
-                match lacking {
+                match shortfall {
                     Some(why) if !mutant_active("proof-lacks-nothing") => {
                         self.void_trial(&cluster, &why);
                     }
@@ -97,27 +100,28 @@ impl Applier<'_> {
         }
     }
 
-    pub(crate) fn record_trial_observation(&mut self, seen: &TrialObservation) -> Response {
-        let Some(cluster) = self.state.proofs.cluster_of(&seen.rollout).cloned() else {
+    pub(crate) fn record_trial_observation(&mut self, observation: &TrialObservation) -> Response {
+        let Some(cluster) = self.state.proofs.cluster_of(&observation.rollout).cloned() else {
             return Response::ignored("this rollout proves nothing any more");
         };
         let Some(trial) = self.state.proofs.trials.get_mut(&cluster) else {
             return Response::ignored("there is no such trial");
         };
-        let watched = trial.stage == TrialStage::Watched;
-        match &seen.fact {
-            TrialFact::SideBySide { ms, uses } if !watched => {
+
+        let is_watched = trial.stage == TrialStage::Watched;
+        match &observation.fact {
+            TrialFact::SideBySide { ms, uses } if !is_watched => {
                 trial.side_by_side_ms = trial.side_by_side_ms.saturating_add(*ms);
                 if let Some(uses) = uses {
                     trial.uses = Some(intersect_features(trial.uses.take(), uses));
                 }
             }
             TrialFact::Run { processes } => record_processes(trial, processes),
-            TrialFact::Watched { ms } if watched => {
+            TrialFact::Watched { ms } if is_watched => {
                 let watched_ms = trial.watched_ms.saturating_add(*ms);
                 trial.watched_ms = watched_ms.min(proofs::WATCHED_MS);
             }
-            TrialFact::Same if watched && trial.watched_ms >= proofs::WATCHED_MS => {
+            TrialFact::Same if is_watched && trial.watched_ms >= proofs::WATCHED_MS => {
                 self.record_proof(&cluster);
             }
             TrialFact::Void { why } => self.void_trial(&cluster, why),
@@ -129,13 +133,16 @@ impl Applier<'_> {
     }
 
     fn record_proof(&mut self, cluster: &ClusterId) {
-        let (proofs, at_ms) = (&mut self.state.proofs, self.at_ms);
+        let proofs = &mut self.state.proofs;
+        let at_ms = self.at_ms;
         let Some(trial) = proofs.trials.get(cluster).cloned() else { return };
         let FeaturesInUse { engines, features, .. } = trial.uses.unwrap_or_default();
-        let (pair, cluster) = (trial.pair, cluster.clone());
+        let pair = trial.pair;
+        let cluster = cluster.clone();
         proofs.trials.remove(&cluster);
         proofs.proven.retain(|it| it.pair != pair || it.cluster != cluster);
         proofs.proven.push(ProofRecord { pair, cluster, engines, features, at_ms });
+
         let surplus = proofs.proven.len().saturating_sub(PROVEN_MAX);
         proofs.proven.drain(..surplus);
         let proven = &proofs.proven;
@@ -143,19 +150,19 @@ impl Applier<'_> {
     }
 }
 
-/// Records the processes that run after the upgrade. If some are reported again, their machine was rebooted, and the
-/// day of observation restarts.
+/// Records the processes that run after the upgrade. If some are reported again, their machine was
+/// rebooted, and the day of observation restarts.
 fn record_processes(trial: &mut Trial, processes: &BTreeMap<HostId, Processes>) {
     trial.watched_ms = 0;
     trial.processes.extend(processes.clone());
 }
 
 /// Returns the features that were in use at every probe.
-fn intersect_features(before: Option<FeaturesInUse>, now: &FeaturesInUse) -> FeaturesInUse {
-    let Some(before) = before else { return now.clone() };
+fn intersect_features(previous: Option<FeaturesInUse>, current: &FeaturesInUse) -> FeaturesInUse {
+    let Some(previous) = previous else { return current.clone() };
     FeaturesInUse {
-        engines: before.engines.intersection(&now.engines).cloned().collect(),
-        features: before.features.intersection(&now.features).cloned().collect(),
-        stand_in: before.stand_in || now.stand_in,
+        engines: previous.engines.intersection(&current.engines).cloned().collect(),
+        features: previous.features.intersection(&current.features).cloned().collect(),
+        stand_in: previous.stand_in || current.stand_in,
     }
 }

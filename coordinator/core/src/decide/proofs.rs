@@ -1,6 +1,8 @@
-//! Observes upgrades that may prove that two versions work side by side ([`crate::gates::software::proofs`]).
+//! Observes upgrades that may prove that two versions work side by side
+//! ([`crate::gates::software::proofs`]).
 //!
-//! A process that is still the same after a day has not restarted, however long its host agent was disconnected.
+//! A process that is still the same after a day has not restarted, however long its host agent was
+//! disconnected.
 
 use std::collections::BTreeMap;
 
@@ -23,12 +25,13 @@ use crate::{
 /// Side-by-side time is recorded in increments of this size.
 const SIDE_BY_SIDE_INCREMENT_MS: u64 = 60 * 1_000;
 
-/// The day of watching afterwards is recorded in increments of this size; a leader that dies loses at most one.
+/// The day of watching afterwards is recorded in increments of this size; a leader that dies loses
+/// at most one.
 const WATCHED_INCREMENT_MS: u64 = 10 * 60 * 1_000;
 
 impl View {
-    /// Tracks since when time counts for each trial: since the last increment was recorded and, while its rollout is in
-    /// progress, only as long as both versions run.
+    /// Tracks since when time counts for each trial: since the last increment was recorded and,
+    /// while its rollout is in progress, only as long as both versions run.
     pub(crate) fn track_trials(&mut self, state: &State, now_ms: u64) {
         let mut timers = BTreeMap::new();
         for (cluster, trial) in state.proofs.trials.iter().filter(|(_, trial)| trial.is_open()) {
@@ -51,8 +54,8 @@ fn is_side_by_side(
     trial: &Trial,
     now_ms: u64,
 ) -> bool {
-    let hosts = state.hosts_of(cluster).filter_map(|host| view.facts(&host.host, cluster));
-    let fresh = hosts.filter(|facts| now_ms.saturating_sub(facts.at_ms) < OBSERVER_SILENT_MS);
+    let host_facts = state.hosts_of(cluster).filter_map(|host| view.facts(&host.host, cluster));
+    let fresh = host_facts.filter(|facts| now_ms.saturating_sub(facts.at_ms) < OBSERVER_SILENT_MS);
     let (mut runs_old, mut runs_new) = (false, false);
     for node in fresh.flat_map(|facts| &facts.value.nodes) {
         if let (ProcessState::Running(_), Some(version)) = (&node.process, node.version.known()) {
@@ -111,10 +114,11 @@ fn watched_fact(
     since_ms: u64,
     now_ms: u64,
 ) -> Option<TrialFact> {
-    let (mut rebooted, mut all_same) = (BTreeMap::new(), true);
+    let mut rebooted = BTreeMap::new();
+    let mut all_same = true;
     for (host, recorded) in &trial.processes {
-        let belongs = |it: &Enrolment| it.gone.is_none() && it.clusters.contains(cluster);
-        if !state.hosts.get(host).is_some_and(belongs) {
+        let is_member = |it: &Enrolment| it.gone.is_none() && it.clusters.contains(cluster);
+        if !state.hosts.get(host).is_some_and(is_member) {
             return Some(TrialFact::Void { why: format!("{host} left the cluster") });
         }
         let facts = view.facts(host, cluster);
@@ -127,12 +131,14 @@ fn watched_fact(
             WatchedNodes::Restarted(why) => return Some(TrialFact::Void { why }),
         }
     }
+
     if !rebooted.is_empty() {
         return Some(TrialFact::Run { processes: rebooted });
     }
     if trial.watched_ms >= WATCHED_MS {
         return all_same.then_some(TrialFact::Same);
     }
+
     let ms = now_ms.saturating_sub(since_ms);
     let increment_ms = WATCHED_INCREMENT_MS.min(WATCHED_MS.saturating_sub(trial.watched_ms));
     (ms >= increment_ms).then_some(TrialFact::Watched { ms })
@@ -142,10 +148,11 @@ fn compare_processes(host: &HostId, recorded: &Processes, facts: &HostFacts) -> 
     if facts.boot_id != recorded.boot_id {
         return running_processes(facts).map_or(WatchedNodes::Unseen, WatchedNodes::Rebooted);
     }
+
     let mut all_same = true;
     for (alias, process) in &recorded.nodes {
         let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
-        let how = match node.map(|node| &node.process) {
+        let change = match node.map(|node| &node.process) {
             Some(ProcessState::Running(id)) => {
                 let is_same = id.key(&facts.boot_id) == *process;
                 if check_rule("restart-ends-proof", is_same) {
@@ -160,7 +167,7 @@ fn compare_processes(host: &HostId, recorded: &Processes, facts: &HostFacts) -> 
             Some(ProcessState::Absent) => "exited on its own",
             None => "was taken out of the cluster",
         };
-        return WatchedNodes::Restarted(format!("`{alias}` on {host} {how}"));
+        return WatchedNodes::Restarted(format!("`{alias}` on {host} {change}"));
     }
     if all_same { WatchedNodes::Same } else { WatchedNodes::Unseen }
 }
@@ -170,7 +177,8 @@ fn running_processes(facts: &HostFacts) -> Option<Processes> {
     Some(facts.running_processes()).filter(|it| it.nodes.len() == facts.nodes.len())
 }
 
-/// The command that records the processes of a rollout's hosts at its end, if the rollout is an open trial.
+/// The command that records the processes of a rollout's hosts at its end, if the rollout is an
+/// open trial.
 pub(super) fn final_observation(state: &State, view: &View, rollout: &Rollout) -> Option<Cmd> {
     let trial = state.proofs.trials.get(&rollout.cluster)?;
     if trial.rollout != rollout.id || !trial.is_open() {

@@ -1,4 +1,5 @@
-//! Has the canary's rows read back (S11): after each host, at the end, in an abort, and for an earlier rollout.
+//! Has the canary's rows read back (S11): after each host, at the end, in an abort, and for an
+//! earlier rollout.
 
 use grayfin_types::{Code, HostId, reason::Reason, rollout::CanaryStatus, rule::check_rule};
 
@@ -11,39 +12,43 @@ use crate::{
     state::{CanaryPhase, ReadBackRound, Rollout, commands::Cmd},
 };
 
-/// Timeout for the response to a canary check, after which it is requested again. Reading back a million rows takes
-/// seconds.
+/// Timeout for the response to a canary check, after which it is requested again. Reading back a
+/// million rows takes seconds.
 const CHECK_TIMEOUT_MS: u64 = 60_000;
 
-/// Delay before rows that could not be read are requested again. The host agent first retries for a while on its own.
+/// Delay before rows that could not be read are requested again. The host agent first retries for a
+/// while on its own.
 const CHECK_RETRY_DELAY_MS: u64 = 5_000;
 
 impl RolloutDecider<'_> {
-    /// Requests a read-back of every acknowledged row, once per `purpose`. Returns true once all were found.
+    /// Requests a read-back of every acknowledged row, once per `purpose`. Returns true once all
+    /// were found.
     pub(super) fn verify_canary_rows(&mut self, purpose: &str) -> bool {
         let canary = &self.rollout.canary;
         if canary.phase == CanaryPhase::Off || canary.wrote.is_empty() {
             return true;
         }
+
         let rollout = self.rollout.id.clone();
         // The canary may have moved to a new host since the round began.
-        let is_unasked = |host: &HostId| {
+        let lacks_check = |host: &HostId| {
             !canary.checks.contains_key(host) && self.state.hosts.get(host).is_some()
         };
         if canary.purpose != purpose
             || self.is_round_overdue(self.rollout)
-            || canary.wrote.iter().any(is_unasked)
+            || canary.wrote.iter().any(lacks_check)
         {
             let purpose = purpose.to_owned();
             self.commands.push(Cmd::CanaryCheck { rollout, purpose });
             return false;
         }
+
         if !canary.is_round_answered() {
-            let awaited = canary
+            let awaited_hosts = canary
                 .wrote
                 .iter()
                 .filter(|h| canary.checks.get(*h).is_none_or(|c| c.result.is_none()));
-            let reasons: Vec<Reason> = awaited
+            let reasons: Vec<Reason> = awaited_hosts
                 .map(|host| {
                     match canary.checks.get(host).and_then(ReadBackRound::incomplete_result) {
                         Some(previous) => unread_rows_reason(host, previous),
@@ -54,6 +59,7 @@ impl RolloutDecider<'_> {
             self.waiting.extend(reasons);
             return false;
         }
+
         let total = canary.total(None);
         if check_rule("no-row-lost", total.lost == 0) {
             let rounds = canary.checks.iter();
@@ -66,6 +72,7 @@ impl RolloutDecider<'_> {
             self.waiting.extend(reasons);
             return is_complete;
         }
+
         self.commands.push(Cmd::Halt { rollout, reason: data_loss::missing_rows(self.rollout) });
         false
     }
@@ -79,56 +86,63 @@ impl RolloutDecider<'_> {
     pub(super) fn read_back_for_retry(&mut self) {
         let is_due = self.rollout.canary.purpose.is_empty() || self.is_round_overdue(self.rollout);
         if is_due && data_loss::rest_obstacle(self.rollout).is_some() {
-            let (rollout, purpose) = (self.rollout.id.clone(), AFTER_REST.to_owned());
+            let rollout = self.rollout.id.clone();
+            let purpose = AFTER_REST.to_owned();
             self.commands.push(Cmd::CanaryCheck { rollout, purpose });
         }
     }
 
-    /// Has the rows of a vanished table counted, so that a halted rollout does not show them as present.
+    /// Has the rows of a vanished table counted, so that a halted rollout does not show them as
+    /// present.
     pub(super) fn count_vanished_rows(&mut self) {
         let canary = &self.rollout.canary;
         if canary.table_vanished && canary.purpose != AFTER_VANISHING {
-            let (rollout, purpose) = (self.rollout.id.clone(), AFTER_VANISHING.to_owned());
+            let rollout = self.rollout.id.clone();
+            let purpose = AFTER_VANISHING.to_owned();
             self.commands.push(Cmd::CanaryCheck { rollout, purpose });
         }
     }
 
-    /// The reason for waiting on a host's read-back, with its remedy. No other host can read those rows back.
+    /// The reason for waiting on a host's read-back, with its remedy. No other host can read those
+    /// rows back.
     fn awaited_rows_reason(&self, host: &HostId) -> Reason {
-        let why = |evidence: &str, remedy: String| {
+        let reason = |evidence: &str, remedy: String| {
             let evidence = format!("the canary's rows that it wrote {evidence}");
             Reason::new(Code::CanaryDown, host.to_string(), evidence, remedy)
         };
+
         let cluster = &self.rollout.cluster;
         match operator_actions::read_only_reason(self.state, cluster, host, false) {
-            Some(stale) => why(&format!("wait: {}", stale.evidence), stale.remedy),
+            Some(read_only) => reason(&format!("wait: {}", read_only.evidence), read_only.remedy),
             None if self.view.is_connected(host) => {
                 let remedy = "it ends automatically, as long as the host agent is connected";
-                why("are read back now", remedy.to_owned())
+                reason("are read back now", remedy.to_owned())
             }
             None => {
-                let (start, dead) = (
-                    start_agent_remedy(host),
-                    operator_actions::declare_dead_command(self.state, host),
+                let start_remedy = start_agent_remedy(host);
+                let declare_dead = operator_actions::declare_dead_command(self.state, host);
+                let remedy = format!(
+                    "{start_remedy}; only if the host is switched off for good: `{declare_dead}`"
                 );
-                let remedy =
-                    format!("{start}; only if the host is switched off for good: `{dead}`");
-                why("wait: its host agent is not connected", remedy)
+                reason("wait: its host agent is not connected", remedy)
             }
         }
     }
 
     /// Makes one attempt to read the rows back. Returns true once it is over, whatever came of it.
     pub(super) fn read_back_for_abort(&mut self) -> bool {
-        let (rollout, canary) = (self.rollout, &self.rollout.canary);
+        let rollout = self.rollout;
+        let canary = &self.rollout.canary;
         if !rollout.has_begun() || canary.wrote.is_empty() {
             return true;
         }
         if canary.purpose != AT_ABORT {
-            let (rollout, purpose) = (rollout.id.clone(), AT_ABORT.to_owned());
+            let rollout = rollout.id.clone();
+            let purpose = AT_ABORT.to_owned();
             self.commands.push(Cmd::CanaryCheck { rollout, purpose });
             return false;
         }
+
         let is_awaited = |(host, check): &(&HostId, &ReadBackRound)| {
             // A new leader's host agents need a moment to connect.
             let timeout_ms = match self.can_read_back(host) {
@@ -137,22 +151,25 @@ impl RolloutDecider<'_> {
             };
             check.result.is_none() && self.round_age_ms(rollout, host, check) <= timeout_ms
         };
-        let awaited: Vec<Reason> = (canary.checks.iter().filter(is_awaited))
+        let reasons: Vec<Reason> = (canary.checks.iter().filter(is_awaited))
             .map(|(host, _)| {
                 let evidence = "the canary's rows that it wrote are read back now";
                 let remedy = "the abort ends automatically, also if they cannot be read";
                 Reason::new(Code::CanaryDown, host.to_string(), evidence, remedy)
             })
             .collect();
-        let is_over = awaited.is_empty();
-        self.waiting.extend(awaited);
+
+        let is_over = reasons.is_empty();
+        self.waiting.extend(reasons);
         is_over
     }
 
-    /// A rollout's first writer drops the table. Returns true once that destroys no evidence: the rows of earlier
-    /// rollouts have been read back, and an operator has acknowledged what was lost or stays unreadable.
+    /// A rollout's first writer drops the table. Returns true once that destroys no evidence: the
+    /// rows of earlier rollouts have been read back, and an operator has acknowledged what was
+    /// lost or stays unreadable.
     pub(super) fn verify_earlier_rows(&mut self) -> bool {
-        let (cluster, current_canary) = (&self.rollout.cluster, &self.rollout.canary);
+        let cluster = &self.rollout.cluster;
+        let current_canary = &self.rollout.canary;
         if current_canary.phase == CanaryPhase::Off || current_canary.epoch > 0 {
             return true;
         }
@@ -162,11 +179,14 @@ impl RolloutDecider<'_> {
             self.waiting.extend(losses);
             return is_clear;
         };
-        let (canary, purpose) = (&earlier.canary, format!("{BEFORE_NEXT}{}", self.rollout.id));
+
+        let canary = &earlier.canary;
+        let purpose = format!("{BEFORE_NEXT}{}", self.rollout.id);
         if canary.purpose != purpose || self.is_round_overdue(earlier) {
             self.commands.push(Cmd::CanaryCheck { rollout: earlier.id.clone(), purpose });
             return false;
         }
+
         // The operator is asked only once this rollout has tried.
         let is_first_attempt = !canary.is_round_answered()
             && canary
@@ -198,11 +218,13 @@ impl RolloutDecider<'_> {
 
     /// How long this leader has awaited a complete response.
     fn round_age_ms(&self, rollout: &Rollout, host: &HostId, check: &ReadBackRound) -> u64 {
-        let since = self.view.checks_since.get(&(rollout.id.clone(), host.clone(), check.number));
-        since.map_or(0, |since| self.now_ms.saturating_sub(*since))
+        let since_ms =
+            self.view.checks_since.get(&(rollout.id.clone(), host.clone(), check.number));
+        since_ms.map_or(0, |since_ms| self.now_ms.saturating_sub(*since_ms))
     }
 
-    /// Whether a host that took its order has yet to account for every row, and is to be asked again.
+    /// Whether a host that took its order has yet to account for every row, and is to be asked
+    /// again.
     fn is_round_overdue(&self, rollout: &Rollout) -> bool {
         rollout.canary.checks.iter().any(|(host, check)| {
             let timeout_ms = if check.result.is_some() {
@@ -229,6 +251,7 @@ fn unread_rows_reason(host: &HostId, status: &CanaryStatus) -> Reason {
         Code::CanaryDown,
         format!("canary of {host}"),
         data_loss::describe_incomplete(status),
-        "fix what it names, and see that the data nodes answer; Grayfin reads the rows again until it knows of each",
+        "fix what it names, and see that the data nodes answer; Grayfin reads the rows again \
+         until it knows of each",
     )
 }

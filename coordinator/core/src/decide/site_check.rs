@@ -1,6 +1,7 @@
 //! The site's own check: when it is due, what it is told, and what is recorded of it (S7).
 //!
-//! The leading coordinator runs it, and keeps the result in its view. So a new leader needs a new result.
+//! The leading coordinator runs it, and keeps the result in its view. So a new leader needs a new
+//! result.
 
 use grayfin_types::{
     ClusterId, HostId, RolloutId,
@@ -41,24 +42,26 @@ pub struct CheckInput {
     pub moment: CheckMoment,
 }
 
-/// Returns the checks that should run now. None runs while a host is down, or a rollout is halted or postponed.
+/// Returns the checks that should run now. None runs while a host is down, or a rollout is halted
+/// or postponed.
 pub fn due(state: &State) -> Vec<CheckInput> {
     state.unfinished_rollouts().filter_map(due_for).collect()
 }
 
 /// What the check is told when a plan tries it; `None` if it would not run before the first host.
 pub fn for_preflight(plan: &Plan) -> Option<CheckInput> {
-    let todo: Vec<&HostId> =
+    let pending_hosts: Vec<&HostId> =
         plan.hosts.iter().filter(|it| !it.already_done).map(|it| &it.host).collect();
-    let is_repair =
-        plan.soak_first.is_empty() && todo.iter().any(|host| plan.failed_hosts.contains(host));
+    let is_repair = plan.soak_first.is_empty()
+        && pending_hosts.iter().any(|host| plan.failed_hosts.contains(host));
     if !plan.site_check
         || plan.is_overridden(SITE_CHECK)
         || is_repair
-        || todo.is_empty() && plan.soak_first.is_empty()
+        || pending_hosts.is_empty() && plan.soak_first.is_empty()
     {
         return None;
     }
+
     let (mut new_nodes, mut old_nodes) = (Vec::new(), Vec::new());
     for host in &plan.hosts {
         if host.already_done && plan.kind().controls_nodes() && !plan.leaves_alone(&host.host)
@@ -69,6 +72,7 @@ pub fn for_preflight(plan: &Plan) -> Option<CheckInput> {
             old_nodes.extend(host.nodes.clone());
         }
     }
+
     Some(CheckInput {
         cluster: plan.cluster.clone(),
         rollout: RolloutId::new("preflight").ok()?,
@@ -81,7 +85,8 @@ pub fn for_preflight(plan: &Plan) -> Option<CheckInput> {
     })
 }
 
-/// The finding of such a run, or why it has no result. It refuses no start: the check may pass by the night.
+/// The finding of such a run, or why it has no result. It refuses no start: the check may pass by
+/// the night.
 pub fn preflight_finding(cluster: &ClusterId, result: Result<&CheckResult, &str>) -> Finding {
     let decision = match result.ok().map(gates::new_version::site_check::describe) {
         Some((Some(code), evidence)) => Decision::Wait {
@@ -94,6 +99,7 @@ pub fn preflight_finding(cluster: &ClusterId, result: Result<&CheckResult, &str>
         },
         Some((None, _)) | None => Decision::Pass,
     };
+
     let note = result.err().map(str::to_owned);
     Finding {
         gate: SITE_CHECK.to_owned(),
@@ -115,10 +121,11 @@ fn due_for(rollout: &Rollout) -> Option<CheckInput> {
     if !is_due {
         return None;
     }
+
     let new_nodes: Vec<NodeSpec> = rollout.upgraded_nodes().cloned().collect();
-    let healthy =
+    let healthy_hosts =
         rollout.plan.hosts.iter().filter(|it| !rollout.plan.failed_hosts.contains(&it.host));
-    let all = healthy.flat_map(|host| &host.nodes);
+    let nodes = healthy_hosts.flat_map(|host| &host.nodes);
     Some(CheckInput {
         cluster: rollout.cluster.clone(),
         rollout: rollout.id.clone(),
@@ -129,7 +136,7 @@ fn due_for(rollout: &Rollout) -> Option<CheckInput> {
             .as_ref()
             .map_or(&rollout.plan.target, |host| rollout.plan.target_of(host))
             .to_string(),
-        old_nodes: all.filter(|node| !new_nodes.contains(node)).cloned().collect(),
+        old_nodes: nodes.filter(|node| !new_nodes.contains(node)).cloned().collect(),
         new_nodes,
         moment,
     })
@@ -142,8 +149,8 @@ impl RolloutDecider<'_> {
         let Some(result) = gates::new_version::site_check::current_result(&input) else { return };
         let result = (result.moment.clone(), result.verdict);
         if self.rollout.site_check.as_ref() != Some(&result) {
-            let (rollout, findings) =
-                (self.rollout.id.clone(), gates::evaluate_gates([Gate::SiteCheck], &input));
+            let rollout = self.rollout.id.clone();
+            let findings = gates::evaluate_gates([Gate::SiteCheck], &input);
             self.commands.push(Cmd::SiteChecked { rollout, result, findings });
         }
     }
@@ -161,7 +168,8 @@ impl Applier<'_> {
             return Response::ignored("the rollout has ended, or that result is recorded");
         };
         rollout.site_check = Some(result.clone());
-        let (host, findings) = (result.0.host.clone(), findings.to_vec());
+        let host = result.0.host.clone();
+        let findings = findings.to_vec();
         self.emit(id, "coordinator", EventBody::Gates { host, findings });
         Response::Done
     }

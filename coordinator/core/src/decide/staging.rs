@@ -27,45 +27,47 @@ use crate::{
 impl Applier<'_> {
     pub(crate) fn order_staging(
         &mut self,
-        rollout: &RolloutId,
+        id: &RolloutId,
         hosts: &[HostId],
         watched: Option<&StagingWatch>,
     ) -> Response {
-        let entry = self.state.rollouts.get_mut(rollout);
-        let Some(entry) = entry.filter(|r| r.state == RolloutState::Staging) else {
+        let rollout = self.state.rollouts.get_mut(id);
+        let Some(rollout) = rollout.filter(|r| r.state == RolloutState::Staging) else {
             return Response::ignored("the rollout does not prepare hosts now");
         };
-        let cluster = entry.cluster.clone();
+
+        let cluster = rollout.cluster.clone();
         if let Some(watched) = watched {
-            entry.watched = Some(watched.clone());
+            rollout.watched = Some(watched.clone());
         }
         for host in hosts {
-            let run = entry.host_mut(host).filter(|run| !run.has_ended());
+            let run = rollout.host_mut(host).filter(|run| !run.has_ended());
             let Some(run) = run.filter(|run| run.staging == StagingProgress::Waiting) else {
                 continue;
             };
             run.staging = StagingProgress::Ordered;
             if let Some(enrolment) = self.state.hosts.get_mut(host) {
                 let kind = OrderKind::Stage;
-                enrolment.push_order(&cluster, Token(0), kind, rollout, OrderBody::Plan);
+                enrolment.push_order(&cluster, Token(0), kind, id, OrderBody::Plan);
             }
         }
-        self.set_waiting(rollout, Vec::new());
+
+        self.set_waiting(id, Vec::new());
         Response::Done
     }
 
     pub(crate) fn halt_disturbed_staging(
         &mut self,
-        rollout: &RolloutId,
+        id: &RolloutId,
         watched: &StagingWatch,
         why: &Reason,
     ) -> Response {
-        let entry = self.state.rollouts.get_mut(rollout);
-        let Some(entry) = entry.filter(|r| r.state == RolloutState::Staging) else {
+        let rollout = self.state.rollouts.get_mut(id);
+        let Some(rollout) = rollout.filter(|r| r.state == RolloutState::Staging) else {
             return Response::ignored("the rollout does not prepare hosts now");
         };
-        entry.watched = Some(watched.clone());
-        self.halt(rollout, why.clone());
+        rollout.watched = Some(watched.clone());
+        self.halt(id, why.clone());
         Response::Done
     }
 
@@ -79,23 +81,23 @@ impl Applier<'_> {
     }
 
     /// Records that a host could not be staged. Nothing is disturbed; an operator decides.
-    fn fail_staging(&mut self, rollout: &RolloutId, host: &HostId, code: Code, message: &str) {
-        let Some(run) = self.run_mut(rollout, host) else { return };
+    fn fail_staging(&mut self, id: &RolloutId, host: &HostId, code: Code, message: &str) {
+        let Some(run) = self.run_mut(id, host) else { return };
         if run.has_ended()
             || matches!(run.staging, StagingProgress::Done | StagingProgress::NotNeeded)
         {
             return;
         }
+
         run.staging = StagingProgress::Failed { code, message: message.to_owned() };
-        if self.state_of(rollout) == Some(RolloutState::Aborting) {
+        if self.state_of(id) == Some(RolloutState::Aborting) {
             // The rollout ends without that host.
             return;
         }
-        let Some(entry) = self.state.rollouts.get(rollout) else { return };
-        let remedy = self
-            .former_staging_remedy(rollout, host)
-            .unwrap_or_else(|| halt_remedy(&entry.cluster));
-        self.halt(rollout, Reason::new(code, host.to_string(), message, remedy));
+        let Some(rollout) = self.state.rollouts.get(id) else { return };
+        let remedy =
+            self.former_staging_remedy(id, host).unwrap_or_else(|| halt_remedy(&rollout.cluster));
+        self.halt(id, Reason::new(code, host.to_string(), message, remedy));
     }
 
     pub(crate) fn apply_staging_report(&mut self, rollout: &RolloutId, report: &Report) {
@@ -137,43 +139,46 @@ impl Applier<'_> {
     }
 
     /// Moves the rollout on to upgrading hosts once the last one is staged.
-    pub(crate) fn finish_staging_if_done(&mut self, rollout: &RolloutId) {
-        let Some(entry) = self.state.rollouts.get(rollout) else { return };
-        if entry.state == RolloutState::Staging && entry.all_staged() {
-            self.set_waiting(rollout, Vec::new());
-            self.set_state(rollout, RolloutState::Running);
+    pub(crate) fn finish_staging_if_done(&mut self, id: &RolloutId) {
+        let Some(rollout) = self.state.rollouts.get(id) else { return };
+        if rollout.state == RolloutState::Staging && rollout.all_staged() {
+            self.set_waiting(id, Vec::new());
+            self.set_state(id, RolloutState::Running);
         }
     }
 }
 
-// Staging that disturbs nobody (S15): first the baseline is taken, then one host is staged and its nodes are watched,
-// and only then are the others staged.
+// Staging that disturbs nobody (S15): first the baseline is taken, then one host is staged and its
+// nodes are watched, and only then are the others staged.
 
 impl RolloutDecider<'_> {
     pub(crate) fn decide_staging(&mut self) {
         let rollout = self.rollout;
-        let open = |staging: StagingProgress| {
+        let runs_in = |staging: StagingProgress| {
             rollout.hosts.iter().filter(move |run| !run.has_ended() && run.staging == staging)
         };
-        let left: Vec<&HostRun> = open(StagingProgress::Waiting).collect();
-        if !left.is_empty() && self.halt_if_disturbed() {
+        let remaining: Vec<&HostRun> = runs_in(StagingProgress::Waiting).collect();
+        if !remaining.is_empty() && self.halt_if_disturbed() {
             return;
         }
-        let ordered: Vec<&HostRun> = open(StagingProgress::Ordered).collect();
-        for run in &ordered {
+
+        let in_progress: Vec<&HostRun> = runs_in(StagingProgress::Ordered).collect();
+        for run in &in_progress {
             if !self.wait_if_dead(&run.host) && !self.view.is_connected(&run.host) {
                 self.wait_for_agent(&run.host, "its package is to be checked and unpacked");
             }
         }
-        if left.is_empty() || !ordered.is_empty() {
+        if remaining.is_empty() || !in_progress.is_empty() {
             return;
         }
+
         for run in rollout.hosts.iter().filter(|run| !run.has_ended()) {
             self.wait_if_dead(&run.host);
         }
         if !self.waiting.is_empty() {
             return;
         }
+
         if rollout.baseline.is_none() {
             self.take_baseline();
             return;
@@ -182,31 +187,41 @@ impl RolloutDecider<'_> {
             self.wait(why);
             return;
         }
-        let up = gates::evaluate_gates([Gate::NodesUp], &self.gate_input(GatePhase::Grant, None));
-        self.waiting = gates::failures(&up);
+
+        let findings =
+            gates::evaluate_gates([Gate::NodesUp], &self.gate_input(GatePhase::Grant, None));
+        self.waiting = gates::failures(&findings);
         if self.waiting.is_empty() {
-            self.stage_next(&left);
+            self.stage_next(&remaining);
         }
     }
 
     /// Stages one host with its nodes watched, or all remaining hosts if that went well.
-    fn stage_next(&mut self, left: &[&HostRun]) {
-        let before = self.rollout.watched.as_ref().filter(|watched| self.is_staged(&watched.host));
+    fn stage_next(&mut self, remaining: &[&HostRun]) {
+        let previous_watch =
+            self.rollout.watched.as_ref().filter(|watched| self.is_staged(&watched.host));
         let restarted = self.rollout.watched.as_ref().is_some_and(|watched| watched.restarted);
-        let alone = (before.is_none() || restarted)
-            && left.len() > 1
+        let stages_alone = (previous_watch.is_none() || restarted)
+            && remaining.len() > 1
             && !self.rollout.plan.kind().is_restart()
             && self.rollout.plan.policy.stage_watch_ms > 0
             && !mutant_active("one-host-prepared-first");
+
         let rollout = self.rollout.id.clone();
-        let tells = |run: &&&HostRun| {
+        let is_worth_watching = |run: &&&HostRun| {
             !self.was_staged_before(&run.host) && !self.has_no_running_nodes(&run.host)
         };
-        let Some(first) = left.iter().find(tells).or_else(|| left.first()).filter(|_| alone) else {
-            let hosts = left.iter().map(|run| run.host.clone()).collect();
+        let Some(first) = remaining
+            .iter()
+            .find(is_worth_watching)
+            .or_else(|| remaining.first())
+            .filter(|_| stages_alone)
+        else {
+            let hosts = remaining.iter().map(|run| run.host.clone()).collect();
             self.commands.push(Cmd::Stage { rollout, hosts, watched: None });
             return;
         };
+
         match self.gate_input(GatePhase::Grant, None).host_facts(&first.host) {
             Ok(facts) => {
                 let host = first.host.clone();
@@ -215,29 +230,32 @@ impl RolloutDecider<'_> {
                     processes: self.watched_processes(facts),
                     restarted,
                 };
-                let (hosts, watched) = (vec![host], Some(watched));
+                let hosts = vec![host];
+                let watched = Some(watched);
                 self.commands.push(Cmd::Stage { rollout, hosts, watched });
             }
             Err(why) => self.wait(why),
         }
     }
 
-    /// Returns whether an earlier rollout may have unpacked this package on the host: then staging writes nothing, and
-    /// watching it shows nothing.
+    /// Returns whether an earlier rollout may have unpacked this package on the host: then staging
+    /// writes nothing, and watching it shows nothing.
     fn was_staged_before(&self, host: &HostId) -> bool {
-        let (own, package) = (&self.rollout.id, &self.rollout.plan.package.sha256);
-        let earlier = self.state.rollouts.values().filter(|other| {
-            other.id != *own
+        let id = &self.rollout.id;
+        let package = &self.rollout.plan.package.sha256;
+        let earlier_rollouts = self.state.rollouts.values().filter(|other| {
+            other.id != *id
                 && other.cluster == self.rollout.cluster
                 && other.plan.package.sha256 == *package
         });
-        let mut runs = earlier.filter_map(|other| other.host(host));
+        let mut runs = earlier_rollouts.filter_map(|other| other.host(host));
         runs.any(|run| {
             !matches!(run.staging, StagingProgress::Waiting | StagingProgress::NotNeeded)
         })
     }
 
-    /// Returns whether no node of a host is observed running: then a disturbance could not be detected.
+    /// Returns whether no node of a host is observed running: then a disturbance could not be
+    /// detected.
     fn has_no_running_nodes(&self, host: &HostId) -> bool {
         let facts = self.gate_input(GatePhase::Grant, None).host_facts(host);
         facts.is_ok_and(|facts| self.watched_processes(facts).is_empty())
@@ -259,25 +277,26 @@ impl RolloutDecider<'_> {
     fn check_watch_elapsed(&self) -> Result<(), Reason> {
         let Some(watched) = &self.rollout.watched else { return Ok(()) };
         // Its nodes may be down for a moment, even though an operator has skipped the host since.
-        let left_out = self.rollout.host(&watched.host).is_some_and(|run| {
+        let is_skipped = self.rollout.host(&watched.host).is_some_and(|run| {
             run.has_ended()
                 && matches!(run.staging, StagingProgress::Ordered | StagingProgress::Done)
         });
-        if !left_out && !self.is_staged(&watched.host) {
+        if !is_skipped && !self.is_staged(&watched.host) {
             return Ok(());
         }
-        let mut seen_ms = self.now_ms;
-        if !left_out {
+
+        let mut observed_ms = self.now_ms;
+        if !is_skipped {
             self.check_processes_known(watched)?;
-            let seen = self.view.facts(&watched.host, &self.rollout.cluster);
-            seen_ms = seen.map_or(0, |seen| seen.at_ms);
+            let facts = self.view.facts(&watched.host, &self.rollout.cluster);
+            observed_ms = facts.map_or(0, |it| it.at_ms);
         }
         let needed_ms = self.rollout.plan.policy.stage_watch_ms;
-        let since_ms =
-            self.view.staged.get(&self.rollout.id).map_or(self.now_ms, |seen| seen.at_ms);
-        if seen_ms >= since_ms.saturating_add(needed_ms) {
+        let since_ms = self.view.staged.get(&self.rollout.id).map_or(self.now_ms, |it| it.at_ms);
+        if observed_ms >= since_ms.saturating_add(needed_ms) {
             return Ok(());
         }
+
         Err(Reason::new(
             Code::StagingWatched,
             watched.host.to_string(),
@@ -285,7 +304,8 @@ impl RolloutDecider<'_> {
                 "it is prepared; its nodes are watched for {} before other hosts are prepared",
                 format_time_progress(self.now_ms.saturating_sub(since_ms), needed_ms)
             ),
-            "it continues automatically; `stage_watch_ms` in the coordinator's policy says how long",
+            "it continues automatically; `stage_watch_ms` in the coordinator's policy says how \
+             long",
         ))
     }
 
@@ -299,8 +319,8 @@ impl RolloutDecider<'_> {
                 Some(ProcessState::Unknown(why)) => why,
                 Some(ProcessState::Running(_) | ProcessState::Absent) => continue,
             };
-            let what = format!("whether `{alias}` was restarted");
-            return Err(GateInput::unknown_host_fact(&watched.host, &what, why));
+            let question = format!("whether `{alias}` was restarted");
+            return Err(GateInput::unknown_host_fact(&watched.host, &question, why));
         }
         Ok(())
     }
@@ -308,45 +328,56 @@ impl RolloutDecider<'_> {
     /// Halts if nodes of the host that is or was staged alone are no longer the same processes.
     fn halt_if_disturbed(&mut self) -> bool {
         let Some(watched) = &self.rollout.watched else { return false };
-        let (host, id) = (&watched.host, &self.rollout.id);
+        let host = &watched.host;
+        let id = &self.rollout.id;
         let facts = self.gate_input(GatePhase::Grant, None).host_facts(host);
         let (Ok(facts), Some(false)) = (facts, self.rollout.host(host).map(HostRun::has_ended))
         else {
             return false;
         };
-        let now = facts.running_processes().nodes;
-        let absent = |alias: &NodeAlias| {
+
+        let current = facts.running_processes().nodes;
+        let is_absent = |alias: &NodeAlias| {
             let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
             node.is_some_and(|node| node.process == ProcessState::Absent)
         };
-        let changed: Vec<String> = watched
+        let changes: Vec<String> = watched
             .processes
             .iter()
-            .filter(|(alias, before)| {
-                now.get(*alias).map_or_else(|| absent(alias), |it| it != *before)
+            .filter(|(alias, previous)| {
+                current.get(*alias).map_or_else(|| is_absent(alias), |it| it != *previous)
             })
             .map(|(alias, _)| {
-                let how = if now.contains_key(alias) { "was restarted" } else { "has ended" };
+                let change =
+                    if current.contains_key(alias) { "was restarted" } else { "has ended" };
                 let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
-                let said = node.map(|node| &node.last_words).filter(|said| !said.is_empty());
-                format!("`{alias}` {how}{}", said.map(|it| format!(" ({it})")).unwrap_or_default())
+                let log_line =
+                    node.map(|node| &node.last_words).filter(|log_line| !log_line.is_empty());
+                format!(
+                    "`{alias}` {change}{}",
+                    log_line.map(|it| format!(" ({it})")).unwrap_or_default()
+                )
             })
             .collect();
-        if changed.is_empty() {
+        if changes.is_empty() {
             return false;
         }
+
         let why = Reason::new(
             Code::StagingDisturbed,
             host.to_string(),
             format!(
-                "{} since `{host}` was prepared, and nothing was to be stopped: preparing it may have caused that, for example through a service that watches the installation's directory. No other host was prepared since",
-                changed.join(", ")
+                "{} since `{host}` was prepared, and nothing was to be stopped: preparing it may \
+                 have caused that, for example through a service that watches the installation's \
+                 directory. No other host was prepared since",
+                changes.join(", ")
             ),
             format!(
                 "find out what ended it, and keep it from doing so; {}",
                 halt_remedy(&self.rollout.cluster)
             ),
         );
+
         let watched = StagingWatch {
             host: host.clone(),
             processes: self.watched_processes(facts),

@@ -2,7 +2,8 @@
 //!
 //! - No host goes down before the host agents have confirmed that every controller has them.
 //! - No next host follows, and no rollout succeeds, before every controller is restored.
-//! - Settings that host agents know of but these coordinators do not, because their state was restored, are adopted.
+//! - Settings that host agents know of but these coordinators do not, because their state was
+//!   restored, are adopted.
 
 use grayfin_types::{
     ClusterId, Code, Token,
@@ -23,11 +24,12 @@ use crate::{
 };
 
 impl RolloutDecider<'_> {
-    /// Whether a host waits for chunks to recover while recovery is already suspended for it, because another host was
-    /// briefly away since. They never will, unless the fencing token is abandoned.
+    /// Whether a host waits for chunks to recover while recovery is already suspended for it,
+    /// because another host was briefly away since. They never will, unless the fencing token
+    /// is abandoned.
     pub(super) fn is_recovery_deadlocked(&self, token: Token, blockers: &[Reason]) -> bool {
         let requested = self.state.requested_settings(&self.rollout.cluster);
-        let suspended = requested
+        let is_suspended = requested
             .changes
             .iter()
             .any(|it| it.is_same_setting(TemporarySetting::SuspendedRecovery));
@@ -37,12 +39,12 @@ impl RolloutDecider<'_> {
                 Code::ChunksRecovering | Code::ReplicasMissing | Code::RecoveryRunning
             )
         };
-        requested.lock == Some(token) && suspended && blockers.iter().any(awaits_recovery)
+        requested.lock == Some(token) && is_suspended && blockers.iter().any(awaits_recovery)
     }
 
-    /// Whether a fencing token's settings were abandoned, so that only a new token applies them again. That one is
-    /// allocated after an equally long backoff: what blocked this token may block it too, and settings must not stay
-    /// applied all the time.
+    /// Whether a fencing token's settings were abandoned, so that only a new token applies them
+    /// again. That one is allocated after an equally long backoff: what blocked this token may
+    /// block it too, and settings must not stay applied all the time.
     pub(super) fn are_settings_abandoned(&self, token: Token) -> bool {
         let backoff_ms = max_downtime_ms(&self.rollout.plan.policy).saturating_mul(2);
         self.state.requested_settings(&self.rollout.cluster).lock != Some(token)
@@ -64,50 +66,60 @@ pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
 fn next_command(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> Option<Cmd> {
     let requested = state.requested_settings(&cluster);
     let ignores_reports = mutant_active("host-agents-know-settings");
-    let trusted =
+    let trusted_hosts =
         state.hosts_of(&cluster).filter(|host| host.stale_ledger.is_none() && !ignores_reports);
-    let facts = trusted.filter_map(|host| view.facts(&host.host, &cluster));
+    let facts = trusted_hosts.filter_map(|host| view.facts(&host.host, &cluster));
     let reports: Vec<&TemporaryFacts> =
         facts.filter_map(|it| it.value.temporary.as_ref()).collect();
     let lock = state.locks.get(&cluster).filter(|lock| needs_settings(state, view, lock, now_ms));
     let lock_token = lock.map(|lock| lock.token);
-    let mut next = requested.clone();
-    merge_changes(&mut next.changes, reports.iter().flat_map(|it| it.changed.iter().copied()));
+
+    let mut desired = requested.clone();
+    merge_changes(&mut desired.changes, reports.iter().flat_map(|it| it.changed.iter().copied()));
     if requested.lock.is_some() && !mutant_active("settings-restored") {
-        next.lock = requested.lock.filter(|token| lock_token == Some(*token));
-    } else if next.changes.is_empty() {
-        next.lock = lock_token;
-    } else if next == requested
+        desired.lock = requested.lock.filter(|token| lock_token == Some(*token));
+    } else if desired.changes.is_empty() {
+        desired.lock = lock_token;
+    } else if desired == requested
         && check_rule(
             "restored-everywhere",
             outstanding_settings(state, view, &cluster, None, now_ms).is_empty(),
         )
     {
-        next.changes.clear();
+        desired.changes.clear();
     }
+
     if let Some(rollout) = state.locks.get(&cluster).and_then(|it| state.rollouts.get(&it.rollout))
-        && next.lock.is_some()
+        && desired.lock.is_some()
     {
-        merge_changes(&mut next.changes, needed_settings(state, view, rollout));
-        next.lock = next.lock.filter(|_| !next.changes.is_empty());
+        merge_changes(&mut desired.changes, needed_settings(state, view, rollout));
+        desired.lock = desired.lock.filter(|_| !desired.changes.is_empty());
     }
-    // Host agents know of settings that these coordinators never made: the coordinators' state was restored, or copied.
+
+    // Host agents know of settings that these coordinators never made: the coordinators' state was
+    // restored, or copied.
     let newest_version = reports.iter().map(|it| it.version).max().unwrap_or_default();
     let has_other_lock =
         |it: &&TemporaryFacts| it.version == requested.version && it.lock != requested.lock;
-    let foreign = newest_version > requested.version || reports.iter().any(has_other_lock);
-    next.version = newest_version.max(requested.version).saturating_add(1);
-    let is_unchanged = (next.lock, &next.changes) == (requested.lock, &requested.changes);
-    let is_restoring = requested.lock.is_some() && next.lock.is_none();
+    let has_foreign_settings =
+        newest_version > requested.version || reports.iter().any(has_other_lock);
+    desired.version = newest_version.max(requested.version).saturating_add(1);
+
+    let is_unchanged = (desired.lock, &desired.changes) == (requested.lock, &requested.changes);
+    let is_restoring = requested.lock.is_some() && desired.lock.is_none();
     let ending_lock = state.locks.get(&cluster).filter(|_| is_restoring);
     let copies =
         ending_lock.map(|lock| copies_elsewhere(view, &cluster, &lock.host)).unwrap_or_default();
-    (foreign || !is_unchanged).then_some(Cmd::Temporary { cluster, asked: next, copies })
+    (has_foreign_settings || !is_unchanged).then_some(Cmd::Temporary {
+        cluster,
+        asked: desired,
+        copies,
+    })
 }
 
-/// Whether a lock's host needs the settings: it is down, or about to go down. A host that is up or untouched does not,
-/// even if it failed. Nor does one that has made no progress for so long that its replicas are better copied, if the
-/// other hosts have disk space for them.
+/// Whether a lock's host needs the settings: it is down, or about to go down. A host that is up or
+/// untouched does not, even if it failed. Nor does one that has made no progress for so long that
+/// its replicas are better copied, if the other hosts have disk space for them.
 fn needs_settings(state: &State, view: &View, lock: &HostLock, now_ms: u64) -> bool {
     let Some(rollout) = state.rollouts.get(&lock.rollout) else { return false };
     let sequence = rollout.host(&lock.host).and_then(|run| run.sequence());
@@ -123,6 +135,7 @@ fn needs_settings(state: &State, view: &View, lock: &HostLock, now_ms: u64) -> b
     // Finding the cause may take until the morning; the host's replicas catch up meanwhile.
     let runs_again = matches!(sequence, Some(SequenceState::Failed { .. }))
         && is_up(view, &rollout.cluster, &lock.host, now_ms);
+
     let is_in_progress = match lock.stage {
         LockStage::Asking => true,
         LockStage::Held => !has_ended && !runs_again,

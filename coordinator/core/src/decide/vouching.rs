@@ -1,4 +1,5 @@
-//! `--override` with `retry` and `resume`: an operator vouches for what is unknown on one host (S9).
+//! `--override` with `retry` and `resume`: an operator vouches for what is unknown on one host
+//! (S9).
 
 use std::collections::BTreeMap;
 
@@ -36,8 +37,8 @@ pub struct Request {
     pub by: String,
 }
 
-/// Builds the action for a request, or its refusal. Only what is currently unknown can be vouched for, so that the
-/// operator has seen the nodes' response, and the event log records it.
+/// Builds the action for a request, or its refusal. Only what is currently unknown can be vouched
+/// for, so that the operator has seen the nodes' response, and the event log records it.
 pub fn review(
     state: &State,
     view: &View,
@@ -45,52 +46,62 @@ pub fn review(
     request: &Request,
     now_ms: u64,
 ) -> Result<ControlAction, Response> {
-    let bad = |why: String| Response::refused(Code::BadRequest, why);
+    let bad_request = |why: String| Response::refused(Code::BadRequest, why);
     if rollout.plan.kind().is_turn() {
         let id = &rollout.id;
         return Err(wrong_state(format!(
             "a turn upgrades nothing: `grayfin explain {id}` names the commands"
         )));
     }
-    let locked = rollout.current_host().map(|run| &run.host);
-    let Some(host) = request.host.as_ref().or(locked) else {
-        return Err(bad("no host is locked: name the one that you mean with `--host`".to_owned()));
+    let locked_host = rollout.current_host().map(|run| &run.host);
+    let Some(host) = request.host.as_ref().or(locked_host) else {
+        return Err(bad_request(
+            "no host is locked: name the one that you mean with `--host`".to_owned(),
+        ));
     };
     let Some(run) = rollout.host(host) else {
         let why = format!("`{host}` is not part of rollout `{}`", rollout.id);
         return Err(Response::refused(Code::NoSuchObject, why));
     };
     if request.overrides.is_empty() {
-        return Err(bad("it needs a reason: `--override CHECK=REASON`".to_owned()));
+        return Err(bad_request("it needs a reason: `--override CHECK=REASON`".to_owned()));
     }
+
     let input = GateInput::for_rollout(state, view, rollout, GatePhase::After, Some(host), now_ms);
-    let vouch = |(name, reason): (&String, &String)| {
+    let build_vouch = |(name, reason): (&String, &String)| {
         let Some(fact) = VouchedFact::from_name(name) else {
             let names = VouchedFact::ALL.map(VouchedFact::name).join(", ");
-            return Err(bad(format!(
-                "`{}` cannot be overridden while a rollout runs; these can, if they are unknown: {names}",
+            return Err(bad_request(format!(
+                "`{}` cannot be overridden while a rollout runs; these can, if they are unknown: \
+                 {names}",
                 truncate_foreign(name)
             )));
         };
         if reason.trim().is_empty() {
-            return Err(bad("it needs a reason: `--override CHECK=REASON`".to_owned()));
+            return Err(bad_request("it needs a reason: `--override CHECK=REASON`".to_owned()));
         }
+
         // A retried request finds the host at work, and its nodes perhaps down.
-        let earlier = || run.vouches.iter().find(|it| it.fact == fact).map(|it| it.answer.clone());
-        let unseen = || mutant_active("vouch-needs-unknown").then(String::new);
-        let Some(answer) = input.unreadable_response(host, fact).or_else(earlier).or_else(unseen)
+        let earlier_answer =
+            || run.vouches.iter().find(|it| it.fact == fact).map(|it| it.answer.clone());
+        let mutant_answer = || mutant_active("vouch-needs-unknown").then(String::new);
+        let Some(answer) =
+            input.unreadable_response(host, fact).or_else(earlier_answer).or_else(mutant_answer)
         else {
             return Err(wrong_state(format!(
-                "there is nothing to vouch for: `{name}` is known on `{host}`, or one of its nodes does not answer"
+                "there is nothing to vouch for: `{name}` is known on `{host}`, or one of its \
+                 nodes does not answer"
             )));
         };
         Ok(Vouch { fact, answer, reason: reason.clone(), by: request.by.clone() })
     };
-    let vouches = request.overrides.iter().map(vouch).collect::<Result<_, _>>()?;
+
+    let vouches = request.overrides.iter().map(build_vouch).collect::<Result<_, _>>()?;
     Ok(ControlAction::Vouch { host: host.clone(), vouches, resume: request.resume })
 }
 
-/// Lists the unknown facts of the locked host that nobody has vouched for yet, each with its nodes' response.
+/// Lists the unknown facts of the locked host that nobody has vouched for yet, each with its nodes'
+/// response.
 pub(crate) fn unvouched_facts(
     state: &State,
     view: &View,
@@ -101,32 +112,33 @@ pub(crate) fn unvouched_facts(
     let Some(host) = run.map(|run| &run.host) else { return Vec::new() };
     let input = GateInput::for_rollout(state, view, rollout, GatePhase::After, Some(host), now_ms);
     let is_open = |fact: &VouchedFact| {
-        let overridden = rollout.plan.is_overridden(fact.name());
-        !overridden && !input.is_vouched(host, *fact)
+        let is_overridden = rollout.plan.is_overridden(fact.name());
+        !is_overridden && !input.is_vouched(host, *fact)
     };
-    let open = VouchedFact::ALL.into_iter().filter(is_open);
-    open.filter_map(|fact| Some((fact, input.unreadable_response(host, fact)?))).collect()
+    let open_facts = VouchedFact::ALL.into_iter().filter(is_open);
+    open_facts.filter_map(|fact| Some((fact, input.unreadable_response(host, fact)?))).collect()
 }
 
-/// Reports the unknown facts that keep a host from joining. Its agent retries for many minutes before it gives up, and
-/// an operator need not wait for that.
+/// Reports the unknown facts that keep a host from joining. Its agent retries for many minutes
+/// before it gives up, and an operator need not wait for that.
 pub(crate) fn join_blockers(
     state: &State,
     view: &View,
     rollout: &Rollout,
     now_ms: u64,
 ) -> Vec<Reason> {
-    let joins = |run: &&HostRun| run.phase() == HostPhase::Working { step: Step::Join };
-    let Some(HostRun { host, .. }) = rollout.current_host().filter(joins) else {
+    let is_joining = |run: &&HostRun| run.phase() == HostPhase::Working { step: Step::Join };
+    let Some(HostRun { host, .. }) = rollout.current_host().filter(is_joining) else {
         return Vec::new();
     };
+
     let reason = |(fact, answer): (VouchedFact, String)| {
         let evidence = format!("`{}` is unknown: {answer}", fact.name());
         Reason::new(Code::FactUnknown, host.as_str(), evidence, fact.remedy(&rollout.id, host))
     };
     // Nodes list their memory only after their startup script.
-    let open = unvouched_facts(state, view, rollout, now_ms).into_iter();
-    open.filter(|(fact, _)| *fact != VouchedFact::Memory).map(reason).collect()
+    let open_facts = unvouched_facts(state, view, rollout, now_ms).into_iter();
+    open_facts.filter(|(fact, _)| *fact != VouchedFact::Memory).map(reason).collect()
 }
 
 impl Applier<'_> {

@@ -38,6 +38,7 @@ fn update(
             | SubscriptionHealth::Stuck => {}
         }
     }
+
     baseline.jobs.retain(|job| facts.unread_jobs.contains(&job.node) && !facts.jobs.contains(job));
     baseline.silent_nodes = baseline.jobs.iter().map(|job| job.node.clone()).collect();
     baseline.jobs.extend(facts.jobs.iter().cloned());
@@ -64,10 +65,13 @@ impl RolloutDecider<'_> {
         }
     }
 
-    /// Before each host, for all that are left: one host's downtime may disturb the subscriptions of the next.
+    /// Before each host, for all that are left: one host's downtime may disturb the subscriptions
+    /// of the next.
     pub(super) fn record_workloads(&mut self) {
-        let (rollout, input) = (self.rollout, self.gate_input(GatePhase::Grant, None));
+        let rollout = self.rollout;
+        let input = self.gate_input(GatePhase::Grant, None);
         self.record_pipelines(pipelines::next_baseline(&input));
+
         for run in rollout
             .hosts
             .iter()
@@ -79,11 +83,12 @@ impl RolloutDecider<'_> {
                 rollout.workloads.get(&run.host).map(|it| it.baseline.clone()).unwrap_or_default();
             // The rollout is to mend what an earlier one has broken.
             let is_fix = |status: &SubscriptionStatus| {
-                self.state.failed_hosts(&rollout.cluster).any(|it| {
-                    it.codes.contains(&Code::SubscriptionFails)
-                        && (it.failure.host == run.host || it.nodes.contains(&status.node))
+                self.state.failed_hosts(&rollout.cluster).any(|record| {
+                    record.codes.contains(&Code::SubscriptionFails)
+                        && (record.failure.host == run.host || record.nodes.contains(&status.node))
                 })
             };
+
             let mut baseline = recorded.clone();
             update(&mut baseline, facts, |it| is_fix(it) || has_upgraded_publisher(&input, it));
             if baseline != recorded {

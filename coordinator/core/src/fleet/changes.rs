@@ -31,7 +31,7 @@ const ACTS_KEPT: usize = 400;
 
 impl Applier<'_> {
     fn apply_fleet_request(&mut self, request: &FleetChangeRequest) -> Response {
-        let (word, done) = match &request.act {
+        let (action, response) = match &request.act {
             FleetAction::Declare { settings } => {
                 ("fleet apply".to_owned(), self.apply_fleet_config(settings, request))
             }
@@ -44,32 +44,33 @@ impl Applier<'_> {
                 return self.control_fleet_rollout(fleet_rollout.as_ref(), steer, request);
             }
         };
-        if done == Response::Done {
-            self.record_action(&word, request);
-            let body = EventBody::Operator { action: word, reason: request.reason.clone() };
+
+        if response == Response::Done {
+            self.record_action(&action, request);
+            let body = EventBody::Operator { action, reason: request.reason.clone() };
             self.broadcast_action(&request.by, &body);
         }
-        done
+        response
     }
 
     /// Records an operator's action in the active fleet rollout.
-    fn record_action(&mut self, what: &str, request: &FleetChangeRequest) {
+    fn record_action(&mut self, action: &str, request: &FleetChangeRequest) {
         let id = self.state.fleet.active().map(|fleet_rollout| fleet_rollout.id.clone());
-        let act = self.action_record(what, request);
+        let record = self.action_record(action, request);
         if let Some(fleet_rollout) = id.and_then(|id| self.state.fleet.fleet_rollouts.get_mut(&id))
         {
-            fleet_rollout.acts.push(act);
+            fleet_rollout.acts.push(record);
             let surplus = fleet_rollout.acts.len().saturating_sub(ACTS_KEPT);
             fleet_rollout.acts.drain(..surplus);
         }
     }
 
-    fn action_record(&self, what: &str, request: &FleetChangeRequest) -> ActionRecord {
+    fn action_record(&self, action: &str, request: &FleetChangeRequest) -> ActionRecord {
         ActionRecord {
             at_ms: self.at_ms,
             by: request.by.clone(),
             signed_with: self.signed_with.clone(),
-            what: what.to_owned(),
+            what: action.to_owned(),
             reason: request.reason.clone(),
         }
     }
@@ -79,10 +80,12 @@ impl Applier<'_> {
         settings: &FleetConfig,
         request: &FleetChangeRequest,
     ) -> Response {
-        if let Err(wrong) = settings.validate() {
-            return Response::refused(Code::BadRequest, wrong.to_string());
+        if let Err(error) = settings.validate() {
+            return Response::refused(Code::BadRequest, error.to_string());
         }
-        let (settings, by) = (settings.clone().with_mutual_partners(), request.by.clone());
+
+        let settings = settings.clone().with_mutual_partners();
+        let by = request.by.clone();
         let declared = AppliedSettings { settings, by, at_ms: self.at_ms };
         let fleet = &mut self.state.fleet;
         fleet.declared = Some(declared.into());
@@ -91,24 +94,29 @@ impl Applier<'_> {
         Response::Done
     }
 
-    /// Stores a market's calendar, or the reason why DolphinDB did not return it; the previous one then stays valid.
-    fn update_calendar(&mut self, said: &CalendarFacts) -> Response {
-        let (asked_ms, fleet) = (self.at_ms, &mut self.state.fleet);
-        if fleet.market(&said.cluster) != Some(said.market.as_str()) {
+    /// Stores a market's calendar, or the reason why DolphinDB did not return it; the previous one
+    /// then stays valid.
+    fn update_calendar(&mut self, facts: &CalendarFacts) -> Response {
+        let asked_ms = self.at_ms;
+        let fleet = &mut self.state.fleet;
+        if fleet.market(&facts.cluster) != Some(facts.market.as_str()) {
             return Response::ignored("the cluster has another calendar by now");
         }
-        let known = fleet.market_calendar(&said.cluster).map(|known| known.trading_days.clone());
-        let known = known.unwrap_or_default();
-        let (trading_days, problem) = match &said.trading_days {
+
+        let previous =
+            fleet.market_calendar(&facts.cluster).map(|previous| previous.trading_days.clone());
+        let previous = previous.unwrap_or_default();
+        let (trading_days, problem) = match &facts.trading_days {
             Observed::Known(days) => (days.clone(), None),
-            Observed::Unknown(why) => (known.clone(), Some(why.clone())),
+            Observed::Unknown(why) => (previous.clone(), Some(why.clone())),
         };
-        if trading_days != known {
+        if trading_days != previous {
             fleet.changes = fleet.changes.saturating_add(1);
         }
-        let market = said.market.clone();
+
+        let market = facts.market.clone();
         let calendar = MarketCalendar { market, asked_ms, problem, trading_days };
-        fleet.calendars.insert(said.cluster.clone(), calendar);
+        fleet.calendars.insert(facts.cluster.clone(), calendar);
         Response::Done
     }
 
@@ -127,11 +135,14 @@ impl Applier<'_> {
         if request.reason.trim().is_empty() {
             return Response::refused(Code::BadRequest, "a freeze needs a reason");
         }
-        let (at_ms, fleet) = (self.at_ms, &mut self.state.fleet);
+
+        let at_ms = self.at_ms;
+        let fleet = &mut self.state.fleet;
         fleet.freezes.retain(|freeze| at_ms < freeze.until_ms);
         if fleet.freezes.len() >= FREEZES_MAX {
             return wrong_state(format!("there are {FREEZES_MAX} freezes already: end some"));
         }
+
         fleet.changes = fleet.changes.saturating_add(1);
         let freeze = Freeze {
             id: fleet.changes,
@@ -149,9 +160,9 @@ impl Applier<'_> {
 
     fn unfreeze(&mut self, id: u64) -> Response {
         let fleet = &mut self.state.fleet;
-        let before = fleet.freezes.len();
+        let count_before = fleet.freezes.len();
         fleet.freezes.retain(|freeze| freeze.id != id);
-        if fleet.freezes.len() == before {
+        if fleet.freezes.len() == count_before {
             let why = format!("there is no freeze {id}; `grayfin freeze list` shows them");
             return Response::refused(Code::NoSuchObject, why);
         }
@@ -167,13 +178,15 @@ impl Applier<'_> {
         let fleet = &self.state.fleet;
         if let Some(active) = fleet.active() {
             return wrong_state(format!(
-                "fleet rollout `{}` to {} has not ended: `grayfin fleet status` shows it, `grayfin fleet stop` ends it",
+                "fleet rollout `{}` to {} has not ended: `grayfin fleet status` shows it, \
+                 `grayfin fleet stop` ends it",
                 active.id, active.target
             ));
         }
         if fleet.fleet_rollouts.contains_key(&launch.fleet_rollout) {
             return Response::refused(Code::BadRequest, "there is a fleet rollout with this id");
         }
+
         let strategy = match fleet::find_strategy(fleet.settings(), &launch.strategy) {
             Ok(strategy) => strategy,
             Err(why) => return Response::refused(Code::NoSuchObject, why),
@@ -184,6 +197,7 @@ impl Applier<'_> {
             let why = "no wave selects a cluster that has host agents";
             return Response::refused(Code::NoSuchObject, why);
         }
+
         let added = software::added_packages(self.state, &launch.target);
         let packages = added.map(|(file, added)| (file.clone(), added.sha256.clone())).collect();
         let members =
@@ -208,6 +222,7 @@ impl Applier<'_> {
             members: members.collect(),
             acts: vec![self.action_record("start", request)],
         };
+
         self.state.fleet.fleet_rollouts.insert(launch.fleet_rollout.clone(), fleet_rollout);
         self.evict_old_fleet_rollouts();
         Response::Done
@@ -229,18 +244,19 @@ impl Applier<'_> {
 
     fn control_fleet_rollout(
         &mut self,
-        named: Option<&FleetRolloutId>,
-        steer: &FleetRolloutAction,
+        expected_id: Option<&FleetRolloutId>,
+        action: &FleetRolloutAction,
         request: &FleetChangeRequest,
     ) -> Response {
         let active = self.state.fleet.active();
         let Some(id) = active.map(|fleet_rollout| fleet_rollout.id.clone()) else {
             return wrong_state("no fleet rollout is under way".to_owned());
         };
-        if named.is_some_and(|named| named != &id) {
+        if expected_id.is_some_and(|expected| expected != &id) {
             return wrong_state(format!("the fleet rollout that is under way is `{id}`"));
         }
-        let done = match steer {
+
+        let response = match action {
             FleetRolloutAction::Pause => {
                 self.update_fleet_rollout(&id, |fleet_rollout| fleet_rollout.paused = true)
             }
@@ -253,14 +269,15 @@ impl Applier<'_> {
             }
             FleetRolloutAction::Stop => {
                 // Recorded first: nothing is written to a fleet rollout that has ended.
-                self.record_action(&steer.describe(), request);
+                self.record_action(&action.describe(), request);
                 return self.stop_fleet_rollout(&id, request);
             }
         };
-        if done == Response::Done {
-            self.record_action(&steer.describe(), request);
+
+        if response == Response::Done {
+            self.record_action(&action.describe(), request);
         }
-        done
+        response
     }
 
     fn update_fleet_rollout(
@@ -275,14 +292,16 @@ impl Applier<'_> {
     }
 
     fn resume_fleet_rollout(&mut self, id: &FleetRolloutId) -> Response {
-        let stands =
+        let is_stalled =
             |fleet_rollout: &FleetRollout| fleet_rollout.paused || fleet_rollout.against.is_some();
-        if !self.state.fleet.fleet_rollouts.get(id).is_some_and(stands) {
+        if !self.state.fleet.fleet_rollouts.get(id).is_some_and(is_stalled) {
             return wrong_state(
-                "the fleet rollout is not paused, and nothing speaks against the new version; `grayfin fleet status` says what it waits for"
+                "the fleet rollout is not paused, and nothing speaks against the new version; \
+                 `grayfin fleet status` says what it waits for"
                     .to_owned(),
             );
         }
+
         let at_ms = self.at_ms;
         self.update_fleet_rollout(id, |fleet_rollout| {
             fleet_rollout.paused = false;
@@ -314,7 +333,7 @@ impl Applier<'_> {
     ) -> Response {
         let member = match self.member_mut(id, cluster) {
             Ok(member) => member,
-            Err(refused) => return refused,
+            Err(refusal) => return refusal,
         };
         if member.is_in_progress() {
             let rollout = member.rollout.clone().map(String::from).unwrap_or_default();
@@ -325,12 +344,13 @@ impl Applier<'_> {
         if member.is_settled() {
             return wrong_state(format!("`{cluster}` runs the target, or was left out already"));
         }
+
         member.state = ClusterState::Skipped;
         member.found.blocked = false;
         member.found.reason = None;
-        let why =
+        let suffix =
             if request.reason.is_empty() { String::new() } else { format!(": {}", request.reason) };
-        member.skipped = Some(format!("{}{why}", request.by));
+        member.skipped = Some(format!("{}{suffix}", request.by));
         Response::Done
     }
 
@@ -342,8 +362,9 @@ impl Applier<'_> {
     ) -> Response {
         let member = match self.member_mut(id, cluster) {
             Ok(member) => member,
-            Err(refused) => return refused,
+            Err(refusal) => return refusal,
         };
+
         match (member.state, member.rollout.clone()) {
             (ClusterState::Halted, Some(rollout)) => self.control_on_behalf(
                 &rollout,
@@ -352,9 +373,10 @@ impl Applier<'_> {
                 "the fleet rollout takes it up again",
             ),
             (ClusterState::Waiting | ClusterState::Failed | ClusterState::Skipped, _) => {
-                let found = std::mem::take(&mut member.found);
-                let found = CheckOutcome { reason: None, blocked: false, ..found };
-                *member = FleetRolloutMember { found, ..FleetRolloutMember::new(member.wave) };
+                let previous = std::mem::take(&mut member.found);
+                let outcome = CheckOutcome { reason: None, blocked: false, ..previous };
+                *member =
+                    FleetRolloutMember { found: outcome, ..FleetRolloutMember::new(member.wave) };
                 Response::Done
             }
             (
@@ -380,6 +402,7 @@ impl Applier<'_> {
                 "it needs a reason: `--override CHECK=REASON`",
             );
         }
+
         let target = self.state.fleet.fleet_rollouts.get(id).map(|it| &it.target);
         let failure = target.and_then(|target| self.state.newest_blocking_failure(cluster, target));
         let consent = failure.map(|failure| crate::state::fleet::FailureConsent {
@@ -387,6 +410,7 @@ impl Applier<'_> {
             by: request.by.clone(),
             reason: request.reason.clone(),
         });
+
         let response = self.retry_cluster(id, cluster, request);
         if let Ok(member) = self.member_mut(id, cluster)
             && member.state == ClusterState::Waiting
@@ -422,12 +446,11 @@ impl Applier<'_> {
             fleet_rollout.ended_ms = Some(at_ms);
             fleet_rollout.stage = FleetRolloutStage::Finished;
         });
+
         let fleet_rollout = self.state.fleet.fleet_rollouts.get(id);
-        let under_way = fleet_rollout.into_iter().flat_map(|it| it.members.values());
-        let rollouts: Vec<_> = under_way
-            .filter(|it| it.is_in_progress())
-            .filter_map(|it| it.rollout.clone())
-            .collect();
+        let members = fleet_rollout.into_iter().flat_map(|it| it.members.values());
+        let rollouts: Vec<_> =
+            members.filter(|it| it.is_in_progress()).filter_map(|it| it.rollout.clone()).collect();
         for rollout in rollouts {
             // A rollout that has halted, or is finishing, is unaffected.
             self.control_on_behalf(
@@ -491,7 +514,7 @@ impl Applier<'_> {
             FleetCmd::Advance { fleet_rollout, from, to } => {
                 self.advance_fleet_rollout(fleet_rollout, *from, *to)
             }
-            FleetCmd::Calendar(said) => self.update_calendar(said),
+            FleetCmd::Calendar(facts) => self.update_calendar(facts),
         }
     }
 
@@ -507,31 +530,33 @@ impl Applier<'_> {
         &mut self,
         id: &FleetRolloutId,
         cluster: &ClusterId,
-        found: &CheckOutcome,
+        outcome: &CheckOutcome,
     ) -> Response {
         let at_ms = self.at_ms;
-        let waiting =
-            fleet::await_repair(self.state, cluster, found).filter(|_| self.knows_causes());
-        let found = waiting.as_ref().unwrap_or(found);
+        let repair_wait =
+            fleet::await_repair(self.state, cluster, outcome).filter(|_| self.knows_causes());
+        let outcome = repair_wait.as_ref().unwrap_or(outcome);
         let member = self
             .active_fleet_rollout_mut(id)
             .and_then(|fleet_rollout| fleet_rollout.members.get_mut(cluster));
         let Some(member) = member.filter(|it| it.state == ClusterState::Waiting) else {
             return Response::ignored("the cluster does not wait any more");
         };
-        let known_ms = std::mem::take(&mut member.found.hosts_ms);
+
+        let previous_hosts_ms = std::mem::take(&mut member.found.hosts_ms);
         // Being done is recorded in the member's state instead.
-        member.found = CheckOutcome { done: false, ..found.clone() };
-        if found.hosts_ms.is_empty() {
-            member.found.hosts_ms = known_ms;
+        member.found = CheckOutcome { done: false, ..outcome.clone() };
+        if outcome.hosts_ms.is_empty() {
+            member.found.hosts_ms = previous_hosts_ms;
         }
-        let rest_ms = match (&found.reason, found.blocked) {
+
+        let delay_ms = match (&outcome.reason, outcome.blocked) {
             (None, _) => 0,
             (Some(_), false) => AGAIN_MS,
             (Some(_), true) => BLOCKED_AGAIN_MS,
         };
-        member.again_ms = at_ms.saturating_add(rest_ms);
-        if found.done {
+        member.again_ms = at_ms.saturating_add(delay_ms);
+        if outcome.done {
             member.state = ClusterState::Succeeded;
             member.ended_ms = Some(at_ms);
         }
@@ -554,18 +579,21 @@ impl Applier<'_> {
         if let Err(why) = ensure_can_start(fleet_rollout, self.state, cluster, is_repair) {
             return Response::ignored(why);
         }
+
         let package = start.plan.package.clone();
         if let Some(other) = fleet_rollout.packages.get(&package.file)
             && other != &package.sha256
         {
             let why = format!(
-                "`{}` is not the same package as in the other clusters: SHA-256 {} instead of {other}",
+                "`{}` is not the same package as in the other clusters: SHA-256 {} instead of \
+                 {other}",
                 package.file, package.sha256
             );
             return Response::refused(Code::PackageDiffers, why);
         }
-        let answer = self.start_rollout(start);
-        if let Response::Started { rollout } = &answer {
+
+        let response = self.start_rollout(start);
+        if let Response::Started { rollout } = &response {
             let at_ms = self.at_ms;
             let Some(fleet_rollout) = self.active_fleet_rollout_mut(id) else {
                 return no_such_fleet_rollout();
@@ -582,7 +610,7 @@ impl Applier<'_> {
                 };
             }
         }
-        answer
+        response
     }
 
     fn advance_fleet_rollout(
@@ -598,17 +626,19 @@ impl Applier<'_> {
         if fleet_rollout.stage != from || fleet_rollout.paused || fleet_rollout.against.is_some() {
             return Response::ignored("the fleet rollout is not there any more");
         }
+
         // A cluster that was upgraded after its own wave was over soaks until the end.
-        let let_go = |it: &&mut FleetRolloutMember| {
-            it.state == ClusterState::Soaking
+        let has_soaked = |member: &&mut FleetRolloutMember| {
+            member.state == ClusterState::Soaking
                 && (to == FleetRolloutStage::Finished
-                    || from == FleetRolloutStage::Soaking { wave: it.wave })
+                    || from == FleetRolloutStage::Soaking { wave: member.wave })
         };
         fleet_rollout
             .members
             .values_mut()
-            .filter(let_go)
+            .filter(has_soaked)
             .for_each(|it| it.state = ClusterState::Succeeded);
+
         fleet_rollout.stage = to;
         fleet_rollout.stage_ms = at_ms;
         fleet_rollout.ended_ms = (to == FleetRolloutStage::Finished).then_some(at_ms);
@@ -618,23 +648,27 @@ impl Applier<'_> {
     /// Propagates a rollout's state change to its fleet rollout.
     pub(crate) fn update_fleet_rollout_member(&mut self, id: &RolloutId, to: RolloutState) {
         let Some(rollout) = self.state.rollouts.get(id) else { return };
-        let Some(fleet_rollout) =
+        let Some(fleet_rollout_id) =
             self.state.fleet.active().map(|fleet_rollout| fleet_rollout.id.clone())
         else {
             return;
         };
+
         let cluster = rollout.cluster.clone();
         let reason = rollout.halted.clone();
         let is_spared = reason.as_ref().is_some_and(|why| spares_version(rollout, why));
-        let started = rollout.hosts.iter().any(|run| run.is_current() && may_have_started_new(run));
-        let took = |run: &HostRun| Some(run.ended_ms?.saturating_sub(run.started_ms?));
-        let took_ms = rollout.hosts.iter().filter_map(took).fold(0, u64::saturating_add);
+        let has_started_new =
+            rollout.hosts.iter().any(|run| run.is_current() && may_have_started_new(run));
+        let duration_ms = |run: &HostRun| Some(run.ended_ms?.saturating_sub(run.started_ms?));
+        let took_ms = rollout.hosts.iter().filter_map(duration_ms).fold(0, u64::saturating_add);
         let at_ms = self.at_ms;
-        let Some(fleet_rollout) = self.active_fleet_rollout_mut(&fleet_rollout) else { return };
+
+        let Some(fleet_rollout) = self.active_fleet_rollout_mut(&fleet_rollout_id) else { return };
         let member = fleet_rollout.members.get_mut(&cluster);
         let Some(member) = member.filter(|member| member.rollout.as_ref() == Some(id)) else {
             return;
         };
+
         if to.is_final() {
             member.ended_ms = Some(at_ms);
             member.took_ms = Some(took_ms);
@@ -659,9 +693,10 @@ impl Applier<'_> {
                 ClusterState::Failed
             }
         };
-        let failed = matches!(to, RolloutState::Halted | RolloutState::Failed);
-        if let Some(reason) = reason.filter(|_| failed && !is_spared)
-            && verdict(reason.code).stops_fleet_rollout(started)
+
+        let has_failed = matches!(to, RolloutState::Halted | RolloutState::Failed);
+        if let Some(reason) = reason.filter(|_| has_failed && !is_spared)
+            && verdict(reason.code).stops_fleet_rollout(has_started_new)
         {
             record_version_failure(fleet_rollout, &cluster, &reason);
         }
@@ -670,8 +705,8 @@ impl Applier<'_> {
 
 /// The first failure wins: later ones are often the same.
 fn record_version_failure(fleet_rollout: &mut FleetRollout, cluster: &ClusterId, reason: &Reason) {
-    let against = || VersionFailure { cluster: cluster.clone(), reason: reason.clone() };
-    fleet_rollout.against.get_or_insert_with(against);
+    let failure = || VersionFailure { cluster: cluster.clone(), reason: reason.clone() };
+    fleet_rollout.against.get_or_insert_with(failure);
 }
 
 fn no_such_fleet_rollout() -> Response {

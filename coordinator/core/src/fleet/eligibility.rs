@@ -24,8 +24,8 @@ use crate::{
     view::View,
 };
 
-/// A cluster whose host agents have been disconnected this long is offline, and is not waited for. Until then they may
-/// reconnect.
+/// A cluster whose host agents have been disconnected this long is offline, and is not waited for.
+/// Until then they may reconnect.
 const AWAY_AFTER_MS: u64 = 300_000;
 
 /// Whether a cluster's host agents are connected.
@@ -39,8 +39,8 @@ pub(super) enum Reachability {
     Unreachable,
 }
 
-/// Why a cluster of a fleet rollout cannot start yet. [`FleetRolloutView::describe`] renders it on demand: decisions need
-/// no text, and there are hundreds of clusters.
+/// Why a cluster of a fleet rollout cannot start yet. [`FleetRolloutView::describe`] renders it on
+/// demand: decisions need no text, and there are hundreds of clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Blocker<'a> {
     /// Some of its host agents are not connected.
@@ -72,9 +72,9 @@ pub(crate) struct FleetRolloutView<'a> {
     /// Clusters with an unfinished rollout.
     pub(super) busy: BTreeSet<&'a ClusterId>,
     /// Clusters with a host agent that is not connected.
-    missing: BTreeMap<&'a ClusterId, Reachability>,
+    disconnected: BTreeMap<&'a ClusterId, Reachability>,
     /// The reason that blocks every cluster, if any.
-    against_all: Option<Reason>,
+    global_blocker: Option<Reason>,
 }
 
 impl<'a> FleetRolloutView<'a> {
@@ -85,10 +85,10 @@ impl<'a> FleetRolloutView<'a> {
         now_ms: u64,
     ) -> Self {
         let busy = state.unfinished_rollouts().map(|rollout| &rollout.cluster).collect();
-        let missing = disconnected_clusters(state, view, now_ms);
-        let against_all =
+        let disconnected = disconnected_clusters(state, view, now_ms);
+        let global_blocker =
             fleet_hold_reason(state, fleet_rollout).or_else(|| wave_failure_reason(fleet_rollout));
-        Self { state, view, fleet_rollout, now_ms, busy, missing, against_all }
+        Self { state, view, fleet_rollout, now_ms, busy, disconnected, global_blocker }
     }
 
     pub(crate) const fn wall_ms(&self) -> u64 {
@@ -102,25 +102,25 @@ impl<'a> FleetRolloutView<'a> {
         if self.state.hosts_of(cluster).next().is_none() {
             return Reachability::Unreachable;
         }
-        self.missing.get(cluster).copied().unwrap_or(Reachability::Reachable)
+        self.disconnected.get(cluster).copied().unwrap_or(Reachability::Reachable)
     }
 
-    /// Whether a cluster went offline between two of its hosts. Its rollout resumes automatically when the host agents
-    /// reconnect, and is not waited for until then. The state of a host that is in turn is unknown, so such a cluster
-    /// counts as in progress.
+    /// Whether a cluster went offline between two of its hosts. Its rollout resumes automatically
+    /// when the host agents reconnect, and is not waited for until then. The state of a host
+    /// that is in turn is unknown, so such a cluster counts as in progress.
     pub(super) fn is_cut_off(&self, cluster: &ClusterId, member: &FleetRolloutMember) -> bool {
         let rollout = member.rollout.as_ref().and_then(|id| self.state.rollouts.get(id));
         let Some(rollout) = rollout.filter(|_| member.state == ClusterState::Running) else {
             return false;
         };
-        let unseen = |why: &Reason| {
+        let lacks_facts = |why: &Reason| {
             matches!(why.code, Code::AgentMissing | Code::FactStale | Code::FactUnknown)
         };
         // While a command is applied there is no view, so the state alone must suffice.
-        let bare = self.view.fleet.since_ms.is_none();
-        rollout.waiting.iter().any(unseen)
+        let has_no_view = self.view.fleet.since_ms.is_none();
+        rollout.waiting.iter().any(lacks_facts)
             && !rollout.hosts.iter().any(HostRun::is_current)
-            && (bare || self.reachability(cluster) == Reachability::Unreachable)
+            && (has_no_view || self.reachability(cluster) == Reachability::Unreachable)
     }
 
     /// Returns the partner that is being upgraded, or was left with a host that may be down.
@@ -132,28 +132,30 @@ impl<'a> FleetRolloutView<'a> {
     /// How many more clusters of a wave may begin now.
     pub(super) fn free_slots(&self, wave: usize) -> usize {
         let at_once = self.fleet_rollout.planned_wave(wave).map_or(1, |planned| planned.at_once);
-        let under_way = self.fleet_rollout.wave_members(wave).filter(|(cluster, it)| {
-            it.state == ClusterState::Running && !self.is_cut_off(cluster, it)
+        let running = self.fleet_rollout.wave_members(wave).filter(|(cluster, member)| {
+            member.state == ClusterState::Running && !self.is_cut_off(cluster, member)
         });
-        usize::try_from(at_once).unwrap_or(usize::MAX).saturating_sub(under_way.count())
+        usize::try_from(at_once).unwrap_or(usize::MAX).saturating_sub(running.count())
     }
 
-    /// Returns when a wave's soak began, and how long it must last. A late cluster soaks as long as the others.
+    /// Returns when a wave's soak began, and how long it must last. A late cluster soaks as long as
+    /// the others.
     pub(super) fn soak_period(&self, wave: usize) -> (u64, u64) {
         let fleet_rollout = self.fleet_rollout;
         let soaking =
             fleet_rollout.wave_members(wave).filter(|(_, it)| it.state == ClusterState::Soaking);
-        let ended = soaking.filter_map(|(_, it)| it.ended_ms);
+        let end_times = soaking.filter_map(|(_, it)| it.ended_ms);
         let soak_ms = fleet_rollout.planned_wave(wave).map_or(0, |planned| planned.soak_ms);
-        (ended.fold(fleet_rollout.stage_ms, u64::max), soak_ms)
+        (end_times.fold(fleet_rollout.stage_ms, u64::max), soak_ms)
     }
 
     /// The reason that blocks every cluster of the fleet rollout.
     pub(super) const fn global_blocker(&self) -> Option<&Reason> {
-        self.against_all.as_ref()
+        self.global_blocker.as_ref()
     }
 
-    /// The same for one cluster. A left-down host does not wait for a wave's other clusters: they may be waiting for it.
+    /// The same for one cluster. A left-down host does not wait for a wave's other clusters: they
+    /// may be waiting for it.
     pub(super) fn blocker_of_all(&self, is_repair: bool) -> Option<&Reason> {
         let is_held = self.fleet_rollout.paused || self.fleet_rollout.against.is_some();
         self.global_blocker().filter(|_| is_held || !is_repair)
@@ -168,14 +170,16 @@ impl<'a> FleetRolloutView<'a> {
         if self.reachability(cluster) != Reachability::Reachable {
             return Some(Blocker::Away);
         }
-        let found = member.found.reason.as_ref().filter(|_| self.wall_ms() < member.again_ms);
-        if let Some(why) = found {
+        let check_reason =
+            member.found.reason.as_ref().filter(|_| self.wall_ms() < member.again_ms);
+        if let Some(why) = check_reason {
             return Some(Blocker::Found(why));
         }
         let is_left_down = self.state.failed_hosts(cluster).any(|it| it.left_down.is_some());
         if let Some(why) = self.blocker_of_all(is_left_down) {
             return Some(Blocker::All(why));
         }
+
         match self.fleet_rollout.stage {
             FleetRolloutStage::Checking => return Some(Blocker::Checks),
             FleetRolloutStage::Wave { wave } | FleetRolloutStage::Soaking { wave }
@@ -190,36 +194,43 @@ impl<'a> FleetRolloutView<'a> {
         if !self.fleet_rollout.is_approved(member.wave) {
             return Some(Blocker::Approval);
         }
+
         if self.busy.contains(cluster) {
             return Some(Blocker::Busy);
         }
         if let Some(partner) = self.busy_partner(cluster) {
             return Some(Blocker::Partner(partner));
         }
+
         let terms = &self.fleet_rollout.terms;
         let repairs_now = terms.overrides.iter().any(|(name, _)| name == REPAIR_WINDOW)
             && self.state.has_failed_hosts(cluster);
         if ignores_windows(terms) || repairs_now {
             return None;
         }
-        let (state, view, host_ms) = (self.state, self.view, next_host_ms(member));
+
+        let state = self.state;
+        let view = self.view;
+        let host_ms = next_host_ms(member);
         let is_open = next_opening(state, view, cluster, host_ms) == Some(WindowFit::Now);
-        // If the clocks disagree, the cluster's rollout begins: it stops no host, and its wait is notified.
+        // If the clocks disagree, the cluster's rollout begins: it stops no host, and its wait is
+        // notified.
         (!is_open && windows::clock_reason(state, view, cluster, host_ms).is_none())
             .then_some(Blocker::Closed)
     }
 
-    /// Renders the result of [`Self::blocker`] as a reason, with the time until which it applies, if known.
+    /// Renders the result of [`Self::blocker`] as a reason, with the time until which it applies,
+    /// if known.
     pub(super) fn describe(
         &self,
         cluster: &ClusterId,
         member: &FleetRolloutMember,
-        hindrance: Blocker<'_>,
+        blocker: Blocker<'_>,
     ) -> Option<(Reason, Option<u64>)> {
         let name = cluster.as_str();
-        let to_come =
+        let queued_reason =
             |text: &str| Reason::new(Code::TurnToCome, "", text, "its turn comes automatically");
-        let why = match hindrance {
+        let why = match blocker {
             Blocker::Away if self.state.hosts_of(cluster).next().is_none() => Reason::new(
                 Code::AgentMissing,
                 name,
@@ -234,10 +245,13 @@ impl<'a> FleetRolloutView<'a> {
             ),
             Blocker::Found(why) => return Some((why.clone(), Some(member.again_ms))),
             Blocker::All(why) => why.clone(),
-            Blocker::Checks => to_come("every cluster is checked before the first wave begins"),
-            Blocker::Wave(first) => {
-                to_come(&format!("wave `{}` comes before it", wave_name(self.fleet_rollout, first)))
+            Blocker::Checks => {
+                queued_reason("every cluster is checked before the first wave begins")
             }
+            Blocker::Wave(first) => queued_reason(&format!(
+                "wave `{}` comes before it",
+                wave_name(self.fleet_rollout, first)
+            )),
             Blocker::Approval => {
                 let wave = wave_name(self.fleet_rollout, member.wave);
                 let text = format!("wave `{wave}` begins when a person has approved it");
@@ -268,33 +282,37 @@ fn next_host_ms(member: &FleetRolloutMember) -> u64 {
     member.found.hosts_ms.first().copied().unwrap_or_default()
 }
 
-/// Finds the clusters with a disconnected host agent. A single merge pass over the enrolled hosts and the view's hosts,
-/// which are sorted alike: this runs every second, for thousands of hosts.
+/// Finds the clusters with a disconnected host agent. A single merge pass over the enrolled hosts
+/// and the view's hosts, which are sorted alike: this runs every second, for thousands of hosts.
 fn disconnected_clusters<'a>(
     state: &'a State,
     view: &View,
     now_ms: u64,
 ) -> BTreeMap<&'a ClusterId, Reachability> {
-    let mut missing = BTreeMap::new();
-    let Some(began_ms) = view.fleet.since_ms else { return missing };
-    let mut seen = view.hosts.iter().peekable();
+    let mut disconnected = BTreeMap::new();
+    let Some(began_ms) = view.fleet.since_ms else { return disconnected };
+
+    let mut host_views = view.hosts.iter().peekable();
     for enrolment in state.hosts.values().filter(|it| it.gone.is_none()) {
-        while seen.next_if(|(host, _)| **host < enrolment.host).is_some() {}
-        let known = seen.next_if(|(host, _)| **host == enrolment.host).map(|(_, known)| known);
-        if known.is_some_and(|known| known.connection.is_some()) {
+        while host_views.next_if(|(host, _)| **host < enrolment.host).is_some() {}
+        let host_view = host_views
+            .next_if(|(host, _)| **host == enrolment.host)
+            .map(|(_, host_view)| host_view);
+        if host_view.is_some_and(|it| it.connection.is_some()) {
             continue;
         }
-        let lost_ms = known.and_then(|known| known.lost_ms);
+
+        let lost_ms = host_view.and_then(|it| it.lost_ms);
         let since_ms = lost_ms.unwrap_or(began_ms).max(began_ms);
-        let away = now_ms.saturating_sub(since_ms) >= AWAY_AFTER_MS;
+        let is_offline = now_ms.saturating_sub(since_ms) >= AWAY_AFTER_MS;
         for cluster in &enrolment.clusters {
-            let reach = missing.entry(cluster).or_insert(Reachability::Unsure);
-            if away {
-                *reach = Reachability::Unreachable;
+            let reachability = disconnected.entry(cluster).or_insert(Reachability::Unsure);
+            if is_offline {
+                *reachability = Reachability::Unreachable;
             }
         }
     }
-    missing
+    disconnected
 }
 
 /// What is known of a cluster before a fleet rollout starts.
@@ -322,7 +340,7 @@ pub(crate) struct ScheduleForecast<'a> {
     state: &'a State,
     view: &'a View,
     /// Windows and freezes are overridden.
-    anytime: bool,
+    ignores_windows: bool,
     pub(super) times: BTreeMap<&'a ClusterId, PredictedTimes>,
 }
 
@@ -336,51 +354,57 @@ impl<'a> ScheduleForecast<'a> {
         now_ms: u64,
     ) -> Self {
         let anytime = ignores_windows(terms);
-        let mut outlook = Self { state, view, anytime, times: BTreeMap::new() };
+        let mut forecast = Self { state, view, ignores_windows: anytime, times: BTreeMap::new() };
+
         let mut begins_ms = now_ms;
         for (number, wave) in strategy.waves.iter().enumerate() {
             let at_once = usize::try_from(wave.at_once).unwrap_or(usize::MAX);
-            let of_wave =
-                clusters.clone().filter(|(_, of, hosts)| *of == number && !hosts.is_empty());
+            let members = clusters
+                .clone()
+                .filter(|(_, cluster_wave, hosts)| *cluster_wave == number && !hosts.is_empty());
+
             // One lane per concurrent cluster; each takes the next cluster when it is free.
-            let mut lanes = vec![begins_ms; at_once.min(of_wave.clone().count())];
-            for (cluster, _, hosts) in of_wave {
+            let mut lanes = vec![begins_ms; at_once.min(members.clone().count())];
+            for (cluster, _, hosts) in members {
                 let Some(lane) = lanes.iter_mut().min() else { continue };
-                let times = outlook.predict_cluster(cluster, hosts, *lane);
-                // A cluster that never fits a window delays no other here: an operator has to decide about it.
+                let times = forecast.predict_cluster(cluster, hosts, *lane);
+                // A cluster that never fits a window delays no other here: an operator has to
+                // decide about it.
                 *lane = times.ends_ms.unwrap_or(*lane);
-                outlook.times.insert(cluster, times);
+                forecast.times.insert(cluster, times);
             }
             if let Some(end) = lanes.into_iter().max() {
                 begins_ms = end.saturating_add(wave.soak_ms);
             }
         }
-        outlook
+        forecast
     }
 
     fn predict_cluster(&self, cluster: &ClusterId, hosts: &[u64], from_ms: u64) -> PredictedTimes {
         let partners = self.state.fleet.partners(cluster);
-        let theirs = partners.filter_map(|it| self.times.get(it)?.ends_ms);
-        let mut now_ms = theirs.fold(from_ms, u64::max);
-        let bounded = !self.anytime && self.state.fleet.has_time_limits(cluster);
-        let known = self.view.fleet.openings.get(cluster).filter(|_| bounded);
-        let spans: Vec<Span> = match known {
+        let partner_ends = partners.filter_map(|it| self.times.get(it)?.ends_ms);
+        let mut now_ms = partner_ends.fold(from_ms, u64::max);
+        let has_time_limits = !self.ignores_windows && self.state.fleet.has_time_limits(cluster);
+        let openings = self.view.fleet.openings.get(cluster).filter(|_| has_time_limits);
+        let spans: Vec<Span> = match openings {
             Some(openings) => openings.iter().map(|opening| opening.span).collect(),
-            None if bounded => Vec::new(),
+            None if has_time_limits => Vec::new(),
             None => vec![Span { from_ms: 0, until_ms: u64::MAX }],
         };
+
         // The host that is in turn is finished regardless of the window.
         let rollout = self.state.active_rollout(cluster);
-        let mut in_turn = rollout.is_some_and(|it| it.hosts.iter().any(HostRun::is_current));
-        let (mut begins_ms, mut is_split) = (None, false);
+        let mut is_in_progress = rollout.is_some_and(|it| it.hosts.iter().any(HostRun::is_current));
+        let mut begins_ms = None;
+        let mut is_split = false;
         for host_ms in hosts {
-            let fits = if std::mem::take(&mut in_turn) {
+            let fit = if std::mem::take(&mut is_in_progress) {
                 WindowFit::Now
             } else {
                 first_fit(spans.iter().copied(), now_ms, with_margin(*host_ms))
             };
-            is_split |= fits != WindowFit::Now && begins_ms.is_some();
-            match fits {
+            is_split |= fit != WindowFit::Now && begins_ms.is_some();
+            match fit {
                 WindowFit::Now => {}
                 WindowFit::From(at_ms) => now_ms = at_ms,
                 WindowFit::Never => return PredictedTimes { begins_ms, ends_ms: None, is_split },
@@ -391,23 +415,23 @@ impl<'a> ScheduleForecast<'a> {
         PredictedTimes { begins_ms, ends_ms: Some(now_ms), is_split }
     }
 
-    /// Whether a cluster's windows do not suffice even if it begins immediately. Its predicted start is not used: late
-    /// in a long fleet rollout the windows are not known yet.
+    /// Whether a cluster's windows do not suffice even if it begins immediately. Its predicted
+    /// start is not used: late in a long fleet rollout the windows are not known yet.
     fn is_unschedulable(&self, cluster: &ClusterId, hosts: &[u64], now_ms: u64) -> bool {
         // Waiting for partners is not the fault of its windows either.
-        let alone = Self { times: BTreeMap::new(), ..*self };
+        let without_partners = Self { times: BTreeMap::new(), ..*self };
         self.view.fleet.openings.contains_key(cluster)
-            && alone.predict_cluster(cluster, hosts, now_ms).ends_ms.is_none()
+            && without_partners.predict_cluster(cluster, hosts, now_ms).ends_ms.is_none()
     }
 
     /// Returns the freeze that begins before a cluster is done.
     fn freeze_before_end(&self, cluster: &ClusterId, now_ms: u64) -> Option<u64> {
-        if self.anytime {
+        if self.ignores_windows {
             return None;
         }
         let ends_ms = self.times.get(cluster)?.ends_ms.unwrap_or(u64::MAX);
-        let mut coming = self.state.fleet.freezes_of(cluster);
-        coming.find(|it| now_ms < it.from_ms && it.from_ms < ends_ms).map(|freeze| freeze.id)
+        let mut freezes = self.state.fleet.freezes_of(cluster);
+        freezes.find(|it| now_ms < it.from_ms && it.from_ms < ends_ms).map(|freeze| freeze.id)
     }
 }
 
@@ -419,37 +443,40 @@ pub fn plan(
     (target, terms): (&DdbVersion, &RolloutOptions),
     candidates: &BTreeMap<ClusterId, Candidate>,
 ) -> FleetPlan {
-    let Waves { of, left_out } = crate::fleet::assign_waves(state, strategy);
+    let Waves { of: assignments, left_out } = crate::fleet::assign_waves(state, strategy);
     let now_ms = view.fleet.wall_ms;
     let hosts_ms = |cluster: &ClusterId| match candidates.get(cluster) {
-        Some(Candidate::Checked(found)) if !found.done => found.hosts_ms.as_slice(),
+        Some(Candidate::Checked(outcome)) if !outcome.done => outcome.hosts_ms.as_slice(),
         Some(Candidate::Checked(_) | Candidate::Away) | None => &[],
     };
-    let clusters = of.iter().map(|(cluster, wave)| (cluster, *wave, hosts_ms(cluster)));
-    let outlook = ScheduleForecast::new(state, view, (strategy, terms), clusters, now_ms);
-    let line = |cluster: &ClusterId| {
-        let times = outlook.times.get(cluster);
+    let clusters = assignments.iter().map(|(cluster, wave)| (cluster, *wave, hosts_ms(cluster)));
+    let forecast = ScheduleForecast::new(state, view, (strategy, terms), clusters, now_ms);
+
+    let cluster_plan = |cluster: &ClusterId| {
+        let times = forecast.times.get(cluster);
         let hosts = hosts_ms(cluster);
         let takes_ms = hosts.iter().copied().fold(0, u64::saturating_add);
         let (readiness, text) = classify_readiness(target, candidates.get(cluster));
-        let found = match candidates.get(cluster) {
-            Some(Candidate::Checked(found)) => found.reason.clone(),
+        let check_reason = match candidates.get(cluster) {
+            Some(Candidate::Checked(outcome)) => outcome.reason.clone(),
             Some(Candidate::Away) | None => None,
         };
-        let never =
-            readiness == Readiness::Ready && outlook.is_unschedulable(cluster, hosts, now_ms);
-        let (readiness, text, reason) = if never {
+
+        let is_unschedulable =
+            readiness == Readiness::Ready && forecast.is_unschedulable(cluster, hosts, now_ms);
+        let (readiness, text, reason) = if is_unschedulable {
             let why = windows::insufficient_reason(state, cluster);
             (Readiness::Blocked, why.evidence.clone(), Some(why))
         } else if times.is_some_and(|times| times.is_split) {
             let text =
                 format!("{text}; it needs more than one window, and runs both versions in between");
-            (readiness, text, found)
+            (readiness, text, check_reason)
         } else {
-            (readiness, text, found)
+            (readiness, text, check_reason)
         };
-        let blocked = readiness == Readiness::Blocked;
-        let away = (readiness == Readiness::Away).then_some(Responsible::HostAdmin);
+
+        let is_blocked = readiness == Readiness::Blocked;
+        let host_admin = (readiness == Readiness::Away).then_some(Responsible::HostAdmin);
         ClusterPlan {
             cluster: cluster.clone(),
             hosts: hosts.len(),
@@ -460,23 +487,23 @@ pub fn plan(
             who: reason
                 .as_ref()
                 .map(|reason| reason.code.responsible())
-                .map(
-                    |it| {
-                        if it == Responsible::Automatic && blocked { Responsible::You } else { it }
-                    },
-                )
-                .or(away),
+                .map(|who| {
+                    if who == Responsible::Automatic && is_blocked { Responsible::You } else { who }
+                })
+                .or(host_admin),
             remedy: reason.map(|reason| reason.remedy).unwrap_or_default(),
             takes_ms: (!hosts.is_empty()).then_some(takes_ms),
             begins_ms: times.and_then(|times| times.begins_ms),
             ends_ms: times.and_then(|times| times.ends_ms),
-            not_before_freeze: outlook.freeze_before_end(cluster, now_ms),
+            not_before_freeze: forecast.freeze_before_end(cluster, now_ms),
         }
     };
+
     let mut waves = Vec::new();
     for (number, wave) in strategy.waves.iter().enumerate() {
-        let clusters = of.iter().filter(|(_, of)| **of == number);
-        let clusters: Vec<ClusterPlan> = clusters.map(|(cluster, _)| line(cluster)).collect();
+        let clusters = assignments.iter().filter(|(_, cluster_wave)| **cluster_wave == number);
+        let clusters: Vec<ClusterPlan> =
+            clusters.map(|(cluster, _)| cluster_plan(cluster)).collect();
         waves.push(WavePlan {
             name: wave.name.clone(),
             at_once: wave.at_once,
@@ -488,41 +515,50 @@ pub fn plan(
             clusters,
         });
     }
-    let all = || waves.iter().flat_map(|wave| &wave.clusters);
-    let never = all().any(|it| it.takes_ms.is_some() && it.ends_ms.is_none());
-    let against = match state.fleet.active() {
+
+    let cluster_plans = || waves.iter().flat_map(|wave| &wave.clusters);
+    let never_ends = cluster_plans().any(|it| it.takes_ms.is_some() && it.ends_ms.is_none());
+    let blocker = match state.fleet.active() {
         Some(active) => Some(format!(
             "fleet rollout `{}` to {} is under way: `grayfin fleet status`",
             active.id, active.target
         )),
-        None if of.is_empty() => Some("no wave selects a cluster that has host agents".to_owned()),
+        None if assignments.is_empty() => {
+            Some("no wave selects a cluster that has host agents".to_owned())
+        }
         None => crate::fleet::start_blocker(state, strategy),
     };
-    let proven = proofs::find_unaccepted_proof(state, view, of.keys(), target);
-    let mut warnings: Vec<String> =
-        of.keys().filter_map(|it| windows::inverted_calendar_warning(&state.fleet, it)).collect();
+    let proof = proofs::find_unaccepted_proof(state, view, assignments.keys(), target);
+
+    let mut warnings: Vec<String> = assignments
+        .keys()
+        .filter_map(|it| windows::inverted_calendar_warning(&state.fleet, it))
+        .collect();
     warnings.sort();
     warnings.dedup();
     warnings.extend(failure_notes(state, target, None));
     warnings.extend(expect_back_hint(terms, candidates));
+
     FleetPlan {
         warnings,
         at_ms: now_ms,
         target: target.clone(),
         strategy: name.to_owned(),
-        ready: against.is_none(),
-        text: against
-            .unwrap_or_else(|| readiness_summary(all()) + &unknown_partners_hint(state, of.keys())),
-        ends_ms: all().filter_map(|it| it.ends_ms).max().filter(|_| !never),
+        ready: blocker.is_none(),
+        text: blocker.unwrap_or_else(|| {
+            readiness_summary(cluster_plans()) + &unknown_partners_hint(state, assignments.keys())
+        }),
+        ends_ms: cluster_plans().filter_map(|it| it.ends_ms).max().filter(|_| !never_ends),
         waves,
-        proven_on: proven
+        proven_on: proof
             .filter(|_| terms.accept_compat_risk.is_none())
             .map(|it| it.cluster.clone()),
         left_out,
     }
 }
 
-/// One option for all clusters whose objects the plan lists, and those that have the consent already.
+/// One option for all clusters whose objects the plan lists, and those that have the consent
+/// already.
 fn expect_back_hint(
     terms: &RolloutOptions,
     candidates: &BTreeMap<ClusterId, Candidate>,
@@ -536,6 +572,7 @@ fn expect_back_hint(
                 .extend(outcome.expect_back.clone().filter(|it| !terms.expect_back.contains(it)));
         }
     }
+
     (digests.len() > terms.expect_back.len().max(1)).then(|| {
         format!(
             "if the listed objects come back in every cluster: `--expect-back {digests}`",
@@ -544,58 +581,64 @@ fn expect_back_hint(
     })
 }
 
-/// Names partners that have no hosts. Such a cluster may have been renamed, and is then not protected.
+/// Names partners that have no hosts. Such a cluster may have been renamed, and is then not
+/// protected.
 fn unknown_partners_hint<'a>(
     state: &'a State,
     clusters: impl Iterator<Item = &'a ClusterId>,
 ) -> String {
     let partners = clusters.flat_map(|cluster| state.fleet.partners(cluster));
-    let strange = partners.filter(|partner| state.hosts_of(partner).next().is_none());
-    let strange: BTreeSet<String> = strange.map(|partner| format!("`{partner}`")).collect();
-    if strange.is_empty() {
+    let unknown = partners.filter(|partner| state.hosts_of(partner).next().is_none());
+    let unknown: BTreeSet<String> = unknown.map(|partner| format!("`{partner}`")).collect();
+    if unknown.is_empty() {
         return String::new();
     }
-    let names = strange.into_iter().collect::<Vec<_>>().join(", ");
+    let names = unknown.into_iter().collect::<Vec<_>>().join(", ");
     format!("; no host of {names} has joined: is the name in `never_with` right?")
 }
 
 fn classify_readiness(target: &DdbVersion, candidate: Option<&Candidate>) -> (Readiness, String) {
-    let found = match candidate {
+    let outcome = match candidate {
         None => return (Readiness::Unknown, "not inspected".to_owned()),
         Some(Candidate::Away) => {
             let text = "not every host agent is connected: it waits, and nobody waits for it";
             return (Readiness::Away, text.to_owned());
         }
-        Some(Candidate::Checked(found)) => found,
+        Some(Candidate::Checked(outcome)) => outcome,
     };
-    if found.done {
+    if outcome.done {
         return (Readiness::Done, format!("every node runs {target}"));
     }
-    let Some(reason) = &found.reason else { return (Readiness::Ready, "ready".to_owned()) };
-    let readiness = if found.blocked { Readiness::Blocked } else { Readiness::Waits };
+    let Some(reason) = &outcome.reason else { return (Readiness::Ready, "ready".to_owned()) };
+    let readiness = if outcome.blocked { Readiness::Blocked } else { Readiness::Waits };
     (readiness, format!("{}: {}", reason.subject, reason.evidence))
 }
 
 fn readiness_summary<'a>(clusters: impl Iterator<Item = &'a ClusterPlan> + Clone) -> String {
-    let many = |readiness| clusters.clone().filter(|it| it.readiness == readiness).count();
+    let count = |readiness| clusters.clone().filter(|it| it.readiness == readiness).count();
     let parts = [
-        (many(Readiness::Ready), "ready"),
-        (many(Readiness::Done), "done already"),
-        (many(Readiness::Waits), "not ready yet"),
-        (many(Readiness::Blocked), "to be fixed first"),
-        (many(Readiness::Away), "away"),
-        (many(Readiness::Unknown), "not inspected"),
+        (count(Readiness::Ready), "ready"),
+        (count(Readiness::Done), "done already"),
+        (count(Readiness::Waits), "not ready yet"),
+        (count(Readiness::Blocked), "to be fixed first"),
+        (count(Readiness::Away), "away"),
+        (count(Readiness::Unknown), "not inspected"),
     ];
     let parts: Vec<String> = parts
         .into_iter()
-        .filter(|(many, _)| *many > 0)
-        .map(|(many, what)| format!("{many} {what}"))
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, label)| format!("{count} {label}"))
         .collect();
+
     let frozen = clusters.clone().filter(|it| it.not_before_freeze.is_some()).count();
-    let frozen = if frozen == 0 {
+    let freeze_suffix = if frozen == 0 {
         String::new()
     } else {
         format!("; {} cannot be done before the freeze", pluralize(frozen, "cluster"))
     };
-    format!("{}: {}{frozen}", pluralize(clusters.clone().count(), "cluster"), parts.join(", "))
+    format!(
+        "{}: {}{freeze_suffix}",
+        pluralize(clusters.clone().count(), "cluster"),
+        parts.join(", ")
+    )
 }

@@ -1,9 +1,10 @@
 //! Fleet rollouts: which cluster is upgraded when. Pure, like the rest of this crate.
 //!
-//! A fleet rollout checks every cluster, and then proceeds wave by wave. [`decide()`] computes what comes next. A plan
-//! needs fresh probes of the cluster, so it only *requests* one ([`PendingPlan`]): the driver builds it, and proposes a
-//! rollout, which is checked once more when it is applied. [`crate::gates`] keep a host from starting outside of
-//! windows, and stop every cluster when a failure is attributed to the new version.
+//! A fleet rollout checks every cluster, and then proceeds wave by wave. [`decide()`] computes what
+//! comes next. A plan needs fresh probes of the cluster, so it only *requests* one
+//! ([`PendingPlan`]): the driver builds it, and proposes a rollout, which is checked once more when
+//! it is applied. [`crate::gates`] keep a host from starting outside of windows, and stop every
+//! cluster when a failure is attributed to the new version.
 
 mod changes;
 mod eligibility;
@@ -52,40 +53,47 @@ pub fn find_strategy(settings: Option<&FleetConfig>, name: &str) -> Result<Strat
         return Ok(Strategy::builtin());
     }
     let strategies = settings.map(|settings| &settings.strategies);
-    if let Some(found) = strategies.and_then(|all| all.get(name)) {
-        return Ok(found.clone());
+    if let Some(strategy) = strategies.and_then(|it| it.get(name)) {
+        return Ok(strategy.clone());
     }
-    let known: Vec<String> =
+
+    let names: Vec<String> =
         strategies.into_iter().flatten().map(|(name, _)| format!("`{name}`")).collect();
-    let known = if known.is_empty() { "there are none".to_owned() } else { known.join(", ") };
-    Err(format!("there is no strategy `{}`; {known}", grayfin_types::text::truncate_foreign(name)))
+    let choices = if names.is_empty() { "there are none".to_owned() } else { names.join(", ") };
+    Err(format!(
+        "there is no strategy `{}`; {choices}",
+        grayfin_types::text::truncate_foreign(name)
+    ))
 }
 
-/// Assigns every cluster that has hosts to the first wave that selects it. A wave with a size limit takes the smallest
-/// clusters: less is at stake there.
+/// Assigns every cluster that has hosts to the first wave that selects it. A wave with a size limit
+/// takes the smallest clusters: less is at stake there.
 pub fn assign_waves(state: &State, strategy: &Strategy) -> Waves {
-    let hosts = |cluster: &ClusterId| state.hosts_of(cluster).count();
-    let mut left: Vec<(usize, ClusterId)> = state
+    let host_count = |cluster: &ClusterId| state.hosts_of(cluster).count();
+    let mut unassigned: Vec<(usize, ClusterId)> = state
         .hosts
         .clusters()
         .into_iter()
-        .map(|cluster| (hosts(&cluster), cluster))
+        .map(|cluster| (host_count(&cluster), cluster))
         .filter(|(hosts, _)| *hosts > 0)
         .collect();
-    left.sort();
+    unassigned.sort();
+
     let mut waves = Waves::default();
     for (number, wave) in strategy.waves.iter().enumerate() {
-        let mut room = wave.take.map_or(usize::MAX, |take| usize::try_from(take).unwrap_or(0));
-        left.retain(|(_, cluster)| {
-            let taken = room > 0 && wave.selects(cluster, &state.fleet.labels(cluster));
-            if taken {
-                room = room.saturating_sub(1);
+        let mut free_slots =
+            wave.take.map_or(usize::MAX, |take| usize::try_from(take).unwrap_or(0));
+        unassigned.retain(|(_, cluster)| {
+            let is_selected = free_slots > 0 && wave.selects(cluster, &state.fleet.labels(cluster));
+            if is_selected {
+                free_slots = free_slots.saturating_sub(1);
                 waves.of.insert(cluster.clone(), number);
             }
-            !taken
+            !is_selected
         });
     }
-    waves.left_out = left.into_iter().map(|(_, cluster)| cluster).collect();
+
+    waves.left_out = unassigned.into_iter().map(|(_, cluster)| cluster).collect();
     waves.left_out.sort();
     waves
 }
@@ -95,30 +103,35 @@ pub fn start_blocker(state: &State, strategy: &Strategy) -> Option<String> {
     unmatched_approval(state, strategy).or_else(|| blocked_wave(state, strategy))
 }
 
-/// A left-down host holds back its partners, and the other clusters of its machine. No later wave could repair it.
+/// A left-down host holds back its partners, and the other clusters of its machine. No later wave
+/// could repair it.
 fn blocked_wave(state: &State, strategy: &Strategy) -> Option<String> {
     let waves = assign_waves(state, strategy).of;
     waves.iter().find_map(|(cluster, wave)| {
         let shared = state.hosts_of(cluster).flat_map(|host| &host.clusters);
         let related = BTreeSet::from_iter(shared.chain(state.fleet.partners(cluster)).cloned());
-        let (later, record) = state.left_down_hosts(&related).find(|(it, _)| waves.get(it) > Some(wave))?;
-        let (host, repair) = (&record.failure.host, repair_command(later));
+        let (later, record) =
+            state.left_down_hosts(&related).find(|(it, _)| waves.get(it) > Some(wave))?;
+        let host = &record.failure.host;
+        let repair = repair_command(later);
         Some(format!(
-            "{host} of {later} is left down, and would block {cluster} in an earlier wave. Repair it first: `{repair}`"
+            "{host} of {later} is left down, and would block {cluster} in an earlier wave. Repair \
+             it first: `{repair}`"
         ))
     })
 }
 
-/// Says why a strategy cannot be used, if a wave with an approval selects no cluster of the whole fleet. The clusters
-/// that it was meant for would be upgraded in a later wave, unasked.
+/// Says why a strategy cannot be used, if a wave with an approval selects no cluster of the whole
+/// fleet. The clusters that it was meant for would be upgraded in a later wave, unasked.
 fn unmatched_approval(state: &State, strategy: &Strategy) -> Option<String> {
     let clusters = state.hosts.clusters();
-    let joined = || clusters.iter().filter(|it| state.hosts_of(it).next().is_some());
-    let mut guarded = strategy.waves.iter().filter(|wave| wave.approval);
-    let wave =
-        guarded.find(|wave| !joined().any(|it| wave.selects(it, &state.fleet.labels(it))))?;
+    let joined_clusters = || clusters.iter().filter(|it| state.hosts_of(it).next().is_some());
+    let mut approval_waves = strategy.waves.iter().filter(|wave| wave.approval);
+    let wave = approval_waves
+        .find(|wave| !joined_clusters().any(|it| wave.selects(it, &state.fleet.labels(it))))?;
     Some(format!(
-        "the wave `{}` needs an approval, but selects no cluster, so nobody would be asked. Correct or remove it, then `grayfin fleet apply FILE`",
+        "the wave `{}` needs an approval, but selects no cluster, so nobody would be asked. \
+         Correct or remove it, then `grayfin fleet apply FILE`",
         wave.name
     ))
 }
@@ -132,7 +145,7 @@ pub struct FleetDecision {
     /// Commands to propose.
     pub commands: Vec<Cmd>,
     /// Clusters to be planned, the most urgent first.
-    pub wanted: Vec<PendingPlan>,
+    pub pending_plans: Vec<PendingPlan>,
 }
 
 /// A plan that the driver should build.
@@ -147,76 +160,90 @@ pub struct PendingPlan {
 /// Computes the next decision. Only the leader calls it, after [`View::track_down_nodes`].
 pub fn decide(state: &State, view: &View, now_ms: u64) -> FleetDecision {
     let Some(fleet_rollout) = state.fleet.active() else { return FleetDecision::default() };
-    let look = FleetRolloutView::new(state, view, fleet_rollout, now_ms);
+    let fleet_view = FleetRolloutView::new(state, view, fleet_rollout, now_ms);
     let id = || fleet_rollout.id.clone();
+
     if fleet_rollout.against.is_none()
-        && let Some((cluster, reason)) = look.find_failed_node()
+        && let Some((cluster, reason)) = fleet_view.find_failed_node()
     {
-        let against = FleetCmd::VersionFailed { fleet_rollout: id(), cluster, reason };
-        return FleetDecision { commands: vec![Cmd::Fleet(against)], wanted: Vec::new() };
+        let failure = FleetCmd::VersionFailed { fleet_rollout: id(), cluster, reason };
+        return FleetDecision { commands: vec![Cmd::Fleet(failure)], pending_plans: Vec::new() };
     }
-    if let Some(to) = look.next_stage() {
+    if let Some(to) = fleet_view.next_stage() {
         let advance = FleetCmd::Advance { fleet_rollout: id(), from: fleet_rollout.stage, to };
-        return FleetDecision { commands: vec![Cmd::Fleet(advance)], wanted: Vec::new() };
+        return FleetDecision { commands: vec![Cmd::Fleet(advance)], pending_plans: Vec::new() };
     }
-    FleetDecision { commands: Vec::new(), wanted: look.pending_plans() }
+    FleetDecision { commands: Vec::new(), pending_plans: fleet_view.pending_plans() }
 }
 
-pub fn preflight_outcome(answer: &PlanResponse) -> CheckOutcome {
-    let Some(preflight) = &answer.preflight else { return CheckOutcome::default() };
+pub fn preflight_outcome(response: &PlanResponse) -> CheckOutcome {
+    let Some(preflight) = &response.preflight else { return CheckOutcome::default() };
     let hosts_ms = preflight.hosts.iter().map(|host| host.ms).collect();
-    let package = answer.findings.iter().find(|it| it.gate == Gate::Package.name());
+    let package = response.findings.iter().find(|it| it.gate == Gate::Package.name());
+
     // Some checks may still be waiting when a rollout starts; name one that prevents the start.
-    let stops = |name: &str| answer.findings.iter().any(|it| it.gate == name && !allows_start(it));
-    let stopping = preflight.checks.iter().find(|check| stops(&check.name));
-    let first = stopping.or_else(|| preflight.checks.first()).filter(|_| !answer.ready);
-    let against = first.and_then(|check| {
+    let prevents_start =
+        |name: &str| response.findings.iter().any(|it| it.gate == name && !allows_start(it));
+    let blocking_check = preflight.checks.iter().find(|check| prevents_start(&check.name));
+    let failed_check =
+        blocking_check.or_else(|| preflight.checks.first()).filter(|_| !response.ready);
+    let check_reason = failed_check.and_then(|check| {
         let code = check.code?;
         Some(Reason::new(code, check.name.clone(), check.seen.clone(), check.remedy.clone()))
     });
-    let last_copies = answer.plan.as_ref().filter(|_| answer.ready).and_then(last_copies_risk);
+    let last_copies = response.plan.as_ref().filter(|_| response.ready).and_then(last_copies_risk);
+
     CheckOutcome {
         done: preflight.outcome == PreflightOutcome::NothingToDo,
         blocked: last_copies.is_some()
-            || first.is_some_and(|check| check.result == CheckResult::Block),
-        reason: against.or(last_copies),
+            || failed_check.is_some_and(|check| check.result == CheckResult::Block),
+        reason: check_reason.or(last_copies),
         supplied: package.is_none_or(|it| it.decision.is_pass()),
         hosts_ms,
         expect_back: preflight.expect_back.clone(),
     }
 }
 
-/// Turns a cluster's block into a wait, if it is a left-down host that the fleet rollout itself is to repair.
-fn await_repair(state: &State, cluster: &ClusterId, found: &CheckOutcome) -> Option<CheckOutcome> {
-    let why = found.reason.clone().filter(|why| why.code == Code::HostLeftDown)?;
+/// Turns a cluster's block into a wait, if it is a left-down host that the fleet rollout itself is
+/// to repair.
+fn await_repair(
+    state: &State,
+    cluster: &ClusterId,
+    outcome: &CheckOutcome,
+) -> Option<CheckOutcome> {
+    let why = outcome.reason.clone().filter(|why| why.code == Code::HostLeftDown)?;
     let members = &state.fleet.active()?.members;
     let wave = members.get(cluster)?.wave;
     let is_repaired = |other: &ClusterId| {
-        members.get(other).is_some_and(|it| {
-            other != cluster && it.wave <= wave && !it.has_failed() && !it.is_settled()
+        members.get(other).is_some_and(|member| {
+            other != cluster && member.wave <= wave && !member.has_failed() && !member.is_settled()
         })
     };
-    let own = BTreeSet::from([cluster.clone()]);
-    let damaged: Vec<&ClusterId> = state.left_down_hosts(&own).map(|(other, _)| other).collect();
+
+    let this_cluster = BTreeSet::from([cluster.clone()]);
+    let damaged: Vec<&ClusterId> =
+        state.left_down_hosts(&this_cluster).map(|(other, _)| other).collect();
     let other = damaged.first().filter(|_| damaged.iter().all(|it| is_repaired(it)))?;
+
     let evidence = format!("a host of {other} is left down, and is repaired first");
     let reason =
         Reason::new(Code::TurnToCome, why.subject, evidence, "its turn comes automatically");
-    Some(CheckOutcome { reason: Some(reason), blocked: false, ..found.clone() })
+    Some(CheckOutcome { reason: Some(reason), blocked: false, ..outcome.clone() })
 }
 
-/// Names a host whose data nodes are down, and that may have the only current copies of some chunks. An operator who
-/// accepted down nodes for an entire fleet does not know of them, and there is no rollback once the new version has
-/// started.
+/// Names a host whose data nodes are down, and that may have the only current copies of some
+/// chunks. An operator who accepted down nodes for an entire fleet does not know of them, and there
+/// is no rollback once the new version has started.
 fn last_copies_risk(plan: &Plan) -> Option<Reason> {
     let down = plan.down.as_ref()?;
-    let may_have_them = |host: &&HostPlan| {
+    let may_have_last_copies = |host: &&HostPlan| {
         let mut data_nodes = host.nodes.iter().filter(|node| node.role == NodeRole::DataNode);
         !host.already_done
             && host.stays.replicas_min == Some(0)
             && data_nodes.any(|node| down.contains(&node.alias))
     };
-    let host = plan.hosts.iter().find(may_have_them)?;
+    let host = plan.hosts.iter().find(may_have_last_copies)?;
+
     Some(Reason::new(
         Code::ReplicaAtRisk,
         host.host.as_str(),
@@ -237,18 +264,21 @@ impl View {
         let down: BTreeMap<ClusterId, (NodeAlias, u64)> = members
             .filter_map(|(cluster, member)| {
                 let nodes = self.down_since_upgrade(state, cluster, member, now_ms);
-                let known = self.fleet.down.get(cluster).filter(|(node, _)| nodes.contains(node));
-                // After a reboot, somebody may have to start a machine's nodes. The soak waits for that, but they do
-                // not count against the version: their timer restarts on every call.
-                let idle = || {
-                    let watched = member.state == ClusterState::Soaking;
-                    watched
+                let previous =
+                    self.fleet.down.get(cluster).filter(|(node, _)| nodes.contains(node));
+                // After a reboot, somebody may have to start a machine's nodes. The soak waits for
+                // that, but they do not count against the version: their timer
+                // restarts on every call.
+                let down_after_reboot = || {
+                    let is_soaking = member.state == ClusterState::Soaking;
+                    is_soaking
                         .then(|| self.exited_cluster_nodes(state, cluster, true))?
                         .into_iter()
                         .next()
                 };
-                let first = || Some((nodes.first().cloned().or_else(idle)?, now_ms));
-                Some((cluster.clone(), known.cloned().or_else(first)?))
+                let new_entry =
+                    || Some((nodes.first().cloned().or_else(down_after_reboot)?, now_ms));
+                Some((cluster.clone(), previous.cloned().or_else(new_entry)?))
             })
             .collect();
         self.fleet.down = down;
@@ -265,18 +295,20 @@ impl View {
         if member.state == ClusterState::Soaking {
             return self.exited_cluster_nodes(state, cluster, false);
         }
+
         let rollout = member.rollout.as_ref().and_then(|id| state.rollouts.get(id));
         let Some(rollout) = rollout.filter(|_| member.is_in_progress()) else { return Vec::new() };
-        let done = rollout.hosts.iter().filter(|run| run.phase() == HostPhase::Done);
+        let finished_runs = rollout.hosts.iter().filter(|run| run.phase() == HostPhase::Done);
         let mut down: Vec<NodeAlias> =
-            done.flat_map(|run| self.exited_host_nodes(&run.host, cluster)).collect();
+            finished_runs.flat_map(|run| self.exited_host_nodes(&run.host, cluster)).collect();
         if !rollout.waiting.iter().any(|why| why.code == Code::NodeDown) {
             return down;
         }
+
         let input = GateInput::for_rollout(state, self, rollout, GatePhase::Grant, None, now_ms);
-        let upgraded =
+        let is_upgraded =
             |run: &&HostRun| matches!(run.phase(), HostPhase::Recovering | HostPhase::Done);
-        let hosts = rollout.hosts.iter().filter(upgraded);
+        let hosts = rollout.hosts.iter().filter(is_upgraded);
         let nodes = hosts.filter_map(|run| rollout.plan.host(&run.host)).flat_map(|it| &it.nodes);
         let nodes: BTreeSet<&NodeAlias> = nodes.map(|node| &node.alias).collect();
         let missing = unaccepted_down_nodes(&input).unwrap_or_default().into_iter();
@@ -284,8 +316,8 @@ impl View {
         down
     }
 
-    /// Lists a cluster's nodes that have no process. With `restarted`, on the machines that were rebooted since all
-    /// their nodes ran; otherwise on the others.
+    /// Lists a cluster's nodes that have no process. With `restarted`, on the machines that were
+    /// rebooted since all their nodes ran; otherwise on the others.
     fn exited_cluster_nodes(
         &self,
         state: &State,
@@ -293,53 +325,57 @@ impl View {
         restarted: bool,
     ) -> Vec<NodeAlias> {
         let was_restarted = |host: &HostId| {
-            let before = self.hosts.get(host).and_then(|known| known.ran_in.get(cluster));
-            let now = self.facts(host, cluster).map(|seen| &seen.value.boot_id);
-            before.zip(now).is_some_and(|(before, now)| before != now)
+            let previous_boot = self.hosts.get(host).and_then(|it| it.ran_in.get(cluster));
+            let current_boot = self.facts(host, cluster).map(|observed| &observed.value.boot_id);
+            previous_boot.zip(current_boot).is_some_and(|(previous, current)| previous != current)
         };
-        let hosts = state.hosts_of(cluster).map(|known| &known.host);
+        let hosts = state.hosts_of(cluster).map(|enrolment| &enrolment.host);
         let hosts = hosts.filter(|host| was_restarted(host) == restarted);
         hosts.flat_map(|host| self.exited_host_nodes(host, cluster)).collect()
     }
 
     /// Lists a host's nodes that have no process. Its host agent reports that without being asked.
     fn exited_host_nodes(&self, host: &HostId, cluster: &ClusterId) -> Vec<NodeAlias> {
-        let nodes = self.facts(host, cluster).into_iter().flat_map(|seen| &seen.value.nodes);
-        let ended = nodes.filter(|node| node.process == ProcessState::Absent);
-        ended.map(|node| node.spec.alias.clone()).collect()
+        let nodes =
+            self.facts(host, cluster).into_iter().flat_map(|observed| &observed.value.nodes);
+        let exited = nodes.filter(|node| node.process == ProcessState::Absent);
+        exited.map(|node| node.spec.alias.clone()).collect()
     }
 }
 
 impl FleetRolloutView<'_> {
     /// Finds a node that was upgraded, and has gone down since.
     fn find_failed_node(&self) -> Option<(ClusterId, Reason)> {
-        let gone = |cluster: &ClusterId, node: &NodeAlias| {
+        let node_failure = |cluster: &ClusterId, node: &NodeAlias| {
             let hosts = self.state.hosts_of(cluster);
-            let seen = hosts.filter_map(|known| self.view.facts(&known.host, cluster));
-            let mut nodes = seen.flat_map(|seen| &seen.value.nodes);
-            let ended = nodes.find(|it| it.spec.alias == *node && !it.last_words.is_empty());
-            let said = ended.map(|it| format!("; {}", it.last_words)).unwrap_or_default();
+            let facts = hosts.filter_map(|enrolment| self.view.facts(&enrolment.host, cluster));
+            let mut nodes = facts.flat_map(|observed| &observed.value.nodes);
+            let exited = nodes.find(|it| it.spec.alias == *node && !it.last_words.is_empty());
+            let log_suffix = exited.map(|it| format!("; {}", it.last_words)).unwrap_or_default();
             let text = format!(
-                "`{node}` was upgraded to {} and has gone down since{said}",
+                "`{node}` was upgraded to {} and has gone down since{log_suffix}",
                 self.fleet_rollout.target
             );
             let remedy = format!("find out why (its log says more), and start `{node}`");
             (cluster.clone(), Reason::new(Code::NodeDown, node.as_str(), text, remedy))
         };
+
         // Another rollout of the cluster takes its nodes down on purpose.
-        let again = |cluster: &ClusterId| {
-            let own = self
+        let has_other_rollout = |cluster: &ClusterId| {
+            let is_in_progress = self
                 .fleet_rollout
                 .members
                 .get(cluster)
                 .is_some_and(FleetRolloutMember::is_in_progress);
-            self.busy.contains(cluster) && !own
+            self.busy.contains(cluster) && !is_in_progress
         };
+
         let mut down = self.view.fleet.down.iter();
         let (cluster, (node, _)) = down.find(|(cluster, (_, since_ms))| {
-            self.now_ms.saturating_sub(*since_ms) >= NODE_GONE_AFTER_MS && !again(cluster)
+            self.now_ms.saturating_sub(*since_ms) >= NODE_GONE_AFTER_MS
+                && !has_other_rollout(cluster)
         })?;
-        Some(gone(cluster, node))
+        Some(node_failure(cluster, node))
     }
 
     /// The stage that the fleet rollout should advance to, if any.
@@ -348,46 +384,52 @@ impl FleetRolloutView<'_> {
         if fleet_rollout.against.is_some() || fleet_rollout.paused {
             return None;
         }
-        let after = |wave: usize| {
+
+        let stage_after = |wave: usize| {
             let next = wave.saturating_add(1);
             if next < fleet_rollout.strategy.waves.len() {
                 return Some(FleetRolloutStage::Wave { wave: next });
             }
-            let open = |(cluster, it): (&ClusterId, &FleetRolloutMember)| {
-                it.state == ClusterState::Waiting
-                    || it.is_in_progress()
-                    || it.state == ClusterState::Soaking && !self.has_soaked(cluster, it)
+            let is_unfinished = |(cluster, member): (&ClusterId, &FleetRolloutMember)| {
+                member.state == ClusterState::Waiting
+                    || member.is_in_progress()
+                    || member.state == ClusterState::Soaking && !self.has_soaked(cluster, member)
             };
-            (!fleet_rollout.members.iter().any(open)).then_some(FleetRolloutStage::Finished)
+            (!fleet_rollout.members.iter().any(is_unfinished))
+                .then_some(FleetRolloutStage::Finished)
         };
-        let soaks = |it: &FleetRolloutMember| it.state == ClusterState::Soaking;
+        let is_soaking = |it: &FleetRolloutMember| it.state == ClusterState::Soaking;
+
         match fleet_rollout.stage {
             FleetRolloutStage::Checking => {
                 self.are_all_checked().then_some(FleetRolloutStage::Wave { wave: 0 })
             }
             FleetRolloutStage::Wave { wave } if !self.is_wave_done(wave) => None,
             FleetRolloutStage::Wave { wave } => {
-                if fleet_rollout.wave_members(wave).any(|(_, member)| soaks(member)) {
+                if fleet_rollout.wave_members(wave).any(|(_, member)| is_soaking(member)) {
                     Some(FleetRolloutStage::Soaking { wave })
                 } else {
-                    after(wave)
+                    stage_after(wave)
                 }
             }
             FleetRolloutStage::Soaking { wave } => {
                 let (since_ms, soak_ms) = self.soak_period(wave);
-                let over = self.wall_ms() >= since_ms.saturating_add(soak_ms);
-                let watched = |it: &ClusterId| fleet_rollout.members.get(it).is_some_and(soaks);
-                let well = !self.view.fleet.down.keys().any(watched) && self.is_wave_done(wave);
-                // Clusters of the last wave finish their soak, although others may still be offline.
-                let next = || after(wave).unwrap_or(FleetRolloutStage::Wave { wave });
-                (over && well && self.is_reachability_known(wave)).then(next)
+                let has_elapsed = self.wall_ms() >= since_ms.saturating_add(soak_ms);
+                let is_cluster_soaking =
+                    |it: &ClusterId| fleet_rollout.members.get(it).is_some_and(is_soaking);
+                let is_healthy =
+                    !self.view.fleet.down.keys().any(is_cluster_soaking) && self.is_wave_done(wave);
+                // Clusters of the last wave finish their soak, although others may still be
+                // offline.
+                let next = || stage_after(wave).unwrap_or(FleetRolloutStage::Wave { wave });
+                (has_elapsed && is_healthy && self.is_reachability_known(wave)).then(next)
             }
             FleetRolloutStage::Finished => None,
         }
     }
 
-    /// Whether every reachable cluster was checked and has its package. Offline and skipped clusters are not waited
-    /// for.
+    /// Whether every reachable cluster was checked and has its package. Offline and skipped
+    /// clusters are not waited for.
     fn are_all_checked(&self) -> bool {
         self.fleet_rollout.members.iter().all(|(cluster, member)| {
             member.state != ClusterState::Waiting
@@ -396,25 +438,26 @@ impl FleetRolloutView<'_> {
         })
     }
 
-    /// Whether a wave has nothing left to do. Offline clusters do not count, and failures only beyond the wave's
-    /// tolerance. No cluster is passed over before the wave is approved, or the next wave would begin without that
-    /// approval.
+    /// Whether a wave has nothing left to do. Offline clusters do not count, and failures only
+    /// beyond the wave's tolerance. No cluster is passed over before the wave is approved, or
+    /// the next wave would begin without that approval.
     fn is_wave_done(&self, wave: usize) -> bool {
-        let passed_over = |cluster: &ClusterId, member: &FleetRolloutMember| {
+        let is_passed_over = |cluster: &ClusterId, member: &FleetRolloutMember| {
             member.has_failed()
                 || member.state == ClusterState::Waiting
                     && self.reachability(cluster) == Reachability::Unreachable
                 || self.is_cut_off(cluster, member)
         };
         let is_approved = self.fleet_rollout.is_approved(wave);
-        let done = |(cluster, member): (&ClusterId, &FleetRolloutMember)| {
-            member.is_settled() || is_approved && passed_over(cluster, member)
+        let is_done = |(cluster, member): (&ClusterId, &FleetRolloutMember)| {
+            member.is_settled() || is_approved && is_passed_over(cluster, member)
         };
         (0..=wave).all(|wave| !self.fleet_rollout.has_too_many_failures(wave))
-            && self.fleet_rollout.wave_members(wave).all(done)
+            && self.fleet_rollout.wave_members(wave).all(is_done)
     }
 
-    /// Whether a cluster that was upgraded after its wave was over has soaked as long as the rest of the wave.
+    /// Whether a cluster that was upgraded after its wave was over has soaked as long as the rest
+    /// of the wave.
     fn has_soaked(&self, cluster: &ClusterId, member: &FleetRolloutMember) -> bool {
         let soak_ms =
             self.fleet_rollout.planned_wave(member.wave).map_or(0, |planned| planned.soak_ms);
@@ -424,11 +467,12 @@ impl FleetRolloutView<'_> {
             && self.reachability(cluster) != Reachability::Unsure
     }
 
-    /// A coordinator that has just become the leader does not know yet whether the soaking clusters are healthy.
+    /// A coordinator that has just become the leader does not know yet whether the soaking clusters
+    /// are healthy.
     fn is_reachability_known(&self, wave: usize) -> bool {
-        let soaking = |it: &FleetRolloutMember| it.state == ClusterState::Soaking;
+        let is_soaking = |it: &FleetRolloutMember| it.state == ClusterState::Soaking;
         let mut clusters =
-            self.fleet_rollout.wave_members(wave).filter(|(_, member)| soaking(member));
+            self.fleet_rollout.wave_members(wave).filter(|(_, member)| is_soaking(member));
         clusters.all(|(cluster, _)| self.reachability(cluster) != Reachability::Unsure)
     }
 
@@ -442,37 +486,40 @@ impl FleetRolloutView<'_> {
         waiting.sort_by_key(|(cluster, member)| {
             (member.wave, !self.state.has_failed_hosts(cluster), member.again_ms, *cluster)
         });
+
         let waves = 0..fleet_rollout.strategy.waves.len();
-        let mut room: Vec<usize> = waves.map(|wave| self.free_slots(wave)).collect();
-        let mut chosen: BTreeSet<&ClusterId> = BTreeSet::new();
-        let mut wanted = Vec::new();
+        let mut free_slots: Vec<usize> = waves.map(|wave| self.free_slots(wave)).collect();
+        let mut starting: BTreeSet<&ClusterId> = BTreeSet::new();
+        let mut plans = Vec::new();
         for (cluster, member) in waiting {
             let start = fleet_rollout.stage != FleetRolloutStage::Checking && !member.found.blocked;
             if start {
-                let left = room.get_mut(member.wave).filter(|left| **left > 0);
-                let partner = || self.state.fleet.partners(cluster).any(|it| chosen.contains(it));
-                let Some(left) = left.filter(|_| !partner()) else { continue };
+                let slots = free_slots.get_mut(member.wave).filter(|slots| **slots > 0);
+                let is_partner_starting =
+                    || self.state.fleet.partners(cluster).any(|it| starting.contains(it));
+                let Some(slots) = slots.filter(|_| !is_partner_starting()) else { continue };
                 if self.blocker(cluster, member).is_some() {
                     continue;
                 }
-                *left = left.saturating_sub(1);
-                chosen.insert(cluster);
+                *slots = slots.saturating_sub(1);
+                starting.insert(cluster);
             } else if !self.is_check_due(cluster, member) {
                 continue;
             }
-            wanted.push(PendingPlan { request: self.plan_request(cluster, member), start });
+            plans.push(PendingPlan { request: self.plan_request(cluster, member), start });
         }
-        wanted
+        plans
     }
 
     /// A consent to a failed version covers no failure that came after it.
     fn plan_request(&self, cluster: &ClusterId, member: &FleetRolloutMember) -> PlanRequest {
         let FleetRollout { terms, target, by, started_ms, .. } = self.fleet_rollout;
-        let (mut request, check) =
-            (terms.plan_request(cluster, target, by), Gate::FailedVersion.name());
+        let mut request = terms.plan_request(cluster, target, by);
+        let check = Gate::FailedVersion.name();
         let Some(failure) = self.state.newest_blocking_failure(cluster, target) else {
             return request;
         };
+
         let consent = member.consent.as_ref().filter(|it| it.rollout == failure.rollout);
         if consent.is_some() || failure.at_ms >= *started_ms {
             request.overrides.retain(|(name, _)| name != check);
@@ -483,12 +530,12 @@ impl FleetRolloutView<'_> {
         request
     }
 
-    /// Before the first wave every cluster is checked. Later only those that an operator had to fix are: a cluster that
-    /// blocks all others must be able to clear.
+    /// Before the first wave every cluster is checked. Later only those that an operator had to fix
+    /// are: a cluster that blocks all others must be able to clear.
     fn is_check_due(&self, cluster: &ClusterId, member: &FleetRolloutMember) -> bool {
-        let unknown =
+        let is_unchecked =
             self.fleet_rollout.stage == FleetRolloutStage::Checking && !member.found.supplied;
-        (unknown || member.found.blocked)
+        (is_unchecked || member.found.blocked)
             && self.wall_ms() >= member.again_ms
             && !self.fleet_rollout.paused
             && self.reachability(cluster) == Reachability::Reachable
@@ -505,17 +552,22 @@ fn ensure_can_start(
     let Some(member) = fleet_rollout.members.get(cluster) else {
         return Err(format!("`{cluster}` is not part of the fleet rollout"));
     };
+
     // Conditions that need a view were checked earlier; an empty view passes them all.
     let view = View::default();
-    let look = FleetRolloutView::new(state, &view, fleet_rollout, 0);
-    let open = matches!(fleet_rollout.stage, FleetRolloutStage::Wave { wave } | FleetRolloutStage::Soaking { wave } if member.wave <= wave);
+    let fleet_view = FleetRolloutView::new(state, &view, fleet_rollout, 0);
+    let has_wave_begun = matches!(fleet_rollout.stage, FleetRolloutStage::Wave { wave } | FleetRolloutStage::Soaking { wave } if member.wave <= wave);
+
     if member.state != ClusterState::Waiting {
         return Err("the cluster does not wait any more".to_owned());
     }
-    if let Some(why) = look.blocker_of_all(is_repair) {
+    if let Some(why) = fleet_view.blocker_of_all(is_repair) {
         return Err(why.evidence.clone());
     }
-    if !open || !fleet_rollout.is_approved(member.wave) || look.free_slots(member.wave) == 0 {
+    if !has_wave_begun
+        || !fleet_rollout.is_approved(member.wave)
+        || fleet_view.free_slots(member.wave) == 0
+    {
         return Err("its turn in the fleet rollout is not now".to_owned());
     }
     Ok(())

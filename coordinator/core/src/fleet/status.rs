@@ -24,14 +24,16 @@ use crate::{
 
 /// The declared fleet configuration, and its current effect.
 pub fn fleet_overview(state: &State, view: &View) -> FleetOverview {
-    let (fleet, now_ms) = (&state.fleet, view.fleet.wall_ms);
+    let fleet = &state.fleet;
+    let now_ms = view.fleet.wall_ms;
     let mut clusters = state.hosts.clusters();
     clusters.extend(fleet.settings().into_iter().flat_map(|it| it.clusters.keys().cloned()));
-    let line = |cluster: ClusterId| {
+
+    let cluster_line = |cluster: ClusterId| {
         let closed = closed_reason(state, view, &cluster, 0);
         let openings =
             view.fleet.openings.get(&cluster).filter(|_| fleet.has_time_limits(&cluster));
-        let next = openings.into_iter().flat_map(|all| all.iter());
+        let next = openings.into_iter().flat_map(|it| it.iter());
         ClusterLine {
             labels: fleet.labels(&cluster),
             hosts: state.hosts_of(&cluster).count(),
@@ -49,6 +51,7 @@ pub fn fleet_overview(state: &State, view: &View) -> FleetOverview {
             cluster,
         }
     };
+
     let declared = fleet.declared.as_ref();
     FleetOverview {
         at_ms: now_ms,
@@ -56,7 +59,7 @@ pub fn fleet_overview(state: &State, view: &View) -> FleetOverview {
         applied_by: declared.map(|it| it.by.clone()).unwrap_or_default(),
         applied_ms: declared.map(|it| it.at_ms),
         freezes: fleet.freezes.iter().filter(|it| now_ms < it.until_ms).cloned().collect(),
-        clusters: clusters.into_iter().map(line).collect(),
+        clusters: clusters.into_iter().map(cluster_line).collect(),
     }
 }
 
@@ -66,14 +69,16 @@ pub fn fleet_rollout_status(
     fleet_rollout: &FleetRollout,
     now_ms: u64,
 ) -> FleetRolloutStatus {
-    let look = FleetRolloutView::new(state, view, fleet_rollout, now_ms);
+    let fleet_view = FleetRolloutView::new(state, view, fleet_rollout, now_ms);
     let count = fleet_rollout.strategy.waves.len();
-    let waves: Vec<WaveStatus> = (0..count).map(|wave| look.wave_status(wave)).collect();
-    let stands = look.stall_reason();
-    let begun = fleet_rollout.members.iter().filter(|(_, member)| member.rollout.is_some());
+    let waves: Vec<WaveStatus> = (0..count).map(|wave| fleet_view.wave_status(wave)).collect();
+    let stall = fleet_view.stall_reason();
+    let started_members =
+        fleet_rollout.members.iter().filter(|(_, member)| member.rollout.is_some());
     let is_overdue = state
         .unfinished_rollouts()
         .any(|it| it.is_overdue() && fleet_rollout.members.contains_key(&it.cluster));
+
     FleetRolloutStatus {
         id: fleet_rollout.id.clone(),
         target: fleet_rollout.target.clone(),
@@ -83,15 +88,15 @@ pub fn fleet_rollout_status(
         ended_ms: fleet_rollout.ended_ms,
         at_ms: view.fleet.wall_ms,
         state: fleet_rollout.state(),
-        code: stands.as_ref().map(|why| why.code),
-        who: stands.as_ref().map(|why| why.code.responsible()),
-        remedy: stands.as_ref().map(|why| why.remedy.clone()).unwrap_or_default(),
-        text: stands.map_or_else(|| look.headline(), |why| why.evidence),
-        ends_ms: look.predicted_end_ms().filter(|_| !is_overdue),
+        code: stall.as_ref().map(|why| why.code),
+        who: stall.as_ref().map(|why| why.code.responsible()),
+        remedy: stall.as_ref().map(|why| why.remedy.clone()).unwrap_or_default(),
+        text: stall.map_or_else(|| fleet_view.headline(), |why| why.evidence),
+        ends_ms: fleet_view.predicted_end_ms().filter(|_| !is_overdue),
         waves,
         acts: fleet_rollout.acts.clone(),
         ways_out: Vec::new(),
-        health: health::worst(state, view, begun.map(|(cluster, _)| cluster), now_ms),
+        health: health::worst(state, view, started_members.map(|(cluster, _)| cluster), now_ms),
     }
 }
 
@@ -108,21 +113,25 @@ impl FleetRolloutView<'_> {
         if fleet_rollout.stage == FleetRolloutStage::Checking {
             return self.missing_package_reason();
         }
+
         let name = wave_name(fleet_rollout, fleet_rollout.wave_awaiting_approval()?);
         let text = format!("wave `{name}` waits for a person's approval");
         Some(Reason::new(Code::ApprovalMissing, name, text, "`grayfin fleet approve`"))
     }
 
-    /// Names a cluster that delays the first wave because its package cannot be supplied automatically.
+    /// Names a cluster that delays the first wave because its package cannot be supplied
+    /// automatically.
     fn missing_package_reason(&self) -> Option<Reason> {
-        let waits = |(cluster, member): &(&ClusterId, &FleetRolloutMember)| {
-            let (state, found) = (member.state, &member.found);
+        let lacks_package = |(cluster, member): &(&ClusterId, &FleetRolloutMember)| {
+            let state = member.state;
+            let outcome = &member.found;
             state == ClusterState::Waiting
-                && found.blocked
-                && !found.supplied
+                && outcome.blocked
+                && !outcome.supplied
                 && self.reachability(cluster) != Reachability::Unreachable
         };
-        let (cluster, member) = self.fleet_rollout.members.iter().find(waits)?;
+
+        let (cluster, member) = self.fleet_rollout.members.iter().find(lacks_package)?;
         let why = member.found.reason.as_ref()?;
         let text = format!("the first wave waits for {cluster}: {}", why.evidence);
         let remedy = format!("{}; or `grayfin fleet skip {cluster}` leaves it out", why.remedy);
@@ -132,45 +141,48 @@ impl FleetRolloutView<'_> {
     /// One line on the current activity.
     fn headline(&self) -> String {
         let fleet_rollout = self.fleet_rollout;
-        let all = || fleet_rollout.members.values();
-        let many = |state| all().filter(|it| it.state == state).count();
-        let watched = many(ClusterState::Soaking);
-        let done = many(ClusterState::Succeeded).saturating_add(watched);
-        let of = pluralize(all().count(), "cluster");
+        let members = || fleet_rollout.members.values();
+        let count = |state| members().filter(|it| it.state == state).count();
+        let soaking = count(ClusterState::Soaking);
+        let upgraded = count(ClusterState::Succeeded).saturating_add(soaking);
+        let total = pluralize(members().count(), "cluster");
+
         match (fleet_rollout.state(), fleet_rollout.stage) {
-            (FleetRolloutState::Succeeded, _) => format!("done: {of} on {}", fleet_rollout.target),
+            (FleetRolloutState::Succeeded, _) => {
+                format!("done: {total} on {}", fleet_rollout.target)
+            }
             (FleetRolloutState::Incomplete, _) => {
                 format!(
-                    "ended: {done} of {of} on {}, the others were left out or failed",
+                    "ended: {upgraded} of {total} on {}, the others were left out or failed",
                     fleet_rollout.target
                 )
             }
             (FleetRolloutState::Stopped, _) => {
                 format!(
-                    "stopped: {done} of {of} on {}; rollouts that had begun are paused",
+                    "stopped: {upgraded} of {total} on {}; rollouts that had begun are paused",
                     fleet_rollout.target
                 )
             }
             (_, FleetRolloutStage::Checking) => {
-                let checked = all().filter(|it| it.found.supplied).count();
-                format!("every cluster is checked before the first wave: {checked} of {of}")
+                let checked = members().filter(|it| it.found.supplied).count();
+                format!("every cluster is checked before the first wave: {checked} of {total}")
             }
             (_, FleetRolloutStage::Soaking { wave }) => {
                 let (since_ms, soak_ms) = self.soak_period(wave);
-                let passed_ms = self.wall_ms().saturating_sub(since_ms);
+                let elapsed_ms = self.wall_ms().saturating_sub(since_ms);
                 let name = wave_name(fleet_rollout, wave);
-                let passed = format_time_progress(passed_ms, soak_ms);
-                format!("wave `{name}` is done and watched: {passed}{}", self.node_down_suffix())
+                let progress = format_time_progress(elapsed_ms, soak_ms);
+                format!("wave `{name}` is done and watched: {progress}{}", self.node_down_suffix())
             }
-            (_, FleetRolloutStage::Wave { .. }) if watched > 0 && done == all().count() => {
+            (_, FleetRolloutStage::Wave { .. }) if soaking > 0 && upgraded == members().count() => {
                 let down = self.node_down_suffix();
-                format!("{of} on {}; {watched} still watched{down}", fleet_rollout.target)
+                format!("{total} on {}; {soaking} still watched{down}", fleet_rollout.target)
             }
             (_, FleetRolloutStage::Wave { wave }) => {
                 let name = wave_name(fleet_rollout, wave);
-                let under_way = many(ClusterState::Running);
+                let running = count(ClusterState::Running);
                 format!(
-                    "wave `{name}`: {under_way} under way; {done} of {of} on {}",
+                    "wave `{name}`: {running} under way; {upgraded} of {total} on {}",
                     fleet_rollout.target
                 )
             }
@@ -189,13 +201,15 @@ impl FleetRolloutView<'_> {
         if self.fleet_rollout.ended_ms.is_some() || self.global_blocker().is_some() {
             return None;
         }
-        let left = self.fleet_rollout.members.iter().filter(|(_, it)| !it.is_settled());
-        let left = left.map(|(cluster, member)| {
+
+        let remaining = self.fleet_rollout.members.iter().filter(|(_, it)| !it.is_settled());
+        let remaining = remaining.map(|(cluster, member)| {
             let hosts_ms = &member.found.hosts_ms;
-            let done = self.host_counts(member).0.min(hosts_ms.len());
-            (cluster, member.wave, hosts_ms.get(done..).unwrap_or_default())
+            let hosts_done = self.host_counts(member).0.min(hosts_ms.len());
+            (cluster, member.wave, hosts_ms.get(hosts_done..).unwrap_or_default())
         });
-        let soaked_ms = match self.fleet_rollout.stage {
+
+        let soak_end_ms = match self.fleet_rollout.stage {
             FleetRolloutStage::Soaking { wave } => {
                 let (since_ms, soak_ms) = self.soak_period(wave);
                 since_ms.saturating_add(soak_ms)
@@ -204,11 +218,12 @@ impl FleetRolloutView<'_> {
             | FleetRolloutStage::Wave { .. }
             | FleetRolloutStage::Finished => 0,
         };
+
         let FleetRollout { strategy, terms, .. } = self.fleet_rollout;
-        let from_ms = self.wall_ms().max(soaked_ms);
-        let outlook =
-            ScheduleForecast::new(self.state, self.view, (strategy, terms), left, from_ms);
-        let ends: Option<Vec<u64>> = outlook.times.values().map(|times| times.ends_ms).collect();
+        let from_ms = self.wall_ms().max(soak_end_ms);
+        let forecast =
+            ScheduleForecast::new(self.state, self.view, (strategy, terms), remaining, from_ms);
+        let ends: Option<Vec<u64>> = forecast.times.values().map(|times| times.ends_ms).collect();
         ends?.into_iter().max()
     }
 
@@ -218,51 +233,58 @@ impl FleetRolloutView<'_> {
         match rollout {
             Some(rollout) => {
                 // A later rollout may have replaced the target.
-                let last = crate::apply::rollback::successor(self.state, rollout);
+                let successor = crate::apply::rollback::successor(self.state, rollout);
                 let has_target = |run: &&HostRun| {
-                    last.map_or_else(
+                    successor.map_or_else(
                         || run.phase() == HostPhase::Done,
-                        |last| {
+                        |successor| {
                             run.phase() != HostPhase::Skipped
-                                && last.installed_version(&run.host) == Some(&rollout.plan.target)
+                                && successor.installed_version(&run.host)
+                                    == Some(&rollout.plan.target)
                         },
                     )
                 };
-                let done = rollout.hosts.iter().filter(has_target).count();
-                (done, rollout.hosts.iter().filter(|run| run.phase() != HostPhase::Skipped).count())
+                let upgraded = rollout.hosts.iter().filter(has_target).count();
+                (
+                    upgraded,
+                    rollout.hosts.iter().filter(|run| run.phase() != HostPhase::Skipped).count(),
+                )
             }
             // It has no rollout, or that has been evicted.
             None => {
-                let all = member.found.hosts_ms.len();
-                let done = member.is_settled() && member.skipped.is_none();
-                (if done { all } else { 0 }, all)
+                let total = member.found.hosts_ms.len();
+                let is_upgraded = member.is_settled() && member.skipped.is_none();
+                (if is_upgraded { total } else { 0 }, total)
             }
         }
     }
 
     fn wave_status(&self, wave: usize) -> WaveStatus {
         let fleet_rollout = self.fleet_rollout;
-        let next = if self.free_slots(wave) > 0 {
+        let queued_text = if self.free_slots(wave) > 0 {
             "its turn is next"
         } else {
             "others of its wave come first"
         };
         let clusters: Vec<ClusterStatus> = fleet_rollout
             .wave_members(wave)
-            .map(|(cluster, it)| self.cluster_status(cluster, it, next))
+            .map(|(cluster, it)| self.cluster_status(cluster, it, queued_text))
             .collect();
-        let done = fleet_rollout.wave_members(wave).filter(|(_, it)| it.is_settled()).count();
+        let settled_count =
+            fleet_rollout.wave_members(wave).filter(|(_, it)| it.is_settled()).count();
+
         let state = match fleet_rollout.stage {
             FleetRolloutStage::Checking => WaveState::Pending,
-            FleetRolloutStage::Wave { wave: now }
-                if now == wave && !fleet_rollout.is_approved(wave) =>
+            FleetRolloutStage::Wave { wave: current }
+                if current == wave && !fleet_rollout.is_approved(wave) =>
             {
                 WaveState::Approval
             }
-            FleetRolloutStage::Wave { wave: now } if now == wave => WaveState::Running,
-            FleetRolloutStage::Soaking { wave: now } if now == wave => WaveState::Soaking,
-            FleetRolloutStage::Wave { wave: now } | FleetRolloutStage::Soaking { wave: now }
-                if now < wave =>
+            FleetRolloutStage::Wave { wave: current } if current == wave => WaveState::Running,
+            FleetRolloutStage::Soaking { wave: current } if current == wave => WaveState::Soaking,
+            FleetRolloutStage::Wave { wave: current }
+            | FleetRolloutStage::Soaking { wave: current }
+                if current < wave =>
             {
                 WaveState::Pending
             }
@@ -270,7 +292,8 @@ impl FleetRolloutView<'_> {
             | FleetRolloutStage::Soaking { .. }
             | FleetRolloutStage::Finished => WaveState::Finished,
         };
-        let text = format!("{done} of {} done", pluralize(clusters.len(), "cluster"));
+
+        let text = format!("{settled_count} of {} done", pluralize(clusters.len(), "cluster"));
         WaveStatus { name: wave_name(fleet_rollout, wave), state, text, clusters }
     }
 
@@ -284,25 +307,28 @@ impl FleetRolloutView<'_> {
         let (hosts_done, hosts) = self.host_counts(member);
         let target = &self.fleet_rollout.target;
         let progress = || format!("{hosts_done} of {} on {target}", pluralize(hosts, "host"));
-        let waiting =
+
+        let is_waiting =
             member.state == ClusterState::Waiting && self.fleet_rollout.ended_ms.is_none();
-        let hindrance = if waiting { self.blocker(cluster, member) } else { None };
-        let hindrance = hindrance.and_then(|it| self.describe(cluster, member, it));
-        let until_ms = hindrance.as_ref().and_then(|(_, until_ms)| *until_ms);
+        let blocker = if is_waiting { self.blocker(cluster, member) } else { None };
+        let blocker = blocker.and_then(|it| self.describe(cluster, member, it));
+        let until_ms = blocker.as_ref().and_then(|(_, until_ms)| *until_ms);
+
         let rollout = member.rollout.as_ref().and_then(|id| self.state.rollouts.get(id));
-        let who = |why: &Reason| {
+        let responsible_for = |why: &Reason| {
             let who = why.code.responsible();
             if rollout.is_some_and(|it| it.is_overdue()) { who.or_operator() } else { who }
         };
+
         // An abort leaves no other reason.
-        let aborted = || {
+        let abort_reason = || {
             let text = format!("its rollout was aborted; {}", progress());
             let remedy = if self.state.has_failed_hosts(cluster) {
                 format!("`{}`", grayfin_types::ways_out::repair_command(cluster))
             } else if self.fleet_rollout.ended_ms.is_some() {
-                let planned = || self.fleet_rollout.terms.plan_request(cluster, target, "");
-                let request = rollout.map_or_else(planned, |it| {
-                    crate::apply::operator_actions::next_request(self.state, it)
+                let fleet_request = || self.fleet_rollout.terms.plan_request(cluster, target, "");
+                let request = rollout.map_or_else(fleet_request, |rollout| {
+                    crate::apply::operator_actions::next_request(self.state, rollout)
                 });
                 format!("`{}`", request.start_command())
             } else if self.state.newest_blocking_failure(cluster, target).is_some() {
@@ -312,7 +338,8 @@ impl FleetRolloutView<'_> {
             };
             Reason::new(Code::Aborted, cluster.as_str(), text, remedy)
         };
-        let reason = hindrance
+
+        let reason = blocker
             .map(|(why, _)| why)
             .or_else(|| {
                 rollout.and_then(|rollout| {
@@ -320,7 +347,8 @@ impl FleetRolloutView<'_> {
                 })
             })
             .or_else(|| member.found.reason.clone())
-            .or_else(|| (member.state == ClusterState::Failed).then(aborted));
+            .or_else(|| (member.state == ClusterState::Failed).then(abort_reason));
+
         let text = match (member.state, &reason, &member.skipped) {
             (ClusterState::Skipped, _, Some(who)) => {
                 format!("left out by {}", with_quoted_reason(who))
@@ -331,9 +359,10 @@ impl FleetRolloutView<'_> {
             }
             (ClusterState::Running, None, _) => progress(),
             (_, Some(why), _) => why.evidence.clone(),
-            (_, None, _) if waiting => next.to_owned(),
+            (_, None, _) if is_waiting => next.to_owned(),
             (_, None, _) => "it was not begun".to_owned(),
         };
+
         let hosts_ms = &member.found.hosts_ms;
         let predicted_ms = hosts_ms.iter().copied().fold(0, u64::saturating_add);
         ClusterStatus {
@@ -341,7 +370,7 @@ impl FleetRolloutView<'_> {
             state: member.state,
             text,
             code: reason.as_ref().map(|why| why.code),
-            who: reason.as_ref().map(who),
+            who: reason.as_ref().map(responsible_for),
             remedy: reason.map(|why| why.remedy).unwrap_or_default(),
             until_ms,
             rollout: member.rollout.clone(),

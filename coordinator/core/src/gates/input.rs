@@ -174,7 +174,8 @@ impl<'a> GateInput<'a> {
         self.start_commands(&self.repeat_request().with_override(gate.name()))
     }
 
-    /// The rollout, if its plan is for this cluster: a turn is also checked against the other clusters of its host.
+    /// The rollout, if its plan is for this cluster: a turn is also checked against the other
+    /// clusters of its host.
     pub(super) fn cluster_rollout(&self) -> Option<&'a Rollout> {
         self.rollout.filter(|rollout| rollout.cluster == *self.cluster)
     }
@@ -210,6 +211,7 @@ impl<'a> GateInput<'a> {
                 start_agent_remedy(host),
             ));
         }
+
         let Some(observed) = self.view.facts(host, self.cluster) else {
             return Err(Reason::new(
                 Code::FactUnknown,
@@ -256,7 +258,8 @@ impl<'a> GateInput<'a> {
         Ok(nodes)
     }
 
-    /// Returns the latest chunk scan. It may be older than other facts, since scans are rate-limited.
+    /// Returns the latest chunk scan. It may be older than other facts, since scans are
+    /// rate-limited.
     pub fn chunks(&self) -> Result<&'a ChunkFacts, Reason> {
         let facts = self.cluster_facts()?;
         let scan = self.view.clusters.get(self.cluster).and_then(|c| c.chunks.as_ref());
@@ -264,6 +267,7 @@ impl<'a> GateInput<'a> {
             let why = facts.chunks.why_unknown().unwrap_or("no scan was made yet");
             return Err(self.unknown_fact("the state of the chunks", why));
         };
+
         let age_ms = self.now_ms.saturating_sub(scan.scanned_ms);
         let age_max_ms =
             self.policy.fact_age_max_ms.saturating_add(scan.facts.staleness_allowance_ms());
@@ -278,8 +282,9 @@ impl<'a> GateInput<'a> {
         Ok(&scan.facts)
     }
 
-    /// Whether a host whose soak is over would pass on a scan that began before it was up, and so cannot show what its
-    /// replicas missed. In a large cluster the interval between scans is longer than a host's downtime.
+    /// Whether a host whose soak is over would pass on a scan that began before it was up, and so
+    /// cannot show what its replicas missed. In a large cluster the interval between scans is
+    /// longer than a host's downtime.
     fn is_scan_outdated(&self, scan: &ChunkScan) -> bool {
         let soak = self.rollout.and_then(|rollout| self.view.soaks.get(&rollout.id));
         let Some(soak) = soak.filter(|_| self.phase == GatePhase::After) else { return false };
@@ -294,21 +299,25 @@ impl<'a> GateInput<'a> {
                 Code::LeaderUnclear,
                 self.cluster.to_string(),
                 evidence,
-                "an election takes up to 16 s; if this stays, see the logs of the DolphinDB controllers",
+                "an election takes up to 16 s; if this stays, see the logs of the DolphinDB \
+                 controllers",
             )
         };
+
         let facts = self.cluster_facts()?;
         let leader = match &facts.leader {
             Observed::Known(leader) => leader,
             Observed::Unknown(why) => return Err(unclear(why.clone())),
         };
+
         let controllers = self.controllers()?;
         let votes = votes_for(facts, leader, &controllers);
         if is_majority(votes, controllers.len()) {
             return Ok(leader);
         }
         Err(unclear(format!(
-            "{votes} of {} configured DolphinDB controllers name `{leader}` as the leader; a majority must",
+            "{votes} of {} configured DolphinDB controllers name `{leader}` as the leader; a \
+             majority must",
             controllers.len()
         )))
     }
@@ -329,7 +338,8 @@ impl<'a> GateInput<'a> {
         Ok(aliases)
     }
 
-    /// The nodes that count as alive: the leader reports them as up, and they responded to the observer.
+    /// The nodes that count as alive: the leader reports them as up, and they responded to the
+    /// observer.
     pub fn live_nodes(&self) -> Result<BTreeSet<NodeAlias>, Reason> {
         self.nodes().map(cluster::up_nodes)
     }
@@ -350,15 +360,17 @@ impl<'a> GateInput<'a> {
         Ok(nodes)
     }
 
-    /// Returns the nodes that were down when the rollout was planned, and that an operator accepted as
-    /// down, and the failed nodes. Once their host is done, they must be up like any other node.
+    /// Returns the nodes that were down when the rollout was planned, and that an operator accepted
+    /// as down, and the failed nodes. Once their host is done, they must be up like any other
+    /// node.
     pub fn accepted_down(&self) -> BTreeSet<NodeAlias> {
         let Some(rollout) = self.cluster_rollout() else { return self.failed_nodes() };
         let mut down: BTreeSet<NodeAlias> = rollout.plan.down.iter().flatten().cloned().collect();
         if !down.is_empty() {
-            let done = rollout.hosts.iter().filter(|run| run.phase() == HostPhase::Done);
-            let done: BTreeSet<&HostId> = done.map(|run| &run.host).collect();
-            let hosts = rollout.plan.hosts.iter().filter(|host| done.contains(&host.host));
+            let finished_runs = rollout.hosts.iter().filter(|run| run.phase() == HostPhase::Done);
+            let finished_hosts: BTreeSet<&HostId> = finished_runs.map(|run| &run.host).collect();
+            let hosts =
+                rollout.plan.hosts.iter().filter(|host| finished_hosts.contains(&host.host));
             for node in hosts.flat_map(|host| &host.nodes) {
                 down.remove(&node.alias);
             }
@@ -379,8 +391,9 @@ impl<'a> GateInput<'a> {
         self.exited_nodes(host).values().any(|role| *role == NodeRole::DataNode)
     }
 
-    /// A host's nodes that have no process, where an operator accepted that. It may take the upgrade to start them
-    /// again next to nodes that run the new version. So this host goes next, and its nodes are not waited for.
+    /// A host's nodes that have no process, where an operator accepted that. It may take the
+    /// upgrade to start them again next to nodes that run the new version. So this host goes
+    /// next, and its nodes are not waited for.
     pub fn accepted_exited_nodes(&self, host: &HostId) -> BTreeMap<NodeAlias, NodeRole> {
         let accepts_all = self.rollout.is_none() && self.is_overridden(Gate::NodesUp.name());
         let mut exited = self.exited_nodes(host);
@@ -392,8 +405,8 @@ impl<'a> GateInput<'a> {
         exited
     }
 
-    /// Whether a host that is accepted as down, and not done yet, has replicas. They come back with it, and are counted
-    /// then.
+    /// Whether a host that is accepted as down, and not done yet, has replicas. They come back with
+    /// it, and are counted then.
     pub fn has_accepted_down_replicas(&self) -> bool {
         let unfinished =
             self.rollout.iter().flat_map(|rollout| &rollout.hosts).filter(|run| !run.has_ended());
@@ -417,29 +430,33 @@ impl<'a> GateInput<'a> {
     }
 
     /// Returns a fact's value, or a reason that says why it is unknown.
-    pub fn require_known<T>(&self, fact: &'a Observed<T>, what: &str) -> Result<&'a T, Reason> {
+    pub fn require_known<T>(
+        &self,
+        fact: &'a Observed<T>,
+        fact_name: &str,
+    ) -> Result<&'a T, Reason> {
         match fact {
             Observed::Known(value) => Ok(value),
-            Observed::Unknown(why) => Err(self.unknown_fact(what, why)),
+            Observed::Unknown(why) => Err(self.unknown_fact(fact_name, why)),
         }
     }
 
     /// The reason for an unknown fact of the cluster.
-    pub fn unknown_fact(&self, what: &str, why: &str) -> Reason {
+    pub fn unknown_fact(&self, fact_name: &str, why: &str) -> Reason {
         Reason::new(
             Code::FactUnknown,
             self.cluster.to_string(),
-            format!("{what} is unknown: {why}"),
+            format!("{fact_name} is unknown: {why}"),
             "Grayfin probes again automatically; if this stays, fix what is named here",
         )
     }
 
     /// The reason for an unknown fact of one host.
-    pub fn unknown_host_fact(host: &HostId, what: &str, why: &str) -> Reason {
+    pub fn unknown_host_fact(host: &HostId, fact_name: &str, why: &str) -> Reason {
         Reason::new(
             Code::FactUnknown,
             host.to_string(),
-            format!("{what} is unknown: {why}"),
+            format!("{fact_name} is unknown: {why}"),
             format!("Grayfin probes again automatically; if this stays, fix it on {host}"),
         )
     }
@@ -460,6 +477,7 @@ impl<'a> GateInput<'a> {
         if check_rule("fact-recent", age_ms <= self.policy.fact_age_max_ms) {
             return Ok(());
         }
+
         Err(Reason::new(
             Code::FactStale,
             subject,
@@ -472,17 +490,18 @@ impl<'a> GateInput<'a> {
         ))
     }
 
-    fn stale_fact(&self, what: &str, age_ms: u64, why: &str) -> Reason {
+    fn stale_fact(&self, fact_name: &str, age_ms: u64, why: &str) -> Reason {
         Reason::new(
             Code::FactStale,
             self.cluster.to_string(),
-            format!("{what} is {} old: {why}", format_duration(age_ms)),
+            format!("{fact_name} is {} old: {why}", format_duration(age_ms)),
             reprobe_remedy(self.observer()),
         )
     }
 }
 
-/// The version that a host runs: the newest that its nodes report or have run, or else that of the installed file.
+/// The version that a host runs: the newest that its nodes report or have run, or else that of the
+/// installed file.
 pub(crate) fn host_version(
     state: &State,
     host: &HostId,
@@ -491,6 +510,7 @@ pub(crate) fn host_version(
     let has_failed = |node: &NodeAlias| {
         state.failed_host(&facts.cluster, host).is_some_and(|it| it.nodes.contains(node))
     };
+
     let mut newest = facts.installed.known().filter(|_| facts.has_software_drift());
     for node in &facts.nodes {
         match &node.version {
@@ -498,12 +518,13 @@ pub(crate) fn host_version(
             Observed::Unknown(_)
                 if node.process == ProcessState::Absent || has_failed(&node.spec.alias) => {}
             Observed::Unknown(why) => {
-                let what = format!("the version of `{}`", node.spec.alias);
-                return Err(GateInput::unknown_host_fact(host, &what, why));
+                let fact_name = format!("the version of `{}`", node.spec.alias);
+                return Err(GateInput::unknown_host_fact(host, &fact_name, why));
             }
             Observed::Known(version) => newest = newest.max(Some(version)),
         }
     }
+
     match (newest, &facts.installed) {
         (Some(version), _) | (None, Observed::Known(version)) => Ok(version.clone()),
         (None, Observed::Unknown(why)) => Err(unidentified_executable(facts)
@@ -517,7 +538,10 @@ pub(super) fn unidentified_executable(facts: &HostFacts) -> Option<Reason> {
     let is_down =
         !facts.nodes.is_empty() && facts.nodes.iter().all(|it| it.process == ProcessState::Absent);
     (is_down && facts.standing.open_lock.is_none()).then(|| Reason {
-        remedy: "start one node, so that its version is known. Take the DolphinDB agent, which keeps no metadata; but first call `setDatanodeRestartInterval(0)` on the controllers, if they restart data nodes".to_owned(),
+        remedy: "start one node, so that its version is known. Take the DolphinDB agent, which \
+                 keeps no metadata; but first call `setDatanodeRestartInterval(0)` on the \
+                 controllers, if they restart data nodes"
+            .to_owned(),
         ..GateInput::unknown_host_fact(&facts.host, "the host's version", why)
     })
 }

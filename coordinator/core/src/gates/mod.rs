@@ -1,9 +1,8 @@
-//! Named cluster checks with reasons. They wait where facts are unknown, stale or contradictory (S9).
+//! Named cluster checks with reasons. They wait where facts are unknown, stale or contradictory
+//! (S9).
 //!
-//! Each check is one function from a [`GateInput`] to a `GateResult`. This file has the table of them, which
-//! defines when each runs.
-
-#![expect(clippy::uninlined_format_args, reason = "a released placeholder is a key of `facts`")]
+//! Each check is one function from a [`GateInput`] to a `GateResult`. This file has the table of
+//! them, which defines when each runs.
 
 pub(crate) mod cluster;
 pub(crate) mod failures;
@@ -130,6 +129,7 @@ impl Gate {
         if mutant_active(self.name()) {
             return (Decision::Pass, None);
         }
+
         let (decision, note) = match (self.spec().check)(input) {
             Ok(mut verdict) => {
                 let note = verdict.note.take();
@@ -138,6 +138,7 @@ impl Gate {
             }
             Err(why) => (Decision::Wait { reasons: vec![why] }, None),
         };
+
         let all_unknown = decision.reasons().iter().all(|why| why.code == Code::FactUnknown);
         if all_unknown && mutant_active("gate-knows") {
             (Decision::Pass, None)
@@ -163,20 +164,22 @@ pub fn evaluate_all(input: &GateInput<'_>) -> Vec<Finding> {
     let mut findings =
         evaluate_gates(Gate::for_phase(input.phase).filter(|it| it.applies(input)), input);
     // Before the start these two can only tell that they will not pass.
-    findings.retain(|it| {
-        let is_window = it.gate == Gate::Window.name();
+    findings.retain(|finding| {
+        let is_window = finding.gate == Gate::Window.name();
         input.phase != Start
-            || !is_window && it.gate != Gate::ServingElsewhere.name()
-            || !it.decision.is_pass()
-            || is_window && it.note.is_some()
+            || !is_window && finding.gate != Gate::ServingElsewhere.name()
+            || !finding.decision.is_pass()
+            || is_window && finding.note.is_some()
     });
+
     for cluster in input.state.colocated_clusters(input.cluster, input.turn) {
         findings.extend(colocated_cluster_findings(cluster, input));
     }
     findings
 }
 
-/// The findings against a turn in another cluster on the same host. No down node of that cluster has been accepted.
+/// The findings against a turn in another cluster on the same host. No down node of that cluster
+/// has been accepted.
 fn colocated_cluster_findings(cluster: &ClusterId, input: &GateInput<'_>) -> Vec<Finding> {
     let mut overrides = input.overrides.to_vec();
     overrides.retain(|it| it.gate != Gate::NodesUp.name());
@@ -187,6 +190,7 @@ fn colocated_cluster_findings(cluster: &ClusterId, input: &GateInput<'_>) -> Vec
         let is_for_clusters = matches!(gate.spec().scope, GateScope::All | GateScope::FailedHosts);
         is_for_clusters && gate.applies(&input) && !lock_gates.contains(gate)
     });
+
     let mut findings = evaluate_gates(gates, &input);
     findings.retain(|finding| !finding.decision.is_pass());
     for finding in &mut findings {
@@ -214,6 +218,7 @@ fn build_finding(
     let may_override =
         gate.is_overridable() && is_in_scope && !is_scoped && !is_mandatory && !decision.is_pass();
     let applied_override = input.overrides.iter().find(|o| may_override && o.gate == gate.name());
+
     Finding {
         gate: gate.name().to_owned(),
         rule: gate.rule().to_owned(),
@@ -230,9 +235,9 @@ pub fn is_passing(finding: &Finding) -> bool {
 
 /// Whether a finding lets a rollout start: it passes, or it only waits.
 pub fn allows_start(finding: &Finding) -> bool {
-    let waits = matches!(finding.decision, Decision::Wait { .. })
+    let may_wait = matches!(finding.decision, Decision::Wait { .. })
         && Gate::from_name(&finding.gate).is_some_and(|gate| gate.spec().may_wait);
-    is_passing(finding) || waits
+    is_passing(finding) || may_wait
 }
 
 /// Returns the reasons of all findings that do not pass.
@@ -251,22 +256,24 @@ pub fn evaluate_after_host(
     evaluate_all(&GateInput::for_rollout(state, view, rollout, After, Some(host), now_ms))
 }
 
-/// The checks of hosts that soak without a lock: those after a host, and `canary`, which no grant has checked. If a
-/// later host is down and needs its upgrade before the cluster is healthy, the soak of that host covers the cluster.
+/// The checks of hosts that soak without a lock: those after a host, and `canary`, which no grant
+/// has checked. If a later host is down and needs its upgrade before the cluster is healthy, the
+/// soak of that host covers the cluster.
 pub(crate) fn evaluate_late_soak(
     state: &State,
     view: &View,
     rollout: &Rollout,
     now_ms: u64,
 ) -> Vec<Finding> {
-    let cluster = GateInput::for_rollout(state, view, rollout, After, None, now_ms);
+    let cluster_input = GateInput::for_rollout(state, view, rollout, After, None, now_ms);
     let hosts: Vec<HostId> = rollout.unsoaked_hosts().map(|run| run.host.clone()).collect();
-    let input = GateInput { hosts: &hosts, ..cluster };
-    let awaits_repair = !cluster.unstable_nodes().is_empty() || !cluster.accepted_down().is_empty();
+    let input = GateInput { hosts: &hosts, ..cluster_input };
+    let awaits_repair =
+        !cluster_input.unstable_nodes().is_empty() || !cluster_input.accepted_down().is_empty();
     let gates = Gate::for_phase(After)
         .filter(|gate| gate.applies(&input) && !(awaits_repair && gate.spec().needs_every_node));
     let mut findings = evaluate_gates(gates, &input);
-    findings.extend(evaluate_gates([Gate::Canary], &cluster));
+    findings.extend(evaluate_gates([Gate::Canary], &cluster_input));
     findings
 }
 
@@ -341,8 +348,8 @@ impl GateVerdict {
         self.blocks.first().or_else(|| self.waits.first())
     }
 
-    /// Blocks before a rollout starts, when an operator is there to fix it; later it waits, since it may clear
-    /// automatically.
+    /// Blocks before a rollout starts, when an operator is there to fix it; later it waits, since
+    /// it may clear automatically.
     fn block_at_start(&mut self, input: &GateInput<'_>, reason: Reason) {
         if input.phase == Start { self.block(reason) } else { self.wait(reason) }
     }
@@ -371,25 +378,27 @@ impl GateVerdict {
     }
 
     fn into_decision(self) -> Decision {
-        let blocked = !self.blocks.is_empty();
+        let is_blocked = !self.blocks.is_empty();
         let mut reasons = self.blocks;
         reasons.extend(self.waits);
         if reasons.is_empty() {
             return Decision::Pass;
         }
-        let more = reasons.len().saturating_sub(REASONS_MAX).saturating_add(self.omitted);
-        if more > 0 && !self.lists_all {
+
+        let omitted = reasons.len().saturating_sub(REASONS_MAX).saturating_add(self.omitted);
+        if omitted > 0 && !self.lists_all {
             reasons.truncate(REASONS_MAX);
             if let Some(last) = reasons.last_mut() {
-                last.evidence.push_str(&format!("; and {more} more like this"));
+                last.evidence.push_str(&format!("; and {omitted} more like this"));
             }
         }
-        if blocked { Decision::Block { reasons } } else { Decision::Wait { reasons } }
+        if is_blocked { Decision::Block { reasons } } else { Decision::Wait { reasons } }
     }
 }
 
 // Each `Gate` needs a row: the text shown when it passes, its name, the
-// safety rule that it serves, when it runs, its function, and whether it can be overridden or waited for.
+// safety rule that it serves, when it runs, its function, and whether it can be overridden or
+// waited for.
 
 /// A row of the table of checks.
 #[derive(Clone, Copy)]
@@ -449,8 +458,8 @@ const fn row(
 }
 
 impl GateSpec {
-    /// An operator may override it with a reason. S1, S2, S3, S6, S8, S12 and the quorum and replica parts of S4 have
-    /// no override.
+    /// An operator may override it with a reason. S1, S2, S3, S6, S8, S12 and the quorum and
+    /// replica parts of S4 have no override.
     const fn overridable(self) -> Self {
         Self { overridable: true, ..self }
     }
@@ -469,12 +478,14 @@ impl GateSpec {
         Self { scope, ..self }
     }
 
-    /// It cannot pass while any node is down, so a soak without a lock leaves it to the host that is to be repaired.
+    /// It cannot pass while any node is down, so a soak without a lock leaves it to the host that
+    /// is to be repaired.
     const fn needs_every_node(self) -> Self {
         Self { needs_every_node: true, ..self }
     }
 
-    /// A rollout may start while it waits: it runs again before each host, and clears automatically.
+    /// A rollout may start while it waits: it runs again before each host, and clears
+    /// automatically.
     const fn may_wait(self) -> Self {
         Self { may_wait: true, ..self }
     }

@@ -4,10 +4,11 @@ use grayfin_types::text::shell_quote;
 
 use crate::gates::{Gate, GateInput};
 
-/// Offers to continue in spite of a verdict. An abort records that against the version, so it takes both consents.
+/// Offers to continue in spite of a verdict. An abort records that against the version, so it takes
+/// both consents.
 pub(super) fn override_verdict(input: &GateInput<'_>, gate: Gate) -> String {
-    let (request, consent) =
-        (input.repeat_request().with_override(gate.name()), Gate::FailedVersion.name());
+    let request = input.repeat_request().with_override(gate.name());
+    let consent = Gate::FailedVersion.name();
     let recorded = input
         .state
         .newest_blocking_failure(input.cluster, input.target)

@@ -11,23 +11,27 @@ use grayfin_types::{
 use crate::gates::GateInput;
 
 impl GateInput<'_> {
-    /// Whether every node of a host runs and responds. An unresponsive node is known to be bad, and cannot be vouched
-    /// for.
+    /// Whether every node of a host runs and responds. An unresponsive node is known to be bad, and
+    /// cannot be vouched for.
     fn are_all_responsive(&self, host: &HostId) -> bool {
         let (Ok(facts), Ok(alive)) = (self.host_facts(host), self.live_nodes()) else {
             return false;
         };
-        let answers = |node: &NodeFacts| {
+        let is_responsive = |node: &NodeFacts| {
             matches!(node.process, ProcessState::Running(_)) && alive.contains(&node.spec.alias)
         };
-        check_rule("vouch-needs-answer", facts.nodes.iter().all(answers))
+        check_rule("vouch-needs-answer", facts.nodes.iter().all(is_responsive))
     }
 
-    /// What a host's nodes returned instead of a fact; `None` if the fact is known, or if a node does not respond.
+    /// What a host's nodes returned instead of a fact; `None` if the fact is known, or if a node
+    /// does not respond.
     pub(crate) fn unreadable_response(&self, host: &HostId, fact: VouchedFact) -> Option<String> {
         let facts = self.host_facts(host).ok()?;
-        let first_node_response = |why: fn(&NodeFacts) -> Option<&str>| {
-            facts.nodes.iter().find_map(|node| Some(format!("{}: {}", node.spec.alias, why(node)?)))
+        let first_node_response = |why_unknown: fn(&NodeFacts) -> Option<&str>| {
+            facts
+                .nodes
+                .iter()
+                .find_map(|node| Some(format!("{}: {}", node.spec.alias, why_unknown(node)?)))
         };
         let response = match fact {
             VouchedFact::Memory => facts.memory.why_unknown().map(str::to_owned),
@@ -44,7 +48,8 @@ impl GateInput<'_> {
             && self.are_all_responsive(host)
     }
 
-    /// Replaces the remedy of an unknown fact's reason with the command to vouch for it, where that would be accepted.
+    /// Replaces the remedy of an unknown fact's reason with the command to vouch for it, where that
+    /// would be accepted.
     pub(super) fn offer_vouch(&self, host: &HostId, fact: VouchedFact, unknown: Reason) -> Reason {
         if !self.are_all_responsive(host) {
             return unknown;
@@ -52,7 +57,8 @@ impl GateInput<'_> {
         let remedy = match self.rollout {
             Some(rollout) if rollout.host(host).is_some() => fact.remedy(&rollout.id, host),
             None if fact == VouchedFact::Memory => format!(
-                "if this stays, run `{}` on the nodes of {host} yourself; if all is well, add `--override memory-loss=REASON`",
+                "if this stays, run `{}` on the nodes of {host} yourself; if all is well, add \
+                 `--override memory-loss=REASON`",
                 fact.check_script()
             ),
             Some(_) | None => return unknown,

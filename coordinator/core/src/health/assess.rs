@@ -72,13 +72,13 @@ pub(super) fn assess(facts: HealthFacts<'_>) -> Health<'_> {
 
     let client_failure = client_failure(&facts);
     let lacks_copies = lacks_copies(&facts);
-    let is_whole = facts.nodes.values().all(|node| node.state == NodeState::Up)
+    let is_all_up = facts.nodes.values().all(|node| node.state == NodeState::Up)
         && facts.hosts.values().all(Option::is_some);
 
     let level = match (&outage, &blind_spot) {
         (Some(_), _) => HealthLevel::Outage,
         (None, Some(_)) => HealthLevel::Unknown,
-        (None, None) if !is_whole || lacks_copies || client_failure.is_some() => {
+        (None, None) if !is_all_up || lacks_copies || client_failure.is_some() => {
             HealthLevel::Degraded
         }
         (None, None) => HealthLevel::Serves,
@@ -93,7 +93,8 @@ enum Leadership {
     Unseen,
 }
 
-/// The observer asks all controllers at once. Without one, each host agent tells the vote of its own.
+/// The observer asks all controllers at once. Without one, each host agent tells the vote of its
+/// own.
 fn leadership(facts: &HealthFacts<'_>) -> Leadership {
     let controllers = facts.with_role(NodeRole::Controller);
     let mut votes: BTreeMap<&NodeAlias, BTreeSet<&NodeAlias>> = BTreeMap::new();
@@ -120,10 +121,10 @@ fn leadership(facts: &HealthFacts<'_>) -> Leadership {
     }
 
     let count = controllers.count();
-    let most = votes.values().map(BTreeSet::len).max().unwrap_or(0);
-    if most > count / 2 {
+    let most_votes = votes.values().map(BTreeSet::len).max().unwrap_or(0);
+    if most_votes > count / 2 {
         Leadership::Elected
-    } else if count == 0 || most.saturating_add(unseen.len()) > count / 2 {
+    } else if count == 0 || most_votes.saturating_add(unseen.len()) > count / 2 {
         Leadership::Unseen
     } else {
         Leadership::Missing
@@ -145,6 +146,7 @@ fn lost_majority(facts: &HealthFacts<'_>) -> Option<Symptom> {
     if lacks_majority(controllers.clone().map(|node| node.state)) {
         return Some(Symptom::lasting("quorum", "no majority of the DolphinDB controllers is up"));
     }
+
     let is_unreached =
         |node: &ObservedNode<'_>| node.state == NodeState::Unseen && !has_voted(node);
     if lacks_majority(
@@ -169,8 +171,8 @@ fn lost_chunk(facts: &HealthFacts<'_>) -> Option<Symptom> {
     let listed = placements
         .filter(|it| !it.current_on.iter().any(may_be_up))
         .map(|it| (&it.state, &it.example));
-    let spreads = facts.chunks.into_iter().flat_map(|it| &it.others).flat_map(|it| &it.groups);
-    let counted = spreads.filter(|it| it.replicas == 0).map(|it| (&it.state, &it.example));
+    let groups = facts.chunks.into_iter().flat_map(|it| &it.others).flat_map(|it| &it.groups);
+    let counted = groups.filter(|it| it.replicas == 0).map(|it| (&it.state, &it.example));
 
     // A chunk in its first transaction has no copy yet.
     if let Some((_, example)) = listed.chain(counted).find(|(state, _)| *state != "CONSTRUCTING") {
@@ -179,6 +181,7 @@ fn lost_chunk(facts: &HealthFacts<'_>) -> Option<Symptom> {
             format!("no node that is up has a current copy of {example}"),
         ));
     }
+
     let mut data_nodes = facts.with_role(NodeRole::DataNode).peekable();
     (data_nodes.peek().is_some() && data_nodes.all(|it| it.state.is_down()))
         .then(|| Symptom::lasting("chunks", "no data node is up"))
@@ -209,14 +212,15 @@ fn blind_spot(facts: &HealthFacts<'_>, leader: Leadership) -> Option<Symptom> {
     if BTreeSet::from_iter(missing.clone().map(ObservedNode::machine)).len() < 2 {
         return None;
     }
+
     let is_up = |node: &NodeAlias| facts.state_of(node) == NodeState::Up;
     let is_covered =
         facts.chunks.is_some_and(|it| matches!(it.count_under_replicated(1, is_up), Ok((0, _))));
     (!is_covered).then(|| Symptom {
         subject: "chunks",
-        evidence:
-            "data nodes of several hosts are missing, and may have the only copies of a chunk"
-                .to_owned(),
+        evidence: "data nodes of several hosts are missing, and may have the only copies of a \
+                   chunk"
+            .to_owned(),
         is_lasting: missing.clone().all(|it| it.state.is_down()),
     })
 }
@@ -229,6 +233,7 @@ fn client_failure(facts: &HealthFacts<'_>) -> Option<String> {
     {
         return Some(format!("queries through `{}` fail", node.as_str()));
     }
+
     let mut writes = facts.writes.into_iter().flat_map(|it| &it.nodes).flatten();
     if let Some((node, _)) =
         writes.find(|(node, results)| is_up(node) && results.failing().is_some())

@@ -104,11 +104,11 @@ impl<'a> HealthFacts<'a> {
             hosts.get(host).copied().flatten().is_none_or(|it| it.login_failure.is_none())
         };
 
-        let watched = view.clusters.get(cluster).filter(|it| it.observer.is_some());
-        let observed = (watched.and_then(|it| it.facts.as_ref()))
+        let cluster_view = view.clusters.get(cluster).filter(|it| it.observer.is_some());
+        let observed = (cluster_view.and_then(|it| it.facts.as_ref()))
             .filter(|it| is_fresh(it.at_ms) && can_log_in(&it.value.seen_from))
             .map(|it| &it.value);
-        let scan = (watched.and_then(|it| it.chunks.as_ref())).filter(|scan| {
+        let scan = (cluster_view.and_then(|it| it.chunks.as_ref())).filter(|scan| {
             is_fresh(scan.scanned_ms.saturating_add(scan.facts.staleness_allowance_ms()))
         });
 
@@ -167,22 +167,22 @@ impl<'a> HealthFacts<'a> {
 
     /// The observer sees a node as clients do, and knows the live configuration.
     fn add_observed_nodes(&mut self) {
-        let Some(listed) =
+        let Some(live_nodes) =
             self.observed.and_then(|it| it.nodes.known()).filter(|it| !it.is_empty())
         else {
             return;
         };
-        let aliases = BTreeSet::from_iter(listed.iter().map(|node| &node.spec.alias));
+        let aliases = BTreeSet::from_iter(live_nodes.iter().map(|node| &node.spec.alias));
         self.nodes.retain(|alias, node| node.local.is_some() || aliases.contains(alias));
 
-        for node in listed {
+        for node in live_nodes {
             let entry = self
                 .nodes
                 .entry(&node.spec.alias)
                 .or_insert_with(|| ObservedNode::unseen(&node.spec));
             if entry.state != NodeState::Exited {
-                let answers = node.up && node.answers == Observed::Known(true);
-                entry.state = if answers { NodeState::Up } else { NodeState::Unresponsive };
+                let is_responsive = node.up && node.answers == Observed::Known(true);
+                entry.state = if is_responsive { NodeState::Up } else { NodeState::Unresponsive };
             }
         }
     }

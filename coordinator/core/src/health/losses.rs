@@ -1,4 +1,5 @@
-//! Which missing nodes are expected. Only here does a rollout matter to an alarm, and it excuses no outage.
+//! Which missing nodes are expected. Only here does a rollout matter to an alarm, and it excuses no
+//! outage.
 
 use std::collections::BTreeSet;
 
@@ -40,10 +41,11 @@ impl<'a> LossReview<'a> {
         if missing.is_empty() {
             return Vec::new();
         }
+
         let dead = self.state.dead_nodes(self.cluster);
-        let named = self.named_nodes();
-        let is_strained = self.state.active_rollout(self.cluster).is_some_and(|it| {
-            it.state == RolloutState::Halted || it.current_host().is_some_and(is_busy)
+        let reported_nodes = self.named_nodes();
+        let is_strained = self.state.active_rollout(self.cluster).is_some_and(|rollout| {
+            rollout.state == RolloutState::Halted || rollout.current_host().is_some_and(is_busy)
         });
 
         let mut losses: Vec<Loss<'_>> = Vec::new();
@@ -52,14 +54,14 @@ impl<'a> LossReview<'a> {
             let is_same = |other: &Reason| other.subject_key() == reason.subject_key();
             // A halt or a record that names it later does not end its alarm.
             let is_alarmed = self.state.alarm_reasons(self.cluster).iter().any(is_same);
-            let is_named = named.contains(&node.spec.alias) && !is_alarmed;
-            if self.is_expected(node, is_named) || losses.iter().any(|it| is_same(&it.reason)) {
+            let is_reported = reported_nodes.contains(&node.spec.alias) && !is_alarmed;
+            if self.is_expected(node, is_reported) || losses.iter().any(|it| is_same(&it.reason)) {
                 continue;
             }
 
-            let is_second =
+            let is_second_host =
                 missing.iter().any(|it| it.state.is_down() && it.machine() != node.machine());
-            let is_critical = node.state == NodeState::Exited && (is_strained || is_second);
+            let is_critical = node.state == NodeState::Exited && (is_strained || is_second_host);
             losses.push(Loss { host: node.host, reason, is_critical });
         }
         losses
@@ -93,45 +95,45 @@ impl<'a> LossReview<'a> {
         self.state.clusters_of(rollout).any(|it| it == self.cluster).then_some(rollout)
     }
 
-    fn is_expected(&self, node: &ObservedNode<'_>, is_named: bool) -> bool {
+    fn is_expected(&self, node: &ObservedNode<'_>, is_reported: bool) -> bool {
         // After a failover, nothing tells which nodes a lent machine has in its other clusters.
-        let lent = || {
+        let lent_host = || {
             self.state
                 .colocated_turns(self.cluster)
                 .find_map(|it| Some(&it.current_host()?.host))
                 .filter(|it| self.health.facts.is_silent(it))
         };
-        let Some(host) = node.host.or_else(lent) else { return is_named };
+        let Some(host) = node.host.or_else(lent_host) else { return is_reported };
         if self.state.is_muted(self.cluster, host) || self.is_rebooting(host, node) {
             return true;
         }
 
-        let reports = !self.is_silent(node);
+        let has_fresh_facts = !self.is_silent(node);
         let Some((rollout, run)) = self.lock_holder(host).and_then(|it| Some((it, it.host(host)?)))
         else {
             let is_broken =
                 self.state.unsettled_broken_lock(self.cluster).is_some_and(|it| it.host == *host);
-            return is_named || is_broken && reports;
+            return is_reported || is_broken && has_fresh_facts;
         };
         if rollout.plan.kind().is_turn() {
             return !rollout.is_overdue();
         }
         if rollout.state != RolloutState::Halted || is_busy(run) {
-            return reports;
+            return has_fresh_facts;
         }
 
         // Just after a halt, the host's facts may be from before its nodes were started.
         let is_recent = self.view.stages.get(&rollout.id).is_none_or(|stage| {
             self.now_ms.saturating_sub(stage.at_ms) <= rollout.plan.policy.fact_age_max_ms
         });
-        is_named || reports && (is_recent || run.may_be_down())
+        is_reported || has_fresh_facts && (is_recent || run.may_be_down())
     }
 
     /// A crash before the announced shutdown is no part of it.
     fn is_rebooting(&self, host: &HostId, node: &ObservedNode<'_>) -> bool {
         let facts = self.health.facts.hosts.get(host).copied().flatten();
-        let is_ahead = facts.is_some_and(|it| it.announces_shutdown());
-        if is_ahead {
+        let is_shutdown_pending = facts.is_some_and(|it| it.announces_shutdown());
+        if is_shutdown_pending {
             return node.state == NodeState::Exited
                 && node.local.is_some_and(|it| it.clean_exit.is_some());
         }
@@ -152,8 +154,8 @@ impl<'a> LossReview<'a> {
                 || record.left_down.is_some()
                 || failed_start.is_some_and(|run| run.host == record.failure.host)
         });
-        let mut named = BTreeSet::from_iter(failed.flat_map(|it| it.nodes.clone()));
-        let Some(rollout) = rollout else { return named };
+        let mut nodes = BTreeSet::from_iter(failed.flat_map(|it| it.nodes.clone()));
+        let Some(rollout) = rollout else { return nodes };
 
         let causes = if recording.is_some() {
             Vec::from_iter(rollout.halted.clone())
@@ -166,8 +168,8 @@ impl<'a> LossReview<'a> {
                 && rollout.probes_after.iter().any(|it| it.fails_clients(node));
             may_be_stopped || causes.iter().any(|why| why.is_about(node))
         };
-        named.extend(self.health.facts.nodes.keys().copied().filter(is_cause).cloned());
-        named.extend(
+        nodes.extend(self.health.facts.nodes.keys().copied().filter(is_cause).cloned());
+        nodes.extend(
             GateInput::for_rollout(
                 self.state,
                 self.view,
@@ -178,7 +180,7 @@ impl<'a> LossReview<'a> {
             )
             .accepted_down(),
         );
-        named
+        nodes
     }
 
     fn describe(&self, node: &ObservedNode<'_>) -> Reason {
@@ -186,7 +188,8 @@ impl<'a> LossReview<'a> {
         let host = node.machine();
         if self.is_silent(node) {
             let evidence = "its host agent is silent, so the machine may be lost";
-            let remedy = "start the machine and its host agent; `grayfin hosts` then shows which nodes are down";
+            let remedy = "start the machine and its host agent; `grayfin hosts` then shows which \
+                          nodes are down";
             return Reason::new(Code::PossibleOutage, host, evidence, remedy);
         }
 
@@ -201,9 +204,11 @@ impl<'a> LossReview<'a> {
                 "see its log now; `grayfin hosts` shows whether it has a process",
             );
         };
+
         let remedy = match self.lock_holder(owner).filter(|it| it.plan.kind().controls_nodes()) {
             Some(Rollout { id, .. }) => format!(
-                "its host is locked: `grayfin rollout abort {id}`, and start it when that has ended"
+                "its host is locked: `grayfin rollout abort {id}`, and start it when that has \
+                 ended"
             ),
             None => start_now_remedy(owner, local),
         };
@@ -233,11 +238,11 @@ pub fn review_mute(
     state: &State,
     view: &View,
     host: &HostId,
-    only: Option<&ClusterId>,
+    only_cluster: Option<&ClusterId>,
     now_ms: u64,
 ) -> Option<Response> {
     let clusters = state.hosts.get(host)?.clusters.iter();
-    let mut clusters = clusters.filter(|it| only.is_none_or(|only| only == *it)).peekable();
+    let mut clusters = clusters.filter(|it| only_cluster.is_none_or(|only| only == *it)).peekable();
     (clusters.peek().is_some() && clusters.all(|it| is_healthy(state, view, it, host, now_ms)))
         .then(|| {
             wrong_state(format!(

@@ -117,9 +117,11 @@ impl Health<'_> {
 fn list<'a>(names: impl Iterator<Item = &'a str>) -> Option<String> {
     let names = Vec::from_iter(BTreeSet::from_iter(names));
     match names.split_at_checked(NAMED_MAX) {
-        Some((named, more @ [_, ..])) => {
-            Some(format!("{names} and {more} more", names = named.join(", "), more = more.len()))
-        }
+        Some((listed, omitted @ [_, ..])) => Some(format!(
+            "{names} and {more} more",
+            names = listed.join(", "),
+            more = omitted.len()
+        )),
         Some(_) | None => (!names.is_empty()).then(|| names.join(", ")),
     }
 }

@@ -20,27 +20,33 @@ impl Applier<'_> {
         if self.is_after_format_14() {
             return None;
         }
-        let (rollout, sequence) = (&entry.id, entry.host(host).and_then(HostRun::sequence));
+
+        let rollout = &entry.id;
+        let sequence = entry.host(host).and_then(HostRun::sequence);
         let remedy = match entry.plan.kind() {
             RolloutKind::Restart => next_restart_action(rollout, sequence),
             RolloutKind::Rollback => next_rollback_action(rollout, sequence),
             RolloutKind::Upgrade | RolloutKind::Turn => next_action(rollout, sequence),
         };
+
         let repair = repair_command(&entry.cluster);
         Some(if !entry.keeps_verdicts() || !can_leave_down(sequence) {
             remedy
         } else if !self.knows_causes() || !is_left_down_at_abort(sequence) {
             let command = RolloutAction::LeaveDown.command(rollout);
             format!(
-                "{remedy}. If the host cannot come up, `{command}` ends the rollout, so that another one can repair it"
+                "{remedy}. If the host cannot come up, `{command}` ends the rollout, so that \
+                 another one can repair it"
             )
         } else if entry.plan.kind().replaces_software() {
             format!(
-                "`{repair}` leads out of it; or fix the cause, then `grayfin rollout retry {rollout}`"
+                "`{repair}` leads out of it; or fix the cause, then `grayfin rollout retry \
+                 {rollout}`"
             )
         } else {
             format!(
-                "`{repair}` leads out of it; or fix the cause, such as a wrong setting, then `grayfin rollout retry {rollout}`"
+                "`{repair}` leads out of it; or fix the cause, such as a wrong setting, then \
+                 `grayfin rollout retry {rollout}`"
             )
         })
     }
@@ -49,9 +55,12 @@ impl Applier<'_> {
     ///
     /// Needed up to format 14.
     pub(crate) fn former_skip_refusal(&self, id: &RolloutId, host: &HostId) -> Option<String> {
-        (!self.is_after_format_14()).then(|| format!(
-            "nodes of `{host}` may be down, so it cannot be left out: bring it up first with `grayfin rollout rollback-host {id}` or `grayfin rollout abort {id}`"
-        ))
+        (!self.is_after_format_14()).then(|| {
+            format!(
+                "nodes of `{host}` may be down, so it cannot be left out: bring it up first with \
+                 `grayfin rollout rollback-host {id}` or `grayfin rollout abort {id}`"
+            )
+        })
     }
 
     /// The same for a host that could not be prepared.
@@ -62,9 +71,12 @@ impl Applier<'_> {
         rollout: &RolloutId,
         host: &HostId,
     ) -> Option<String> {
-        (!self.is_after_format_14()).then(|| format!(
-            "fix it on `{host}`, then `grayfin rollout retry {rollout}`; or leave the host out with `grayfin rollout skip {rollout} --host {host}`"
-        ))
+        (!self.is_after_format_14()).then(|| {
+            format!(
+                "fix it on `{host}`, then `grayfin rollout retry {rollout}`; or leave the host \
+                 out with `grayfin rollout skip {rollout} --host {host}`"
+            )
+        })
     }
 }
 
@@ -82,23 +94,30 @@ impl Rollout {
 fn next_action(rollout: &RolloutId, sequence: Option<&SequenceState>) -> String {
     match sequence {
         Some(SequenceState::Failed { code: Code::UndoImpossible, .. }) => format!(
-            "fix the cause, then `grayfin rollout retry {rollout}`; Grayfin cannot roll back: the metadata of the host differs from its backup"
+            "fix the cause, then `grayfin rollout retry {rollout}`; Grayfin cannot roll back: the \
+             metadata of the host differs from its backup"
         ),
         Some(SequenceState::Failed { first_start: true, .. }) => format!(
-            "fix the cause, then `grayfin rollout retry {rollout}`; if that does not help, see `grayfin explain {rollout}`"
+            "fix the cause, then `grayfin rollout retry {rollout}`; if that does not help, see \
+             `grayfin explain {rollout}`"
         ),
         Some(SequenceState::Failed { .. }) => format!(
-            "fix the cause, then `grayfin rollout retry {rollout}`; or roll back to the old version with `grayfin rollout rollback-host {rollout}`"
+            "fix the cause, then `grayfin rollout retry {rollout}`; or roll back to the old \
+             version with `grayfin rollout rollback-host {rollout}`"
         ),
         Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }) => format!(
-            "fix the cause, then `grayfin rollout retry {rollout}`; or leave the host on the old version with `grayfin rollout skip {rollout}`; or end the rollout with `grayfin rollout abort {rollout}`"
+            "fix the cause, then `grayfin rollout retry {rollout}`; or leave the host on the old \
+             version with `grayfin rollout skip {rollout}`; or end the rollout with `grayfin \
+             rollout abort {rollout}`"
         ),
         Some(SequenceState::Up) => format!(
-            "fix the cause, then `grayfin rollout resume {rollout}`; or end the rollout with `grayfin rollout abort {rollout}`; the host is up"
+            "fix the cause, then `grayfin rollout resume {rollout}`; or end the rollout with \
+             `grayfin rollout abort {rollout}`; the host is up"
         ),
         Some(SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Closed)
         | None => format!(
-            "`grayfin rollout retry {rollout}`, or end the rollout with `grayfin rollout abort {rollout}`"
+            "`grayfin rollout retry {rollout}`, or end the rollout with `grayfin rollout abort \
+             {rollout}`"
         ),
     }
 }
@@ -107,10 +126,13 @@ fn next_action(rollout: &RolloutId, sequence: Option<&SequenceState>) -> String 
 fn next_restart_action(rollout: &RolloutId, sequence: Option<&SequenceState>) -> String {
     match sequence {
         Some(SequenceState::Failed { .. }) => format!(
-            "fix the cause, such as a wrong setting, then `grayfin rollout retry {rollout}`; no other host is stopped meanwhile"
+            "fix the cause, such as a wrong setting, then `grayfin rollout retry {rollout}`; no \
+             other host is stopped meanwhile"
         ),
         Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }) => format!(
-            "fix the cause, then `grayfin rollout retry {rollout}`; or leave the host out with `grayfin rollout skip {rollout}`; or end the rollout with `grayfin rollout abort {rollout}`"
+            "fix the cause, then `grayfin rollout retry {rollout}`; or leave the host out with \
+             `grayfin rollout skip {rollout}`; or end the rollout with `grayfin rollout abort \
+             {rollout}`"
         ),
         Some(
             SequenceState::Up
@@ -126,7 +148,8 @@ fn next_restart_action(rollout: &RolloutId, sequence: Option<&SequenceState>) ->
 fn next_rollback_action(rollout: &RolloutId, sequence: Option<&SequenceState>) -> String {
     if matches!(sequence, Some(SequenceState::Failed { .. })) {
         return format!(
-            "if the older version is at fault, end the rollout, and upgrade to a version with the fix. Otherwise fix the cause, then `grayfin rollout retry {rollout}`"
+            "if the older version is at fault, end the rollout, and upgrade to a version with the \
+             fix. Otherwise fix the cause, then `grayfin rollout retry {rollout}`"
         );
     }
     next_restart_action(rollout, sequence)

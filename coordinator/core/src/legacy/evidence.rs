@@ -1,4 +1,5 @@
-//! Up to format 15, a failed host or version had one entry, and only the codes of its other failures.
+//! Up to format 15, a failed host or version had one entry, and only the codes of its other
+//! failures.
 
 use std::collections::BTreeSet;
 
@@ -16,25 +17,27 @@ impl Applier<'_> {
     pub(crate) fn replace_version_failure(&mut self, cluster: &ClusterId, failure: &Failure) {
         let keeps_codes = self.is_after_format_14();
         let versions = &mut self.state.failures.entry(cluster.clone()).or_default().versions;
-        let earlier = versions.iter().find(|known| known.is_of(&failure.version)).cloned();
-        let is_known = |known: &Failure| {
-            known.rollout == failure.rollout
-                && known.cause >= failure.cause
-                && known.spares_host <= failure.spares_host
+        let earlier = versions.iter().find(|entry| entry.is_of(&failure.version)).cloned();
+        let is_recorded = |entry: &Failure| {
+            entry.rollout == failure.rollout
+                && entry.cause >= failure.cause
+                && entry.spares_host <= failure.spares_host
         };
+
         // Weaker evidence does not excuse a version, nor hide what a host has shown.
         let would_hide = failure.spares_host && earlier.as_ref().is_some_and(|it| !it.spares_host);
-        if !would_hide && !versions.iter().any(is_known) {
+        if !would_hide && !versions.iter().any(is_recorded) {
             let cause = earlier.iter().map(|it| it.cause).fold(failure.cause, Ord::max);
-            versions.retain(|known| !known.is_of(&failure.version));
+            versions.retain(|entry| !entry.is_of(&failure.version));
             versions.push(Failure { cause, ..failure.clone() });
             versions.drain(..versions.len().saturating_sub(VERSIONS_MAX));
         }
-        if let Some(known) =
+
+        if let Some(entry) =
             versions.iter_mut().find(|it| keeps_codes && it.is_of(&failure.version))
         {
-            known.other_codes.extend(earlier.iter().chain([failure]).flat_map(Failure::codes));
-            known.other_codes.remove(&known.code);
+            entry.other_codes.extend(earlier.iter().chain([failure]).flat_map(Failure::codes));
+            entry.other_codes.remove(&entry.code);
         }
     }
 
@@ -45,6 +48,7 @@ impl Applier<'_> {
         if !self.is_after_format_15() {
             return;
         }
+
         let unconverted = self.state.failures.iter().filter(|(_, failures)| {
             failures.hosts.values().any(|it| it.entries.is_empty())
                 || failures.versions.iter().any(|it| !it.other_codes.is_empty())
@@ -73,7 +77,8 @@ impl Applier<'_> {
     }
 }
 
-/// The new entries inherit rollout and cause, so consents cover what they did. A retained rollout may have their evidence.
+/// The new entries inherit rollout and cause, so consents cover what they did. A retained rollout
+/// may have their evidence.
 fn expand(
     state: &State,
     cluster: &ClusterId,
@@ -96,7 +101,8 @@ fn expand(
 }
 
 impl ClusterFailures {
-    /// Clears the versions that failed on a host. One that has failed on another host too stays, with that failure.
+    /// Clears the versions that failed on a host. One that has failed on another host too stays,
+    /// with that failure.
     ///
     /// Needed up to format 15.
     pub(crate) fn clear_former_versions(&mut self, host: &HostId) {

@@ -1,4 +1,5 @@
-//! How format 14 kept the one cause of a halt, and moved a cluster with a failed host to an earlier wave.
+//! How format 14 kept the one cause of a halt, and moved a cluster with a failed host to an earlier
+//! wave.
 
 use grayfin_types::{RolloutId, Seq, fleet::Strategy, reason::Reason, rollout::RolloutState};
 
@@ -18,15 +19,22 @@ impl Rollout {
     ///
     /// Needed up to format 14.
     pub(crate) fn former_halt_causes(&self) -> Vec<Reason> {
-        let later = match &self.halt_cause {
+        let later_cause = match &self.halt_cause {
             _ if self.state != RolloutState::Halted || !self.keeps_verdicts() => return Vec::new(),
             Some(HaltCause::Gone) => return Vec::new(),
             Some(HaltCause::Standing(why)) => Some(why),
             None => None,
         };
-        let first = self.pending_failure().filter(|it| later.is_none_or(|why| why.code != it.code));
+        let first_cause =
+            self.pending_failure().filter(|it| later_cause.is_none_or(|why| why.code != it.code));
         let failing = self.waiting.iter().filter(|why| verdict(why.code).fails_clients());
-        first.into_iter().chain(later).chain(&self.waits_at_halt).chain(failing).cloned().collect()
+        first_cause
+            .into_iter()
+            .chain(later_cause)
+            .chain(&self.waits_at_halt)
+            .chain(failing)
+            .cloned()
+            .collect()
     }
 }
 
@@ -66,18 +74,20 @@ impl Applier<'_> {
     /// Needed up to format 14.
     pub(crate) fn update_former_halt_cause(&mut self, id: &RolloutId, to: RolloutState) {
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
-        let (halt, cause) = (rollout.pending_failure().cloned(), rollout.halt_cause.take());
+        let halt = rollout.pending_failure().cloned();
+        let cause = rollout.halt_cause.take();
         let is_halted = rollout.state == RolloutState::Halted;
         let waits = if is_halted { std::mem::take(&mut rollout.waits_at_halt) } else { Vec::new() };
+
         let is_given_up = matches!(to, RolloutState::Aborting | RolloutState::Failed);
         if is_given_up && cause != Some(HaltCause::Gone) {
             waits.iter().for_each(|why| self.record_verdict(id, why));
             self.record_waits(id, |code| {
                 verdict(code).fails_clients() || verdict(code).is_recorded(Recording::AtAbort)
             });
-            let standing =
+            let standing_cause =
                 if let Some(HaltCause::Standing(why)) = cause { Some(why) } else { halt };
-            standing.inspect(|why| self.record_standing(id, why));
+            standing_cause.inspect(|why| self.record_standing(id, why));
         }
     }
 
@@ -87,8 +97,8 @@ impl Applier<'_> {
     pub(crate) fn promote_failed_clusters(&self, waves: &mut Waves, strategy: &Strategy) {
         if self.knows_causes() && !self.is_after_format_14() {
             for (_, wave) in waves.of.iter_mut().filter(|(it, _)| self.state.has_failed_hosts(it)) {
-                let up_to_own = strategy.waves.get(..=*wave).unwrap_or_default();
-                *wave = up_to_own.iter().rposition(|it| it.approval).unwrap_or(0);
+                let earlier_waves = strategy.waves.get(..=*wave).unwrap_or_default();
+                *wave = earlier_waves.iter().rposition(|it| it.approval).unwrap_or(0);
             }
         }
     }

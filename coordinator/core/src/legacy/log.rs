@@ -1,35 +1,38 @@
-//! A command in an older log has the effect that it had then. Its response is stored, and so is a part of that effect.
+//! A command in an older log has the effect that it had then. Its response is stored, and so is a
+//! part of that effect.
 
 use grayfin_types::{HostId, RolloutId};
 
 use crate::apply::Applier;
 
 impl Applier<'_> {
-    /// A command of an earlier format records no cause, no lost rows and no halt at its abort, and failures count in
-    /// their own cluster only.
+    /// A command of an earlier format records no cause, no lost rows and no halt at its abort, and
+    /// failures count in their own cluster only.
     ///
     /// Needed up to format 13.
     pub(crate) const fn knows_causes(&self) -> bool {
         self.form >= 14
     }
 
-    /// A command of an earlier format treats every host as if it had an undo, and stores no time of a baseline. It
-    /// keeps one cause of a halt, clears a version at any success, and lets an old node fail an upgraded host.
+    /// A command of an earlier format treats every host as if it had an undo, and stores no time of
+    /// a baseline. It keeps one cause of a halt, clears a version at any success, and lets an
+    /// old node fail an upgraded host.
     ///
     /// Needed up to format 14.
     pub(crate) const fn is_after_format_14(&self) -> bool {
         self.form > 14
     }
 
-    /// A command of an earlier format records nothing about the objects that were gone before a stop, and takes a
-    /// name for its cluster. It keeps one entry for a failed host or version.
+    /// A command of an earlier format records nothing about the objects that were gone before a
+    /// stop, and takes a name for its cluster. It keeps one entry for a failed host or version.
     ///
     /// Needed up to format 15.
     pub(crate) const fn is_after_format_15(&self) -> bool {
         self.form > 15
     }
 
-    /// The refusal of `rollback-host` after the first start. `None` for a command of a later format.
+    /// The refusal of `rollback-host` after the first start. `None` for a command of a later
+    /// format.
     ///
     /// Needed up to format 13.
     pub(crate) fn former_undo_refusal(
@@ -42,7 +45,9 @@ impl Applier<'_> {
             return None;
         }
         Some(format!(
-            "`{host}` cannot roll back: the new version may have started there, and it rewrites the metadata. Fix the cause, then `grayfin rollout retry {id}`; or `grayfin rollout abort {id}`, which brings the host up and ends the rollout; {remains}"
+            "`{host}` cannot roll back: the new version may have started there, and it rewrites \
+             the metadata. Fix the cause, then `grayfin rollout retry {id}`; or `grayfin rollout \
+             abort {id}`, which brings the host up and ends the rollout; {remains}"
         ))
     }
 }

@@ -15,9 +15,10 @@ use crate::{
 const UPGRADE_AGENTS: &str = "upgrade Grayfin's host agents; `grayfin hosts` shows their versions";
 
 /// Needed up to format 8.
-pub(crate) fn too_old_for_chunk_list(chunk: &str, all: u64, factor: u32, max: u32) -> Reason {
+pub(crate) fn too_old_for_chunk_list(chunk: &str, count: u64, factor: u32, max: u32) -> Reason {
     let evidence = format!(
-        "at least {all} chunks have fewer than {factor} replicas, and an older host agent cannot keep a list of more than {max}"
+        "at least {count} chunks have fewer than {factor} replicas, and an older host agent \
+         cannot keep a list of more than {max}"
     );
     Reason::new(Code::BaselineTooLarge, chunk, evidence, UPGRADE_AGENTS)
 }
@@ -48,29 +49,33 @@ pub(crate) fn too_old_for_option(host: &HostId, option: &str) -> Reason {
     Reason::new(Code::BadRequest, host.as_str(), evidence, UPGRADE_AGENTS)
 }
 
-/// The report without what older clients would drop or refuse. They would find its event's hash wrong.
+/// The report without what older clients would drop or refuse. They would find its event's hash
+/// wrong.
 ///
 /// Needed up to format 15.
 pub(crate) fn report_for_event(report: &Report) -> Report {
-    let mut kept = report.clone();
-    if let ReportKind::Finished { processes, missing_objects, .. } = &mut kept.happened {
+    let mut stripped = report.clone();
+    if let ReportKind::Finished { processes, missing_objects, .. } = &mut stripped.happened {
         missing_objects.clear();
         *processes = None;
-    } else if let ReportKind::LeftDown { .. } = kept.happened {
-        kept.happened = ReportKind::State { state: SequenceState::Closed };
+    } else if let ReportKind::LeftDown { .. } = stripped.happened {
+        stripped.happened = ReportKind::State { state: SequenceState::Closed };
     }
-    kept
+    stripped
 }
 
 impl Applier<'_> {
-    /// A host agent that is too old cannot read the order. Then the vouch does not count here either.
+    /// A host agent that is too old cannot read the order. Then the vouch does not count here
+    /// either.
     ///
     /// Needed up to format 10.
     pub(crate) fn handle_vouch_response(&mut self, order: &OrderEntry, answer: &OrderAnswered) {
-        let (id, host) = (&order.rollout, &answer.host);
+        let id = &order.rollout;
+        let host = &answer.host;
         if answer.code != Some(Code::BadRequest) || !self.is_lock_in_force(id, host, order.token) {
             return;
         }
+
         if let Some(run) = self.run_mut(id, host) {
             run.vouches.clear();
         }
@@ -80,14 +85,15 @@ impl Applier<'_> {
     }
 }
 
-/// An older command line would take `undo` and `stop` for one way, and reads any answer as work that is left.
+/// An older command line would take `undo` and `stop` for one way, and reads any answer as work
+/// that is left.
 ///
 /// Needed up to format 14.
-pub(crate) fn ways_without_goals(mut found: WaysOut) -> Option<WaysOut> {
-    found.ways.retain(|way| !matches!(way.kind, WayKind::Undo | WayKind::Stop));
-    if found.failed_hosts.is_empty() && found.rollout.is_some() {
+pub(crate) fn ways_without_goals(mut ways_out: WaysOut) -> Option<WaysOut> {
+    ways_out.ways.retain(|way| !matches!(way.kind, WayKind::Undo | WayKind::Stop));
+    if ways_out.failed_hosts.is_empty() && ways_out.rollout.is_some() {
         // It would end after the abort.
-        found.ways.retain(|way| way.kind == WayKind::Retry);
+        ways_out.ways.retain(|way| way.kind == WayKind::Retry);
     }
-    (found.outcome == Outcome::Open && !found.ways.is_empty()).then_some(found)
+    (ways_out.outcome == Outcome::Open && !ways_out.ways.is_empty()).then_some(ways_out)
 }

@@ -16,26 +16,27 @@ use crate::state::{
 };
 
 impl OrderEntry {
-    /// Deserializes orders, dropping those about debts: older coordinators issued them, and no host agent accepts them.
+    /// Deserializes orders, dropping those about debts: older coordinators issued them, and no host
+    /// agent accepts them.
     ///
     /// Needed up to format 3.
     pub(crate) fn deserialize_stored<'de, D: Deserializer<'de>>(
-        stored: D,
+        deserializer: D,
     ) -> Result<Vec<Self>, D::Error> {
-        let mut orders = Vec::<Value>::deserialize(stored)?;
+        let mut orders = Vec::<Value>::deserialize(deserializer)?;
         orders.retain(|order| order.get("kind").is_none_or(|kind| kind != "debt"));
         serde_json::from_value(Value::Array(orders)).map_err(D::Error::custom)
     }
 }
 
 impl DesiredTemporarySettings {
-    /// Deserializes the temporary settings. Older coordinators had one host agent change a setting on every controller, and
-    /// stored a debt for it. Open debts are migrated, and every host agent restores its own controller. Version 1 means
-    /// that nothing was changed before.
+    /// Deserializes the temporary settings. Older coordinators had one host agent change a setting
+    /// on every controller, and stored a debt for it. Open debts are migrated, and every host
+    /// agent restores its own controller. Version 1 means that nothing was changed before.
     ///
     /// Needed up to format 3.
     pub(crate) fn deserialize_stored<'de, D: Deserializer<'de>>(
-        stored: D,
+        deserializer: D,
     ) -> Result<BTreeMap<ClusterId, Self>, D::Error> {
         #[derive(Deserialize)]
         struct LegacySettingChange {
@@ -50,17 +51,19 @@ impl DesiredTemporarySettings {
             Now(BTreeMap<ClusterId, DesiredTemporarySettings>),
             Before(Vec<LegacySettingChange>),
         }
-        let debts = match StoredTemporarySettings::deserialize(stored)? {
+
+        let debts = match StoredTemporarySettings::deserialize(deserializer)? {
             StoredTemporarySettings::Now(temporary) => return Ok(temporary),
             StoredTemporarySettings::Before(debts) => debts,
         };
-        let mut out = BTreeMap::<ClusterId, Self>::new();
+
+        let mut by_cluster = BTreeMap::<ClusterId, Self>::new();
         for debt in debts {
-            let Self { asked, rollout } = out.entry(debt.cluster).or_default();
-            (asked.version, asked.lock, *rollout) = (2, Some(debt.token), Some(debt.rollout));
-            merge_changes(&mut asked.changes, [debt.effect]);
+            let Self { asked: settings, rollout } = by_cluster.entry(debt.cluster).or_default();
+            (settings.version, settings.lock, *rollout) = (2, Some(debt.token), Some(debt.rollout));
+            merge_changes(&mut settings.changes, [debt.effect]);
         }
-        Ok(out)
+        Ok(by_cluster)
     }
 }
 
@@ -70,11 +73,12 @@ impl DesiredTemporarySettings {
 pub(crate) fn is_other_start(state: &State, id: &str, request: &PlanRequest) -> bool {
     let Some(Response::Started { rollout }) = state.cached_response(id) else { return false };
     let target = request.target.parse().ok();
-    state.rollouts.get(rollout).is_none_or(|first| {
-        first.cluster != request.cluster
-            || first.plan.turn != request.turn
+    state.rollouts.get(rollout).is_none_or(|existing| {
+        existing.cluster != request.cluster
+            || existing.plan.turn != request.turn
             || request.schema() > grayfin_types::SCHEMA
-            || first.plan.kind().controls_nodes() && target.as_ref() != Some(&first.plan.target)
+            || existing.plan.kind().controls_nodes()
+                && target.as_ref() != Some(&existing.plan.target)
     })
 }
 
@@ -82,8 +86,8 @@ pub(crate) fn is_other_start(state: &State, id: &str, request: &PlanRequest) -> 
 ///
 /// Needed up to format 10.
 pub(crate) fn lost_rows_after(rollout: &Rollout, run: &HostRun) -> bool {
-    let checked = rollout.canary.purpose.split_once(':').map(|(host, _)| host);
-    checked == Some(run.host.as_str()) && rollout.canary.loss().is_some()
+    let checked_host = rollout.canary.purpose.split_once(':').map(|(host, _)| host);
+    checked_host == Some(run.host.as_str()) && rollout.canary.loss().is_some()
 }
 
 impl State {
@@ -91,10 +95,10 @@ impl State {
     ///
     /// Needed up to format 12.
     pub(crate) fn infer_upgrade_record(&self, cluster: &ClusterId) -> Option<UpgradeRecord> {
-        let has_upgraded = |it: &&Rollout| {
-            it.cluster == *cluster
-                && it.plan.kind().is_upgrade()
-                && it.hosts.iter().any(HostRun::has_started_target)
+        let has_upgraded = |rollout: &&Rollout| {
+            rollout.cluster == *cluster
+                && rollout.plan.kind().is_upgrade()
+                && rollout.hosts.iter().any(HostRun::has_started_target)
         };
         let last = self.rollouts.values().filter(has_upgraded).max_by_key(|it| it.started_ms)?;
         UpgradeRecord::after(self, None, &last.plan)
@@ -102,8 +106,9 @@ impl State {
 }
 
 impl Rollout {
-    /// The format in which it was started, as far as rollouts differ: 12 stands for all before it, 13 for all after it.
-    /// A stored rollout has no number, but plans keep their request from format 13 on. `None` for a turn, which never does.
+    /// The format in which it was started, as far as rollouts differ: 12 stands for all before it,
+    /// 13 for all after it. A stored rollout has no number, but plans keep their request from
+    /// format 13 on. `None` for a turn, which never does.
     ///
     /// Needed up to format 12.
     pub(crate) fn format(&self) -> Option<u8> {

@@ -26,6 +26,7 @@ pub fn view_from_reasons(
     } else {
         RolloutHealth::Waiting
     };
+
     StatusView {
         health: None,
         at_ms: wall_ms,

@@ -1,4 +1,5 @@
-//! Facts that are stored or sent only inside a text. Rewording it takes a new format, with a field for the fact.
+//! Facts that are stored or sent only inside a text. Rewording it takes a new format, with a field
+//! for the fact.
 
 /// The first sentence of a staging failure is the finding; the rest is its remedy.
 ///

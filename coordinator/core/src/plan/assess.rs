@@ -21,20 +21,23 @@ use crate::gates::{
     },
 };
 
-/// Below level 4 the vendor does not promise that old and new nodes work together. Below level 5 going back has
-/// conditions, which only an outage can meet.
+/// Below level 4 the vendor does not promise that old and new nodes work together. Below level 5
+/// going back has conditions, which only an outage can meet.
 fn compatibility_risks(input: &GateInput<'_>, versions: &HostsByVersion) -> Vec<Risk> {
-    let (mut unproven, mut way_back) = (Vec::new(), Vec::new());
-    let (mut others, mut proven) = (BTreeMap::new(), false);
+    let mut unproven = Vec::new();
+    let mut way_back = Vec::new();
+    let mut other_clusters = BTreeMap::new();
+    let mut is_proven = false;
     let mut levels = Vec::new();
     for (from, hosts) in versions.iter().filter(|(it, _)| it.release() < input.target.release()) {
-        let PathEvidence { compatibility, ask, lacking } = proofs::path_evidence(input, from);
+        let PathEvidence { compatibility, ask: proven_on, lacking } =
+            proofs::path_evidence(input, from);
         levels.push(compatibility.level);
         if compatibility.evidence.is_none() && !is_major_change(from, input.target) {
             unproven.extend(running_version_evidence(from, hosts));
-            others.extend(lacking);
-            others.extend(ask.map(|cluster| (cluster, "it works there".to_owned())));
-            proven |= ask.is_some();
+            other_clusters.extend(lacking);
+            other_clusters.extend(proven_on.map(|cluster| (cluster, "it works there".to_owned())));
+            is_proven |= proven_on.is_some();
         } else {
             way_back.extend(running_version_evidence(from, hosts));
         }
@@ -42,45 +45,49 @@ fn compatibility_risks(input: &GateInput<'_>, versions: &HostsByVersion) -> Vec<
 
     let Some(level) = levels.into_iter().min() else { return Vec::new() };
     if !unproven.is_empty() {
-        unproven.extend(others.into_iter().map(|(cluster, value)| Evidence {
+        unproven.extend(other_clusters.into_iter().map(|(cluster, value)| Evidence {
             host: None,
             subject: cluster.to_string(),
             value,
         }));
     }
+
     let unproven =
-        risks::no_rolling_promised(level, proven).and_then(|it| it.with_evidence(unproven));
+        risks::no_rolling_promised(level, is_proven).and_then(|it| it.with_evidence(unproven));
     let way_back = risks::way_back_needs_outage(level).and_then(|it| it.with_evidence(way_back));
     unproven.into_iter().chain(way_back).collect()
 }
 
 fn version_evidence(
     versions: &HostsByVersion,
-    concerned: impl Fn(&DdbVersion) -> bool,
+    is_affected: impl Fn(&DdbVersion) -> bool,
 ) -> Vec<Evidence> {
-    let versions = versions.iter().filter(|(from, _)| concerned(from));
+    let versions = versions.iter().filter(|(from, _)| is_affected(from));
     versions.flat_map(|(from, hosts)| running_version_evidence(from, hosts)).collect()
 }
 
-/// Risks that the software checks already find: an older target, another build variant, the licence.
+/// Risks that the software checks already find: an older target, another build variant, the
+/// licence.
 fn gate_risks(input: &GateInput<'_>) -> Vec<Risk> {
     let mut risks: Vec<Risk> = Vec::new();
     for gate in [Gate::Downgrade, Gate::Variant, Gate::Licence] {
         for why in gate.evaluate(input).reasons() {
-            let unknown = why.code == Code::FactUnknown;
+            let is_unknown = why.code == Code::FactUnknown;
             // A missing host agent or an unknown version is reported once, not per check.
-            let said = matches!(why.code, Code::AgentMissing | Code::FactStale);
-            if said || (unknown && gate != Gate::Licence) {
+            let is_reported_elsewhere = matches!(why.code, Code::AgentMissing | Code::FactStale);
+            if is_reported_elsewhere || (is_unknown && gate != Gate::Licence) {
                 continue;
             }
-            let seen =
+
+            let evidence =
                 Evidence { host: None, subject: why.subject.clone(), value: why.evidence.clone() };
-            let same = |risk: &&mut Risk| risk.id == gate.name() && risk.remedy == why.remedy;
-            if let Some(risk) = risks.iter_mut().find(same) {
-                risk.evidence.push(seen);
+            let is_same = |risk: &&mut Risk| risk.id == gate.name() && risk.remedy == why.remedy;
+            if let Some(risk) = risks.iter_mut().find(is_same) {
+                risk.evidence.push(evidence);
                 continue;
             }
-            let severity = if unknown { Severity::Unknown } else { Severity::Blocks };
+
+            let severity = if is_unknown { Severity::Unknown } else { Severity::Blocks };
             let risk = Risk::new(
                 gate.name(),
                 severity,
@@ -88,38 +95,41 @@ fn gate_risks(input: &GateInput<'_>) -> Vec<Risk> {
                 "no rollout starts",
                 &why.remedy,
             );
-            risks.extend(risk.with_evidence(vec![seen]));
+            risks.extend(risk.with_evidence(vec![evidence]));
         }
     }
     risks
 }
 
 /// The effect and the remedy for a note's code.
-fn effect_and_remedy(of: Code) -> (&'static str, &'static str) {
-    if of == Code::MountForgotten {
+fn effect_and_remedy(code: Code) -> (&'static str, &'static str) {
+    if code == Code::MountForgotten {
         (
             "a host that restarts while it is upgraded stays down until somebody mounts the volume",
             "add the volume to `/etc/fstab` on that host",
         )
-    } else if of == Code::StartAtRisk {
+    } else if code == Code::StartAtRisk {
         (
             "a host may be down for longer than it needs, or until somebody acts",
-            "do what is written beside it before the host's turn; no node has to be restarted for that",
+            "do what is written beside it before the host's turn; no node has to be restarted for \
+             that",
         )
-    } else if of == Code::BackupsExposed {
+    } else if code == Code::BackupsExposed {
         (
             "whoever can replace a backup chooses what somebody restores from it by hand",
-            "`sudo grayfin-agent backup move` on that host lets backups go to a directory that only root can change",
+            "`sudo grayfin-agent backup move` on that host lets backups go to a directory that \
+             only root can change",
         )
-    } else if of == Code::CertificateEnds {
+    } else if code == Code::CertificateEnds {
         (
             "from then on its host agent is refused, and no host of the cluster can be upgraded",
-            "`grayfin pki issue` makes a new one; with `issuer_dir` in `coordinator.toml` it is renewed automatically",
+            "`grayfin pki issue` makes a new one; with `issuer_dir` in `coordinator.toml` it is \
+             renewed automatically",
         )
     } else {
         (
-            "they come into force when the host is upgraded; until then a node of the old version may \
-             have to start with them too",
+            "they come into force when the host is upgraded; until then a node of the old version \
+             may have to start with them too",
             "undo what only the new version knows until every host is upgraded",
         )
     }
@@ -132,16 +142,18 @@ fn restart_risks(input: &GateInput<'_>) -> Vec<Risk> {
         let Ok(facts) = input.host_facts(host) else { continue };
         // The plan lists the dependent units: they are the same for every version.
         for note in facts.notes.iter().filter(|note| note.code != Code::UnitsStopToo) {
-            let (subject, value) = (note.subject.clone(), note.detail.clone());
-            let seen = Evidence { host: Some(host.clone()), subject, value };
+            let subject = note.subject.clone();
+            let value = note.detail.clone();
+            let evidence = Evidence { host: Some(host.clone()), subject, value };
             let id = note.code.as_str();
             if let Some(risk) = risks.iter_mut().find(|risk| risk.id == id) {
-                risk.evidence.push(seen);
+                risk.evidence.push(evidence);
                 continue;
             }
+
             let (effect, remedy) = effect_and_remedy(note.code);
             let risk = Risk::new(id, Severity::Risk, note.code.title(), effect, remedy);
-            risks.extend(risk.with_evidence(vec![seen]));
+            risks.extend(risk.with_evidence(vec![evidence]));
         }
     }
     risks
@@ -149,7 +161,9 @@ fn restart_risks(input: &GateInput<'_>) -> Vec<Risk> {
 
 /// Plugins run inside the server, so they must be built for its release.
 fn plugin_risks(input: &GateInput<'_>) -> Vec<Risk> {
-    let (mut wrong, mut open, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
+    let mut mismatched = Vec::new();
+    let mut undecided = Vec::new();
+    let mut unknown = Vec::new();
     for host in input.hosts {
         let Ok(facts) = input.host_facts(host) else { continue };
         if let Observed::Unknown(why) = &facts.plugins {
@@ -157,9 +171,9 @@ fn plugin_risks(input: &GateInput<'_>) -> Vec<Risk> {
             continue;
         }
         let package = package_of(facts, input.target);
-        let read = package.is_some_and(|package| package.unpacked_bytes.known().is_some());
+        let is_inspected = package.is_some_and(|package| package.unpacked_bytes.known().is_some());
         for (name, version) in mismatched_plugins(input, host, facts) {
-            let list = if read { &mut wrong } else { &mut open };
+            let list = if is_inspected { &mut mismatched } else { &mut undecided };
             list.push(plugin_evidence(host, name, version));
         }
     }
@@ -169,9 +183,11 @@ fn plugin_risks(input: &GateInput<'_>) -> Vec<Risk> {
         "`grayfin package add` the archives of these plugins for {release}; or remove them"
     );
     let add_package = format!(
-        "`grayfin package add` the vendor's package of {} and assess again: it says whether it brings the plugins for {release}",
+        "`grayfin package add` the vendor's package of {} and assess again: it says whether it \
+         brings the plugins for {release}",
         input.target
     );
+
     [
         risks::plugins(
             "plugins-differ",
@@ -179,8 +195,8 @@ fn plugin_risks(input: &GateInput<'_>) -> Vec<Risk> {
             "plugins do not match the new version, and the package does not bring them",
             &add_archives,
         )
-        .with_evidence(wrong),
-        risks::plugins_to_replace(&add_package).with_evidence(open),
+        .with_evidence(mismatched),
+        risks::plugins_to_replace(&add_package).with_evidence(undecided),
         risks::plugins(
             "plugins-unknown",
             Severity::Unknown,
@@ -208,7 +224,7 @@ pub fn assess(input: &GateInput<'_>) -> Assessment {
     let older = version_evidence(&versions, |from| from.release() <= to.release() && from != to);
 
     let mut risks: Vec<Risk> =
-        assess_release_notes(input, &versions).into_iter().map(|found| found.risk).collect();
+        assess_release_notes(input, &versions).into_iter().map(|assessed| assessed.risk).collect();
     risks.extend(unknown);
     risks.extend(risks::major_line(to).with_evidence(other_line));
     risks.extend(compatibility_risks(input, &versions));

@@ -43,14 +43,17 @@ use crate::{
 };
 
 /// The step after which there is no automatic rollback (S12).
-pub const POINT_OF_NO_RETURN: &str = "start: the new version rewrites the metadata. Before it every step is undone automatically, after it a host only goes forward";
+pub const POINT_OF_NO_RETURN: &str = "start: the new version rewrites the metadata. Before it \
+                                      every step is undone automatically, after it a host only \
+                                      goes forward";
 
 /// The version that a plan is for.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Target<'a> {
     /// The one that follows from the request.
     Requested,
-    /// A fix of this version, which has no name yet. No host runs it, and nothing is known of its package.
+    /// A fix of this version, which has no name yet. No host runs it, and nothing is known of its
+    /// package.
     FixOf(&'a DdbVersion),
 }
 
@@ -62,7 +65,8 @@ pub(crate) enum Audience {
     WaysOut,
 }
 
-/// Builds a plan, or reports what blocks it. `policy` is the cluster's configured policy; the request overrides it.
+/// Builds a plan, or reports what blocks it. `policy` is the cluster's configured policy; the
+/// request overrides it.
 pub fn build(
     state: &State,
     view: &View,
@@ -71,7 +75,7 @@ pub fn build(
     hasher: Hasher<'_>,
     now_ms: u64,
 ) -> PlanResponse {
-    let plan = |request: &PlanRequest| {
+    let build_plan = |request: &PlanRequest| {
         build_for(
             state,
             view,
@@ -82,9 +86,9 @@ pub fn build(
             now_ms,
         )
     };
-    let mut response = plan(request);
+    let mut response = build_plan(request);
 
-    let command = next_step::start_command(request, &response, |it| plan(it).ready);
+    let command = next_step::start_command(request, &response, |it| build_plan(it).ready);
     if let Some(preflight) = &mut response.preflight {
         preflight.start_command = command;
     }
@@ -115,9 +119,11 @@ pub(crate) fn build_for(
     if state.hosts_of(&request.cluster).next().is_none() {
         return unknown_cluster(state, request);
     }
+
     let policy = effective_policy(policy, request, view);
     let overrides = overrides::requested(request);
-    let (done, todo) = partition_hosts(state, view, request, is_named.then_some(&target));
+    let (finished_hosts, pending_hosts) =
+        partition_hosts(state, view, request, is_named.then_some(&target));
     let input = GateInput {
         state,
         view,
@@ -126,7 +132,7 @@ pub(crate) fn build_for(
         cluster: &request.cluster,
         policy: &policy,
         target: &target,
-        hosts: &todo,
+        hosts: &pending_hosts,
         overrides: &overrides,
         accepted_losses: &request.accept_losses,
         compat_accepted: request.accept_compat_risk.as_deref(),
@@ -140,6 +146,7 @@ pub(crate) fn build_for(
         rollout: None,
         request: Some(request),
     };
+
     let mut findings = gates::evaluate_all(&input);
     let expect_back = match audience {
         Audience::Operator => memory::offer_consent(&input, &mut findings),
@@ -158,23 +165,25 @@ pub(crate) fn build_for(
             preflight: None,
         };
     }
-    let plan = assemble_plan(&input, request, &overrides, &done, hasher);
+
+    let plan = assemble_plan(&input, request, &overrides, &finished_hosts, hasher);
     findings.extend(plan.as_ref().and_then(plugins_in_script_mode));
     let widened = plan.iter().flat_map(|plan| overrides::widened(&input, request, plan));
     findings.extend(widened.map(refuse_override));
     findings.extend(plan.as_ref().and_then(coverage_finding));
+
     let ready = plan.is_some() && findings.iter().all(gates::allows_start);
     let assessment = input.kind.is_upgrade().then(|| assess::assess(&input));
-    let answer = PlanResponse { plan, findings, ready, assessment, preflight: None };
+    let response = PlanResponse { plan, findings, ready, assessment, preflight: None };
     let mut preflight = Preflight {
-        notes: notes::describe(&input, answer.plan.as_ref()),
+        notes: notes::describe(&input, response.plan.as_ref()),
         expect_back,
-        ..lists::preflight_with_forecast(state, &answer)
+        ..lists::preflight_with_forecast(state, &response)
     };
     preflight.first_stop =
-        answer.plan.as_ref().and_then(|it| next_step::first_stop(&input, it, &preflight));
+        response.plan.as_ref().and_then(|it| next_step::first_stop(&input, it, &preflight));
     append_first_stop(&mut preflight);
-    PlanResponse { preflight: Some(preflight), ..answer }
+    PlanResponse { preflight: Some(preflight), ..response }
 }
 
 /// It stands in the outcome's text, so that every client shows it.
@@ -184,7 +193,8 @@ fn append_first_stop(preflight: &mut Preflight) {
     }
 }
 
-/// Adds what the coordinator has found outside the checks. It does not change whether a rollout can start.
+/// Adds what the coordinator has found outside the checks. It does not change whether a rollout can
+/// start.
 pub fn add_finding(response: &mut PlanResponse, finding: Finding) {
     let note = finding.note.as_ref().map(|note| format!("{}: {note}", finding.gate));
     response.findings.push(finding);
@@ -196,7 +206,8 @@ pub fn add_finding(response: &mut PlanResponse, finding: Finding) {
     }
 }
 
-/// Returns the requested version; for a turn or a restart, the running one; for a rollback, the previous one.
+/// Returns the requested version; for a turn or a restart, the running one; for a rollback, the
+/// previous one.
 pub fn resolve_target(
     state: &State,
     view: &View,
@@ -215,21 +226,23 @@ pub fn resolve_target(
         }
         return Ok(gates::software::rollback::require_record(state, &request.cluster)?.previous);
     }
+
     match (&request.turn, &request.restart) {
         (None, None) => request.target.parse::<DdbVersion>().map_err(|error| {
             let remedy = suggest_version(state, view, request);
             Reason::new(Code::UnknownVersion, &request.target, error.to_string(), remedy)
         }),
         (Some(MaintenanceTurn { host, .. }), None) => {
-            let seen =
+            let observed =
                 view.facts(host, &request.cluster).ok_or_else(|| restart::unknown_host(host));
-            host_version(state, host, &seen?.value)
+            host_version(state, host, &observed?.value)
         }
-        (None, Some(named)) if request.target.is_empty() => {
-            restart::running_version(state, view, &request.cluster, named)
+        (None, Some(hosts)) if request.target.is_empty() => {
+            restart::running_version(state, view, &request.cluster, hosts)
         }
         (None | Some(_), Some(_)) => {
-            let (evidence, remedy) = ("a restart has no `target` and no `turn`", "leave them out");
+            let evidence = "a restart has no `target` and no `turn`";
+            let remedy = "leave them out";
             Err(Reason::new(Code::BadRequest, request.cluster.as_str(), evidence, remedy))
         }
     }
@@ -237,14 +250,15 @@ pub fn resolve_target(
 
 fn check_named_hosts(state: &State, request: &PlanRequest) -> Result<(), Reason> {
     let cluster = &request.cluster;
-    let named = request.turn.iter().map(|it| &it.host).chain(request.restart.iter().flatten());
-    for host in named.chain(&request.repair) {
+    let hosts = request.turn.iter().map(|it| &it.host).chain(request.restart.iter().flatten());
+    for host in hosts.chain(&request.repair) {
         if !state.hosts_of(cluster).any(|it| it.host == *host) {
             let evidence = format!("it is no host of `{}`", request.cluster);
             let remedy = "`grayfin hosts` shows the clusters of each host";
             return Err(Reason::new(Code::BadRequest, host.as_str(), evidence, remedy));
         }
     }
+
     let is_refused = |host: &&HostId| {
         state.failed_host(cluster, host).is_none() || !request.kind().replaces_software()
     };
@@ -255,21 +269,22 @@ fn check_named_hosts(state: &State, request: &PlanRequest) -> Result<(), Reason>
     })
 }
 
-/// Computes a plan's hash. It excludes the hash itself, the sizes of the backup's parts, and directories that are
-/// listed only because they are not copied: these change while the cluster is in use, and are not decisions.
+/// Computes a plan's hash. It excludes the hash itself, the sizes of the backup's parts, and
+/// directories that are listed only because they are not copied: these change while the cluster is
+/// in use, and are not decisions.
 pub fn hash(plan: &Plan, hasher: Hasher<'_>) -> String {
-    let mut bare = Plan { hash: String::new(), ..plan.clone() };
+    let mut normalized = Plan { hash: String::new(), ..plan.clone() };
     // The wording of a consent is no decision either: a plan needs none, and its start does.
-    if let Some(consent) = &mut bare.rollback {
+    if let Some(consent) = &mut normalized.rollback {
         *consent = RollbackConsent::template(consent.vendor_confirmation().is_some());
     }
-    for host in &mut bare.hosts {
+    for host in &mut normalized.hosts {
         host.backup.retain(|part| part.class != BackupClass::Optional);
     }
-    for part in bare.hosts.iter_mut().flat_map(|h| &mut h.backup) {
+    for part in normalized.hosts.iter_mut().flat_map(|h| &mut h.backup) {
         part.bytes = Observed::Known(None);
     }
-    hasher(&serde_json::to_vec(&bare).expect("plain data types always serialise"))
+    hasher(&serde_json::to_vec(&normalized).expect("plain data types always serialise"))
 }
 
 fn effective_policy(policy: &Policy, request: &PlanRequest, view: &View) -> Policy {
@@ -283,10 +298,13 @@ fn effective_policy(policy: &Policy, request: &PlanRequest, view: &View) -> Poli
         policy.recovery = recovery;
     } else if policy.recovery == RecoveryPolicy::Allow {
         // In the configuration this is `auto`. Copying
-        // chunks needs `--recovery allow`. Where DolphinDB copies none, there is nothing to suspend.
+        // chunks needs `--recovery allow`. Where DolphinDB copies none, there is nothing to
+        // suspend.
         let facts = view.clusters.get(&request.cluster).and_then(|cluster| cluster.facts.as_ref());
-        let off = facts.is_some_and(|seen| seen.value.recovery_wait_ms == Observed::Known(0));
-        policy.recovery = if off { RecoveryPolicy::Allow } else { RecoveryPolicy::Suspend };
+        let is_recovery_off =
+            facts.is_some_and(|it| it.value.recovery_wait_ms == Observed::Known(0));
+        policy.recovery =
+            if is_recovery_off { RecoveryPolicy::Allow } else { RecoveryPolicy::Suspend };
     }
     policy.allow_kill |= request.allow_kill;
     policy
@@ -299,11 +317,12 @@ fn suggest_version(state: &State, view: &View, request: &PlanRequest) -> String 
     if padded.parse::<DdbVersion>().is_ok() {
         return format!("did you mean {padded}?");
     }
+
     let hosts = state.hosts_of(&request.cluster);
     let packages = hosts.flat_map(|enrolment| {
-        let seen = view.facts(&enrolment.host, &request.cluster);
-        let versions = seen.into_iter().flat_map(|seen| &seen.value.packages);
-        versions.map(move |package| (&package.version, &enrolment.host))
+        let observed = view.facts(&enrolment.host, &request.cluster);
+        let packages = observed.into_iter().flat_map(|it| &it.value.packages);
+        packages.map(move |package| (&package.version, &enrolment.host))
     });
     match packages.max() {
         Some((version, host)) => format!("name a version; {host} has the package of {version}"),
@@ -311,21 +330,22 @@ fn suggest_version(state: &State, view: &View, request: &PlanRequest) -> String 
     }
 }
 
-/// Builds the response for an unknown cluster. One reason is enough: everything else is unknown because of it.
+/// Builds the response for an unknown cluster. One reason is enough: everything else is unknown
+/// because of it.
 fn unknown_cluster(state: &State, request: &PlanRequest) -> PlanResponse {
-    let known: BTreeSet<String> =
+    let clusters: BTreeSet<String> =
         state.hosts.values().flat_map(|e| &e.clusters).map(|c| format!("`{c}`")).collect();
-    let known = if known.is_empty() {
+    let hint = if clusters.is_empty() {
         "no host agent has ever connected".to_owned()
     } else {
-        format!("there are host agents of {}", known.into_iter().collect::<Vec<_>>().join(", "))
+        format!("there are host agents of {}", clusters.into_iter().collect::<Vec<_>>().join(", "))
     };
-    let evidence = format!("no host agent has an installation of this cluster; {known}");
-    let clears = "name another cluster, or start a host agent on each of its hosts; \
-                  `grayfin hosts` shows what is known";
+    let evidence = format!("no host agent has an installation of this cluster; {hint}");
+    let remedy = "name another cluster, or start a host agent on each of its hosts; `grayfin \
+                  hosts` shows what is known";
     blocked_response(
         Gate::AgentsConnected.name(),
-        Reason::new(Code::AgentMissing, request.cluster.as_str(), &evidence, clears),
+        Reason::new(Code::AgentMissing, request.cluster.as_str(), &evidence, remedy),
     )
 }
 
@@ -354,9 +374,9 @@ fn coverage_finding(plan: &Plan) -> Option<Finding> {
 /// Builds a response with no plan and a single blocking reason.
 fn blocked_response(gate: &str, reason: Reason) -> PlanResponse {
     let findings = vec![blocking_finding(gate, reason)];
-    let answer =
+    let response =
         PlanResponse { plan: None, findings, ready: false, assessment: None, preflight: None };
-    PlanResponse { preflight: Some(lists::preflight_summary(&answer)), ..answer }
+    PlanResponse { preflight: Some(lists::preflight_summary(&response)), ..response }
 }
 
 /// The most characters of a change ticket.
@@ -380,23 +400,24 @@ fn partition_hosts(
     request: &PlanRequest,
     target: Option<&DdbVersion>,
 ) -> (Vec<HostId>, Vec<HostId>) {
-    let done = |host: &HostId| match (&request.turn, &request.restart) {
+    let is_finished = |host: &HostId| match (&request.turn, &request.restart) {
         (Some(turn), _) => turn.host != *host,
-        (None, Some(named)) => !named.is_empty() && !named.contains(host),
+        (None, Some(hosts)) => !hosts.is_empty() && !hosts.contains(host),
         (None, None) if !request.repair.is_empty() && !request.repair.contains(host) => true,
         // It has never finished its `join`, whatever runs there now.
         (None, None) if state.is_left_down(&request.cluster, host) => false,
         (None, None) => {
-            view.facts(host, &request.cluster).zip(target).is_some_and(|(seen, target)| {
-                is_done(&seen.value, target)
-                    || has_nothing_to_roll_back(state, request, &seen.value, target)
+            view.facts(host, &request.cluster).zip(target).is_some_and(|(observed, target)| {
+                is_done(&observed.value, target)
+                    || has_nothing_to_roll_back(state, request, &observed.value, target)
             })
         }
     };
-    state.hosts_of(&request.cluster).map(|e| e.host.clone()).partition(done)
+    state.hosts_of(&request.cluster).map(|e| e.host.clone()).partition(is_finished)
 }
 
-/// A host that still has the older version only needs its nodes started, unless an operator has accepted them as down.
+/// A host that still has the older version only needs its nodes started, unless an operator has
+/// accepted them as down.
 fn has_nothing_to_roll_back(
     state: &State,
     request: &PlanRequest,
@@ -411,13 +432,14 @@ fn has_nothing_to_roll_back(
         && host_version(state, &facts.host, facts).is_ok_and(|it| is_target(&it, target))
 }
 
-/// Returns whether a host needs no upgrade: every node reports the target version, and the installation on disk agrees.
+/// Returns whether a host needs no upgrade: every node reports the target version, and the
+/// installation on disk agrees.
 pub(crate) fn is_done(facts: &HostFacts, target: &DdbVersion) -> bool {
-    let answers =
+    let reports_target =
         |probe: &Observed<DdbVersion>| probe.known().is_some_and(|v| is_target(v, target));
     !facts.nodes.is_empty()
         && !facts.has_software_drift()
-        && facts.nodes.iter().all(|n| answers(&n.version))
+        && facts.nodes.iter().all(|n| reports_target(&n.version))
         && facts.installed.known().is_none_or(|v| is_target(v, target))
 }
 
@@ -436,44 +458,48 @@ fn assemble_plan(
     input: &GateInput<'_>,
     request: &PlanRequest,
     overrides: &[Override],
-    done: &[HostId],
+    finished_hosts: &[HostId],
     hasher: Hasher<'_>,
 ) -> Option<Plan> {
     let topology = input.topology();
     let leader = input.leader().ok();
-    let leads = leader.and_then(|alias| topology.host_of(alias)).cloned();
-    let mut todo: Vec<&HostId> = input.hosts.iter().collect();
+    let leader_host = leader.and_then(|alias| topology.host_of(alias)).cloned();
+    let mut pending_hosts: Vec<&HostId> = input.hosts.iter().collect();
     let failing = serving::failing_old_nodes(input);
-    let fails = |host: &HostId| serving::has_any(input, host, &failing);
-    let first = gates::failures::repair::most_urgent(input, input.hosts);
-    todo.sort_by_cached_key(|host| HostOrder {
-        is_not_most_urgent: first != Some(host),
+    let fails_queries = |host: &HostId| serving::has_any(input, host, &failing);
+    let urgent_host = gates::failures::repair::most_urgent(input, input.hosts);
+    pending_hosts.sort_by_cached_key(|host| HostOrder {
+        is_not_most_urgent: urgent_host != Some(host),
         is_up: input.accepted_exited_nodes(host).is_empty(),
         has_not_failed: !input.is_failed_host(host),
         is_not_chosen: input.schedule.first.as_ref() != Some(host),
-        answers_queries: !fails(host),
-        has_leader: Some(*host) == leads.as_ref(),
+        answers_queries: !fails_queries(host),
+        has_leader: Some(*host) == leader_host.as_ref(),
     });
-    let ordered: Vec<&HostId> = done.iter().chain(todo).collect();
+
+    let ordered: Vec<&HostId> = finished_hosts.iter().chain(pending_hosts).collect();
     let nodes: Vec<_> =
         ordered.iter().map(|host| input.nodes_of(host).unwrap_or_default()).collect();
     let alive = input.live_nodes().unwrap_or_default();
-    let kept =
+    let surviving =
         input.chunks().map(|chunks| chunks.min_surviving_replicas(|n| alive.contains(n), &nodes));
     let has_failed_replicas = input.has_failed_replicas();
-    let mut kept = kept.unwrap_or_default().into_iter();
+    let mut surviving = surviving.unwrap_or_default().into_iter();
+
     let mut hosts = Vec::new();
     for host in ordered {
-        let replicas = kept.next().flatten().and_then(|least| u32::try_from(least).ok());
-        let mut host = host_plan(input, host, leader, leads.as_ref(), done.contains(host))?;
-        if fails(&host.host)
+        let replicas = surviving.next().flatten().and_then(|count| u32::try_from(count).ok());
+        let mut host =
+            host_plan(input, host, leader, leader_host.as_ref(), finished_hosts.contains(host))?;
+        if fails_queries(&host.host)
             && !input.is_failed_host(&host.host)
             && input.accepted_exited_nodes(&host.host).is_empty()
         {
             host.reason = next_host::not_serving_reason(input, &host.host, &failing);
         }
-        let is_own = request.mode_of_hosts && !input.kind.starts_known_version();
-        let mode = host.mode.filter(|mode| is_own && *mode != request.mode);
+
+        let uses_host_mode = request.mode_of_hosts && !input.kind.starts_known_version();
+        let mode = host.mode.filter(|mode| uses_host_mode && *mode != request.mode);
         // The replicas of a failed node cannot be counted before its repair.
         let replicas = replicas.filter(|_| {
             input.is_repair(&host.host)
@@ -499,7 +525,7 @@ fn assemble_plan(
         cluster: input.cluster.clone(),
         target: input.target.clone(),
         mode: if input.kind.is_restart() { UpgradeMode::Native } else { request.mode },
-        package: pinned_package(input, done)?,
+        package: pinned_package(input, finished_hosts)?,
         plugins: pinned_plugins(input),
         compatibility: known_problems::with_accepted_risk(
             proofs::worst_compatibility(input),
@@ -539,11 +565,12 @@ fn assemble_plan(
             .iter()
             .map(|it| it.version.clone())
             .collect(),
-        soak_first: gates::failures::hosts_to_soak(input, done),
+        soak_first: gates::failures::hosts_to_soak(input, finished_hosts),
         requested: request.kind().controls_nodes().then(|| request.requested_options()),
         site_check: request.site_check && request.kind().controls_nodes(),
         turn: request.turn.as_ref().map(|turn| turns::planned_turn(input.view, turn)),
     };
+
     for host in plan.hosts.iter_mut().filter(|it| plan.soak_first.contains(&it.host)) {
         host.reason =
             format!("it is on {} already, and must pass a soak", input.target_of(&host.host));
@@ -558,13 +585,14 @@ fn assemble_plan(
 
 /// Returns the nodes that an operator accepts as they are.
 fn accepted_down(input: &GateInput<'_>) -> Option<Vec<NodeAlias>> {
-    let word = input.is_overridden(Gate::NodesUp.name());
+    let is_overridden = input.is_overridden(Gate::NodesUp.name());
     let down = gates::nodes_down(input).unwrap_or_default();
     let names: BTreeSet<NodeAlias> = down.into_iter().map(|down| down.alias).collect();
-    word.then(|| names.into_iter().collect())
+    is_overridden.then(|| names.into_iter().collect())
 }
 
-/// Returns the findings that an operator's override of `host-checks` covers; `None` if it covers any.
+/// Returns the findings that an operator's override of `host-checks` covers; `None` if it covers
+/// any.
 fn accepted_findings(input: &GateInput<'_>, request: &PlanRequest) -> Option<Vec<AcceptedFinding>> {
     if !gates::cluster::host_agents::is_host_checks_overridden(input)
         || request.for_fleet
@@ -572,36 +600,39 @@ fn accepted_findings(input: &GateInput<'_>, request: &PlanRequest) -> Option<Vec
     {
         return None;
     }
-    let found = gates::cluster::host_agents::host_findings(input).into_iter();
-    let accepted: BTreeSet<AcceptedFinding> = found
+    let findings = gates::cluster::host_agents::host_findings(input).into_iter();
+    let accepted: BTreeSet<AcceptedFinding> = findings
         .map(|(host, it)| AcceptedFinding { host, code: it.code, subject: it.subject })
         .collect();
     Some(accepted.into_iter().collect())
 }
 
 /// Returns the package whose digest every host must match.
-fn pinned_package(input: &GateInput<'_>, done: &[HostId]) -> Option<Package> {
-    let none = Package { file: String::new(), sha256: String::new(), bytes: 0 };
+fn pinned_package(input: &GateInput<'_>, finished_hosts: &[HostId]) -> Option<Package> {
+    let no_package = Package { file: String::new(), sha256: String::new(), bytes: 0 };
     if !input.kind.replaces_software() {
-        return Some(none);
+        return Some(no_package);
     }
-    let found =
-        input.hosts.iter().chain(done.iter().filter(|it| !input.keeps_version(it))).find_map(
-            |host| {
-                let facts = &input.view.facts(host, input.cluster)?.value;
-                let package = package_of(facts, input.target)?;
-                Some(Package {
-                    file: package.file.clone(),
-                    sha256: package.sha256.known().cloned().unwrap_or_default(),
-                    bytes: package.bytes,
-                })
-            },
-        );
-    if found.is_none() && input.hosts.is_empty() && !done.is_empty() {
+
+    let host_package = input
+        .hosts
+        .iter()
+        .chain(finished_hosts.iter().filter(|it| !input.keeps_version(it)))
+        .find_map(|host| {
+            let facts = &input.view.facts(host, input.cluster)?.value;
+            let package = package_of(facts, input.target)?;
+            Some(Package {
+                file: package.file.clone(),
+                sha256: package.sha256.known().cloned().unwrap_or_default(),
+                bytes: package.bytes,
+            })
+        });
+
+    if host_package.is_none() && input.hosts.is_empty() && !finished_hosts.is_empty() {
         // Everything is done: no package is needed to prove that.
-        return Some(none);
+        return Some(no_package);
     }
-    found.or_else(|| packages::incoming_package(input))
+    host_package.or_else(|| packages::incoming_package(input))
 }
 
 fn pinned_plugins(input: &GateInput<'_>) -> Vec<Package> {
@@ -614,8 +645,8 @@ fn pinned_plugins(input: &GateInput<'_>) -> Vec<Package> {
 /// The vendor's script installs the package alone.
 fn plugins_in_script_mode(plan: &Plan) -> Option<Finding> {
     let archive = &plan.plugins.first()?.file;
-    let mut todo = plan.hosts.iter().filter(|host| !host.already_done);
-    let host = todo.find(|host| host.mode.unwrap_or(plan.mode) == UpgradeMode::Script)?;
+    let mut pending_hosts = plan.hosts.iter().filter(|host| !host.already_done);
+    let host = pending_hosts.find(|host| host.mode.unwrap_or(plan.mode) == UpgradeMode::Script)?;
     let evidence = format!("its upgrade script cannot install `{archive}`");
     let remedy = format!("add `--mode native`, or `grayfin package remove {archive}`");
     let why = Reason::new(Code::PluginMismatch, host.host.as_str(), evidence, remedy);
@@ -626,11 +657,11 @@ fn host_plan(
     input: &GateInput<'_>,
     host: &HostId,
     leader: Option<&NodeAlias>,
-    leads: Option<&HostId>,
+    leader_host: Option<&HostId>,
     already_done: bool,
 ) -> Option<HostPlan> {
     let facts = &input.view.facts(host, input.cluster)?.value;
-    let has_leader = leads == Some(host);
+    let has_leader = leader_host == Some(host);
     let reason = match leader {
         _ if already_done && (!input.kind.replaces_software() || input.keeps_version(host)) => {
             "it stays up".to_owned()
@@ -643,10 +674,11 @@ fn host_plan(
         _ if input.schedule.first.as_ref() == Some(host) => next_host::CHOSEN.to_owned(),
         None => "which DolphinDB controller leads is not known now".to_owned(),
         Some(leader) => {
-            let left = if has_leader { 1 } else { input.hosts.len() };
-            next_host::explain_position(has_leader, leader, left)
+            let remaining = if has_leader { 1 } else { input.hosts.len() };
+            next_host::explain_position(has_leader, leader, remaining)
         }
     };
+
     let backup_dir = facts
         .volumes
         .iter()
@@ -659,6 +691,7 @@ fn host_plan(
             part.class = BackupClass::Optional;
         }
     }
+
     Some(HostPlan {
         host: host.clone(),
         reason,
@@ -702,21 +735,24 @@ fn remaining_capacity(input: &GateInput<'_>, host: &HostId) -> RemainingCapacity
         // They are up again before this host is stopped.
         alive.extend(input.failed_nodes());
     }
-    let own = input.nodes_of(host).unwrap_or_default();
-    let stays = |alias: &NodeAlias| alive.contains(alias) && !own.contains(alias);
-    let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+
+    let host_nodes = input.nodes_of(host).unwrap_or_default();
+    let stays_up = |alias: &NodeAlias| alive.contains(alias) && !host_nodes.contains(alias);
+    let to_u32 = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let count = |role: NodeRole| {
         let of_role = nodes.iter().filter(|n| n.spec.role == role);
-        let all = of_role.clone().count();
-        (number(of_role.filter(|n| stays(&n.spec.alias)).count()), number(all))
+        let total = of_role.clone().count();
+        (to_u32(of_role.filter(|n| stays_up(&n.spec.alias)).count()), to_u32(total))
     };
+
     let (controllers, controllers_of) = count(NodeRole::Controller);
     let (data_nodes, data_nodes_of) = count(NodeRole::DataNode);
     let groups = input.cluster_facts().ok().and_then(|facts| facts.raft_groups.known());
     let groups = groups.into_iter().flatten().map(|group| {
-        let left = Outage { up: &alive, gone: &own }.raft_group_margin(group);
-        (format!("{} {}", group.kind, group.id), number(left.stay), number(left.of))
+        let margin = Outage { up: &alive, gone: &host_nodes }.raft_group_margin(group);
+        (format!("{} {}", group.kind, group.id), to_u32(margin.stay), to_u32(margin.of))
     });
+
     // Replicas are counted for all hosts at once.
     RemainingCapacity {
         controllers,
@@ -731,7 +767,9 @@ fn remaining_capacity(input: &GateInput<'_>, host: &HostId) -> RemainingCapacity
 /// What lives only in memory on a host. Another tool takes the nodes of all its clusters down.
 fn memory_objects(input: &GateInput<'_>, facts: &HostFacts) -> Vec<MemoryObject> {
     match input.view.hosts.get(&facts.host).filter(|_| input.kind.is_turn()) {
-        Some(seen) => seen.facts.values().flat_map(|it| it.value.known_memory()).cloned().collect(),
+        Some(host_view) => {
+            host_view.facts.values().flat_map(|it| it.value.known_memory()).cloned().collect()
+        }
         None => facts.known_memory().to_vec(),
     }
 }

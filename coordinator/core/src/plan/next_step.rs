@@ -15,8 +15,9 @@ use crate::{
     gates::{self, Gate, GateInput},
 };
 
-/// The start command with the missing consents, if `is_ready` finds nothing else against it. An override or an accepted loss
-/// switches a comparison off, so a request that has one gets no command to paste.
+/// The start command with the missing consents, if `is_ready` finds nothing else against it. An
+/// override or an accepted loss switches a comparison off, so a request that has one gets no
+/// command to paste.
 pub(super) fn start_command(
     request: &PlanRequest,
     response: &PlanResponse,
@@ -25,6 +26,7 @@ pub(super) fn start_command(
     if !request.overrides.is_empty() || !request.accept_losses.is_empty() {
         return None;
     }
+
     let preflight =
         response.preflight.as_ref().filter(|it| it.outcome != PreflightOutcome::NothingToDo)?;
     let plan =
@@ -41,7 +43,8 @@ pub(super) fn start_command(
         completed.expect_back = preflight.expect_back.iter().cloned().collect();
     }
     if lacks(Code::FilesEdited) {
-        // Without the old package a calendar may be unedited, and neither choice is safe to suggest.
+        // Without the old package a calendar may be unedited, and neither choice is safe to
+        // suggest.
         let edits = plan.edits.as_ref().filter(|it| !it.has_doubtful_conflicts())?;
         let conflicts = edits.describe(|kind| kind == EditKind::Conflict);
         completed.edited_files =
@@ -68,27 +71,28 @@ pub(super) fn first_stop(
     preflight: &Preflight,
 ) -> Option<String> {
     let GateInput { state, view, cluster, .. } = *input;
-    let first = preflight.hosts.first()?;
+    let first_host = preflight.hosts.first()?;
     let not_before = plan.schedule.not_before.as_ref().filter(|it| it.at_ms > view.fleet.wall_ms);
-    let from = |time: &String| format!("The first host may stop from {time} on");
+    let describe_start = |time: &String| format!("The first host may stop from {time} on");
 
     let ignores_windows = input.is_overridden(Gate::Window.name())
-        || input.is_overridden(REPAIR_WINDOW) && input.is_failed_host(&first.host);
+        || input.is_overridden(REPAIR_WINDOW) && input.is_failed_host(&first_host.host);
     if ignores_windows || !state.fleet.has_time_limits(cluster) {
-        return not_before.map(|it| from(&it.text));
+        return not_before.map(|it| describe_start(&it.text));
     }
-    let is_clock_right = clock_reason(state, view, cluster, first.ms).is_none();
+    let is_clock_right = clock_reason(state, view, cluster, first_host.ms).is_none();
     let Some(openings) = view.fleet.openings.get(cluster).filter(|_| is_clock_right) else {
-        let (why, _) = closed_reason(state, view, cluster, first.ms)?;
+        let (why, _) = closed_reason(state, view, cluster, first_host.ms)?;
         return Some(format!("When the first host may stop is unknown: {why}", why = why.evidence));
     };
 
     let earliest_ms = not_before.map_or(view.fleet.wall_ms, |it| it.at_ms);
     let time =
-        match first_fit(openings.iter().map(|it| it.span), earliest_ms, with_margin(first.ms)) {
-            WindowFit::Now => return not_before.map(|it| from(&it.text)),
+        match first_fit(openings.iter().map(|it| it.span), earliest_ms, with_margin(first_host.ms))
+        {
+            WindowFit::Now => return not_before.map(|it| describe_start(&it.text)),
             WindowFit::From(at_ms) => {
-                from(&openings.iter().find(|it| it.span.from_ms == at_ms)?.begins)
+                describe_start(&openings.iter().find(|it| it.span.from_ms == at_ms)?.begins)
             }
             WindowFit::Never => "No host may stop in the next two months".to_owned(),
         };

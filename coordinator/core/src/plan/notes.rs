@@ -1,5 +1,5 @@
-//! The notes of a plan: which settings change, and what users notice while a host is down, even though every check
-//! passes. Nobody should find that out from a client that has stopped.
+//! The notes of a plan: which settings change, and what users notice while a host is down, even
+//! though every check passes. Nobody should find that out from a client that has stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,13 +25,19 @@ use crate::{
     plan::{overrides, rollback},
 };
 
-const CLIENTS: &str = "clients that know only one node fail while its host is down: let them connect with `highAvailability` on, and with data nodes of several hosts in `highAvailabilitySites`";
+const CLIENTS: &str = "clients that know only one node fail while its host is down: let them \
+                       connect with `highAvailability` on, and with data nodes of several hosts \
+                       in `highAvailabilitySites`";
 
 /// The vendor's page on zones lists these operations: they need all replicas, or all data nodes.
-const ZONES: &str = "while a host is down, a cluster with zones refuses dropDatabase, dropTable, renameTable, truncate, dropPartition without forceDelete, dropColumn and replaceColumn";
+const ZONES: &str = "while a host is down, a cluster with zones refuses dropDatabase, dropTable, \
+                     renameTable, truncate, dropPartition without forceDelete, dropColumn and \
+                     replaceColumn";
 
 /// With HA the controllers read the file only at the cluster's very first start.
-const RAFT_HOLDS_SETTINGS: &str = "an edit of the file cluster.cfg has no effect: in an HA cluster, Raft holds the settings of data and compute nodes. Change them on the controller's web page";
+const RAFT_HOLDS_SETTINGS: &str = "an edit of the file cluster.cfg has no effect: in an HA \
+                                   cluster, Raft holds the settings of data and compute nodes. \
+                                   Change them on the controller's web page";
 
 /// How many changed settings are listed; the rest are counted.
 const SETTINGS_MAX: usize = 30;
@@ -45,12 +51,14 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
     notes.extend(other_cluster_notes(input));
     notes.extend(rollback_note(input));
     notes.extend(inverted_calendar_warning(&input.state.fleet, input.cluster));
+
     notes.extend(rollback::warnings(input));
     notes.extend(plan.and_then(no_undo_note));
     notes.extend(plan.and_then(mixed_note));
     notes.extend(plan.and_then(soak_note));
     notes.extend(serving::failing_before_note(input));
     notes.extend(plan.into_iter().flat_map(overrides::coverage_notes));
+
     let edits = plan.and_then(|it| it.edits.as_ref()).filter(|it| !it.hosts.is_empty());
     notes.extend(edits.and_then(|it| edited_files::note(input, it)));
     notes.extend(setting_notes(input));
@@ -61,6 +69,7 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
         notes.extend(pipelines::plan_notes(input, pipelines::Kind::Replication));
         notes.extend(pipelines::plan_notes(input, pipelines::Kind::Graphs));
     }
+
     notes.push(CLIENTS.to_owned());
     notes.extend(tied_unit_notes(input));
     if let Ok(facts) = input.cluster_facts() {
@@ -75,15 +84,18 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
 pub(super) fn no_undo_note(plan: &Plan) -> Option<String> {
     let hosts = join_names(plan.hosts_without_undo());
     (!hosts.is_empty()).then(|| {
-        format!("there is no undo on `{hosts}`: once a node is stopped there, the host only goes forward")
+        format!(
+            "there is no undo on `{hosts}`: once a node is stopped there, the host only goes \
+             forward"
+        )
     })
 }
 
 fn mixed_note(plan: &Plan) -> Option<String> {
     plan.is_mixed_restart().then(|| {
-        let named = plan.hosts.iter().filter(|it| !it.already_done);
+        let restarted = plan.hosts.iter().filter(|it| !it.already_done);
         let versions: Vec<String> =
-            named.map(|it| format!("{} ({})", it.host, plan.target_of(&it.host))).collect();
+            restarted.map(|it| format!("{} ({})", it.host, plan.target_of(&it.host))).collect();
         format!(
             "the cluster runs different versions, and each host keeps its own: {}",
             versions.join(", ")
@@ -104,65 +116,74 @@ fn soak_note(plan: &Plan) -> Option<String> {
 
 /// Units that systemd stops together with nodes; hosts with the same ones share a sentence.
 fn tied_unit_notes(input: &GateInput<'_>) -> Vec<String> {
-    let mut hosts: BTreeMap<Vec<&str>, Vec<&str>> = BTreeMap::new();
+    let mut hosts_by_units: BTreeMap<Vec<&str>, Vec<&str>> = BTreeMap::new();
     for host in input.hosts {
         let notes = input.host_facts(host).into_iter().flat_map(|facts| &facts.notes);
         let tied = notes.filter(|note| note.code == Code::UnitsStopToo);
-        hosts
+        hosts_by_units
             .entry(tied.map(|note| note.subject.as_str()).collect())
             .or_default()
             .push(host.as_str());
     }
-    let words = |(units, hosts): (Vec<&str>, Vec<&str>)| {
+
+    let describe_units = |(units, hosts): (Vec<&str>, Vec<&str>)| {
         format!(
-            "systemd stops {} together with the nodes of {}; Grayfin starts them again when the nodes are ready",
+            "systemd stops {} together with the nodes of {}; Grayfin starts them again when the \
+             nodes are ready",
             units.join(", "),
             hosts.join(", ")
         )
     };
-    hosts.into_iter().filter(|(units, _)| !units.is_empty()).map(words).collect()
+    hosts_by_units.into_iter().filter(|(units, _)| !units.is_empty()).map(describe_units).collect()
 }
 
-/// Compute groups whose nodes are all on one host. A query runs on the nodes of one group, and users may be bound to
-/// it.
+/// Compute groups whose nodes are all on one host. A query runs on the nodes of one group, and
+/// users may be bound to it.
 fn compute_group_notes(input: &GateInput<'_>) -> Vec<String> {
     let owners = input.node_owners();
     let mut groups: BTreeMap<&str, BTreeSet<Option<&HostId>>> = BTreeMap::new();
     for node in input.nodes().unwrap_or_default() {
-        let (role, group) = (node.spec.role, node.spec.compute_group.as_str());
+        let role = node.spec.role;
+        let group = node.spec.compute_group.as_str();
         if role == NodeRole::ComputeNode && !group.is_empty() {
             groups.entry(group).or_default().insert(owners.get(&node.spec.alias));
         }
     }
-    let alone = groups.into_iter().filter_map(|(group, hosts)| match hosts.first() {
+
+    let notes = groups.into_iter().filter_map(|(group, hosts)| match hosts.first() {
         Some(Some(host)) if hosts.len() == 1 && input.hosts.contains(host) => Some(format!(
-            "all nodes of compute group `{group}` are on {host}: whoever uses this group waits while {host} is down"
+            "all nodes of compute group `{group}` are on {host}: whoever uses this group waits \
+             while {host} is down"
         )),
         Some(_) | None => None,
     });
-    alone.collect()
+    notes.collect()
 }
 
 /// Raft groups for which it cannot be observed whether a member has caught up after its restart.
 fn raft_progress_notes(facts: &ClusterFacts) -> Vec<String> {
     let groups = facts.raft_groups.known().map_or(0, Vec::len);
     let Some(progress) = &facts.group_progress else {
-        let old = "whether members of Raft groups have caught up after a restart is not seen: upgrade the host agents";
-        return if groups == 0 { Vec::new() } else { vec![old.to_owned()] };
+        let old_agents_note = "whether members of Raft groups have caught up after a restart is \
+                               not seen: upgrade the host agents";
+        return if groups == 0 { Vec::new() } else { vec![old_agents_note.to_owned()] };
     };
-    let mut unseen: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+
+    let mut groups_by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for group in progress {
         if let Observed::Unknown(why) = &group.behind {
-            unseen.entry(why).or_default().push(format!("{} {}", group.kind, group.id));
+            groups_by_reason.entry(why).or_default().push(format!("{} {}", group.kind, group.id));
         }
     }
-    let words = |(why, groups): (&str, Vec<String>)| {
+
+    let describe_groups = |(why, groups): (&str, Vec<String>)| {
         format!(
-            "whether members of the Raft groups {} have caught up after a restart is not seen ({why}): `--pause-after each` lets you look before the next host",
+            "whether members of the Raft groups {} have caught up after a restart is not seen \
+             ({why}): `--pause-after each` lets you look before the next host",
             groups.join(", ")
         )
     };
-    unseen.into_iter().map(words).collect()
+    groups_by_reason.into_iter().map(describe_groups).collect()
 }
 
 /// How many changes a restart's plan keeps for the report, over all nodes.
@@ -182,16 +203,16 @@ fn setting_notes(input: &GateInput<'_>) -> Vec<String> {
     let mut changes: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     let mut unknown: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     let mut uncompared: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    let mut compared = 0_usize;
+    let mut compared_hosts = 0_usize;
     for host in input.hosts {
         let facts = input.host_facts(host).ok();
         for node in facts.into_iter().flat_map(|facts| &facts.uncompared_nodes) {
             uncompared.entry(&node.why).or_default().push(node.node.as_str());
         }
         match facts.and_then(|facts| facts.pending_settings.as_ref()) {
-            Some(Observed::Known(all)) => {
-                compared = compared.saturating_add(1);
-                for setting in all {
+            Some(Observed::Known(settings)) => {
+                compared_hosts = compared_hosts.saturating_add(1);
+                for setting in settings {
                     changes.entry(setting.describe()).or_default().push(setting.node.as_str());
                 }
             }
@@ -199,13 +220,14 @@ fn setting_notes(input: &GateInput<'_>) -> Vec<String> {
             None => {}
         }
     }
-    let words = |(change, nodes): (&String, &Vec<&str>)| match nodes.len() {
+
+    let describe_change = |(change, nodes): (&String, &Vec<&str>)| match nodes.len() {
         ..=4 => format!("{}: {change}", nodes.join(", ")),
-        many => format!("{}: {change}", pluralize(many, "node")),
+        count => format!("{}: {change}", pluralize(count, "node")),
     };
-    let mut notes: Vec<String> = changes.iter().take(SETTINGS_MAX).map(words).collect();
-    if let more @ 1.. = changes.len().saturating_sub(SETTINGS_MAX) {
-        notes.push(format!("{more} more settings change"));
+    let mut notes: Vec<String> = changes.iter().take(SETTINGS_MAX).map(describe_change).collect();
+    if let omitted @ 1.. = changes.len().saturating_sub(SETTINGS_MAX) {
+        notes.push(format!("{omitted} more settings change"));
     }
     notes.extend(unknown.into_iter().map(|(why, hosts)| {
         format!("which settings change on {} is unknown: {why}", hosts.join(", "))
@@ -214,10 +236,11 @@ fn setting_notes(input: &GateInput<'_>) -> Vec<String> {
         let nodes = nodes.join(", ");
         format!("the settings of `{nodes}` are not compared: {why}")
     }));
-    if input.kind.is_restart() && notes.is_empty() && compared == input.hosts.len() {
+
+    if input.kind.is_restart() && notes.is_empty() && compared_hosts == input.hosts.len() {
         notes.push("no configured setting differs from its running value".to_owned());
     }
-    if input.kind.is_restart() && input.controllers().is_ok_and(|all| all.len() > 1) {
+    if input.kind.is_restart() && input.controllers().is_ok_and(|it| it.len() > 1) {
         notes.push(RAFT_HOLDS_SETTINGS.to_owned());
     }
     notes

@@ -21,8 +21,8 @@ pub(super) fn requested(request: &PlanRequest) -> Vec<Override> {
     request.overrides.iter().map(to_override).collect()
 }
 
-/// An override must name a check that can be overridden. Otherwise an operator would believe that a rule no longer
-/// applies.
+/// An override must name a check that can be overridden. Otherwise an operator would believe that a
+/// rule no longer applies.
 pub(crate) fn invalid(request: &PlanRequest) -> impl Iterator<Item = Reason> {
     request.overrides.iter().filter_map(|(name, reason)| {
         let (check, _) = split_override(name);
@@ -42,7 +42,8 @@ pub(crate) fn invalid(request: &PlanRequest) -> impl Iterator<Item = Reason> {
     })
 }
 
-/// The plan that `CHECK@ROLLOUT` refers to, if it had that override for the same cluster and version.
+/// The plan that `CHECK@ROLLOUT` refers to, if it had that override for the same cluster and
+/// version.
 fn earlier_plan<'a>(input: &GateInput<'a>, name: &str) -> Option<&'a Plan> {
     let (check, rollout) = split_override(name);
     let plan = &input.state.rollouts.get(&RolloutId::new(rollout?).ok()?)?.plan;
@@ -62,13 +63,17 @@ pub(super) fn widened(input: &GateInput<'_>, request: &PlanRequest, plan: &Plan)
             let remedy = "start without overrides, and read what stands against it now";
             return (!is_same).then(|| Reason::new(Code::BadRequest, name, evidence, remedy));
         }
+
         let evidence = match earlier_plan(input, name).filter(|_| !request.for_fleet) {
             None => format!(
-                "rollout {rollout} is unknown, or had no such override for this cluster and version"
+                "rollout {rollout} is unknown, or had no such override for this cluster and \
+                 version"
             ),
             Some(earlier) => {
-                let (before, now) = (earlier.override_scope(check)?, plan.override_scope(check)?);
-                let added: Vec<&str> = now.difference(&before).map(String::as_str).collect();
+                let earlier_scope = earlier.override_scope(check)?;
+                let scope = plan.override_scope(check)?;
+                let added: Vec<&str> =
+                    scope.difference(&earlier_scope).map(String::as_str).collect();
                 if added.is_empty() {
                     return None;
                 }
@@ -78,20 +83,24 @@ pub(super) fn widened(input: &GateInput<'_>, request: &PlanRequest, plan: &Plan)
                 )
             }
         };
+
         let remedy = format!(
-            "only if you accept all that the check finds now, write `--override {check}=REASON` in its place"
+            "only if you accept all that the check finds now, write `--override {check}=REASON` \
+             in its place"
         );
         Some(Reason::new(Code::BadRequest, name, evidence, remedy))
     };
+
     request.overrides.iter().filter_map(refuse).collect()
 }
 
-/// The nodes that each override of a probe covers: those that fail now or are in the failure record.
+/// The nodes that each override of a probe covers: those that fail now or are in the failure
+/// record.
 pub(super) fn covered_nodes(
     input: &GateInput<'_>,
     request: &PlanRequest,
 ) -> BTreeMap<String, BTreeSet<NodeAlias>> {
-    let cover = |(name, _): &(String, String)| {
+    let coverage = |(name, _): &(String, String)| {
         let gate =
             Gate::from_name(split_override(name).0).filter(|it| Gate::PROBES.contains(it))?;
         let mut nodes = BTreeSet::new();
@@ -105,7 +114,7 @@ pub(super) fn covered_nodes(
         }
         (!nodes.is_empty()).then(|| (gate.name().to_owned(), nodes))
     };
-    request.overrides.iter().filter(|_| !request.for_fleet).filter_map(cover).collect()
+    request.overrides.iter().filter(|_| !request.for_fleet).filter_map(coverage).collect()
 }
 
 /// Says what each override of a probe covers.
@@ -116,7 +125,8 @@ pub(super) fn coverage_notes(plan: &Plan) -> Vec<String> {
             format!("the override of `{check}` covers only `{}`", Vec::from_iter(nodes).join(", "))
         }
         None => format!(
-            "WARNING: the override of `{check}` lists no node, so it covers all: this check stops no bad version"
+            "WARNING: the override of `{check}` lists no node, so it covers all: this check stops \
+             no bad version"
         ),
     };
     checks.map(describe).collect()

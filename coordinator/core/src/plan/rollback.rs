@@ -24,7 +24,9 @@ pub(super) fn add_precautions(input: &GateInput<'_>, plan: &mut Plan) {
             plan.pause_after = PauseAfter::First;
         }
     }
-    // Until the older version has passed a soak, its new backups must not displace the one from before the upgrade.
+
+    // Until the older version has passed a soak, its new backups must not displace the one from
+    // before the upgrade.
     let follows_failed_rollback = plan
         .failed_hosts
         .iter()
@@ -67,7 +69,9 @@ pub(super) fn outlook(input: &GateInput<'_>, plan: &Plan) -> Vec<String> {
     if !plan.kind().is_upgrade() || plan.is_repair() || input.hosts.is_empty() {
         return Vec::new();
     }
-    let (target, earlier) = (&plan.target, input.state.upgrade_record(input.cluster));
+
+    let target = &plan.target;
+    let earlier = input.state.upgrade_record(input.cluster);
     let Some(UpgradeRecord { previous, .. }) = UpgradeRecord::after(input.state, earlier, plan)
     else {
         return vec![
@@ -76,11 +80,14 @@ pub(super) fn outlook(input: &GateInput<'_>, plan: &Plan) -> Vec<String> {
     };
     if !is_same_release(&previous, target) {
         return vec![format!(
-            "once {target} has started, Grayfin would not attempt a rollback to {previous}: more than the fourth number differs"
+            "once {target} has started, Grayfin would not attempt a rollback to {previous}: more \
+             than the fourth number differs"
         )];
     }
+
     let mut notes = vec![format!(
-        "on your command, Grayfin would attempt a rollback to {previous}. That may fail, and more than one host needs the vendor's confirmation"
+        "on your command, Grayfin would attempt a rollback to {previous}. That may fail, and more \
+         than one host needs the vendor's confirmation"
     )];
     let hosts = || plan.hosts.iter().filter_map(|it| input.host_facts(&it.host).ok());
     if added_packages(input.state, &previous).next().is_none()

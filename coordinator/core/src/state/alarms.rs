@@ -1,4 +1,5 @@
-//! Open alarms, muted hosts, and the clusters for which Grayfin is on duty. Health itself is never stored.
+//! Open alarms, muted hosts, and the clusters for which Grayfin is on duty. Health itself is never
+//! stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,7 +46,8 @@ impl Rollout {
 }
 
 impl State {
-    /// The clusters in which Grayfin has unfinished work. An open or pending alarm prolongs the duty.
+    /// The clusters in which Grayfin has unfinished work. An open or pending alarm prolongs the
+    /// duty.
     pub(crate) fn clusters_on_duty(&self) -> BTreeSet<&ClusterId> {
         let mut clusters = BTreeSet::new();
         for rollout in self.unfinished_rollouts().filter(|it| it.is_on_duty()) {

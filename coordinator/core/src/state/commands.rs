@@ -1,7 +1,8 @@
 //! Commands: everything that may change [`crate::state::State`].
 //!
-//! A command carries its timestamps and ids. The leader proposes it; it takes effect when it is applied, and is
-//! validated again then. A command that no longer applies gets [`Response::Ignored`].
+//! A command carries its timestamps and ids. The leader proposes it; it takes effect when it is
+//! applied, and is validated again then. A command that no longer applies gets
+//! [`Response::Ignored`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,8 +48,8 @@ pub struct StampedCmd {
     /// Serial number of the requester's certificate; empty if no person requested the command.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub signed_with: String,
-    /// Binds a request ID to the request made under it. Empty if there was no request, and in the log of earlier
-    /// releases.
+    /// Binds a request ID to the request made under it. Empty if there was no request, and in the
+    /// log of earlier releases.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub request_digest: String,
     /// The proposer's [`FORM`]; 0 before 14. A command has the effect that it had in that format.
@@ -87,7 +88,8 @@ pub enum Cmd {
         /// Its Raft term.
         term: Term,
     },
-    /// The leader's wall clock has jumped by this much. `None`: it is another coordinator's clock from now on.
+    /// The leader's wall clock has jumped by this much. `None`: it is another coordinator's clock
+    /// from now on.
     ClockChanged { jump_ms: Option<i64> },
     /// An operator changes the group of coordinators; recorded before it is done.
     Coordinators(GroupChangeRequest),
@@ -256,8 +258,8 @@ pub enum Cmd {
         #[serde(default, skip_serializing_if = "is_zero")]
         copies: u64,
     },
-    /// A command about a debt in the log of older coordinators. It is a no-op: host agents report themselves what they
-    /// changed.
+    /// A command about a debt in the log of older coordinators. It is a no-op: host agents report
+    /// themselves what they changed.
     #[serde(alias = "record_debt", alias = "order_debt")]
     Former {},
     /// The leader of the DolphinDB controllers has changed.
@@ -304,7 +306,8 @@ pub enum Cmd {
     /// The final check was made.
     Finish {
         rollout: RolloutId,
-        /// For each node: its alias, its role as text, and its version or what was observed instead.
+        /// For each node: its alias, its role as text, and its version or what was observed
+        /// instead.
         versions: Vec<(String, String, String)>,
         /// All nodes are on the target, except those of hosts that an operator skipped.
         ok: bool,
@@ -386,8 +389,8 @@ kinds! {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TurnChange {
-    /// The turn is tied to its tool from here on. The log of an older build lacks this command, and so replays as it
-    /// did there.
+    /// The turn is tied to its tool from here on. The log of an older build lacks this command, and
+    /// so replays as it did there.
     Track,
     /// Nobody waits for the turn, and its host is not lent yet.
     Withdraw,
@@ -683,8 +686,8 @@ pub struct Enrol {
 pub struct LedgerClaims {
     /// The running hash at its position.
     pub chain: String,
-    /// The ledger's content at the requested position, which is that of the mark known at the time; `None` if it was
-    /// not requested.
+    /// The ledger's content at the requested position, which is that of the mark known at the
+    /// time; `None` if it was not requested.
     pub proof: Option<LedgerMark>,
     /// Tokens up to this one are refused.
     pub floor: Token,
@@ -693,7 +696,8 @@ pub struct LedgerClaims {
     pub open_lock: Option<Token>,
     /// The last readmission.
     pub readmitted: Option<String>,
-    /// The largest token that it accounts for: opened or closed there, or covered by a readmission.
+    /// The largest token that it accounts for: opened or closed there, or covered by a
+    /// readmission.
     #[serde(default)]
     pub own: Token,
     /// For each host: the largest token that this agent promised for a lock on it.
@@ -721,7 +725,8 @@ pub struct PromiseAnswered {
     pub why: String,
     /// The ledger's position then.
     pub ledger_position: u64,
-    /// The ledger's running hash at that position; empty from a host agent that does not support it.
+    /// The ledger's running hash at that position; empty from a host agent that does not support
+    /// it.
     #[serde(default)]
     pub chain: String,
 }
@@ -744,7 +749,8 @@ pub struct OrderAnswered {
     pub why: String,
     /// The ledger's position then.
     pub ledger_position: u64,
-    /// The ledger's running hash at that position; empty from a host agent that does not support it.
+    /// The ledger's running hash at that position; empty from a host agent that does not support
+    /// it.
     #[serde(default)]
     pub chain: String,
     /// The sequence's state at that time.

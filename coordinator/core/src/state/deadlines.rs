@@ -70,6 +70,7 @@ pub struct WaitClocks {
     pub milestone: Milestone,
     pub elapsed_ms: BTreeMap<WaitClass, u64>,
     pub overdue: BTreeSet<WaitClass>,
-    /// Those that have been overdue. One that returns soon is so again, without a second notification.
+    /// Those that have been overdue. One that returns soon is so again, without a second
+    /// notification.
     pub notified: BTreeSet<WaitClass>,
 }

@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::State;
 
-/// Far more failed versions than a cluster ever sees; it bounds what a host agent's reports can add.
+/// Far more failed versions than a cluster ever sees; it bounds what a host agent's reports can
+/// add.
 pub(crate) const VERSIONS_MAX: usize = 100;
 
 /// A sentence quotes this many entries.
@@ -27,7 +28,8 @@ pub struct ClusterFailures {
     pub versions: Vec<Failure>,
 }
 
-/// An entry: one way in which a node or host has failed with a version, from the newest rollout that saw it.
+/// An entry: one way in which a node or host has failed with a version, from the newest rollout
+/// that saw it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
     pub rollout: RolloutId,
@@ -49,7 +51,8 @@ pub struct Failure {
     pub spares_host: bool,
 }
 
-/// How strongly a failure speaks against its version, weakest first. In its own cluster each needs consent.
+/// How strongly a failure speaks against its version, weakest first. In its own cluster each needs
+/// consent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FailureCause {
@@ -57,23 +60,27 @@ pub enum FailureCause {
     /// Stored before format 14. No rollback goes to that version.
     #[default]
     Unrecorded,
-    /// An upgraded node has shown it. The version needs consent in all clusters, and no rollback goes to it.
+    /// An upgraded node has shown it. The version needs consent in all clusters, and no rollback
+    /// goes to it.
     Node,
 }
 
 /// The rollouts of its entries are retained, with the previous version and the baselines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedHost {
-    /// The first thing that went wrong in its newest rollout. What follows is often its consequence.
+    /// The first thing that went wrong in its newest rollout. What follows is often its
+    /// consequence.
     pub failure: Failure,
     /// Oldest first. Empty up to format 15.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) entries: Vec<Failure>,
-    /// Every node that has failed since the host was last healthy. After a failed start, all its nodes.
+    /// Every node that has failed since the host was last healthy. After a failed start, all its
+    /// nodes.
     pub nodes: BTreeSet<NodeAlias>,
     /// Those of its entries.
     pub codes: BTreeSet<Code>,
-    /// What its startup scripts had created before a [`Code::MemoryLoss`]. It must all be there again.
+    /// What its startup scripts had created before a [`Code::MemoryLoss`]. It must all be there
+    /// again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub memory: Vec<MemoryObject>,
     /// The lock that was closed without bringing it up. It is disturbed until it is up again (S1).
@@ -127,7 +134,8 @@ impl Failure {
     }
 
     pub fn describe(&self) -> String {
-        let (Self { rollout, host, version, .. }, evidence) = (self, self.evidence_with_node());
+        let Self { rollout, host, version, .. } = self;
+        let evidence = self.evidence_with_node();
         if self.spares_host {
             return format!(
                 "in rollout {rollout}, an old node went down beside {version}: {evidence}"
@@ -141,9 +149,11 @@ impl Failure {
         if self.spares_host {
             return format!("{cluster}: {}", self.describe());
         }
-        let (Self { rollout, host, version, .. }, evidence) = (self, self.evidence_with_node());
+        let Self { rollout, host, version, .. } = self;
+        let evidence = self.evidence_with_node();
         format!(
-            "{version} has failed in the cluster {cluster}, on {host} in rollout {rollout}: {evidence}"
+            "{version} has failed in the cluster {cluster}, on {host} in rollout {rollout}: \
+             {evidence}"
         )
     }
 
@@ -166,7 +176,8 @@ impl State {
         self.failed_host(cluster, host).is_some_and(|record| record.left_down.is_some())
     }
 
-    /// The left-down machines that serve one of these clusters, each with the cluster in which it has failed.
+    /// The left-down machines that serve one of these clusters, each with the cluster in which it
+    /// has failed.
     pub(crate) fn left_down_hosts(
         &self,
         covers: &BTreeSet<ClusterId>,
@@ -184,7 +195,8 @@ impl State {
         })
     }
 
-    /// A partner's left-down host that holds a cluster back. None does while the cluster has one of its own to repair.
+    /// A partner's left-down host that holds a cluster back. None does while the cluster has one of
+    /// its own to repair.
     pub(crate) fn partner_left_down(
         &self,
         cluster: &ClusterId,
@@ -237,11 +249,12 @@ impl State {
         host: &HostId,
         clears_version: bool,
     ) -> Vec<&Failure> {
-        let of_host = self.failed_host(cluster, host).map(FailedHost::entries).unwrap_or_default();
-        let of_versions = self.version_entries(cluster).iter();
-        let of_versions =
-            of_versions.filter(|it| clears_version && it.host == *host && !of_host.contains(it));
-        of_host.iter().chain(of_versions).collect()
+        let host_entries =
+            self.failed_host(cluster, host).map(FailedHost::entries).unwrap_or_default();
+        let version_entries = self.version_entries(cluster).iter();
+        let version_entries = version_entries
+            .filter(|it| clears_version && it.host == *host && !host_entries.contains(it));
+        host_entries.iter().chain(version_entries).collect()
     }
 
     /// Those of them for which an upgrade of this cluster needs consent.

@@ -39,7 +39,8 @@ pub struct Fleet {
     /// Freezes that were not ended.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub freezes: Vec<Freeze>,
-    /// Raised by each change of settings, freezes and calendars. Freezes take their numbers from it.
+    /// Raised by each change of settings, freezes and calendars. Freezes take their numbers from
+    /// it.
     #[serde(default)]
     pub changes: u64,
     /// Market calendars, as each cluster's DolphinDB returned them.
@@ -79,8 +80,8 @@ pub struct MarketCalendar {
 impl MarketCalendar {
     /// Returns whether DolphinDB is due to be queried again.
     fn is_due(&self, wall_ms: u64) -> bool {
-        let rest_ms = if self.problem.is_none() { CALENDAR_AGAIN_MS } else { PROBLEM_AGAIN_MS };
-        wall_ms.abs_diff(self.asked_ms) >= rest_ms
+        let interval_ms = if self.problem.is_none() { CALENDAR_AGAIN_MS } else { PROBLEM_AGAIN_MS };
+        wall_ms.abs_diff(self.asked_ms) >= interval_ms
     }
 }
 
@@ -163,7 +164,8 @@ pub struct FleetRolloutMember {
     pub wave: usize,
     /// The cluster's state.
     pub state: ClusterState,
-    /// The result of its last check. Once its rollout has begun, the reason says why that halted or failed.
+    /// The result of its last check. Once its rollout has begun, the reason says why that halted
+    /// or failed.
     #[serde(flatten)]
     pub found: CheckOutcome,
     /// It is not checked again before this time, milliseconds since 1970.
@@ -285,19 +287,23 @@ impl Fleet {
 
     /// Returns the cluster's market if its calendar is due to be queried.
     pub fn market_to_query(&self, cluster: &ClusterId, wall_ms: u64) -> Option<&str> {
-        let known = self.market_calendar(cluster);
-        self.market(cluster).filter(|_| known.is_none_or(|calendar| calendar.is_due(wall_ms)))
+        let cached = self.market_calendar(cluster);
+        self.market(cluster).filter(|_| cached.is_none_or(|calendar| calendar.is_due(wall_ms)))
     }
 
-    /// Returns the calendars that still apply after settings were applied. They are queried again immediately: the
-    /// operator may have corrected one in DolphinDB.
+    /// Returns the calendars that still apply after settings were applied. They are queried again
+    /// immediately: the operator may have corrected one in DolphinDB.
     pub(crate) fn reset_calendars(&self) -> SharedMap<ClusterId, MarketCalendar> {
         let clusters = self.calendars.keys();
-        let meant = clusters.filter_map(|of| Some((of.clone(), self.market_calendar(of)?.clone())));
-        meant.map(|(cluster, known)| (cluster, MarketCalendar { asked_ms: 0, ..known })).collect()
+        let applicable = clusters
+            .filter_map(|cluster| Some((cluster.clone(), self.market_calendar(cluster)?.clone())));
+        applicable
+            .map(|(cluster, calendar)| (cluster, MarketCalendar { asked_ms: 0, ..calendar }))
+            .collect()
     }
 
-    /// Returns the trading days of a cluster's calendar; none without a calendar, or until DolphinDB has returned them.
+    /// Returns the trading days of a cluster's calendar; none without a calendar, or until
+    /// DolphinDB has returned them.
     pub fn trading_days(&self, cluster: &ClusterId) -> Option<TradingDays> {
         if self.market(cluster).is_some() {
             let calendar = self.market_calendar(cluster)?;
@@ -358,23 +364,27 @@ impl FleetRollout {
             || self.approved.contains(&wave)
     }
 
-    /// Returns the wave whose clusters wait for an operator's approval. It may be an earlier wave: a skipped cluster
-    /// can be retried.
+    /// Returns the wave whose clusters wait for an operator's approval. It may be an earlier wave:
+    /// a skipped cluster can be retried.
     pub(crate) fn wave_awaiting_approval(&self) -> Option<usize> {
-        let waits =
+        let is_waiting =
             |(_, member): (&ClusterId, &FleetRolloutMember)| member.state == ClusterState::Waiting;
-        let is_meant =
-            |wave: &usize| !self.is_approved(*wave) && self.wave_members(*wave).any(waits);
-        (0..=self.wave()?).find(is_meant)
+        let needs_approval =
+            |wave: &usize| !self.is_approved(*wave) && self.wave_members(*wave).any(is_waiting);
+        (0..=self.wave()?).find(needs_approval)
     }
 
     /// Derives the overall state.
     pub fn state(&self) -> FleetRolloutState {
-        let all = || self.members.values().all(|it| it.state == ClusterState::Succeeded);
+        let all_succeeded = || self.members.values().all(|it| it.state == ClusterState::Succeeded);
         if self.stopped {
             FleetRolloutState::Stopped
         } else if self.ended_ms.is_some() {
-            if all() { FleetRolloutState::Succeeded } else { FleetRolloutState::Incomplete }
+            if all_succeeded() {
+                FleetRolloutState::Succeeded
+            } else {
+                FleetRolloutState::Incomplete
+            }
         } else if self.against.is_some() {
             FleetRolloutState::Halted
         } else if self.paused {
@@ -383,7 +393,7 @@ impl FleetRollout {
             FleetRolloutState::Checking
         } else if self
             .wave()
-            .is_some_and(|now| (0..=now).any(|wave| self.has_too_many_failures(wave)))
+            .is_some_and(|current| (0..=current).any(|wave| self.has_too_many_failures(wave)))
         {
             FleetRolloutState::Halted
         } else {

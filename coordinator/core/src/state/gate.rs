@@ -1,4 +1,5 @@
-//! The names of the checks. Failures are recorded by them; [`crate::gates`] says when and how each one runs.
+//! The names of the checks. Failures are recorded by them; [`crate::gates`] says when and how each
+//! one runs.
 
 /// The checks, in the order in which they run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -7,9 +8,11 @@ pub enum Gate {
     ClusterFree,
     /// An operator has acknowledged every row that an earlier rollout of the cluster lost.
     LostRows,
-    /// The target has not failed in this cluster, and no node of another one has shown it to be at fault.
+    /// The target has not failed in this cluster, and no node of another one has shown it to be at
+    /// fault.
     FailedVersion,
-    /// No healthy host is stopped while a failed one waits for its repair, unless that one cannot be spared.
+    /// No healthy host is stopped while a failed one waits for its repair, unless that one cannot
+    /// be spared.
     FailedHosts,
     /// No partner (`never_with`) of the cluster is being upgraded.
     Partners,
@@ -75,7 +78,8 @@ pub enum Gate {
     ReplicasWhole,
     /// No recovery task waits or runs.
     RecoveryIdle,
-    /// Every node runs the executable and the libraries that are on disk, or an operator has given up its host's undo.
+    /// Every node runs the executable and the libraries that are on disk, or an operator has given
+    /// up its host's undo.
     SameSoftware,
     /// The vendor supports the upgrade host by host, or an operator accepted the risk.
     Compat,
@@ -83,7 +87,8 @@ pub enum Gate {
     StartBlockers,
     /// The target is not older than what is installed.
     Downgrade,
-    /// Only the fourth number changes, and the vendor has confirmed a rollback of more than one host.
+    /// Only the fourth number changes, and the vendor has confirmed a rollback of more than one
+    /// host.
     Rollback,
     /// The target has the installed variant.
     Variant,
@@ -95,7 +100,8 @@ pub enum Gate {
     Plugins,
     /// No edit of a shipped file is lost unasked.
     EditedFiles,
-    /// No node gets another address, home, state directory or Raft group; in a restart, no other executable.
+    /// No node gets another address, home, state directory or Raft group; in a restart, no other
+    /// executable.
     SameNodes,
     /// The licence lets the target start.
     Licence,

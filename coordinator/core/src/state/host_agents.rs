@@ -163,7 +163,8 @@ impl Enrolment {
     ) -> OrderNumber {
         let outbox = self.outboxes.entry(cluster.clone()).or_default();
         outbox.last = outbox.last.next();
-        let (number, rollout) = (outbox.last, rollout.clone());
+        let number = outbox.last;
+        let rollout = rollout.clone();
         outbox.pending.push(OrderEntry { number, token, kind, rollout, body });
         number
     }
@@ -187,9 +188,13 @@ impl Enrolment {
     }
 
     /// Removes orders that have been answered or that became pointless.
-    pub(crate) fn drop_orders(&mut self, cluster: &ClusterId, gone: impl Fn(&OrderEntry) -> bool) {
+    pub(crate) fn drop_orders(
+        &mut self,
+        cluster: &ClusterId,
+        should_drop: impl Fn(&OrderEntry) -> bool,
+    ) {
         if let Some(outbox) = self.outboxes.get_mut(cluster) {
-            outbox.pending.retain(|o| !gone(o));
+            outbox.pending.retain(|o| !should_drop(o));
         }
     }
 
@@ -208,33 +213,34 @@ impl Enrolment {
 
 // Every enrolled host, with an index of which hosts a cluster has and which hosts have orders.
 //
-// With ten thousand hosts, most queries are about three of them. The index follows each change automatically, and
-// queries re-check the hosts themselves, so the index can only ever save work.
+// With ten thousand hosts, most queries are about three of them. The index follows each change
+// automatically, and queries re-check the hosts themselves, so the index can only ever save work.
 
 /// Enrolled hosts by name.
 #[derive(Clone, Default)]
 pub struct Hosts {
-    all: SharedMap<HostId, Enrolment>,
+    enrolments: SharedMap<HostId, Enrolment>,
     /// The hosts that claim each cluster, or did once.
     claims: BTreeMap<ClusterId, Arc<BTreeSet<HostId>>>,
     /// The hosts that have unanswered orders, or once had.
-    ordered: BTreeSet<HostId>,
+    with_orders: BTreeSet<HostId>,
     /// The host that was last borrowed mutably; the index catches up with the next change.
-    changed: Option<HostId>,
-    /// All hosts were borrowed mutably: the index is rebuilt with the next change, and not used until then.
-    unknown: bool,
+    dirty_host: Option<HostId>,
+    /// All hosts were borrowed mutably: the index is rebuilt with the next change, and not used
+    /// until then.
+    is_index_stale: bool,
 }
 
 impl Hosts {
     pub fn get(&self, host: &HostId) -> Option<&Enrolment> {
-        self.all.get(host)
+        self.enrolments.get(host)
     }
 
     pub fn get_mut(&mut self, host: &HostId) -> Option<&mut Enrolment> {
         self.sync_index();
-        let found = self.all.get_mut(host)?;
-        self.changed = Some(host.clone());
-        Some(found)
+        let enrolment = self.enrolments.get_mut(host)?;
+        self.dirty_host = Some(host.clone());
+        Some(enrolment)
     }
 
     /// Returns a host mutably, enrolling it first if it is absent.
@@ -244,16 +250,16 @@ impl Hosts {
         enrolment: impl FnOnce() -> Enrolment,
     ) -> &mut Enrolment {
         self.sync_index();
-        if !self.all.contains_key(host) {
-            self.all.insert(host.clone(), enrolment());
+        if !self.enrolments.contains_key(host) {
+            self.enrolments.insert(host.clone(), enrolment());
         }
-        self.changed = Some(host.clone());
-        self.all.get_mut(host).expect("it was just put in")
+        self.dirty_host = Some(host.clone());
+        self.enrolments.get_mut(host).expect("it was just put in")
     }
 
     pub fn remove(&mut self, host: &HostId) {
         self.sync_index();
-        self.all.remove(host);
+        self.enrolments.remove(host);
     }
 
     pub fn clear(&mut self) {
@@ -262,106 +268,111 @@ impl Hosts {
 
     /// Returns the number of hosts.
     pub fn len(&self) -> usize {
-        self.all.len()
+        self.enrolments.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.all.is_empty()
+        self.enrolments.is_empty()
     }
 
     /// Returns all names in order.
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = &HostId> + Clone {
-        self.all.keys()
+        self.enrolments.keys()
     }
 
     /// Returns all hosts in the order of their names.
     pub fn values(&self) -> impl DoubleEndedIterator<Item = &Enrolment> + Clone {
-        self.all.values()
+        self.enrolments.values()
     }
 
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Enrolment> {
-        self.unknown = true;
-        self.all.values_mut()
+        self.is_index_stale = true;
+        self.enrolments.values_mut()
     }
 
     /// Returns the hosts that claim a cluster, in order, including those declared dead.
     pub fn in_cluster<'a>(&'a self, cluster: &'a ClusterId) -> impl Iterator<Item = &'a Enrolment> {
-        let claimed = self.claims.get(cluster).map(AsRef::as_ref);
-        self.indexed(claimed).filter(move |host| host.clusters.contains(cluster))
+        let members = self.claims.get(cluster).map(AsRef::as_ref);
+        self.indexed(members).filter(move |host| host.clusters.contains(cluster))
     }
 
     /// Returns the hosts with unanswered orders, in order.
     pub fn with_orders(&self) -> impl Iterator<Item = &Enrolment> {
-        self.indexed(Some(&self.ordered)).filter(|host| host.has_pending_orders())
+        self.indexed(Some(&self.with_orders)).filter(|host| host.has_pending_orders())
     }
 
     /// Returns every cluster that a host claims.
     pub fn clusters(&self) -> BTreeSet<ClusterId> {
-        if self.unknown {
+        if self.is_index_stale {
             return self.values().flat_map(|host| host.clusters.iter().cloned()).collect();
         }
-        let claimed = |cluster: &&ClusterId| self.in_cluster(cluster).next().is_some();
-        let late = self.changed.iter().filter_map(|host| self.get(host));
-        let late = late.flat_map(|host| host.clusters.iter().cloned());
-        self.claims.keys().filter(claimed).cloned().chain(late).collect()
+        let has_hosts = |cluster: &&ClusterId| self.in_cluster(cluster).next().is_some();
+        let dirty = self.dirty_host.iter().filter_map(|host| self.get(host));
+        let unindexed = dirty.flat_map(|host| host.clusters.iter().cloned());
+        self.claims.keys().filter(has_hosts).cloned().chain(unindexed).collect()
     }
 
-    /// Returns the hosts that the index names plus the one that may have changed since, in order. Without a valid
-    /// index, returns all hosts.
+    /// Returns the hosts that the index names plus the one that may have changed since, in order.
+    /// Without a valid index, returns all hosts.
     fn indexed<'a>(
         &'a self,
-        named: Option<&'a BTreeSet<HostId>>,
+        index: Option<&'a BTreeSet<HostId>>,
     ) -> impl Iterator<Item = &'a Enrolment> {
-        let late = self.changed.as_ref();
-        let end = late.map_or(Bound::Unbounded, Bound::Excluded);
-        let before = named
+        let dirty = self.dirty_host.as_ref();
+        let end = dirty.map_or(Bound::Unbounded, Bound::Excluded);
+        let before = index
             .into_iter()
-            .flat_map(move |named| named.range::<HostId, _>((Bound::Unbounded, end)));
-        let after = named.zip(late).into_iter().flat_map(move |(named, late)| {
-            named.range::<HostId, _>((Bound::Excluded(late), Bound::Unbounded))
+            .flat_map(move |index| index.range::<HostId, _>((Bound::Unbounded, end)));
+        let after = index.zip(dirty).into_iter().flat_map(move |(index, dirty)| {
+            index.range::<HostId, _>((Bound::Excluded(dirty), Bound::Unbounded))
         });
-        let known = before.chain(late).chain(after).filter_map(move |host| self.get(host));
-        let all = self.unknown.then(|| self.values()).into_iter().flatten();
-        let known = (!self.unknown).then_some(known).into_iter().flatten();
-        known.chain(all)
+
+        let from_index = before.chain(dirty).chain(after).filter_map(move |host| self.get(host));
+        let full_scan = self.is_index_stale.then(|| self.values()).into_iter().flatten();
+        let from_index = (!self.is_index_stale).then_some(from_index).into_iter().flatten();
+        from_index.chain(full_scan)
     }
 
     /// Updates the index for the hosts that were last borrowed mutably.
     fn sync_index(&mut self) {
-        if std::mem::take(&mut self.unknown) {
-            let all = std::mem::take(&mut self.all);
-            *self = Self::from(all);
+        if std::mem::take(&mut self.is_index_stale) {
+            let enrolments = std::mem::take(&mut self.enrolments);
+            *self = Self::from(enrolments);
             return;
         }
-        let Some(host) = self.changed.take() else { return };
-        let Some(known) = self.all.get(&host) else { return };
-        Self::index_host(&mut self.claims, &mut self.ordered, known);
+        let Some(host) = self.dirty_host.take() else { return };
+        let Some(enrolment) = self.enrolments.get(&host) else { return };
+        Self::index_host(&mut self.claims, &mut self.with_orders, enrolment);
     }
 
     fn index_host(
         claims: &mut BTreeMap<ClusterId, Arc<BTreeSet<HostId>>>,
-        ordered: &mut BTreeSet<HostId>,
-        known: &Enrolment,
+        with_orders: &mut BTreeSet<HostId>,
+        enrolment: &Enrolment,
     ) {
-        for cluster in &known.clusters {
+        for cluster in &enrolment.clusters {
             let hosts = claims.entry(cluster.clone()).or_default();
-            if !hosts.contains(&known.host) {
-                Arc::make_mut(hosts).insert(known.host.clone());
+            if !hosts.contains(&enrolment.host) {
+                Arc::make_mut(hosts).insert(enrolment.host.clone());
             }
         }
-        if known.has_pending_orders() {
-            ordered.insert(known.host.clone());
+
+        if enrolment.has_pending_orders() {
+            with_orders.insert(enrolment.host.clone());
         } else {
-            ordered.remove(&known.host);
+            with_orders.remove(&enrolment.host);
         }
     }
 }
 
 impl From<SharedMap<HostId, Enrolment>> for Hosts {
-    fn from(all: SharedMap<HostId, Enrolment>) -> Self {
-        let (mut claims, mut ordered) = (BTreeMap::new(), BTreeSet::new());
-        all.values().for_each(|known| Self::index_host(&mut claims, &mut ordered, known));
-        Self { all, claims, ordered, changed: None, unknown: false }
+    fn from(enrolments: SharedMap<HostId, Enrolment>) -> Self {
+        let mut claims = BTreeMap::new();
+        let mut with_orders = BTreeSet::new();
+        enrolments
+            .values()
+            .for_each(|enrolment| Self::index_host(&mut claims, &mut with_orders, enrolment));
+        Self { enrolments, claims, with_orders, dirty_host: None, is_index_stale: false }
     }
 }
 
@@ -369,14 +380,14 @@ impl Index<&HostId> for Hosts {
     type Output = Enrolment;
 
     fn index(&self, host: &HostId) -> &Enrolment {
-        &self.all[host]
+        &self.enrolments[host]
     }
 }
 
 /// The index is not part of the replicated state.
 impl PartialEq for Hosts {
     fn eq(&self, other: &Self) -> bool {
-        self.all == other.all
+        self.enrolments == other.enrolments
     }
 }
 
@@ -384,13 +395,13 @@ impl Eq for Hosts {}
 
 impl fmt::Debug for Hosts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.all.fmt(f)
+        self.enrolments.fmt(f)
     }
 }
 
 impl Serialize for Hosts {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.all.serialize(serializer)
+        self.enrolments.serialize(serializer)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The one home of a host's states in a rollout.
 //!
-//! Where a host stands is private to [`HostRun`]: only the transitions of this file change it. They check nothing about
-//! the lock or the rollout; whoever applies a command has done that.
+//! Where a host stands is private to [`HostRun`]: only the transitions of this file change it. They
+//! check nothing about the lock or the rollout; whoever applies a command has done that.
 //!
 //! ```text
 //!  waiting ──prepared──► staged ──lock_asked──► granting ──granted──► working ◄──reported──► recovering
@@ -16,8 +16,8 @@
 //!  waiting, staged ──left_out──► skipped              any with a lock ──lock_broken──► failed
 //! ```
 //!
-//! `on_step_began`, `on_permit_answered`, `lent`, `on_given_back` and `noted` change what is known within a state. What the host does itself has its
-//! home in `grayfin_agent_core::host_sequence`.
+//! `on_step_began`, `on_permit_answered`, `lent`, `on_given_back` and `noted` change what is known
+//! within a state. What the host does itself has its home in `grayfin_agent_core::host_sequence`.
 
 use std::collections::BTreeSet;
 
@@ -92,7 +92,8 @@ pub enum TurnHandover {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchedProcesses {
     pub processes: Processes,
-    /// The position of the host's ledger when they ran. A probe from before may show earlier processes.
+    /// The position of the host's ledger when they ran. A probe from before may show earlier
+    /// processes.
     pub position: u64,
 }
 
@@ -114,8 +115,8 @@ pub struct HostRun {
     pub attempt: u32,
     /// How it ends when the lock is closed.
     close_as: Option<CloseAs>,
-    /// An operator's retry came while the machine was rebooting, or the host was too late for its window: it is queued
-    /// again when it is up.
+    /// An operator's retry came while the machine was rebooting, or the host was too late for its
+    /// window: it is queued again when it is up.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     retry_when_up: bool,
     /// Only in the turn of another tool, once that is tracked.
@@ -144,13 +145,16 @@ pub struct HostRun {
     /// The plan's memory-only objects that were gone before its first stop. `None` until then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gone_before_stop: Option<BTreeSet<String>>,
-    /// Those that were gone only before a later stop. The first has lost them, and nobody has given them up.
+    /// Those that were gone only before a later stop. The first has lost them, and nobody has
+    /// given them up.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     lost_in_undo: BTreeSet<String>,
-    /// The others that stayed missing after its start: their loss was accepted, or a retry or an abort went on without them.
+    /// The others that stayed missing after its start: their loss was accepted, or a retry or an
+    /// abort went on without them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub missing_objects: BTreeSet<String>,
-    /// Unknown facts that an operator vouched for: they count for its present or next lock, and at the final check.
+    /// Unknown facts that an operator vouched for: they count for its present or next lock, and at
+    /// the final check.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vouches: Vec<Vouch>,
     /// The rollout halted over a check after its upgrade, which has not passed since.
@@ -183,7 +187,8 @@ pub struct HostRun {
     pub reported_bytes: u64,
 }
 
-/// How many bytes of one host's reports a rollout's events store. A host agent reports a thousandth of that in one run.
+/// How many bytes of one host's reports a rollout's events store. A host agent reports a thousandth
+/// of that in one run.
 const REPORTS_MAX: u64 = 16 << 20;
 
 /// Bounds what a report adds to the state. A node lists at most 10,000 objects.
@@ -254,7 +259,8 @@ impl HostRun {
         self.phase = HostPhase::Skipped;
     }
 
-    /// A fencing token is allotted to the host: a new run begins, in which nothing of an earlier one counts.
+    /// A fencing token is allotted to the host: a new run begins, in which nothing of an earlier
+    /// one counts.
     pub fn on_lock_asked(&mut self, token: Token) {
         self.phase = HostPhase::Granting;
         self.token = Some(token);
@@ -290,22 +296,24 @@ impl HostRun {
         }
     }
 
-    /// Records the decision on its agent's permit request. A host that came `too_late` is queued again: its window has
-    /// closed, its partner is being upgraded, or an upgraded node has failed. Nothing that serves clients is down yet.
-    pub fn on_permit_answered(&mut self, answer: PermitRecord, too_late: bool) {
+    /// Records the decision on its agent's permit request. A host that came `too_late` is queued
+    /// again: its window has closed, its partner is being upgraded, or an upgraded node has
+    /// failed. Nothing that serves clients is down yet.
+    pub fn on_permit_answered(&mut self, decision: PermitRecord, too_late: bool) {
         let denied_before = self.last_go.as_ref().is_some_and(|last| !last.allowed);
-        // The guard step requests a permit before the host's files are copied, which may take long. Nothing goes down
-        // with that permit.
-        let looks = matches!(self.phase, HostPhase::Working { step } if step.precedes_downtime());
-        self.disturbed |= answer.allowed && !looks;
-        if too_late || (answer.allowed && denied_before) {
+        // The guard step requests a permit before the host's files are copied, which may take long.
+        // Nothing goes down with that permit.
+        let precedes_downtime =
+            matches!(self.phase, HostPhase::Working { step } if step.precedes_downtime());
+        self.disturbed |= decision.allowed && !precedes_downtime;
+        if too_late || (decision.allowed && denied_before) {
             self.retry_when_up = too_late;
         }
-        self.last_go = Some(answer);
+        self.last_go = Some(decision);
     }
 
-    /// Its agent reports the state of its sequence. If that was refused or undone, returns the action pending for this
-    /// case.
+    /// Its agent reports the state of its sequence. If that was refused or undone, returns the
+    /// action pending for this case.
     pub fn on_reported(&mut self, state: &SequenceState) -> Option<PendingHostAction> {
         self.record_sequence(state);
         match state {
@@ -320,9 +328,9 @@ impl HostRun {
             }
             SequenceState::Refused { .. } | SequenceState::Undone { .. } => {
                 self.phase = HostPhase::Failed;
-                let again =
+                let requeue =
                     std::mem::take(&mut self.retry_when_up).then_some(PendingHostAction::Again);
-                return self.close_as.take().map(PendingHostAction::Close).or(again);
+                return self.close_as.take().map(PendingHostAction::Close).or(requeue);
             }
             SequenceState::Failed { .. } => {
                 self.phase = HostPhase::Failed;
@@ -334,38 +342,43 @@ impl HostRun {
         None
     }
 
-    /// Records a sequence state without a transition: the host's lock is being closed, or was broken.
+    /// Records a sequence state without a transition: the host's lock is being closed, or was
+    /// broken.
     pub fn record_sequence(&mut self, state: &SequenceState) {
         self.sequence = Some(state.clone());
     }
 
     /// Its turn is tied to its tool from here on.
     pub fn on_tracked(&mut self) {
-        let returned = self.disturbed && !self.is_lent();
-        self.loan.get_or_insert(if returned { TurnHandover::Returned } else { TurnHandover::Open });
+        let is_returned = self.disturbed && !self.is_lent();
+        self.loan.get_or_insert(if is_returned {
+            TurnHandover::Returned
+        } else {
+            TurnHandover::Open
+        });
     }
 
     /// Its agent has reported something that follows the loan, and the tool may still run.
-    pub fn on_lent(&mut self, up: bool, locked: bool) {
-        self.loan = Some(if up { TurnHandover::Rebooted } else { TurnHandover::Open });
-        if locked {
+    pub fn on_lent(&mut self, is_up: bool, is_locked: bool) {
+        self.loan = Some(if is_up { TurnHandover::Rebooted } else { TurnHandover::Open });
+        if is_locked {
             self.on_reported(&SequenceState::Lent);
         } else {
             self.record_sequence(&SequenceState::Lent);
         }
     }
 
-    /// The tool that the host was lent to has exited. Returns whether its agent has already reported that the nodes are
-    /// up.
-    pub fn on_given_back(&mut self, locked: bool) -> bool {
-        let up =
+    /// The tool that the host was lent to has exited. Returns whether its agent has already
+    /// reported that the nodes are up.
+    pub fn on_given_back(&mut self, is_locked: bool) -> bool {
+        let is_up =
             self.loan == Some(TurnHandover::Rebooted) || self.sequence == Some(SequenceState::Up);
         (self.loan, self.lent_for_boot) = (self.loan.and(Some(TurnHandover::Returned)), None);
-        if locked {
+        if is_locked {
             self.on_ordered(Step::Join);
         }
         self.record_sequence(&SequenceState::Running { step: Step::Join });
-        up
+        is_up
     }
 
     /// An operator orders its agent to continue, or roll back, from this step.
@@ -373,30 +386,34 @@ impl HostRun {
         self.phase = HostPhase::Working { step };
     }
 
-    /// An operator retries from this step. A host that is `as_before` is disturbed only by its next permit.
+    /// An operator retries from this step. A host that is `as_before` is disturbed only by its next
+    /// permit.
     pub const fn on_retried(&mut self, step: Step, as_before: bool) {
-        // Its temporary settings may have been dropped meanwhile: they are confirmed again before more nodes stop.
+        // Its temporary settings may have been dropped meanwhile: they are confirmed again before
+        // more nodes stop.
         self.last_go = None;
         self.disturbed &= !as_before;
         self.on_ordered(step);
     }
 
-    /// Its agent refuses an order; `early_retry` if that was a retry, and its sequence is not over. Returns whether an
-    /// operator is needed.
+    /// Its agent refuses an order; `early_retry` if that was a retry, and its sequence is not over.
+    /// Returns whether an operator is needed.
     pub const fn on_order_refused(&mut self, early_retry: bool) -> bool {
-        let working = matches!(self.phase, HostPhase::Working { .. });
-        // The host agent itself had reported that the sequence was over, so the machine has rebooted since and the
-        // agent is working again, or done. It does not matter whether its reports of that have arrived. A refused
-        // sequence may be our own conclusion, and then no report need follow.
-        let said = !matches!(
+        let is_working = matches!(self.phase, HostPhase::Working { .. });
+        // The host agent itself had reported that the sequence was over, so the machine has
+        // rebooted since and the agent is working again, or done. It does not matter
+        // whether its reports of that have arrived. A refused sequence may be our own
+        // conclusion, and then no report need follow.
+        let is_agent_reported = !matches!(
             self.sequence,
             None | Some(SequenceState::Refused { .. } | SequenceState::Closed)
         );
-        if early_retry && said {
-            self.retry_when_up = working;
+        if early_retry && is_agent_reported {
+            self.retry_when_up = is_working;
             return false;
         }
-        if working {
+
+        if is_working {
             self.phase = HostPhase::Failed;
         }
         true
@@ -404,8 +421,8 @@ impl HostRun {
 
     /// A check has failed. That counts against a host that is up and has not passed its checks yet.
     pub const fn on_check_failed(&mut self) {
-        let unverified = !matches!(self.close_as, Some(CloseAs::Done));
-        self.check_failed |= unverified && matches!(self.sequence, Some(SequenceState::Up));
+        let is_unverified = !matches!(self.close_as, Some(CloseAs::Done));
+        self.check_failed |= is_unverified && matches!(self.sequence, Some(SequenceState::Up));
     }
 
     /// Its lock is to be closed. Without `close_as` the host is queued again.
@@ -414,21 +431,24 @@ impl HostRun {
         self.close_as = close_as;
     }
 
-    /// Its agent refuses to close the lock; `at_work` if it reports that its sequence is not over. Returns whether an
-    /// operator is needed.
+    /// Its agent refuses to close the lock; `at_work` if it reports that its sequence is not over.
+    /// Returns whether an operator is needed.
     pub fn on_close_refused(&mut self, at_work: bool) -> bool {
         if let Some(SequenceState::Running { step }) = self.sequence {
-            // The machine rebooted, and its agent brings the host up again. The next outcome decides: a host that is
-            // done has to soak again, and any other pending close is carried out then.
+            // The machine rebooted, and its agent brings the host up again. The next outcome
+            // decides: a host that is done has to soak again, and any other pending
+            // close is carried out then.
             self.phase = HostPhase::Working { step };
             self.close_as.take_if(|request| *request == CloseAs::Done);
             return false;
         }
-        let done = self.close_as.take() == Some(CloseAs::Done);
-        let up = self.sequence == Some(SequenceState::Up);
-        self.phase = if up { HostPhase::Recovering } else { HostPhase::Failed };
-        if done && up && at_work {
-            // The same case, but not reported yet: everything that is checked after a host starts over.
+
+        let was_done = self.close_as.take() == Some(CloseAs::Done);
+        let is_up = self.sequence == Some(SequenceState::Up);
+        self.phase = if is_up { HostPhase::Recovering } else { HostPhase::Failed };
+        if was_done && is_up && at_work {
+            // The same case, but not reported yet: everything that is checked after a host starts
+            // over.
             self.attempt = self.attempt.saturating_add(1);
             return false;
         }
@@ -437,18 +457,20 @@ impl HostRun {
 
     /// Its lock is closed. Returns the operator's reason if that skips the host.
     pub fn on_released(&mut self, at_ms: u64) -> Option<String> {
-        let up = self.sequence.replace(SequenceState::Closed) == Some(SequenceState::Up);
+        let was_up = self.sequence.replace(SequenceState::Closed) == Some(SequenceState::Up);
         self.disturbed = false;
         self.ended_ms = Some(at_ms);
+
         match self.close_as.take() {
             Some(CloseAs::Done) => (self.phase, self.check_failed) = (HostPhase::Done, false),
-            Some(CloseAs::Aborted) if up => self.phase = HostPhase::Done,
+            Some(CloseAs::Aborted) if was_up => self.phase = HostPhase::Done,
             Some(CloseAs::Aborted) => self.phase = HostPhase::Skipped,
             Some(CloseAs::Skipped { reason }) => {
                 self.phase = HostPhase::Skipped;
                 return Some(reason);
             }
-            // A refused or undone sequence was closed with no other decision: the host is queued again.
+            // A refused or undone sequence was closed with no other decision: the host is queued
+            // again.
             None => {
                 self.phase = HostPhase::Staged;
                 self.token = None;
@@ -528,8 +550,8 @@ impl HostRun {
             && !mutant_active("turn-outlives-reboot")
     }
 
-    /// Returns whether its lock is closed only after the checks and the soak, even in an abort, because a tool has had
-    /// the host.
+    /// Returns whether its lock is closed only after the checks and the soak, even in an abort,
+    /// because a tool has had the host.
     pub fn must_soak(&self) -> bool {
         self.loan.is_some() && self.disturbed && !mutant_active("turn-ends-with-soak")
     }
@@ -539,11 +561,12 @@ impl HostRun {
         self.retry_when_up
     }
 
-    /// Counts a report against the quota, and returns whether the events may store it. A report that is not stored
-    /// still takes effect. The quota keeps a stolen host agent key from filling a coordinator's disk.
+    /// Counts a report against the quota, and returns whether the events may store it. A report
+    /// that is not stored still takes effect. The quota keeps a stolen host agent key from
+    /// filling a coordinator's disk.
     pub(crate) fn charge_report(&mut self, report: &mut Report) -> bool {
-        let texts: usize = report.texts_mut().iter().map(|text| text.len()).sum();
-        let bytes = REPORT_BYTES.saturating_add(u64::try_from(texts).unwrap_or(u64::MAX));
+        let text_bytes: usize = report.texts_mut().iter().map(|text| text.len()).sum();
+        let bytes = REPORT_BYTES.saturating_add(u64::try_from(text_bytes).unwrap_or(u64::MAX));
         self.reported_bytes = self.reported_bytes.saturating_add(bytes).min(REPORTS_MAX);
         self.reported_bytes < REPORTS_MAX
     }

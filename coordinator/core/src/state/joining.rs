@@ -13,7 +13,8 @@ use crate::state::State;
 /// The maximum number of stored tokens. A site of a thousand hosts joins them with one each.
 pub const TOKENS_KEPT: usize = 2_000;
 
-/// A used or expired token stays listed for a week, so that an operator can see why it does not work.
+/// A used or expired token stays listed for a week, so that an operator can see why it does not
+/// work.
 pub const TOKEN_SHOWN_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 
 /// Who may join, and who has.
@@ -70,8 +71,8 @@ pub struct JoinRecord {
     pub machine: String,
     /// Where its nodes are, as `cluster.nodes` has it.
     pub addresses: BTreeSet<String>,
-    /// The largest fencing token that was allotted to lock the host before it left: other agents remember having
-    /// promised it.
+    /// The largest fencing token that was allotted to lock the host before it left: other agents
+    /// remember having promised it.
     #[serde(default)]
     pub allotted: Token,
     /// The host has left: its certificates are no longer valid.
@@ -115,18 +116,20 @@ impl JoinToken {
 }
 
 impl State {
-    /// Returns the generation of a host's newest certificate; none for a name that nobody has or had.
+    /// Returns the generation of a host's newest certificate; none for a name that nobody has or
+    /// had.
     pub fn generation_of(&self, host: &HostId) -> Option<Generation> {
-        let enrolled = self.hosts.get(host).map(|known| known.generation);
-        let joined = self.joining.hosts.get(host).map(|known| known.generation);
+        let enrolled = self.hosts.get(host).map(|enrolment| enrolment.generation);
+        let joined = self.joining.hosts.get(host).map(|record| record.generation);
         enrolled.max(joined)
     }
 
-    /// Returns whether a certificate of this generation is no longer valid: there is a newer one, or the host has left.
+    /// Returns whether a certificate of this generation is no longer valid: there is a newer one,
+    /// or the host has left.
     pub fn is_superseded(&self, host: &HostId, generation: Generation) -> bool {
-        let left = self.joining.hosts.get(host).is_some_and(|it| it.left);
+        let has_left = self.joining.hosts.get(host).is_some_and(|it| it.left);
         let newest = self.generation_of(host);
-        newest.is_some_and(|newest| generation < newest || left && generation == newest)
+        newest.is_some_and(|newest| generation < newest || has_left && generation == newest)
     }
 }
 
@@ -217,8 +220,8 @@ pub struct GroupHistory {
 
 impl GroupHistory {
     /// Appends a change, evicting the oldest beyond the limit.
-    pub fn record(&mut self, act: GroupChangeRecord) {
-        self.acts.push_back(act);
+    pub fn record(&mut self, change: GroupChangeRecord) {
+        self.acts.push_back(change);
         while self.acts.len() > ACTS_KEPT {
             self.acts.pop_front();
         }

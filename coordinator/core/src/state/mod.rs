@@ -1,7 +1,7 @@
 //! The coordinators' replicated state: enrolments, locks, outboxes, rollouts.
 //!
-//! Everything here is plain data with a JSON representation, versioned by [`STATE_VERSION`]. Only [`crate::apply()`]
-//! changes it.
+//! Everything here is plain data with a JSON representation, versioned by [`STATE_VERSION`]. Only
+//! [`crate::apply()`] changes it.
 
 pub mod alarms;
 pub mod commands;
@@ -58,8 +58,8 @@ pub use upgrades::UpgradeRecord;
 /// The format version of [`State`]; a reader refuses a newer one.
 pub const STATE_VERSION: u32 = 1;
 
-/// How many responses to operators' requests are stored: a client gives up long before so many other requests have
-/// arrived.
+/// How many responses to operators' requests are stored: a client gives up long before so many
+/// other requests have arrived.
 pub const REQUESTS_KEPT: usize = 1_000;
 
 /// How many finished upgrades are kept with their plans.
@@ -97,7 +97,8 @@ pub struct State {
     pub locks: BTreeMap<ClusterId, HostLock>,
     /// Locks that an operator broke and whose host agent has not closed them yet (S3).
     pub broken: Vec<BrokenLock>,
-    /// Temporary settings of DolphinDB's controllers (S10). Older coordinators stored debts in their place.
+    /// Temporary settings of DolphinDB's controllers (S10). Older coordinators stored debts in
+    /// their place.
     #[serde(
         default,
         rename = "debts",
@@ -126,7 +127,8 @@ pub struct State {
     /// Read it with [`Self::upgrade_record`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub upgrades: BTreeMap<ClusterId, UpgradeRecord>,
-    /// The records of names whose hosts had all left. One counts again only if its controllers return.
+    /// The records of names whose hosts had all left. One counts again only if its controllers
+    /// return.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub detached_upgrades: BTreeMap<ClusterId, UpgradeRecord>,
     /// Responses to operators' requests by request id, so that a retry is idempotent.
@@ -175,24 +177,28 @@ impl Default for State {
 }
 
 impl State {
-    /// Returns whether this state was built from a log that does not begin with the group's founding. The first leader
-    /// founds the group before it takes the lease, so such a log began with a restored state, which is missing here.
+    /// Returns whether this state was built from a log that does not begin with the group's
+    /// founding. The first leader founds the group before it takes the lease, so such a log
+    /// began with a restored state, which is missing here.
     pub const fn lacks_origin(&self) -> bool {
         self.group.is_empty() && self.lease.is_some()
     }
 
-    /// Lists the names that the site has chosen: of hosts, clusters, nodes, operators, strategies and waves.
+    /// Lists the names that the site has chosen: of hosts, clusters, nodes, operators, strategies
+    /// and waves.
     pub fn names(&self) -> Vec<&str> {
         let mut names = Vec::new();
         for enrolment in self.hosts.values() {
             names.push(enrolment.host.as_str());
             names.extend(enrolment.clusters.iter().map(ClusterId::as_str));
         }
+
         for rollout in self.rollouts.values() {
             names.extend([rollout.cluster.as_str(), &rollout.by]);
             names.extend(rollout.hosts.iter().map(|run| run.host.as_str()));
             names.extend(rollout.plan.nodes().map(|alias| alias.as_str()));
         }
+
         if let Some(settings) = self.fleet.settings() {
             names.extend(settings.clusters.keys().map(ClusterId::as_str));
             for (name, strategy) in &settings.strategies {
@@ -212,7 +218,8 @@ impl State {
         self.unfinished_rollouts().find(|rollout| &rollout.cluster == cluster)
     }
 
-    /// Returns the other clusters that go down with a host whose turn a tool takes; none for an upgrade.
+    /// Returns the other clusters that go down with a host whose turn a tool takes; none for an
+    /// upgrade.
     pub fn colocated_clusters(
         &self,
         cluster: &ClusterId,
@@ -230,8 +237,8 @@ impl State {
         })
     }
 
-    /// Returns a broken lock whose host serves this cluster and may still be down, whichever cluster was being upgraded
-    /// there.
+    /// Returns a broken lock whose host serves this cluster and may still be down, whichever
+    /// cluster was being upgraded there.
     pub(crate) fn unsettled_broken_lock(&self, cluster: &ClusterId) -> Option<&BrokenLock> {
         let serves = |broken: &BrokenLock| {
             let host = self.hosts.get(&broken.host);
@@ -250,8 +257,10 @@ impl State {
 
     /// Lists the upgrades of a cluster to a version, newest first.
     pub(crate) fn upgrades_to(&self, cluster: &ClusterId, target: &DdbVersion) -> Vec<&Rollout> {
-        let is_alike = |it: &&Rollout| {
-            it.cluster == *cluster && it.plan.kind().is_upgrade() && it.plan.target == *target
+        let is_alike = |rollout: &&Rollout| {
+            rollout.cluster == *cluster
+                && rollout.plan.kind().is_upgrade()
+                && rollout.plan.target == *target
         };
         let mut upgrades: Vec<&Rollout> = self.rollouts.values().filter(is_alike).collect();
         upgrades.sort_by_key(|it| std::cmp::Reverse(it.started_ms));
@@ -263,28 +272,31 @@ impl State {
         self.hosts.in_cluster(cluster).filter(|e| e.gone.is_none())
     }
 
-    /// Returns whether a lock that is open at a host can be ended from here: it is in force, or broken and not closed
-    /// yet. Restored coordinators may know nothing of it.
+    /// Returns whether a lock that is open at a host can be ended from here: it is in force, or
+    /// broken and not closed yet. Restored coordinators may know nothing of it.
     pub fn knows_lock(&self, host: &HostId, token: Token) -> bool {
-        self.locks.values().any(|h| h.token == token && &h.host == host)
-            || self.broken.iter().any(|b| b.token == token && &b.host == host)
+        self.locks.values().any(|lock| lock.token == token && &lock.host == host)
+            || self.broken.iter().any(|lock| lock.token == token && &lock.host == host)
     }
 
     /// Returns the hosts of a cluster that an operator declared dead.
     pub fn dead_hosts(&self, cluster: &ClusterId) -> BTreeSet<HostId> {
-        let gone = self.hosts.in_cluster(cluster).filter(|e| e.gone.is_some());
-        gone.map(|e| e.host.clone()).collect()
+        let dead = self.hosts.in_cluster(cluster).filter(|e| e.gone.is_some());
+        dead.map(|e| e.host.clone()).collect()
     }
 
-    /// Returns the nodes of the [`Self::dead_hosts`] hosts, and of those that were declared dead after their removal.
-    /// A node that the newest plan gives to a replacement machine is not dead.
+    /// Returns the nodes of the [`Self::dead_hosts`] hosts, and of those that were declared dead
+    /// after their removal. A node that the newest plan gives to a replacement machine is not
+    /// dead.
     pub fn dead_nodes(&self, cluster: &ClusterId) -> BTreeSet<NodeAlias> {
         let mut rollouts: Vec<&Rollout> =
             self.rollouts.values().filter(|r| &r.cluster == cluster).collect();
         rollouts.sort_by_key(|r| (r.started_ms, r.id.clone()));
-        let gone = self.dead_hosts(cluster);
-        let planned =
-            gone.iter().filter_map(|host| rollouts.iter().rev().find_map(|r| r.plan.host(host)));
+
+        let dead_hosts = self.dead_hosts(cluster);
+        let planned = dead_hosts
+            .iter()
+            .filter_map(|host| rollouts.iter().rev().find_map(|r| r.plan.host(host)));
         let mut dead: BTreeSet<NodeAlias> =
             planned.flat_map(|host| host.nodes.iter().map(|n| n.alias.clone())).collect();
         for (host, record) in self.joining.hosts.iter().filter(|(_, it)| !it.dead_nodes.is_empty())
@@ -293,6 +305,7 @@ impl State {
                 dead.extend(record.dead_nodes.get(cluster).into_iter().flatten().cloned());
             }
         }
+
         let is_alive = |host: &HostId| self.hosts.get(host).is_some_and(|it| it.gone.is_none());
         let newest =
             rollouts.last().filter(|_| !dead.is_empty()).into_iter().flat_map(|it| &it.plan.hosts);
@@ -311,12 +324,12 @@ impl State {
 
     /// Returns the lock that a rollout has.
     pub fn lock_of(&self, rollout: &RolloutId) -> Option<&HostLock> {
-        self.locks.values().find(|h| &h.rollout == rollout)
+        self.locks.values().find(|lock| &lock.rollout == rollout)
     }
 
     /// Returns the lock under which a host is worked on.
     pub(crate) fn lock_in_force(&self, host: &HostId) -> Option<&HostLock> {
-        self.locks.values().find(|h| &h.host == host && h.stage != LockStage::Asking)
+        self.locks.values().find(|lock| &lock.host == host && lock.stage != LockStage::Asking)
     }
 
     /// Returns the temporary settings that are requested of host agents.
@@ -384,12 +397,13 @@ pub struct HostLock {
     pub allotted_ms: u64,
     /// When it took effect.
     pub granted_ms: Option<u64>,
-    /// The coordinators' state was restored since: it may have been closed, and nothing more goes down
-    /// under it.
+    /// The coordinators' state was restored since: it may have been closed, and nothing more goes
+    /// down under it.
     #[serde(default)]
     #[serde(rename = "put_back_since")]
     pub restored_since: bool,
-    /// The host has re-enrolled since, and its ledger does not know this lock: only an operator can end it.
+    /// The host has re-enrolled since, and its ledger does not know this lock: only an operator
+    /// can end it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forgotten: bool,
 }
@@ -418,8 +432,8 @@ pub struct BrokenLock {
     pub settled: bool,
 }
 
-/// The temporary settings that a cluster's DolphinDB controllers should have. Each host agent applies and restores them
-/// locally.
+/// The temporary settings that a cluster's DolphinDB controllers should have. Each host agent
+/// applies and restores them locally.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DesiredTemporarySettings {
     /// The settings requested of every host agent.

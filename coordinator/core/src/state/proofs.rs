@@ -15,8 +15,8 @@ pub const PROVEN_MAX: usize = 50;
 /// Completed proofs, and trials in progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proofs {
-    /// The newest upgrade of each cluster for which an operator had to accept the risk. It may prove that there is no
-    /// risk.
+    /// The newest upgrade of each cluster for which an operator had to accept the risk. It may
+    /// prove that there is no risk.
     #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
     pub trials: SharedMap<ClusterId, Trial>,
     /// What was proven, oldest first.
@@ -129,8 +129,8 @@ pub enum TrialFact {
         /// What the cluster uses, if that is known.
         uses: Option<FeaturesInUse>,
     },
-    /// Every host is upgraded, and these processes run there. Recorded again for hosts that have rebooted since: their
-    /// day restarts.
+    /// Every host is upgraded, and these processes run there. Recorded again for hosts that have
+    /// rebooted since: their day restarts.
     Run { processes: BTreeMap<HostId, Processes> },
     /// A leader has watched the processes.
     Watched {

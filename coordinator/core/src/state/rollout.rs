@@ -65,14 +65,15 @@ pub struct Rollout {
     pub hosts: Vec<HostRun>,
     /// Chunks that differed before the first host (S7); none until it was taken.
     pub baseline: Option<Vec<UnsettledChunk>>,
-    /// The hosts whose agents store the list of these chunks, if there are too many for the baseline, which is then
-    /// empty.
+    /// The hosts whose agents store the list of these chunks, if there are too many for the
+    /// baseline, which is then empty.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lists: BTreeMap<HostId, BaselineRef>,
     /// The earlier rollout that made these lists, before a host failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lists_of: Option<RolloutId>,
-    /// When the baseline was scanned or inherited, milliseconds since 1970. `None` before format 15.
+    /// When the baseline was scanned or inherited, milliseconds since 1970. `None` before format
+    /// 15.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub baseline_ms: Option<u64>,
     /// The host that was staged alone, before the others (S15).
@@ -103,16 +104,19 @@ pub struct Rollout {
     /// What differed from the configuration at the end.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unapplied_settings: Vec<PendingSetting>,
-    /// Old nodes that fail queries beside upgraded ones, and in spite of which an operator has resumed the rollout.
+    /// Old nodes that fail queries beside upgraded ones, and in spite of which an operator has
+    /// resumed the rollout.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub accepted_old_nodes: BTreeSet<NodeAlias>,
-    /// The rollouts in which its version has failed, and in spite of which an operator lets it stop hosts.
+    /// The rollouts in which its version has failed, and in spite of which an operator lets it
+    /// stop hosts.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub accepted_failures: BTreeSet<RolloutId>,
     /// The read probes of each node before its upgrade.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub probes_before: BTreeMap<NodeAlias, ProbeResults>,
-    /// The read probes when a host was last verified, or the rollout was held back. Shown while there are no newer ones.
+    /// The read probes when a host was last verified, or the rollout was held back. Shown while
+    /// there are no newer ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probes_after: Option<ProbeSnapshot>,
     /// The hosts that have subscriptions or scheduled jobs.
@@ -169,12 +173,13 @@ impl Rollout {
         self.hosts.iter().all(HostRun::has_ended)
     }
 
-    /// Returns the hosts that an operator skipped; those that were on the target already do not count.
+    /// Returns the hosts that an operator skipped; those that were on the target already do not
+    /// count.
     pub fn skipped_hosts(&self) -> Vec<HostId> {
-        let out = |h: &&HostRun| {
-            h.phase() == HostPhase::Skipped && !matches!(h.staging, StagingProgress::NotNeeded)
+        let is_skipped = |run: &&HostRun| {
+            run.phase() == HostPhase::Skipped && !matches!(run.staging, StagingProgress::NotNeeded)
         };
-        self.hosts.iter().filter(out).map(|h| h.host.clone()).collect()
+        self.hosts.iter().filter(is_skipped).map(|h| h.host.clone()).collect()
     }
 
     /// Returns the rows that were found missing, and not found again since.
@@ -213,7 +218,8 @@ impl Rollout {
             .flat_map(|it| &it.nodes)
     }
 
-    /// Returns the hosts that are judged: those on the new version, or those that were restarted or rolled back.
+    /// Returns the hosts that are judged: those on the new version, or those that were restarted or
+    /// rolled back.
     pub fn upgraded_hosts(&self) -> impl Iterator<Item = &HostRun> {
         let is_untouched = |run: &HostRun| {
             run.staging == StagingProgress::NotNeeded
@@ -223,14 +229,15 @@ impl Rollout {
         self.hosts.iter().filter(move |run| run.is_upgraded() && !is_untouched(run))
     }
 
-    /// Whether its verdicts outlive it. Not for a turn, nor for the rollout of an older coordinator, whose log is applied
-    /// as it was then.
+    /// Whether its verdicts outlive it. Not for a turn, nor for the rollout of an older
+    /// coordinator, whose log is applied as it was then.
     pub(crate) fn keeps_verdicts(&self) -> bool {
         self.format().is_some_and(|format| format >= 13)
     }
 
-    /// Whether a node failed queries before this rollout stopped any host. That does not count where a failed version was
-    /// the cause: an upgrade that does not mend it has the same fault.
+    /// Whether a node failed queries before this rollout stopped any host. That does not count
+    /// where a failed version was the cause: an upgrade that does not mend it has the same
+    /// fault.
     pub(crate) fn failed_before(&self, node: &NodeAlias) -> bool {
         let plan = &self.plan;
         let host = plan.hosts.iter().find(|host| host.nodes.iter().any(|it| it.alias == *node));
@@ -266,7 +273,8 @@ impl Rollout {
         self.state == RolloutState::Halted && self.halted.as_ref().is_some_and(is_probe)
     }
 
-    /// The host that counts as failed if a reason names none: the last on which the target was started.
+    /// The host that counts as failed if a reason names none: the last on which the target was
+    /// started.
     pub(crate) fn last_started_host(&self) -> Option<&HostId> {
         let started = self.hosts.iter().filter(|run| run.has_started_target());
         let last = started.max_by_key(|run| run.token).map(|run| &run.host);
@@ -286,8 +294,8 @@ impl Rollout {
         self.current_host().filter(|_| is_lacking).map(|run| &run.host)
     }
 
-    /// The reason of its halt, if an abort is to record it. What keeps a host from being prepared, stopped or
-    /// installed says nothing about a version that has not run there.
+    /// The reason of its halt, if an abort is to record it. What keeps a host from being prepared,
+    /// stopped or installed says nothing about a version that has not run there.
     pub(crate) fn pending_failure(&self) -> Option<&Reason> {
         let is_before_start =
             |run: &HostRun| run.phase() != HostPhase::Granting && !run.has_started_target();
@@ -299,7 +307,8 @@ impl Rollout {
         is_pending.then_some(why)
     }
 
-    /// The causes of its halt whose checks have not passed since (S7). After an abort, those that stood then.
+    /// The causes of its halt whose checks have not passed since (S7). After an abort, those that
+    /// stood then.
     pub fn standing_causes(&self) -> Vec<Reason> {
         self.halt_causes.clone().unwrap_or_else(|| self.former_halt_causes())
     }
@@ -337,14 +346,15 @@ impl Rollout {
         self.current_clocks().is_some_and(|clocks| clocks.overdue.contains(&class))
     }
 
-    /// Whether a wait is past its deadline, and so needs a person. A requested pause is only notified.
+    /// Whether a wait is past its deadline, and so needs a person. A requested pause is only
+    /// notified.
     pub fn is_overdue(&self) -> bool {
         self.current_clocks()
             .is_some_and(|clocks| clocks.overdue.iter().any(|it| *it != WaitClass::Pause))
     }
 
-    /// What a result of the site check must be about to count now; `None` without a check, while a host is down,
-    /// and before a failed host, on which the check may fail.
+    /// What a result of the site check must be about to count now; `None` without a check, while a
+    /// host is down, and before a failed host, on which the check may fail.
     pub fn check_moment(&self) -> Option<CheckMoment> {
         let finished = self.hosts.iter().filter(|run| run.has_ended()).count();
         let moment = match self.current_host().map(|run| (run, run.phase())) {
@@ -379,20 +389,22 @@ impl Rollout {
     pub fn repeat_request(&self) -> PlanRequest {
         let mut request =
             self.plan.repeat_request(&self.id).as_of(self.ended_ms.unwrap_or(self.started_ms));
-        let left = || self.hosts.iter().filter(|run| !run.is_upgraded()).map(|run| &run.host);
-        if left().next().is_some() {
-            request.restart = self.plan.restart_of(left());
+
+        let remaining = || self.hosts.iter().filter(|run| !run.is_upgraded()).map(|run| &run.host);
+        if remaining().next().is_some() {
+            request.restart = self.plan.restart_of(remaining());
         }
         let is_pending = |host: &HostId| self.host(host).is_some_and(|run| !run.soaked);
         if request.repair.iter().any(is_pending) {
             request.repair.retain(is_pending);
         }
+
         if self.has_begun() {
             request.schedule.not_before = None;
         }
         // A first host that was rolled back is to be the first again.
         let first = self.plan.schedule.first.clone();
-        request.schedule.first = first.filter(|first| left().any(|host| host == first));
+        request.schedule.first = first.filter(|first| remaining().any(|host| host == first));
         request
     }
 
@@ -417,9 +429,10 @@ impl Rollout {
 
     /// Returns whether every host has what it needs to begin.
     pub fn all_staged(&self) -> bool {
-        self.hosts.iter().all(|h| {
-            let prepared = matches!(h.staging, StagingProgress::Done | StagingProgress::NotNeeded);
-            check_rule("prepared-before-lock", h.has_ended() || prepared)
+        self.hosts.iter().all(|run| {
+            let is_staged =
+                matches!(run.staging, StagingProgress::Done | StagingProgress::NotNeeded);
+            check_rule("prepared-before-lock", run.has_ended() || is_staged)
         })
     }
 }
@@ -450,7 +463,8 @@ pub enum CheckVerdict {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StagingWatch {
     pub host: HostId,
-    /// The processes of its nodes when staging began, or when the rollout was halted because they had been replaced.
+    /// The processes of its nodes when staging began, or when the rollout was halted because they
+    /// had been replaced.
     pub processes: BTreeMap<NodeAlias, String>,
     /// The processes were replaced: from then on hosts are staged one at a time.
     pub restarted: bool,
@@ -512,18 +526,18 @@ impl ReadBackRound {
         self.result.as_ref().is_some_and(accounts_for_all)
     }
 
-    /// Returns the last response if it does not account for every row. It still counts while it is being requested
-    /// again.
+    /// Returns the last response if it does not account for every row. It still counts while it is
+    /// being requested again.
     pub(crate) fn incomplete_result(&self) -> Option<&CanaryStatus> {
-        self.result.as_ref().or(self.before.as_ref()).filter(|answer| !accounts_for_all(answer))
+        self.result.as_ref().or(self.before.as_ref()).filter(|status| !accounts_for_all(status))
     }
 }
 
-/// A row that could not be read, or that a damaged journal does not list, is neither present nor lost, and unknown is
-/// never acceptable (S9).
-fn accounts_for_all(answer: &CanaryStatus) -> bool {
-    let read = answer.verified.saturating_add(answer.lost);
-    check_rule("every-row-read", answer.problem.is_none() && read >= answer.acknowledged)
+/// A row that could not be read, or that a damaged journal does not list, is neither present nor
+/// lost, and unknown is never acceptable (S9).
+fn accounts_for_all(status: &CanaryStatus) -> bool {
+    let rows_read = status.verified.saturating_add(status.lost);
+    check_rule("every-row-read", status.problem.is_none() && rows_read >= status.acknowledged)
 }
 
 /// One writer's last report.
@@ -550,7 +564,8 @@ pub struct CanaryRun {
     pub writers: Vec<WriterStatus>,
     /// The current read-back round, by host; empty before the first.
     pub checks: BTreeMap<HostId, ReadBackRound>,
-    /// What the current round is for; empty before the first, and after a pause, a halt or a wait for a window.
+    /// What the current round is for; empty before the first, and after a pause, a halt or a wait
+    /// for a window.
     pub purpose: String,
     /// Rounds so far.
     pub rounds: u32,
@@ -566,9 +581,9 @@ pub struct CanaryRun {
 
 impl CanaryRun {
     /// Creates the canary of a new rollout.
-    pub const fn new(off: bool) -> Self {
+    pub const fn new(is_off: bool) -> Self {
         Self {
-            phase: if off { CanaryPhase::Off } else { CanaryPhase::Idle },
+            phase: if is_off { CanaryPhase::Off } else { CanaryPhase::Idle },
             epoch: 0,
             wrote: BTreeSet::new(),
             writers: Vec::new(),
@@ -594,7 +609,8 @@ impl CanaryRun {
         Some(DataLoss { rows: total.lost, examples: total.lost_examples, acknowledged: None })
     }
 
-    /// Sums all writers and read-backs. `live` is the current writer's latest report, which may be newer.
+    /// Sums all writers and read-backs. `live` is the current writer's latest report, which may be
+    /// newer.
     pub fn total(&self, live: Option<&CanaryStatus>) -> CanaryStatus {
         let mut sum = CanaryStatus {
             state: match self.phase {
@@ -608,28 +624,31 @@ impl CanaryRun {
             host: self.phase.host().cloned(),
             ..CanaryStatus::default()
         };
-        let last = self.writers.last().map(|w| w.epoch);
+
+        let last_epoch = self.writers.last().map(|w| w.epoch);
         for writer in &self.writers {
-            let present = Some(writer.epoch) == last && writer.epoch == self.epoch;
-            let status = live.filter(|_| present).unwrap_or(&writer.status);
-            add_writer(&mut sum, status, present);
+            let is_current = Some(writer.epoch) == last_epoch && writer.epoch == self.epoch;
+            let status = live.filter(|_| is_current).unwrap_or(&writer.status);
+            add_writer(&mut sum, status, is_current);
         }
         if self.writers.last().is_none_or(|w| w.epoch != self.epoch)
             && let Some(status) = live
         {
             add_writer(&mut sum, status, true);
         }
-        let mut read_back_of = 0u64;
+
+        let mut acknowledged = 0u64;
         for result in self.checks.values().filter_map(|c| c.result.as_ref().or(c.before.as_ref())) {
-            read_back_of = read_back_of.saturating_add(result.acknowledged);
+            acknowledged = acknowledged.saturating_add(result.acknowledged);
             sum.verified = sum.verified.saturating_add(result.verified);
             sum.lost = sum.lost.saturating_add(result.lost);
             sum.duplicates = sum.duplicates.saturating_add(result.duplicates);
             let room = 10usize.saturating_sub(sum.lost_examples.len());
             sum.lost_examples.extend(result.lost_examples.iter().take(room).cloned());
         }
+
         // A read-back may know of more rows than the writer's last report did.
-        sum.acknowledged = sum.acknowledged.max(read_back_of);
+        sum.acknowledged = sum.acknowledged.max(acknowledged);
         sum.sent = sum.sent.max(sum.acknowledged);
         self.add_engines(&mut sum);
         sum
@@ -639,32 +658,34 @@ impl CanaryRun {
     fn add_engines(&self, sum: &mut CanaryStatus) {
         let results = self.checks.values().filter_map(|c| c.result.as_ref().or(c.before.as_ref()));
         let mut read_back = Vec::new();
-        for one in results.flat_map(|result| &result.engines) {
-            let read = EngineRows::get_or_insert(&mut read_back, &one.engine);
-            read.acknowledged = read.acknowledged.saturating_add(one.acknowledged);
-            read.verified = read.verified.saturating_add(one.verified);
-            read.lost = read.lost.saturating_add(one.lost);
-            read.duplicates = read.duplicates.saturating_add(one.duplicates);
+        for rows in results.flat_map(|result| &result.engines) {
+            let total = EngineRows::get_or_insert(&mut read_back, &rows.engine);
+            total.acknowledged = total.acknowledged.saturating_add(rows.acknowledged);
+            total.verified = total.verified.saturating_add(rows.verified);
+            total.lost = total.lost.saturating_add(rows.lost);
+            total.duplicates = total.duplicates.saturating_add(rows.duplicates);
         }
-        for read in read_back {
-            let rows = EngineRows::get_or_insert(&mut sum.engines, &read.engine);
-            rows.acknowledged = rows.acknowledged.max(read.acknowledged);
-            rows.verified = read.verified;
-            rows.lost = read.lost;
-            rows.duplicates = read.duplicates;
+
+        for total in read_back {
+            let rows = EngineRows::get_or_insert(&mut sum.engines, &total.engine);
+            rows.acknowledged = rows.acknowledged.max(total.acknowledged);
+            rows.verified = total.verified;
+            rows.lost = total.lost;
+            rows.duplicates = total.duplicates;
         }
     }
 }
 
-fn add_writer(sum: &mut CanaryStatus, status: &CanaryStatus, present: bool) {
-    for one in &status.engines {
-        let rows = EngineRows::get_or_insert(&mut sum.engines, &one.engine);
-        rows.acknowledged = rows.acknowledged.saturating_add(one.acknowledged);
-        rows.longest_gap_ms = rows.longest_gap_ms.max(one.longest_gap_ms);
-        if present {
-            rows.problem.clone_from(&one.problem);
+fn add_writer(sum: &mut CanaryStatus, status: &CanaryStatus, is_current: bool) {
+    for writer_rows in &status.engines {
+        let rows = EngineRows::get_or_insert(&mut sum.engines, &writer_rows.engine);
+        rows.acknowledged = rows.acknowledged.saturating_add(writer_rows.acknowledged);
+        rows.longest_gap_ms = rows.longest_gap_ms.max(writer_rows.longest_gap_ms);
+        if is_current {
+            rows.problem.clone_from(&writer_rows.problem);
         }
     }
+
     sum.sent = sum.sent.saturating_add(status.sent);
     sum.acknowledged = sum.acknowledged.saturating_add(status.acknowledged);
     sum.unknown = sum.unknown.saturating_add(status.unknown);
@@ -674,7 +695,8 @@ fn add_writer(sum: &mut CanaryStatus, status: &CanaryStatus, present: bool) {
     // Percentiles of several writers cannot be added up: the worst one is shown.
     sum.p50_ms = sum.p50_ms.max(status.p50_ms);
     sum.p99_ms = sum.p99_ms.max(status.p99_ms);
-    if present {
+
+    if is_current {
         sum.problem.clone_from(&status.problem);
         if sum.state == "writing" && matches!(status.state.as_str(), "failed" | "idle") {
             status.state.clone_into(&mut sum.state);

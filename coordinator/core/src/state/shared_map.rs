@@ -1,7 +1,8 @@
 //! A copy-on-write map whose values are shared between its clones.
 //!
-//! Every reader of the state holds a copy of it, and each command that is applied meanwhile needs another. With a plan
-//! of a hundred hosts in each of a hundred rollouts, a copy must cost no more than the keys.
+//! Every reader of the state holds a copy of it, and each command that is applied meanwhile needs
+//! another. With a plan of a hundred hosts in each of a hundred rollouts, a copy must cost no more
+//! than the keys.
 
 use std::{collections::BTreeMap, ops::Index, sync::Arc};
 
@@ -83,8 +84,8 @@ impl<K: Ord, V: Clone> Index<&K> for SharedMap<K, V> {
 }
 
 impl<K: Ord, V> FromIterator<(K, V)> for SharedMap<K, V> {
-    fn from_iter<I: IntoIterator<Item = (K, V)>>(all: I) -> Self {
-        Self(all.into_iter().map(|(key, value)| (key, Arc::new(value))).collect())
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
+        Self(entries.into_iter().map(|(key, value)| (key, Arc::new(value))).collect())
     }
 }
 
@@ -96,6 +97,6 @@ impl<K: Serialize, V: Serialize> Serialize for SharedMap<K, V> {
 
 impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Deserialize<'de> for SharedMap<K, V> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        BTreeMap::<K, V>::deserialize(deserializer).map(|all| all.into_iter().collect())
+        BTreeMap::<K, V>::deserialize(deserializer).map(|entries| entries.into_iter().collect())
     }
 }

@@ -13,16 +13,19 @@ pub struct UpgradeRecord {
     pub previous: DdbVersion,
     /// The newest version that Grayfin has started since.
     pub newest: DdbVersion,
-    /// The hosts that were locked for a rollback to `previous`, each with the newest version that it had run.
+    /// The hosts that were locked for a rollback to `previous`, each with the newest version that
+    /// it had run.
     pub rolled_back: BTreeMap<HostId, DdbVersion>,
     /// Those of them that have not passed a soak since. An acknowledgement is no substitute.
     pub unsoaked: BTreeSet<HostId>,
-    /// The [addresses](controller_addresses) of the cluster that it is about. Empty up to format 15.
+    /// The [addresses](controller_addresses) of the cluster that it is about. Empty up to format
+    /// 15.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub controllers: BTreeSet<String>,
 }
 
-/// Where the controllers among these nodes listen. That tells clusters apart: a copy has the same aliases.
+/// Where the controllers among these nodes listen. That tells clusters apart: a copy has the same
+/// aliases.
 pub(crate) fn controller_addresses<'a>(
     nodes: impl IntoIterator<Item = &'a NodeSpec>,
 ) -> BTreeSet<String> {
@@ -31,7 +34,8 @@ pub(crate) fn controller_addresses<'a>(
 }
 
 impl UpgradeRecord {
-    /// The record once an upgrade has reached a host. A version that is known to be at fault is none to go back to.
+    /// The record once an upgrade has reached a host. A version that is known to be at fault is
+    /// none to go back to.
     pub(crate) fn after(state: &State, earlier: Option<Self>, plan: &Plan) -> Option<Self> {
         let is_at_fault = |version: &&DdbVersion| {
             state
@@ -46,6 +50,7 @@ impl UpgradeRecord {
                     .filter(is_at_fault)
                     .any(|it| it.has_same_numbers(version))
         };
+
         let oldest = plan.hosts.iter().filter_map(|host| host.from.as_ref()).filter(is_good).min();
         let newest = plan.target.clone();
         match earlier.filter(|it| oldest.is_none_or(|oldest| oldest.has_same_numbers(&it.previous)))

@@ -1,7 +1,7 @@
 //! The one table that says what a [`Code`] means for hosts, versions and fleets (S7).
 //!
-//! The table has no default: a new code does not compile without its row. If you cannot tell whose fault it is, take
-//! `unknown`.
+//! The table has no default: a new code does not compile without its row. If you cannot tell whose
+//! fault it is, take `unknown`.
 
 use grayfin_types::Code;
 
@@ -26,7 +26,8 @@ pub enum Cause {
     Wait,
 }
 
-/// When a failure is recorded. Whatever has halted a rollout is recorded at its abort at the latest, if it still stands.
+/// When a failure is recorded. Whatever has halted a rollout is recorded at its abort at the
+/// latest, if it still stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Recording {
     /// When it is seen.
@@ -43,8 +44,8 @@ pub enum Recording {
     AfterReadBack,
 }
 
-/// Whether a halt stops all clusters of a fleet rollout. That is cheap and one command ends it, so it takes less
-/// evidence than a record.
+/// Whether a halt stops all clusters of a fleet rollout. That is cheap and one command ends it, so
+/// it takes less evidence than a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FleetStop {
     Never,
@@ -68,7 +69,8 @@ pub struct Verdict {
     /// `None` if it fails nothing.
     pub failure: Option<FailureRule>,
     pub fleet_stop: FleetStop,
-    /// It results from probing the nodes that are up. A host that is refused its stop for it goes back into the queue.
+    /// It results from probing the nodes that are up. A host that is refused its stop for it goes
+    /// back into the queue.
     pub is_probe_result: bool,
     /// A rollback is offered while it holds a rollout back, also before anything is recorded.
     pub offers_rollback: bool,
@@ -218,7 +220,8 @@ pub const fn verdict(code: Code) -> Verdict {
         | Code::LossUnacknowledged => site(),
         // Nothing of the new version has run yet, but the same package goes to every cluster.
         Code::StagingDisturbed => site().stops_fleet(Always),
-        // Any downtime can stop it. The host still owes its soak after an abort, so the next start waits for it too.
+        // Any downtime can stop it. The host still owes its soak after an abort, so the next start
+        // waits for it too.
         Code::ReplicationStopped => site().stops_fleet(AfterStart),
         Code::ConfigUnreadable
         | Code::NodesDiffer

@@ -26,7 +26,8 @@ pub struct HostWorkload {
     pub baseline: WorkloadBaseline,
     /// Set while the host is down. By its own clock, as its jobs are.
     down_since_ms: Option<u64>,
-    /// The same from an earlier rollout. It counts only for silent nodes: others were started at an unknown time.
+    /// The same from an earlier rollout. It counts only for silent nodes: others were started at
+    /// an unknown time.
     left_down_since_ms: Option<u64>,
     /// Runs before this time are counted already.
     counted_until_ms: u64,
@@ -34,7 +35,8 @@ pub struct HostWorkload {
 }
 
 impl HostWorkload {
-    /// What a later rollout needs of a host that it cannot observe as it was. A downtime may still last.
+    /// What a later rollout needs of a host that it cannot observe as it was. A downtime may still
+    /// last.
     #[must_use]
     pub(crate) fn inherit(&self) -> Self {
         let left_down_since_ms = self.left_down_since_ms.or(self.down_since_ms);
@@ -80,21 +82,22 @@ impl HostWorkload {
 
     fn count_missed_runs(&mut self, until_ms: u64) {
         for job in &self.baseline.jobs {
-            let earlier_ms =
+            let left_down_ms =
                 self.left_down_since_ms.filter(|_| self.baseline.silent_nodes.contains(&job.node));
-            let Some(since_ms) = earlier_ms.or(self.down_since_ms) else { continue };
+            let Some(since_ms) = left_down_ms.or(self.down_since_ms) else { continue };
             let runs: Vec<u64> = job
                 .runs(since_ms, until_ms)
                 .filter(|at_ms| *at_ms >= self.counted_until_ms)
                 .collect();
             let Some((first_ms, last_ms)) = runs.first().zip(runs.last()) else { continue };
+
             let count = u64::try_from(runs.len()).unwrap_or(u64::MAX);
             let last = job.format_time(*last_ms);
-            if let Some(earlier) =
+            if let Some(entry) =
                 self.missed.iter_mut().find(|it| it.node == job.node && it.job == job.id)
             {
-                earlier.count = earlier.count.saturating_add(count);
-                earlier.last = last;
+                entry.count = entry.count.saturating_add(count);
+                entry.last = last;
             } else {
                 let first = job.format_time(*first_ms);
                 self.missed.push(MissedRuns {
@@ -106,6 +109,7 @@ impl HostWorkload {
                 });
             }
         }
+
         self.counted_until_ms = self.counted_until_ms.max(until_ms);
     }
 }

@@ -41,6 +41,7 @@ pub(super) fn build(
     if nodes.is_empty() || rollout.plan.kind().is_turn() {
         return None;
     }
+
     let live = live.filter(|_| !rollout.state.is_final());
     let input = live.map(|(view, now_ms)| {
         GateInput::for_rollout(state, view, rollout, GatePhase::Grant, None, now_ms)
@@ -51,32 +52,36 @@ pub(super) fn build(
             notes: vec![format!("queries, writes and latency are {}", not_judged(why))],
         })
     };
+
     let probes = input.as_ref().map(snapshot);
     let is_current = matches!(probes, Some(Ok(_)));
-    let now = match (probes, &rollout.probes_after) {
+    let current = match (probes, &rollout.probes_after) {
         _ if rollout.plan.canary == CanarySpec::Off => return unjudged("the canary is off"),
-        (Some(Ok(now)), _) => now,
+        (Some(Ok(current)), _) => current,
         (Some(Err(Unjudged::Never(why))), _) => return unjudged(why),
         (_, Some(recorded)) => recorded.clone(),
         (_, None) if rollout.state.is_final() => return unjudged("no node was probed"),
         (_, None) => ProbeSnapshot::default(),
     };
-    let speeds = judge(&rollout.probes_before, &now, rollout.plan.policy.slow_factor);
-    let row = |alias: &NodeAlias| {
+
+    let speeds = judge(&rollout.probes_before, &current, rollout.plan.policy.slow_factor);
+    let build_row = |alias: &NodeAlias| {
         // The figures of an ended rollout are its record.
         let node_state =
             health.filter(|_| live.is_some()).map_or(NodeState::Up, |it| it.facts.state_of(alias));
         let results =
-            now.upgraded.get(alias).filter(|it| !it.is_empty() && node_state == NodeState::Up);
+            current.upgraded.get(alias).filter(|it| !it.is_empty() && node_state == NodeState::Up);
         let (failed, result) = match (results, speeds.get(alias)) {
             _ if rollout.exits.contains_key(alias) => (true, "has exited".to_owned()),
             _ if node_state.is_down() => (true, "does not answer".to_owned()),
             _ if node_state == NodeState::Unseen => (false, "not known".to_owned()),
-            (Some(it), _) if !it.serves() => (it.failing().is_some(), "fails queries".to_owned()),
-            _ if now.refusing_writes.as_ref().is_some_and(|it| it.contains(alias)) => {
+            (Some(results), _) if !results.serves() => {
+                (results.failing().is_some(), "fails queries".to_owned())
+            }
+            _ if current.refusing_writes.as_ref().is_some_and(|it| it.contains(alias)) => {
                 (true, "refuses writes".to_owned())
             }
-            _ if now.failing_subscriptions.contains(alias) => {
+            _ if current.failing_subscriptions.contains(alias) => {
                 (true, "a subscription fails".to_owned())
             }
             (None, _) | (_, None) => (false, "not probed yet".to_owned()),
@@ -88,6 +93,7 @@ pub(super) fn build(
             (_, Some(Speed::Fine)) if is_current => (false, "passes".to_owned()),
             (_, Some(Speed::Fine)) => (false, "passed earlier".to_owned()),
         };
+
         let before = rollout.probes_before.get(alias).and_then(latency_of);
         ComparisonRow {
             node: alias.to_string(),
@@ -99,28 +105,36 @@ pub(super) fn build(
             failed,
         }
     };
+
     let mut rows: Vec<(bool, ComparisonRow)> = nodes
         .into_iter()
-        .map(|alias| (speeds.get(alias) == Some(&Speed::Fine), row(alias)))
+        .map(|alias| (speeds.get(alias) == Some(&Speed::Fine), build_row(alias)))
         .collect();
-    rows.extend(failing_old_rows(rollout, &now).map(|row| (false, row)));
+    rows.extend(failing_old_rows(rollout, &current).map(|row| (false, row)));
     rows.sort_by_key(|(is_fine, row)| (!row.failed, *is_fine));
-    let more = rows.len().saturating_sub(ROWS_MAX);
+    let omitted = rows.len().saturating_sub(ROWS_MAX);
     let rows =
-        rows.into_iter().take(ROWS_MAX).map(|(_, row)| row).chain(control_row(rollout, &now));
-    let notes = (more > 0).then(|| format!("not listed: {}", pluralize(more, "node")));
-    let is_unprobed = now.refusing_writes.is_none()
-        && !now.upgraded.is_empty()
+        rows.into_iter().take(ROWS_MAX).map(|(_, row)| row).chain(control_row(rollout, &current));
+
+    let omitted_note = (omitted > 0).then(|| format!("not listed: {}", pluralize(omitted, "node")));
+    let is_unprobed = current.refusing_writes.is_none()
+        && !current.upgraded.is_empty()
         && rollout.canary.writers.iter().all(|it| it.status.nodes.is_none());
-    let writes = is_unprobed
+    let writes_note = is_unprobed
         .then(|| format!("writes are {}", not_judged("the host agent of the canary is too old")));
     let hosts = rollout.upgraded_hosts().map(|run| &run.host);
-    let subscriptions = input.and_then(|input| subscriptions::unjudged_note(&input, hosts));
-    let age = (!is_current && rollout.probes_after.is_some())
+    let subscriptions_note = input.and_then(|input| subscriptions::unjudged_note(&input, hosts));
+    let age_note = (!is_current && rollout.probes_after.is_some())
         .then(|| "these figures are from the last check, and not current".to_owned());
+
     Some(Comparison {
         rows: rows.collect(),
-        notes: age.into_iter().chain(notes).chain(writes).chain(subscriptions).collect(),
+        notes: age_note
+            .into_iter()
+            .chain(omitted_note)
+            .chain(writes_note)
+            .chain(subscriptions_note)
+            .collect(),
     })
 }
 
@@ -128,8 +142,11 @@ fn latency_of(results: &ProbeResults) -> Option<Latency> {
     results.serves().then_some(results.latency)
 }
 
-fn failing_old_rows(rollout: &Rollout, now: &ProbeSnapshot) -> impl Iterator<Item = ComparisonRow> {
-    let failing = now.old.iter().filter(|(_, probes)| probes.failing().is_some());
+fn failing_old_rows(
+    rollout: &Rollout,
+    current: &ProbeSnapshot,
+) -> impl Iterator<Item = ComparisonRow> {
+    let failing = current.old.iter().filter(|(_, probes)| probes.failing().is_some());
     failing.filter_map(|(alias, probes)| {
         Some(ComparisonRow {
             node: alias.to_string(),
@@ -144,14 +161,17 @@ fn failing_old_rows(rollout: &Rollout, now: &ProbeSnapshot) -> impl Iterator<Ite
 }
 
 /// The median of the old nodes.
-fn control_row(rollout: &Rollout, now: &ProbeSnapshot) -> Option<ComparisonRow> {
-    let both = |(alias, now)| latency_of(rollout.probes_before.get(alias)?).zip(latency_of(now));
-    let (before, now): (Vec<Latency>, Vec<Latency>) = now.old.iter().filter_map(both).unzip();
-    let middle = |all: &[Latency]| {
-        let ping_us = median(all.iter().map(|it| it.ping_us))?;
-        Some(Latency { ping_us, query_us: median(all.iter().map(|it| it.query_us))? })
+fn control_row(rollout: &Rollout, current: &ProbeSnapshot) -> Option<ComparisonRow> {
+    let latency_pair =
+        |(alias, results)| latency_of(rollout.probes_before.get(alias)?).zip(latency_of(results));
+    let (before, now): (Vec<Latency>, Vec<Latency>) =
+        current.old.iter().filter_map(latency_pair).unzip();
+    let median_latency = |latencies: &[Latency]| {
+        let ping_us = median(latencies.iter().map(|it| it.ping_us))?;
+        Some(Latency { ping_us, query_us: median(latencies.iter().map(|it| it.query_us))? })
     };
-    let (before, now) = (middle(&before), Some(middle(&now)?));
+    let before = median_latency(&before);
+    let now = Some(median_latency(&now)?);
     Some(ComparisonRow {
         node: if rollout.plan.kind().is_rollback() { "other nodes" } else { "old nodes" }
             .to_owned(),

@@ -54,8 +54,8 @@ pub(super) const fn host_group(run: &HostStatus) -> HostGroup {
     }
 }
 
-/// Returns whether a host agent is undoing its steps, last one first. Its sequence still names the step that it had
-/// reached.
+/// Returns whether a host agent is undoing its steps, last one first. Its sequence still names the
+/// step that it had reached.
 pub(crate) fn is_rolling_back(
     phase: HostPhase,
     sequence: Option<&SequenceState>,
@@ -157,12 +157,12 @@ fn describe_failure(run: &HostStatus, status: &RolloutStatus) -> String {
     }
 }
 
-/// Distinguishes hosts that need no upgrade, or could not be staged, from those still to come and those that an
-/// operator skipped.
+/// Distinguishes hosts that need no upgrade, or could not be staged, from those still to come and
+/// those that an operator skipped.
 pub(super) fn annotate_staging(rollout: &Rollout, lines: &mut [HostSummary]) {
-    let idle =
+    let is_idle =
         |line: &&mut HostSummary| matches!(line.group, HostGroup::Pending | HostGroup::Skipped);
-    for line in lines.iter_mut().filter(idle) {
+    for line in lines.iter_mut().filter(is_idle) {
         match rollout.host(&line.host).map(|run| &run.staging) {
             Some(StagingProgress::NotNeeded) if rollout.plan.keeps_version(&line.host) => {
                 "stays up".clone_into(&mut line.step);
@@ -185,17 +185,19 @@ pub(super) fn annotate_staging(rollout: &Rollout, lines: &mut [HostSummary]) {
     }
 }
 
-/// Distinguishes hosts that an abort left on the new version despite a failed check from those that are down.
+/// Distinguishes hosts that an abort left on the new version despite a failed check from those that
+/// are down.
 pub(super) fn annotate_failed_checks(rollout: &Rollout, lines: &mut [HostSummary]) {
     for line in lines.iter_mut().filter(|line| rollout.plan.failed_hosts.contains(&line.host)) {
         let run = rollout.host(&line.host);
-        if run.is_some_and(|it| {
-            it.phase() == HostPhase::Skipped && !it.soaked
-                || it.phase() == HostPhase::Failed && operator_actions::is_on_old_version(it)
+        if run.is_some_and(|run| {
+            run.phase() == HostPhase::Skipped && !run.soaked
+                || run.phase() == HostPhase::Failed && operator_actions::is_on_old_version(run)
         }) {
             "not repaired".clone_into(&mut line.step);
         }
     }
+
     for line in lines.iter_mut().filter(|line| line.group == HostGroup::Failed) {
         if rollout.host(&line.host).is_some_and(HostRun::is_left_down) {
             "left down".clone_into(&mut line.step);
@@ -205,7 +207,8 @@ pub(super) fn annotate_failed_checks(rollout: &Rollout, lines: &mut [HostSummary
     }
 }
 
-/// A host that is down does not just wait for its turn, and the last report of a silent one is no news.
+/// A host that is down does not just wait for its turn, and the last report of a silent one is no
+/// news.
 pub(super) fn annotate_down_hosts(
     state: &State,
     rollout: &Rollout,
@@ -245,27 +248,31 @@ pub(super) fn annotate_exits(rollout: &Rollout, lines: &mut [HostSummary]) {
 
 /// Counts the hosts that are staged, and those that need staging.
 pub(super) fn staging_counts(rollout: &Rollout) -> (usize, usize) {
-    let to_do = |run: &&HostRun| !run.has_ended() && run.staging != StagingProgress::NotNeeded;
-    let ready =
-        rollout.hosts.iter().filter(to_do).filter(|run| run.staging == StagingProgress::Done);
-    (ready.count(), rollout.hosts.iter().filter(to_do).count())
+    let needs_staging =
+        |run: &&HostRun| !run.has_ended() && run.staging != StagingProgress::NotNeeded;
+    let staged = rollout
+        .hosts
+        .iter()
+        .filter(needs_staging)
+        .filter(|run| run.staging == StagingProgress::Done);
+    (staged.count(), rollout.hosts.iter().filter(needs_staging).count())
 }
 
 /// Adds the leader's live view: each step's progress, and which host has the DolphinDB leader.
-pub(super) fn enrich(seen: &LeadersView<'_>, lines: &mut [HostSummary]) {
-    let leads = seen.leader().map(|(_, host)| host);
+pub(super) fn enrich(live: &LeadersView<'_>, lines: &mut [HostSummary]) {
+    let leader_host = live.leader().map(|(_, host)| host);
     for line in lines {
-        line.leads = leads.as_ref() == Some(&line.host);
-        let Some(run) = seen.rollout.host(&line.host) else { continue };
+        line.leads = leader_host.as_ref() == Some(&line.host);
+        let Some(run) = live.rollout.host(&line.host) else { continue };
         match run.phase() {
-            HostPhase::Working { step } => add_step_progress(seen, run, step, line),
+            HostPhase::Working { step } => add_step_progress(live, run, step, line),
             HostPhase::Waiting if run.staging == StagingProgress::Ordered => {
                 Step::Stage.spec().wording.clone_into(&mut line.step);
-                add_step_progress(seen, run, Step::Stage, line);
+                add_step_progress(live, run, Step::Stage, line);
             }
-            HostPhase::Recovering => add_soak_progress(seen, line),
+            HostPhase::Recovering => add_soak_progress(live, line),
             HostPhase::Failed if matches!(run.sequence(), Some(SequenceState::Failed { .. })) => {
-                add_node_count(seen, line);
+                add_node_count(live, line);
             }
             HostPhase::Waiting
             | HostPhase::Staged
@@ -279,65 +286,71 @@ pub(super) fn enrich(seen: &LeadersView<'_>, lines: &mut [HostSummary]) {
 }
 
 /// Adds the host agent's last report on this step.
-fn add_step_progress(seen: &LeadersView<'_>, run: &HostRun, step: Step, line: &mut HostSummary) {
+fn add_step_progress(live: &LeadersView<'_>, run: &HostRun, step: Step, line: &mut HostSummary) {
     let token = if step == Step::Stage { 0 } else { run.token.unwrap_or_default().0 };
-    let Some(said) = seen.view.said.get(&run.host) else { return };
+    let Some(report) = live.view.transient_reports.get(&run.host) else { return };
     // A machine may be staged for two clusters.
-    let here = said.cluster.as_ref().is_none_or(|cluster| cluster == &seen.rollout.cluster);
-    if said.step != step || said.token.0 != token || !here {
+    let is_this_cluster =
+        report.cluster.as_ref().is_none_or(|cluster| cluster == &live.rollout.cluster);
+    if report.step != step || report.token.0 != token || !is_this_cluster {
         return;
     }
-    let back = is_rolling_back(run.phase(), run.sequence(), seen.rollout.state);
-    if back && !said.undo {
+
+    let is_undoing = is_rolling_back(run.phase(), run.sequence(), live.rollout.state);
+    if is_undoing && !report.undo {
         // That report is from before the rollback.
         return;
     }
-    if said.undo {
+
+    if report.undo {
         line.step = describe_undo(step);
     }
-    if let ReportKind::Progress { done, total, unit } = &said.happened {
-        let activity = said.activity().unwrap_or(&line.step);
+    if let ReportKind::Progress { done, total, unit } = &report.happened {
+        let activity = report.activity().unwrap_or(&line.step);
         line.step = format!("{activity}, {}", format_progress(*done, *total, unit));
         line.progress = Some(Progress { done: *done, total: *total, unit: unit.clone() });
-    } else if let ReportKind::Node { alias, state } = &said.happened {
+    } else if let ReportKind::Node { alias, state } = &report.happened {
         line.step = format!("{}, {alias} {state}", line.step);
     }
 }
 
-/// Adds how many nodes run on a failed host: the operator who decides needs to know whether it is down. Facts from
-/// before the failure say nothing about that.
-fn add_node_count(seen: &LeadersView<'_>, line: &mut HostSummary) {
-    let failed = (line.host.clone(), HostPhase::Failed);
-    let turn = seen.view.turns.get(&seen.rollout.id);
-    let Some(turn) = turn.filter(|turn| turn.phase.as_ref() == Some(&failed)) else { return };
-    let age_max_ms = seen.rollout.plan.policy.fact_age_max_ms;
-    let facts = seen.view.facts(&line.host, &seen.rollout.cluster);
-    let fresh = facts.filter(|it| {
-        seen.now_ms.saturating_sub(it.at_ms) <= age_max_ms
-            && turn.since_ms.is_none_or(|since_ms| it.at_ms > since_ms)
+/// Adds how many nodes run on a failed host: the operator who decides needs to know whether it is
+/// down. Facts from before the failure say nothing about that.
+fn add_node_count(live: &LeadersView<'_>, line: &mut HostSummary) {
+    let failed_phase = (line.host.clone(), HostPhase::Failed);
+    let turn = live.view.turns.get(&live.rollout.id);
+    let Some(turn) = turn.filter(|turn| turn.phase.as_ref() == Some(&failed_phase)) else { return };
+
+    let age_max_ms = live.rollout.plan.policy.fact_age_max_ms;
+    let facts = live.view.facts(&line.host, &live.rollout.cluster);
+    let fresh_facts = facts.filter(|facts| {
+        live.now_ms.saturating_sub(facts.at_ms) <= age_max_ms
+            && turn.since_ms.is_none_or(|since_ms| facts.at_ms > since_ms)
     });
-    let Some(nodes) = fresh.map(|it| &it.value.nodes) else { return };
+    let Some(nodes) = fresh_facts.map(|it| &it.value.nodes) else { return };
     if nodes.iter().any(|node| matches!(node.process, ProcessState::Unknown(_))) {
         return;
     }
-    let up = nodes.iter().filter(|node| matches!(node.process, ProcessState::Running(_))).count();
-    line.step = format!("{}, {up} of {} nodes run", line.step, nodes.len());
+
+    let running =
+        nodes.iter().filter(|node| matches!(node.process, ProcessState::Running(_))).count();
+    line.step = format!("{}, {running} of {} nodes run", line.step, nodes.len());
 }
 
 /// Adds how long everything has been healthy.
-fn add_soak_progress(seen: &LeadersView<'_>, line: &mut HostSummary) {
-    let soak = seen.view.soaks.get(&seen.rollout.id).filter(|soak| soak.host == line.host);
-    let Some(done) = soak.and_then(|soak| soak.soaked_ms()) else { return };
-    let total = seen.rollout.plan.policy.soak_ms;
-    line.step = format!("up, healthy for {}", format_progress(done.min(total), total, "ms"));
-    line.progress = Some(Progress { done: done.min(total), total, unit: "ms".to_owned() });
+fn add_soak_progress(live: &LeadersView<'_>, line: &mut HostSummary) {
+    let soak = live.view.soaks.get(&live.rollout.id).filter(|soak| soak.host == line.host);
+    let Some(soaked_ms) = soak.and_then(|soak| soak.soaked_ms()) else { return };
+    let total = live.rollout.plan.policy.soak_ms;
+    line.step = format!("up, healthy for {}", format_progress(soaked_ms.min(total), total, "ms"));
+    line.progress = Some(Progress { done: soaked_ms.min(total), total, unit: "ms".to_owned() });
 }
 
 /// Explains a rollout: why nothing happens, which host is next, and whether a rollback is possible.
 pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Option<Explanation> {
     let rollout = state.rollouts.get(id)?;
-    let in_turn = rollout.current_host();
-    let next = match in_turn {
+    let current_host = rollout.current_host();
+    let next = match current_host {
         _ if rollout.state.is_final() => None,
         Some(run) => Some((run.host.clone(), describe_current_host(rollout, run))),
         None => next_host::choose_next_host(state, view, rollout, now_ms)
@@ -345,6 +358,7 @@ pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Optio
             .flatten()
             .map(|choice| (choice.host, choice.reason)),
     };
+
     let mut waiting: Vec<_> = if rollout.state.is_final() {
         data_loss::open_findings(rollout)
     } else {
@@ -353,23 +367,25 @@ pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Optio
     crate::apply::dead_hosts::update_reasons(state, rollout, &mut waiting);
     let mut waiting = crate::apply::deadlines::shown_waits(state, rollout, waiting);
     add_obstacles(state, view, rollout, &mut waiting, now_ms);
+
     // The node states of a host whose agent is silent are unknown.
     let is_down = |host: &HostId, alias: &NodeAlias| {
         let facts = view.facts(host, &rollout.cluster);
-        facts.is_none_or(|seen| {
-            let mut nodes = seen.value.nodes.iter();
+        facts.is_none_or(|facts| {
+            let mut nodes = facts.value.nodes.iter();
             !nodes
                 .any(|it| it.spec.alias == *alias && matches!(it.process, ProcessState::Running(_)))
         })
     };
+
     Some(Explanation {
         rollout: id.clone(),
         state: rollout.state,
         waiting,
         gates: current_findings(state, view, rollout, next.as_ref().map(|(host, _)| host), now_ms),
         next,
-        way_back: describe_rollback(state, rollout, in_turn),
-        way_forward: in_turn
+        way_back: describe_rollback(state, rollout, current_host),
+        way_forward: current_host
             .filter(|run| {
                 operator_actions::may_have_started_new(run) && rollout.plan.kind().controls_nodes()
             })
@@ -385,8 +401,8 @@ pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Optio
     })
 }
 
-/// Adds the obstacles beyond what the rollout waits for: what a working host agent lacks, and what the operator's next
-/// action would wait for.
+/// Adds the obstacles beyond what the rollout waits for: what a working host agent lacks, and what
+/// the operator's next action would wait for.
 pub(crate) fn add_obstacles(
     state: &State,
     view: &View,
@@ -394,15 +410,16 @@ pub(crate) fn add_obstacles(
     waiting: &mut Vec<Reason>,
     now_ms: u64,
 ) {
-    let in_turn = rollout.current_host();
-    if waiting.is_empty() && in_turn.is_some_and(HostRun::is_lent) {
+    let current_host = rollout.current_host();
+    if waiting.is_empty() && current_host.is_some_and(HostRun::is_lent) {
         // A wait is recorded a moment after it has begun.
         waiting.extend(turns::taken_reasons(view, rollout, now_ms));
     }
-    if let Some(run) = in_turn.filter(|_| waiting.is_empty() && !rollout.state.is_final()) {
+    if let Some(run) = current_host.filter(|_| waiting.is_empty() && !rollout.state.is_final()) {
         *waiting = unmet_preconditions(state, view, rollout, run, now_ms);
     }
-    if let Some(run) = in_turn.filter(|_| rollout.state == RolloutState::Halted) {
+
+    if let Some(run) = current_host.filter(|_| rollout.state == RolloutState::Halted) {
         // Whatever the operator does next waits for this.
         waiting.extend(operator_actions::read_only_reason(
             state,
@@ -410,10 +427,11 @@ pub(crate) fn add_obstacles(
             &run.host,
             true,
         ));
-        let held =
+        let lock =
             state.lock_of(&rollout.id).filter(|_| !operator_actions::may_have_started_new(run));
-        waiting.extend(held.map(|held| lost_promises(state, held)).unwrap_or_default());
+        waiting.extend(lock.map(|lock| lost_promises(state, lock)).unwrap_or_default());
     }
+
     if rollout.halted.is_some() {
         waiting.extend(rollout.exits.values().filter(|exit| !is_named(rollout, exit)).cloned());
     }
@@ -428,16 +446,19 @@ pub(crate) fn add_obstacles(
         }
     }
     waiting.extend(stop_advice::for_halt(state, view, rollout, now_ms));
+
     if rollout.state.is_final() {
         waiting.extend(broken_lock_obstacles(state, rollout));
         waiting.extend(failures::open_failures(state, rollout));
     }
     if rollout.state == RolloutState::Halted || rollout.state.is_final() {
-        // Temporary settings are still to be restored after a lock is broken, and eventually for a failed host (S10).
+        // Temporary settings are still to be restored after a lock is broken, and eventually for a
+        // failed host (S10).
         let temporary = state.temporary.get(&rollout.cluster);
-        let own = temporary.filter(|it| it.rollout.as_ref() == Some(&rollout.id));
-        let open = own.map(|_| outstanding_settings(state, view, &rollout.cluster, None, now_ms));
-        waiting.extend(open.unwrap_or_default());
+        let rollout_settings = temporary.filter(|it| it.rollout.as_ref() == Some(&rollout.id));
+        let outstanding = rollout_settings
+            .map(|_| outstanding_settings(state, view, &rollout.cluster, None, now_ms));
+        waiting.extend(outstanding.unwrap_or_default());
     }
 }
 
@@ -454,15 +475,15 @@ fn is_named(rollout: &Rollout, exit: &Reason) -> bool {
 fn describe_current_host(rollout: &Rollout, run: &HostRun) -> String {
     match run.phase() {
         HostPhase::Working { step } if rollout.plan.kind().controls_nodes() => {
-            let back = is_rolling_back(run.phase(), run.sequence(), rollout.state);
-            let deed = match (rollout.plan.kind(), back) {
+            let is_undoing = is_rolling_back(run.phase(), run.sequence(), rollout.state);
+            let activity = match (rollout.plan.kind(), is_undoing) {
                 (RolloutKind::Restart, _) => "it is being restarted",
                 (RolloutKind::Rollback, true) => "its rollback is being undone",
                 (RolloutKind::Rollback, false) => "it is being rolled back",
                 (RolloutKind::Upgrade | RolloutKind::Turn, true) => "its upgrade is being undone",
                 (RolloutKind::Upgrade | RolloutKind::Turn, false) => "it is being upgraded",
             };
-            format!("{deed} now, at step `{step}` ({})", step.spec().wording)
+            format!("{activity} now, at step `{step}` ({})", step.spec().wording)
         }
         HostPhase::Waiting
         | HostPhase::Staged
@@ -476,9 +497,9 @@ fn describe_current_host(rollout: &Rollout, run: &HostRun) -> String {
     }
 }
 
-/// Returns what a working host agent needs and lacks, as seen by the coordinator; the agent's own message comes when
-/// the step ends. It stops and starts data nodes through the DolphinDB leader, and a host has joined when its nodes
-/// respond and follow a leader.
+/// Returns what a working host agent needs and lacks, as seen by the coordinator; the agent's own
+/// message comes when the step ends. It stops and starts data nodes through the DolphinDB leader,
+/// and a host has joined when its nodes respond and follow a leader.
 fn unmet_preconditions(
     state: &State,
     view: &View,
@@ -487,13 +508,14 @@ fn unmet_preconditions(
     now_ms: u64,
 ) -> Vec<Reason> {
     let HostPhase::Working { step } = run.phase() else { return Vec::new() };
-    let needed = step.spec().needs.iter().map(|need| match need {
+    let required_gates = step.spec().needs.iter().map(|need| match need {
         Precondition::Leader => Gate::LeaderClear,
         Precondition::NodesUp => Gate::NodesUp,
     });
-    let (moment, host) = (GatePhase::After, Some(&run.host));
-    let input = GateInput::for_rollout(state, view, rollout, moment, host, now_ms);
-    gates::failures(&gates::evaluate_gates(needed, &input))
+    let phase = GatePhase::After;
+    let host = Some(&run.host);
+    let input = GateInput::for_rollout(state, view, rollout, phase, host, now_ms);
+    gates::failures(&gates::evaluate_gates(required_gates, &input))
 }
 
 fn current_findings(
@@ -505,18 +527,19 @@ fn current_findings(
 ) -> Vec<Finding> {
     let Some(host) = host else { return Vec::new() };
     let run = rollout.host(host);
-    let moment = if run.is_some_and(|run| run.sequence() == Some(&SequenceState::Up)) {
+    let phase = if run.is_some_and(|run| run.sequence() == Some(&SequenceState::Up)) {
         GatePhase::After
     } else if run.is_some_and(|run| matches!(run.phase(), HostPhase::Working { .. })) {
         GatePhase::Permit
     } else {
         GatePhase::Grant
     };
+
     let mut findings = gates::evaluate_all(&GateInput::for_rollout(
         state,
         view,
         rollout,
-        moment,
+        phase,
         Some(host),
         now_ms,
     ));
@@ -527,7 +550,7 @@ fn current_findings(
     findings
 }
 
-fn describe_rollback(state: &State, rollout: &Rollout, in_turn: Option<&HostRun>) -> String {
+fn describe_rollback(state: &State, rollout: &Rollout, current_host: Option<&HostRun>) -> String {
     if rollout.plan.kind().is_turn() {
         return "not needed: Grayfin changes nothing in a turn".to_owned();
     }
@@ -540,43 +563,48 @@ fn describe_rollback(state: &State, rollout: &Rollout, in_turn: Option<&HostRun>
     if let Some(Rollout { id, .. }) = crate::apply::rollback::successor(state, rollout) {
         return format!("rollout {id} has replaced software since: `grayfin explain {id}`");
     }
+
     if let Some(offer) = rollback::describe_offer(state, rollout) {
-        return match in_turn.filter(|run| {
+        return match current_host.filter(|run| {
             !operator_actions::may_have_started_new(run)
                 || operator_actions::is_undo_impossible(run)
         }) {
             Some(run) => {
-                let here = describe_host_rollback(rollout, run);
-                format!("{here}. Hosts that are upgraded already: {offer}")
+                let host_text = describe_host_rollback(rollout, run);
+                format!("{host_text}. Hosts that are upgraded already: {offer}")
             }
             None => offer,
         };
     }
-    let done: Vec<String> = rollout
+
+    let upgraded: Vec<String> = rollout
         .hosts
         .iter()
-        .filter(|h| h.phase() == HostPhase::Done)
-        .map(|h| h.host.to_string())
+        .filter(|run| run.phase() == HostPhase::Done)
+        .map(|run| run.host.to_string())
         .collect();
     let target = &rollout.plan.target;
-    let run = if done.len() == 1 { "runs" } else { "run" };
-    let of_done =
-        format!("{} {run} {target} and cannot roll back: it has written data", done.join(", "));
-    let left_down = || {
+    let verb = if upgraded.len() == 1 { "runs" } else { "run" };
+    let upgraded_text = format!(
+        "{} {verb} {target} and cannot roll back: it has written data",
+        upgraded.join(", ")
+    );
+
+    let host_left_down = || {
         rollout
             .hosts
             .iter()
             .find(|it| it.is_left_down() && operator_actions::may_have_started_new(it))
     };
-    let Some(run) = in_turn.or_else(left_down) else {
-        return if done.is_empty() {
+    let Some(run) = current_host.or_else(host_left_down) else {
+        return if upgraded.is_empty() {
             "not needed: nothing was changed".to_owned()
         } else {
-            format!("no: {of_done}; the other hosts are unchanged")
+            format!("no: {upgraded_text}; the other hosts are unchanged")
         };
     };
-    let here = describe_host_rollback(rollout, run);
-    if done.is_empty() { here } else { format!("{here}; {of_done}") }
+    let host_text = describe_host_rollback(rollout, run);
+    if upgraded.is_empty() { host_text } else { format!("{host_text}; {upgraded_text}") }
 }
 
 /// Returns the command that restores a host's metadata from its backup.
@@ -588,36 +616,43 @@ fn restore_command(run: &HostRun) -> String {
 
 /// Returns what blocks a host whose lock was broken and that is still to be brought up.
 fn broken_lock_obstacles(state: &State, rollout: &Rollout) -> Vec<Reason> {
-    let open = state.broken.iter().filter(|it| it.rollout == rollout.id && !it.settled);
-    let mut against = Vec::new();
-    for broken in open {
-        let (cluster, host) = (&broken.cluster, &broken.host);
-        against.extend(operator_actions::read_only_reason(state, cluster, host, false));
+    let unsettled = state.broken.iter().filter(|it| it.rollout == rollout.id && !it.settled);
+    let mut obstacles = Vec::new();
+    for broken in unsettled {
+        let cluster = &broken.cluster;
+        let host = &broken.host;
+        obstacles.extend(operator_actions::read_only_reason(state, cluster, host, false));
+
         let Some(run) = rollout.host(host) else { continue };
         if operator_actions::is_undo_impossible(run) {
             let id = &rollout.id;
-            against.push(Reason::new(
+            obstacles.push(Reason::new(
                 Code::UndoImpossible,
                 run.host.to_string(),
                 "its metadata differs from its backup: as it is, an abort cannot bring it up",
                 format!(
-                    "`grayfin rollout retry {id}` finishes the upgrade there. Only if no node has run there since the backup, you can also roll back: {}, then `grayfin rollout abort {id}`",
+                    "`grayfin rollout retry {id}` finishes the upgrade there. Only if no node has \
+                     run there since the backup, you can also roll back: {}, then `grayfin \
+                     rollout abort {id}`",
                     restore_command(run)
                 ),
             ));
         }
     }
-    against
+    obstacles
 }
 
 fn describe_host_rollback(rollout: &Rollout, run: &HostRun) -> String {
-    let (host, target) = (&run.host, &rollout.plan.target);
+    let host = &run.host;
+    let target = &rollout.plan.target;
     match run.sequence() {
         Some(SequenceState::Failed { first_start: true, .. } | SequenceState::Up) => format!(
-            "no: {target} may have started on `{host}`, and it rewrites the metadata; only this version or a newer one can run there"
+            "no: {target} may have started on `{host}`, and it rewrites the metadata; only this \
+             version or a newer one can run there"
         ),
         Some(SequenceState::Running { step }) if step.is_past_first_start() => format!(
-            "no: {target} is starting on `{host}`, and it rewrites the metadata; the upgrade must be finished"
+            "no: {target} is starting on `{host}`, and it rewrites the metadata; the upgrade must \
+             be finished"
         ),
         Some(SequenceState::Failed { .. } | SequenceState::Running { .. })
             if operator_actions::lacks_undo(rollout, run) =>
@@ -625,12 +660,14 @@ fn describe_host_rollback(rollout: &Rollout, run: &HostRun) -> String {
             format!("no: `{host}` has no undo, because its files were replaced")
         }
         Some(SequenceState::Failed { code: Code::UndoImpossible, .. }) => format!(
-            "no: the metadata of `{host}` differs from its backup; finish the upgrade. Only if no node has run there since the backup: {}, then `grayfin rollout rollback-host {}`",
+            "no: the metadata of `{host}` differs from its backup; finish the upgrade. Only if no \
+             node has run there since the backup: {}, then `grayfin rollout rollback-host {}`",
             restore_command(run),
             rollout.id
         ),
         Some(SequenceState::Failed { .. }) => format!(
-            "yes: {target} did not start on `{host}`; rollback-host or abort brings the old version back"
+            "yes: {target} did not start on `{host}`; rollback-host or abort brings the old \
+             version back"
         ),
         Some(SequenceState::Running { .. }) => format!(
             "yes: {target} has not started on `{host}` yet; abort brings the old version back"

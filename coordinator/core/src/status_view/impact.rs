@@ -68,7 +68,7 @@ pub fn for_cluster(
     }
 
     let is_degraded = health.level == HealthLevel::Degraded;
-    let careful = if is_degraded {
+    let caution = if is_degraded {
         ", but stop nothing else: a second host that fails may stop the database"
     } else {
         ""
@@ -79,9 +79,9 @@ pub fn for_cluster(
     {
         "Nothing is to be done.".to_owned()
     } else if has_ended || rollout_state == Some(RolloutState::Halted) {
-        format!("It can wait until the morning{careful}. Grayfin stops nothing more.")
+        format!("It can wait until the morning{caution}. Grayfin stops nothing more.")
     } else {
-        format!("It can wait until the morning{careful}.")
+        format!("It can wait until the morning{caution}.")
     };
     ImpactSummary { serves: health.describe(), urgent: false, urgency, health: Some(health.level) }
 }
@@ -115,11 +115,11 @@ fn describe_lost_rows(view: &View, rollout: &Rollout) -> Option<String> {
 
 /// The worst of the clusters that are being upgraded, have lost rows, or are still watched.
 pub fn for_fleet(state: &State, view: &View, now_ms: u64) -> ImpactSummary {
-    let lost = state.rollouts.values().filter(|rollout| rollout.has_open_loss());
+    let with_loss = state.rollouts.values().filter(|rollout| rollout.has_open_loss());
     let watched = BTreeSet::from_iter(
         state.unfinished_rollouts().map(|it| &it.cluster).chain(view.duties.keys()),
     );
-    let clusters = lost
+    let clusters = with_loss
         .map(|it| (&it.cluster, Some(it)))
         .chain(watched.into_iter().map(|it| (it, state.active_rollout(it))));
     let worst = clusters

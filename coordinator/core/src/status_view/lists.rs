@@ -29,8 +29,8 @@ use crate::{
     },
 };
 
-/// A rollout's status. `live` is the leader's current view, with the current time: it adds what is newer than the log.
-/// Without it the status is marked as stale.
+/// A rollout's status. `live` is the leader's current view, with the current time: it adds what is
+/// newer than the log. Without it the status is marked as stale.
 pub fn rollout_status(
     state: &State,
     rollout: &Rollout,
@@ -41,22 +41,25 @@ pub fn rollout_status(
 
 /// All rollouts, newest first; `live` as in [`rollout_status`].
 pub fn list(state: &State, live: Option<(&View, u64)>) -> Vec<RolloutStatus> {
-    let now = live_waits(state, live);
-    let mut all: Vec<&Rollout> = state.rollouts.values().collect();
-    all.sort_by(|a, b| (b.started_ms, &b.id).cmp(&(a.started_ms, &a.id)));
-    all.into_iter().map(|r| build_status(state, r, live.map(|(view, _)| view), &now)).collect()
+    let waits = live_waits(state, live);
+    let mut rollouts: Vec<&Rollout> = state.rollouts.values().collect();
+    rollouts.sort_by(|a, b| (b.started_ms, &b.id).cmp(&(a.started_ms, &a.id)));
+    rollouts
+        .into_iter()
+        .map(|it| build_status(state, it, live.map(|(view, _)| view), &waits))
+        .collect()
 }
 
 /// A rollout's status with its status view. `wall_ms` is the current wall-clock time.
 pub fn describe(
     state: &State,
-    of: &Rollout,
+    rollout: &Rollout,
     live: Option<(&View, u64)>,
     wall_ms: u64,
 ) -> RolloutStatus {
-    let mut status = rollout_status(state, of, live);
-    status.situation = Some(status_view::build(state, of, &status, live, wall_ms));
-    status.silent_ms = turn_silence_ms(of, live);
+    let mut status = rollout_status(state, rollout, live);
+    status.situation = Some(status_view::build(state, rollout, &status, live, wall_ms));
+    status.silent_ms = turn_silence_ms(rollout, live);
     status
 }
 
@@ -66,24 +69,24 @@ fn turn_silence_ms(rollout: &Rollout, live: Option<(&View, u64)>) -> Option<u64>
     Some(crate::apply::turns::silence_ms(view, rollout, now_ms))
 }
 
-/// All rollouts, newest first, each with its status view. The views of finished rollouts omit their hosts, because
-/// there may be many.
+/// All rollouts, newest first, each with its status view. The views of finished rollouts omit their
+/// hosts, because there may be many.
 pub fn describe_list(
     state: &State,
     live: Option<(&View, u64)>,
     wall_ms: u64,
 ) -> Vec<RolloutStatus> {
-    let mut all = list(state, live);
-    for status in &mut all {
-        let Some(of) = state.rollouts.get(&status.id) else { continue };
-        let mut now = status_view::build(state, of, status, live, wall_ms);
-        if of.state.is_final() {
-            now.hosts.clear();
-            now.comparison = None;
+    let mut statuses = list(state, live);
+    for status in &mut statuses {
+        let Some(rollout) = state.rollouts.get(&status.id) else { continue };
+        let mut situation = status_view::build(state, rollout, status, live, wall_ms);
+        if rollout.state.is_final() {
+            situation.hosts.clear();
+            situation.comparison = None;
         }
-        (status.situation, status.silent_ms) = (Some(now), turn_silence_ms(of, live));
+        (status.situation, status.silent_ms) = (Some(situation), turn_silence_ms(rollout, live));
     }
-    all
+    statuses
 }
 
 /// A rollout's explanation with its status view. `wall_ms` is the current wall-clock time.
@@ -94,10 +97,10 @@ pub fn explain_with_status(
     now_ms: u64,
     wall_ms: u64,
 ) -> Option<Explanation> {
-    let mut explained = explain(state, view, id, now_ms)?;
+    let mut explanation = explain(state, view, id, now_ms)?;
     let live = Some((view, now_ms));
-    explained.situation = describe(state, state.rollouts.get(id)?, live, wall_ms).situation;
-    Some(explained)
+    explanation.situation = describe(state, state.rollouts.get(id)?, live, wall_ms).situation;
+    Some(explanation)
 }
 
 /// What each rollout waits for, according to the leader's current view.
@@ -109,13 +112,14 @@ fn build_status(
     state: &State,
     rollout: &Rollout,
     view: Option<&View>,
-    now: &BTreeMap<RolloutId, Vec<Reason>>,
+    current_waits: &BTreeMap<RolloutId, Vec<Reason>>,
 ) -> RolloutStatus {
     let upgraded = rollout.plan.hosts.iter().filter(|host| !host.already_done);
     let from: BTreeSet<_> = upgraded.filter_map(|host| host.from.clone()).collect();
-    let mut waiting = wait_reasons(rollout, now);
+    let mut waiting = wait_reasons(rollout, current_waits);
     waiting.extend(later_exit(rollout));
     dead_hosts::update_reasons(state, rollout, &mut waiting);
+
     RolloutStatus {
         id: rollout.id.clone(),
         cluster: rollout.cluster.clone(),
@@ -174,18 +178,22 @@ fn build_status(
 
 /// An abort closes the lock of a host that is up, whatever the results of its checks.
 fn display_phase(rollout: &Rollout, run: &HostRun) -> HostPhase {
-    let failed = run.phase() == HostPhase::Done && data_loss::has_failed_check(rollout, run);
-    if failed { HostPhase::Failed } else { run.phase() }
+    let has_failed = run.phase() == HostPhase::Done && data_loss::has_failed_check(rollout, run);
+    if has_failed { HostPhase::Failed } else { run.phase() }
 }
 
-/// What a rollout waits for. The log has the evidence from when the wait began; while it is the same wait, `now` shows
-/// its progress.
-fn wait_reasons(rollout: &Rollout, now: &BTreeMap<RolloutId, Vec<Reason>>) -> Vec<Reason> {
-    let stops = data_loss::open_findings(rollout);
-    if !stops.is_empty() {
-        return stops;
+/// What a rollout waits for. The log has the evidence from when the wait began; while it is the
+/// same wait, `current_waits` shows its progress.
+fn wait_reasons(
+    rollout: &Rollout,
+    current_waits: &BTreeMap<RolloutId, Vec<Reason>>,
+) -> Vec<Reason> {
+    let loss_findings = data_loss::open_findings(rollout);
+    if !loss_findings.is_empty() {
+        return loss_findings;
     }
-    let newer = now.get(&rollout.id).filter(|newer| are_same_reasons(newer, &rollout.waiting));
+    let newer =
+        current_waits.get(&rollout.id).filter(|newer| are_same_reasons(newer, &rollout.waiting));
     newer.unwrap_or(&rollout.waiting).clone()
 }
 
@@ -196,7 +204,8 @@ fn later_exit(rollout: &Rollout) -> Option<Reason> {
     (exit.evidence != halt.evidence).then(|| Reason { remedy: halt.remedy.clone(), ..exit.clone() })
 }
 
-/// All hosts. The first one of a cluster also lists the cluster's machines on which no host agent has joined.
+/// All hosts. The first one of a cluster also lists the cluster's machines on which no host agent
+/// has joined.
 pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
     let mut lines = enrolled_hosts(state, view, now_ms);
     for cluster in state.clusters() {
@@ -207,8 +216,9 @@ pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
             first.problems.extend(failures::mixed_versions(state, view, &cluster).map(to_problem));
             first.health.push(health::summarize(state, view, &cluster, now_ms));
         }
-        let (mut topology, dead) =
-            (Topology::from_view(state, view, &cluster), state.dead_nodes(&cluster));
+
+        let mut topology = Topology::from_view(state, view, &cluster);
+        let dead = state.dead_nodes(&cluster);
         topology.configured.retain(|alias, _| !dead.contains(alias));
         let observed = view.clusters.get(&cluster).and_then(|it| it.facts.as_ref());
         if let Some(nodes) = observed.and_then(|it| it.value.nodes.known()) {
@@ -216,22 +226,27 @@ pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
             let live: BTreeSet<_> = nodes.iter().map(|it| &it.spec.alias).collect();
             topology.configured.retain(|alias, _| live.contains(alias));
         }
-        let without = topology.agentless_addresses();
+
+        let agentless = topology.agentless_addresses();
         let first =
             lines.iter_mut().find(|line| line.connected && line.clusters.contains(&cluster));
-        if let Some(first) = first.filter(|_| topology.unheard.is_empty() && !without.is_empty()) {
+        if let Some(first) = first.filter(|_| topology.unheard.is_empty() && !agentless.is_empty())
+        {
             first.problems.push(Problem {
                 code: Code::NodeUnclaimed,
                 subject: cluster.to_string(),
-                detail: format!("some of its servers have not joined: {}", join_remedy(&without)),
+                detail: format!("some of its servers have not joined: {}", join_remedy(&agentless)),
             });
         }
     }
+
     for loss in state.rollouts.values().filter_map(data_loss::unacknowledged) {
-        let serves =
+        let is_in_cluster =
             |line: &&mut HostLine| line.clusters.iter().any(|it| it.as_str() == loss.subject);
-        if let Some(first) = lines.iter_mut().find(serves) {
-            let (code, subject, detail) = (loss.code, loss.subject, loss.evidence);
+        if let Some(first) = lines.iter_mut().find(is_in_cluster) {
+            let code = loss.code;
+            let subject = loss.subject;
+            let detail = loss.evidence;
             first.problems.insert(0, Problem { code, subject, detail });
         }
     }
@@ -252,13 +267,13 @@ pub fn keep_failures_of(state: &State, cluster: &ClusterId, lines: &mut [HostLin
 }
 
 fn failure_lines(state: &State, cluster: &ClusterId, host: &HostId) -> Vec<FailureLine> {
-    let of_host = state.acknowledged_entries(cluster, host, false);
+    let host_entries = state.acknowledged_entries(cluster, host, false);
     let entries = state.acknowledged_entries(cluster, host, true).into_iter();
     entries
-        .map(|it| FailureLine {
+        .map(|entry| FailureLine {
             cluster: cluster.clone(),
-            text: it.describe(),
-            holds_host: of_host.contains(&it),
+            text: entry.describe(),
+            holds_host: host_entries.contains(&entry),
         })
         .collect()
 }
@@ -273,32 +288,39 @@ pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> 
         .hosts
         .values()
         .map(|enrolment| {
-            let seen = view.hosts.get(&enrolment.host);
-            let facts: Vec<_> = seen.map(|h| h.facts.values().collect()).unwrap_or_default();
+            let host_view = view.hosts.get(&enrolment.host);
+            let facts: Vec<_> = host_view.map(|it| it.facts.values().collect()).unwrap_or_default();
             let mut problems: Vec<_> =
-                facts.iter().flat_map(|f| f.value.problems.iter().cloned()).collect();
-            let mut notes = facts.iter().flat_map(|f| &f.value.notes);
+                facts.iter().flat_map(|it| it.value.problems.iter().cloned()).collect();
+            let mut notes = facts.iter().flat_map(|it| &it.value.notes);
             problems.extend(notes.find(|it| it.code == Code::CertificateEnds).cloned());
-            let own = |code, detail| Problem { code, subject: enrolment.host.to_string(), detail };
+
+            let host_problem =
+                |code, detail| Problem { code, subject: enrolment.host.to_string(), detail };
             let drift = facts.iter().filter_map(|it| describe_drift(&it.value));
             problems.extend(drift.map(|finding| {
-                own(Code::ExecutableReplaced, format!("{finding}; its upgrade would have no undo"))
+                host_problem(
+                    Code::ExecutableReplaced,
+                    format!("{finding}; its upgrade would have no undo"),
+                )
             }));
             let skew = crate::apply::clocks::host_skew(view, &enrolment.host);
-            problems.extend(skew.map(|it| own(Code::ClockSkew, it)));
+            problems.extend(skew.map(|it| host_problem(Code::ClockSkew, it)));
             if let Some(why) = &enrolment.stale_ledger {
-                problems.push(own(Code::StaleLedger, why.clone()));
+                problems.push(host_problem(Code::StaleLedger, why.clone()));
             }
+
             let mut clusters = Vec::from_iter(&enrolment.clusters);
-            clusters.sort_by_key(|it| {
-                enrolment.gone.is_none() || !dead_hosts::blocks_rollouts(state, it)
+            clusters.sort_by_key(|cluster| {
+                enrolment.gone.is_none() || !dead_hosts::blocks_rollouts(state, cluster)
             });
-            let dead = clusters
+            let dead_reason = clusters
                 .first()
                 .and_then(|it| dead_hosts::dead_host_reason(state, it, &enrolment.host));
-            problems.extend(dead.map(to_problem));
+            problems.extend(dead_reason.map(to_problem));
             let lock = clusters.iter().find_map(|it| unknown_lock(state, view, it, enrolment));
             problems.extend(lock.map(to_problem));
+
             for cluster in &enrolment.clusters {
                 let record = state.failed_host(cluster, &enrolment.host);
                 problems.extend(
@@ -314,6 +336,7 @@ pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> 
                 };
                 problems.extend(traffic.note(facts).map(to_problem));
             }
+
             HostLine {
                 failures: enrolment
                     .clusters
@@ -322,10 +345,10 @@ pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> 
                     .collect(),
                 host: enrolment.host.clone(),
                 clusters: enrolment.clusters.iter().cloned().collect(),
-                connected: seen.is_some_and(|h| h.connection.is_some()),
+                connected: host_view.is_some_and(|it| it.connection.is_some()),
                 agent_version: enrolment.agent_version.clone(),
                 boot_id: view.boot_id(&enrolment.host).map(str::to_owned),
-                facts_age_ms: facts.iter().map(|f| now_ms.saturating_sub(f.at_ms)).max(),
+                facts_age_ms: facts.iter().map(|it| now_ms.saturating_sub(it.at_ms)).max(),
                 nodes: facts
                     .iter()
                     .flat_map(|facts| {
@@ -379,26 +402,27 @@ pub fn lock_statuses(state: &State) -> Vec<LockStatus> {
         awaited: Vec::new(),
         debts: Vec::new(),
     });
+
     state
         .clusters()
         .into_iter()
         .map(|cluster| {
-            let held = state.locks.get(&cluster);
-            let of = |promised: bool| {
-                let promises = held.into_iter().flat_map(|held| &held.promises);
-                let alike = promises.filter(|it| it.promised == promised);
-                let mut hosts: Vec<_> = alike.map(|it| it.host.clone()).collect();
+            let lock = state.locks.get(&cluster);
+            let hosts_by_promise = |promised: bool| {
+                let promises = lock.into_iter().flat_map(|lock| &lock.promises);
+                let matching = promises.filter(|it| it.promised == promised);
+                let mut hosts: Vec<_> = matching.map(|it| it.host.clone()).collect();
                 hosts.dedup();
                 hosts
             };
-            let asks = held.is_some_and(|held| held.stage == LockStage::Asking);
+            let is_asking = lock.is_some_and(|lock| lock.stage == LockStage::Asking);
             LockStatus {
-                token: held.map_or(state.last_token, |held| held.token),
-                host: held.map(|held| held.host.clone()),
-                rollout: held.map(|held| held.rollout.clone()),
-                state: held.map_or("none", |held| held.stage.label()).to_owned(),
-                promised: of(true),
-                awaited: if asks { of(false) } else { Vec::new() },
+                token: lock.map_or(state.last_token, |lock| lock.token),
+                host: lock.map(|lock| lock.host.clone()),
+                rollout: lock.map(|lock| lock.rollout.clone()),
+                state: lock.map_or("none", |lock| lock.stage.label()).to_owned(),
+                promised: hosts_by_promise(true),
+                awaited: if is_asking { hosts_by_promise(false) } else { Vec::new() },
                 debts: state.settings_to_restore(&cluster),
                 cluster,
             }
@@ -408,19 +432,22 @@ pub fn lock_statuses(state: &State) -> Vec<LockStatus> {
 }
 
 /// Summarizes a plan response, with the estimated duration.
-pub(crate) fn preflight_with_forecast(state: &State, answer: &PlanResponse) -> Preflight {
-    let mut preflight = preflight_summary(answer);
+pub(crate) fn preflight_with_forecast(state: &State, response: &PlanResponse) -> Preflight {
+    let mut preflight = preflight_summary(response);
     let Some(plan) =
-        answer.plan.as_ref().filter(|_| preflight.outcome != PreflightOutcome::NothingToDo)
+        response.plan.as_ref().filter(|_| preflight.outcome != PreflightOutcome::NothingToDo)
     else {
         return preflight;
     };
+
     let forecast = Forecast::new(state, plan, None);
-    let todo: Vec<&HostPlan> = plan.hosts.iter().filter(|host| !host.already_done).collect();
-    let alone = |host: &&HostPlan| HostTime { host: host.host.clone(), ms: forecast.host_ms(host) };
-    preflight.hosts = todo.iter().map(alone).collect();
-    let mut time = forecast.estimate_remaining(todo.iter().copied(), 0);
-    if todo.len() > 1 && !plan.kind().is_restart() {
+    let pending: Vec<&HostPlan> = plan.hosts.iter().filter(|host| !host.already_done).collect();
+    let host_time =
+        |host: &&HostPlan| HostTime { host: host.host.clone(), ms: forecast.host_ms(host) };
+    preflight.hosts = pending.iter().map(host_time).collect();
+
+    let mut time = forecast.estimate_remaining(pending.iter().copied(), 0);
+    if pending.len() > 1 && !plan.kind().is_restart() {
         // The host that is staged first is watched before the others are staged.
         time.ms = time.ms.saturating_add(plan.policy.stage_watch_ms);
     }
@@ -432,30 +459,33 @@ pub(crate) fn preflight_with_forecast(state: &State, answer: &PlanResponse) -> P
 }
 
 /// Summarizes a plan response on its own: everything but the estimated duration.
-pub fn preflight_summary(answer: &PlanResponse) -> Preflight {
-    let checks = describe_checks(&answer.findings);
-    let hosts = answer.plan.iter().flat_map(|plan| &plan.hosts);
-    let is_done = answer.plan.as_ref().is_some_and(|plan| plan.soak_first.is_empty())
+pub fn preflight_summary(response: &PlanResponse) -> Preflight {
+    let checks = describe_checks(&response.findings);
+    let hosts = response.plan.iter().flat_map(|plan| &plan.hosts);
+    let is_done = response.plan.as_ref().is_some_and(|plan| plan.soak_first.is_empty())
         && hosts.clone().all(|host| host.already_done);
-    let many = |result| checks.iter().filter(|check| check.result == result).count();
-    let (blocks, waits) = (many(CheckResult::Block), many(CheckResult::Wait));
+    let count_of = |result| checks.iter().filter(|check| check.result == result).count();
+    let blocks = count_of(CheckResult::Block);
+    let waits = count_of(CheckResult::Wait);
     let waits_for_site_check =
         checks.iter().any(|it| it.name == Gate::SiteCheck.name() && it.result == CheckResult::Wait);
-    let (outcome, text) = match &answer.plan {
+
+    let (outcome, text) = match &response.plan {
         Some(plan) if is_done => {
             let nodes = hosts.map(|host| host.nodes.len()).sum();
             let text =
                 format!("Nothing to do: all {} run {}", pluralize(nodes, "node"), plan.target);
             (PreflightOutcome::NothingToDo, text)
         }
-        _ if answer.ready && waits == 0 => {
+        _ if response.ready && waits == 0 => {
             (PreflightOutcome::Ready, "Ready: a rollout can start now".to_owned())
         }
-        _ if answer.ready && waits_for_site_check => {
-            let text = "The site check does not pass. A rollout can start, but stops no host until it does";
+        _ if response.ready && waits_for_site_check => {
+            let text = "The site check does not pass. A rollout can start, but stops no host \
+                        until it does";
             (PreflightOutcome::Ready, text.to_owned())
         }
-        _ if answer.ready => {
+        _ if response.ready => {
             let text =
                 "Ready: a rollout can start now; it stops no host until the waiting checks pass";
             (PreflightOutcome::Ready, text.to_owned())
@@ -469,8 +499,8 @@ pub fn preflight_summary(answer: &PlanResponse) -> Preflight {
         }
         _ => {
             let verb = if waits == 1 { "waits" } else { "wait" };
-            let standing = answer.findings.iter().filter(|it| it.overridden.is_none());
-            let mut reasons = standing.flat_map(|it| it.decision.reasons());
+            let not_overridden = response.findings.iter().filter(|it| it.overridden.is_none());
+            let mut reasons = not_overridden.flat_map(|it| it.decision.reasons());
             let text = if reasons.all(|why| is_transient(why.code)) {
                 format!("Not yet: {} {verb}, and may pass without help", pluralize(waits, "check"))
             } else {
@@ -479,6 +509,7 @@ pub fn preflight_summary(answer: &PlanResponse) -> Preflight {
             (PreflightOutcome::Wait, text)
         }
     };
+
     Preflight {
         outcome,
         text,
@@ -492,7 +523,8 @@ pub fn preflight_summary(answer: &PlanResponse) -> Preflight {
     }
 }
 
-/// Whether a wait is known to end without a person. An unknown fact or a neighbour's rollout may last.
+/// Whether a wait is known to end without a person. An unknown fact or a neighbour's rollout may
+/// last.
 const fn is_transient(code: Code) -> bool {
     matches!(
         code,
@@ -511,12 +543,12 @@ pub fn describe_checks(findings: &[Finding]) -> Vec<Check> {
     let mut checks: Vec<Check> = findings
         .iter()
         .enumerate()
-        .map(|(at, finding)| {
-            let before = findings.get(..at).unwrap_or_default();
-            let same = |other: &&Finding| {
+        .map(|(index, finding)| {
+            let earlier = findings.get(..index).unwrap_or_default();
+            let has_same_reasons = |other: &&Finding| {
                 !other.decision.is_pass() && other.decision.reasons() == finding.decision.reasons()
             };
-            describe_check(finding, findings, before.iter().find(same))
+            describe_check(finding, findings, earlier.iter().find(has_same_reasons))
         })
         .collect();
     checks.sort_by_key(|check| check.result);
@@ -529,6 +561,7 @@ fn describe_check(finding: &Finding, siblings: &[Finding], same: Option<&Finding
     let first = reasons.first();
     let result = finding.outcome(siblings);
     let note = finding.note.as_deref().or_else(|| finding.why_unjudged(siblings));
+
     let seen = match (same.filter(|_| first.is_some()), &finding.overridden) {
         (_, Some(why)) if first.is_some() && finding.gate == Gate::HostChecks.name() => {
             format!("reason: {why}; {}", list_reasons(reasons))
@@ -543,8 +576,9 @@ fn describe_check(finding: &Finding, siblings: &[Finding], same: Option<&Finding
             .to_owned(),
         (None, _) => summarize_reasons(reasons),
     };
-    let stands = matches!(result, CheckResult::Block | CheckResult::Wait);
-    let first = first.filter(|_| stands);
+
+    let is_obstacle = matches!(result, CheckResult::Block | CheckResult::Wait);
+    let first = first.filter(|_| is_obstacle);
     let remedy = first.filter(|_| same.is_none()).map(|first| first.remedy.clone());
     Check {
         name: finding.gate.clone(),
@@ -580,17 +614,18 @@ fn list_reasons(reasons: &[Reason]) -> String {
     groups.iter().map(line).collect::<Vec<_>>().join("; ")
 }
 
-/// Writes the reasons of a check in one line: those like the first one, and how many others there are.
+/// Writes the reasons of a check in one line: those like the first one, and how many others there
+/// are.
 fn summarize_reasons(reasons: &[Reason]) -> String {
     let Some(first) = reasons.first() else { return String::new() };
     let alike = Vec::from_iter(reasons.iter().filter(|reason| reason.evidence == first.evidence));
     let others = reasons.iter().filter(|reason| reason.evidence != first.evidence);
-    let more = match others
+    let suffix = match others
         .map(|reason| reason.split_omitted().1.saturating_add(1))
         .fold(0, usize::saturating_add)
     {
         0 => String::new(),
         count => format!(" (other findings: {count})"),
     };
-    format!("{}{more}", join_alike(&alike))
+    format!("{}{suffix}", join_alike(&alike))
 }

@@ -1,7 +1,8 @@
 //! Builds the status view of a rollout: the one model that all screens and pages render.
 //!
-//! [`build`] builds it from the state, the view and the time. [`from_status`] builds as much of it as a [`RolloutStatus`] holds:
-//! for a coordinator that is not the leader, and for clients of an older one.
+//! [`build`] builds it from the state, the view and the time. [`from_status`] builds as much of it
+//! as a [`RolloutStatus`] holds: for a coordinator that is not the leader, and for clients of an
+//! older one.
 
 mod comparison;
 pub mod hosts;
@@ -43,8 +44,8 @@ use crate::{
 
 pub(crate) use hosts::is_rolling_back;
 
-/// Builds the status view. `live` is the leader's current view, with the current time of the view's clock; `wall_ms` is
-/// the same instant by the wall clock.
+/// Builds the status view. `live` is the leader's current view, with the current time of the view's
+/// clock; `wall_ms` is the same instant by the wall clock.
 pub fn build(
     state: &State,
     rollout: &Rollout,
@@ -52,67 +53,77 @@ pub fn build(
     live: Option<(&View, u64)>,
     wall_ms: u64,
 ) -> StatusView {
-    let mut now = from_status(status, wall_ms);
-    if now.standing == RolloutHealth::Halted {
+    let mut situation = from_status(status, wall_ms);
+    if situation.standing == RolloutHealth::Halted {
         // An alarm begins a new wait, and no new halt.
-        now.since_ms = rollout.halted_ms.or(now.since_ms);
+        situation.since_ms = rollout.halted_ms.or(situation.since_ms);
     }
-    now.actions = available_actions(state, rollout, wall_ms);
-    hosts::annotate_staging(rollout, &mut now.hosts);
-    hosts::annotate_failed_checks(rollout, &mut now.hosts);
+    situation.actions = available_actions(state, rollout, wall_ms);
+    hosts::annotate_staging(rollout, &mut situation.hosts);
+    hosts::annotate_failed_checks(rollout, &mut situation.hosts);
+
     let current = live.filter(|_| state.is_latest(rollout));
     let cluster_health =
         current.map(|(view, now_ms)| health::of(state, view, &rollout.cluster, now_ms));
-    now.health = current
+    situation.health = current
         .and_then(|(view, now_ms)| health::worst(state, view, state.clusters_of(rollout), now_ms));
-    now.comparison = comparison::build(state, rollout, live, cluster_health.as_ref());
-    hosts::annotate_exits(rollout, &mut now.hosts);
+    situation.comparison = comparison::build(state, rollout, live, cluster_health.as_ref());
+    hosts::annotate_exits(rollout, &mut situation.hosts);
     if rollout.state == RolloutState::Staging {
-        let (ready, all) = hosts::staging_counts(rollout);
-        now.now = staging_headline(ready, all);
+        let (ready, total) = hosts::staging_counts(rollout);
+        situation.now = staging_headline(ready, total);
     }
-    let Some((view, now_ms)) = live else { return now };
-    let seen = LeadersView { state, view, rollout, now_ms, wall_ms };
+
+    let Some((view, now_ms)) = live else { return situation };
+    let leaders_view = LeadersView { state, view, rollout, now_ms, wall_ms };
     let mut reasons = status.waiting.clone();
     hosts::add_obstacles(state, view, rollout, &mut reasons, now_ms);
     reasons.sort_by_key(|why| !is_alarm(why.code));
-    now.waits = group_waits(
+    situation.waits = group_waits(
         &reasons,
-        |reason, alike| seen.wait_progress(reason, alike),
-        |code| seen.responsible_for(code),
+        |reason, alike| leaders_view.wait_progress(reason, alike),
+        |code| leaders_view.responsible_for(code),
     );
-    seen.postpone_decision(&mut now.waits);
-    now.standing = rollout_health(status, &now.waits);
+    leaders_view.postpone_decision(&mut situation.waits);
+    situation.standing = rollout_health(status, &situation.waits);
+
     let traffic =
         gates::workload::traffic::Traffic { state, view, cluster: &rollout.cluster, now_ms };
-    now.traffic = traffic.notes();
+    situation.traffic = traffic.notes();
     if rollout.state.is_final() {
-        return now;
+        return situation;
     }
-    now.actions.splice(..0, vouch_actions(state, view, rollout, now_ms));
-    hosts::enrich(&seen, &mut now.hosts);
+
+    situation.actions.splice(..0, vouch_actions(state, view, rollout, now_ms));
+    hosts::enrich(&leaders_view, &mut situation.hosts);
     if let Some(health) = &cluster_health {
-        hosts::annotate_down_hosts(state, rollout, health, &mut now.hosts);
+        hosts::annotate_down_hosts(state, rollout, health, &mut situation.hosts);
     }
-    if let Some(writes) = seen.describe_writes(&status.canary) {
-        now.canary = format!("{writes}; {}", now.canary);
+    if let Some(writes) = leaders_view.describe_writes(&status.canary) {
+        situation.canary = format!("{writes}; {}", situation.canary);
     }
-    if let Some((since_ms, limit_ms)) = seen.current_step_timing() {
-        now.since_ms = Some(since_ms);
+
+    if let Some((since_ms, limit_ms)) = leaders_view.current_step_timing() {
+        situation.since_ms = Some(since_ms);
         // A limit that has passed is none.
-        now.limit_ms = limit_ms.filter(|limit_ms| wall_ms.saturating_sub(since_ms) <= *limit_ms);
-    } else if let Some(waited_ms) = seen.longest_wait_ms() {
-        now.since_ms = now.since_ms.map(|since_ms| since_ms.min(wall_ms.saturating_sub(waited_ms)));
+        situation.limit_ms =
+            limit_ms.filter(|limit_ms| wall_ms.saturating_sub(since_ms) <= *limit_ms);
+    } else if let Some(waited_ms) = leaders_view.longest_wait_ms() {
+        situation.since_ms =
+            situation.since_ms.map(|since_ms| since_ms.min(wall_ms.saturating_sub(waited_ms)));
     }
-    now.leader = seen.leader().map(|(alias, _)| alias);
-    // Nobody knows when an operator acts, or how long it is until a window opens. An abort ends the rollout early.
-    let goes_on = matches!(now.standing, RolloutHealth::Working | RolloutHealth::Waiting)
-        && !matches!(rollout.state, RolloutState::Halted | RolloutState::Aborting)
-        && !now.waits.iter().any(|wait| is_postponement(wait.code));
-    if goes_on && rollout.plan.kind().controls_nodes() {
-        seen.add_forecast(&mut now);
+    situation.leader = leaders_view.leader().map(|(alias, _)| alias);
+
+    // Nobody knows when an operator acts, or how long it is until a window opens. An abort ends the
+    // rollout early.
+    let is_progressing =
+        matches!(situation.standing, RolloutHealth::Working | RolloutHealth::Waiting)
+            && !matches!(rollout.state, RolloutState::Halted | RolloutState::Aborting)
+            && !situation.waits.iter().any(|wait| is_postponement(wait.code));
+    if is_progressing && rollout.plan.kind().controls_nodes() {
+        leaders_view.add_forecast(&mut situation);
     }
-    now
+    situation
 }
 
 /// Builds the view from a status alone. `wall_ms` is the current time.
@@ -120,7 +131,8 @@ pub fn from_status(status: &RolloutStatus, wall_ms: u64) -> StatusView {
     let waits = rollout_waits(status.state, &status.waiting);
     let standing = rollout_health(status, &waits);
     // The status has the start of a wait, but not the start of the current host's step.
-    let stands = standing == RolloutHealth::Halted || current_host(status).is_none();
+    let is_idle = standing == RolloutHealth::Halted || current_host(status).is_none();
+
     StatusView {
         at_ms: wall_ms,
         standing,
@@ -136,7 +148,7 @@ pub fn from_status(status: &RolloutStatus, wall_ms: u64) -> StatusView {
             + &notices::unapplied_suffix(&status.unapplied_settings)
             + &notices::missed_suffix(&status.missed_jobs)
             + &notices::unjudged_suffix(&status.unjudged_checks),
-        since_ms: status.waiting_since_ms.filter(|_| stands),
+        since_ms: status.waiting_since_ms.filter(|_| is_idle),
         limit_ms: None,
         left: None,
         hosts: status.hosts.iter().map(|run| hosts::summarize(run, status)).collect(),
@@ -155,23 +167,23 @@ pub fn describe_waits(reasons: &[Reason]) -> Vec<Wait> {
     group_waits(reasons, |_, _| None, Code::responsible)
 }
 
-/// Describes what a rollout waits for. A reason that stopped it does not clear automatically, whatever else its code is
-/// used for.
+/// Describes what a rollout waits for. A reason that stopped it does not clear automatically,
+/// whatever else its code is used for.
 pub(crate) fn rollout_waits(state: RolloutState, reasons: &[Reason]) -> Vec<Wait> {
-    let stopped =
+    let is_stopped =
         matches!(state, RolloutState::Halted | RolloutState::Incomplete | RolloutState::Failed);
-    let clears =
-        |code: Code| if stopped { code.responsible().or_operator() } else { code.responsible() };
-    group_waits(reasons, |_, _| None, clears)
+    let responsible_for =
+        |code: Code| if is_stopped { code.responsible().or_operator() } else { code.responsible() };
+    group_waits(reasons, |_, _| None, responsible_for)
 }
 
 fn rollout_health(status: &RolloutStatus, waits: &[Wait]) -> RolloutHealth {
-    let works =
+    let is_working =
         |run: &HostStatus| matches!(run.phase, HostPhase::Working { .. } | HostPhase::Closing);
-    let busy = current_host(status).is_some_and(|(_, run)| works(run));
+    let is_busy = current_host(status).is_some_and(|(_, run)| is_working(run));
     if status.state.is_final() {
         RolloutHealth::Ended
-    } else if status.state == RolloutState::Halted && !busy {
+    } else if status.state == RolloutState::Halted && !is_busy {
         RolloutHealth::Halted
     } else if waits.iter().any(|wait| wait.who != Responsible::Automatic) {
         RolloutHealth::NeedsOperator
@@ -188,13 +200,13 @@ fn touched_hosts(status: &RolloutStatus) -> impl Iterator<Item = &HostStatus> {
 
 /// The current host, and its position in the order.
 fn current_host(status: &RolloutStatus) -> Option<(usize, &HostStatus)> {
-    let fails = |run: &HostStatus| run.phase == HostPhase::Failed && run.ended_ms.is_none();
+    let is_failing = |run: &HostStatus| run.phase == HostPhase::Failed && run.ended_ms.is_none();
     let run = status
         .hosts
         .iter()
-        .find(|run| hosts::host_group(run) == HostGroup::InProgress || fails(run))?;
-    let ended = |run: &&HostStatus| matches!(run.phase, HostPhase::Done | HostPhase::Skipped);
-    Some((touched_hosts(status).filter(ended).count().saturating_add(1), run))
+        .find(|run| hosts::host_group(run) == HostGroup::InProgress || is_failing(run))?;
+    let has_ended = |run: &&HostStatus| matches!(run.phase, HostPhase::Done | HostPhase::Skipped);
+    Some((touched_hosts(status).filter(has_ended).count().saturating_add(1), run))
 }
 
 /// Describes what is happening now.
@@ -202,32 +214,38 @@ fn headline(status: &RolloutStatus) -> String {
     if let Some(run) = status.hosts.first().filter(|_| status.kind().is_turn()) {
         return turns::headline(status.state, run.phase, run.sequence.as_ref());
     }
-    let (all, target) = (touched_hosts(status).count(), &status.target);
+
+    let total = touched_hosts(status).count();
+    let target = &status.target;
     let is_done =
         |run: &&HostStatus| run.phase == HostPhase::Done || status.already_done.contains(&run.host);
-    let done = touched_hosts(status).filter(is_done).count();
-    let turn = current_host(status);
+    let finished = touched_hosts(status).filter(is_done).count();
+    let current = current_host(status);
+
     match status.state {
         RolloutState::Staging => {
-            let ready = |run: &&HostStatus| run.phase != HostPhase::Waiting;
-            staging_headline(touched_hosts(status).filter(ready).count(), all)
+            let is_ready = |run: &&HostStatus| run.phase != HostPhase::Waiting;
+            staging_headline(touched_hosts(status).filter(is_ready).count(), total)
         }
-        RolloutState::Running | RolloutState::Paused => match turn {
-            Some((place, run)) => {
-                let pauses = status.state == RolloutState::Paused;
-                let then = if pauses { "; then it pauses" } else { "" };
-                let deed = activity_phrase(run, status);
-                format!("{deed} {}, host {place} of {all}{then}", run.host)
+        RolloutState::Running | RolloutState::Paused => match current {
+            Some((position, run)) => {
+                let is_paused = status.state == RolloutState::Paused;
+                let suffix = if is_paused { "; then it pauses" } else { "" };
+                let activity = activity_phrase(run, status);
+                format!("{activity} {}, host {position} of {total}{suffix}", run.host)
             }
             None if status.state == RolloutState::Paused => {
-                format!("paused, {done} of {} done", pluralize(all, "host"))
+                format!("paused, {finished} of {} done", pluralize(total, "host"))
             }
             None if !status.waiting.is_empty() => {
-                format!("waiting before the next host, {done} of {} done", pluralize(all, "host"))
+                format!(
+                    "waiting before the next host, {finished} of {} done",
+                    pluralize(total, "host")
+                )
             }
             None => "choosing the next host".to_owned(),
         },
-        RolloutState::Halted => match turn {
+        RolloutState::Halted => match current {
             Some((_, run)) => format!("halted, {}", hosts::describe_halted(run, status)),
             None if status.hosts.iter().any(|run| run.phase == HostPhase::Waiting) => {
                 "halted while preparing the hosts".to_owned()
@@ -235,7 +253,7 @@ fn headline(status: &RolloutStatus) -> String {
             None => "halted".to_owned(),
         },
         RolloutState::Aborting => {
-            turn.filter(|(_, run)| run.leave_down != Some(LeaveDownStatus::Ordered)).map_or_else(
+            current.filter(|(_, run)| run.leave_down != Some(LeaveDownStatus::Ordered)).map_or_else(
                 || "aborting".to_owned(),
                 |(_, run)| format!("aborting, bringing {} up first", run.host),
             )
@@ -251,17 +269,19 @@ fn headline(status: &RolloutStatus) -> String {
             "done, but a failed host was left out".to_owned()
         }
         RolloutState::Succeeded if status.kind().is_restart() => {
-            format!("done, {} restarted", pluralize(done, "host"))
+            format!("done, {} restarted", pluralize(finished, "host"))
         }
         RolloutState::Incomplete if status.kind().is_restart() => {
-            format!("done, {} restarted; others were left out", pluralize(done, "host"))
+            format!("done, {} restarted; others were left out", pluralize(finished, "host"))
         }
         RolloutState::Verifying => format!("checking that every node runs {target}"),
         RolloutState::Succeeded => format!("done, every node runs {target}"),
         RolloutState::Incomplete => {
             format!("done, every node runs {target} except on hosts that were left out")
         }
-        RolloutState::Aborted => format!("aborted, {done} of {} done", pluralize(all, "host")),
+        RolloutState::Aborted => {
+            format!("aborted, {finished} of {} done", pluralize(total, "host"))
+        }
         RolloutState::Failed => "failed".to_owned(),
     }
 }
@@ -282,8 +302,8 @@ fn units_down_suffix(status: &RolloutStatus) -> String {
     )
 }
 
-fn staging_headline(ready: usize, all: usize) -> String {
-    format!("preparing the hosts, {ready} of {all} ready")
+fn staging_headline(ready: usize, total: usize) -> String {
+    format!("preparing the hosts, {ready} of {total} ready")
 }
 
 fn activity_phrase(run: &HostStatus, status: &RolloutStatus) -> &'static str {
@@ -319,30 +339,35 @@ pub fn describe_canary(canary: &CanaryStatus) -> String {
     if canary.state == "off" {
         return "off, so nobody checks that writes continue".to_owned();
     }
-    let read = canary.verified.saturating_add(canary.lost);
-    let rows = |it: &&EngineRows| match read {
-        0 => it.acknowledged > 0,
-        _ => it.verified > 0 || it.lost > 0,
+
+    let rows_read = canary.verified.saturating_add(canary.lost);
+    let has_rows = |engine: &&EngineRows| match rows_read {
+        0 => engine.acknowledged > 0,
+        _ => engine.verified > 0 || engine.lost > 0,
     };
     let engines: Vec<&str> =
-        canary.engines.iter().filter(rows).map(|it| it.engine.as_str()).collect();
+        canary.engines.iter().filter(has_rows).map(|it| it.engine.as_str()).collect();
     // Where there is nothing but OLAP, nobody has to think of engines.
-    let place = match engines.iter().any(|engine| *engine != "OLAP") {
+    let in_engines = match engines.iter().any(|engine| *engine != "OLAP") {
         true => format!(" in {}", engines.join(" and ")),
         false => String::new(),
     };
-    let mut text = match (read, canary.acknowledged) {
+
+    let mut text = match (rows_read, canary.acknowledged) {
         (0, 0) => "no row written yet".to_owned(),
         // They are read back after each host.
-        (0, written) => format!("{} rows written{place}, to be read back", format_count(written)),
+        (0, written) => {
+            format!("{} rows written{in_engines}, to be read back", format_count(written))
+        }
         (read, _) => {
             format!(
-                "{} lost of {} rows read back{place}",
+                "{} lost of {} rows read back{in_engines}",
                 format_count(canary.lost),
                 format_count(read)
             )
         }
     };
+
     if canary.longest_gap_ms > 0 {
         text.push_str(&format!(", longest gap {}", format_duration(canary.longest_gap_ms)));
     }
@@ -352,6 +377,7 @@ pub fn describe_canary(canary: &CanaryStatus) -> String {
     if let Some(problem) = &canary.problem {
         text = format!("cannot write: {problem}; {text}");
     }
+
     // A problem that keeps the whole canary from writing is in the text already.
     for engine in canary.engines.iter().filter(|_| canary.problem.is_none()) {
         if let Some(problem) = &engine.problem {
@@ -361,6 +387,7 @@ pub fn describe_canary(canary: &CanaryStatus) -> String {
     if !canary.lost_examples.is_empty() {
         text.push_str(&format!("; missing: {}", canary.lost_examples.join(", ")));
     }
+
     match canary.state.as_str() {
         "resting" => text.push_str("; it rests until the first host begins"),
         "idle" => text.push_str("; slowed down while the rollout waits"),
@@ -402,15 +429,16 @@ impl LeadersView<'_> {
         Some((alias.to_string(), input.topology().host_of(alias)?.clone()))
     }
 
-    /// Describes whether rows still arrive: the operator who decides about a halted rollout needs to know that first. A
-    /// canary that cannot write reports that itself.
+    /// Describes whether rows still arrive: the operator who decides about a halted rollout needs
+    /// to know that first. A canary that cannot write reports that itself.
     fn describe_writes(&self, canary: &CanaryStatus) -> Option<String> {
         let is_halted = self.rollout.state == RolloutState::Halted;
         if !is_halted || canary.acknowledged == 0 || canary.problem.is_some() {
             return None;
         }
-        let found = Gate::Canary.evaluate(&self.gate_input());
-        let why = match found.reasons().first() {
+
+        let decision = Gate::Canary.evaluate(&self.gate_input());
+        let why = match decision.reasons().first() {
             // The canary is not moved while the rollout is halted.
             _ if !matches!(self.rollout.canary.phase, CanaryPhase::Writing { .. }) => {
                 "the canary does not write now"
@@ -425,7 +453,7 @@ impl LeadersView<'_> {
     }
 
     /// Returns the progress of a wait of known duration.
-    fn wait_progress(&self, reason: &Reason, alike: usize) -> Option<Progress> {
+    fn wait_progress(&self, reason: &Reason, alike_count: usize) -> Option<Progress> {
         if self.rollout.halted.is_some()
             || self.rollout.is_overdue()
             || self.rollout.plan.kind().is_turn()
@@ -433,6 +461,7 @@ impl LeadersView<'_> {
             // The wait failed and is over; or this is a turn, not an upgrade.
             return None;
         }
+
         let policy = &self.rollout.plan.policy;
         let (done, total) = if reason.code == Code::Soaking {
             let soak = self.view.soaks.get(&self.rollout.id)?;
@@ -440,7 +469,7 @@ impl LeadersView<'_> {
         } else if reason.code == Code::NotCaughtUp {
             let (times, needed_ms) = gates::settling_times(&self.gate_input()).ok()?;
             // Otherwise some of them lack more than time.
-            (times.iter().copied().min().filter(|_| times.len() >= alike)?, needed_ms)
+            (times.iter().copied().min().filter(|_| times.len() >= alike_count)?, needed_ms)
         } else if reason.code == Code::StagingWatched {
             let since_ms = self.view.staged.get(&self.rollout.id)?.at_ms;
             (self.now_ms.saturating_sub(since_ms), policy.stage_watch_ms)
@@ -456,8 +485,8 @@ impl LeadersView<'_> {
         else {
             return;
         };
-        let busy = |run: &&HostRun| run.is_current() && operator_actions::is_busy(run);
-        let Some(run) = self.rollout.hosts.iter().find(busy) else { return };
+        let is_busy = |run: &&HostRun| run.is_current() && operator_actions::is_busy(run);
+        let Some(run) = self.rollout.hosts.iter().find(is_busy) else { return };
         for wait in waits.iter_mut().filter(|wait| wait.code == halted.code) {
             wait.who = Responsible::Automatic;
             wait.remedy =
@@ -475,14 +504,15 @@ impl LeadersView<'_> {
         if self.rollout.is_overdue() || causes.map(|why| why.code).any(|it| it == code) {
             return code.responsible().or_operator();
         }
-        let away = || {
+
+        let awaits_offline_host = || {
             let missing = self
                 .state
                 .lock_of(&self.rollout.id)
-                .map(|held| locks::missing_promises(self.state, held));
+                .map(|lock| locks::missing_promises(self.state, lock));
             missing.into_iter().flatten().any(|(host, _)| !self.view.is_connected(&host))
         };
-        if code == Code::PromiseMissing && away() {
+        if code == Code::PromiseMissing && awaits_offline_host() {
             Responsible::HostAdmin
         } else {
             code.responsible()
@@ -498,11 +528,13 @@ impl LeadersView<'_> {
 
     /// When the current step began, and the timeout after which the rollout halts.
     fn current_step_timing(&self) -> Option<(u64, Option<u64>)> {
-        let (id, policy) = (&self.rollout.id, &self.rollout.plan.policy);
+        let id = &self.rollout.id;
+        let policy = &self.rollout.plan.policy;
         if self.rollout.state == RolloutState::Verifying {
             let since_ms = self.view.stages.get(id)?.at_ms;
             return Some((self.to_wall_ms(since_ms), Some(policy.recover_timeout_ms)));
         }
+
         let run = self.rollout.current_host()?;
         if self.rollout.state == RolloutState::Halted && !operator_actions::is_busy(run) {
             return None;
@@ -512,50 +544,55 @@ impl LeadersView<'_> {
             let limit_ms = (!run.must_soak()).then_some(policy.recovery_limit_ms());
             return Some((self.to_wall_ms(soak.began_ms), limit_ms));
         }
+
         let since_ms = self.view.turns.get(id)?.since_ms?;
         // The host's agent reports how long it keeps retrying.
         let is_stuck = self.view.problem_of(run, self.now_ms).is_some() || run.must_soak();
         let limit_ms = if let (HostPhase::Working { step }, false) = (run.phase(), is_stuck) {
-            let nodes = self.rollout.plan.host(&run.host).map_or(0, |host| host.nodes.len());
-            let undo = is_rolling_back(run.phase(), run.sequence(), self.rollout.state);
-            Some(self.rollout.plan.step_timeout_ms(step, undo, nodes))
+            let node_count = self.rollout.plan.host(&run.host).map_or(0, |host| host.nodes.len());
+            let is_undo = is_rolling_back(run.phase(), run.sequence(), self.rollout.state);
+            Some(self.rollout.plan.step_timeout_ms(step, is_undo, node_count))
         } else {
             None
         };
         Some((self.to_wall_ms(since_ms), limit_ms))
     }
 
-    /// Adds the time remaining for each host and in total. Nobody knows how long a rollout will be paused.
-    fn add_forecast(&self, now: &mut StatusView) {
+    /// Adds the time remaining for each host and in total. Nobody knows how long a rollout will be
+    /// paused.
+    fn add_forecast(&self, situation: &mut StatusView) {
         let plan = &self.rollout.plan;
-        let pauses = self.rollout.state == RolloutState::Paused;
+        let is_paused = self.rollout.state == RolloutState::Paused;
         let forecast = Forecast::new(self.state, plan, Some(self.rollout));
-        let mut open: Vec<&HostPlan> = Vec::new();
+
+        let mut remaining: Vec<&HostPlan> = Vec::new();
         let mut passed_ms = 0;
-        for line in &mut now.hosts {
+        for line in &mut situation.hosts {
             let Some(host) = plan.host(&line.host) else { continue };
-            let all_ms = forecast.host_ms(host);
+            let total_ms = forecast.host_ms(host);
             match line.group {
-                HostGroup::Pending if pauses || host.already_done => continue,
-                HostGroup::Pending => line.left_ms = Some(all_ms),
+                HostGroup::Pending if is_paused || host.already_done => continue,
+                HostGroup::Pending => line.left_ms = Some(total_ms),
                 HostGroup::InProgress => {
-                    let own_ms = line.started_ms.map_or(0, |at| self.wall_ms.saturating_sub(at));
-                    let left_ms = all_ms.saturating_sub(own_ms);
+                    let elapsed_ms =
+                        line.started_ms.map_or(0, |at| self.wall_ms.saturating_sub(at));
+                    let left_ms = total_ms.saturating_sub(elapsed_ms);
                     if left_ms == 0 {
                         // It takes longer than any estimate: nobody knows how long.
                         return;
                     }
-                    passed_ms = own_ms;
+                    passed_ms = elapsed_ms;
                     line.left_ms = Some(left_ms);
                 }
                 HostGroup::Done | HostGroup::Skipped | HostGroup::Failed | HostGroup::Other => {
                     continue;
                 }
             }
-            open.push(host);
+            remaining.push(host);
         }
-        if !open.is_empty() && !pauses {
-            now.left = Some(forecast.estimate_remaining(open, passed_ms));
+
+        if !remaining.is_empty() && !is_paused {
+            situation.left = Some(forecast.estimate_remaining(remaining, passed_ms));
         }
     }
 }
@@ -563,8 +600,9 @@ impl LeadersView<'_> {
 /// The maximum number of names listed; the rest are counted.
 const NAMES_MAX: usize = 4;
 
-/// Describes reasons; those with the same code share a line. `progress` gives the progress of a wait of known duration,
-/// and is passed how many reasons are alike. `who` gives who can clear a code.
+/// Describes reasons; those with the same code share a line. `progress` gives the progress of a
+/// wait of known duration, and is passed how many reasons are alike. `who` gives who can clear a
+/// code.
 fn group_waits(
     reasons: &[Reason],
     progress: impl Fn(&Reason, usize) -> Option<Progress>,
@@ -572,15 +610,17 @@ fn group_waits(
 ) -> Vec<Wait> {
     let mut waits: Vec<Wait> = Vec::new();
     // Each node that has gone down has its own start command, and each alarm its own evidence.
-    let shares_line = |one: &Reason, other: &Reason| {
-        one.code == other.code
-            && (!is_alarm(one.code) || one.remedy == other.remedy)
-            && (one.code != Code::PossibleOutage || one.evidence == other.evidence)
+    let shares_line = |reason: &Reason, other: &Reason| {
+        reason.code == other.code
+            && (!is_alarm(reason.code) || reason.remedy == other.remedy)
+            && (reason.code != Code::PossibleOutage || reason.evidence == other.evidence)
     };
-    for (at, reason) in reasons.iter().enumerate() {
-        if reasons.iter().take(at).any(|earlier| shares_line(earlier, reason)) {
+
+    for (index, reason) in reasons.iter().enumerate() {
+        if reasons.iter().take(index).any(|earlier| shares_line(earlier, reason)) {
             continue;
         }
+
         let alike: Vec<&Reason> =
             reasons.iter().filter(|other| shares_line(reason, other)).collect();
         let progress = progress(reason, alike.len());
@@ -593,6 +633,7 @@ fn group_waits(
             remedy: reason.remedy.clone(),
         });
     }
+
     // Somebody who has to act wants to know that first.
     waits.sort_by_key(|wait| wait.who == Responsible::Automatic);
     waits
@@ -619,22 +660,22 @@ pub fn join_alike(alike: &[&Reason]) -> String {
 fn subject_list(reasons: &[&Reason]) -> String {
     let mut names: Vec<&str> = reasons.iter().map(|reason| reason.subject.as_str()).collect();
     names.dedup();
-    let more = names.len().saturating_sub(NAMES_MAX);
+    let omitted = names.len().saturating_sub(NAMES_MAX);
     names.truncate(NAMES_MAX);
-    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    names.join(", ") + &more
+    let suffix = if omitted > 0 { format!(" and {omitted} more") } else { String::new() };
+    names.join(", ") + &suffix
 }
 
 /// Describes how much of a known duration has passed.
-fn describe_timed_wait(reason: &Reason, so_far: &Progress) -> Option<String> {
-    let passed = format_time_progress(so_far.done, so_far.total);
+fn describe_timed_wait(reason: &Reason, progress: &Progress) -> Option<String> {
+    let elapsed = format_time_progress(progress.done, progress.total);
     let host = &reason.subject;
     if reason.code == Code::NotCaughtUp {
-        Some(format!("Waiting for a stable DolphinDB leader: {passed}"))
+        Some(format!("Waiting for a stable DolphinDB leader: {elapsed}"))
     } else if reason.code == Code::Soaking {
-        Some(format!("Checking {host} after its restart: healthy for {passed}"))
+        Some(format!("Checking {host} after its restart: healthy for {elapsed}"))
     } else if reason.code == Code::StagingWatched {
-        Some(format!("Watching {host} before the other hosts are prepared: {passed}"))
+        Some(format!("Watching {host} before the other hosts are prepared: {elapsed}"))
     } else {
         None
     }
@@ -650,19 +691,21 @@ fn available_actions(state: &State, rollout: &Rollout, wall_ms: u64) -> Vec<Oper
             effect,
         }];
     }
-    let lent = rollout.hosts.iter().any(HostRun::is_lent);
-    let is_over = rollout.plan.kind().is_turn() && verbs.is_empty() && !lent;
+
+    let is_lent = rollout.hosts.iter().any(HostRun::is_lent);
+    let is_over = rollout.plan.kind().is_turn() && verbs.is_empty() && !is_lent;
     let is_blocked =
         verbs.is_empty() && crate::apply::dead_hosts::blocks_rollouts(state, &rollout.cluster);
     if rollout.state == RolloutState::Succeeded || is_over || is_blocked {
         return Vec::new();
     }
-    let forgotten = state.lock_of(&rollout.id).is_some_and(|held| held.forgotten);
+
+    let is_forgotten = state.lock_of(&rollout.id).is_some_and(|lock| lock.forgotten);
     let commands = operator_actions::suggested_commands(state, rollout, wall_ms);
-    if forgotten || lent || verbs.is_empty() {
-        let effect = if forgotten {
+    if is_forgotten || is_lent || verbs.is_empty() {
+        let effect = if is_forgotten {
             "break the lock: the new agent of its host does not know it"
-        } else if lent {
+        } else if is_lent {
             "only if the tool is gone: wait for the nodes, and end the turn"
         } else if state.has_failed_hosts(&rollout.cluster) {
             "repair the failed host"
@@ -676,12 +719,13 @@ fn available_actions(state: &State, rollout: &Rollout, wall_ms: u64) -> Vec<Oper
         let action = |command| OperatorAction { command, effect: effect.to_owned() };
         return commands.into_iter().map(action).collect();
     }
+
     let effects = verbs.into_iter().map(|verb| {
         rollback::describe_effect(verb, rollout)
             .unwrap_or_else(|| describe_effect(state, verb, rollout))
     });
-    let both = commands.into_iter().zip(effects);
-    both.map(|(command, effect)| OperatorAction { command, effect }).collect()
+    let pairs = commands.into_iter().zip(effects);
+    pairs.map(|(command, effect)| OperatorAction { command, effect }).collect()
 }
 
 /// Lists what an operator can vouch for, where a host has halted the rollout.
@@ -766,16 +810,18 @@ fn describe_effect(state: &State, verb: RolloutAction, rollout: &Rollout) -> Str
 
 /// Describes what an abort does to the current host.
 fn describe_abort(run: &HostRun, rollout: &Rollout) -> String {
-    let (host, target) = (&run.host, &rollout.plan.target);
+    let host = &run.host;
+    let target = &rollout.plan.target;
     let lacks_undo = rollout.plan.lacks_undo(host);
-    let forward = operator_actions::may_have_started_new(run)
+    let must_go_forward = operator_actions::may_have_started_new(run)
         || matches!(run.phase(), HostPhase::Working { step } if step.is_past_first_start());
+
     match run.sequence() {
         Some(SequenceState::Up) => format!("end the rollout; {host} stays on {target}"),
         _ if operator_actions::is_undo_impossible(run) => {
             format!("bring {host} back, if its metadata is as in the backup again")
         }
-        _ if forward || lacks_undo && run.may_be_down() => {
+        _ if must_go_forward || lacks_undo && run.may_be_down() => {
             format!("start {host} with {target}, then end the rollout")
         }
         _ if lacks_undo => "end the rollout; it stops no further host".to_owned(),

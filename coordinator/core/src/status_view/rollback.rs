@@ -1,4 +1,5 @@
-//! What the status says of a rollback: that one can be attempted, and what the commands do during one.
+//! What the status says of a rollback: that one can be attempted, and what the commands do during
+//! one.
 
 use grayfin_types::rollout::HostPhase;
 
@@ -10,7 +11,8 @@ use crate::{
     state::{Rollout, State},
 };
 
-/// The answer of `explain` to whether the upgraded hosts can go back. After a failure, the ways out have the commands.
+/// The answer of `explain` to whether the upgraded hosts can go back. After a failure, the ways out
+/// have the commands.
 pub(super) fn describe_offer(state: &State, rollout: &Rollout) -> Option<String> {
     let RollbackOffer { previous, request } = offer(state, rollout)?;
     let mut text = if has_ever_failed(state, &rollout.cluster, &previous) {
@@ -36,8 +38,10 @@ pub(super) fn describe_effect(action: RolloutAction, rollout: &Rollout) -> Optio
     if action == RolloutAction::Skip {
         return Some("leave the host out".to_owned());
     }
+
     let run = rollout.current_host()?;
-    let (host, from) = (&run.host, rollout.plan.host(&run.host)?.from.as_ref()?);
+    let host = &run.host;
+    let from = rollout.plan.host(&run.host)?.from.as_ref()?;
     let is_starting =
         matches!(run.phase(), HostPhase::Working { step } if step.is_past_first_start());
     match action {

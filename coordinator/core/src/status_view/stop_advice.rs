@@ -1,4 +1,5 @@
-//! Whether the operator may stop a node that fails queries or writes. Clients fail over only when it is down.
+//! Whether the operator may stop a node that fails queries or writes. Clients fail over only when
+//! it is down.
 //!
 //! The advice holds only while its facts are fresh, so it is in no event and no notification.
 
@@ -39,18 +40,21 @@ pub(super) fn for_halt(
     if !rollout.is_halted_by_probes() {
         return None;
     }
+
     let input = GateInput::for_rollout(state, view, rollout, GatePhase::Grant, None, now_ms);
     let probes = gates::snapshot(&input).ok().or_else(|| rollout.probes_after.clone())?;
     let refusing = probes.refusing_writes.clone().unwrap_or_default();
-    let fails = |node: &&NodeSpec| probes.fails_clients(&node.alias);
-    let has_failing_node = |host: &&HostPlan| host.nodes.iter().any(|node| fails(&node));
+    let is_failing = |node: &&NodeSpec| probes.fails_clients(&node.alias);
+    let has_failing_node = |host: &&HostPlan| host.nodes.iter().any(|node| is_failing(&node));
     let HostPlan { host, nodes, .. } = rollout.plan.hosts.iter().find(has_failing_node)?;
-    let failing: Vec<&NodeSpec> = nodes.iter().filter(fails).collect();
+    let failing: Vec<&NodeSpec> = nodes.iter().filter(is_failing).collect();
+
     let input = GateInput { hosts: std::slice::from_ref(host), overrides: &[], ..input };
     let remedy = match ensure_dispensable(&input, host, &refusing) {
         Ok(()) => describe_stop(&input, host, &failing),
         Err(why) => format!("point them at other nodes. This one must stay up: {why}"),
     };
+
     let names: Vec<&str> = failing.iter().map(|node| node.alias.as_str()).collect();
     let evidence = "clients do not leave it while it runs";
     Some(Reason::new(Code::ClientsAffected, names.join(", "), evidence, remedy))
@@ -64,12 +68,13 @@ fn ensure_dispensable(
     if let Some(why) = gates::failures(&gates::evaluate_gates(GATES, input)).into_iter().next() {
         return Err(format!("{}: {}", why.subject, why.evidence));
     }
+
     // `serving-elsewhere` passes for any host that serves nobody.
-    let own = input.nodes_of(host).map_err(|why| why.evidence)?;
+    let host_nodes = input.nodes_of(host).map_err(|why| why.evidence)?;
     let can_take_over = |node: &serving::ProbedNode<'_>| {
         node.role == NodeRole::DataNode
             && node.now.serves()
-            && !own.contains(node.alias)
+            && !host_nodes.contains(node.alias)
             && !refusing_writes.contains(node.alias)
     };
     if serving::probed_nodes(input).unwrap_or_default().iter().any(can_take_over) {
@@ -84,14 +89,19 @@ fn describe_stop(input: &GateInput<'_>, host: &HostId, nodes: &[&NodeSpec]) -> S
     let call = format!("stopDataNode([{}])", sites.join(","));
     let mut parts =
         vec![format!("`{call}` on the leading DolphinDB controller makes them fail over")];
+
     let stopped = [nodes.iter().map(|node| node.alias.clone()).collect::<BTreeSet<_>>()];
     let alive = input.live_nodes().unwrap_or_default();
     let copies = input.chunks().ok().and_then(|chunks| {
         chunks.min_surviving_replicas(|node| alive.contains(node), &stopped).pop()?
     });
     if let Some(copies) = copies.filter(|_| nodes.iter().any(|it| it.role == NodeRole::DataNode)) {
-        parts.push(format!("some chunks then have only {copies} of their copies, and DolphinDB may copy them to other hosts"));
+        parts.push(format!(
+            "some chunks then have only {copies} of their copies, and DolphinDB may copy them to \
+             other hosts"
+        ));
     }
+
     let memory = input.host_facts(host).into_iter().flat_map(|facts| facts.known_memory());
     let consent = input.rollout.and_then(|it| it.plan.expected_back.as_ref());
     let lost = memory
@@ -100,6 +110,7 @@ fn describe_stop(input: &GateInput<'_>, host: &HostId, nodes: &[&NodeSpec]) -> S
     if !lost.is_empty() {
         parts.push(format!("the stop loses `{}`", lost.join(", ")));
     }
+
     parts.push("`datanodeRestartInterval` or systemd may start the node again".to_owned());
     parts.join("; ")
 }

@@ -43,8 +43,8 @@ pub struct AdHocProbe {
     pub canary: CanarySpec,
 }
 
-/// How many host agents store a list of chunks: one may be on the host that is down, and the machine of another may
-/// die.
+/// How many host agents store a list of chunks: one may be on the host that is down, and the
+/// machine of another may die.
 const KEEPERS: usize = 3;
 
 /// The last scan of the chunks.
@@ -65,7 +65,8 @@ pub struct ClusterView {
     pub observer: Option<Observer>,
     /// The last probe. A scan of the chunks that came with it is in [`Self::chunks`].
     pub facts: Option<Timestamped<ClusterFacts>>,
-    /// The last scan of the chunks; it may be older than the last probe, because scans are rate-limited.
+    /// The last scan of the chunks; it may be older than the last probe, because scans are
+    /// rate-limited.
     pub chunks: Option<ChunkScan>,
     /// Whom each DolphinDB controller names as leader, and since when without a break.
     pub votes: BTreeMap<NodeAlias, (NodeAlias, u64)>,
@@ -75,8 +76,8 @@ pub struct ClusterView {
     pub constructing: BTreeMap<String, (i64, u64)>,
     /// Those of them that did not move between two scans far enough apart (S7).
     pub stuck: Vec<String>,
-    /// The host agents that have listed the under-replicated chunks, each with the rollout that it did so for, and the
-    /// list.
+    /// The host agents that have listed the under-replicated chunks, each with the rollout that it
+    /// did so for, and the list.
     pub lists: BTreeMap<HostId, (RolloutId, BaselineRef)>,
     /// An ad hoc request for probes.
     pub demand: Option<AdHocProbe>,
@@ -90,12 +91,13 @@ impl ClusterView {
         now_ms: u64,
         stuck_after_ms: u64,
     ) -> bool {
-        let older = self.facts.as_ref().is_some_and(|seen| {
-            seen.value.seen_from == facts.seen_from && seen.value.look > facts.look
+        let is_older = self.facts.as_ref().is_some_and(|stored| {
+            stored.value.seen_from == facts.seen_from && stored.value.look > facts.look
         });
-        if older {
+        if is_older {
             return false;
         }
+
         if let Some(observer) = &mut self.observer {
             observer.heard_ms = now_ms;
         }
@@ -104,7 +106,7 @@ impl ClusterView {
             .iter()
             .map(|(voter, leader)| {
                 let since = match self.votes.get(voter) {
-                    Some((before, since)) if before == leader => *since,
+                    Some((previous, since)) if previous == leader => *since,
                     _ => now_ms,
                 };
                 (voter.clone(), (leader.clone(), since))
@@ -113,15 +115,18 @@ impl ClusterView {
         if facts.leader.known().is_none() {
             self.leaderless_ms = Some(now_ms);
         }
+
         if facts.chunks.known().is_some() {
-            let kept = Observed::Unknown("the next scan is not there yet".to_owned());
-            // Chunks are ignored if they come from a controller that the others do not name as their leader.
-            if let Observed::Known(chunks) = std::mem::replace(&mut facts.chunks, kept)
+            let placeholder = Observed::Unknown("the next scan is not there yet".to_owned());
+            // Chunks are ignored if they come from a controller that the others do not name as
+            // their leader.
+            if let Observed::Known(chunks) = std::mem::replace(&mut facts.chunks, placeholder)
                 && has_majority_leader(&facts)
             {
                 self.record_scan(&facts.seen_from, chunks, now_ms, stuck_after_ms);
             }
         }
+
         self.facts = Some(Timestamped { at_ms: now_ms, value: facts });
         true
     }
@@ -139,67 +144,72 @@ impl ClusterView {
             .iter()
             .filter(|chunk| chunk.state == "CONSTRUCTING")
             .map(|chunk| {
-                let first = match self.constructing.get(&chunk.id) {
-                    Some((version, first)) if *version == chunk.version => *first,
+                let first_seen_ms = match self.constructing.get(&chunk.id) {
+                    Some((version, first_seen_ms)) if *version == chunk.version => *first_seen_ms,
                     _ => scanned_ms,
                 };
-                (chunk.id.clone(), (chunk.version, first))
+                (chunk.id.clone(), (chunk.version, first_seen_ms))
             })
             .collect();
+
         self.stuck = self
             .constructing
             .iter()
             // The same scan sent twice has the same time, and so proves nothing.
-            .filter(|(_, (_, first))| scanned_ms.saturating_sub(*first) >= stuck_after_ms)
+            .filter(|(_, (_, since_ms))| scanned_ms.saturating_sub(*since_ms) >= stuck_after_ms)
             .filter(|_| !mutant_active("construction-ends"))
             .map(|(id, _)| id.clone())
             .collect();
-        if let Some(compared) = baseline_comparison(&chunks) {
-            let list = (compared.rollout.clone(), compared.list.clone());
+
+        if let Some(comparison) = baseline_comparison(&chunks) {
+            let list = (comparison.rollout.clone(), comparison.list.clone());
             self.lists.retain(|_, (rollout, _)| *rollout == list.0);
             self.lists.insert(seen_from.clone(), list);
         }
-        let (seen_from, facts) = (seen_from.clone(), Arc::new(chunks));
+        let seen_from = seen_from.clone();
+        let facts = Arc::new(chunks);
         self.chunks = Some(ChunkScan { seen_from, scanned_ms, facts });
     }
 
     /// Returns whether a rollout still needs host agents to list the under-replicated chunks.
     fn needs_chunk_list(&self, rollout: &Rollout) -> bool {
-        let facts = self.facts.as_ref().map(|seen| &seen.value);
+        let facts = self.facts.as_ref().map(|it| &it.value);
         let factor = facts.and_then(|facts| facts.replication_factor.known());
         rollout.baseline.is_none()
-            && self.chunks.as_ref().zip(factor).is_some_and(|(seen, factor)| {
-                exceeds_baseline_max(&seen.facts, *factor, rollout.plan.policy.baseline_max)
+            && self.chunks.as_ref().zip(factor).is_some_and(|(scan, factor)| {
+                exceeds_baseline_max(&scan.facts, *factor, rollout.plan.policy.baseline_max)
             })
     }
 
-    /// Returns the hosts of which one must scan the chunks, because of the lists that they store or are to make. Empty
-    /// if any host may.
-    fn list_keepers(&self, rollout: &Rollout, fit: &[HostId]) -> Vec<HostId> {
-        let listed =
-            |host: &HostId| self.lists.get(host).is_some_and(|(before, _)| *before == rollout.id);
-        let are_missing = self.needs_chunk_list(rollout)
-            && fit.iter().filter(|host| listed(host)).count() < KEEPERS;
-        let is_one =
-            |host: &&HostId| rollout.lists.contains_key(*host) || are_missing && !listed(host);
-        fit.iter().filter(is_one).cloned().collect()
+    /// Returns the hosts of which one must scan the chunks, because of the lists that they store or
+    /// are to make. Empty if any host may.
+    fn list_keepers(&self, rollout: &Rollout, eligible: &[HostId]) -> Vec<HostId> {
+        let has_list =
+            |host: &HostId| self.lists.get(host).is_some_and(|(id, _)| *id == rollout.id);
+        let needs_keepers = self.needs_chunk_list(rollout)
+            && eligible.iter().filter(|host| has_list(host)).count() < KEEPERS;
+        let is_keeper =
+            |host: &&HostId| rollout.lists.contains_key(*host) || needs_keepers && !has_list(host);
+        eligible.iter().filter(is_keeper).cloned().collect()
     }
 
-    /// Returns whether a host agent has scanned the chunks without the list: it is older, has lost the list, or was not
-    /// asked for it yet. Another agent is then asked, because the first one's next scan may be minutes away.
+    /// Returns whether a host agent has scanned the chunks without the list: it is older, has lost
+    /// the list, or was not asked for it yet. Another agent is then asked, because the first
+    /// one's next scan may be minutes away.
     fn has_scanned_without_list(&self, host: &HostId) -> bool {
-        let last = self.chunks.as_ref().filter(|seen| seen.seen_from == *host);
-        last.is_some_and(|seen| baseline_comparison(&seen.facts).is_none())
+        let last_scan = self.chunks.as_ref().filter(|scan| scan.seen_from == *host);
+        last_scan.is_some_and(|scan| baseline_comparison(&scan.facts).is_none())
     }
 }
 
 impl View {
     /// Returns which list a host's agent is to compare the chunks with, or to make.
     pub fn baseline_request(&self, rollout: &Rollout, host: &HostId) -> Option<BaselineRequest> {
-        let seen = self.clusters.get(&rollout.cluster);
+        let cluster_view = self.clusters.get(&rollout.cluster);
         let list = rollout.lists.get(host).map(|list| list.digest.clone());
-        let wanted = list.is_some() || seen.is_some_and(|seen| seen.needs_chunk_list(rollout));
-        wanted.then(|| BaselineRequest { rollout: rollout.lists_id().clone(), digest: list })
+        let is_needed =
+            list.is_some() || cluster_view.is_some_and(|it| it.needs_chunk_list(rollout));
+        is_needed.then(|| BaselineRequest { rollout: rollout.lists_id().clone(), digest: list })
     }
 
     /// Returns which hosts store a list of the under-replicated chunks, once enough host agents do.
@@ -208,60 +218,71 @@ impl View {
         state: &State,
         rollout: &Rollout,
     ) -> Result<BTreeMap<HostId, BaselineRef>, Reason> {
-        let seen = self.clusters.get(&rollout.cluster);
-        let lists = seen.into_iter().flat_map(|seen| &seen.lists);
-        let own = lists.filter(|(_, (before, _))| *before == rollout.id);
-        let made: BTreeMap<HostId, BaselineRef> =
-            own.map(|(host, (_, list))| (host.clone(), list.clone())).collect();
-        let can = |host: &&Enrolment| host.gone.is_none() && host.stale_ledger.is_none();
-        let needed = state.hosts_of(&rollout.cluster).filter(can).count().min(KEEPERS);
-        if made.len() >= needed {
-            return Ok(made);
+        let cluster_view = self.clusters.get(&rollout.cluster);
+        let lists = cluster_view.into_iter().flat_map(|it| &it.lists);
+        let rollout_lists = lists.filter(|(_, (id, _))| *id == rollout.id);
+        let lists_by_host: BTreeMap<HostId, BaselineRef> =
+            rollout_lists.map(|(host, (_, list))| (host.clone(), list.clone())).collect();
+
+        let is_eligible = |host: &&Enrolment| host.gone.is_none() && host.stale_ledger.is_none();
+        let needed = state.hosts_of(&rollout.cluster).filter(is_eligible).count().min(KEEPERS);
+        if lists_by_host.len() >= needed {
+            return Ok(lists_by_host);
         }
         Err(Reason::new(
             Code::FactUnknown,
             rollout.cluster.to_string(),
             format!(
-                "many chunks have too few replicas, and {} of {needed} host agents have listed them so far",
-                made.len()
+                "many chunks have too few replicas, and {} of {needed} host agents have listed \
+                 them so far",
+                lists_by_host.len()
             ),
-            "the others do it automatically, one after the other; one that is older than the coordinator cannot: upgrade it",
+            "the others do it automatically, one after the other; one that is older than the \
+             coordinator cannot: upgrade it",
         ))
     }
 
-    /// Chooses who probes a cluster: a connected host agent whose ledger is not stale and whose host is not locked. One
-    /// that falls silent is replaced by the next, so that a host with a wrong password does not blind us.
+    /// Chooses who probes a cluster: a connected host agent whose ledger is not stale and whose
+    /// host is not locked. One that falls silent is replaced by the next, so that a host with a
+    /// wrong password does not blind us.
     pub(super) fn designate_observer(&mut self, state: &State, cluster: &ClusterId, now_ms: u64) {
         let locks = state.locks.values().filter(|lock| lock.stage != LockStage::Asking);
-        let held: BTreeSet<&HostId> = locks.map(|lock| &lock.host).collect();
-        let held = |host: &HostId| held.contains(host) && !mutant_active("observer-not-held");
-        let fit: Vec<HostId> = state
+        let locked_hosts: BTreeSet<&HostId> = locks.map(|lock| &lock.host).collect();
+        let is_locked =
+            |host: &HostId| locked_hosts.contains(host) && !mutant_active("observer-not-held");
+        let eligible: Vec<HostId> = state
             .hosts_of(cluster)
-            .filter(|e| e.stale_ledger.is_none() && self.is_connected(&e.host) && !held(&e.host))
-            .map(|e| e.host.clone())
+            .filter(|it| {
+                it.stale_ledger.is_none() && self.is_connected(&it.host) && !is_locked(&it.host)
+            })
+            .map(|it| it.host.clone())
             .collect();
+
         let entry = self.clusters.entry(cluster.clone()).or_default();
         let rollout = state.active_rollout(cluster);
-        let keepers = rollout.map(|rollout| entry.list_keepers(rollout, &fit)).unwrap_or_default();
-        let suits = |host: &HostId| match keepers.as_slice() {
+        let keepers =
+            rollout.map(|rollout| entry.list_keepers(rollout, &eligible)).unwrap_or_default();
+        let is_suitable = |host: &HostId| match keepers.as_slice() {
             [] => true,
-            [one] => one == host,
-            more => more.contains(host) && !entry.has_scanned_without_list(host),
+            [keeper] => keeper == host,
+            hosts => hosts.contains(host) && !entry.has_scanned_without_list(host),
         };
+
         if let Some(observer) = &entry.observer
-            && fit.contains(&observer.host)
-            && suits(&observer.host)
+            && eligible.contains(&observer.host)
+            && is_suitable(&observer.host)
             && now_ms.saturating_sub(observer.heard_ms) <= OBSERVER_SILENT_MS
         {
             return;
         }
-        let fit = if keepers.is_empty() { fit } else { keepers };
-        let before = entry.observer.take().map(|observer| observer.host);
+
+        let candidates = if keepers.is_empty() { eligible } else { keepers };
+        let previous = entry.observer.take().map(|observer| observer.host);
         // Round-robin, starting after the previous observer.
-        let next = before
+        let next = previous
             .as_ref()
-            .and_then(|before| fit.iter().find(|host| *host > before))
-            .or_else(|| fit.first());
+            .and_then(|previous| candidates.iter().find(|host| *host > previous))
+            .or_else(|| candidates.first());
         entry.observer = next.map(|host| Observer { host: host.clone(), heard_ms: now_ms });
     }
 }
@@ -277,14 +298,14 @@ pub(crate) fn votes_for(
     leader: &NodeAlias,
     controllers: &BTreeSet<NodeAlias>,
 ) -> usize {
-    let for_it = facts.leader_votes.iter().filter(|(_, named)| named == leader);
-    let voters: BTreeSet<_> = for_it.map(|(voter, _)| voter).collect();
+    let votes = facts.leader_votes.iter().filter(|(_, choice)| choice == leader);
+    let voters: BTreeSet<_> = votes.map(|(voter, _)| voter).collect();
     voters.into_iter().filter(|voter| controllers.contains(*voter)).count()
 }
 
 /// Returns whether these votes are a majority of all configured controllers (S9).
-pub(crate) fn is_majority(votes: usize, of: usize) -> bool {
-    votes > 0 && check_rule("leader-has-majority", votes > of / 2)
+pub(crate) fn is_majority(votes: usize, total: usize) -> bool {
+    votes > 0 && check_rule("leader-has-majority", votes > total / 2)
 }
 
 /// Returns whether a majority of the live configuration's controllers names this probe's leader.
@@ -292,8 +313,9 @@ fn has_majority_leader(facts: &ClusterFacts) -> bool {
     let (Some(leader), Some(nodes)) = (facts.leader.known(), facts.nodes.known()) else {
         return false;
     };
-    let controllers = nodes.iter().filter(|n| n.spec.role == NodeRole::Controller);
-    let controllers: BTreeSet<NodeAlias> = controllers.map(|n| n.spec.alias.clone()).collect();
+    let controllers = nodes.iter().filter(|node| node.spec.role == NodeRole::Controller);
+    let controllers: BTreeSet<NodeAlias> =
+        controllers.map(|node| node.spec.alias.clone()).collect();
     is_majority(votes_for(facts, leader, &controllers), controllers.len())
 }
 
@@ -310,8 +332,8 @@ pub struct Topology {
     pub unheard: BTreeSet<HostId>,
 }
 
-/// Returns whether anything on a host reads its `cluster.nodes`: only DolphinDB controllers do. Elsewhere the file may
-/// still be the one from the package, with a cluster that does not exist.
+/// Returns whether anything on a host reads its `cluster.nodes`: only DolphinDB controllers do.
+/// Elsewhere the file may still be the one from the package, with a cluster that does not exist.
 pub(crate) fn reads_cluster_nodes(facts: &HostFacts) -> bool {
     facts.nodes.iter().any(|node| node.spec.role == NodeRole::Controller)
 }
@@ -321,11 +343,12 @@ impl Topology {
     pub fn from_view(state: &State, view: &View, cluster: &ClusterId) -> Self {
         let mut topology = Self::default();
         for enrolment in state.hosts_of(cluster) {
-            let Some(seen) = view.facts(&enrolment.host, cluster) else {
+            let Some(facts) = view.facts(&enrolment.host, cluster) else {
                 topology.unheard.insert(enrolment.host.clone());
                 continue;
             };
-            for node in &seen.value.nodes {
+
+            for node in &facts.value.nodes {
                 let alias = node.spec.alias.clone();
                 let host = enrolment.host.clone();
                 topology.owners.entry(alias.clone()).or_default().insert(host.clone());
@@ -334,7 +357,8 @@ impl Topology {
                     topology.runs_on.entry(alias).or_default().insert(host);
                 }
             }
-            for spec in seen.value.configured.iter().filter(|_| reads_cluster_nodes(&seen.value)) {
+            for spec in facts.value.configured.iter().filter(|_| reads_cluster_nodes(&facts.value))
+            {
                 topology.configured.entry(spec.alias.clone()).or_insert_with(|| spec.clone());
             }
         }
@@ -347,38 +371,45 @@ impl Topology {
         if owners.len() == 1 { owners.first() } else { None }
     }
 
-    /// Returns the addresses of the cluster's machines on which no host agent has joined: nodes are there, and none of
-    /// them is in anybody's installation.
+    /// Returns the addresses of the cluster's machines on which no host agent has joined: nodes are
+    /// there, and none of them is in anybody's installation.
     pub fn agentless_addresses(&self) -> BTreeSet<&str> {
-        let (own, others): (Vec<_>, Vec<_>) =
+        let (claimed, unclaimed): (Vec<_>, Vec<_>) =
             self.configured.iter().partition(|(alias, _)| self.owners.contains_key(*alias));
-        let own: BTreeSet<&str> = own.into_iter().map(|(_, spec)| spec.address.as_str()).collect();
-        let others = others.into_iter().map(|(_, spec)| spec.address.as_str());
-        others.filter(|address| !own.contains(address)).collect()
+        let with_agent: BTreeSet<&str> =
+            claimed.into_iter().map(|(_, spec)| spec.address.as_str()).collect();
+        let addresses = unclaimed.into_iter().map(|(_, spec)| spec.address.as_str());
+        addresses.filter(|address| !with_agent.contains(address)).collect()
     }
 
-    /// Reports the nodes that no host agent claims, or that several do. `live` are the nodes that the cluster counts as
-    /// alive: their processes must be seen by exactly one host agent.
+    /// Reports the nodes that no host agent claims, or that several do. `live` are the nodes that
+    /// the cluster counts as alive: their processes must be seen by exactly one host agent.
     pub fn ownership_problems(&self, live: &BTreeSet<NodeAlias>) -> Vec<Reason> {
         let mut reasons = Vec::new();
-        let none = BTreeSet::new();
-        let without = self.agentless_addresses();
-        let join = join_remedy(&without);
-        let all: BTreeSet<&NodeAlias> = self.configured.keys().chain(live).collect();
-        for alias in all {
-            let owners = self.owners.get(alias).unwrap_or(&none);
-            let runs_on = self.runs_on.get(alias).unwrap_or(&none);
+        let no_hosts = BTreeSet::new();
+        let agentless = self.agentless_addresses();
+        let join_advice = join_remedy(&agentless);
+        let aliases: BTreeSet<&NodeAlias> = self.configured.keys().chain(live).collect();
+
+        for alias in aliases {
+            let owners = self.owners.get(alias).unwrap_or(&no_hosts);
+            let runs_on = self.runs_on.get(alias).unwrap_or(&no_hosts);
             let address = self.configured.get(alias).map(|spec| spec.address.as_str());
-            let mut remedy = "run a host agent on the node's host, with its installation in agent.toml; `grayfin hosts` shows who claims what";
-            let evidence = if owners.is_empty() && address.is_some_and(|it| without.contains(it)) {
-                remedy = &join;
+            let mut remedy = "run a host agent on the node's host, with its installation in \
+                              agent.toml; `grayfin hosts` shows who claims what";
+            let evidence = if owners.is_empty() && address.is_some_and(|it| agentless.contains(it))
+            {
+                remedy = &join_advice;
                 "there is no Grayfin on its server".to_owned()
             } else if owners.is_empty() {
                 "no host agent has it in its installation".to_owned()
             } else if owners.len() > 1 || runs_on.len() > 1 {
-                let both = owners.union(runs_on).map(|h| format!("`{h}`")).collect::<Vec<_>>();
-                remedy = "compare `localSite` in `controller.cfg` and `agent.cfg` on these hosts: one of the files may have been copied from the other host. Correct it, or remove it where its node does not run";
-                format!("the host agents of {} claim it", both.join(" and "))
+                let claimants =
+                    owners.union(runs_on).map(|host| format!("`{host}`")).collect::<Vec<_>>();
+                remedy = "compare `localSite` in `controller.cfg` and `agent.cfg` on these hosts: \
+                          one of the files may have been copied from the other host. Correct it, \
+                          or remove it where its node does not run";
+                format!("the host agents of {} claim it", claimants.join(" and "))
             } else if live.contains(alias) && runs_on.is_empty() {
                 "it is alive, but no host agent sees its process".to_owned()
             } else {
@@ -395,12 +426,13 @@ const NAMED_MAX: usize = 8;
 
 /// Describes what to run on machines on which no host agent has joined.
 pub(crate) fn join_remedy(addresses: &BTreeSet<&str>) -> String {
-    let named: Vec<&str> = addresses.iter().copied().take(NAMED_MAX).collect();
-    let more = addresses.len().saturating_sub(NAMED_MAX);
-    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    let names: Vec<&str> = addresses.iter().copied().take(NAMED_MAX).collect();
+    let omitted = addresses.len().saturating_sub(NAMED_MAX);
+    let suffix = if omitted > 0 { format!(" and {omitted} more") } else { String::new() };
     format!(
-        "type `sudo grayfin-agent join` on {}{more}; `grayfin token create` makes a join token for each",
-        named.join(", ")
+        "type `sudo grayfin-agent join` on {}{suffix}; `grayfin token create` makes a join token \
+         for each",
+        names.join(", ")
     )
 }
 
@@ -409,7 +441,7 @@ pub(crate) fn under_replicated(chunks: &ChunkFacts, factor: u32) -> Vec<&Unsettl
     chunks
         .unsettled
         .iter()
-        .filter(|c| c.replica_count < factor && c.state != "RECOVERING")
+        .filter(|chunk| chunk.replica_count < factor && chunk.state != "RECOVERING")
         .collect()
 }
 

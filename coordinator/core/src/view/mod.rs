@@ -1,10 +1,11 @@
-//! This coordinator's current observations. Never persisted: a new leader starts with an empty view and waits until it
-//! is fresh (S9).
+//! This coordinator's current observations. Never persisted: a new leader starts with an empty view
+//! and waits until it is fresh (S9).
 //!
 //! All times in here are milliseconds of the coordinator's own monotonic clock, from any origin.
 //!
-//! Ten thousand host agents report every few seconds. Time-dependent state is therefore updated for watched clusters
-//! only ([`View::watched_clusters`]), and facts are shared, so that a copy is cheap.
+//! Ten thousand host agents report every few seconds. Time-dependent state is therefore updated for
+//! watched clusters only ([`View::watched_clusters`]), and facts are shared, so that a copy is
+//! cheap.
 
 pub mod cluster;
 pub mod timers;
@@ -35,12 +36,12 @@ use crate::state::{
 pub use cluster::{AdHocProbe, ChunkScan, ClusterView, Observer};
 pub(crate) use cluster::{exceeds_baseline_max, is_majority, under_replicated, votes_for};
 
-/// How long an observer may be silent before another host is asked: three probes at the default interval of 5 s, the
-/// default limit for the age of facts.
+/// How long an observer may be silent before another host is asked: three probes at the default
+/// interval of 5 s, the default limit for the age of facts.
 pub const OBSERVER_SILENT_MS: u64 = 15_000;
 
-/// How long a host agent's report about a node that does not start stays valid. The agent repeats it after each
-/// attempt, and attempts are at most a minute apart.
+/// How long a host agent's report about a node that does not start stays valid. The agent repeats
+/// it after each attempt, and attempts are at most a minute apart.
 const TROUBLE_MS: u64 = 90_000;
 
 /// An observation, with the time at which it was received.
@@ -66,8 +67,9 @@ pub struct Fence {
 /// The leader's record of a connected host agent's session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AgentConnection {
-    /// The session's number: unique in this coordinator's process, and higher for a later session. It does not come
-    /// from the host agent, because one that reconnects before its old session has ended would end both.
+    /// The session's number: unique in this coordinator's process, and higher for a later session.
+    /// It does not come from the host agent, because one that reconnects before its old
+    /// session has ended would end both.
     pub session: u64,
     /// When it connected.
     pub since_ms: u64,
@@ -157,7 +159,7 @@ pub struct View {
     /// The last transient progress report of each host's sequence.
     pub progress: BTreeMap<HostId, Report>,
     /// The last transient report of each host's sequence: its progress, or a node's state.
-    pub said: BTreeMap<HostId, Report>,
+    pub transient_reports: BTreeMap<HostId, Report>,
     /// What keeps a host's nodes from starting while its agent keeps retrying.
     pub troubles: BTreeMap<HostId, Timestamped<Report>>,
     /// How long everything has been healthy after a host, by rollout.
@@ -166,7 +168,8 @@ pub struct View {
     pub stages: BTreeMap<RolloutId, Timestamped<RolloutState>>,
     /// The phase of each rollout's current host.
     pub turns: BTreeMap<RolloutId, ActiveHost>,
-    /// How long each rollout has waited for scheduled jobs since its last host, as of the last tick.
+    /// How long each rollout has waited for scheduled jobs since its last host, as of the last
+    /// tick.
     pub job_waits: BTreeMap<RolloutId, Timestamped<u64>>,
     /// When the client of each turn last renewed it.
     pub renewals: BTreeMap<RolloutId, u64>,
@@ -174,7 +177,8 @@ pub struct View {
     pub staged: BTreeMap<RolloutId, Timestamped<(RolloutState, usize)>>,
     /// Since when each canary has been in its phase, with its epoch.
     pub canary_phases: BTreeMap<RolloutId, Timestamped<(CanaryPhase, u64)>>,
-    /// Since when a complete response from the canary has been awaited, by rollout, host and order number.
+    /// Since when a complete response from the canary has been awaited, by rollout, host and order
+    /// number.
     pub checks_since: BTreeMap<(RolloutId, HostId, OrderNumber), u64>,
     /// Since when each rollout has waited for something other than what is recorded.
     pub waits_since: BTreeMap<RolloutId, u64>,
@@ -188,11 +192,13 @@ pub struct View {
     pub wait_timers: BTreeMap<RolloutId, timers::WaitTimer>,
     /// Since when each rollout has had its lock without a change of its state.
     pub held: BTreeMap<RolloutId, Timestamped<(Token, RolloutState)>>,
-    /// Since when time counts for upgrades that may prove something, with what is recorded, and whether it counts.
+    /// Since when time counts for upgrades that may prove something, with what is recorded, and
+    /// whether it counts.
     pub trials: BTreeMap<RolloutId, Timestamped<(u64, u64, bool)>>,
     /// The latest result of each rollout's site check.
     pub site_checks: BTreeMap<RolloutId, CheckResult>,
-    /// What each host with the hook `admit` has reported last. Unlike its facts, this outlasts its session.
+    /// What each host with the hook `admit` has reported last. Unlike its facts, this outlasts its
+    /// session.
     pub traffic: BTreeMap<(ClusterId, HostId), TrafficState>,
     /// The progress of package transfers to the hosts.
     pub packages: PackageTransfers,
@@ -201,17 +207,20 @@ pub struct View {
 }
 
 impl View {
-    /// Records a host agent's connection. It replaces an older connection of the same host, but never a newer one.
+    /// Records a host agent's connection. It replaces an older connection of the same host, but
+    /// never a newer one.
     pub fn on_connected(&mut self, host: &HostId, connection: AgentConnection) {
         let entry = self.hosts.entry(host.clone()).or_default();
         if entry.connection.as_ref().is_some_and(|newer| newer.session > connection.session) {
             return;
         }
+
         // Facts of an earlier connection may be those of an earlier host agent process.
         entry.forget_facts();
         for cluster in connection.fences.keys() {
-            // A new process numbers its probes from the beginning, but its next probe is still newer.
-            let last = self.clusters.get_mut(cluster).and_then(|seen| seen.facts.as_mut());
+            // A new process numbers its probes from the beginning, but its next probe is still
+            // newer.
+            let last = self.clusters.get_mut(cluster).and_then(|it| it.facts.as_mut());
             if let Some(last) = last.filter(|last| last.value.seen_from == *host) {
                 last.value.look = 0;
             }
@@ -222,7 +231,7 @@ impl View {
     /// Records that a connection ended. Does nothing if the host has another one by now.
     pub fn on_disconnected(&mut self, host: &HostId, session: u64, now_ms: u64) {
         if let Some(entry) = self.hosts.get_mut(host)
-            && entry.connection.as_ref().is_some_and(|c| c.session == session)
+            && entry.connection.as_ref().is_some_and(|it| it.session == session)
         {
             entry.connection = None;
             entry.lost_ms = Some(now_ms);
@@ -231,17 +240,21 @@ impl View {
     }
 
     pub fn is_connected(&self, host: &HostId) -> bool {
-        self.hosts.get(host).is_some_and(|h| h.connection.is_some())
+        self.hosts.get(host).is_some_and(|it| it.connection.is_some())
     }
 
-    /// Stores a host agent's facts about its own host, unless it is not connected or newer facts are stored.
+    /// Stores a host agent's facts about its own host, unless it is not connected or newer facts
+    /// are stored.
     pub(crate) fn store_host_facts(&mut self, facts: HostFacts, now_ms: u64) -> bool {
-        let Some(entry) = self.hosts.get_mut(&facts.host).filter(|h| h.connection.is_some()) else {
+        let Some(entry) = self.hosts.get_mut(&facts.host).filter(|it| it.connection.is_some())
+        else {
             return false;
         };
+
         let cluster = facts.cluster.clone();
-        let newer = entry.facts.get(&cluster).is_none_or(|seen| seen.value.look <= facts.look);
-        if newer {
+        let is_newer =
+            entry.facts.get(&cluster).is_none_or(|stored| stored.value.look <= facts.look);
+        if is_newer {
             let key = (cluster.clone(), facts.host.clone());
             match &facts.traffic {
                 Some(traffic) => self.traffic.insert(key, traffic.state),
@@ -250,31 +263,33 @@ impl View {
             if facts.nodes.iter().all(|node| matches!(node.process, ProcessState::Running(_))) {
                 entry.ran_in.insert(cluster.clone(), facts.boot_id.clone());
             }
-            entry.changed_ms.retain(|(of, alias), _| {
-                *of != cluster || facts.nodes.iter().any(|it| it.spec.alias == *alias)
+
+            entry.changed_ms.retain(|(id, alias), _| {
+                *id != cluster || facts.nodes.iter().any(|it| it.spec.alias == *alias)
             });
-            let before = entry.facts.get(&cluster).into_iter().flat_map(|seen| &seen.value.nodes);
+            let previous_nodes =
+                entry.facts.get(&cluster).into_iter().flat_map(|it| &it.value.nodes);
             for (_, node) in
-                before.zip(&facts.nodes).filter(|(before, now)| before.process != now.process)
+                previous_nodes.zip(&facts.nodes).filter(|(old, new)| old.process != new.process)
             {
                 entry.changed_ms.insert((cluster.clone(), node.spec.alias.clone()), now_ms);
             }
             entry.facts.insert(cluster, Arc::new(Timestamped { at_ms: now_ms, value: facts }));
         }
-        newer
+        is_newer
     }
 
-    /// Removes and returns the facts of a host's probe with this number, to build those of a later probe from them.
-    /// `None` if that is not the stored probe.
+    /// Removes and returns the facts of a host's probe with this number, to build those of a later
+    /// probe from them. `None` if that is not the stored probe.
     pub fn take_facts(
         &mut self,
         host: &HostId,
         cluster: &ClusterId,
-        look: u64,
+        probe_number: u64,
     ) -> Option<HostFacts> {
-        let all = &mut self.hosts.get_mut(host)?.facts;
-        all.get(cluster).filter(|seen| seen.value.look == look)?;
-        Some(Arc::unwrap_or_clone(all.remove(cluster)?).value)
+        let facts = &mut self.hosts.get_mut(host)?.facts;
+        facts.get(cluster).filter(|it| it.value.look == probe_number)?;
+        Some(Arc::unwrap_or_clone(facts.remove(cluster)?).value)
     }
 
     /// Stores an observer's facts about a cluster, unless it is not the designated observer (S9).
@@ -285,23 +300,25 @@ impl View {
         now_ms: u64,
     ) -> bool {
         let Some(entry) = self.clusters.get_mut(&facts.cluster) else { return false };
-        if entry.observer.as_ref().is_none_or(|o| o.host != facts.seen_from) {
+        if entry.observer.as_ref().is_none_or(|it| it.host != facts.seen_from) {
             return false;
         }
-        let policy_look_ms = state
+        let stuck_after_ms = state
             .active_rollout(&facts.cluster)
-            .map_or(u64::MAX, |r| r.plan.policy.constructing_look_ms);
-        entry.record_probe(facts, now_ms, policy_look_ms)
+            .map_or(u64::MAX, |it| it.plan.policy.constructing_look_ms);
+        entry.record_probe(facts, now_ms, stuck_after_ms)
     }
 
-    /// Returns the number of the last scan of a cluster's chunks that is known here; 0 where none is.
+    /// Returns the number of the last scan of a cluster's chunks that is known here; 0 where none
+    /// is.
     pub fn known_scan(&self, cluster: &ClusterId) -> u64 {
-        let chunks = self.clusters.get(cluster).and_then(|seen| seen.chunks.as_ref());
-        chunks.map_or(0, |seen| seen.facts.scan)
+        let chunks = self.clusters.get(cluster).and_then(|it| it.chunks.as_ref());
+        chunks.map_or(0, |scan| scan.facts.scan)
     }
 
     /// Records a canary's transient report (order number 0). A response to an order is proposed as
-    /// [`crate::Cmd::CanaryReported`] instead. Only reports from the host that runs the writer count.
+    /// [`crate::Cmd::CanaryReported`] instead. Only reports from the host that runs the writer
+    /// count.
     pub fn record_canary_report(
         &mut self,
         state: &State,
@@ -312,18 +329,19 @@ impl View {
         now_ms: u64,
     ) {
         let canary = state.rollouts.get(rollout).map(|rollout| &rollout.canary);
-        let runs_it = canary.is_some_and(|it| it.epoch == epoch && it.phase.host() == Some(host));
-        if !runs_it {
+        let is_writer = canary.is_some_and(|it| it.epoch == epoch && it.phase.host() == Some(host));
+        if !is_writer {
             return;
         }
+
         let had_problem =
             self.canaries.get(rollout).is_some_and(|it| it.value.status.problem.is_some());
         let value = LiveCanary { host: host.clone(), epoch, status, had_problem };
         self.canaries.insert(rollout.clone(), Timestamped { at_ms: now_ms, value });
     }
 
-    /// Records a transient progress report (position 0, [`ReportKind::Progress`]); `decide` has one committed
-    /// periodically. Other reports are proposed as they arrive.
+    /// Records a transient progress report (position 0, [`ReportKind::Progress`]); `decide` has one
+    /// committed periodically. Other reports are proposed as they arrive.
     pub fn record_progress(&mut self, report: Report) {
         self.record_last_report(&report);
         self.progress.insert(report.host.clone(), report);
@@ -332,35 +350,36 @@ impl View {
     /// Records a host agent's transient report, for status displays.
     pub fn record_last_report(&mut self, report: &Report) {
         if matches!(report.happened, ReportKind::Progress { .. } | ReportKind::Node { .. }) {
-            self.said.insert(report.host.clone(), report.clone());
+            self.transient_reports.insert(report.host.clone(), report.clone());
         }
     }
 
-    /// Records that a host agent cannot start a node yet. A failure that ends its step is durable, and is not recorded
-    /// here.
+    /// Records that a host agent cannot start a node yet. A failure that ends its step is durable,
+    /// and is not recorded here.
     pub fn record_problem(&mut self, report: &Report, now_ms: u64) {
         if report.position == 0 && matches!(report.happened, ReportKind::Failed { .. }) {
-            let seen = Timestamped { at_ms: now_ms, value: report.clone() };
-            self.troubles.insert(report.host.clone(), seen);
+            let trouble = Timestamped { at_ms: now_ms, value: report.clone() };
+            self.troubles.insert(report.host.clone(), trouble);
         } else if report.position > 0 || matches!(report.happened, ReportKind::Progress { .. }) {
             self.troubles.remove(&report.host);
         }
     }
 
-    /// Returns what keeps the nodes of a host from starting: its code and message. The host agent keeps repeating it
-    /// while it lasts.
+    /// Returns what keeps the nodes of a host from starting: its code and message. The host agent
+    /// keeps repeating it while it lasts.
     pub(crate) fn problem_of(&self, run: &HostRun, now_ms: u64) -> Option<(Code, &str)> {
         let HostPhase::Working { step } = run.phase() else { return None };
-        let seen = self.troubles.get(&run.host)?;
-        let said = &seen.value;
-        let lasts = now_ms.saturating_sub(seen.at_ms) <= TROUBLE_MS;
-        let ReportKind::Failed { code, message } = &said.happened else { return None };
-        let is_now = lasts && run.token == Some(said.token) && (said.undo || said.step == step);
-        is_now.then_some((*code, message))
+        let trouble = self.troubles.get(&run.host)?;
+        let report = &trouble.value;
+        let is_fresh = now_ms.saturating_sub(trouble.at_ms) <= TROUBLE_MS;
+        let ReportKind::Failed { code, message } = &report.happened else { return None };
+        let is_current =
+            is_fresh && run.token == Some(report.token) && (report.undo || report.step == step);
+        is_current.then_some((*code, message))
     }
 
-    /// Requests probes of a cluster until `until_ms`, for a query about a plan or hosts. With a version, its packages
-    /// are checked and backups are measured as well.
+    /// Requests probes of a cluster until `until_ms`, for a query about a plan or hosts. With a
+    /// version, its packages are checked and backups are measured as well.
     pub fn request_probes(
         &mut self,
         cluster: &ClusterId,
@@ -370,8 +389,8 @@ impl View {
         let entry = self.clusters.entry(cluster.clone()).or_default();
         let package =
             package.or_else(|| entry.demand.as_ref().and_then(|demand| demand.package.clone()));
-        let until_ms = entry.demand.as_ref().map_or(until_ms, |d| d.until_ms.max(until_ms));
-        let questions = entry.demand.as_ref().map_or(0, |d| d.questions).saturating_add(1);
+        let until_ms = entry.demand.as_ref().map_or(until_ms, |it| it.until_ms.max(until_ms));
+        let questions = entry.demand.as_ref().map_or(0, |it| it.questions).saturating_add(1);
         let canary = entry.demand.take().map_or(CanarySpec::Off, |demand| demand.canary);
         entry.demand = Some(AdHocProbe { until_ms, package, questions, canary });
     }
@@ -396,7 +415,8 @@ impl View {
         })
     }
 
-    /// Returns the data nodes that a host's canary is to write through now; `None` if no writer there can do that.
+    /// Returns the data nodes that a host's canary is to write through now; `None` if no writer
+    /// there can do that.
     pub fn write_probe(&self, rollout: &Rollout, host: &HostId) -> Option<Vec<NodeAlias>> {
         let live = &self.canaries.get(&rollout.id)?.value;
         let is_writer = live.host == *host && rollout.canary.phase.host() == Some(host);
@@ -415,13 +435,13 @@ impl View {
 
     /// Whether a row of this rollout's canary was acknowledged.
     pub(crate) fn has_canary_rows(&self, rollout: &Rollout) -> bool {
-        let live = self.canaries.get(&rollout.id).map(|seen| &seen.value.status);
+        let live = self.canaries.get(&rollout.id).map(|it| &it.value.status);
         let writers = rollout.canary.writers.iter().map(|writer| &writer.status);
         writers.chain(live).any(|status| status.acknowledged > 0)
     }
 
-    /// A caller that requested probes has them, or no longer waits. The cluster is still probed, but after the last
-    /// query no longer deeply: that costs a hundred times as much.
+    /// A caller that requested probes has them, or no longer waits. The cluster is still probed,
+    /// but after the last query no longer deeply: that costs a hundred times as much.
     pub fn finish_probe_request(&mut self, cluster: &ClusterId) {
         let demand = self.clusters.get_mut(cluster).and_then(|entry| entry.demand.as_mut());
         if let Some(demand) = demand {
@@ -432,15 +452,17 @@ impl View {
         }
     }
 
-    /// Returns the clusters that have to be probed: somebody queries them, a rollout is in progress, or Grayfin is on duty.
+    /// Returns the clusters that have to be probed: somebody queries them, a rollout is in
+    /// progress, or Grayfin is on duty.
     pub fn watched_clusters(&self, state: &State) -> BTreeSet<ClusterId> {
-        let active = state.unfinished_rollouts().flat_map(|r| {
-            state.colocated_clusters(&r.cluster, r.plan.turn.as_ref()).chain([&r.cluster])
+        let active = state.unfinished_rollouts().flat_map(|rollout| {
+            state
+                .colocated_clusters(&rollout.cluster, rollout.plan.turn.as_ref())
+                .chain([&rollout.cluster])
         });
-        let asked =
-            self.clusters.iter().filter(|(_, seen)| seen.demand.is_some()).map(|(id, _)| id);
+        let queried = self.clusters.iter().filter(|(_, it)| it.demand.is_some()).map(|(id, _)| id);
         active
-            .chain(asked)
+            .chain(queried)
             .chain(state.clusters_on_duty())
             .chain(self.duties.keys())
             .cloned()
@@ -449,27 +471,32 @@ impl View {
 
     /// Returns whether a cluster is one of [`Self::watched_clusters`].
     pub(crate) fn is_watched(&self, state: &State, cluster: &ClusterId) -> bool {
-        self.clusters.get(cluster).is_some_and(|seen| seen.demand.is_some())
+        self.clusters.get(cluster).is_some_and(|it| it.demand.is_some())
             || state.active_rollout(cluster).is_some()
             || self.duties.contains_key(cluster)
             || state.colocated_turns(cluster).next().is_some()
     }
 
-    /// Copies the part of the view that a cluster's plan depends on, because the plan is built outside the shared lock.
+    /// Copies the part of the view that a cluster's plan depends on, because the plan is built
+    /// outside the shared lock.
     #[must_use]
     pub fn for_plan(&self, state: &State, cluster: &ClusterId) -> Self {
-        // Other clusters of its machines count as well: their open locks, and in a turn their health.
+        // Other clusters of its machines count as well: their open locks, and in a turn their
+        // health.
         let shared = state.hosts_of(cluster).flat_map(|host| host.clusters.iter());
         let clusters: BTreeSet<&ClusterId> = shared.chain([cluster]).collect();
         let hosts = clusters.iter().flat_map(|cluster| state.hosts_of(cluster));
-        let seen = hosts.filter_map(|known| self.hosts.get_key_value(&known.host));
-        let own = state.hosts_of(cluster);
-        let transfers = own.filter_map(|known| self.packages.by_host.get_key_value(&known.host));
+        let host_views = hosts.filter_map(|it| self.hosts.get_key_value(&it.host));
+        let cluster_hosts = state.hosts_of(cluster);
+        let transfers =
+            cluster_hosts.filter_map(|it| self.packages.by_host.get_key_value(&it.host));
         let by_host = transfers.map(|(host, it)| (host.clone(), it.clone())).collect();
-        let looks = clusters.iter().filter_map(|cluster| self.clusters.get_key_value(*cluster));
+        let cluster_views =
+            clusters.iter().filter_map(|cluster| self.clusters.get_key_value(*cluster));
+
         Self {
-            hosts: seen.map(|(host, seen)| (host.clone(), seen.clone())).collect(),
-            clusters: looks.map(|(id, seen)| (id.clone(), seen.clone())).collect(),
+            hosts: host_views.map(|(host, view)| (host.clone(), view.clone())).collect(),
+            clusters: cluster_views.map(|(id, view)| (id.clone(), view.clone())).collect(),
             fleet: self.fleet.clone(),
             limits: self.limits,
             renewals: self.renewals.clone(),
@@ -479,20 +506,23 @@ impl View {
         }
     }
 
-    /// Applies the changes that time alone causes: observers that fall silent, probe requests that expire.
+    /// Applies the changes that time alone causes: observers that fall silent, probe requests that
+    /// expire.
     pub(crate) fn advance_clock(&mut self, state: &State, now_ms: u64) {
-        for seen in self.clusters.values_mut() {
-            seen.demand.take_if(|demand| demand.until_ms < now_ms);
+        for cluster_view in self.clusters.values_mut() {
+            cluster_view.demand.take_if(|demand| demand.until_ms < now_ms);
         }
+
         let watched = self.watched_clusters(state);
-        for (cluster, seen) in &mut self.clusters {
+        for (cluster, cluster_view) in &mut self.clusters {
             if !watched.contains(cluster) {
-                seen.observer = None;
+                cluster_view.observer = None;
             }
         }
         for cluster in &watched {
             self.designate_observer(state, cluster, now_ms);
         }
+
         self.evict_finished(state);
         self.track_stages(state, now_ms);
         self.track_checks(state, now_ms);
@@ -508,7 +538,7 @@ impl View {
     /// Returns the boot ID that a host's agent reports now.
     pub fn boot_id(&self, host: &HostId) -> Option<&str> {
         let facts = self.hosts.get(host)?.facts.values();
-        facts.map(|seen| seen.value.boot_id.as_str()).find(|id| !id.is_empty())
+        facts.map(|it| it.value.boot_id.as_str()).find(|id| !id.is_empty())
     }
 
     /// The client of a turn still waits for it, or runs its tool.
@@ -526,21 +556,23 @@ impl View {
     }
 
     fn evict_finished(&mut self, state: &State) {
-        let active = |id: &RolloutId| state.rollouts.get(id).is_some_and(|r| !r.state.is_final());
-        self.canaries.retain(|id, _| active(id));
-        self.soaks.retain(|id, _| active(id));
-        self.wait_timers.retain(|id, _| active(id));
-        self.stages.retain(|id, _| active(id));
-        self.turns.retain(|id, _| active(id));
-        self.job_waits.retain(|id, _| active(id));
-        self.renewals.retain(|id, _| active(id));
-        self.staged.retain(|id, _| active(id));
-        self.canary_phases.retain(|id, _| active(id));
+        let is_active =
+            |id: &RolloutId| state.rollouts.get(id).is_some_and(|it| !it.state.is_final());
+        self.canaries.retain(|id, _| is_active(id));
+        self.soaks.retain(|id, _| is_active(id));
+        self.wait_timers.retain(|id, _| is_active(id));
+        self.stages.retain(|id, _| is_active(id));
+        self.turns.retain(|id, _| is_active(id));
+        self.job_waits.retain(|id, _| is_active(id));
+        self.renewals.retain(|id, _| is_active(id));
+        self.staged.retain(|id, _| is_active(id));
+        self.canary_phases.retain(|id, _| is_active(id));
+
         // A resume needs a new result.
         let is_halted = |id: &RolloutId| {
             state.rollouts.get(id).is_some_and(|it| it.state == RolloutState::Halted)
         };
-        self.site_checks.retain(|id, _| active(id) && !is_halted(id));
+        self.site_checks.retain(|id, _| is_active(id) && !is_halted(id));
     }
 
     /// Tracks since when rollouts and canaries have been in their current states.
@@ -548,6 +580,7 @@ impl View {
         for rollout in state.unfinished_rollouts() {
             let id = &rollout.id;
             track_change(&mut self.stages, id, rollout.state, now_ms);
+
             let job_wait =
                 self.job_waits.entry(id.clone()).or_insert(Timestamped { at_ms: now_ms, value: 0 });
             let tick_ms = now_ms.saturating_sub(std::mem::replace(&mut job_wait.at_ms, now_ms));
@@ -560,36 +593,38 @@ impl View {
             } else if waits_for(&[Code::JobDue, Code::MemoryLoss]) {
                 job_wait.value = job_wait.value.saturating_add(tick_ms);
             }
+
             let phase = rollout.current_host().map(|run| (run.host.clone(), run.phase()));
-            let before = self.turns.get(id);
-            if before.is_none_or(|turn| turn.phase != phase) {
-                let since_ms = before.map(|_| now_ms);
+            let previous = self.turns.get(id);
+            if previous.is_none_or(|turn| turn.phase != phase) {
+                let since_ms = previous.map(|_| now_ms);
                 self.turns.insert(id.clone(), ActiveHost { phase, since_ms });
             }
-            let done =
+
+            let staged_count =
                 rollout.hosts.iter().filter(|run| run.staging == StagingProgress::Done).count();
-            track_change(&mut self.staged, id, (rollout.state, done), now_ms);
+            track_change(&mut self.staged, id, (rollout.state, staged_count), now_ms);
             let canary = (rollout.canary.phase.clone(), rollout.canary.epoch);
             track_change(&mut self.canary_phases, id, canary, now_ms);
         }
     }
 
     fn track_locks(&mut self, state: &State, now_ms: u64) {
-        let mut held = BTreeMap::new();
+        let mut timers = BTreeMap::new();
         for lock in state.locks.values() {
             let Some(rollout) = state.rollouts.get(&lock.rollout) else { continue };
-            let now = Timestamped { at_ms: now_ms, value: (lock.token, rollout.state) };
-            let before = self.held.remove(&rollout.id).filter(|seen| seen.value == now.value);
-            held.insert(rollout.id.clone(), before.unwrap_or(now));
+            let current = Timestamped { at_ms: now_ms, value: (lock.token, rollout.state) };
+            let previous = self.held.remove(&rollout.id).filter(|it| it.value == current.value);
+            timers.insert(rollout.id.clone(), previous.unwrap_or(current));
         }
-        self.held = held;
+        self.held = timers;
     }
 
     fn track_checks(&mut self, state: &State, now_ms: u64) {
         let mut awaited = BTreeMap::new();
         let is_read = |it: &&Rollout| !it.state.is_final() || it.has_unverified_rows();
         for rollout in state.rollouts.values().filter(is_read) {
-            for (host, check) in rollout.canary.checks.iter().filter(|(_, c)| !c.is_complete()) {
+            for (host, check) in rollout.canary.checks.iter().filter(|(_, it)| !it.is_complete()) {
                 let key = (rollout.id.clone(), host.clone(), check.number);
                 let since = self.checks_since.get(&key).copied().unwrap_or(now_ms);
                 awaited.insert(key, since);
@@ -601,13 +636,13 @@ impl View {
 
 /// Records a rollout's value with the current time, if the value has changed.
 fn track_change<T: PartialEq>(
-    known: &mut BTreeMap<RolloutId, Timestamped<T>>,
+    entries: &mut BTreeMap<RolloutId, Timestamped<T>>,
     id: &RolloutId,
     value: T,
     now_ms: u64,
 ) {
-    if known.get(id).is_none_or(|seen| seen.value != value) {
-        known.insert(id.clone(), Timestamped { at_ms: now_ms, value });
+    if entries.get(id).is_none_or(|entry| entry.value != value) {
+        entries.insert(id.clone(), Timestamped { at_ms: now_ms, value });
     }
 }
 
@@ -618,30 +653,32 @@ pub struct PackageTransfers {
 }
 
 impl PackageTransfers {
-    /// Records the latest report on a host agent's stream with this number. Reports on an older stream are ignored.
-    pub fn record_report(&mut self, host: &HostId, stream: u64, all: Vec<PackageTransfer>) {
-        if self.by_host.get(host).is_none_or(|(known, _)| *known <= stream) {
-            self.by_host.insert(host.clone(), (stream, all));
+    /// Records the latest report on a host agent's stream with this number. Reports on an older
+    /// stream are ignored.
+    pub fn record_report(&mut self, host: &HostId, stream: u64, transfers: Vec<PackageTransfer>) {
+        if self.by_host.get(host).is_none_or(|(current, _)| *current <= stream) {
+            self.by_host.insert(host.clone(), (stream, transfers));
         }
     }
 
     /// A stream has ended; nothing happens if the host has another one by now.
     pub fn on_stream_ended(&mut self, host: &HostId, stream: u64) {
-        if self.by_host.get(host).is_some_and(|(known, _)| *known == stream) {
+        if self.by_host.get(host).is_some_and(|(current, _)| *current == stream) {
             self.by_host.remove(host);
         }
     }
 
-    /// Returns a package's transfer state at a host. `None` if its agent has no stream, as with an older agent.
+    /// Returns a package's transfer state at a host. `None` if its agent has no stream, as with an
+    /// older agent.
     pub fn transfer_state(
         &self,
         host: &HostId,
         cluster: &ClusterId,
         file: &str,
     ) -> Option<&TransferState> {
-        let (_, all) = self.by_host.get(host)?;
-        let found = all.iter().find(|one| &one.cluster == cluster && one.file == file);
-        Some(found.map_or(&TransferState::Unknown, |one| &one.arrival))
+        let (_, transfers) = self.by_host.get(host)?;
+        let transfer = transfers.iter().find(|it| &it.cluster == cluster && it.file == file);
+        Some(transfer.map_or(&TransferState::Unknown, |it| &it.arrival))
     }
 }
 
@@ -654,20 +691,22 @@ pub struct OpenWindow {
     pub begins: String,
 }
 
-/// What is known of a fleet. The driver keeps the times current, because the core has neither a clock nor time zones.
+/// What is known of a fleet. The driver keeps the times current, because the core has neither a
+/// clock nor time zones.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FleetView {
     /// The wall clock, milliseconds since 1970.
     pub wall_ms: u64,
     /// When it was read, by the view's clock.
     pub wall_read_ms: u64,
-    /// Since when this coordinator has been observing, by the view's clock. Before that no host agent was connected.
+    /// Since when this coordinator has been observing, by the view's clock. Before that no host
+    /// agent was connected.
     pub since_ms: Option<u64>,
-    /// The recent, present and next openings of each cluster that is bounded by windows or freezes, in order. They
-    /// do not overlap.
+    /// The recent, present and next openings of each cluster that is bounded by windows or
+    /// freezes, in order. They do not overlap.
     pub openings: BTreeMap<ClusterId, Arc<Vec<OpenWindow>>>,
-    /// For each cluster of a fleet rollout, one node that is down after its upgrade, and since when by the view's
-    /// clock.
+    /// For each cluster of a fleet rollout, one node that is down after its upgrade, and since
+    /// when by the view's clock.
     pub down: BTreeMap<ClusterId, (NodeAlias, u64)>,
 }
 
@@ -703,9 +742,9 @@ impl Soak {
 /// The canary's results, including its writer's last report.
 pub(crate) fn live_canary_status(rollout: &Rollout, view: Option<&View>) -> CanaryStatus {
     let live = view
-        .and_then(|v| v.canaries.get(&rollout.id))
-        .filter(|seen| seen.value.epoch == rollout.canary.epoch)
-        .map(|seen| &seen.value.status);
+        .and_then(|view| view.canaries.get(&rollout.id))
+        .filter(|it| it.value.epoch == rollout.canary.epoch)
+        .map(|it| &it.value.status);
     let mut canary = rollout.canary_status(live);
     // While rows are read again, what was missing still counts.
     if let Some(loss) = rollout.loss.as_ref().filter(|loss| loss.rows > canary.lost) {

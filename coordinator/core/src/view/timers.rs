@@ -44,7 +44,8 @@ impl Stopwatch {
 pub struct Duty {
     /// The alarm as it should be stored.
     pub(crate) alarm: Option<Alarm>,
-    /// One clock for outages, unknown health and lost nodes, so that one does not restart the grace of another.
+    /// One clock for outages, unknown health and lost nodes, so that one does not restart the
+    /// grace of another.
     pub(crate) trouble: Stopwatch,
     pub(crate) calm: Stopwatch,
     pub(crate) outage: Stopwatch,

@@ -26,13 +26,13 @@ use crate::{
 /// Whether an operator has to choose how a rollout continues, and nothing must be done before.
 pub(super) fn is_decision_due(state: &State, rollout: &Rollout) -> bool {
     let is_suspect = |code: Code| verdict(code).offers_rollback || code == Code::NodeHung;
-    let stands = rollout.state == RolloutState::Halted
+    let is_stuck = rollout.state == RolloutState::Halted
         || rollout.state != RolloutState::Aborting
             && (rollout.is_overdue() || rollout.waiting.iter().any(|why| is_suspect(why.code)));
     let is_out_of_reach = |run: &HostRun| {
         is_busy(run) || read_only_reason(state, &rollout.cluster, &run.host, true).is_some()
     };
-    stands
+    is_stuck
         && rollout.plan.kind().controls_nodes()
         && !rollout.current_host().is_some_and(is_out_of_reach)
 }
@@ -45,7 +45,8 @@ pub(super) fn abort_blocker(rollout: &Rollout) -> Option<String> {
             format!("{host} has no undo, so it must come up first")
         } else {
             format!(
-                "files of {host} were replaced. Only once they are put back: `grayfin rollout abort {id}`"
+                "files of {host} were replaced. Only once they are put back: `grayfin rollout \
+                 abort {id}`"
             )
         });
     }
@@ -67,11 +68,14 @@ pub(super) struct Ending {
 
 impl Ending {
     pub(super) fn assume(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -> Self {
-        let (id, cluster, locked) = (&rollout.id, &rollout.cluster, locked_host(state, rollout));
+        let id = &rollout.id;
+        let cluster = &rollout.cluster;
+        let locked = locked_host(state, rollout);
         let left_down = locked.filter(|run| is_left_down_at_abort(run.sequence()));
         let disk_risk =
             left_down.and_then(|run| disk_risk(state, view, cluster, &run.host, now_ms));
-        let after = assume(state, view.fleet.wall_ms, |applier| {
+
+        let state_after = assume(state, view.fleet.wall_ms, |applier| {
             applier.set_state(id, RolloutState::Aborting);
             if let Some((run, mark)) = left_down.and_then(|run| Some((run, mark_of(rollout, run)?)))
             {
@@ -80,9 +84,11 @@ impl Ending {
             applier.state.locks.remove(cluster);
             applier.set_state(id, RolloutState::Aborted);
         });
+
         let undone = locked.filter(|run| has_failed_before_start(run));
         let restored = undone
             .and_then(|run| Some((run.host.clone(), rollout.plan.host(&run.host)?.from.clone()?)));
+
         let mut view = view.for_plan(state, cluster);
         let mut host = locked.and_then(|run| view.hosts.get_mut(&run.host));
         host.iter_mut().for_each(|it| assume_closed(it));
@@ -98,11 +104,13 @@ impl Ending {
                 facts.installed = Observed::Known(rollout.plan.target_of(&facts.host).clone());
             }
         }
+
         // The rollout's probes stand in for those of a plan.
         let facts = view.clusters.get_mut(cluster).and_then(|it| it.facts.as_mut());
         if let Some(Observed::Known(reads)) = facts.and_then(|it| it.value.reads.as_mut()) {
-            reads.rollout.take_if(|asked| asked == id);
+            reads.rollout.take_if(|it| it == id);
         }
+
         let has_failed_step =
             |run: &HostRun| matches!(run.sequence(), Some(SequenceState::Failed { .. }));
         Self {
@@ -114,7 +122,7 @@ impl Ending {
             disk_risk,
             starts_nodes: left_down.is_none() && locked.is_some_and(has_failed_step),
             restored,
-            state: after,
+            state: state_after,
             view,
         }
     }

@@ -20,17 +20,19 @@ impl Situation<'_> {
     /// Whether a version's check fails now, or did when it was last judged.
     fn is_still_failing(&self, failure: &Failure) -> bool {
         // Without a rollout, only these are judged anew.
-        let of_processes = [Gate::NodesUp, Gate::StaysUp, Gate::Versions].map(Some);
-        let stands = |why: &Reason| !of_processes.contains(&verdict(why.code).check());
-        let of_host = self.host_entries().filter(|it| it.host == failure.host);
-        let mut causes = of_host.chain([failure]).flat_map(|it| self.standing_causes(it));
+        let process_checks = [Gate::NodesUp, Gate::StaysUp, Gate::Versions].map(Some);
+        let is_standing = |why: &Reason| !process_checks.contains(&verdict(why.code).check());
+        let host_entries = self.host_entries().filter(|it| it.host == failure.host);
+        let mut causes = host_entries.chain([failure]).flat_map(|it| self.standing_causes(it));
         let rollout = self.state.rollouts.get(&failure.rollout);
         let fails_site_check =
             rollout.is_some_and(|it| matches!(it.site_check, Some((_, CheckVerdict::Halt))));
+
         !self.hosts().all(|host| self.is_running(host))
             || !self.has_version(&failure.host, &failure.version)
             || rollout.is_some_and(Rollout::has_open_loss)
-            || !self.has_recovered(failure) && (fails_site_check || causes.any(|why| stands(&why)))
+            || !self.has_recovered(failure)
+                && (fails_site_check || causes.any(|why| is_standing(&why)))
     }
 
     /// What `--clear-version` would clear.
@@ -46,18 +48,20 @@ impl Situation<'_> {
     /// `None` if it would clear nothing.
     pub(super) fn acknowledge(&self) -> Option<WayOut> {
         // Typed again, it must not clear more than the first time.
-        let of_versions = self
+        let unacknowledged_hosts = self
             .version_failures()
             .filter(|it| !is_acknowledged(self.state, it))
             .map(|it| &it.host);
         let mut hosts = BTreeSet::from_iter(&self.failed_hosts);
         let is_version_only = hosts.is_empty();
-        hosts.extend(of_versions.filter(|_| is_version_only));
+        hosts.extend(unacknowledged_hosts.filter(|_| is_version_only));
 
         // A version is cleared only with its entries of all hosts.
-        let own = Vec::from_iter(hosts.iter().flat_map(|host| self.versions_failed_on(host)));
+        let host_failures =
+            Vec::from_iter(hosts.iter().flat_map(|host| self.versions_failed_on(host)));
         let entries = self.state.version_entries(self.cluster).iter();
-        let related = entries.filter(|entry| own.iter().any(|it| it.is_of(&entry.version)));
+        let related =
+            entries.filter(|entry| host_failures.iter().any(|it| it.is_of(&entry.version)));
         let version_hosts = BTreeSet::from_iter(related.map(|it| &it.host));
         let failures =
             Vec::from_iter(version_hosts.iter().flat_map(|host| self.versions_failed_on(host)));
@@ -98,22 +102,23 @@ impl Situation<'_> {
     }
 
     /// The commands that no way has. They are refused until the rollout has ended.
-    pub(super) fn clearing_notes(&self, found: &WaysOut) -> Vec<String> {
+    pub(super) fn clearing_notes(&self, ways_out: &WaysOut) -> Vec<String> {
         let command = |host: &HostId, clears_version| {
             let command = self.acknowledge_step(host, clears_version).command();
-            (self.active.is_none() && !found.has_command(&command)).then_some(command)
+            (self.active.is_none() && !ways_out.has_command(&command)).then_some(command)
         };
+
         let hosts = self.failed_hosts.iter().filter_map(|host| command(host, false));
-        let hosts = hosts.map(|command| format!("To let another host go first: `{command}`"));
+        let host_notes = hosts.map(|command| format!("To let another host go first: `{command}`"));
         let version_hosts = BTreeSet::from_iter(self.version_failures().map(|it| &it.host));
-        let versions = version_hosts.into_iter().filter_map(|host| {
+        let version_notes = version_hosts.into_iter().filter_map(|host| {
             let command = command(host, true)?;
             let versions = join_versions(&self.versions_failed_on(host));
             Some(format!(
                 "Only after a false alarm, to clear {versions} for all clusters: `{command}`"
             ))
         });
-        hosts.chain(versions).collect()
+        host_notes.chain(version_notes).collect()
     }
 }
 

@@ -39,7 +39,8 @@ type Ways = Result<Vec<WayOut>, String>;
 
 const UNKNOWN_VERSION: &str = "the installed version is not known";
 
-const RETRY_KEEPS_LIMITS: &str = "A retry keeps the limits and options of its rollout. New ones apply to the ways that start another.";
+const RETRY_KEEPS_LIMITS: &str = "A retry keeps the limits and options of its rollout. New ones \
+                                  apply to the ways that start another.";
 
 const TIMEOUTS: [Code; 2] = [Code::StepTimeout, Code::StopFailed];
 
@@ -52,7 +53,8 @@ const WORKLOAD_CHECKS: [(Code, Gate); 5] = [
     (Code::GraphStopped, Gate::StreamGraphs),
 ];
 
-/// A way's overrides of those checks. An abort ends the halt that offers them, so whoever takes the way must name them.
+/// A way's overrides of those checks. An abort ends the halt that offers them, so whoever takes the
+/// way must name them.
 pub fn workload_overrides(way: &WayOut) -> BTreeSet<String> {
     let checks = WORKLOAD_CHECKS.iter().map(|(_, check)| check.name().to_owned());
     checks
@@ -81,10 +83,9 @@ impl Situation<'_> {
         }
         match goal {
             Goal::Continue => self.ways_to_continue(),
-            Goal::GoBack if self.is_only_restart() => {
-                Err("a restart replaces no software. Put the old settings back, and continue"
-                    .to_owned())
-            }
+            Goal::GoBack if self.is_only_restart() => Err("a restart replaces no software. Put \
+                                                           the old settings back, and continue"
+                .to_owned()),
             Goal::GoBack => self.undo().map_or_else(|| self.rollback(), Ok).map(|way| vec![way]),
             Goal::OtherVersion if self.is_only_restart() => {
                 Err("a restart changes no version. If you want one, add `--to VERSION`".to_owned())
@@ -94,9 +95,11 @@ impl Situation<'_> {
         }
     }
 
-    /// A restart installs nothing, so another version is no remedy for its failure, unless the operator says so.
+    /// A restart installs nothing, so another version is no remedy for its failure, unless the
+    /// operator says so.
     fn is_only_restart(&self) -> bool {
-        let (state, cluster) = (self.state, self.cluster);
+        let state = self.state;
+        let cluster = self.cluster;
         let is_restart =
             |rollout: Option<&Rollout>| rollout.is_some_and(|it| it.plan.kind().is_restart());
         let is_of_restart = |failure: &Failure| {
@@ -120,9 +123,9 @@ impl Situation<'_> {
 
     /// The versions on those hosts.
     fn installed(&self) -> Vec<DdbVersion> {
-        let is_meant =
+        let is_affected =
             |host: &&HostId| self.failed_hosts.is_empty() || self.failed_hosts.contains(host);
-        self.hosts().filter(is_meant).filter_map(|host| self.version_of(host)).collect()
+        self.hosts().filter(is_affected).filter_map(|host| self.version_of(host)).collect()
     }
 
     fn failed_step(&self) -> Option<&HostRun> {
@@ -145,7 +148,8 @@ impl Situation<'_> {
         checks.filter(|(check, _)| Gate::PROBES.contains(check)).collect()
     }
 
-    /// What continuing would override: those probes, and a check of the site's own workload that has caused the halt.
+    /// What continuing would override: those probes, and a check of the site's own workload that
+    /// has caused the halt.
     fn failing_checks(&self) -> Vec<(Gate, Reason)> {
         let halt = self.active.and_then(|it| it.halted.as_ref());
         let check = halt.and_then(|why| WORKLOAD_CHECKS.iter().find(|(code, _)| *code == why.code));
@@ -176,7 +180,8 @@ impl Situation<'_> {
     }
 
     fn ways_to_continue(&self) -> Ways {
-        let (retry, restart) = (self.retry(), self.restart());
+        let retry = self.retry();
+        let restart = self.restart();
         let fails_probes = !self.failing_probes().is_empty();
         let finish = if !self.is_rollback_requested() && (retry.is_none() || self.needs_new_plan())
         {
@@ -184,15 +189,18 @@ impl Situation<'_> {
         } else {
             None
         };
-        let is_down = |it: &Failure| {
-            self.restored_version(it).is_none()
-                && (!self.is_running(&it.host) || self.state.is_left_down(self.cluster, &it.host))
+
+        let is_down = |failure: &Failure| {
+            self.restored_version(failure).is_none()
+                && (!self.is_running(&failure.host)
+                    || self.state.is_left_down(self.cluster, &failure.host))
         };
         let needs_restart = fails_probes
             || self.host_failures().any(is_down)
             || retry.is_none() && self.is_rolling_back();
         // A retry of a repair reaches the failed host by itself.
-        let is_own_failure = |it: &Rollout| self.host_failures().any(|host| host.rollout == it.id);
+        let is_own_failure =
+            |it: &Rollout| self.host_failures().any(|failure| failure.rollout == it.id);
         let ways = if needs_restart
             && self.failed_step().is_none()
             && self.active.is_none_or(is_own_failure)
@@ -201,6 +209,7 @@ impl Situation<'_> {
         } else {
             [retry, finish, restart]
         };
+
         let ways = Vec::from_iter(ways.into_iter().flatten());
         if !ways.is_empty() {
             Ok(ways)
@@ -213,15 +222,16 @@ impl Situation<'_> {
 
     fn retry(&self) -> Option<WayOut> {
         // Without the canary's table it would halt again at once.
-        let rollout = self.active.filter(|it| {
-            it.state == RolloutState::Halted
-                && (!it.canary.table_vanished || self.failed_step().is_some())
+        let rollout = self.active.filter(|rollout| {
+            rollout.state == RolloutState::Halted
+                && (!rollout.canary.table_vanished || self.failed_step().is_some())
         })?;
         let actions = possible_actions(self.before_abort, rollout);
         let is_retry = actions.contains(&RolloutAction::Retry);
         if !is_retry && !actions.contains(&RolloutAction::Resume) {
             return None;
         }
+
         let causes = rollout.standing_causes();
         let title = if let Some(host) = rollout.host_lacking_objects() {
             self.describe_lossy_retry(rollout, host)
@@ -238,6 +248,7 @@ impl Situation<'_> {
         } else {
             "retry, once you have fixed the cause, such as a wrong setting".to_owned()
         };
+
         let step = WayStep::Continue { rollout: rollout.id.clone(), is_retry };
         let notes = vec![RETRY_KEEPS_LIMITS.to_owned()];
         Some(WayOut { notes, ..WayOut::new(WayKind::Retry, title, vec![step]) })
@@ -256,7 +267,8 @@ impl Situation<'_> {
         let facts = view.facts(host, self.cluster);
         if facts.is_some_and(|it| it.value.schema_max < Some(SCHEMA_SITE_STATE)) {
             return format!(
-                "retry, once the missing objects are back. To give them up, upgrade the host agent of {host} first"
+                "retry, once the missing objects are back. To give them up, upgrade the host \
+                 agent of {host} first"
             );
         }
 
@@ -280,7 +292,8 @@ impl Situation<'_> {
         }
     }
 
-    /// A restart makes DolphinDB begin a recovery again. It takes one host, so its overrides reach no other.
+    /// A restart makes DolphinDB begin a recovery again. It takes one host, so its overrides reach
+    /// no other.
     fn restart_despite_recovery(&self) -> Option<WayOut> {
         let is_stalled = |check: Gate| self.judge.stalled.iter().any(|(it, _)| *it == check);
         if !is_stalled(Gate::ChunksSettled) && !is_stalled(Gate::RecoveryIdle) {
@@ -298,7 +311,8 @@ impl Situation<'_> {
         {
             request = request.with_override(check.name());
             let text = if check == Gate::RecoveryIdle {
-                "the vendor promises nothing about an interrupted recovery, and writes to its chunks may block"
+                "the vendor promises nothing about an interrupted recovery, and writes to its \
+                 chunks may block"
             } else if check == Gate::ChunksSettled {
                 "chunks that are recovering may have only one current copy meanwhile"
             } else {
@@ -312,7 +326,8 @@ impl Situation<'_> {
 
         let command = repair_command(self.cluster);
         let title = format!(
-            "restart {host} at a risk, only if its recovery makes no progress: writes may block. It stays failed until `{command}` has checked it without overrides"
+            "restart {host} at a risk, only if its recovery makes no progress: writes may block. \
+             It stays failed until `{command}` has checked it without overrides"
         );
         let mut way = self.judge.start(WayKind::Restart, title, request);
         way.risks.extend(risks);
@@ -323,6 +338,7 @@ impl Situation<'_> {
         if let Some(way) = self.restart_despite_recovery() {
             return Some(way);
         }
+
         let names = self.subject();
         let title = match self.restored_version(self.host_failures().next()?) {
             Some(version) => format!("bring {version} back on {names}, and restart it once more"),
@@ -356,29 +372,33 @@ impl Situation<'_> {
                 )
             }
         };
+
         if !failing.is_empty() {
             title = format!("{title}, although a check fails");
         } else if self.is_version_suspect() {
             title = format!("{title}, only if the version is not at fault");
         }
+
         let mut risks = repeated_consents(&request);
-        let of_version =
+        let version_risk =
             risks.iter_mut().find(|it| it.consent == Consent::Override(FAILED_VERSION.to_owned()));
-        if let Some(risk) = of_version.filter(|_| self.version_failures().next().is_some()) {
+        if let Some(risk) = version_risk.filter(|_| self.version_failures().next().is_some()) {
             risk.text = describe_entries(self.version_failures(), Failure::describe);
         }
         if request.allow_kill {
             title = format!("{title}, again with `--allow-kill`");
         }
-        let newest = self.judge.last.map(Rollout::standing_causes).unwrap_or_default();
+
+        let latest_causes = self.judge.last.map(Rollout::standing_causes).unwrap_or_default();
         for (check, why) in &failing {
             let consent = Consent::Override(check.name().to_owned());
             // A repeated override keeps the nodes that it has covered.
-            if newest.contains(why) || risks.iter().all(|it| it.consent != consent) {
+            if latest_causes.contains(why) || risks.iter().all(|it| it.consent != consent) {
                 request = request.with_override(check.name());
                 risks.push(Risk { consent, text: format!("{}: {}", why.subject, why.evidence) });
             }
         }
+
         let mut way = self.judge.start(WayKind::Finish, title, request);
         way.risks.extend(risks);
         Some(way)
@@ -386,7 +406,7 @@ impl Situation<'_> {
 
     fn remaining_upgrade(&self) -> Option<(String, PlanRequest)> {
         let target = self.upgrade_target()?;
-        let plain =
+        let plain_request =
             PlanRequest { target: target.to_string(), repair: Vec::new(), ..self.base_request() };
         if self.hosts_without(&target).is_empty() {
             let can_prove = !provable_entries(self.state, self.cluster, &target).is_empty();
@@ -396,15 +416,17 @@ impl Situation<'_> {
                 && (self.failing_checks().is_empty()
                     || self.active.is_some()
                     || self.is_finish_chosen());
-            let request = if can_prove { plain.with_override(FAILED_VERSION) } else { plain };
+            let request =
+                if can_prove { plain_request.with_override(FAILED_VERSION) } else { plain_request };
             return is_due.then(|| (format!("check {target} again, without a stop"), request));
         }
-        let same = self
+
+        let same_upgrade = self
             .requested
             .filter(|it| it.plan.kind().is_upgrade() && is_target(&it.plan.target, &target));
         Some((
             format!("upgrade the remaining hosts to {target}"),
-            same.map_or(plain, |it| self.repeat(it)),
+            same_upgrade.map_or(plain_request, |it| self.repeat(it)),
         ))
     }
 
@@ -420,7 +442,8 @@ impl Situation<'_> {
         request
     }
 
-    /// The abort, where that restores a version. A failed host then needs a soak, and no second stop.
+    /// The abort, where that restores a version. A failed host then needs a soak, and no second
+    /// stop.
     fn undo(&self) -> Option<WayOut> {
         let undone =
             self.host_failures().find_map(|it| Some((&it.host, self.restored_version(it)?)));
@@ -428,6 +451,7 @@ impl Situation<'_> {
         let title = |host: &HostId, version: &DdbVersion| {
             self.with_precondition(format!("bring {version} back on {host}, without risk"))
         };
+
         if let Some((host, version)) = undone {
             let soak = PlanRequest {
                 target: version.to_string(),
@@ -437,10 +461,12 @@ impl Situation<'_> {
             if restored.is_some() {
                 return Some(self.judge.start(WayKind::Undo, title(host, version), soak));
             }
+
             let title = format!("keep {version} on {host}, and check it without a stop");
             if self.needs_no_stop(host, version) {
                 return Some(self.judge.start(WayKind::Undo, title, soak));
             }
+
             // The same command would install the version again.
             let mut lacks = self.down_nodes(host);
             let evidence = format!("not every node is seen to run the installed {version}");
@@ -449,6 +475,7 @@ impl Situation<'_> {
             let steps = vec![WayStep::Start(Box::new(soak))];
             return Some(WayOut { lacks, ..self.judge.after_abort(WayKind::Undo, title, steps) });
         }
+
         let rollout = self
             .active
             .filter(|it| self.failed_hosts.is_empty() && it.plan.kind().replaces_software())?;
@@ -485,7 +512,8 @@ impl Situation<'_> {
         .collect()
     }
 
-    /// An abort repeats a failed step or its undo, unless it leaves the host down or undoes a start.
+    /// An abort repeats a failed step or its undo, unless it leaves the host down or undoes a
+    /// start.
     fn repeats_failed_step(&self) -> bool {
         self.judge.ending.is_some_and(|it| it.starts_nodes)
             && matches!(
@@ -500,16 +528,18 @@ impl Situation<'_> {
     }
 
     fn rollback(&self) -> Result<WayOut, String> {
-        let (names, installed) = (self.subject(), self.installed());
+        let names = self.subject();
+        let installed = self.installed();
         let newest = installed.iter().max().ok_or(UNKNOWN_VERSION)?;
-        let is_back = || format!("{names} has {newest} already");
+        let already_back = || format!("{names} has {newest} already");
         // An earlier upgrade is not what the operator wants to take back.
         if self.failed_hosts.is_empty()
             && !self.has_version_problem()
             && self.upgrade_target().as_ref() > Some(newest)
         {
-            return Err(is_back());
+            return Err(already_back());
         }
+
         let record = gates::software::rollback::require_record(self.state, self.cluster)
             .map_err(|why| why.evidence)?;
         let previous = &record.previous;
@@ -519,8 +549,9 @@ impl Situation<'_> {
             return Err(why);
         }
         if newest.numbers() <= previous.numbers() {
-            return Err(is_back());
+            return Err(already_back());
         }
+
         let title = if has_ever_failed(self.state, self.cluster, previous) {
             format!("roll {names} back to {previous}, although that has failed before")
         } else {
@@ -531,23 +562,27 @@ impl Situation<'_> {
     }
 
     fn ways_to_other_version(&self) -> Ways {
-        let (state, cluster, names, installed) =
-            (self.state, self.cluster, self.subject(), self.installed());
-        let came_from =
+        let state = self.state;
+        let cluster = self.cluster;
+        let names = self.subject();
+        let installed = self.installed();
+        let rolled_back_from =
             self.failed_hosts.iter().filter_map(|host| state.rolled_back_from(cluster, host)).max();
-        let came_from =
-            came_from.filter(|from| installed.iter().any(|it| it.numbers() < from.numbers()));
+        let rolled_back_from = rolled_back_from
+            .filter(|from| installed.iter().any(|it| it.numbers() < from.numbers()));
+
         let upgrade = |kind, title, version: &DdbVersion| {
             let request = PlanRequest { target: version.to_string(), ..self.base_request() };
             self.judge.start(kind, self.with_precondition(title), request)
         };
         let forward =
-            came_from.filter(|it| state.newest_blocking_failure(cluster, it).is_none()).map(
+            rolled_back_from.filter(|it| state.newest_blocking_failure(cluster, it).is_none()).map(
                 |from| upgrade(WayKind::Forward, format!("upgrade {names} to {from} again"), from),
             );
+
         let requested = self.upgrade_target().filter(|_| self.failed_hosts.is_empty());
         let failed = self.host_failures().map(|it| &it.version);
-        let newest = installed.iter().chain(came_from).chain(failed).chain(&requested).max();
+        let newest = installed.iter().chain(rolled_back_from).chain(failed).chain(&requested).max();
         let newest = newest.ok_or(UNKNOWN_VERSION)?;
         let fix = if let Some(version) =
             self.judge.request.fix.clone().or_else(|| self.newer_patch(newest))
@@ -562,6 +597,7 @@ impl Situation<'_> {
                 self.with_precondition(format!("upgrade {names} to a version with the fix"));
             self.judge.start_unknown_fix(title, self.base_request(), newest)
         };
+
         let mut ways = Vec::from_iter(forward.into_iter().chain([fix]));
         let rolled_back = self.hosts_without(newest);
         if self.is_rollback_requested() && self.failed_hosts.is_empty() && !rolled_back.is_empty() {
@@ -576,23 +612,24 @@ impl Situation<'_> {
         let added = self.state.packages.keys().filter_map(|file| Some(parse_name(file)?.1));
         let facts = self.hosts().filter_map(|host| self.judge.view.facts(host, self.cluster));
         let present = facts.flat_map(|it| &it.value.packages).map(|it| it.version.clone());
-        let is_candidate = |it: &DdbVersion| {
-            is_same_release(it, newest)
-                && it.patch() > newest.patch()
-                && self.state.version_failures(it).next().is_none()
-                && rollbacks_from(self.state, it).next().is_none()
+        let is_candidate = |version: &DdbVersion| {
+            is_same_release(version, newest)
+                && version.patch() > newest.patch()
+                && self.state.version_failures(version).next().is_none()
+                && rollbacks_from(self.state, version).next().is_none()
         };
         added.chain(present).filter(is_candidate).max()
     }
 
     fn stop(&self) -> Result<WayOut, String> {
         let ending = self.judge.ending.ok_or("no rollout runs, so nothing changes")?;
-        let started = self.failed_step().filter(|_| ending.starts_nodes).map(|run| &run.host);
-        let down = self
+        let starting_host = self.failed_step().filter(|_| ending.starts_nodes).map(|run| &run.host);
+        let down_nodes = self
             .hosts()
-            .filter(|host| Some(*host) != started)
+            .filter(|host| Some(*host) != starting_host)
             .flat_map(|host| self.down_nodes(host));
-        let down = join_names(down.map(|why| why.subject));
+        let down_names = join_names(down_nodes.map(|why| why.subject));
+
         let effect = if self.failed_hosts.is_empty() {
             "end the rollout, and with it the watch and its alarms"
         } else {
@@ -602,7 +639,8 @@ impl Situation<'_> {
         parts.extend(
             ending.restored.iter().map(|(host, version)| format!("{host} comes up with {version}")),
         );
-        parts.extend((!down.is_empty()).then(|| format!("`{down}` will stay down")));
+        parts.extend((!down_names.is_empty()).then(|| format!("`{down_names}` will stay down")));
+
         // Only its host agent can close the lock.
         let locked = self.active.and_then(Rollout::current_host).map(|run| &run.host);
         let silent = locked.filter(|host| !self.judge.view.is_connected(host));
@@ -620,7 +658,10 @@ impl Situation<'_> {
         });
         let title = match stuck.zip(fallback.as_ref().map(WayStep::command)) {
             Some((HostRun { host, .. }, command)) => {
-                parts.push(format!("if its step fails again, {host} is left as it is, and counts as failed: `{command}`"));
+                parts.push(format!(
+                    "if its step fails again, {host} is left as it is, and counts as failed: \
+                     `{command}`"
+                ));
                 parts.join("; ")
             }
             None => self.with_precondition(parts.join("; ")),

@@ -83,6 +83,7 @@ impl Judge<'_> {
         for check in &self.request.overrides {
             request = request.with_override(check);
         }
+
         let mut findings = self.plan(&request, target);
         for _ in 0..ROUNDS_MAX {
             let needed: Vec<Risk> =
@@ -94,6 +95,7 @@ impl Judge<'_> {
             risks.extend(needed);
             findings = self.plan(&request, target);
         }
+
         if request.kind().is_rollback() {
             let note = findings
                 .iter()
@@ -102,16 +104,19 @@ impl Judge<'_> {
             let texts = [RISK.to_owned()].into_iter().chain(note);
             risks.splice(..0, texts.map(|text| Risk { consent: Consent::RollbackRisk, text }));
         }
+
         let mut steps = Vec::new();
         for (rollout, text) in lost_rows(self.state, &request.cluster) {
             risks.insert(0, Risk { consent: Consent::LostRows, text });
             steps.push(WayStep::AcknowledgeLoss { rollout: rollout.id.clone() });
         }
+
         let edits_note = findings
             .iter()
             .find(|it| it.gate == Gate::EditedFiles.name())
             .and_then(|it| it.note.clone());
         findings.retain(|it| !gates::is_passing(it) && it.gate != Gate::LostRows.name());
+
         let mut obstacles = self.hung_nodes(&request);
         let is_overridden = |check: &Gate| {
             request.overrides.iter().any(|(name, _)| split_override(name).0 == check.name())
@@ -122,11 +127,13 @@ impl Judge<'_> {
                 .filter(|(check, _)| !is_overridden(check))
                 .map(|(_, why)| why.clone()),
         );
+
         steps.push(WayStep::Start(Box::new(self.limit_consent(request))));
         let mut way = self.after_abort(kind, title, steps);
         way.risks.extend(risks);
         way.lacks = obstacles;
         way.edits_note = edits_note;
+
         let mut needs_package = matches!(target, Target::FixOf(_));
         for finding in &findings {
             needs_package |= self.sort_finding(finding, &mut way);
@@ -143,7 +150,8 @@ impl Judge<'_> {
         way
     }
 
-    /// A command may be typed much later. Its consent to a failed version covers only the failures so far.
+    /// A command may be typed much later. Its consent to a failed version covers only the failures
+    /// so far.
     fn limit_consent(&self, request: PlanRequest) -> PlanRequest {
         let check = Gate::FailedVersion.name();
         let has_consent = request.overrides.iter().any(|(name, _)| name == check);
@@ -159,9 +167,9 @@ impl Judge<'_> {
 
     fn plan(&self, request: &PlanRequest, target: Target<'_>) -> Vec<Finding> {
         // The last plan has the cluster's limits, merged with what its own request had allowed.
-        let policy = self.last.map_or_else(Policy::default, |it| Policy {
-            allow_kill: it.plan.policy.allow_kill && !it.plan.to_request().allow_kill,
-            ..it.plan.policy.clone()
+        let policy = self.last.map_or_else(Policy::default, |last| Policy {
+            allow_kill: last.plan.policy.allow_kill && !last.plan.to_request().allow_kill,
+            ..last.plan.policy.clone()
         });
         let PlanResponse { mut findings, .. } = plan::build_for(
             self.state,
@@ -172,6 +180,7 @@ impl Judge<'_> {
             &|_| String::new(),
             self.now_ms,
         );
+
         // The placeholder confirms nothing, but the operator will fill it in.
         let will_confirm =
             request.rollback.as_ref().is_some_and(|it| it.vendor_reference.is_some());
@@ -189,6 +198,7 @@ impl Judge<'_> {
     fn sort_finding(&self, finding: &Finding, way: &mut WayOut) -> bool {
         let is_package = finding.gate == Gate::Package.name();
         let is_in_doubt = self.ending.is_some_and(|it| it.starts_nodes) && !is_package;
+
         let mut needs_package = false;
         for why in finding.decision.reasons() {
             let needs_person = matches!(finding.decision, Decision::Block { .. })
@@ -221,8 +231,15 @@ impl Judge<'_> {
     /// No check refuses a start for them, but they would not stop.
     fn hung_nodes(&self, request: &PlanRequest) -> Vec<Reason> {
         let last = self.last.filter(|_| !request.repair.is_empty() || request.kind().is_restart());
-        let input = last.map(|it| {
-            GateInput::for_rollout(self.state, self.view, it, GatePhase::Start, None, self.now_ms)
+        let input = last.map(|rollout| {
+            GateInput::for_rollout(
+                self.state,
+                self.view,
+                rollout,
+                GatePhase::Start,
+                None,
+                self.now_ms,
+            )
         });
         input.map(|input| gates::failures::repair::hung_failed_nodes(&input)).unwrap_or_default()
     }
@@ -243,21 +260,24 @@ impl Judge<'_> {
         })
     }
 
-    /// The consents with which a finding would pass. Most overrides are offered only if the last rollout needed them too.
+    /// The consents with which a finding would pass. Most overrides are offered only if the last
+    /// rollout needed them too.
     fn needed_consents(&self, request: &PlanRequest, finding: &Finding) -> Vec<Risk> {
         let (Some(gate), Some(first)) =
             (Gate::from_name(&finding.gate), finding.decision.reasons().first())
         else {
             return Vec::new();
         };
+
         let risk = |consent, why: &Reason| Risk {
             consent,
             text: format!("{}: {}", why.subject, why.evidence),
         };
         let reasons = finding.decision.reasons().iter();
-        let overriding = |check: &str| Consent::Override(check.to_owned());
+        let override_of = |check: &str| Consent::Override(check.to_owned());
         let is_blocked = matches!(finding.decision, Decision::Block { .. });
         let was_overridden = self.last.is_some_and(|it| it.plan.is_overridden(gate.name()));
+
         let mut needed = if gates::is_passing(finding) {
             Vec::new()
         } else if gate == Gate::Window && self.state.has_failed_hosts(&request.cluster) {
@@ -266,7 +286,7 @@ impl Judge<'_> {
                 &request.cluster,
                 self.failed_hosts(),
             );
-            vec![Risk { consent: overriding(REPAIR_WINDOW), text }]
+            vec![Risk { consent: override_of(REPAIR_WINDOW), text }]
         } else if gate == Gate::MemoryLoss && is_blocked {
             let lost = reasons.filter(|why| why.code == Code::MemoryLoss);
             lost.map(|why| risk(Consent::Loss(why.subject.clone()), why)).collect()
@@ -283,15 +303,16 @@ impl Judge<'_> {
             vec![risk(Consent::Proof, first)]
         } else if gate == Gate::ReplicaElsewhere && self.is_last_copy_stopped(request) && is_blocked
         {
-            vec![risk(overriding(Gate::NodesUp.name()), first)]
+            vec![risk(override_of(Gate::NodesUp.name()), first)]
         } else if is_blocked
             && gate.is_overridable()
             && (was_overridden || gate == Gate::FailedVersion)
         {
-            reasons.map(|why| risk(overriding(gate.name()), why)).collect()
+            reasons.map(|why| risk(override_of(gate.name()), why)).collect()
         } else {
             Vec::new()
         };
+
         needed.retain(|it| give(request.clone(), &it.consent) != *request);
         needed
     }
@@ -300,12 +321,14 @@ impl Judge<'_> {
         self.state.failed_hosts(&self.request.cluster).map(|it| &it.failure.host)
     }
 
-    /// Whether nothing runs on the failed hosts, so that only a start can bring their last copies back.
+    /// Whether nothing runs on the failed hosts, so that only a start can bring their last copies
+    /// back.
     fn is_last_copy_stopped(&self, request: &PlanRequest) -> bool {
         let has_stopped = |host| {
             let facts = self.view.facts(host, &request.cluster);
-            facts.is_some_and(|it| {
-                it.value
+            facts.is_some_and(|facts| {
+                facts
+                    .value
                     .nodes
                     .iter()
                     .all(|node| node.process == grayfin_types::host::ProcessState::Absent)
@@ -343,6 +366,6 @@ fn lost_rows<'a>(
     state: &'a State,
     cluster: &'a ClusterId,
 ) -> impl Iterator<Item = (&'a Rollout, String)> {
-    let own = state.rollouts.values().filter(move |it| it.cluster == *cluster);
-    own.filter_map(|rollout| Some((rollout, data_loss::unacknowledged(rollout)?.evidence)))
+    let rollouts = state.rollouts.values().filter(move |it| it.cluster == *cluster);
+    rollouts.filter_map(|rollout| Some((rollout, data_loss::unacknowledged(rollout)?.evidence)))
 }

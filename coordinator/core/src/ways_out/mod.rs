@@ -1,8 +1,8 @@
 //! The one place that says what to type after a failure.
 //!
-//! [`find`] answers each of an operator's four goals, with ways or with a reason. If a rollout must end first, it works
-//! on a copy of the state in which the abort has ended as advertised. Each way is then planned like the command that it
-//! prints.
+//! [`find`] answers each of an operator's four goals, with ways or with a reason. If a rollout must
+//! end first, it works on a copy of the state in which the abort has ended as advertised. Each way
+//! is then planned like the command that it prints.
 
 mod abort;
 mod acknowledge;
@@ -35,7 +35,8 @@ use crate::{
     view::View,
 };
 
-/// Lists the ways out, best first. `None` while a rollout makes progress, and while a lock must be ended first.
+/// Lists the ways out, best first. `None` while a rollout makes progress, and while a lock must be
+/// ended first.
 pub fn find(state: &State, view: &View, request: &WaysRequest, now_ms: u64) -> Option<WaysOut> {
     let cluster = &request.cluster;
     let active = state.active_rollout(cluster);
@@ -45,20 +46,31 @@ pub fn find(state: &State, view: &View, request: &WaysRequest, now_ms: u64) -> O
     {
         return None;
     }
+
     let ending = active.map(|rollout| Ending::assume(state, view, rollout, now_ms));
-    let (after, seen) = ending.as_ref().map_or((state, view), |it| (&it.state, &it.view));
-    let last = last_rollout(after, cluster);
-    let stalled =
-        last.map(|it| stalled::stalled_checks(after, seen, it, active, now_ms)).unwrap_or_default();
-    let judge =
-        Judge { state: after, view: seen, ending: ending.as_ref(), last, stalled, request, now_ms };
+    let (state_after, view_after) =
+        ending.as_ref().map_or((state, view), |it| (&it.state, &it.view));
+    let last = last_rollout(state_after, cluster);
+    let stalled = last
+        .map(|it| stalled::stalled_checks(state_after, view_after, it, active, now_ms))
+        .unwrap_or_default();
+    let judge = Judge {
+        state: state_after,
+        view: view_after,
+        ending: ending.as_ref(),
+        last,
+        stalled,
+        request,
+        now_ms,
+    };
     let situation = Situation::new(judge, state);
+
     let impact =
         last_rollout(state, cluster).map(|it| impact::for_rollout(state, view, it, now_ms));
     let impact::ImpactSummary { serves, urgency, .. } = impact.unwrap_or_default();
     let (outcome, progress) = situation.outcome();
     let can_abort = active.and_then(abort::abort_blocker).is_none();
-    let mut found = WaysOut {
+    let mut ways_out = WaysOut {
         cluster: cluster.clone(),
         rollout: active.map(|it| it.id.clone()),
         abort: ending.as_ref().filter(|_| can_abort).map(|it| it.step.command()),
@@ -74,39 +86,44 @@ pub fn find(state: &State, view: &View, request: &WaysRequest, now_ms: u64) -> O
         progress,
         notes: Vec::new(),
     };
+
     if request.is_preview || matches!(outcome, Outcome::Open | Outcome::Undone) {
-        answer_goals(&situation, &mut found);
-        found.ways.extend(situation.acknowledge().filter(|_| can_abort));
-        found.notes = situation.clearing_notes(&found);
-        found.notes.extend(situation.limits_note());
-        refuse_invalid_overrides(request, &mut found.ways);
+        answer_goals(&situation, &mut ways_out);
+        ways_out.ways.extend(situation.acknowledge().filter(|_| can_abort));
+        ways_out.notes = situation.clearing_notes(&ways_out);
+        ways_out.notes.extend(situation.limits_note());
+        refuse_invalid_overrides(request, &mut ways_out.ways);
     }
-    if request.knows_goals { Some(found) } else { legacy::peers::ways_without_goals(found) }
+    if request.knows_goals { Some(ways_out) } else { legacy::peers::ways_without_goals(ways_out) }
 }
 
-fn answer_goals(situation: &Situation<'_>, found: &mut WaysOut) {
+fn answer_goals(situation: &Situation<'_>, ways_out: &mut WaysOut) {
     for goal in Goal::ALL {
         match situation.ways_to(goal) {
-            Ok(ways) => found.ways.extend(ways),
-            Err(why) => drop(found.unavailable.insert(goal, why)),
+            Ok(ways) => ways_out.ways.extend(ways),
+            Err(why) => drop(ways_out.unavailable.insert(goal, why)),
         }
     }
-    let order = match (situation.is_version_suspect(), found.way(WayKind::Undo)) {
+
+    let order = match (situation.is_version_suspect(), ways_out.way(WayKind::Undo)) {
         (false, _) => Goal::ALL,
         (true, Some(_)) => [Goal::GoBack, Goal::OtherVersion, Goal::Continue, Goal::Stop],
         (true, None) => [Goal::OtherVersion, Goal::GoBack, Goal::Continue, Goal::Stop],
     };
-    found.ways.sort_by_key(|way| order.iter().position(|goal| way.goal == Some(*goal)));
+    ways_out.ways.sort_by_key(|way| order.iter().position(|goal| way.goal == Some(*goal)));
+
     let [best, ..] = order;
-    // To continue a rollback is to risk more hosts, and to upgrade instead is not what was asked for.
+    // To continue a rollback is to risk more hosts, and to upgrade instead is not what was asked
+    // for.
     let is_rolling_back = best == Goal::Continue && situation.is_rolling_back();
-    let is_safe = found.ways.first().is_some_and(|way| way.goal == Some(best) && !risks_data(way));
+    let is_safe =
+        ways_out.ways.first().is_some_and(|way| way.goal == Some(best) && !risks_data(way));
     let gives_up_objects = best == Goal::Continue
         && situation.active.and_then(Rollout::host_lacking_objects).is_some();
     // A wait that is merely overdue may still end, and a stalled one has no safe way.
     let is_waiting = !situation.judge.stalled.is_empty()
         || situation.failed_hosts.is_empty() && situation.active.is_some_and(Rollout::is_overdue);
-    found.recommended =
+    ways_out.recommended =
         (is_safe && !is_rolling_back && !gives_up_objects && !is_waiting).then_some(best);
 }
 

@@ -1,4 +1,5 @@
-//! How far a cluster is from what was requested. The request is derived from its rollouts, and not stored.
+//! How far a cluster is from what was requested. The request is derived from its rollouts, and not
+//! stored.
 
 use grayfin_types::{
     DdbVersion, HostId, RolloutKind, health::HealthLevel, text::join_names, ways_out::Outcome,
@@ -64,6 +65,7 @@ impl Situation<'_> {
         {
             return (Outcome::Open, self.describe_remaining(is_restart_left));
         }
+
         let unsoaked =
             join_names(self.hosts().filter(|it| owes_soak(self.state, self.cluster, it)));
         if !unsoaked.is_empty() {
@@ -73,6 +75,7 @@ impl Situation<'_> {
         {
             return (Outcome::Unknown, format!("{}: {}", why.evidence, why.remedy));
         }
+
         let is_unseen = |host: &&HostId| !self.is_running(host) || self.version_of(host).is_none();
         let hosts = join_names(self.hosts().filter(is_unseen));
         let Some(version) = self.newest_installed().filter(|_| hosts.is_empty()) else {
@@ -81,6 +84,7 @@ impl Situation<'_> {
                 format!("Not every node of `{hosts}` is seen to run: `grayfin hosts`"),
             );
         };
+
         let is_fulfilled = self.remaining_hosts().is_empty();
         let sentence = match self.requested.map(|it| (it, it.plan.kind())) {
             Some((Rollout { id, .. }, _))
@@ -103,7 +107,8 @@ impl Situation<'_> {
         let dead = join_names(self.state.dead_hosts(self.cluster));
         if !dead.is_empty() {
             return format!(
-                "Every other host runs {version}, but `{dead}` was declared dead: `grayfin hosts` says what to do."
+                "Every other host runs {version}, but `{dead}` was declared dead: `grayfin hosts` \
+                 says what to do."
             );
         }
         let health = health::of(self.state, self.judge.view, self.cluster, self.judge.now_ms);

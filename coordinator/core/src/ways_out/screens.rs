@@ -31,22 +31,23 @@ pub fn for_cluster(
     now_ms: u64,
 ) -> Option<WaysOut> {
     // This runs for every cluster of a fleet.
-    let is_well = state.active_rollout(cluster).is_none()
+    let is_settled = state.active_rollout(cluster).is_none()
         && !state.failures.contains_key(cluster)
         && mixed_versions(state, view, cluster).is_none()
         && (rollouts_of(state, cluster).all(|it| it.state == RolloutState::Succeeded)
             || unrestarted_hosts(state, cluster).is_empty()
                 && !state.hosts_of(cluster).any(|it| owes_soak(state, cluster, &it.host)));
-    if is_well {
+    if is_settled {
         return None;
     }
-    let found = find(state, view, &WaysRequest::new(cluster.clone()), now_ms);
-    let mut found = found.filter(|it| it.outcome == Outcome::Open)?;
-    found.ways.iter_mut().for_each(|way| {
+
+    let ways_out = find(state, view, &WaysRequest::new(cluster.clone()), now_ms);
+    let mut ways_out = ways_out.filter(|it| it.outcome == Outcome::Open)?;
+    ways_out.ways.iter_mut().for_each(|way| {
         way.steps.clear();
         way.fallback = None;
     });
-    Some(found)
+    Some(ways_out)
 }
 
 /// A rollout that has succeeded shows them only while it is its cluster's last.
@@ -60,57 +61,67 @@ fn for_rollout(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -> Op
 pub fn add_to_status(state: &State, view: &View, status: &mut RolloutStatus, now_ms: u64) {
     let Some(rollout) = state.rollouts.get(&status.id) else { return };
     status.ways_out = for_rollout(state, view, rollout, now_ms);
-    if let Some((found, now)) = status.ways_out.as_ref().zip(status.situation.as_mut()) {
-        align_advice(rollout, found, now);
+    if let Some((ways_out, situation)) = status.ways_out.as_ref().zip(status.situation.as_mut()) {
+        align_advice(rollout, ways_out, situation);
     }
 }
 
-pub fn add_to_explanation(state: &State, view: &View, explained: &mut Explanation, now_ms: u64) {
-    let Some(rollout) = state.rollouts.get(&explained.rollout) else { return };
-    explained.ways_out = for_rollout(state, view, rollout, now_ms);
-    if let Some((found, now)) = explained.ways_out.as_ref().zip(explained.situation.as_mut()) {
-        align_advice(rollout, found, now);
+pub fn add_to_explanation(state: &State, view: &View, explanation: &mut Explanation, now_ms: u64) {
+    let Some(rollout) = state.rollouts.get(&explanation.rollout) else { return };
+    explanation.ways_out = for_rollout(state, view, rollout, now_ms);
+
+    if let Some((ways_out, situation)) =
+        explanation.ways_out.as_ref().zip(explanation.situation.as_mut())
+    {
+        align_advice(rollout, ways_out, situation);
         let rollback =
-            found.ways.iter().find(|way| way.kind == WayKind::Rollback && way.lacks.is_empty());
-        explained.waiting.extend(
-            rollback.filter(|_| found.rollout.is_some() && !found.failed_hosts.is_empty()).map(
-                |way| {
+            ways_out.ways.iter().find(|way| way.kind == WayKind::Rollback && way.lacks.is_empty());
+        explanation.waiting.extend(
+            rollback
+                .filter(|_| ways_out.rollout.is_some() && !ways_out.failed_hosts.is_empty())
+                .map(|way| {
                     Reason::new(
                         Code::RollbackOffered,
-                        found.cluster.as_str(),
+                        ways_out.cluster.as_str(),
                         &way.title,
                         way.describe(),
                     )
-                },
-            ),
+                }),
         );
-        explained.commands = now.actions.iter().map(|it| it.command.clone()).collect();
+        explanation.commands = situation.actions.iter().map(|it| it.command.clone()).collect();
     }
 }
 
 /// Makes the remedy and the actions agree with the ways out.
-fn align_advice(rollout: &Rollout, found: &WaysOut, now: &mut StatusView) {
-    for wait in now.waits.iter_mut().filter(|it| rollout.former_halt_remedy() == Some(&it.remedy)) {
+fn align_advice(rollout: &Rollout, ways_out: &WaysOut, situation: &mut StatusView) {
+    for wait in
+        situation.waits.iter_mut().filter(|it| rollout.former_halt_remedy() == Some(&it.remedy))
+    {
         wait.remedy = halt_remedy(&rollout.cluster);
     }
-    if rollout.state.is_final() && found.rollout.is_none() {
-        let starts = found.ways.iter().filter(|way| way.kind != WayKind::Retry);
+
+    if rollout.state.is_final() && ways_out.rollout.is_none() {
+        let starts = ways_out.ways.iter().filter(|way| way.kind != WayKind::Retry);
         let action = |command: &String, effect: &String| OperatorAction {
             command: command.clone(),
             effect: effect.clone(),
         };
-        now.actions.retain(|_| rollout.has_open_loss());
-        now.actions.extend(starts.filter_map(|way| Some(action(way.commands.last()?, &way.title))));
+        situation.actions.retain(|_| rollout.has_open_loss());
+        situation
+            .actions
+            .extend(starts.filter_map(|way| Some(action(way.commands.last()?, &way.title))));
     } else if rollout.state.is_final() {
-        now.actions.clear();
-    } else if let Some(abort) = &found.abort {
+        situation.actions.clear();
+    } else if let Some(abort) = &ways_out.abort {
         if rollout.halted.as_ref().is_some_and(|why| why.code == Code::HookFailed) {
             // Its nodes are up.
-            now.actions.retain(|it| it.command != RolloutAction::LeaveDown.command(&rollout.id));
+            situation
+                .actions
+                .retain(|it| it.command != RolloutAction::LeaveDown.command(&rollout.id));
         }
         // It gains the consent for the disks.
-        let same = now.actions.iter_mut().rfind(|it| abort.starts_with(&it.command));
-        same.into_iter().for_each(|it| it.command.clone_from(abort));
+        let abort_action = situation.actions.iter_mut().rfind(|it| abort.starts_with(&it.command));
+        abort_action.into_iter().for_each(|it| it.command.clone_from(abort));
     }
 }
 
@@ -127,9 +138,10 @@ pub fn for_fleet(state: &State, view: &View, now_ms: u64) -> Vec<WaysOut> {
 }
 
 pub fn add_to_hosts(state: &State, view: &View, lines: &mut [HostLine], now_ms: u64) {
-    for found in for_fleet(state, view, now_ms) {
-        if let Some(first) = lines.iter_mut().find(|line| line.clusters.contains(&found.cluster)) {
-            first.ways_out.push(found);
+    for ways_out in for_fleet(state, view, now_ms) {
+        if let Some(first) = lines.iter_mut().find(|line| line.clusters.contains(&ways_out.cluster))
+        {
+            first.ways_out.push(ways_out);
         }
     }
 }
@@ -139,10 +151,10 @@ pub fn add_to_fleet(state: &State, view: &View, status: &mut FleetRolloutStatus,
     let failed =
         clusters.filter(|it| matches!(it.state, ClusterState::Halted | ClusterState::Failed));
     for cluster in failed.take(CLUSTERS_MAX) {
-        let Some(found) = for_cluster(state, view, &cluster.cluster, now_ms) else { continue };
-        if cluster.state == ClusterState::Halted && !found.failed_hosts.is_empty() {
+        let Some(ways_out) = for_cluster(state, view, &cluster.cluster, now_ms) else { continue };
+        if cluster.state == ClusterState::Halted && !ways_out.failed_hosts.is_empty() {
             cluster.remedy = format!("`{}`", repair_command(&cluster.cluster));
         }
-        status.ways_out.push(found);
+        status.ways_out.push(ways_out);
     }
 }

@@ -31,7 +31,8 @@ pub(super) struct Situation<'a> {
 
 impl<'a> Situation<'a> {
     pub(super) fn new(judge: Judge<'a>, before_abort: &'a State) -> Self {
-        let (state, cluster) = (judge.state, &judge.request.cluster);
+        let state = judge.state;
+        let cluster = &judge.request.cluster;
         let mut situation = Self {
             judge,
             state,
@@ -45,18 +46,19 @@ impl<'a> Situation<'a> {
         situation
     }
 
-    /// An unfinished upgrade stays the request if the one to another version has ended before its first host.
+    /// An unfinished upgrade stays the request if the one to another version has ended before its
+    /// first host.
     fn interrupted_upgrade(&self) -> Option<&'a Rollout> {
         let withdrawn = self
             .requested
             .filter(|it| self.active.is_none() && it.plan.kind().is_upgrade() && !it.has_begun())?;
-        let begun = rollouts_of(self.state, self.cluster).filter(|it| it.has_begun());
-        begun.max_by_key(|it| it.started_ms).filter(|it| {
-            it.plan.kind().is_upgrade()
-                && !it.plan.is_repair()
-                && it.state != RolloutState::Succeeded
-                && it.plan.target != withdrawn.plan.target
-                && self.hosts().any(|host| self.has_version(host, &it.plan.target))
+        let started_rollouts = rollouts_of(self.state, self.cluster).filter(|it| it.has_begun());
+        started_rollouts.max_by_key(|rollout| rollout.started_ms).filter(|rollout| {
+            rollout.plan.kind().is_upgrade()
+                && !rollout.plan.is_repair()
+                && rollout.state != RolloutState::Succeeded
+                && rollout.plan.target != withdrawn.plan.target
+                && self.hosts().any(|host| self.has_version(host, &rollout.plan.target))
         })
     }
 
@@ -75,8 +77,8 @@ impl<'a> Situation<'a> {
     /// By the host's last report, however old.
     pub(super) fn version_of(&self, host: &HostId) -> Option<DdbVersion> {
         let facts = self.judge.view.facts(host, self.cluster).map(|it| &it.value);
-        let reported = facts.and_then(|it| {
-            host_version(self.state, host, it).ok().or_else(|| it.installed.known().cloned())
+        let reported = facts.and_then(|facts| {
+            host_version(self.state, host, facts).ok().or_else(|| facts.installed.known().cloned())
         });
         reported.or_else(|| self.judge.last?.installed_version(host).cloned())
     }
@@ -91,11 +93,11 @@ impl<'a> Situation<'a> {
 
     /// The version to continue with: the requested one, or a fix that a host has got since.
     pub(super) fn upgrade_target(&self) -> Option<DdbVersion> {
-        let is_fix = |it: &&Rollout| {
-            self.requested.is_some_and(|requested| it.started_ms > requested.started_ms)
-                && it.plan.kind().is_upgrade()
-                && it.has_begun()
-                && it.state == RolloutState::Succeeded
+        let is_fix = |rollout: &&Rollout| {
+            self.requested.is_some_and(|requested| rollout.started_ms > requested.started_ms)
+                && rollout.plan.kind().is_upgrade()
+                && rollout.has_begun()
+                && rollout.state == RolloutState::Succeeded
         };
         // A fix may be of an earlier release than the version that it replaces.
         let fix =
@@ -123,7 +125,8 @@ impl<'a> Situation<'a> {
         causes
     }
 
-    /// The version that an undo has brought back on a failed host, unless the host had failed in that too.
+    /// The version that an undo has brought back on a failed host, unless the host had failed in
+    /// that too.
     pub(super) fn restored_version(&self, failure: &Failure) -> Option<&'a DdbVersion> {
         let rollout = self.state.rollouts.get(&failure.rollout)?;
         let from = rollout.plan.host(&failure.host)?.from.as_ref()?;
@@ -145,9 +148,9 @@ impl<'a> Situation<'a> {
     /// The failures of the version to continue with, and of those with which hosts are failed.
     pub(super) fn version_failures(&self) -> impl Iterator<Item = &'a Failure> {
         let target = self.upgrade_target();
-        self.state.version_entries(self.cluster).iter().filter(move |it| {
-            target.as_ref().is_some_and(|target| it.is_of(target))
-                || self.host_failures().any(|host| it.is_of(&host.version))
+        self.state.version_entries(self.cluster).iter().filter(move |entry| {
+            target.as_ref().is_some_and(|target| entry.is_of(target))
+                || self.host_failures().any(|failure| entry.is_of(&failure.version))
         })
     }
 
@@ -188,30 +191,37 @@ impl<'a> Situation<'a> {
         self.judge.last.iter().chain(&self.requested).any(|it| it.plan.kind().is_rollback())
     }
 
-    /// The precautions of the cluster's last rollout, without its consents, for the failed hosts if there are any.
+    /// The precautions of the cluster's last rollout, without its consents, for the failed hosts if
+    /// there are any.
     pub(super) fn base_request(&self) -> PlanRequest {
-        let usual = || PlanRequest {
+        let default_request = || PlanRequest {
             canary: RolloutOptions::default().canary,
             mode_of_hosts: true,
             ..PlanRequest::new(self.cluster.clone(), "")
         };
-        let mut request =
-            self.judge.last.map_or_else(usual, Rollout::repeat_request).for_fixed_version();
+        let mut request = self
+            .judge
+            .last
+            .map_or_else(default_request, Rollout::repeat_request)
+            .for_fixed_version();
+
         // What the canary has found, only the canary can clear.
         let mut failures = self.host_entries().chain(self.version_failures());
         let failed_in = failures.find_map(|it| self.state.rollouts.get(&it.rollout));
         if let Some(rollout) = failed_in.filter(|_| request.canary == CanarySpec::Off) {
             request.canary = rollout.plan.canary.clone();
         }
+
         let schedule = Schedule { not_before: None, ..request.schedule.clone() };
         PlanRequest { repair: self.failed_hosts.clone(), schedule, ..request }
     }
 
-    /// The failed hosts, and the halt unless it is one of their failures. Otherwise the failed version.
+    /// The failed hosts, and the halt unless it is one of their failures. Otherwise the failed
+    /// version.
     pub(super) fn describe_failures(&self) -> Vec<String> {
         let mut failures = Vec::from_iter(self.host_entries().map(Failure::describe));
         let unrecorded =
-            self.active.filter(|it| self.host_failures().all(|host| host.rollout != it.id));
+            self.active.filter(|it| self.host_failures().all(|failure| failure.rollout != it.id));
         let halt = unrecorded.and_then(|it| it.halted.as_ref());
         failures.extend(halt.map(|why| format!("{}: {}", why.subject, why.evidence)));
         if failures.is_empty() {

@@ -1,4 +1,5 @@
-//! The checks that have used up their time and still wait. A new rollout would only wait for them again.
+//! The checks that have used up their time and still wait. A new rollout would only wait for them
+//! again.
 
 use grayfin_types::{Code, reason::Reason};
 
@@ -23,14 +24,15 @@ pub(super) fn stalled_checks(
     active: Option<&Rollout>,
     now_ms: u64,
 ) -> Vec<(Gate, Reason)> {
-    let failed = || state.failed_hosts(&last.cluster);
+    let failed_hosts = || state.failed_hosts(&last.cluster);
     let overdue = active.into_iter().flat_map(|it| &it.waiting);
     let overdue =
         overdue.filter(|why| active.is_some_and(|it| it.is_overdue_for(WaitClass::of(why.code))));
-    let codes = failed().flat_map(|it| it.codes.iter().copied()).chain(overdue.map(|why| why.code));
+    let codes =
+        failed_hosts().flat_map(|it| it.codes.iter().copied()).chain(overdue.map(|why| why.code));
     let failed_checks = Vec::from_iter(codes.filter_map(|code| verdict(code).check()));
 
-    let hosts = Vec::from_iter(failed().map(|it| it.failure.host.clone()));
+    let hosts = Vec::from_iter(failed_hosts().map(|it| it.failure.host.clone()));
     let input = GateInput::for_rollout(state, view, last, GatePhase::Grant, None, now_ms);
     // The repair of a node that is down waits for none of them.
     if !(GateInput { rollout: None, hosts: &hosts, ..input }).unstable_nodes().is_empty() {
@@ -50,6 +52,7 @@ pub(super) fn stalled_checks(
 
 fn remedy(code: Code) -> String {
     format!(
-        "this has outlasted its limit, and a new rollout would only wait for it; `grayfin help {code}` says what to check"
+        "this has outlasted its limit, and a new rollout would only wait for it; `grayfin help \
+         {code}` says what to check"
     )
 }

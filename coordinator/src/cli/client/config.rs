@@ -1,5 +1,5 @@
-//! How a command reaches the coordinators: from the command line and the environment, and otherwise from what
-//! `grayfin setup` has stored in the caller's own directory.
+//! How a command reaches the coordinators: from the command line and the environment, and otherwise
+//! from what `grayfin setup` has stored in the caller's own directory.
 
 use std::{
     env,
@@ -50,40 +50,43 @@ struct ClientConfigFile {
 impl ClientConfig {
     /// Merges the arguments with the stored configuration; the arguments take precedence.
     pub(crate) fn from_args(common: &ConnectionArgs) -> Result<Self, Error> {
-        let kept = Self::load_stored(common)?;
-        let given: Vec<&str> =
+        let stored = Self::load_stored(common)?;
+        let arguments: Vec<&str> =
             common.coordinators.iter().map(|it| it.trim()).filter(|it| !it.is_empty()).collect();
-        let named = given.into_iter().map(client::parse_address).collect::<Result<Vec<_>, _>>();
-        let named = named.map_err(|e| Error::usage(e.to_string()))?;
-        let addresses = if named.is_empty() {
-            kept.as_ref().map(|it| it.addresses.clone()).unwrap_or_default()
+        let explicit =
+            arguments.into_iter().map(client::parse_address).collect::<Result<Vec<_>, _>>();
+        let explicit = explicit.map_err(|e| Error::usage(e.to_string()))?;
+        let addresses = if explicit.is_empty() {
+            stored.as_ref().map(|it| it.addresses.clone()).unwrap_or_default()
         } else {
-            named
+            explicit
         };
+
         let mut missing = Vec::new();
         if addresses.is_empty() {
             missing.push("GRAYFIN_COORDINATORS");
         }
-        let files = resolve_files(common, kept.as_ref().map(|it| &it.files), &mut missing);
+        let files = resolve_files(common, stored.as_ref().map(|it| &it.files), &mut missing);
         match files.filter(|_| missing.is_empty()) {
             Some(files) => Ok(Self { addresses, files }),
             None => Err(not_set_up(&missing)),
         }
     }
 
-    /// Loads the configuration from the named directory, or else from the caller's own or that of the user behind
-    /// `sudo`; `None` if there is none.
+    /// Loads the configuration from the named directory, or else from the caller's own or that of
+    /// the user behind `sudo`; `None` if there is none.
     fn load_stored(common: &ConnectionArgs) -> Result<Option<Self>, Error> {
         if let Some(folder) = common.access.as_ref().filter(|it| !it.as_os_str().is_empty()) {
-            let none = || {
+            let no_credentials = || {
                 Error::usage(format!("there are no credentials in `{}`", folder.display()))
                     .hint("`--access` and GRAYFIN_ACCESS name a directory with `access.toml`")
             };
-            return Self::read(folder)?.map(Some).ok_or_else(none);
+            return Self::read(folder)?.map(Some).ok_or_else(no_credentials);
         }
+
         for account in [UnixAccount::invoking_user(), UnixAccount::current()] {
-            if let Some(kept) = Self::read(&account.config_dir())? {
-                return Ok(Some(kept));
+            if let Some(stored) = Self::read(&account.config_dir())? {
+                return Ok(Some(stored));
             }
         }
         Ok(None)
@@ -101,34 +104,35 @@ impl ClientConfig {
                 return Err(Error::from_chain(Exit::Usage, &e).cause(file.display().to_string()));
             }
         };
-        let bad = |why: &str| Error::usage(format!("`{}`: {why}", file.display()));
-        let kept: ClientConfigFile = toml::from_str(&text).map_err(|e| bad(e.message()))?;
+
+        let invalid = |why: &str| Error::usage(format!("`{}`: {why}", file.display()));
+        let stored: ClientConfigFile = toml::from_str(&text).map_err(|e| invalid(e.message()))?;
         let files = certificate_files::TlsFiles {
-            ca: folder.join(kept.ca),
-            cert: folder.join(kept.cert),
-            key: folder.join(kept.key),
+            ca: folder.join(stored.ca),
+            cert: folder.join(stored.cert),
+            key: folder.join(stored.key),
         };
-        Ok(Some(Self { addresses: kept.coordinators, files }))
+        Ok(Some(Self { addresses: stored.coordinators, files }))
     }
 
     /// Renames a directory if it is for coordinators of another CA, and then returns its new name.
     pub(crate) fn set_aside(folder: &Path, ca: &str) -> io::Result<Option<PathBuf>> {
-        let known = match grayfin_proto::documents::read_text_file(&folder.join("ca.pem")) {
+        let stored_ca = match grayfin_proto::documents::read_text_file(&folder.join("ca.pem")) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
             other => other?,
         };
-        if known == ca {
+        if stored_ca == ca {
             return Ok(None);
         }
-        let free = Self::unused_sibling(folder);
-        fs::rename(folder, &free)?;
-        Ok(Some(free))
+        let new_path = Self::unused_sibling(folder);
+        fs::rename(folder, &new_path)?;
+        Ok(Some(new_path))
     }
 
     /// Returns an unused name next to a directory.
     pub(crate) fn unused_sibling(folder: &Path) -> PathBuf {
-        let beside = |number: u32| folder.with_file_name(format!("grayfin-{number}"));
-        (1..).map(beside).find(|it| !it.exists()).unwrap_or_else(|| beside(0))
+        let sibling = |number: u32| folder.with_file_name(format!("grayfin-{number}"));
+        (1..).map(sibling).find(|it| !it.exists()).unwrap_or_else(|| sibling(0))
     }
 
     /// Writes the certificate, key and addresses into a directory, owned by this user.
@@ -139,19 +143,22 @@ impl ClientConfig {
         (ca, cert, key): (&str, &str, &str),
     ) -> io::Result<Self> {
         let missing: Vec<&Path> = folder.ancestors().take_while(|it| !it.exists()).collect();
-        for made in missing.into_iter().rev() {
-            fs::DirBuilder::new().mode(0o700).create(made)?;
-            account.take_ownership(made)?;
+        for dir in missing.into_iter().rev() {
+            fs::DirBuilder::new().mode(0o700).create(dir)?;
+            account.take_ownership(dir)?;
         }
-        let kept = ClientConfigFile {
+
+        let config = ClientConfigFile {
             coordinators: coordinators.to_vec(),
             ca: "ca.pem".into(),
             cert: "operator.pem".into(),
             key: "operator.key".into(),
         };
-        let text = toml::to_string(&kept).map_err(io::Error::other)?;
-        let note = "# Made by `grayfin setup`. Options and the variables GRAYFIN_* count before this file.\n";
+        let text = toml::to_string(&config).map_err(io::Error::other)?;
+        let note = "# Made by `grayfin setup`. Options and the variables GRAYFIN_* count before \
+                    this file.\n";
         let text = format!("{note}{text}");
+
         for (name, text) in
             [("ca.pem", ca), ("operator.pem", cert), ("operator.key", key), (FILE, text.as_str())]
         {
@@ -159,13 +166,14 @@ impl ClientConfig {
             grayfin_proto::atomic_file::write(&file, text.as_bytes(), 0o600)?;
             account.take_ownership(&file)?;
         }
+
         let file = |name: &str| folder.join(name);
         let files = certificate_files::TlsFiles {
             ca: file("ca.pem"),
             cert: file("operator.pem"),
             key: file("operator.key"),
         };
-        Ok(Self { addresses: kept.coordinators, files })
+        Ok(Self { addresses: config.coordinators, files })
     }
 }
 
@@ -173,40 +181,49 @@ impl ClientConfig {
 pub(crate) fn load_tls_files(
     common: &ConnectionArgs,
 ) -> Result<certificate_files::TlsFiles, Error> {
-    let (kept, mut missing) = (ClientConfig::load_stored(common)?, Vec::new());
-    let files = resolve_files(common, kept.as_ref().map(|it| &it.files), &mut missing);
+    let stored = ClientConfig::load_stored(common)?;
+    let mut missing = Vec::new();
+    let files = resolve_files(common, stored.as_ref().map(|it| &it.files), &mut missing);
     files.ok_or_else(|| not_set_up(&missing))
 }
 
 pub(super) fn resolve_files(
     common: &ConnectionArgs,
-    kept: Option<&certificate_files::TlsFiles>,
+    stored: Option<&certificate_files::TlsFiles>,
     missing: &mut Vec<&'static str>,
 ) -> Option<certificate_files::TlsFiles> {
-    let mut one = |given: &Option<PathBuf>, kept: Option<&PathBuf>, name: &'static str| {
-        let found = given.clone().or_else(|| kept.cloned());
-        if found.is_none() {
+    let mut resolve = |explicit: &Option<PathBuf>, stored: Option<&PathBuf>, name: &'static str| {
+        let path = explicit.clone().or_else(|| stored.cloned());
+        if path.is_none() {
             missing.push(name);
         }
-        found
+        path
     };
-    let ca = one(&common.ca, kept.map(|it| &it.ca), "GRAYFIN_CA");
+
+    let ca = resolve(&common.ca, stored.map(|it| &it.ca), "GRAYFIN_CA");
     // Overriding only one of them would mix two identities.
-    let own = kept.filter(|_| common.cert.is_none() && common.key.is_none());
-    let cert = one(&common.cert, own.map(|it| &it.cert), "GRAYFIN_CERT");
-    let key = one(&common.key, own.map(|it| &it.key), "GRAYFIN_KEY");
+    let stored_identity = stored.filter(|_| common.cert.is_none() && common.key.is_none());
+    let cert = resolve(&common.cert, stored_identity.map(|it| &it.cert), "GRAYFIN_CERT");
+    let key = resolve(&common.key, stored_identity.map(|it| &it.key), "GRAYFIN_KEY");
     Some(certificate_files::TlsFiles { ca: ca?, cert: cert?, key: key? })
 }
 
 pub(super) fn not_set_up(missing: &[&str]) -> Error {
-    if let [one @ ("GRAYFIN_CERT" | "GRAYFIN_KEY")] = missing {
-        return Error::usage(format!("certificate and key belong together: {one} is missing"));
+    if let [variable @ ("GRAYFIN_CERT" | "GRAYFIN_KEY")] = missing {
+        return Error::usage(format!("certificate and key belong together: {variable} is missing"));
     }
-    Error::usage(format!("`grayfin` is not set up for this user yet; missing: {}", missing.join(", ")))
-        .hint("run `sudo grayfin setup` on the coordinator's machine; to work from another machine, copy `~/.config/grayfin` there")
+    Error::usage(format!(
+        "`grayfin` is not set up for this user yet; missing: {}",
+        missing.join(", ")
+    ))
+    .hint(
+        "run `sudo grayfin setup` on the coordinator's machine; to work from another machine, \
+         copy `~/.config/grayfin` there",
+    )
 }
 
-// The CLI caches revoked certificates for each account, so that a coordinator's stolen key cannot fool it either.
+// The CLI caches revoked certificates for each account, so that a coordinator's stolen key cannot
+// fool it either.
 
 /// The cache goes stale after this long.
 const GOOD_FOR: Duration = Duration::from_secs(86_400);
@@ -222,8 +239,8 @@ pub(super) fn load_revocations(ca: &Path) -> Option<RevocationFile> {
     Some(RevocationFile::new(state.join("grayfin").join(format!("revoked-{group}"))))
 }
 
-/// Returns the caller's home. `sudo` may leave root with the home of another user, who could not read what root writes
-/// there.
+/// Returns the caller's home. `sudo` may leave root with the home of another user, who could not
+/// read what root writes there.
 fn own_home() -> Option<PathBuf> {
     let home = env::var_os("HOME").map(PathBuf::from)?;
     let owner = fs::metadata(&home).map_or(0, |it| it.uid());
@@ -235,10 +252,11 @@ fn own_home() -> Option<PathBuf> {
 
 /// Refreshes the cache once a day. A failure is retried after the next command.
 pub(super) async fn refresh_revocations(client: &Client, revoked: &RevocationFile) {
-    let asked = fs::metadata(revoked.file()).and_then(|it| it.modified());
-    if asked.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < GOOD_FOR)) {
+    let modified = fs::metadata(revoked.file()).and_then(|it| it.modified());
+    if modified.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < GOOD_FOR)) {
         return;
     }
+
     let Some(Ok(mut operator)) =
         client.candidates().first().map(|address| client.operator_at(address))
     else {
@@ -250,11 +268,11 @@ pub(super) async fn refresh_revocations(client: &Client, revoked: &RevocationFil
     }
 }
 
-fn store_revocations(revoked: &RevocationFile, told: &[String]) -> io::Result<()> {
+fn store_revocations(revoked: &RevocationFile, serials: &[String]) -> io::Result<()> {
     if let Some(folder) = revoked.file().parent() {
         fs::create_dir_all(folder)?;
     }
-    revoked.merge(told)?;
+    revoked.merge(serials)?;
     let file = File::options().append(true).create(true).open(revoked.file())?;
     file.set_modified(SystemTime::now())
 }
@@ -271,10 +289,10 @@ pub(crate) struct UnixAccount {
 impl UnixAccount {
     /// Finds an account by its name or number, wherever the machine has its accounts from.
     pub(crate) fn find(name: &str) -> Option<Self> {
-        let asked = Command::new("getent").args(["passwd", name]).stdin(Stdio::null()).output();
-        let told = asked.ok().filter(|done| done.status.success());
-        let text = match told {
-            Some(done) => String::from_utf8_lossy(&done.stdout).into_owned(),
+        let result = Command::new("getent").args(["passwd", name]).stdin(Stdio::null()).output();
+        let output = result.ok().filter(|it| it.status.success());
+        let text = match output {
+            Some(output) => String::from_utf8_lossy(&output.stdout).into_owned(),
             None => fs::read_to_string("/etc/passwd").unwrap_or_default(),
         };
         text.lines()
@@ -289,7 +307,8 @@ impl UnixAccount {
         Some(Self { name: (*name).to_owned(), uid, gid, home: PathBuf::from(home) })
     }
 
-    /// The user who typed the command: under `sudo` that is not root, unless root may not write into their home.
+    /// The user who typed the command: under `sudo` that is not root, unless root may not write
+    /// into their home.
     pub(crate) fn invoking_user() -> Self {
         match Self::sudo_user() {
             Some(person) if is_unwritable(&person.home) => {
@@ -314,20 +333,21 @@ impl UnixAccount {
     /// The account that this process runs as.
     pub(crate) fn current() -> Self {
         let uid = rustix::process::geteuid();
-        let (number, gid) = (uid.as_raw(), rustix::process::getegid().as_raw());
-        let found = Self::find(&number.to_string());
+        let raw_uid = uid.as_raw();
+        let gid = rustix::process::getegid().as_raw();
+        let account = Self::find(&raw_uid.to_string());
         let home = env::var_os("HOME").map(PathBuf::from);
-        let home = home.or_else(|| found.as_ref().map(|it| it.home.clone()));
-        let name = found.map_or_else(|| number.to_string(), |it| it.name);
-        Self { name, uid: number, gid, home: home.unwrap_or_else(|| PathBuf::from("/")) }
+        let home = home.or_else(|| account.as_ref().map(|it| it.home.clone()));
+        let name = account.map_or_else(|| raw_uid.to_string(), |it| it.name);
+        Self { name, uid: raw_uid, gid, home: home.unwrap_or_else(|| PathBuf::from("/")) }
     }
 
     /// This user's configuration directory for `grayfin`.
     pub(crate) fn config_dir(&self) -> PathBuf {
-        let own = self.uid == rustix::process::geteuid().as_raw();
-        let named = env::var_os("XDG_CONFIG_HOME").filter(|_| own).map(PathBuf::from);
-        let named = named.filter(|folder| folder.is_absolute());
-        named.unwrap_or_else(|| self.home.join(".config")).join("grayfin")
+        let is_current_user = self.uid == rustix::process::geteuid().as_raw();
+        let xdg_dir = env::var_os("XDG_CONFIG_HOME").filter(|_| is_current_user).map(PathBuf::from);
+        let xdg_dir = xdg_dir.filter(|folder| folder.is_absolute());
+        xdg_dir.unwrap_or_else(|| self.home.join(".config")).join("grayfin")
     }
 
     /// Makes this account the owner of a file or directory; only root can change owners.
@@ -339,8 +359,8 @@ impl UnixAccount {
     }
 }
 
-/// Returns whether this process is denied write access to a directory. An NFS server maps root to nobody
-/// (`root_squash`).
+/// Returns whether this process is denied write access to a directory. An NFS server maps root to
+/// nobody (`root_squash`).
 pub(super) fn is_unwritable(folder: &Path) -> bool {
     access(folder, rustix::fs::Access::WRITE_OK | rustix::fs::Access::EXEC_OK) == Err(Errno::ACCESS)
 }

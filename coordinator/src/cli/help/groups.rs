@@ -1,8 +1,10 @@
-//! The order of `--help`: commands and flags in groups. Clap has no groups of commands, so that screen is put together here.
+//! The order of `--help`: commands and flags in groups. Clap has no groups of commands, so that
+//! screen is put together here.
 
 use clap::{Arg, Command, builder::StyledStr};
 
-/// Every command that is not hidden. A name with a space is a verb of a command that stands elsewhere.
+/// Every command that is not hidden. A name with a space is a verb of a command that stands
+/// elsewhere.
 const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
     ("Upgrade", &["package", "assess", "preflight", "plan", "rollout", "hosts", "turn", "web"]),
     ("When it halts", &["explain", "rollout repair", "host", "lock"]),
@@ -65,17 +67,19 @@ pub(in crate::cli) fn overview(root: &Command) -> StyledStr {
             .subcommands(names.iter().copied().filter_map(entry));
         group.render_help().ansi().to_string()
     });
+
     let template = [
         "{about-with-newline}\n{usage-heading} {usage}\n",
         &groups.join("\n"),
         "{all-args}{after-help}",
     ]
     .join("\n");
-    let mut rest = root.clone().mut_subcommands(|it| it.hide(true)).disable_help_subcommand(true);
-    rest = rest
+    let mut command =
+        root.clone().mut_subcommands(|it| it.hide(true)).disable_help_subcommand(true);
+    command = command
         .override_usage(format!("{} [OPTIONS] <COMMAND>", root.get_name()))
         .help_template(template);
-    rest.render_help()
+    command.render_help()
 }
 
 #[cfg(test)]

@@ -1,15 +1,16 @@
-//! Renders a page of the manual on a terminal. Supports only the subset of Markdown that `docs` uses.
+//! Renders a page of the manual on a terminal. Supports only the subset of Markdown that `docs`
+//! uses.
 
 use crate::cli::text::{TableRow, Text, Tone};
 
 pub(super) fn render_page(markdown: &str, width: usize) -> Text {
     let mut page = MarkdownRenderer { out: Text::default(), width, block: MarkdownBlock::None };
-    let mut fenced = false;
+    let mut is_fenced = false;
     for line in markdown.lines() {
         if line.trim_start().starts_with("```") {
             page.flush_block();
-            fenced = !fenced;
-        } else if fenced {
+            is_fenced = !is_fenced;
+        } else if is_fenced {
             page.out.line(Tone::Plain, format!("    {line}"));
         } else {
             page.push_line(line);
@@ -59,9 +60,9 @@ impl MarkdownRenderer {
             self.flush_block();
             let label = format!("{:indent$}{label}", "");
             self.block = MarkdownBlock::Paragraph(label, text.to_owned());
-        } else if let MarkdownBlock::Paragraph(_, words) = &mut self.block {
-            words.push(' ');
-            words.push_str(text);
+        } else if let MarkdownBlock::Paragraph(_, paragraph) = &mut self.block {
+            paragraph.push(' ');
+            paragraph.push_str(text);
         } else {
             self.flush_block();
             self.block = MarkdownBlock::Paragraph(" ".repeat(indent), text.to_owned());
@@ -73,6 +74,7 @@ impl MarkdownRenderer {
         if line.chars().all(|letter| "-|: ".contains(letter)) {
             return;
         }
+
         let cells: Vec<String> = line.split('|').map(|cell| strip_markup(cell.trim())).collect();
         let tone =
             if matches!(self.block, MarkdownBlock::Rows(_)) { Tone::Plain } else { Tone::Title };
@@ -89,15 +91,15 @@ impl MarkdownRenderer {
     fn flush_block(&mut self) {
         match std::mem::replace(&mut self.block, MarkdownBlock::None) {
             MarkdownBlock::None | MarkdownBlock::Code => {}
-            MarkdownBlock::Paragraph(label, words) => {
-                self.out.paragraph(Tone::Plain, &label, &strip_markup(&words), self.width);
+            MarkdownBlock::Paragraph(label, text) => {
+                self.out.paragraph(Tone::Plain, &label, &strip_markup(&text), self.width);
             }
             MarkdownBlock::Rows(rows) => {
-                let size = |at: usize| -> usize {
-                    rows.iter().filter_map(|row| row.cells.get(at)).map(String::len).sum()
+                let column_size = |column: usize| -> usize {
+                    rows.iter().filter_map(|row| row.cells.get(column)).map(String::len).sum()
                 };
                 let columns = rows.iter().map(|row| row.cells.len()).max().unwrap_or(0);
-                let widest = (0..columns).max_by_key(|at| size(*at)).unwrap_or(0);
+                let widest = (0..columns).max_by_key(|column| column_size(*column)).unwrap_or(0);
                 self.out.table(&rows, widest, self.width);
             }
         }
@@ -109,11 +111,13 @@ fn split_list_item(text: &str) -> Option<(&str, &str)> {
     let end = text.find(' ')? + 1;
     let (mark, rest) = text.split_at_checked(end)?;
     let number = mark.trim_end().strip_suffix('.');
-    let counts = number.is_some_and(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()));
-    (mark == "- " || counts).then_some((mark, rest))
+    let is_numbered =
+        number.is_some_and(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()));
+    (mark == "- " || is_numbered).then_some((mark, rest))
 }
 
-/// Removes markup that only a browser renders. A link to another page keeps its text, and gets the command that prints it.
+/// Removes markup that only a browser renders. A link to another page keeps its text, and gets the
+/// command that prints it.
 fn strip_markup(text: &str) -> String {
     let mut out = String::new();
     let mut rest = text.trim();
@@ -128,6 +132,7 @@ fn strip_markup(text: &str) -> String {
             rest = link;
             continue;
         };
+
         let file = target.rsplit('/').next().unwrap_or(target);
         match file.split_once(".md") {
             _ if target.starts_with("http") => out.push_str(&format!("{name} ({target})")),
@@ -144,10 +149,11 @@ fn strip_markup(text: &str) -> String {
         rest = after;
     }
     out.push_str(rest);
+
     // Asterisks are literal only in code.
     let parts = out.split('`').enumerate();
     let parts: Vec<String> = parts
-        .map(|(at, part)| if at % 2 == 0 { part.replace('*', "") } else { part.to_owned() })
+        .map(|(index, part)| if index % 2 == 0 { part.replace('*', "") } else { part.to_owned() })
         .collect();
     parts.join("`")
 }

@@ -31,7 +31,8 @@ pub(crate) enum StateCommand {
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
     },
-    /// Restore a backup: one coordinator starts a new group. You sign this, and host agents check your signature
+    /// Restore a backup: one coordinator starts a new group. You sign this, and host agents check
+    /// your signature
     Restore {
         /// The backup
         file: PathBuf,
@@ -74,16 +75,17 @@ pub(crate) fn run(
     match verb {
         StateCommand::Backup { file, config: from } => {
             let config = load_config(from)?;
-            let made = recover::backup(&config.state_dir, file).map_err(|e| refusal_error(&e))?;
+            let backup = recover::backup(&config.state_dir, file).map_err(|e| refusal_error(&e))?;
             let document = json!({
-                "file": file, "group": made.group, "incarnation": made.incarnation,
+                "file": file, "group": backup.group, "incarnation": backup.incarnation,
             });
             output.print_json_or_text(&document, || {
                 format!(
-                    "`{}` has the state of group {}, incarnation {}. Keep it as safe as the state itself.\n",
+                    "`{}` has the state of group {}, incarnation {}. Keep it as safe as the state \
+                     itself.\n",
                     file.display(),
-                    made.group,
-                    made.incarnation
+                    backup.group,
+                    backup.incarnation
                 )
             })?;
             Ok(Exit::Done)
@@ -92,16 +94,19 @@ pub(crate) fn run(
             let config = load_config(&recover.config)?;
             let operator = operator_files(common)?;
             let warning = format!(
-                "This restores `{}`: coordinator {} starts a new group, alone. It does not know what happened after the backup. Rollouts that were running end. From then on, host agents refuse every other coordinator of the old group.",
+                "This restores `{}`: coordinator {} starts a new group, alone. It does not know \
+                 what happened after the backup. Rollouts that were running end. From then on, \
+                 host agents refuse every other coordinator of the old group.",
                 file.display(),
                 config.id
             );
             confirm(recover, "restore", &warning, output)?;
+
             let pending =
                 PendingRestore::begin(file, &config.state_dir).map_err(|e| refusal_error(&e))?;
             // Older builds also made backups of diverged coordinators.
             warn_if_diverged(&config, pending.dir(), output);
-            let raised = raise_incarnation(
+            let recovery = raise_incarnation(
                 &config,
                 pending.dir(),
                 &operator,
@@ -109,7 +114,7 @@ pub(crate) fn run(
                 recover,
             )?;
             pending.commit().map_err(|e| refusal_error(&e))?;
-            print_result(GroupAction::Restore, &config, &raised, output)
+            print_result(GroupAction::Restore, &config, &recovery, output)
         }
     }
 }
@@ -117,32 +122,34 @@ pub(crate) fn run(
 /// `coordinator force-recover`.
 pub(crate) fn force_recover(
     common: &ConnectionArgs,
-    recover: &RecoveryArgs,
+    args: &RecoveryArgs,
     output: Output,
 ) -> Result<Exit, Error> {
-    let config = load_config(&recover.config)?;
+    let config = load_config(&args.config)?;
     let operator = operator_files(common)?;
+
     let warning = format!(
-        "Coordinator {} starts a new group, alone, with the state that it has. Do this only if a majority of the coordinators does not come back: what this one has not received is lost. Rollouts that were running end. From then on, host agents refuse every other coordinator of the old group.",
+        "Coordinator {} starts a new group, alone, with the state that it has. Do this only if a \
+         majority of the coordinators does not come back: what this one has not received is lost. \
+         Rollouts that were running end. From then on, host agents refuse every other coordinator \
+         of the old group.",
         config.id
     );
     warn_if_diverged(&config, &config.state_dir, output);
-    confirm(recover, "force-recover", &warning, output)?;
-    let raised = raise_incarnation(
-        &config,
-        &config.state_dir,
-        &operator,
-        GroupAction::ForceRecover,
-        recover,
-    )?;
-    print_result(GroupAction::ForceRecover, &config, &raised, output)
+    confirm(args, "force-recover", &warning, output)?;
+
+    let recovery =
+        raise_incarnation(&config, &config.state_dir, &operator, GroupAction::ForceRecover, args)?;
+    print_result(GroupAction::ForceRecover, &config, &recovery, output)
 }
 
 /// If the state cannot be opened, the recovery itself reports why.
 fn warn_if_diverged(config: &Config, state_dir: &Path, output: Output) {
-    if OfflineStore::open(state_dir).is_ok_and(|stopped| stopped.is_diverged()) {
+    if OfflineStore::open(state_dir).is_ok_and(|store| store.is_diverged()) {
         output.print_note(&format!(
-            "WARNING: coordinator {} lacks the state that was restored before it was added. If it continues alone, that state is lost, and certificates that were revoked in it work again. `grayfin help GF0609` names better ways.",
+            "WARNING: coordinator {} lacks the state that was restored before it was added. If it \
+             continues alone, that state is lost, and certificates that were revoked in it work \
+             again. `grayfin help GF0609` names better ways.",
             config.id
         ));
     }
@@ -160,12 +167,13 @@ fn operator_files(common: &ConnectionArgs) -> Result<certificate_files::TlsFiles
     }
 }
 
-fn confirm(recover: &RecoveryArgs, word: &str, warning: &str, output: Output) -> Result<(), Error> {
-    if recover.reason.trim().is_empty() {
+fn confirm(args: &RecoveryArgs, word: &str, warning: &str, output: Output) -> Result<(), Error> {
+    if args.reason.trim().is_empty() {
         return Err(Error::usage("this needs a `--reason`"));
     }
+
     output.print_note(warning);
-    if recover.yes {
+    if args.yes {
         return Ok(());
     }
     if !output.is_interactive() {
@@ -182,17 +190,18 @@ fn raise_incarnation(
     config: &Config,
     state_dir: &Path,
     operator: &certificate_files::TlsFiles,
-    act: GroupAction,
-    recover: &RecoveryArgs,
+    action: GroupAction,
+    args: &RecoveryArgs,
 ) -> Result<(RecoveryAct, String), Error> {
-    let stopped = OfflineStore::open(state_dir).map_err(|e| refusal_error(&e))?;
-    let (from, at_ms) = (stopped.incarnation(), system_ms());
+    let store = OfflineStore::open(state_dir).map_err(|e| refusal_error(&e))?;
+    let from = store.incarnation();
+    let at_ms = system_ms();
     let recovery_act = RecoveryAct {
-        group: stopped.group(),
+        group: store.group(),
         from,
         to: next_incarnation(from, at_ms),
-        act: act.to_string(),
-        reason: recover.reason.clone(),
+        act: action.to_string(),
+        reason: args.reason.clone(),
         at_ms,
     };
     if recovery_act.group.is_empty() {
@@ -201,52 +210,63 @@ fn raise_incarnation(
             config.state_dir.display()
         )));
     }
-    let (signed, by) = grayfin_proto::recovery_act::sign(operator, &recovery_act)
+
+    let (signed, signer) = grayfin_proto::recovery_act::sign(operator, &recovery_act)
         .map_err(|e| refusal_error(&e))?;
     // A signature that host agents would not accept must not end the old incarnation.
-    grayfin_proto::recovery_act::verify(&config.tls.ca, &stopped.revoked(), &signed).map_err(|why| {
-        let text = format!("nothing was changed, because your certificate cannot sign this: {why}. Use another operator's, or make a new one with `grayfin pki issue`");
-        Error::refused(Code::BadIdentity, text)
-    })?;
-    stopped
-        .force_single_member(config.id, act, &recovery_act, signed, &by)
+    grayfin_proto::recovery_act::verify(&config.tls.ca, &store.revoked(), &signed).map_err(
+        |why| {
+            let text = format!(
+                "nothing was changed, because your certificate cannot sign this: {why}. Use \
+                 another operator's, or make a new one with `grayfin pki issue`"
+            );
+            Error::refused(Code::BadIdentity, text)
+        },
+    )?;
+
+    store
+        .force_single_member(config.id, action, &recovery_act, signed, &signer)
         .map_err(|e| refusal_error(&e))?;
-    Ok((recovery_act, by))
+    Ok((recovery_act, signer))
 }
 
-/// Generates a unique incarnation: one backup may be restored repeatedly, even on several machines concurrently, and
-/// host agents have nothing else to tell those groups apart. It fits into the 53 bits that every JSON parser preserves.
+/// Generates a unique incarnation: one backup may be restored repeatedly, even on several machines
+/// concurrently, and host agents have nothing else to tell those groups apart. It fits into the 53
+/// bits that every JSON parser preserves.
 pub(super) fn next_incarnation(from: Incarnation, at_ms: u64) -> Incarnation {
-    let chance = uuid::Uuid::new_v4().as_u64_pair().1 % 1_000;
-    let now = at_ms.saturating_mul(1_000);
-    Incarnation(from.0.max(now).saturating_add(1 + chance))
+    let jitter = uuid::Uuid::new_v4().as_u64_pair().1 % 1_000;
+    let now_us = at_ms.saturating_mul(1_000);
+    Incarnation(from.0.max(now_us).saturating_add(1 + jitter))
 }
 
-/// Transfers ownership of what root has written to the account that the coordinator runs as: the owner of its key.
+/// Transfers ownership of what root has written to the account that the coordinator runs as: the
+/// owner of its key.
 pub(super) fn chown_state(state_dir: &Path, key: &Path) -> io::Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    let account = fs::metadata(key)?;
-    let give = |path: &Path| lchown(path, Some(account.uid()), Some(account.gid()));
+
+    let key_metadata = fs::metadata(key)?;
+    let chown_path = |path: &Path| lchown(path, Some(key_metadata.uid()), Some(key_metadata.gid()));
     if fs::metadata(state_dir)?.uid() == 0 {
-        give(state_dir)?;
+        chown_path(state_dir)?;
     }
+
     for entry in fs::read_dir(state_dir)? {
         let entry = entry?;
-        let seen = entry.metadata()?;
+        let metadata = entry.metadata()?;
         // A file with a second hard link may be somebody else's.
-        if seen.is_file() && seen.uid() == 0 && seen.nlink() == 1 {
-            give(&entry.path())?;
+        if metadata.is_file() && metadata.uid() == 0 && metadata.nlink() == 1 {
+            chown_path(&entry.path())?;
         }
     }
     Ok(())
 }
 
 fn print_result(
-    act: GroupAction,
+    action: GroupAction,
     config: &Config,
-    (recovery_act, by): &(RecoveryAct, String),
+    (recovery_act, signer): &(RecoveryAct, String),
     output: Output,
 ) -> Result<Exit, Error> {
     if let Err(error) = chown_state(&config.state_dir, &config.tls.key) {
@@ -255,13 +275,15 @@ fn print_result(
             config.state_dir.display()
         ));
     }
+
     let document = json!({
-        "act": act.label(), "coordinator": config.id, "group": recovery_act.group,
-        "from": recovery_act.from, "to": recovery_act.to, "by": by,
+        "act": action.label(), "coordinator": config.id, "group": recovery_act.group,
+        "from": recovery_act.from, "to": recovery_act.to, "by": signer,
     });
     output.print_json_or_text(&document, || {
         format!(
-            "Coordinator {} now continues alone with group {}, incarnation {}. Start it, then add new coordinators.\n",
+            "Coordinator {} now continues alone with group {}, incarnation {}. Start it, then add \
+             new coordinators.\n",
             config.id, recovery_act.group, recovery_act.to
         )
     })?;

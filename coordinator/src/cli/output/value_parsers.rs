@@ -50,8 +50,9 @@ impl FromStr for CanaryChoice {
             "off" => return Ok(Self::Off),
             _ => {}
         }
-        let named = text.strip_prefix("table:").and_then(|name| name.rsplit_once('.'));
-        match named {
+
+        let parts = text.strip_prefix("table:").and_then(|name| name.rsplit_once('.'));
+        match parts {
             Some((database, table)) if !database.is_empty() && !table.is_empty() => {
                 let database = if database.starts_with("dfs://") {
                     database.to_owned()
@@ -76,10 +77,11 @@ impl FromStr for ClusterHost {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let both = text.split_once('/').and_then(|(cluster, host)| {
+        let parsed = text.split_once('/').and_then(|(cluster, host)| {
             Some(Self { cluster: cluster.parse().ok()?, host: host.parse().ok()? })
         });
-        both.ok_or_else(|| format!("`{text}` does not name cluster and host: write `CLUSTER/HOST`"))
+        parsed
+            .ok_or_else(|| format!("`{text}` does not name cluster and host: write `CLUSTER/HOST`"))
     }
 }
 

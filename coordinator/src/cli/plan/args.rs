@@ -73,7 +73,8 @@ pub(crate) struct RollbackArgs {
     /// Accept that the older version may damage data; `grayfin help rollback` says how
     #[arg(long, value_name = "REASON", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     accept_rollback_risk: String,
-    /// The ticket or mail in which the vendor confirms compatibility level 5; needed for more than one host
+    /// The ticket or mail in which the vendor confirms compatibility level 5; needed for more than
+    /// one host
     #[arg(long, value_name = "REFERENCE")]
     vendor_confirmed: Option<String>,
     /// For scripts: the cluster's name, which you would otherwise type
@@ -141,7 +142,8 @@ pub(crate) struct RolloutOptionArgs {
     /// Upgrade although the vendor does not support a rolling upgrade between these versions
     #[arg(long, value_name = "REASON")]
     accept_compat_risk: Option<String>,
-    /// Rely on another cluster of yours that has proven this upgrade; needed once, and only where nobody can be asked
+    /// Rely on another cluster of yours that has proven this upgrade; needed once, and only where
+    /// nobody can be asked
     #[arg(long)]
     accept_proof: bool,
     /// What becomes of shipped files that you have edited, and that the new package changes too
@@ -154,14 +156,16 @@ pub(crate) struct RolloutOptionArgs {
 /// What can be asked for every rollout.
 #[derive(Debug, Clone, Args)]
 struct RunArgs {
-    /// The listed objects in memory come back after a restart, or the rollout halts; `preflight` prints the digest
+    /// The listed objects in memory come back after a restart, or the rollout halts; `preflight`
+    /// prints the digest
     #[arg(long, value_name = "DIGEST", value_delimiter = ',', value_parser = parse_digest)]
     expect_back: Vec<String>,
-    /// Accept a loss that the plan names, such as of something that is only in memory; may be repeated
+    /// Accept a loss that the plan names, such as of something that is only in memory; may be
+    /// repeated
     #[arg(long, value_name = "NODE/KIND/NAME")]
     accept_loss: Vec<String>,
-    /// Ignore a check, with a reason for the event log; may be repeated. `CHECK@ROLLOUT` covers no more than it did in
-    /// that rollout
+    /// Ignore a check, with a reason for the event log; may be repeated. `CHECK@ROLLOUT` covers no
+    /// more than it did in that rollout
     #[arg(long = "override", value_name = "CHECK=REASON")]
     overrides: Vec<Override>,
     /// The canary writes test rows and proves that none is lost: `new`, `off`, or `table DB.TABLE`
@@ -247,25 +251,31 @@ impl PlanArgs {
         client: &Client,
         verb: &str,
     ) -> Result<PlanRequest, Error> {
-        let again = |cluster: &ClusterId| {
+        let command_for = |cluster: &ClusterId| {
             let mut request = build_request(self, cluster.clone());
             if let Some(time) = &mut request.schedule.not_before {
                 time.text = crate::planning::format_start_time(time.at_ms).unwrap_or_default();
             }
             if verb == START { request.start_command() } else { request.dry_run_command(verb) }
         };
-        let cluster = show::resolve_cluster(client, self.cluster.cluster.as_ref(), again).await?;
+        let cluster =
+            show::resolve_cluster(client, self.cluster.cluster.as_ref(), command_for).await?;
         Ok(build_request(self, cluster))
     }
 }
 
 impl RolloutOptionArgs {
     pub(crate) fn to_options(&self) -> RolloutOptions {
-        let (run, rows_per_second) = (&self.run, self.run.rate);
+        let run = &self.run;
+        let rows_per_second = self.run.rate;
         RolloutOptions {
             accept_compat_risk: self.accept_compat_risk.clone(),
             accept_proof: self.accept_proof,
-            overrides: run.overrides.iter().map(|o| (o.gate.clone(), o.reason.clone())).collect(),
+            overrides: run
+                .overrides
+                .iter()
+                .map(|it| (it.gate.clone(), it.reason.clone()))
+                .collect(),
             accept_losses: run.accept_loss.clone(),
             expect_back: run.expect_back.clone(),
             edited_files: self.edited_files,
@@ -302,6 +312,7 @@ pub(super) fn build_request(args: &PlanArgs, cluster: ClusterId) -> PlanRequest 
         recovery,
         allow_kill,
     } = options;
+
     // `start` has the operator confirm the name before it sends this.
     let rollback = args.rollback.then(|| RollbackConsent {
         reason: args.rollback_reason.clone(),

@@ -26,7 +26,8 @@ pub(crate) struct AssessArgs {
     /// The cluster; not needed if there is only one
     #[arg(env = "GRAYFIN_CLUSTER")]
     pub(crate) cluster: Option<ClusterId>,
-    /// The running version, or the answer of `version()`. Then no cluster is asked, and nothing has to be set up
+    /// The running version, or the answer of `version()`. Then no cluster is asked, and nothing
+    /// has to be set up
     #[arg(long, value_name = "VERSION", value_parser = parse_version)]
     pub(crate) from: Option<String>,
     /// The new version, e.g. `3.00.5`
@@ -35,7 +36,8 @@ pub(crate) struct AssessArgs {
 }
 
 fn require_version(text: &str) -> Result<DdbVersion, Error> {
-    text.parse::<DdbVersion>().map_err(|bad| Error::refused(Code::UnknownVersion, bad.to_string()))
+    text.parse::<DdbVersion>()
+        .map_err(|error| Error::refused(Code::UnknownVersion, error.to_string()))
 }
 
 impl AssessArgs {
@@ -56,12 +58,13 @@ impl AssessArgs {
 pub(crate) async fn run(client: &Client, args: &AssessArgs, output: Output) -> Result<Exit, Error> {
     // Reject an invalid version before the cluster is inspected.
     require_version(&args.to)?;
-    let again = |cluster: &ClusterId| format!("grayfin assess {cluster} --to {}", args.to);
-    let cluster = show::resolve_cluster(client, args.cluster.as_ref(), again).await?;
+    let command_for = |cluster: &ClusterId| format!("grayfin assess {cluster} --to {}", args.to);
+    let cluster = show::resolve_cluster(client, args.cluster.as_ref(), command_for).await?;
+
     let answer = fetch_plan(client, &PlanRequest::new(cluster, args.to.clone()), output).await?;
     let Some(assessment) = answer.assessment else {
         let reasons: Vec<_> =
-            answer.findings.iter().flat_map(|f| f.decision.reasons().to_vec()).collect();
+            answer.findings.iter().flat_map(|it| it.decision.reasons().to_vec()).collect();
         if answer.plan.is_some() || reasons.is_empty() {
             return Err(Error::refused(
                 Code::BadRequest,
@@ -71,6 +74,7 @@ pub(crate) async fn run(client: &Client, args: &AssessArgs, output: Output) -> R
         }
         return Err(Error::from_reasons("cannot assess this upgrade", &reasons));
     };
+
     output.print_view(&assessment, |width| draw_assessment(&assessment, width))?;
     Ok(exit_code(&assessment.risks, assessment.complete))
 }
@@ -98,19 +102,19 @@ pub(super) fn draw_assessment(assessment: &Assessment, width: usize) -> Text {
 /// Draws the summary of an assessment, shown below a plan or preflight.
 pub(super) fn draw_assessment_summary(assessment: &Assessment, width: usize) -> Text {
     let notes = assessment.risks.iter().filter(|risk| risk.severity == Severity::Note).count();
-    let grave = assessment.risks.iter().filter(|risk| risk.severity != Severity::Note);
+    let serious = assessment.risks.iter().filter(|risk| risk.severity != Severity::Note);
     let path = upgrade_path(&assessment.from, &assessment.to);
     let heading = Line::Plain(format!("{path}: {}", conclusion(assessment)));
-    let mut out = draw_lines([heading].into_iter().chain(grave.map(screen::headline)), width);
+    let mut out = draw_lines([heading].into_iter().chain(serious.map(screen::headline)), width);
 
     if !assessment.risks.is_empty() {
-        let more = if notes > 0 {
+        let suffix = if notes > 0 {
             format!(", and has {}", pluralize(notes, "note"))
         } else {
             String::new()
         };
         let command = format!("grayfin assess {} --to {}", assessment.cluster, assessment.to);
-        let hint = format!("`{command}` says what to do about each{more}");
+        let hint = format!("`{command}` says what to do about each{suffix}");
         out.paragraph(Tone::Plain, "", &hint, width);
     }
     out

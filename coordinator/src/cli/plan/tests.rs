@@ -119,14 +119,17 @@ fn each_risk_says_what_where_and_what_to_do() {
     let expected = "\
 trade: 3.00.4.1 to 3.00.5
           compatibility: level 1 of 5
-          (3.00.05: level 1)
+          (3.00.05: \
+                    level 1)
 
 BLOCKS    the cache is too large
   effect  the node does not start
-  here    db1 n1 (cluster.cfg):
+  here    \
+                    db1 n1 (cluster.cfg):
           OLAPCacheEngineSize=8,
           maxMemSize=8
-  do      lower it to half of the memory
+  do      \
+                    lower it to half of the memory
           or less
   page    https://vendor/page
 

@@ -1,4 +1,5 @@
-//! The consents of a repair: a script gives each by its flag, and a person accepts all with one reason.
+//! The consents of a repair: a script gives each by its flag, and a person accepts all with one
+//! reason.
 
 use clap::Args;
 use grayfin_language::translate;
@@ -27,7 +28,8 @@ pub(super) struct ConsentArgs {
     /// The reason, for the event log and the report
     #[arg(long)]
     reason: Option<String>,
-    /// Leave the host down until its repair, even if recovery could fill the disks of the other hosts
+    /// Leave the host down until its repair, even if recovery could fill the disks of the other
+    /// hosts
     #[arg(long)]
     accept_disk_risk: bool,
     /// Accept that the older version may damage data; `grayfin help rollback` says how
@@ -36,7 +38,8 @@ pub(super) struct ConsentArgs {
     /// For a rollback: the cluster's name, which you would otherwise type
     #[arg(long, value_name = "CLUSTER")]
     confirm: Option<String>,
-    /// The ticket or mail in which the vendor confirms compatibility level 5; needed from the second host on
+    /// The ticket or mail in which the vendor confirms compatibility level 5; needed from the
+    /// second host on
     #[arg(long, value_name = "REFERENCE")]
     vendor_confirmed: Option<String>,
     /// Upgrade although the vendor does not support a rolling upgrade between these versions
@@ -45,7 +48,8 @@ pub(super) struct ConsentArgs {
     /// Rely on another cluster of yours that has proven this upgrade
     #[arg(long)]
     accept_proof: bool,
-    /// Accept a loss that the plan names, such as of something that is only in memory; may be repeated
+    /// Accept a loss that the plan names, such as of something that is only in memory; may be
+    /// repeated
     #[arg(long, value_name = "NODE/KIND/NAME")]
     accept_loss: Vec<String>,
     /// What becomes of shipped files that you have edited, and that the new package changes too
@@ -57,7 +61,8 @@ pub(super) struct ConsentArgs {
     /// Acknowledge the rows that an earlier rollout has lost
     #[arg(long)]
     acknowledge_loss: bool,
-    /// Ignore a check, with a reason; may be repeated. `repair-window` lets the repair go outside the maintenance window
+    /// Ignore a check, with a reason; may be repeated. `repair-window` lets the repair go outside
+    /// the maintenance window
     #[arg(long = "override", value_name = "CHECK=REASON")]
     overrides: Vec<Override>,
 }
@@ -171,8 +176,8 @@ impl<'a> Consents<'a> {
         Ok(())
     }
 
-    /// Succeeds once every risk of the way is accepted. It asks again only for a risk, or a failure to clear, that is
-    /// new. Returns whether it has waited for an answer.
+    /// Succeeds once every risk of the way is accepted. It asks again only for a risk, or a failure
+    /// to clear, that is new. Returns whether it has waited for an answer.
     pub(super) fn obtain(&mut self, cluster: &ClusterId, way: &WayOut) -> Result<bool, Error> {
         if self.accepted.is_none() {
             self.check_unused_flags(way)?;
@@ -193,6 +198,7 @@ impl<'a> Consents<'a> {
         if self.accepted.is_some() && risks.is_empty() {
             return Ok(false);
         }
+
         self.args.confirm.iter().try_for_each(|name| ensure_cluster_named(name, cluster))?;
         if self.can_ask() {
             self.ask(cluster, way, &risks)?;
@@ -205,7 +211,8 @@ impl<'a> Consents<'a> {
     }
 
     fn ask(&mut self, cluster: &ClusterId, way: &WayOut, risks: &[&Risk]) -> Result<(), Error> {
-        let (mut text, width) = (Text::default(), self.output.width());
+        let mut text = Text::default();
+        let width = self.output.width();
         text.paragraph(Tone::Title, "", &way.title, width);
         for risk in risks {
             text.paragraph(Tone::Wait, "risk: ", &risk.text, width);
@@ -216,6 +223,7 @@ impl<'a> Consents<'a> {
             "Type a reason to accept these risks, or nothing to stop:"
         };
         self.reason = self.ask_for(&format!("\n{}", text.render(false)), question)?;
+
         let needs = |consent| risks.iter().any(|it| it.consent == consent);
         if needs(Consent::Vendor) && self.vendor_reference.is_none() {
             let question =
@@ -237,8 +245,9 @@ impl<'a> Consents<'a> {
     }
 
     fn check_flags(&self, cluster: &ClusterId, way: &WayOut, risks: &[&Risk]) -> Result<(), Error> {
-        let open: Vec<&&Risk> = risks.iter().filter(|it| !self.args.has(&it.consent)).collect();
-        let mut flags: Vec<String> = open.iter().map(|it| it.consent.flag()).collect();
+        let unaccepted: Vec<&&Risk> =
+            risks.iter().filter(|it| !self.args.has(&it.consent)).collect();
+        let mut flags: Vec<String> = unaccepted.iter().map(|it| it.consent.flag()).collect();
         flags.dedup();
         let is_unconfirmed = way.kind == WayKind::Rollback && self.args.confirm.is_none();
         flags.extend(is_unconfirmed.then(|| format!("--confirm {cluster}")));
@@ -247,15 +256,17 @@ impl<'a> Consents<'a> {
         if flags.is_empty() {
             return Ok(());
         }
+
         let error = Error::usage("nothing was started: this way needs your consent")
             .hint(format!("add `{}`", flags.join(" ")));
-        Err(open.iter().fold(error, |error, risk| error.cause(&risk.text)))
+        Err(unaccepted.iter().fold(error, |error, risk| error.cause(&risk.text)))
     }
 
-    /// Puts the operator's reasons in place of a request's placeholders, and adds the options that no check has asked for.
+    /// Puts the operator's reasons in place of a request's placeholders, and adds the options that
+    /// no check has asked for.
     pub(super) fn fill(&self, mut request: PlanRequest) -> PlanRequest {
-        let reason = |given: Option<&String>| {
-            given.filter(|it| !it.trim().is_empty()).unwrap_or(&self.reason).clone()
+        let reason = |explicit: Option<&String>| {
+            explicit.filter(|it| !it.trim().is_empty()).unwrap_or(&self.reason).clone()
         };
         for (check, text) in &mut request.overrides {
             *text = reason(

@@ -1,6 +1,7 @@
 //! `rollout repair`: takes one of the ways out that the coordinator lists.
 //!
-//! It keeps nothing of its own, and judges the way again before each step. So typing it again continues.
+//! It keeps nothing of its own, and judges the way again before each step. So typing it again
+//! continues.
 
 mod consents;
 
@@ -75,7 +76,7 @@ pub(crate) async fn run(client: &Client, args: &RepairArgs, output: Output) -> R
         return Err(Error::usage("`--to` goes only with `--way fix`"));
     }
     let fix = args.to.as_deref().map(str::parse::<DdbVersion>).transpose();
-    let fix = fix.map_err(|bad| Error::refused(Code::UnknownVersion, bad.to_string()))?;
+    let fix = fix.map_err(|error| Error::refused(Code::UnknownVersion, error.to_string()))?;
 
     let cluster = resolve_cluster(client, args).await?;
     let request = WaysRequest {
@@ -91,12 +92,14 @@ pub(crate) async fn run(client: &Client, args: &RepairArgs, output: Output) -> R
     else {
         return repair.print_remaining_work(args.way).await;
     };
+
     let exit = watch::run(client, Some(&id), args.verbose.then_some(1), true, output).await?;
     // The last screen of the watch has what is left to do.
     if exit == Exit::Done {
         repair.request.probe = None;
-        if let Some(found) = repair.fetch_ways().await?.filter(|it| it.outcome != Outcome::Open) {
-            output.print_note(&found.progress);
+        if let Some(ways_out) = repair.fetch_ways().await?.filter(|it| it.outcome != Outcome::Open)
+        {
+            output.print_note(&ways_out.progress);
         }
     }
     Ok(exit)
@@ -104,7 +107,8 @@ pub(crate) async fn run(client: &Client, args: &RepairArgs, output: Output) -> R
 
 /// Whether an interrupted repair may have started a rollout with this way.
 fn is_result_of(status: &RolloutStatus, way: WayKind, fix: Option<&DdbVersion>) -> bool {
-    let (kind, is_repair) = (status.kind(), !status.repair.is_empty());
+    let kind = status.kind();
+    let is_repair = !status.repair.is_empty();
     let stops_hosts = !status.from.is_empty();
     match way {
         WayKind::Retry => true,
@@ -151,33 +155,36 @@ impl Repair<'_> {
                 return self.reattach(status, chosen).await.map(Some);
             }
         }
-        let Some(found) = self.fetch_ways().await?.filter(|it| !it.ways.is_empty()) else {
+
+        let Some(ways_out) = self.fetch_ways().await?.filter(|it| !it.ways.is_empty()) else {
             return Ok(None);
         };
         self.request.probe = match chosen {
-            Some(kind) => self.is_due(&found, kind)?.then_some(kind),
-            None if found.is_repair() => Some(
-                self.choose(&found)?.ok_or_else(|| Error::unconfirmed("nothing was changed"))?,
+            Some(kind) => self.is_due(&ways_out, kind)?.then_some(kind),
+            None if ways_out.is_repair() => Some(
+                self.choose(&ways_out)?.ok_or_else(|| Error::unconfirmed("nothing was changed"))?,
             ),
-            None if self.consents.can_ask() => self.choose(&found)?,
+            None if self.consents.can_ask() => self.choose(&ways_out)?,
             None => None,
         };
-        if self.request.probe.is_some() { self.take_way(&found).await } else { Ok(None) }
+        if self.request.probe.is_some() { self.take_way(&ways_out).await } else { Ok(None) }
     }
 
-    /// Whether a `--way` has anything to do. A script's fix or rollback is for failed hosts, and reaches no others.
-    fn is_due(&self, found: &WaysOut, kind: WayKind) -> Result<bool, Error> {
+    /// Whether a `--way` has anything to do. A script's fix or rollback is for failed hosts, and
+    /// reaches no others.
+    fn is_due(&self, ways_out: &WaysOut, kind: WayKind) -> Result<bool, Error> {
         let is_too_wide = matches!(kind, WayKind::Fix | WayKind::Forward | WayKind::Rollback)
-            && found.failed_hosts.is_empty()
+            && ways_out.failed_hosts.is_empty()
             && !self.consents.can_ask();
-        match found.way(kind) {
-            Some(way) if is_too_wide && found.is_repair() => {
-                let message = "no host has failed, and only at a terminal does this way take the whole cluster";
+        match ways_out.way(kind) {
+            Some(way) if is_too_wide && ways_out.is_repair() => {
+                let message = "no host has failed, and only at a terminal does this way take the \
+                               whole cluster";
                 Err(Error::refused(Code::WrongState, message).hint(way.describe()))
             }
             Some(_) => Ok(!is_too_wide),
-            None if kind == WayKind::Stop => Ok(found.rollout.is_some()),
-            None => Ok(found.is_repair()),
+            None if kind == WayKind::Stop => Ok(ways_out.rollout.is_some()),
+            None => Ok(ways_out.is_repair()),
         }
     }
 
@@ -195,7 +202,10 @@ impl Repair<'_> {
             let message =
                 format!("rollout {id} has not halted, so `--way {}` does not apply", way.name());
             let hint = way_back.filter(|_| way.goal() == Some(Goal::GoBack)).unwrap_or_else(|| {
-                format!("`grayfin rollout watch {id}` shows it, and `grayfin rollout abort {id}` ends it")
+                format!(
+                    "`grayfin rollout watch {id}` shows it, and `grayfin rollout abort {id}` ends \
+                     it"
+                )
             });
             return Err(Error::refused(Code::WrongState, message).hint(hint));
         }
@@ -208,6 +218,7 @@ impl Repair<'_> {
         } else {
             self.output.print_note(&format!("Rollout {id} is under way."));
         }
+
         let flags = join_names(self.consents.args.plan_flags());
         if !flags.is_empty() {
             self.output.print_warning(&format!(
@@ -227,29 +238,36 @@ impl Repair<'_> {
     }
 
     /// Takes the first step of the chosen way, until a rollout runs or nothing is left.
-    async fn take_way(&mut self, first: &WaysOut) -> Result<Option<RolloutId>, Error> {
+    async fn take_way(&mut self, initial: &WaysOut) -> Result<Option<RolloutId>, Error> {
         self.output.print_note("Checking the cluster and its packages. This can take a minute.");
-        let (mut deadline, mut last_sent) = (Instant::now() + WAIT_MAX, None);
+        let mut deadline = Instant::now() + WAIT_MAX;
+        let mut last_sent = None;
         // Without failed hosts, a way of the same name takes the whole cluster.
         let takes_cluster =
-            first.failed_hosts.is_empty() || self.request.probe == Some(WayKind::Finish);
+            initial.failed_hosts.is_empty() || self.request.probe == Some(WayKind::Finish);
         let starts_no_rollout = matches!(self.request.probe, Some(WayKind::Retry | WayKind::Stop));
-        let (mut is_over, mut may_clear_version) = (false, true);
+        let mut is_over = false;
+        let mut may_clear_version = true;
         // What the operator saw at the last question, until a step is taken.
-        let mut shown = self.consents.can_ask().then(|| first.clone());
+        let mut last_shown = self.consents.can_ask().then(|| initial.clone());
+
         loop {
-            let found = self.fetch_ways().await?;
-            if let Some(shown) = &shown {
-                self.ensure_unchanged(shown, found.as_ref())?;
+            let current = self.fetch_ways().await?;
+            if let Some(previous) = &last_shown {
+                self.ensure_unchanged(previous, current.as_ref())?;
             }
 
-            let is_open = |it: &WaysOut| {
-                takes_cluster || !it.failed_hosts.is_empty() || it.is_repair() && starts_no_rollout
+            let is_open = |ways_out: &WaysOut| {
+                takes_cluster
+                    || !ways_out.failed_hosts.is_empty()
+                    || ways_out.is_repair() && starts_no_rollout
             };
-            let Some(found) = found.filter(is_open) else { return Ok(None) };
-            // The acknowledgement stands, even if the host agent of a left-down host is lost before it confirms.
+            let Some(current) = current.filter(is_open) else { return Ok(None) };
+
+            // The acknowledgement stands, even if the host agent of a left-down host is lost before
+            // it confirms.
             if let Some(WayStep::AcknowledgeHost { host, .. }) = &last_sent
-                && found.failed_hosts.contains(host)
+                && current.failed_hosts.contains(host)
             {
                 if Instant::now() > deadline {
                     let message = format!("{host} stays failed until its host agent confirms");
@@ -265,7 +283,8 @@ impl Repair<'_> {
             if is_over {
                 return Ok(None);
             }
-            let way = self.judged_way(first, &found)?;
+
+            let way = self.judged_way(initial, &current)?;
             if let Some(why) = &way.package_wait {
                 if Instant::now() > deadline {
                     let error =
@@ -275,12 +294,13 @@ impl Repair<'_> {
                 sleep(POLL_INTERVAL).await;
                 continue;
             }
-            if self.consents.obtain(&found.cluster, way)? {
-                shown = Some(found);
+
+            if self.consents.obtain(&current.cluster, way)? {
+                last_shown = Some(current);
                 deadline = Instant::now() + WAIT_MAX;
                 continue;
             }
-            shown = None;
+            last_shown = None;
 
             let Some(step) = way.steps.first() else { return Ok(None) };
             last_sent = Some(step.clone());
@@ -294,6 +314,7 @@ impl Repair<'_> {
                 request.clears_version &= may_clear_version;
                 control::request_control(self.client, &request).await?;
             }
+
             match step {
                 WayStep::Continue { rollout, .. } => return Ok(Some(rollout.clone())),
                 WayStep::Abort { rollout, .. } => {
@@ -305,7 +326,7 @@ impl Repair<'_> {
                     Err(error) if error.exit == Exit::Waiting && Instant::now() < deadline => {
                         sleep(POLL_INTERVAL).await;
                     }
-                    started => return started.map(Some),
+                    result => return result.map(Some),
                 },
                 WayStep::AcknowledgeHost { .. } => deadline = Instant::now() + CONFIRMATION_MAX,
                 WayStep::AcknowledgeLoss { .. } => {}
@@ -317,48 +338,57 @@ impl Repair<'_> {
     /// An answer counts only for the situation in which its question was asked.
     fn ensure_unchanged(
         &mut self,
-        shown: &WaysOut,
+        previous: &WaysOut,
         current: Option<&WaysOut>,
     ) -> Result<(), Error> {
-        let is_same = |it: &&WaysOut| {
-            it.rollout == shown.rollout && it.remaining_hosts == shown.remaining_hosts
+        let is_same = |ways_out: &&WaysOut| {
+            ways_out.rollout == previous.rollout
+                && ways_out.remaining_hosts == previous.remaining_hosts
         };
         let Some(current) = current.filter(is_same) else {
             let message = "the situation has changed meanwhile, so nothing was started";
             return Err(Error::refused(Code::WrongState, message)
-                .hint(format!("`{}`", repair_command(&shown.cluster))));
+                .hint(format!("`{}`", repair_command(&previous.cluster))));
         };
 
-        let [before, now] = [shown, current].map(|it| Some(&it.way(self.request.probe?)?.title));
-        if before != now {
+        let [old_title, new_title] =
+            [previous, current].map(|it| Some(&it.way(self.request.probe?)?.title));
+        if old_title != new_title {
             self.consents.withdraw();
         }
         Ok(())
     }
 
-    /// The chosen way as it is now, unless it cannot be taken. It stays with the version that the operator has seen.
-    fn judged_way<'a>(&mut self, first: &WaysOut, found: &'a WaysOut) -> Result<&'a WayOut, Error> {
-        let again = format!("then `{}` again", repair_command(&found.cluster));
+    /// The chosen way as it is now, unless it cannot be taken. It stays with the version that the
+    /// operator has seen.
+    fn judged_way<'a>(
+        &mut self,
+        initial: &WaysOut,
+        current: &'a WaysOut,
+    ) -> Result<&'a WayOut, Error> {
+        let retry_hint = format!("then `{}` again", repair_command(&current.cluster));
         if let Some(host) =
-            found.failed_hosts.iter().find(|host| !first.failed_hosts.contains(host))
+            current.failed_hosts.iter().find(|host| !initial.failed_hosts.contains(host))
         {
             let message = format!("{host} has failed too, so nothing was started");
             return Err(Error::refused(Code::HostFailed, message)
-                .hint(format!("`{}`", repair_command(&found.cluster))));
+                .hint(format!("`{}`", repair_command(&current.cluster))));
         }
-        let Some(way) = found.ways.iter().find(|way| Some(way.kind) == self.request.probe) else {
-            let names = join_names(found.ways.iter().map(|way| way.kind.name()));
+
+        let Some(way) = current.ways.iter().find(|way| Some(way.kind) == self.request.probe) else {
+            let names = join_names(current.ways.iter().map(|way| way.kind.name()));
             let error = Error::refused(Code::WrongState, "that way is not open now");
-            let why = self.request.probe.and_then(|kind| found.unavailable.get(&kind.goal()?));
+            let why = self.request.probe.and_then(|kind| current.unavailable.get(&kind.goal()?));
             return Err(why
                 .into_iter()
                 .fold(error, Error::cause)
                 .hint(format!("choose one of `{names}`")));
         };
+
         if way.steps.contains(&WayStep::AddPackage) {
             let error =
                 Error::refused(Code::PackageMissing, "the package is missing").cause(&way.title);
-            let error = error.hint(format!("`grayfin package add FILE`, {again}"));
+            let error = error.hint(format!("`grayfin package add FILE`, {retry_hint}"));
             let needs_name = way.kind == WayKind::Fix && self.request.fix.is_none();
             return Err(if needs_name {
                 error.hint("`--to VERSION` names a fix that is no patch of this release")
@@ -367,8 +397,11 @@ impl Repair<'_> {
             });
         }
         if !way.lacks.is_empty() {
-            return Err(Error::from_reasons("that way is not possible yet", &way.lacks).hint(again));
+            return Err(
+                Error::from_reasons("that way is not possible yet", &way.lacks).hint(retry_hint)
+            );
         }
+
         if let (WayKind::Fix, Some(WayStep::Start(request))) = (way.kind, way.steps.last()) {
             self.request.fix = request.target.parse().ok();
         }
@@ -376,15 +409,16 @@ impl Repair<'_> {
     }
 
     /// `None` if the operator chooses nothing.
-    fn choose(&self, found: &WaysOut) -> Result<Option<WayKind>, Error> {
-        let text = ways_out::draw_menu(found, self.output.width());
+    fn choose(&self, options: &WaysOut) -> Result<Option<WayKind>, Error> {
+        let text = ways_out::draw_menu(options, self.output.width());
         if !self.consents.can_ask() {
             self.output.print_note(&text.render(false));
-            let names = join_names(found.ways.iter().map(|way| way.kind.name()));
+            let names = join_names(options.ways.iter().map(|way| way.kind.name()));
             return Err(Error::no_terminal(format!(
                 "add `--yes`, and `--way` with one of `{names}`"
             )));
         }
+
         let question = grayfin_language::translate(
             "Which way? Type its number or name, or nothing to change nothing:",
         );
@@ -396,11 +430,12 @@ impl Repair<'_> {
             if answer.is_empty() {
                 return Ok(None);
             }
+
             let numbered =
-                found.menu().find(|item| answer == item.number.to_string()).map(|item| item.way);
+                options.menu().find(|item| answer == item.number.to_string()).map(|item| item.way);
             let name = answer.trim_start_matches("--way").trim();
             prompt = match numbered
-                .or_else(|| found.ways.iter().find(|way| name == way.kind.name()).map(Ok))
+                .or_else(|| options.ways.iter().find(|way| name == way.kind.name()).map(Ok))
             {
                 // The number stands for the goal, and a retry takes no new options.
                 Some(Ok(way))
@@ -408,7 +443,7 @@ impl Repair<'_> {
                         && numbered.is_some()
                         && !self.consents.args.plan_flags().is_empty() =>
                 {
-                    let other = found.other_ways().find(|it| it.goal == way.goal);
+                    let other = options.other_ways().find(|it| it.goal == way.goal);
                     return Ok(Some(other.map_or(WayKind::Finish, |it| it.kind)));
                 }
                 Some(Ok(way)) => return Ok(Some(way.kind)),
@@ -419,19 +454,27 @@ impl Repair<'_> {
     }
 
     fn control_request(&self, step: &WayStep) -> Option<ControlRequest> {
-        let of = |action, rollout: &RolloutId| ControlRequest {
+        let request_for = |action, rollout: &RolloutId| ControlRequest {
             rollout: rollout.to_string(),
             ..control::control_request(action, None)
         };
         let request = match step {
-            WayStep::Continue { rollout, is_retry: true } => of(ControlAction::Retry, rollout),
-            WayStep::Continue { rollout, is_retry: false } => of(ControlAction::Resume, rollout),
-            WayStep::Abort { rollout, leave_down: false, .. } => of(ControlAction::Abort, rollout),
+            WayStep::Continue { rollout, is_retry: true } => {
+                request_for(ControlAction::Retry, rollout)
+            }
+            WayStep::Continue { rollout, is_retry: false } => {
+                request_for(ControlAction::Resume, rollout)
+            }
+            WayStep::Abort { rollout, leave_down: false, .. } => {
+                request_for(ControlAction::Abort, rollout)
+            }
             WayStep::Abort { rollout, leave_down: true, accept_disk_risk } => ControlRequest {
                 accept_disk_risk: *accept_disk_risk,
-                ..of(ControlAction::LeaveDown, rollout)
+                ..request_for(ControlAction::LeaveDown, rollout)
             },
-            WayStep::AcknowledgeLoss { rollout } => of(ControlAction::AcknowledgeLoss, rollout),
+            WayStep::AcknowledgeLoss { rollout } => {
+                request_for(ControlAction::AcknowledgeLoss, rollout)
+            }
             WayStep::AcknowledgeHost { host, clears_version, .. } => ControlRequest {
                 cluster: self.request.cluster.to_string(),
                 clears_version: *clears_version,
@@ -439,6 +482,7 @@ impl Repair<'_> {
             },
             WayStep::AddPackage | WayStep::Start(_) => return None,
         };
+
         Some(ControlRequest {
             request_id: new_request_id(),
             reason: self.consents.reason().to_owned(),
@@ -478,10 +522,10 @@ impl Repair<'_> {
 
     async fn start(&self, template: &PlanRequest) -> Result<RolloutId, Error> {
         let request = self.consents.fill(template.clone());
-        let started =
+        let response =
             plan::send_start(self.client, &request, new_request_id(), String::new()).await?;
-        let answer: PlanResponse = names::read_document("PlanAnswer", started.answer.as_ref())?;
-        let id = started
+        let answer: PlanResponse = names::read_document("PlanAnswer", response.answer.as_ref())?;
+        let id = response
             .rollout
             .parse()
             .map_err(|_| plan::not_started_error(&request, &answer.findings))?;
@@ -490,8 +534,8 @@ impl Repair<'_> {
     }
 
     async fn unfinished_rollout(&self) -> Result<Option<RolloutStatus>, Error> {
-        let mut all = show::fetch_rollouts(self.client).await?.into_iter();
-        Ok(all.find(|it| it.cluster == self.request.cluster && !it.state.is_final()))
+        let mut rollouts = show::fetch_rollouts(self.client).await?.into_iter();
+        Ok(rollouts.find(|it| it.cluster == self.request.cluster && !it.state.is_final()))
     }
 
     async fn fetch_ways(&self) -> Result<Option<WaysOut>, Error> {
@@ -517,8 +561,8 @@ impl Repair<'_> {
     /// For a repair that has no rollout to watch.
     async fn print_remaining_work(&mut self, chosen: Option<WayKind>) -> Result<Exit, Error> {
         let cluster = self.request.cluster.clone();
-        let (hosts, locks) =
-            (show::fetch_hosts(self.client).await?, show::fetch_locks(self.client).await?);
+        let hosts = show::fetch_hosts(self.client).await?;
+        let locks = show::fetch_locks(self.client).await?;
         if !hosts.iter().any(|host| host.clusters.contains(&cluster)) {
             return Err(Error::refused(
                 Code::NoSuchObject,
@@ -526,19 +570,22 @@ impl Repair<'_> {
             )
             .hint("`grayfin hosts` shows the clusters that are known"));
         }
-        let locked = locks.into_iter().filter(|it| it.cluster == cluster).find_map(|it| it.rollout);
-        if let Some(id) = self.unfinished_rollout().await?.map(|it| it.id).or(locked) {
+
+        let lock_holder =
+            locks.into_iter().filter(|it| it.cluster == cluster).find_map(|it| it.rollout);
+        if let Some(id) = self.unfinished_rollout().await?.map(|it| it.id).or(lock_holder) {
             return Err(Error::refused(
                 Code::WrongState,
                 format!("no repair is possible while rollout {id} has its cluster"),
             )
             .hint(format!("`grayfin explain {id}` lists what you can do now")));
         }
+
         self.request = WaysRequest::new(cluster.clone());
-        let found = self.fetch_ways().await?;
-        let open = found.as_ref().filter(|it| it.outcome == Outcome::Open);
+        let remaining = self.fetch_ways().await?;
+        let open = remaining.as_ref().filter(|it| it.outcome == Outcome::Open);
         let wants_back = chosen.and_then(WayKind::goal) == Some(Goal::GoBack)
-            && found.as_ref().is_some_and(|it| it.ways.is_empty());
+            && remaining.as_ref().is_some_and(|it| it.ways.is_empty());
         let way_back = if wants_back { self.describe_way_back().await } else { None };
 
         self.output.print_view(&open, |width| {
@@ -546,16 +593,16 @@ impl Repair<'_> {
             if !open.is_some_and(WaysOut::is_repair) {
                 text.line(Tone::Plain, format!("No host of {cluster} needs a repair."));
             }
-            match &found {
-                Some(found) if found.ways.is_empty() => {
+            match &remaining {
+                Some(remaining) if remaining.ways.is_empty() => {
                     text.paragraph(
                         Tone::Plain,
                         "",
-                        way_back.as_ref().unwrap_or(&found.progress),
+                        way_back.as_ref().unwrap_or(&remaining.progress),
                         width,
                     );
                 }
-                Some(found) => ways_out::append(&mut text, found, width),
+                Some(remaining) => ways_out::append(&mut text, remaining, width),
                 None => {}
             }
             text

@@ -1,7 +1,7 @@
 //! `grayfin setup`: sets up a coordinator on this machine, and the caller's credentials for it.
 //!
-//! It is idempotent: a second run changes nothing and reports the status. `coordinator.toml` is written last, so an
-//! interrupted run can simply be repeated.
+//! It is idempotent: a second run changes nothing and reports the status. `coordinator.toml` is
+//! written last, so an interrupted run can simply be repeated.
 
 mod paths;
 
@@ -53,14 +53,15 @@ pub(crate) struct SetupArgs {
     /// The address at which other servers reach this machine; if not given, you are asked
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<String>,
-    /// Join the coordinators at this address instead of starting a new group. Asks for a join token from
-    /// `grayfin token create --coordinator`
+    /// Join the coordinators at this address instead of starting a new group. Asks for a join
+    /// token from `grayfin token create --coordinator`
     #[arg(long, value_name = "HOST:PORT")]
     join: Option<String>,
     /// Read that join token from a file; or put it into the variable `GRAYFIN_TOKEN`
     #[arg(long, value_name = "FILE", requires = "join")]
     token_file: Option<PathBuf>,
-    /// Put everything into this directory, your credentials too, and make no service: to try it without root
+    /// Put everything into this directory, your credentials too, and make no service: to try it
+    /// without root
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
@@ -73,52 +74,58 @@ struct SetupResult {
 }
 
 pub(crate) fn run(args: &SetupArgs, output: Output) -> Result<Exit, Error> {
-    let place = SetupPaths::new(args.dir.as_deref())?;
+    let paths = SetupPaths::new(args.dir.as_deref())?;
     if let Some(home) = UnixAccount::unwritable_home() {
         output.print_note(&format!(
-            "Root may not write into `{}`, so your credentials are kept in root's home: type `sudo grayfin` where the manual says `grayfin`.",
+            "Root may not write into `{}`, so your credentials are kept in root's home: type \
+             `sudo grayfin` where the manual says `grayfin`.",
             home.display()
         ));
     }
-    if place.config.exists() {
-        return report_existing(&place, args, output);
+    if paths.config.exists() {
+        return report_existing(&paths, args, output);
     }
-    let program = service_executable(&place)?;
-    let made = match &args.join {
+
+    let program = service_executable(&paths)?;
+    let setup = match &args.join {
         None => {
-            confirm_new_group(&place.config.with_file_name("agent.toml"))?;
-            bootstrap_group(&place, args, output)?
+            confirm_new_group(&paths.config.with_file_name("agent.toml"))?;
+            bootstrap_group(&paths, args, output)?
         }
-        Some(first) => join_group(&place, args, first, output)?,
+        Some(peer) => join_group(&paths, args, peer, output)?,
     };
-    if let Some(service) = place.service {
+
+    if let Some(service) = paths.service {
         service.install(&program).map_err(|e| service_error(&e))?;
         service.start().map_err(|e| service_error(&e))?;
     }
-    finish(&place, args, &made, output)
+    finish(&paths, args, &setup, output)
 }
 
 fn service_error(error: &service::Error) -> Error {
     Error::from_chain(Exit::Refused, error).hint("fix that, then run `grayfin setup` again")
 }
 
-/// Asks for confirmation if this server's host agent uses other coordinators. Running `setup` on every server would
-/// create as many groups, none of which knows the others' hosts.
+/// Asks for confirmation if this server's host agent uses other coordinators. Running `setup` on
+/// every server would create as many groups, none of which knows the others' hosts.
 fn confirm_new_group(agent: &Path) -> Result<(), Error> {
     let Some(others) = agent_coordinators(agent).filter(|_| command_line::is_interactive()) else {
         return Ok(());
     };
+
     let question = format!(
-        "This server has joined the coordinators at {others}. Make a new group here, which does not know them?"
+        "This server has joined the coordinators at {others}. Make a new group here, which does \
+         not know them?"
     );
-    let ask = |question: &str| command_line::prompt_with_default(question, "no");
-    if grayfin_proto::input::ask_yes_no(&question, ask)
+    let prompt = |question: &str| command_line::prompt_with_default(question, "no");
+    if grayfin_proto::input::ask_yes_no(&question, prompt)
         .map_err(|e| Error::from_chain(Exit::Refused, &e))?
     {
         return Ok(());
     }
-    let refused = Error { exit: Exit::Refused, ..Error::usage("nothing was changed") };
-    Err(refused
+
+    let error = Error { exit: Exit::Refused, ..Error::usage("nothing was changed") };
+    Err(error
         .hint("`sudo grayfin setup` on the coordinator's machine gives you credentials")
         .hint("`sudo grayfin setup --join HOST:PORT` makes this machine one more coordinator"))
 }
@@ -136,7 +143,7 @@ fn read_agent_config(file: &Path) -> Option<LocalAgentConfig> {
 
 /// Returns the coordinator addresses in a host agent's configuration, if there is one.
 fn agent_coordinators(agent: &Path) -> Option<String> {
-    Some(read_agent_config(agent)?.coordinators.join(", ")).filter(|all| !all.is_empty())
+    Some(read_agent_config(agent)?.coordinators.join(", ")).filter(|it| !it.is_empty())
 }
 
 /// Creates a CA and a single-coordinator group.
@@ -156,35 +163,37 @@ fn bootstrap_group(
     Ok(SetupResult { access, address, id: 1 })
 }
 
-/// Issues a certificate for a new key, and returns `(certificate, key)`. The CA must be on this machine.
+/// Issues a certificate for a new key, and returns `(certificate, key)`. The CA must be on this
+/// machine.
 fn issue_certificate(paths: &SetupPaths, identity: &Identity) -> Result<(String, String), Error> {
-    let failed = |e: certificates::Error| Error::from_chain(Exit::Refused, &e);
-    let asking = certificates::generate_csr().map_err(failed)?;
+    let to_error = |e: certificates::Error| Error::from_chain(Exit::Refused, &e);
+    let csr = certificates::generate_csr().map_err(to_error)?;
     let params = certificates::CertParams { identity, clusters: &[], life: certificates::YEAR };
-    Ok((certificates::sign_csr(&paths.ca, &params, &asking.request).map_err(failed)?, asking.key))
+    Ok((certificates::sign_csr(&paths.ca, &params, &csr.request).map_err(to_error)?, csr.key))
 }
 
 /// Obtains certificates from an existing group, and configures this machine as a new member.
 fn join_group(
     paths: &SetupPaths,
     args: &SetupArgs,
-    first: &str,
+    peer: &str,
     output: Output,
 ) -> Result<SetupResult, Error> {
-    let first = parse_join_address(first)?;
+    let peer = parse_join_address(peer)?;
     let token_file = args.token_file.as_deref();
     token_file.and_then(Path::to_str).map_or(Ok(()), ensure_no_token)?;
     let token = command_line::read_token(token_file).map_err(|e| Error::usage(e.to_string()))?;
+
     let runtime = build_runtime()?;
-    let send = |trial: bool, one: CoordinatorJoins| -> Result<JoinAnswer, Error> {
+    let send = |trial: bool, coordinator: CoordinatorJoins| -> Result<JoinAnswer, Error> {
         let request = JoinRequest {
             wire: WIRE,
             token: token.id.clone(),
             secret: token.secret().to_vec(),
             trial,
-            who: Some(Who::Coordinator(one)),
+            who: Some(Who::Coordinator(coordinator)),
         };
-        let answer = runtime.block_on(joining::request_join(&token, Some(&first), &request));
+        let answer = runtime.block_on(joining::request_join(&token, Some(&peer), &request));
         let answer = answer.map_err(|e| Error::refused(Code::Unreachable, e.to_string()))?;
         if answer.accepted {
             return Ok(answer);
@@ -192,32 +201,35 @@ fn join_group(
         let code = Code::from_text(&answer.code).unwrap_or(Code::JoinRefused);
         Err(Error::refused(code, answer.why))
     };
+
     // Dry run, before the user is prompted for anything more.
     send(true, CoordinatorJoins::default())?;
     let address = paths::choose_address(args.address.as_deref(), paths.access.is_some(), output)?;
     let account = paths.ensure_account()?;
     let unix_account = UnixAccount::invoking_user();
+
     let internal = |e: certificates::Error| Error::from_chain(Exit::Internal, &e);
-    let (own, operator) = (
-        certificates::generate_csr().map_err(internal)?,
-        certificates::generate_csr().map_err(internal)?,
-    );
-    let one = CoordinatorJoins {
+    let coordinator_csr = certificates::generate_csr().map_err(internal)?;
+    let operator_csr = certificates::generate_csr().map_err(internal)?;
+    let coordinator = CoordinatorJoins {
         address: address.clone(),
-        request: own.request.clone(),
+        request: coordinator_csr.request.clone(),
         operator: operator_name(&unix_account),
-        operator_request: operator.request.clone(),
+        operator_request: operator_csr.request.clone(),
     };
-    let answer = send(false, one)?;
+    let answer = send(false, coordinator)?;
+
     paths.create_private_dir(&paths.ca, account.as_ref())?;
     for (name, text) in [("ca.pem", &answer.issuer_certificate), ("ca.key", &answer.issuer_key)] {
         paths.write_private_file(&paths.ca.join(name), text, account.as_ref())?;
     }
+
     let mut coordinators = answer.coordinators.clone();
     coordinators.push(address.clone());
-    let given = (answer.ca.as_str(), answer.operator_certificate.as_str(), operator.key.as_str());
-    let access = store_credentials(paths, &unix_account, &coordinators, given, output)?;
-    install_files(paths, account.as_ref(), &answer.certificate, &own.key)?;
+    let credentials =
+        (answer.ca.as_str(), answer.operator_certificate.as_str(), operator_csr.key.as_str());
+    let access = store_credentials(paths, &unix_account, &coordinators, credentials, output)?;
+    install_files(paths, account.as_ref(), &answer.certificate, &coordinator_csr.key)?;
     paths.write_config(answer.id, true, &address)?;
     Ok(SetupResult { access, address, id: answer.id })
 }
@@ -246,7 +258,7 @@ fn install_files(
     certificate: &str,
     key: &str,
 ) -> Result<(), Error> {
-    paths.create_private_dir(&paths.own, owner)?;
+    paths.create_private_dir(&paths.identity, owner)?;
     paths.write_private_file(&paths.cert(), certificate, owner)?;
     paths.write_private_file(&paths.key(), key, owner)?;
     paths.create_private_dir(&paths.data, owner)?;
@@ -277,21 +289,22 @@ fn store_credentials(
     paths: &SetupPaths,
     account: &UnixAccount,
     coordinators: &[String],
-    given: (&str, &str, &str),
+    credentials: (&str, &str, &str),
     output: Output,
 ) -> Result<ClientConfig, Error> {
     let folder = paths.credentials_dir(account);
-    let failed = |e: io::Error| {
+    let write_error = |e: io::Error| {
         Error::from_chain(Exit::Refused, &e).cause(format!("write into `{}`", folder.display()))
     };
-    if let Some(aside) = ClientConfig::set_aside(&folder, given.0).map_err(failed)? {
+    if let Some(moved_to) = ClientConfig::set_aside(&folder, credentials.0).map_err(write_error)? {
         output.print_note(&format!(
-            "Your credentials for the other coordinators are now in `{}`. To use it in a shell: `{}`",
-            aside.display(),
-            export_command(&aside)
+            "Your credentials for the other coordinators are now in `{}`. To use it in a shell: \
+             `{}`",
+            moved_to.display(),
+            export_command(&moved_to)
         ));
     }
-    ClientConfig::store(account, &folder, coordinators, given).map_err(failed)
+    ClientConfig::store(account, &folder, coordinators, credentials).map_err(write_error)
 }
 
 /// The shell command that makes `grayfin` use the credentials in a directory.
@@ -301,60 +314,66 @@ fn export_command(folder: &Path) -> String {
 
 /// An account's name, sanitized for use in a certificate.
 fn operator_name(account: &UnixAccount) -> String {
-    let plain = |c: char| if c.is_ascii_alphanumeric() || "._-@".contains(c) { c } else { '-' };
-    account.name.chars().map(plain).take(MAX_ID_BYTES).collect()
+    let sanitize = |c: char| if c.is_ascii_alphanumeric() || "._-@".contains(c) { c } else { '-' };
+    account.name.chars().map(sanitize).take(MAX_ID_BYTES).collect()
 }
 
 /// Waits for the coordinator, and prints the next steps.
 fn finish(
     paths: &SetupPaths,
     args: &SetupArgs,
-    made: &SetupResult,
+    setup: &SetupResult,
     output: Output,
 ) -> Result<Exit, Error> {
-    let (address, config) = (&made.address, paths.config.display());
+    let address = &setup.address;
+    let config = paths.config.display();
     if paths.service.is_none() {
-        let (then, start) = (next_step(args, made), paths.manual_start_command());
+        let follow_up = next_step(args, setup);
+        let start = paths.manual_start_command();
         let document = json!({
-            "config": paths.config, "address": address, "id": made.id, "started": false, "start": start,
+            "config": paths.config, "address": address, "id": setup.id, "started": false, "start": start,
             "access": paths.access,
         });
-        let access = paths.access.as_deref().map(|folder| {
+        let access_note = paths.access.as_deref().map(|folder| {
             format!(
-                "Your other credentials stay as they are. To use this one, type in each shell:\n\n    {}\n\n",
+                "Your other credentials stay as they are. To use this one, type in each \
+                 shell:\n\n    {}\n\n",
                 export_command(folder)
             )
         });
-        let access = access.unwrap_or_default();
+        let access_note = access_note.unwrap_or_default();
         output.print_json_or_text(&document, || {
-            format!("The coordinator is set up: {config}\nStart it yourself, there is no service:\n\n    {start}\n\n{access}Then: {then}\n")
+            format!("The coordinator is set up: {config}\nStart it yourself, there is no service:\n\n    {start}\n\n{access_note}Then: {follow_up}\n")
         })?;
         return Ok(Exit::Done);
     }
-    let client = Client::from_config(made.access.clone(), output)?;
+
+    let client = Client::from_config(setup.access.clone(), output)?;
     let runtime = build_runtime()?;
     runtime.block_on(async {
         let log = paths.service.map(|service| service.log_location()).unwrap_or_default();
         wait_until_reachable(&client, address, &log).await?;
-        if let Some(shut) = paths::firewall_hint(address) {
-            output.print_note(&shut);
+        if let Some(hint) = paths::firewall_hint(address) {
+            output.print_note(&hint);
         }
         if args.join.is_some() {
-            return add_to_group(&client, paths, made, output).await;
+            return add_to_group(&client, paths, setup, output).await;
         }
+
         let token = crate::cli::joining::create_token(&client, "", false, VALID_MS).await?;
         let document = json!({
-            "config": paths.config, "address": address, "id": made.id, "started": true,
+            "config": paths.config, "address": address, "id": setup.id, "started": true,
             "token": token.token, "until_ms": token.until_ms,
         });
-        let line = crate::cli::joining::join_command(&token, false);
-        let grayfin = if UnixAccount::unwritable_home().is_some() { "sudo grayfin" } else { "grayfin" };
+        let command = crate::cli::joining::join_command(&token, false);
+        let grayfin =
+            if UnixAccount::unwritable_home().is_some() { "sudo grayfin" } else { "grayfin" };
         output.print_json_or_text(&document, || {
             format!(
-                "The coordinator runs at {address}, and `{grayfin}` works for you: try `{grayfin} hosts`.\n\n\
-                 Type this on each server with DolphinDB. It restarts nothing there:\n\n    {line}\n\n\
-                 It asks for a join token. This one works once, within an hour:\n\n    {}\n\n\
-                 `{grayfin} token create` makes more.\n",
+                "The coordinator runs at {address}, and `{grayfin}` works for you: try `{grayfin} \
+                 hosts`.\n\nType this on each server with DolphinDB. It restarts nothing \
+                 there:\n\n    {command}\n\nIt asks for a join token. This one works once, within \
+                 an hour:\n\n    {}\n\n`{grayfin} token create` makes more.\n",
                 token.token
             )
         })?;
@@ -362,28 +381,30 @@ fn finish(
     })
 }
 
-fn next_step(args: &SetupArgs, made: &SetupResult) -> String {
+fn next_step(args: &SetupArgs, setup: &SetupResult) -> String {
     if args.join.is_some() {
-        return format!("grayfin coordinator add {} {}", made.id, made.address);
+        return format!("grayfin coordinator add {} {}", setup.id, setup.address);
     }
     "`grayfin token create` prints what to type on each server with DolphinDB.".to_owned()
 }
 
 /// Waits until the new coordinator responds at its advertised address.
 async fn wait_until_reachable(client: &Client, address: &str, log: &str) -> Result<(), Error> {
-    let end = tokio::time::Instant::now() + STARTS_WITHIN;
+    let deadline = tokio::time::Instant::now() + STARTS_WITHIN;
     let why = loop {
         match client.handshake(address).await {
             Ok(_) => return Ok(()),
-            Err(why) if tokio::time::Instant::now() >= end => break why,
+            Err(why) if tokio::time::Instant::now() >= deadline => break why,
             Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
         }
     };
+
     let port = address.rsplit_once(':').map_or("", |(_, port)| port);
     if client.handshake(&format!("127.0.0.1:{port}")).await.is_ok() {
         let error = format!("the coordinator runs, but does not answer at `{address}`");
         return Err(Error::refused(Code::Unreachable, error).cause(why).hint(
-            "check the firewall; if the address is wrong, correct `advertise` in coordinator.toml and restart grayfin-coordinator",
+            "check the firewall; if the address is wrong, correct `advertise` in coordinator.toml \
+             and restart grayfin-coordinator",
         ));
     }
     Err(Error::refused(Code::Unreachable, "the coordinator was started, but does not answer")
@@ -395,10 +416,11 @@ async fn wait_until_reachable(client: &Client, address: &str, log: &str) -> Resu
 async fn add_to_group(
     client: &Client,
     paths: &SetupPaths,
-    made: &SetupResult,
+    setup: &SetupResult,
     output: Output,
 ) -> Result<Exit, Error> {
-    let (id, address) = (made.id, &made.address);
+    let id = setup.id;
+    let address = &setup.address;
     let request = CoordinatorsRequest {
         request_id: format!("setup-{id}-{address}"),
         action: CoordinatorsAction::Add.into(),
@@ -412,47 +434,54 @@ async fn add_to_group(
             "the new one runs; fix that, then `grayfin coordinator add {id} {address}`"
         ))
     })?;
+
     let document = json!({ "config": paths.config, "address": address, "id": id, "started": true });
     output.print_json_or_text(&document, || {
         format!(
-            "Coordinator {id} at {address} has joined the group. `grayfin coordinators` shows it.\n"
+            "Coordinator {id} at {address} has joined the group. `grayfin coordinators` shows \
+             it.\n"
         )
     })?;
     Ok(Exit::Done)
 }
 
-/// Reports on an existing setup. Creates only what may be missing: the caller's credentials, and the service if an
-/// earlier run was interrupted before installing it.
+/// Reports on an existing setup. Creates only what may be missing: the caller's credentials, and
+/// the service if an earlier run was interrupted before installing it.
 fn report_existing(paths: &SetupPaths, args: &SetupArgs, output: Output) -> Result<Exit, Error> {
     let config = Config::read(&paths.config).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
     let account = UnixAccount::invoking_user();
     let folder = paths.credentials_dir(&account);
-    let (access, new, none) = match ensure_credentials(paths, &config, &account, output)? {
-        CallerCredentials::Kept(access) => (Some(access), false, None),
-        CallerCredentials::Made(access) => (Some(access), true, None),
-        CallerCredentials::None(why) => (None, false, Some(why)),
-    };
+    let (access, is_new, missing_reason) =
+        match ensure_credentials(paths, &config, &account, output)? {
+            CallerCredentials::Kept(access) => (Some(access), false, None),
+            CallerCredentials::Made(access) => (Some(access), true, None),
+            CallerCredentials::None(why) => (None, false, Some(why)),
+        };
+
     let active = paths.service.map(|service| service.is_active());
-    let served = active == Some(false) && ensure_service(paths)?;
+    let has_new_service = active == Some(false) && ensure_service(paths)?;
     let greeting =
         access.as_ref().map(|access| try_handshake(access, &config, output)).transpose()?;
     let answers = matches!(greeting, Some(Ok(_)));
-    let (access, new) = match access {
+    let (access, is_new) = match access {
         Some(access) if answers => {
-            let (access, moved) = update_addresses(paths, access, &config, &account, output)?;
-            (Some(access), new || moved)
+            let (access, has_moved) = update_addresses(paths, access, &config, &account, output)?;
+            (Some(access), is_new || has_moved)
         }
-        other => (other, new),
+        other => (other, is_new),
     };
-    let waits = pending_join_hint(&config, greeting.as_ref());
-    if let Some(access) = access.clone().filter(|_| waits.is_some() && args.join.is_some()) {
-        // The first run was interrupted, or the other coordinators could not reach this machine then.
+
+    let join_hint = pending_join_hint(&config, greeting.as_ref());
+    if let Some(access) = access.clone().filter(|_| join_hint.is_some() && args.join.is_some()) {
+        // The first run was interrupted, or the other coordinators could not reach this machine
+        // then.
         let client = Client::from_config(access.clone(), output)?;
-        let made = SetupResult { access, address: config.advertise.clone(), id: config.id };
-        return build_runtime()?.block_on(add_to_group(&client, paths, &made, output));
+        let setup = SetupResult { access, address: config.advertise.clone(), id: config.id };
+        return build_runtime()?.block_on(add_to_group(&client, paths, &setup, output));
     }
-    let shown = folder.display();
-    let own = |access: &ClientConfig| describe_validity(access.files.validity().ok());
+
+    let folder_text = folder.display();
+    let validity_of = |access: &ClientConfig| describe_validity(access.files.validity().ok());
     let mut lines = vec![
         format!("Coordinator {} at {}: {}", config.id, config.advertise, paths.config.display()),
         format!("Its certificate is {}.", describe_validity(config.tls.validity().ok())),
@@ -468,11 +497,15 @@ fn report_existing(paths: &SetupPaths, args: &SetupArgs, output: Output) -> Resu
             (None, None) => format!("You start it yourself: {}", paths.manual_start_command()),
         },
         match &access {
-            Some(access) if new => {
-                format!("`{}` now has credentials, {}: {shown}", account.name, own(access))
+            Some(access) if is_new => {
+                format!(
+                    "`{}` now has credentials, {}: {folder_text}",
+                    account.name,
+                    validity_of(access)
+                )
             }
-            Some(access) => format!("Your credentials are {}: {shown}", own(access)),
-            None => none.unwrap_or_default(),
+            Some(access) => format!("Your credentials are {}: {folder_text}", validity_of(access)),
+            None => missing_reason.unwrap_or_default(),
         },
         if config.issuer_dir.is_some() {
             "`grayfin token create` lets a server join.".to_owned()
@@ -480,19 +513,21 @@ fn report_existing(paths: &SetupPaths, args: &SetupArgs, output: Output) -> Resu
             "No server can use a join token: `issuer_dir` is not set.".to_owned()
         },
     ];
+
     if paths.access.is_some() {
         lines.push(format!("To use it in a shell: `{}`", export_command(&folder)));
     }
-    lines.extend(waits);
+    lines.extend(join_hint);
     lines.extend(ignored_option_note(args, &config, answers));
-    if served {
+    if has_new_service {
         lines.push("Its service was missing, and was made.".to_owned());
-    } else if !new {
+    } else if !is_new {
         lines.push("Nothing was changed.".to_owned());
     }
+
     let document = json!({
         "config": paths.config, "address": config.advertise, "id": config.id, "active": active,
-        "answers": answers, "changed": new || served,
+        "answers": answers, "changed": is_new || has_new_service,
     });
     output.print_json_or_text(&document, || lines.join("\n") + "\n")?;
     Ok(Exit::Done)
@@ -524,19 +559,23 @@ fn pending_join_hint(
 fn ignored_option_note(args: &SetupArgs, config: &Config, answers: bool) -> Option<String> {
     if let Some(others) = args.join.as_ref().filter(|_| !config.join) {
         return Some(format!(
-            "It did not join the coordinators at {others}: it is a group of its own. `grayfin help coordinators.md` says more."
+            "It did not join the coordinators at {others}: it is a group of its own. `grayfin \
+             help coordinators.md` says more."
         ));
     }
     if args.join.is_some() && !answers {
         return Some(
-            "If its group has removed it, `grayfin help coordinators.md` says how this machine joins again."
+            "If its group has removed it, `grayfin help coordinators.md` says how this machine \
+             joins again."
                 .to_owned(),
         );
     }
-    let wanted = client::parse_address(args.address.as_deref()?).ok()?;
-    (wanted != config.advertise).then(|| {
+
+    let requested = client::parse_address(args.address.as_deref()?).ok()?;
+    (requested != config.advertise).then(|| {
         format!(
-            "Its address is not {wanted}. To change that, correct `advertise` in {}, restart the coordinator, then type `grayfin setup` again.",
+            "Its address is not {requested}. To change that, correct `advertise` in {}, restart \
+             the coordinator, then type `grayfin setup` again.",
             config.file.display()
         )
     })
@@ -551,8 +590,8 @@ fn try_handshake(
     Ok(build_runtime()?.block_on(client.handshake(&config.advertise)))
 }
 
-/// Adds the coordinator's address to credentials that lack it, if none of their addresses responds: `advertise` was
-/// changed.
+/// Adds the coordinator's address to credentials that lack it, if none of their addresses responds:
+/// `advertise` was changed.
 fn update_addresses(
     paths: &SetupPaths,
     access: ClientConfig,
@@ -566,16 +605,20 @@ fn update_addresses(
     if is_any_reachable(&access, output)? {
         return Ok((access, false));
     }
+
     let files = &access.files;
-    let (ca, cert, key) = (read(&files.ca)?, read(&files.cert)?, read(&files.key)?);
+    let ca = read(&files.ca)?;
+    let cert = read(&files.cert)?;
+    let key = read(&files.key)?;
     let mut coordinators = vec![config.advertise.clone()];
     coordinators.extend(access.addresses);
     Ok((store_credentials(paths, account, &coordinators, (&ca, &cert, &key), output)?, true))
 }
 
 fn is_any_reachable(access: &ClientConfig, output: Output) -> Result<bool, Error> {
-    let (client, runtime) = (Client::from_config(access.clone(), output)?, build_runtime()?);
-    Ok(access.addresses.iter().any(|known| runtime.block_on(client.handshake(known)).is_ok()))
+    let client = Client::from_config(access.clone(), output)?;
+    let runtime = build_runtime()?;
+    Ok(access.addresses.iter().any(|address| runtime.block_on(client.handshake(address)).is_ok()))
 }
 
 fn describe_validity(validity: Option<Validity>) -> String {
@@ -597,59 +640,67 @@ enum CallerCredentials {
     None(String),
 }
 
-/// Finds the caller's credentials, and reissues them if they were lost. Credentials for other coordinators are replaced
-/// only if unusable: they are damaged, or none of those coordinators responds.
+/// Finds the caller's credentials, and reissues them if they were lost. Credentials for other
+/// coordinators are replaced only if unusable: they are damaged, or none of those coordinators
+/// responds.
 fn ensure_credentials(
     paths: &SetupPaths,
     config: &Config,
     account: &UnixAccount,
     output: Output,
 ) -> Result<CallerCredentials, Error> {
-    let (ca, folder) = (read(&config.tls.ca)?, paths.credentials_dir(account));
-    let kept = ClientConfig::read(&folder).ok().flatten().filter(|kept| kept.files.check().is_ok());
-    let is_ours = |kept: &ClientConfig| read(&kept.files.ca).is_ok_and(|known| known == ca);
-    let lasts = |access: &ClientConfig| {
+    let ca = read(&config.tls.ca)?;
+    let folder = paths.credentials_dir(account);
+    let stored =
+        ClientConfig::read(&folder).ok().flatten().filter(|stored| stored.files.check().is_ok());
+    let is_ours =
+        |stored: &ClientConfig| read(&stored.files.ca).is_ok_and(|stored_ca| stored_ca == ca);
+    let is_valid = |access: &ClientConfig| {
         access.files.validity().is_ok_and(|it| !it.is_renewal_due(system_ms()))
     };
-    let made_here = config.issuer_dir.as_deref() == Some(&*paths.ca);
+    let can_issue = config.issuer_dir.as_deref() == Some(&*paths.ca);
     let is_revoked = |access: &ClientConfig| {
         let client = Client::from_config(access.clone(), output);
-        let asked = client
+        let result = client
             .and_then(|client| Ok(build_runtime()?.block_on(client.is_revoked(&config.advertise))));
-        asked.unwrap_or(false)
+        result.unwrap_or(false)
     };
-    let known = match kept {
-        Some(ours) if is_ours(&ours) && (!made_here || lasts(&ours) && !is_revoked(&ours)) => {
+
+    let addresses = match stored {
+        Some(ours) if is_ours(&ours) && (!can_issue || is_valid(&ours) && !is_revoked(&ours)) => {
             return Ok(CallerCredentials::Kept(ours));
         }
         // A renewed certificate keeps the known coordinator addresses.
         Some(ours) if is_ours(&ours) => ours.addresses,
-        Some(others) if made_here && is_any_reachable(&others, output).unwrap_or(false) => {
+        Some(others) if can_issue && is_any_reachable(&others, output).unwrap_or(false) => {
             return Ok(CallerCredentials::None(switch_hint(&others, &folder)));
         }
         Some(_) | None => Vec::new(),
     };
-    if !made_here {
+    if !can_issue {
         return Ok(CallerCredentials::None(
-            "You have no credentials for this coordinator, and the key of its CA is not here. Where the key is, \
-             `grayfin pki issue --dir DIR --out NAME operator NAME` makes a certificate."
+            "You have no credentials for this coordinator, and the key of its CA is not here. \
+             Where the key is, `grayfin pki issue --dir DIR --out NAME operator NAME` makes a \
+             certificate."
                 .to_owned(),
         ));
     }
-    let coordinators = if known.is_empty() { vec![config.advertise.clone()] } else { known };
+
+    let coordinators =
+        if addresses.is_empty() { vec![config.advertise.clone()] } else { addresses };
     issue_credentials(paths, &coordinators, output).map(CallerCredentials::Made)
 }
 
 /// Explains how a user of other coordinators switches to this one.
 fn switch_hint(others: &ClientConfig, folder: &Path) -> String {
-    let word = |folder: &Path| shell_quote(&folder.display().to_string());
-    let beside = ClientConfig::unused_sibling(folder);
+    let quote = |folder: &Path| shell_quote(&folder.display().to_string());
+    let sibling = ClientConfig::unused_sibling(folder);
     format!(
-        "Your credentials are for other coordinators, at {}, and stays as it is. To work with this one instead: \
-         `mv {} {}`, then `sudo grayfin setup`.",
+        "Your credentials are for other coordinators, at {}, and stays as it is. To work with \
+         this one instead: `mv {} {}`, then `sudo grayfin setup`.",
         others.addresses.join(", "),
-        word(folder),
-        word(&beside)
+        quote(folder),
+        quote(&sibling)
     )
 }
 

@@ -39,7 +39,7 @@ pub(super) struct SetupPaths {
     pub(super) config: PathBuf,
     pub(super) ca: PathBuf,
     /// The coordinator's own certificate and key.
-    pub(super) own: PathBuf,
+    pub(super) identity: PathBuf,
     /// State and packages.
     pub(super) data: PathBuf,
     /// Set if the coordinator is to run as a service.
@@ -70,7 +70,7 @@ impl SetupPaths {
         Self {
             config: etc.join("coordinator.toml"),
             ca: etc.join("ca"),
-            own: etc.join("coordinator"),
+            identity: etc.join("coordinator"),
             data: data.to_owned(),
             service,
             access: None,
@@ -83,15 +83,15 @@ impl SetupPaths {
     }
 
     pub(super) fn cert(&self) -> PathBuf {
-        self.own.join("coordinator.pem")
+        self.identity.join("coordinator.pem")
     }
 
     pub(super) fn key(&self) -> PathBuf {
-        self.own.join("coordinator.key")
+        self.identity.join("coordinator.key")
     }
 
-    /// The account that the service runs as, created if missing. `None` if the coordinator is started manually, as the
-    /// user who sets it up.
+    /// The account that the service runs as, created if missing. `None` if the coordinator is
+    /// started manually, as the user who sets it up.
     pub(super) fn ensure_account(&self) -> Result<Option<UnixAccount>, Error> {
         let Some(service) = self.service else { return Ok(None) };
         let unit = service.unit_file().and_then(|file| fs::read_to_string(file).ok());
@@ -102,6 +102,7 @@ impl SetupPaths {
         if let Some(account) = UnixAccount::find(name) {
             return Ok(Some(account));
         }
+
         let nologin = ["/usr/sbin/nologin", "/sbin/nologin", "/bin/false"];
         let shell = nologin.into_iter().find(|it| Path::new(it).exists()).unwrap_or("/bin/false");
         let home = self.data.display().to_string();
@@ -115,16 +116,20 @@ impl SetupPaths {
             shell,
             name,
         ];
-        let made = Command::new("useradd").args(arguments).stdin(Stdio::null()).output();
-        let why = match made {
-            Ok(done) if done.status.success() => String::new(),
-            Ok(done) => String::from_utf8_lossy(&done.stderr).trim().to_owned(),
+        let result = Command::new("useradd").args(arguments).stdin(Stdio::null()).output();
+        let why = match result {
+            Ok(output) if output.status.success() => String::new(),
+            Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
             Err(error) => error.to_string(),
         };
+
         UnixAccount::find(name).map(Some).ok_or_else(|| {
             Error::usage(format!("cannot make the account `{name}`, which runs the coordinator"))
                 .cause(why)
-                .hint("if `lsattr /etc/passwd` shows an `i`, somebody has locked the accounts of this machine: have them unlocked for this")
+                .hint(
+                    "if `lsattr /etc/passwd` shows an `i`, somebody has locked the accounts of \
+                     this machine: have them unlocked for this",
+                )
                 .hint(format!("make the account `{name}` yourself, then run `grayfin setup` again"))
         })
     }
@@ -153,9 +158,9 @@ impl SetupPaths {
         text: &str,
         owner: Option<&UnixAccount>,
     ) -> Result<(), Error> {
-        let made = grayfin_proto::atomic_file::write(path, text.as_bytes(), 0o600);
-        let made = made.and_then(|()| owner.map_or(Ok(()), |owner| owner.take_ownership(path)));
-        made.map_err(|e| write_error(path, &e))
+        let result = grayfin_proto::atomic_file::write(path, text.as_bytes(), 0o600);
+        let result = result.and_then(|()| owner.map_or(Ok(()), |owner| owner.take_ownership(path)));
+        result.map_err(|e| write_error(path, &e))
     }
 
     /// Creates the CA unless it exists.
@@ -173,31 +178,35 @@ impl SetupPaths {
         Ok(())
     }
 
-    /// Writes the configuration. This is the last step, so its presence implies that everything else exists.
+    /// Writes the configuration. This is the last step, so its presence implies that everything
+    /// else exists.
     pub(super) fn write_config(&self, id: u64, join: bool, advertise: &str) -> Result<(), Error> {
-        let text = |path: &Path| toml::Value::from(path.display().to_string()).to_string();
-        let said = [
-            ("state_dir", text(&self.data.join("state"))),
+        let toml_path = |path: &Path| toml::Value::from(path.display().to_string()).to_string();
+        let settings = [
+            ("state_dir", toml_path(&self.data.join("state"))),
             ("listen", toml::Value::from(listen_address(advertise)).to_string()),
             ("advertise", toml::Value::from(advertise).to_string()),
             ("join", join.to_string()),
-            ("package_dir", text(&self.data.join("packages"))),
-            ("issuer_dir", text(&self.ca)),
+            ("package_dir", toml_path(&self.data.join("packages"))),
+            ("issuer_dir", toml_path(&self.ca)),
         ];
+
         let mut lines = String::from(
-            "# Made by `grayfin setup`. The coordinator reads it at each start; you may correct `advertise`.\n",
+            "# Made by `grayfin setup`. The coordinator reads it at each start; you may correct \
+             `advertise`.\n",
         );
         lines.push_str(&format!("id = {id}\n"));
-        for (key, value) in said {
+        for (key, value) in settings {
             lines.push_str(&format!("{key} = {value}\n"));
         }
         let tls = [("ca", self.ca.join("ca.pem")), ("cert", self.cert()), ("key", self.key())];
         lines.push_str("\n[tls]\n");
         for (key, path) in tls {
-            lines.push_str(&format!("{key} = {}\n", text(&path)));
+            lines.push_str(&format!("{key} = {}\n", toml_path(&path)));
         }
-        let written = grayfin_proto::atomic_file::write(&self.config, lines.as_bytes(), 0o644);
-        written.map_err(|e| write_error(&self.config, &e))
+
+        let result = grayfin_proto::atomic_file::write(&self.config, lines.as_bytes(), 0o644);
+        result.map_err(|e| write_error(&self.config, &e))
     }
 
     /// The command that starts the coordinator without a service manager.
@@ -206,7 +215,8 @@ impl SetupPaths {
     }
 }
 
-/// Creates missing parent directories. The coordinator's account must be able to traverse them, regardless of `umask`.
+/// Creates missing parent directories. The coordinator's account must be able to traverse them,
+/// regardless of `umask`.
 fn create_parent_dirs(path: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = path.ancestors().skip(1).take_while(|it| !it.exists()).collect();
     for folder in missing.into_iter().rev() {
@@ -227,7 +237,7 @@ fn listen_address(advertise: &str) -> String {
         return format!("127.0.0.1:{port}");
     }
     match client::host_of(advertise).parse::<IpAddr>() {
-        Ok(own) if own.is_loopback() => advertise.to_owned(),
+        Ok(ip) if ip.is_loopback() => advertise.to_owned(),
         Ok(IpAddr::V6(_)) => format!("[::]:{port}"),
         Ok(IpAddr::V4(_)) | Err(_) => format!("0.0.0.0:{port}"),
     }
@@ -236,17 +246,20 @@ fn listen_address(advertise: &str) -> String {
 /// Returns the path of this executable, if a service can start it from there.
 pub(super) fn service_executable(paths: &SetupPaths) -> Result<PathBuf, Error> {
     let program = env::current_exe().map_err(|e| Error::from_chain(Exit::Internal, &e))?;
-    let shown = program.display().to_string();
-    if shown.to_ascii_lowercase().contains(FORBIDDEN) {
+    let path_text = program.display().to_string();
+    if path_text.to_ascii_lowercase().contains(FORBIDDEN) {
         return Err(Error::usage(format!(
-            "the path `{shown}` contains `{FORBIDDEN}`: the vendor's stop script kills every such process"
+            "the path `{path_text}` contains `{FORBIDDEN}`: the vendor's stop script kills every \
+             such process"
         ))
         .hint("move `grayfin` to another directory, such as /usr/local/bin"));
     }
-    let hidden = paths.service.is_some() && HIDDEN.iter().any(|folder| program.starts_with(folder));
-    if hidden {
+
+    let is_hidden =
+        paths.service.is_some() && HIDDEN.iter().any(|folder| program.starts_with(folder));
+    if is_hidden {
         return Err(Error::usage(format!(
-            "a service cannot start `{shown}`: it cannot see that directory"
+            "a service cannot start `{path_text}`: it cannot see that directory"
         ))
         .hint("copy `grayfin` to /usr/local/bin, then run `sudo /usr/local/bin/grayfin setup`"));
     }
@@ -262,26 +275,27 @@ const ROUTES: &str = "/proc/net/route";
 /// This machine's name.
 const NAME: &str = "/proc/sys/kernel/hostname";
 
-/// Determines the address to advertise: the given one, or one chosen at a prompt. A trial setup (`tries`) need not be
-/// reachable from other servers.
+/// Determines the address to advertise: the given one, or one chosen at a prompt. A trial setup
+/// (`tries`) need not be reachable from other servers.
 pub(super) fn choose_address(
-    given: Option<&str>,
+    explicit: Option<&str>,
     tries: bool,
     output: Output,
 ) -> Result<String, Error> {
-    let take = |text: &str| {
+    let validate = |text: &str| {
         if !tries {
             reject_localhost(text)?;
         }
         validate_address(text)
     };
-    let address = match given {
-        Some(given) => take(given)?,
-        None => prompt_for_address(take)?,
+    let address = match explicit {
+        Some(address) => validate(address)?,
+        None => prompt_for_address(validate)?,
     };
-    let number = client::host_of(&address).parse::<IpAddr>().ok();
-    let own = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
-    if !tries && number.is_some_and(|it| own.contains(&it)) {
+
+    let ip = client::host_of(&address).parse::<IpAddr>().ok();
+    let loopbacks = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
+    if !tries && ip.is_some_and(|it| loopbacks.contains(&it)) {
         output.print_note(&format!(
             "Only this machine can reach {address}; no other server can join."
         ));
@@ -289,25 +303,26 @@ pub(super) fn choose_address(
     Ok(address)
 }
 
-fn prompt_for_address(take: impl Fn(&str) -> Result<String, Error>) -> Result<String, Error> {
-    let offers = candidate_addresses();
+fn prompt_for_address(validate: impl Fn(&str) -> Result<String, Error>) -> Result<String, Error> {
+    let candidates = candidate_addresses();
     if !command_line::is_interactive() {
-        return Err(missing_address_error(&offers));
+        return Err(missing_address_error(&candidates));
     }
+
     // A machine without a network has none.
-    let first = offers.first().map(String::as_str).unwrap_or_default();
+    let first = candidates.first().map(String::as_str).unwrap_or_default();
     loop {
-        let answer = command_line::prompt_with_default(&address_prompt(&offers), first);
+        let answer = command_line::prompt_with_default(&address_prompt(&candidates), first);
         let answer = answer.map_err(|e| Error::from_chain(Exit::Refused, &e))?;
-        match take(&answer) {
+        match validate(&answer) {
             Ok(address) => return Ok(address),
             Err(error) => crate::cli::output::print_error(&error, false),
         }
     }
 }
 
-fn address_prompt(offers: &[String]) -> String {
-    let choice = match offers {
+fn address_prompt(candidates: &[String]) -> String {
+    let choice = match candidates {
         [rest @ .., last] if !rest.is_empty() => format!(" {} or {last}", rest.join(", ")),
         _ => String::new(),
     };
@@ -317,10 +332,11 @@ fn address_prompt(offers: &[String]) -> String {
 /// Rejects `localhost` names, which resolve to a different machine on each server.
 fn reject_localhost(address: &str) -> Result<(), Error> {
     let host = client::host_of(address).trim_end_matches('.').to_ascii_lowercase();
-    let own = |name: &str| host == name || host.starts_with(&format!("{name}."));
-    if own("localhost") || own("localhost6") || host.ends_with(".localhost") {
+    let is_named = |name: &str| host == name || host.starts_with(&format!("{name}."));
+    if is_named("localhost") || is_named("localhost6") || host.ends_with(".localhost") {
         return Err(Error::usage(format!(
-            "other servers cannot reach `{address}`: on each of them, `{host}` is that server itself"
+            "other servers cannot reach `{address}`: on each of them, `{host}` is that server \
+             itself"
         ))
         .hint("write the name or the IP address by which the other servers know this machine"));
     }
@@ -328,10 +344,10 @@ fn reject_localhost(address: &str) -> Result<(), Error> {
 }
 
 /// The error that names the missing option in a non-interactive run.
-fn missing_address_error(offers: &[String]) -> Error {
+fn missing_address_error(candidates: &[String]) -> Error {
     let mut hint = "add `--address HOST:PORT`".to_owned();
-    if !offers.is_empty() {
-        hint.push_str(&format!(", for example one of: {}", offers.join(", ")));
+    if !candidates.is_empty() {
+        hint.push_str(&format!(", for example one of: {}", candidates.join(", ")));
     }
     Error::usage("the address of this machine is not known").hint(hint)
 }
@@ -339,51 +355,54 @@ fn missing_address_error(offers: &[String]) -> Error {
 /// Rejects an address that is malformed, unresolvable or unspecified.
 fn validate_address(text: &str) -> Result<String, Error> {
     let address = client::parse_address(text).map_err(|e| Error::usage(e.to_string()))?;
-    let found = address.to_socket_addrs().map_err(|e| {
+    let resolved = address.to_socket_addrs().map_err(|e| {
         Error::usage(format!("this machine does not know the name `{}`", client::host_of(&address)))
             .cause(e.to_string())
             .hint("write a name that every server knows, or an IP address")
     })?;
-    if found.into_iter().any(|it| it.ip().is_unspecified()) {
+    if resolved.into_iter().any(|it| it.ip().is_unspecified()) {
         return Err(Error::usage(format!("other servers cannot reach `{address}`")));
     }
     Ok(address)
 }
 
-/// Returns the commands that open the port if firewalld blocks it. Local connections work regardless, so only the next
-/// server would notice.
+/// Returns the commands that open the port if firewalld blocks it. Local connections work
+/// regardless, so only the next server would notice.
 pub(super) fn firewall_hint(address: &str) -> Option<String> {
     let port = address.rsplit_once(':').map_or("", |(_, port)| port);
     let query = format!("--query-port={port}/tcp");
-    let asked = Command::new("firewall-cmd").arg(query).stdin(Stdio::null()).output();
+    let result = Command::new("firewall-cmd").arg(query).stdin(Stdio::null()).output();
     // If firewalld is not running, it prints nothing about the port.
-    let shut = asked.is_ok_and(|done| done.stdout.trim_ascii() == b"no");
-    shut.then(|| {
+    let is_blocked = result.is_ok_and(|output| output.stdout.trim_ascii() == b"no");
+    is_blocked.then(|| {
         format!(
-            "This machine's firewall does not list port {port}. If other servers cannot reach it, type here:\n\n    \
-             sudo firewall-cmd --permanent --add-port={port}/tcp\n    sudo firewall-cmd --reload\n"
+            "This machine's firewall does not list port {port}. If other servers cannot reach it, \
+             type here:\n\n    sudo firewall-cmd --permanent --add-port={port}/tcp\n    sudo \
+             firewall-cmd --reload\n"
         )
     })
 }
 
-/// Addresses that other servers may know, the likeliest first. The hostname comes last: with `nss-myhostname`, as on
-/// CentOS, a machine resolves its own name even if no other does.
+/// Addresses that other servers may know, the likeliest first. The hostname comes last: with
+/// `nss-myhostname`, as on CentOS, a machine resolves its own name even if no other does.
 fn candidate_addresses() -> Vec<String> {
     let read = |file: &str| fs::read_to_string(Path::new(file)).unwrap_or_default();
     let name = read(NAME).trim().to_owned();
-    let own = rank_addresses(parse_local_addresses(&read(TRIE)), &read(ROUTES));
+    let local_ips = rank_addresses(parse_local_addresses(&read(TRIE)), &read(ROUTES));
+
     // Many distributions map the hostname to a loopback address.
     let port = client::PORT;
-    let known = (name.as_str(), port).to_socket_addrs().into_iter().flatten();
-    let named = !name.is_empty() && known.into_iter().any(|it| own.contains(&it.ip()));
+    let resolved = (name.as_str(), port).to_socket_addrs().into_iter().flatten();
+    let is_name_usable =
+        !name.is_empty() && resolved.into_iter().any(|it| local_ips.contains(&it.ip()));
     let name = format!("{name}:{port}");
-    let numbers = own.iter().map(|ip| format!("{ip}:{port}"));
-    numbers.chain(named.then_some(name)).collect()
+    let addresses = local_ips.iter().map(|ip| format!("{ip}:{port}"));
+    addresses.chain(is_name_usable.then_some(name)).collect()
 }
 
-/// Sorts the addresses of the default route's interface first. Bridges of containers and virtual machines have
-/// addresses too, which no other server reaches.
-fn rank_addresses(mut own: Vec<IpAddr>, routes: &str) -> Vec<IpAddr> {
+/// Sorts the addresses of the default route's interface first. Bridges of containers and virtual
+/// machines have addresses too, which no other server reaches.
+fn rank_addresses(mut addresses: Vec<IpAddr>, routes: &str) -> Vec<IpAddr> {
     let rows = routes.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [interface, network, _, _, _, _, _, mask, ..] = fields.as_slice() else { return None };
@@ -392,33 +411,35 @@ fn rank_addresses(mut own: Vec<IpAddr>, routes: &str) -> Vec<IpAddr> {
         Some((*interface, number(network)?, number(mask)?))
     });
     let rows: Vec<(&str, u32, u32)> = rows.collect();
-    let outward = rows.iter().find(|(_, _, mask)| *mask == 0).map(|(interface, _, _)| *interface);
-    let near = |ip: &IpAddr| match ip {
+
+    let default_interface =
+        rows.iter().find(|(_, _, mask)| *mask == 0).map(|(interface, _, _)| *interface);
+    let is_preferred = |ip: &IpAddr| match ip {
         IpAddr::V4(ip) => rows.iter().any(|(interface, network, mask)| {
-            let own = u32::from_ne_bytes(ip.octets());
-            Some(*interface) == outward && *mask != 0 && own & mask == *network
+            let bits = u32::from_ne_bytes(ip.octets());
+            Some(*interface) == default_interface && *mask != 0 && bits & mask == *network
         }),
         IpAddr::V6(_) => false,
     };
-    own.sort_by_key(|ip| !near(ip));
-    own
+    addresses.sort_by_key(|ip| !is_preferred(ip));
+    addresses
 }
 
 /// Parses this machine's addresses: each is followed by `/32 host LOCAL`.
 fn parse_local_addresses(trie: &str) -> Vec<IpAddr> {
-    let mut found: Vec<IpAddr> = Vec::new();
+    let mut addresses: Vec<IpAddr> = Vec::new();
     let mut last: Option<Ipv4Addr> = None;
     for line in trie.lines().map(str::trim) {
         if let Some(text) = line.strip_prefix("|-- ") {
             last = text.parse().ok();
         } else if line == "/32 host LOCAL"
-            && let Some(own) = last.take().filter(|ip| !ip.is_loopback()).map(IpAddr::V4)
-            && !found.contains(&own)
+            && let Some(address) = last.take().filter(|ip| !ip.is_loopback()).map(IpAddr::V4)
+            && !addresses.contains(&address)
         {
-            found.push(own);
+            addresses.push(address);
         }
     }
-    found
+    addresses
 }
 
 /// The maximum number of hosts listed by name.
@@ -430,35 +451,47 @@ pub(crate) fn print_dependents(config: &Path, output: Output) -> Result<Exit, Er
     if !config.state_dir.join(FILE_NAME).exists() {
         return output.print_result("alone\n").map(|()| Exit::Done);
     }
-    let looked = recover::read_offline_state(&config.state_dir);
-    let (state, members) = looked.map_err(|e| Error::from_chain(Exit::Refused, &e))?;
-    let own = read_agent_config(&config.file.with_file_name("agent.toml")).and_then(|it| it.host);
+
+    let result = recover::read_offline_state(&config.state_dir);
+    let (state, members) = result.map_err(|e| Error::from_chain(Exit::Refused, &e))?;
+    let local_host =
+        read_agent_config(&config.file.with_file_name("agent.toml")).and_then(|it| it.host);
     let word = if members.len() > 1 { "group" } else { "alone" };
-    let lines = describe_dependents(&state, &members, config.id, own.as_deref());
+    let lines = describe_dependents(&state, &members, config.id, local_host.as_deref());
     output.print_result(&format!("{word}\n{}", lines.concat())).map(|()| Exit::Done)
 }
 
-/// Describes what depends on coordinator `id`. The host agent on its own server does not count: it is removed with it.
-fn describe_dependents(state: &State, members: &[u64], id: u64, own: Option<&str>) -> Vec<String> {
+/// Describes what depends on coordinator `id`. The host agent on its own server does not count: it
+/// is removed with it.
+fn describe_dependents(
+    state: &State,
+    members: &[u64],
+    id: u64,
+    local_host: Option<&str>,
+) -> Vec<String> {
     if members.len() > 1 {
         return vec![format!(
-            "Coordinator {id} is one of {}, and the others count on it.\nRemove it from their group first: grayfin coordinator remove {id}\n",
+            "Coordinator {id} is one of {}, and the others count on it.\nRemove it from their \
+             group first: grayfin coordinator remove {id}\n",
             members.len()
         )];
     }
+
     let enrolled = state.hosts.values().filter(|it| it.gone.is_none()).map(|it| &it.host);
     let joined = state.joining.hosts.iter().filter(|(_, it)| !it.left).map(|(host, _)| host);
-    let all: BTreeSet<&HostId> =
-        enrolled.chain(joined).filter(|host| Some(host.as_str()) != own).collect();
+    let hosts: BTreeSet<&HostId> =
+        enrolled.chain(joined).filter(|host| Some(host.as_str()) != local_host).collect();
+
     let mut lines = Vec::new();
-    if !all.is_empty() {
-        let named: Vec<&str> = all.iter().take(NAMES_MAX).map(|host| host.as_str()).collect();
-        let more = all.len().saturating_sub(NAMES_MAX);
-        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    if !hosts.is_empty() {
+        let names: Vec<&str> = hosts.iter().take(NAMES_MAX).map(|host| host.as_str()).collect();
+        let omitted = hosts.len().saturating_sub(NAMES_MAX);
+        let suffix = if omitted > 0 { format!(" and {omitted} more") } else { String::new() };
         lines.push(format!(
-            "This server has the only coordinator of {}: {}{more}.\nWithout it nobody can upgrade their DolphinDB.\n",
-            pluralize(all.len(), "other host"),
-            named.join(", ")
+            "This server has the only coordinator of {}: {}{suffix}.\nWithout it nobody can \
+             upgrade their DolphinDB.\n",
+            pluralize(hosts.len(), "other host"),
+            names.join(", ")
         ));
     }
     lines.extend(state.unfinished_rollouts().map(|rollout| {

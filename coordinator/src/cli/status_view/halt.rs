@@ -1,7 +1,8 @@
 //! The screen of a halt: what is wrong, whether the database serves, and then `rollout repair`.
 //!
 //! It must fit one small terminal; `explain` has what it leaves out.
-//! It grows beyond that rather than hide an emergency, what clients experience, or a choice that `repair` lacks.
+//! It grows beyond that rather than hide an emergency, what clients experience, or a choice that
+//! `repair` lacks.
 
 use grayfin_coordinator_core::state::alarms::is_alarm;
 use grayfin_types::{
@@ -76,6 +77,7 @@ impl HaltScreen<'_> {
             text.wrapped_rows(WIDTH) <= ROWS_MAX
         };
         let detail = Detail::levels().find(fits).unwrap_or(Detail::LEAST);
+
         let mut out = self.draw_head(layout.width);
         let mut table = self.view.clone();
         table.hosts.iter_mut().for_each(|host| host.leads = false);
@@ -103,9 +105,9 @@ impl HaltScreen<'_> {
 
     /// The remedy of the halt itself comes last.
     fn draw_advice(&self, out: &mut Text, width: usize) {
-        let own = self.view.waits.iter().find(|it| self.leads_to_repair(it));
+        let halt_wait = self.view.waits.iter().find(|it| self.leads_to_repair(it));
         let remedy =
-            own.map_or_else(|| halt_remedy(&self.ways_out.cluster), |it| it.remedy.clone());
+            halt_wait.map_or_else(|| halt_remedy(&self.ways_out.cluster), |it| it.remedy.clone());
         out.paragraph(Tone::Title, "To do: ", &remedy, width);
         for OperatorAction { command, effect } in self.view.actions.iter().filter(|it| is_vouch(it))
         {
@@ -121,16 +123,17 @@ impl HaltScreen<'_> {
         detail: Detail,
         layout: StatusLayout,
     ) {
-        let (id, width) = (self.id, layout.width);
-        let mut places = 0..detail.items_max;
-        let shown: Vec<_> =
-            causes.iter().filter(|(wait, _)| is_urgent(wait) || places.next().is_some()).collect();
+        let id = self.id;
+        let width = layout.width;
+        let mut slots = 0..detail.items_max;
+        let visible: Vec<_> =
+            causes.iter().filter(|(wait, _)| is_urgent(wait) || slots.next().is_some()).collect();
         let mut view = self.view.clone();
         view.unsent.truncate(detail.items_max);
-        let omitted = causes.len() - shown.len() + self.view.unsent.len() - view.unsent.len();
+        let omitted = causes.len() - visible.len() + self.view.unsent.len() - view.unsent.len();
 
         let lines_max = detail.cause_lines_max.saturating_mul(WIDTH).div_ceil(width.max(1));
-        for (wait, cause) in &shown {
+        for (wait, cause) in &visible {
             if self.leads_to_repair(wait) {
                 out.abridged_paragraph(Tone::Bad, cause, lines_max, width);
             } else {
@@ -138,6 +141,7 @@ impl HaltScreen<'_> {
             }
         }
         draw_failed_notifications(out, &view, width);
+
         out.blank_line();
         // The canary avoids a node that fails its clients, so its line would only mislead.
         if self.view.waits.iter().all(|it| it.code != Code::ClientsAffected) {
@@ -146,16 +150,18 @@ impl HaltScreen<'_> {
         draw_traffic(out, &view, width);
         out.paragraph(Tone::Plain, "", &self.ways_out.serves, width);
         out.paragraph(Tone::Plain, "", &self.ways_out.urgency, width);
+
         out.blank_line();
         self.draw_advice(out, width);
         if omitted > 0 {
-            let more = format!(
-                "`grayfin explain {id}` shows all problems, {omitted} more than fit here, and the commands."
+            let hint = format!(
+                "`grayfin explain {id}` shows all problems, {omitted} more than fit here, and the \
+                 commands."
             );
-            out.paragraph(Tone::Bad, "", &more, width);
-        } else if let Some((Wait { code, .. }, _)) = shown.first() {
-            let more = format!("`grayfin explain {id}` and `grayfin help {code}` say more.");
-            out.paragraph(Tone::Faint, "", &more, width);
+            out.paragraph(Tone::Bad, "", &hint, width);
+        } else if let Some((Wait { code, .. }, _)) = visible.first() {
+            let hint = format!("`grayfin explain {id}` and `grayfin help {code}` say more.");
+            out.paragraph(Tone::Faint, "", &hint, width);
         }
     }
 }

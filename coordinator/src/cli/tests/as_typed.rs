@@ -33,7 +33,8 @@ const WIDTH: usize = 400;
 /// No word of the catalogue.
 const NEUTRAL: &str = "zqx";
 
-/// A document as the command line receives it from a site where a host and a cluster have this name.
+/// A document as the command line receives it from a site where a host and a cluster have this
+/// name.
 fn renamed<T: Serialize + DeserializeOwned>(value: &T, name: &str) -> T {
     let mut document = to_document(value);
     let text = String::from_utf8(document.json.clone()).unwrap();

@@ -187,7 +187,8 @@ fn hosts_fit_in_chinese() {
         let node = |kind, role| {
             [format!("{kind}-{name}").as_str(), role, "up", "2.00.8.12"].map(String::from).into()
         };
-        let detail = "its agent is awaited: this coordinator has just been started. Check again in half a minute";
+        let detail = "its agent is awaited: this coordinator has just been started. Check again \
+                      in half a minute";
         let (code, subject) = (Code::AgentMissing, name.to_owned());
         let problem = Problem { code, subject, detail: detail.to_owned() };
         HostLine {

@@ -58,7 +58,8 @@ pub(crate) fn fleet() -> FleetRolloutStatus {
         took_ms: Some(13 * MINUTE_MS),
         ..cluster("trade", ClusterState::Succeeded, "every node runs 2.00.8.12")
     };
-    let waits = "no maintenance window is open; the next one that fits opens Sat 2023-11-18 22:00 (Asia/Shanghai)";
+    let waits = "no maintenance window is open; the next one that fits opens Sat 2023-11-18 22:00 \
+                 (Asia/Shanghai)";
     let second = stands(
         (Code::WindowClosed, Responsible::Automatic),
         "it continues when one opens",
@@ -127,7 +128,8 @@ pub(crate) fn halted() -> FleetRolloutStatus {
         code: Some(Code::FleetRolloutHeld),
         who: Some(Responsible::You),
         remedy: format!(
-            "`grayfin fleet stop`, then {fix}. Only if the version is not at fault: `grayfin fleet resume`"
+            "`grayfin fleet stop`, then {fix}. Only if the version is not at fault: `grayfin \
+             fleet resume`"
         ),
         ends_ms: None,
         waves: vec![
@@ -250,7 +252,8 @@ fn three() -> FleetPlan {
         ..planned(
             "research",
             Readiness::Blocked,
-            "compat: 2.00.6.4 to 2.00.8.12 is level 1; rolling upgrade is supported from level 4 on",
+            "compat: 2.00.6.4 to 2.00.8.12 is level 1; rolling upgrade is supported from level 4 \
+             on",
         )
     };
     let first = WavePlan {
@@ -276,9 +279,9 @@ fn three() -> FleetPlan {
         at_ms: START_MS,
         target: "2.00.8.12".parse().unwrap(),
         strategy: "careful".to_owned(),
-        text:
-            "3 clusters: 2 ready, 1 to be fixed first; 1 cluster cannot be done before the freeze"
-                .to_owned(),
+        text: "3 clusters: 2 ready, 1 to be fixed first; 1 cluster cannot be done before the \
+               freeze"
+            .to_owned(),
         ready: true,
         ends_ms: Some(START_MS + 6_000 * MINUTE_MS),
         waves: vec![first, others],

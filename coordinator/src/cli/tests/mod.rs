@@ -229,10 +229,14 @@ fn halted() -> RolloutStatus {
         now.hosts.iter_mut().for_each(|host| host.left_ms = None);
         now.waits.push(Wait {
             code: Code::StartFailed,
-            text: "db3: `node3` did not start in 3 attempts; its log node3.log says: <ERROR> :The license has expired.".to_owned(),
+            text: "db3: `node3` did not start in 3 attempts; its log node3.log says: <ERROR> :The \
+                   license has expired."
+                .to_owned(),
             progress: None,
             who: Responsible::You,
-            remedy: "fix the cause, then `grayfin rollout retry 4f1c`; if that does not help, see `grayfin explain 4f1c`".to_owned(),
+            remedy: "fix the cause, then `grayfin rollout retry 4f1c`; if that does not help, see \
+                     `grayfin explain 4f1c`"
+                .to_owned(),
         });
         now.actions = vec![
             action("grayfin rollout retry 4f1c", "try db3 again from where it failed"),

@@ -1,4 +1,5 @@
-//! The short log. The files in `logs` are the output of `grayfin --json rollout watch` on labs of three hosts.
+//! The short log. The files in `logs` are the output of `grayfin --json rollout watch` on labs of
+//! three hosts.
 
 use grayfin_language::Language;
 use grayfin_types::{

@@ -30,8 +30,8 @@ impl Screen {
             })
     }
 
-    /// Returns the output that replaces the previous block with `text`. Long lines are truncated, except for
-    /// commands.
+    /// Returns the output that replaces the previous block with `text`. Long lines are truncated,
+    /// except for commands.
     pub(crate) fn render_frame(&mut self, text: &Text, size: TerminalSize, colour: bool) -> String {
         self.draw(text, size, size.columns.saturating_sub(1), colour)
     }
@@ -44,15 +44,17 @@ impl Screen {
     fn draw(&mut self, text: &Text, size: TerminalSize, columns: usize, colour: bool) -> String {
         let mut out = String::new();
         if self.columns > size.columns || self.wrapped_at.is_some_and(|it| it != size.columns) {
-            // The terminal changed its width and rewrapped the block to an unknown number of lines: scroll everything out
-            // of view.
+            // The terminal changed its width and rewrapped the block to an unknown number of lines:
+            // scroll everything out of view.
             let lines = "\n".repeat(size.rows);
             out.push_str(&format!("\x1b[{}B{lines}\x1b[H", size.rows));
         } else if self.lines > 0 {
-            // Up to the block's first line, which may have scrolled out of a terminal that became smaller.
+            // Up to the block's first line, which may have scrolled out of a terminal that became
+            // smaller.
             out.push_str(&format!("\x1b[{}A", self.lines.min(size.rows.saturating_sub(1))));
         }
         out.push('\r');
+
         self.lines = text.terminal_rows(size.columns);
         self.wrapped_at = (self.lines > text.height()).then_some(size.columns);
         if self.wrapped_at.is_some() {
@@ -60,6 +62,7 @@ impl Screen {
             out.push_str("\x1b[0J");
         }
         self.columns = text.width().min(columns);
+
         for line in text.render_lines(columns, colour) {
             out.push_str("\x1b[2K");
             out.push_str(&line);

@@ -25,30 +25,31 @@ use tokio::{
     time::timeout,
 };
 
-/// A terminal signals both processes simultaneously, and the command may exit before our own signal is read.
+/// A terminal signals both processes simultaneously, and the command may exit before our own signal
+/// is read.
 const SIGNAL_GRACE: Duration = Duration::from_millis(100);
 
 /// The signals that would terminate this process while the command keeps running.
 pub(super) struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {
-    /// Installs no handler for signals that are ignored, as under `nohup`, so that the command inherits that
-    /// disposition.
+    /// Installs no handler for signals that are ignored, as under `nohup`, so that the command
+    /// inherits that disposition.
     pub(super) fn new() -> io::Result<Self> {
-        let ignored = Status::from_file("/proc/self/status").map_or(0, |status| status.sigign);
-        let handled = [Signal::INT, Signal::QUIT, Signal::TERM, Signal::HUP]
+        let ignored_mask = Status::from_file("/proc/self/status").map_or(0, |status| status.sigign);
+        let handlers = [Signal::INT, Signal::QUIT, Signal::TERM, Signal::HUP]
             .into_iter()
-            .filter(|signal| ignored & (1 << (signal.as_raw() - 1)) == 0)
+            .filter(|signal| ignored_mask & (1 << (signal.as_raw() - 1)) == 0)
             .map(|signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?)));
-        handled.collect::<io::Result<_>>().map(Self)
+        handlers.collect::<io::Result<_>>().map(Self)
     }
 
     pub(super) async fn next(&mut self) -> Signal {
         poll_fn(|context| {
-            let came = self.0.iter_mut().find_map(|(signal, stream)| {
+            let received = self.0.iter_mut().find_map(|(signal, stream)| {
                 stream.poll_recv(context).is_ready().then_some(*signal)
             });
-            came.map_or(Poll::Pending, Poll::Ready)
+            received.map_or(Poll::Pending, Poll::Ready)
         })
         .await
     }
@@ -57,8 +58,9 @@ impl Signals {
 /// A running command.
 pub(super) struct Process {
     child: Child,
-    /// The controlling terminal. With one, the command shares our process group: so it can prompt for a password, and
-    /// Ctrl-C and Ctrl-Z reach both of us. Without one, it leads a group of its own.
+    /// The controlling terminal. With one, the command shares our process group: so it can prompt
+    /// for a password, and Ctrl-C and Ctrl-Z reach both of us. Without one, it leads a group
+    /// of its own.
     terminal: Option<File>,
 }
 
@@ -72,8 +74,8 @@ impl Process {
         Ok(Self { child: command.args(arguments).spawn()?, terminal })
     }
 
-    /// Waits for the exit, forwarding signals. Returns how the command ended, and the exit code that a shell would
-    /// give.
+    /// Waits for the exit, forwarding signals. Returns how the command ended, and the exit code
+    /// that a shell would give.
     pub(super) async fn wait(mut self, signals: &mut Signals) -> io::Result<(ToolExit, u8)> {
         let mut signalled = false;
         let status = loop {
@@ -85,6 +87,7 @@ impl Process {
                 }
             }
         };
+
         signalled |= status.signal().is_some();
         signalled |= timeout(SIGNAL_GRACE, signals.next()).await.is_ok();
         let code = status.code().or_else(|| Some(128 + status.signal()?));
@@ -92,7 +95,8 @@ impl Process {
         Ok((if signalled { ToolExit::Signalled } else { ToolExit::Code(code) }, code))
     }
 
-    /// Errors are ignored: a process may have just exited, or run as another user. The turn stays taken in any case.
+    /// Errors are ignored: a process may have just exited, or run as another user. The turn stays
+    /// taken in any case.
     fn forward(&self, signal: Signal) {
         let Some(pid) = self.child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())) else {
             return;
@@ -101,11 +105,14 @@ impl Process {
             kill_process_group(pid, signal).ok();
             return;
         };
-        // The terminal has sent these to the whole foreground group, and a second Ctrl-C means more to many tools.
-        let typed = [Signal::INT, Signal::QUIT].contains(&signal);
-        if typed && tcgetpgrp(terminal) == Ok(getpgrp()) {
+
+        // The terminal has sent these to the whole foreground group, and a second Ctrl-C means more
+        // to many tools.
+        let is_from_keyboard = [Signal::INT, Signal::QUIT].contains(&signal);
+        if is_from_keyboard && tcgetpgrp(terminal) == Ok(getpgrp()) {
             return;
         }
+
         // The shared group may also hold the script that called us, and the rest of a pipeline.
         for member in descendants_in_group(pid, getpgrp()) {
             kill_process(member, signal).ok();
@@ -123,11 +130,13 @@ fn descendants_in_group(root: Pid, group: Pid) -> Vec<Pid> {
             (stat.pgrp == group.as_raw_pid()).then_some((pid, Pid::from_raw(stat.ppid)?))
         })
         .collect();
-    let (mut found, mut next) = (vec![root], 0);
-    while let Some(parent) = found.get(next).copied() {
-        let children = members.iter().filter(|(pid, of)| *of == parent && *pid != root);
-        found.extend(children.map(|(pid, _)| *pid));
+
+    let mut pids = vec![root];
+    let mut next = 0;
+    while let Some(parent) = pids.get(next).copied() {
+        let children = members.iter().filter(|(pid, ppid)| *ppid == parent && *pid != root);
+        pids.extend(children.map(|(pid, _)| *pid));
         next += 1;
     }
-    found
+    pids
 }

@@ -27,7 +27,8 @@ const PROGRESS_MS: u64 = 60_000;
 #[derive(Debug)]
 pub(crate) enum Line {
     Event(Event),
-    /// A wait that was held back while a later event was printed. It gets this time and no number, to keep the order.
+    /// A wait that was held back while a later event was printed. It gets this time and no number,
+    /// to keep the order.
     Delayed {
         event: Event,
         at_ms: u64,
@@ -68,7 +69,7 @@ pub(crate) struct ShortLog {
     last_line_ms: u64,
     last_text: String,
     /// The rollout is halted or paused.
-    is_standing: bool,
+    is_suspended: bool,
     has_leader: bool,
     /// The reasons of the newest permit that was denied.
     denial: Vec<ReasonKey>,
@@ -120,7 +121,7 @@ impl ShortLog {
 
     /// Returns the reason of a halt or a failure, however new it is.
     fn change_state(&mut self, state: RolloutState, now_ms: u64) -> Option<Line> {
-        self.is_standing = matches!(state, RolloutState::Halted | RolloutState::Paused);
+        self.is_suspended = matches!(state, RolloutState::Halted | RolloutState::Paused);
         let has_reason =
             matches!(state, RolloutState::Halted | RolloutState::Failed | RolloutState::Incomplete);
         let (_, wait) = self.waits.iter().find(|(kind, _)| matches!(kind, WaitKind::Check(_)))?;
@@ -194,23 +195,25 @@ impl ShortLog {
         let mut is_urgent = false;
         for why in reasons {
             let is_new = self.hold(WaitKind::Check(reason_key(why)), event);
-            is_urgent |= is_new && is_warning(why) || self.is_standing;
+            is_urgent |= is_new && is_warning(why) || self.is_suspended;
         }
         is_urgent
     }
 
-    /// Returns whether rows are lost or doubled, or writes have resumed after a failure that was shown.
+    /// Returns whether rows are lost or doubled, or writes have resumed after a failure that was
+    /// shown.
     fn update_canary(&mut self, canary: &CanaryStatus, event: &Event) -> bool {
         let previous = std::mem::replace(&mut self.canary, canary.clone());
         let is_worse = canary.lost > previous.lost
             || canary.duplicates > previous.duplicates
             || canary.state == "off" && previous.state != "off";
-        let (failing, was_failing) = (failing_writes(canary), failing_writes(&previous));
-        let was_shown = failing != was_failing && self.release(&WaitKind::Canary);
+        let failing = failing_writes(canary);
+        let failing_before = failing_writes(&previous);
+        let was_shown = failing != failing_before && self.release(&WaitKind::Canary);
         if failing > 0 {
             self.hold(WaitKind::Canary, event);
         }
-        is_worse || was_shown && failing < was_failing
+        is_worse || was_shown && failing < failing_before
     }
 
     fn is_report_shown(&mut self, report: &Report, at_ms: u64) -> bool {
@@ -235,12 +238,14 @@ impl ShortLog {
         }
     }
 
-    /// Any text but a routine state is a warning, or says what takes long. It is repeated with new times.
+    /// Any text but a routine state is a warning, or says what takes long. It is repeated with new
+    /// times.
     fn is_remark_due(&mut self, alias: &NodeAlias, state: &str, at_ms: u64) -> bool {
         use node_state::{READY, STARTED, STARTING, STOPPED, STOPPING};
         if matches!(state, STOPPING | STOPPED | STARTING | STARTED | READY) {
             return false;
         }
+
         let key = (
             alias.clone(),
             state.split(' ').take_while(|word| !word.starts_with(char::is_numeric)).collect(),
@@ -256,11 +261,13 @@ impl ShortLog {
     }
 }
 
-/// The summaries of `quiesce` and `join` name cut queries, accepted losses, the output of hooks and unapplied settings.
+/// The summaries of `quiesce` and `join` name cut queries, accepted losses, the output of hooks and
+/// unapplied settings.
 const fn is_milestone(report: &Report) -> bool {
     match report.step {
         Step::Quiesce | Step::Stop | Step::Backup | Step::Upgrade | Step::Join => true,
-        // Its summary names the files that are left as they are. Under the lock it is only repeated.
+        // Its summary names the files that are left as they are. Under the lock it is only
+        // repeated.
         Step::Stage => report.token.0 == 0,
         Step::Guard | Step::Start => false,
     }

@@ -1,5 +1,5 @@
-//! Running host agents that are refused, or that refuse these coordinators. `grayfin hosts` shows them; otherwise only
-//! their own logs would.
+//! Running host agents that are refused, or that refuse these coordinators. `grayfin hosts` shows
+//! them; otherwise only their own logs would.
 
 use std::{
     collections::BTreeMap,
@@ -25,8 +25,8 @@ const REMEMBERED: Duration = Duration::from_secs(150);
 /// A client that rejects our certificate is anonymous. This many attempts rule out a human.
 const TRIES_MIN: u32 = 3;
 
-/// A restarted host agent connects before its previous session has ended, which takes a few seconds. One that keeps
-/// connecting for longer is a duplicate.
+/// A restarted host agent connects before its previous session has ended, which takes a few
+/// seconds. One that keeps connecting for longer is a duplicate.
 pub(super) const DOUBLE_MIN: Duration = Duration::from_secs(15);
 
 /// The last refusal that was logged for a host agent, and when.
@@ -48,41 +48,42 @@ pub(super) struct DuplicateAgent {
 /// The refused host agents known to this coordinator.
 #[derive(Debug, Default)]
 pub struct Refusals {
-    said: Mutex<BTreeMap<HostId, LoggedRefusal>>,
+    logged: Mutex<BTreeMap<HostId, LoggedRefusal>>,
     pub(super) doubles: Mutex<BTreeMap<HostId, DuplicateAgent>>,
-    door: OnceLock<server::TlsServer>,
+    server: OnceLock<server::TlsServer>,
 }
 
 impl Refusals {
     /// Attaches the TLS server, which knows the clients that it rejected.
-    pub(crate) fn attach_server(&self, door: server::TlsServer) {
+    pub(crate) fn attach_server(&self, server: server::TlsServer) {
         // There is one for each coordinator.
-        self.door.set(door).ok();
+        self.server.set(server).ok();
     }
 
     /// Records why a host's agent has no session.
     pub(crate) fn record(&self, host: &HostId, code: Code, why: impl Into<String>) {
-        let mut said = self.said.lock();
-        said.retain(|_, it| it.at.elapsed() < REMEMBERED);
-        said.insert(host.clone(), LoggedRefusal { code, why: why.into(), at: Instant::now() });
+        let mut logged = self.logged.lock();
+        logged.retain(|_, it| it.at.elapsed() < REMEMBERED);
+        logged.insert(host.clone(), LoggedRefusal { code, why: why.into(), at: Instant::now() });
     }
 
     /// Records why a session did not start, if the host's agent was refused.
     pub(crate) fn record_status(&self, host: &HostId, status: &Status) {
-        let refused = [
+        let refusal_codes = [
             tonic::Code::PermissionDenied,
             tonic::Code::Unauthenticated,
             tonic::Code::InvalidArgument,
             // This coordinator is at capacity.
             tonic::Code::ResourceExhausted,
         ];
-        if !refused.contains(&status.code()) {
+        if !refusal_codes.contains(&status.code()) {
             return;
         }
+
         let text = status.message();
-        let coded =
+        let parsed =
             text.split_once(": ").and_then(|(code, why)| Some((Code::from_text(code)?, why)));
-        let (code, why) = coded.unwrap_or((Code::BadIdentity, text));
+        let (code, why) = parsed.unwrap_or((Code::BadIdentity, text));
         self.record(host, code, format!("its agent runs and is refused: {why}"));
     }
 
@@ -94,52 +95,59 @@ impl Refusals {
         config: &Config,
     ) {
         let code = Code::from_text(&refusal.code).unwrap_or(Code::CoordinatorRefused);
-        let (why, remedy) =
-            (grayfin_types::text::truncate_foreign(&refusal.why), certificate_remedy(host, config));
+        let why = grayfin_types::text::truncate_foreign(&refusal.why);
+        let remedy = certificate_remedy(host, config);
         let why = format!(
-            "its agent runs, but does not follow these coordinators: {why}. If they were set up anew, {remedy}"
+            "its agent runs, but does not follow these coordinators: {why}. If they were set up \
+             anew, {remedy}"
         );
         self.record(host, code, why);
     }
 
     /// Records that a second host agent connects under the name of a connected host.
     pub(crate) fn record_duplicate(&self, host: &HostId, why: impl Into<String>) {
-        let (now, why) = (Instant::now(), why.into());
-        let mut doubles = self.doubles.lock();
-        doubles.retain(|_, it| it.at.elapsed() < REMEMBERED);
-        let since = doubles.get(host).map_or(now, |known| known.since);
-        doubles.insert(host.clone(), DuplicateAgent { why, since, at: now });
+        let now = Instant::now();
+        let why = why.into();
+        let mut duplicates = self.doubles.lock();
+        duplicates.retain(|_, it| it.at.elapsed() < REMEMBERED);
+        let since = duplicates.get(host).map_or(now, |previous| previous.since);
+        duplicates.insert(host.clone(), DuplicateAgent { why, since, at: now });
     }
 
     /// Returns why a host's agent has no session.
     pub(crate) fn reason_for(&self, host: &HostId) -> Option<(Code, String)> {
-        let said = self.said.lock();
-        let lately = said.get(host).filter(|it| it.at.elapsed() < REMEMBERED);
-        lately.map(|it| (it.code, it.why.clone()))
+        let logged = self.logged.lock();
+        let recent = logged.get(host).filter(|it| it.at.elapsed() < REMEMBERED);
+        recent.map(|it| (it.code, it.why.clone()))
     }
 
     /// Adds the known refusals to the host list, including hosts that were never admitted.
     pub(crate) fn annotate_hosts(&self, lines: &mut Vec<HostLine>, state: &State, config: &Config) {
-        let mut found: Vec<(HostId, Code, String)> = Vec::new();
+        let mut refusals: Vec<(HostId, Code, String)> = Vec::new();
         {
-            let said = self.said.lock();
-            let lately = said.iter().filter(|(_, it)| it.at.elapsed() < REMEMBERED);
-            found.extend(lately.map(|(host, it)| (host.clone(), it.code, it.why.clone())));
+            let logged = self.logged.lock();
+            let recent = logged.iter().filter(|(_, it)| it.at.elapsed() < REMEMBERED);
+            refusals.extend(recent.map(|(host, it)| (host.clone(), it.code, it.why.clone())));
         }
-        let turned = self.door.get().map(server::TlsServer::rejected_clients).unwrap_or_default();
-        found.extend(turned.iter().filter_map(|it| describe_tls_rejection(it, state, config)));
-        for (host, code, detail) in found {
-            let known = lines.iter_mut().find(|line| line.host == host);
+        let rejected_clients =
+            self.server.get().map(server::TlsServer::rejected_clients).unwrap_or_default();
+        refusals.extend(
+            rejected_clients.iter().filter_map(|it| describe_tls_rejection(it, state, config)),
+        );
+
+        for (host, code, detail) in refusals {
+            let existing = lines.iter_mut().find(|line| line.host == host);
             // It has connected since.
-            if known.as_ref().is_some_and(|line| line.connected) {
+            if existing.as_ref().is_some_and(|line| line.connected) {
                 continue;
             }
             let problem = Problem { code, subject: host.to_string(), detail };
-            match known {
+            match existing {
                 Some(line) => line.problems.push(problem),
                 None => lines.push(unknown_host_line(host, problem)),
             }
         }
+
         self.annotate_duplicates(lines);
         add_never_connected(lines, state);
         annotate_reconnecting(lines, uptime_ms());
@@ -147,12 +155,15 @@ impl Refusals {
 
     /// Flags connected hosts whose name a second host agent also uses.
     pub(super) fn annotate_duplicates(&self, lines: &mut [HostLine]) {
-        let doubles = self.doubles.lock();
+        let duplicates = self.doubles.lock();
         for line in lines.iter_mut().filter(|line| line.connected) {
-            let lately = doubles.get(&line.host).filter(|it| it.at.elapsed() < REMEMBERED);
-            if let Some(double) = lately.filter(|it| it.at.duration_since(it.since) >= DOUBLE_MIN) {
-                let (code, subject) = (Code::BadIdentity, line.host.to_string());
-                line.problems.push(Problem { code, subject, detail: double.why.clone() });
+            let recent = duplicates.get(&line.host).filter(|it| it.at.elapsed() < REMEMBERED);
+            if let Some(duplicate) =
+                recent.filter(|it| it.at.duration_since(it.since) >= DOUBLE_MIN)
+            {
+                let code = Code::BadIdentity;
+                let subject = line.host.to_string();
+                line.problems.push(Problem { code, subject, detail: duplicate.why.clone() });
             }
         }
     }
@@ -163,10 +174,12 @@ pub(super) const BACK_WITHIN_MS: u64 = 30_000;
 
 /// Notes that disconnected hosts may still be reconnecting, if this coordinator has just started.
 pub(super) fn annotate_reconnecting(lines: &mut [HostLine], running_ms: u64) {
-    let away = |line: &&mut HostLine| !line.connected && line.problems.is_empty();
-    for line in lines.iter_mut().filter(away).filter(|_| running_ms < BACK_WITHIN_MS) {
-        let detail = "its agent is awaited: this coordinator has just been started. Check again in half a minute";
-        let (code, subject) = (Code::AgentMissing, line.host.to_string());
+    let is_unexplained = |line: &&mut HostLine| !line.connected && line.problems.is_empty();
+    for line in lines.iter_mut().filter(is_unexplained).filter(|_| running_ms < BACK_WITHIN_MS) {
+        let detail = "its agent is awaited: this coordinator has just been started. Check again \
+                      in half a minute";
+        let code = Code::AgentMissing;
+        let subject = line.host.to_string();
         line.problems.push(Problem { code, subject, detail: detail.to_owned() });
     }
 }
@@ -176,8 +189,10 @@ pub(super) fn add_never_connected(lines: &mut Vec<HostLine>, state: &State) {
     let joined = state.joining.hosts.iter().filter(|(_, joined)| !joined.left);
     for (host, _) in joined.filter(|(host, _)| state.hosts.get(host).is_none()) {
         if lines.iter().all(|line| line.host != *host) {
-            let detail = "it has joined, and its agent has not called yet. Where there is no service, start it there: `grayfin-agent join` says how";
-            let (code, subject) = (Code::AgentMissing, host.to_string());
+            let detail = "it has joined, and its agent has not called yet. Where there is no \
+                          service, start it there: `grayfin-agent join` says how";
+            let code = Code::AgentMissing;
+            let subject = host.to_string();
             let problem = Problem { code, subject, detail: detail.to_owned() };
             lines.push(unknown_host_line(host.clone(), problem));
         }
@@ -204,36 +219,37 @@ pub(super) fn unknown_host_line(host: HostId, problem: Problem) -> HostLine {
 
 /// Describes a client that TLS rejected, if it is a host agent.
 fn describe_tls_rejection(
-    turned: &RejectedClient,
+    client: &RejectedClient,
     state: &State,
     config: &Config,
 ) -> Option<(HostId, Code, String)> {
     // On a dual-stack socket, 10.0.0.1 is ::ffff:10.0.0.1.
-    let address = turned.address.to_canonical().to_string();
-    let host = match &turned.who {
+    let address = client.address.to_canonical().to_string();
+    let host = match &client.who {
         Some(Identity::HostAgent { host, .. }) => host.clone(),
         Some(Identity::Coordinator(_) | Identity::Operator(_) | Identity::Viewer(_)) => {
             return None;
         }
-        None if turned.reason != RejectionReason::RefusesUs || turned.times < TRIES_MIN => {
+        None if client.reason != RejectionReason::RefusesUs || client.times < TRIES_MIN => {
             return None;
         }
         None => host_by_address(&address, state)
             .or_else(|| HostId::new(address.replace(':', "-")).ok())?,
     };
+
     // The name is unverified: anybody can create a certificate with it.
-    let reason = &turned.reason;
+    let reason = &client.reason;
     let remedy =
         match state.hosts.get(&host).filter(|_| matches!(reason, RejectionReason::Expired(_))) {
-            Some(known) => renew_certificate_remedy(&host, known.generation.0),
+            Some(enrolment) => renew_certificate_remedy(&host, enrolment.generation.0),
             None => certificate_remedy(&host, config),
         };
-    let somebody = if turned.who.is_some() {
+    let summary = if client.who.is_some() {
         format!("somebody at {address} calls itself {host}, but {reason}")
     } else {
         format!("somebody calls again and again from {address}: {reason}")
     };
-    let detail = format!("{somebody}. If that is the host agent of this server, {remedy}");
+    let detail = format!("{summary}. If that is the host agent of this server, {remedy}");
     Some((host, Code::BadIdentity, detail))
 }
 
@@ -249,6 +265,7 @@ fn certificate_remedy(host: &HostId, config: &Config) -> String {
         return format!("run `sudo grayfin-agent join --replace {}` there", config.advertise);
     }
     format!(
-        "issue a new certificate with `grayfin pki issue --dir DIR --out {host} agent {host} --generation N`: DIR has the CA's key, and N is one more than before"
+        "issue a new certificate with `grayfin pki issue --dir DIR --out {host} agent {host} \
+         --generation N`: DIR has the CA's key, and N is one more than before"
     )
 }

@@ -18,14 +18,16 @@ impl DayKind {
     }
 }
 
-// Lists of words, separated by `|`. An English word matches a whole word, a Chinese one any part of a text.
+// Lists of words, separated by `|`. An English word matches a whole word, a Chinese one any part of
+// a text.
 const TRUE: &str = "1|1.0|true|t|y|yes|是";
 const FALSE: &str = "0|0.0|false|f|n|no|否";
 const BLANK: &str = "-|--|/|none|null|nan|na|n/a|无";
 const TRADING: &str = "trading|trade|tradingday|tradingdate|tradedate|open|isopen|交易|开市|开盘";
-const NOT_TRADING: &str = "non trading|nontrading|non trade|no trading|not trading|not open|non business|非交易|不交易|无交易|不开市";
-const CLOSED: &str = "holiday|holidays|holidaydate|isholiday|weekend|weekends|closed|closure|closures|day off|\
-    休市|闭市|停市|假日|假期|放假|节日|周末|双休|休息|公休";
+const NOT_TRADING: &str = "non trading|nontrading|non trade|no trading|not trading|not open|non \
+                           business|非交易|不交易|无交易|不开市";
+const CLOSED: &str = "holiday|holidays|holidaydate|isholiday|weekend|weekends|closed|closure|closures|day \
+     off|休市|闭市|停市|假日|假期|放假|节日|周末|双休|休息|公休";
 /// The market closes early.
 const PARTIAL: &str = "half|early|afternoon|night|半日|半天|提前|上午|下午|夜盘";
 /// The text is about another day, or denies what follows.
@@ -35,15 +37,17 @@ const START: &str = "start|startdate|begin|from|first|开始|起|首日";
 const END: &str = "end|enddate|to|until|through|last day|last date|结束|止|末日|最后一天";
 const DATES: &str = "date|dates|tradedate|tradingdate|holidaydate|日期";
 const TRADING_DAYS: &str = "trading days|trading dates|交易日";
-const FESTIVAL: &str = "festival|new year|christmas|easter|good friday|thanksgiving|national day|labour day|labor day|\
-    independence day|memorial day|节|元旦|国庆|清明|端午|中秋|除夕";
+const FESTIVAL: &str = "festival|new year|christmas|easter|good friday|thanksgiving|national \
+                        day|labour day|labor day|independence day|memorial \
+                        day|节|元旦|国庆|清明|端午|中秋|除夕";
 
 /// A text in lower case, with a space around each of its words: `isHoliday` becomes ` is holiday `.
 struct Words(String);
 
 impl Words {
     fn new(text: &str) -> Self {
-        let (mut words, mut previous) = (" ".to_owned(), ' ');
+        let mut words = " ".to_owned();
+        let mut previous = ' ';
         for letter in normalize(text).chars() {
             let is_boundary = previous.is_lowercase() && letter.is_uppercase()
                 || previous.is_ascii() != letter.is_ascii();
@@ -95,19 +99,20 @@ pub(super) fn header_kind(title: &str) -> Option<DayKind> {
     Words::new(title).kind()
 }
 
-/// Whether columns of dates with these titles give the first and the last day of ranges. Beside a trading day, an end
-/// alone may be that of its month.
+/// Whether columns of dates with these titles give the first and the last day of ranges. Beside a
+/// trading day, an end alone may be that of its month.
 pub(super) fn are_bounds(titles: &[&str], expected: DayKind) -> bool {
-    let has = |list| titles.iter().any(|title| Words::new(title).has(list));
+    let any_title_has = |list| titles.iter().any(|title| Words::new(title).has(list));
     let is_first_a_start = titles.first().is_some_and(|title| Words::new(title).has(START));
-    titles.len() > 1 && has(END) && (expected == DayKind::Closed || is_first_a_start)
+    titles.len() > 1 && any_title_has(END) && (expected == DayKind::Closed || is_first_a_start)
 }
 
 pub(super) fn names_dates(title: &str) -> bool {
     Words::new(title).has(DATES)
 }
 
-/// What a title above the header says. The name of an exchange or of its calendar may speak of trading.
+/// What a title above the header says. The name of an exchange or of its calendar may speak of
+/// trading.
 pub(super) fn title_kind(title: &str) -> Option<DayKind> {
     let words = Words::new(title);
     words
@@ -115,8 +120,8 @@ pub(super) fn title_kind(title: &str) -> Option<DayKind> {
         .filter(|it| *it == DayKind::Closed || words.has(TRADING_DAYS) && !words.has("日历"))
 }
 
-/// What each value of a column says about its day. `rows` counts also those that leave it empty, and `expected` is what
-/// the file is given as.
+/// What each value of a column says about its day. `rows` counts also those that leave it empty,
+/// and `expected` is what the file is given as.
 pub(super) fn column_kinds(
     title: &str,
     values: &[&str],
@@ -125,7 +130,7 @@ pub(super) fn column_kinds(
 ) -> Vec<Option<DayKind>> {
     let header = Words::new(title);
     // `half_day = 0` says nothing about the market.
-    let asked = header.kind().filter(|_| !header.has(PARTIAL));
+    let column_kind = header.kind().filter(|_| !header.has(PARTIAL));
     let flags: Vec<bool> = values.iter().filter_map(|value| parse_flag(value)).collect();
     let has_only_flags =
         values.iter().all(|value| parse_flag(value).is_some() || header_kind(value).is_some());
@@ -134,19 +139,20 @@ pub(super) fn column_kinds(
     let lists_festivals = values.len() == rows
         && !header.has(ELSEWHERE)
         && values.iter().all(|value| Words::new(value).is_festival());
-    let kind = |value: &&str| {
+
+    let kind_of = |value: &&str| {
         let words = Words::new(value);
-        match (parse_flag(value), asked) {
-            (Some(flag), Some(asked)) => Some(asked.if_flag(flag)),
+        match (parse_flag(value), column_kind) {
+            (Some(flag), Some(column_kind)) => Some(column_kind.if_flag(flag)),
             // Exchanges publish calendars with every day, and a flag for those that trade.
             (Some(flag), None) => (has_only_flags && (is_mixed || expected == DayKind::Trading))
                 .then(|| DayKind::Trading.if_flag(flag)),
             (None, _) if is_one_of(BLANK, value) => None,
             (None, _) => words.kind().or_else(|| {
-                let names_holiday = asked == Some(DayKind::Closed) && !words.has(ELSEWHERE);
+                let names_holiday = column_kind == Some(DayKind::Closed) && !words.has(ELSEWHERE);
                 (names_holiday || lists_festivals).then_some(DayKind::Closed)
             }),
         }
     };
-    values.iter().map(kind).collect()
+    values.iter().map(kind_of).collect()
 }

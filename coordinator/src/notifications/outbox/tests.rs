@@ -198,7 +198,8 @@ async fn one_that_hangs_keeps_no_other_notification_waiting() {
     assert_eq!(sender.pending.iter().map(|it| it.id.as_str()).collect::<Vec<_>>(), ["slow"]);
 }
 
-/// An SMTP server that refuses `gone@` for good, and `full@` the first time. Returns each mail with its recipients.
+/// An SMTP server that refuses `gone@` for good, and `full@` the first time. Returns each mail with
+/// its recipients.
 async fn serve_mail(listener: TcpListener, mails: Arc<Mutex<Vec<(String, String)>>>) {
     for connection in 0.. {
         let mut stream = BufReader::new(listener.accept().await.unwrap().0);
@@ -232,7 +233,8 @@ async fn serve_mail(listener: TcpListener, mails: Arc<Mutex<Vec<(String, String)
 async fn mail_reaches_each_good_recipient_once_and_the_others_are_named() {
     let (listener, mails) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::default());
     let config = format!(
-        "[mail]\nserver = '{}'\nsecurity = 'none'\nfrom = 'g@a.example'\nto = ['gone@a.example', 'dba@a.example', 'full@a.example']",
+        "[mail]\nserver = '{}'\nsecurity = 'none'\nfrom = 'g@a.example'\nto = ['gone@a.example', \
+         'dba@a.example', 'full@a.example']",
         listener.local_addr().unwrap()
     );
     tokio::spawn(serve_mail(listener, Arc::clone(&mails)));

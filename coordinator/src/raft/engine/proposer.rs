@@ -8,15 +8,15 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::raft::{self, Batch, NodeInfo, Raft, StoreRefusal, TypeConfig};
 
-/// The maximum number of commands in one entry, unless a single proposal has more. 256 reports of 1 KiB stay far below
-/// what one append carries.
+/// The maximum number of commands in one entry, unless a single proposal has more. 256 reports of 1
+/// KiB stay far below what one append carries.
 const BATCH_MAX: usize = 256;
 
 /// Queue capacity; beyond it, proposers get backpressure.
 const QUEUE: usize = 1024;
 
-/// Timeout of a proposal: openraft itself waits forever without a quorum. The longest failover with the default timing
-/// takes about 3 s.
+/// Timeout of a proposal: openraft itself waits forever without a quorum. The longest failover with
+/// the default timing takes about 3 s.
 const PROPOSE_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) type ProposalResult = Result<Vec<Response>, StoreRefusal>;
@@ -34,14 +34,14 @@ pub(crate) struct Proposer {
 impl Proposer {
     /// Starts the task.
     pub(crate) fn start(raft: Raft) -> Self {
-        let (queue, mut waiting) = mpsc::channel::<QueuedProposal>(QUEUE);
+        let (queue, mut receiver) = mpsc::channel::<QueuedProposal>(QUEUE);
         tokio::spawn(async move {
-            let mut taken = Vec::with_capacity(BATCH_MAX);
-            while waiting.recv_many(&mut taken, BATCH_MAX).await > 0 {
-                while !taken.is_empty() {
-                    let (commands, askers) = take_batch(&mut taken);
-                    if !askers.is_empty() {
-                        send_responses(write(&raft, commands).await, askers);
+            let mut proposals = Vec::with_capacity(BATCH_MAX);
+            while receiver.recv_many(&mut proposals, BATCH_MAX).await > 0 {
+                while !proposals.is_empty() {
+                    let (commands, responders) = take_batch(&mut proposals);
+                    if !responders.is_empty() {
+                        send_responses(write(&raft, commands).await, responders);
                     }
                 }
             }
@@ -51,44 +51,48 @@ impl Proposer {
 
     /// Proposes commands and waits for the responses from applying them.
     pub(crate) async fn commit(&self, commands: Vec<StampedCmd>) -> ProposalResult {
-        let (answer, answered) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let stopped = || StoreRefusal::Stopped("the proposer has ended".to_owned());
         let work = async {
-            self.queue.send((commands, answer)).await.map_err(|_| stopped())?;
-            answered.await.map_err(|_| stopped())?
+            self.queue.send((commands, sender)).await.map_err(|_| stopped())?;
+            receiver.await.map_err(|_| stopped())?
         };
         tokio::time::timeout(PROPOSE_MAX, work).await.unwrap_or(Err(StoreRefusal::NoQuorum))
     }
 }
 
-/// Takes the commands for one entry. Many queue up when host agents reconnect after a while and send their reports.
-pub(super) fn take_batch(taken: &mut Vec<QueuedProposal>) -> (Vec<StampedCmd>, Vec<Responder>) {
+/// Takes the commands for one entry. Many queue up when host agents reconnect after a while and
+/// send their reports.
+pub(super) fn take_batch(proposals: &mut Vec<QueuedProposal>) -> (Vec<StampedCmd>, Vec<Responder>) {
     let mut count = 0;
-    let fit = taken.iter().take_while(|(some, _)| {
-        count += some.len();
+    let fitting = proposals.iter().take_while(|(commands, _)| {
+        count += commands.len();
         count <= BATCH_MAX
     });
-    let fit = fit.count().max(1);
-    let (mut commands, mut askers) = (Vec::new(), Vec::new());
-    for (some, answer) in taken.drain(..fit) {
-        // A caller that timed out was told that the outcome is unknown, so its commands are better dropped.
-        if !answer.is_closed() {
-            askers.push((some.len(), answer));
-            commands.extend(some);
+    let batch_len = fitting.count().max(1);
+
+    let mut commands = Vec::new();
+    let mut responders = Vec::new();
+    for (proposal, sender) in proposals.drain(..batch_len) {
+        // A caller that timed out was told that the outcome is unknown, so its commands are better
+        // dropped.
+        if !sender.is_closed() {
+            responders.push((proposal.len(), sender));
+            commands.extend(proposal);
         }
     }
-    (commands, askers)
+    (commands, responders)
 }
 
 /// Writes one entry. Fail points let a test kill the process before and after the write.
 async fn write(raft: &Raft, commands: Vec<StampedCmd>) -> WriteResponse {
     let kinds: Vec<&str> = commands.iter().map(|it| it.cmd.kind()).collect();
     raft::hit_commit_points(&kinds, "before");
-    let written = raft.client_write(Batch { commands }).await;
-    if written.is_ok() {
+    let result = raft.client_write(Batch { commands }).await;
+    if result.is_ok() {
         raft::hit_commit_points(&kinds, "after");
     }
-    written
+    result
 }
 
 /// openraft's result for an entry that was applied or refused.
@@ -97,19 +101,19 @@ pub(super) type WriteResponse = Result<
     RaftError<u64, ClientWriteError<u64, NodeInfo>>,
 >;
 
-fn send_responses(written: WriteResponse, askers: Vec<Responder>) {
-    match written {
-        Ok(written) => {
-            let mut responses = written.data.responses.into_iter();
-            for (count, answer) in askers {
+fn send_responses(result: WriteResponse, responders: Vec<Responder>) {
+    match result {
+        Ok(response) => {
+            let mut responses = response.data.responses.into_iter();
+            for (count, sender) in responders {
                 // The caller may have stopped waiting.
-                drop(answer.send(Ok(responses.by_ref().take(count).collect())));
+                drop(sender.send(Ok(responses.by_ref().take(count).collect())));
             }
         }
         Err(error) => {
-            let refused = write_refusal(error);
-            for (_, answer) in askers {
-                drop(answer.send(Err(refused.clone())));
+            let refusal = write_refusal(error);
+            for (_, sender) in responders {
+                drop(sender.send(Err(refusal.clone())));
             }
         }
     }

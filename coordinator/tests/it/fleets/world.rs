@@ -224,7 +224,7 @@ impl World {
             for cmd in decision.commands {
                 self.apply(cmd);
             }
-            for wanted in decision.wanted {
+            for wanted in decision.pending_plans {
                 self.attend(wanted);
             }
         }

@@ -309,7 +309,7 @@ fn outgoing_messages(state: &State) -> BTreeSet<OutgoingMessage> {
         };
         view.on_connected(&enrolment.host, connection);
     }
-    let wanted = decide(state, &view, 1).wanted;
+    let wanted = decide(state, &view, 1).requests;
     let promises = wanted.promises.iter().map(|p| OutgoingMessage {
         to: host_number(&p.host),
         token: to_u8(p.token.0),

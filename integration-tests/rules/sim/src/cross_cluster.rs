@@ -114,7 +114,7 @@ impl World {
         }
         let all = decision.commands.len();
         decision.commands.retain(|cmd| self.is_ours(g, cmd));
-        let wanted = &decision.wanted;
+        let wanted = &decision.requests;
         let promises = wanted.promises.iter().map(|it| &it.host);
         let orders = wanted.orders.iter().map(|it| &it.host);
         let settings = wanted.temporary.iter().map(|it| &it.host);

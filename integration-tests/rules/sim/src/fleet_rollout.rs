@@ -254,7 +254,7 @@ impl World {
                 return;
             }
         }
-        let mut wanted = decision.wanted.into_iter();
+        let mut wanted = decision.pending_plans.into_iter();
         if let Some(own) = wanted.find(|it| it.request.cluster == self.cluster.id) {
             self.plan_and_start(fleet_rollout, own);
         } else if let Some(among) = &mut self.fleet {

@@ -296,7 +296,7 @@ impl World {
         let view = &mut self.groups[g].replicas[r].view;
         view.tick(&state, self.now_ms);
         let mut decision = decide(&state, view, self.now_ms);
-        if !decision.wanted.orders.is_empty() || !decision.wanted.promises.is_empty() {
+        if !decision.requests.orders.is_empty() || !decision.requests.promises.is_empty() {
             self.tally.record("deposed coordinator sent orders or promise requests");
         }
         self.send_wanted(g, r, &decision, Some(&state));
@@ -307,7 +307,7 @@ impl World {
     /// Sends what is wanted; a deposed coordinator does so from the state that it knew.
     fn send_wanted(&mut self, g: usize, r: usize, decision: &Decision, stale: Option<&State>) {
         let by = Group::authority(stale.unwrap_or(&self.groups[g].state));
-        for wanted in &decision.wanted.promises {
+        for wanted in &decision.requests.promises {
             if let Some(h) = self.host_index(&wanted.host)
                 && self.is_due(g, r, &wanted.host, wanted.token.0 << 32)
             {
@@ -315,13 +315,13 @@ impl World {
                 self.send_to_host(g, r, h, ToHost::Promise(by.clone(), wanted.token, held));
             }
         }
-        for wanted in &decision.wanted.temporary {
+        for wanted in &decision.requests.temporary {
             let Some(h) = self.host_index(&wanted.host) else { continue };
-            if self.is_due(g, r, &wanted.host, wanted.asked.version << 48) {
-                self.send_to_host(g, r, h, ToHost::Temporary(by.clone(), wanted.asked.clone()));
+            if self.is_due(g, r, &wanted.host, wanted.settings.version << 48) {
+                self.send_to_host(g, r, h, ToHost::Temporary(by.clone(), wanted.settings.clone()));
             }
         }
-        for wanted in &decision.wanted.orders {
+        for wanted in &decision.requests.orders {
             let Some(h) = self.host_index(&wanted.host) else { continue };
             if !self.is_due(g, r, &wanted.host, wanted.order.number.0) {
                 continue;

@@ -27,6 +27,7 @@ impl Applier<'_> {
         let Some(cluster) = rollout.map(|it| it.cluster.clone()) else {
             return Response::ignored(not_failed(host));
         };
+
         if only_codes.is_empty() {
             self.remove_failed_host(&cluster, host);
         } else {
@@ -68,9 +69,10 @@ impl Applier<'_> {
 
     /// Called when a rollout succeeds.
     pub(super) fn clear_proven_version(&mut self, id: &RolloutId) {
-        let is_proven = |it: &&Rollout| {
-            let mut failed = self.state.failed_hosts(&it.cluster);
-            it.has_proven_version && !failed.any(|host| host.failure.is_of(&it.plan.target))
+        let is_proven = |rollout: &&Rollout| {
+            let mut failed_hosts = self.state.failed_hosts(&rollout.cluster);
+            rollout.has_proven_version
+                && !failed_hosts.any(|host| host.failure.is_of(&rollout.plan.target))
         };
         if let Some(rollout) = self
             .state
@@ -90,20 +92,21 @@ impl Applier<'_> {
         &mut self,
         control: &Control,
         host: &HostId,
-        only: Option<&ClusterId>,
+        only_cluster: Option<&ClusterId>,
         clears_version: bool,
     ) -> Response {
         if control.reason.trim().is_empty() {
             return Response::refused(Code::BadRequest, "acknowledging a host needs a reason");
         }
-        let is_named = |cluster: &ClusterId| only.is_none_or(|it| it == cluster);
-        let named = self.state.failures.iter().filter(|(cluster, _)| is_named(cluster));
-        let failures = named.flat_map(|(cluster, _)| {
+
+        let is_selected = |cluster: &ClusterId| only_cluster.is_none_or(|it| it == cluster);
+        let selected = self.state.failures.iter().filter(|(cluster, _)| is_selected(cluster));
+        let failures = selected.flat_map(|(cluster, _)| {
             self.state.acknowledged_entries(cluster, host, clears_version)
         });
         let rollouts: Vec<RolloutId> = failures.map(|it| it.rollout.clone()).collect();
         if rollouts.is_empty() {
-            return wrong_state(only.map_or_else(
+            return wrong_state(only_cluster.map_or_else(
                 || not_failed(host),
                 |cluster| format!("`{host}` is not a failed host of `{cluster}`"),
             ));
@@ -113,10 +116,13 @@ impl Applier<'_> {
             self.state.unfinished_rollouts().find(|it| rollouts.contains(&it.id))
         {
             return wrong_state(format!(
-                "rollout {id} still judges it: let it pass its soak, or `grayfin rollout abort {id}` first"
+                "rollout {id} still judges it: let it pass its soak, or `grayfin rollout abort \
+                 {id}` first"
             ));
         }
-        let (by, reason) = (control.by.clone(), control.reason.clone());
+
+        let by = control.by.clone();
+        let reason = control.reason.clone();
         let acknowledged = Some(LossAcknowledgement { by, reason, at_ms: self.at_ms });
         for id in &rollouts {
             if let Some(run) = self.run_mut(id, host) {
@@ -125,7 +131,8 @@ impl Applier<'_> {
         }
 
         let has_entries = self.is_after_format_15();
-        for (cluster, failures) in self.state.failures.iter_mut().filter(|(it, _)| is_named(it)) {
+        for (cluster, failures) in self.state.failures.iter_mut().filter(|(it, _)| is_selected(it))
+        {
             let left_down =
                 failures.hosts.get(host).and_then(|it| Some((it.left_down?, &it.failure.rollout)));
             if let Some(((token, id), enrolment)) = left_down.zip(self.state.hosts.get_mut(host)) {
@@ -139,6 +146,7 @@ impl Applier<'_> {
             } else {
                 failures.hosts.remove(host);
             }
+
             if clears_version && has_entries {
                 failures.versions.retain(|it| it.host != *host);
             } else if clears_version {

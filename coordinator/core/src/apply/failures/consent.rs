@@ -12,12 +12,13 @@ use crate::{
 impl Applier<'_> {
     /// The plan names the newest failure that the operator was shown.
     pub(crate) fn failures_accepted_by(&self, plan: &Plan) -> BTreeSet<RolloutId> {
-        let Some(named) = plan.accepted_failure.as_ref().filter(|_| self.knows_causes()) else {
+        let Some(accepted_id) = plan.accepted_failure.as_ref().filter(|_| self.knows_causes())
+        else {
             return BTreeSet::new();
         };
         let failures =
             || self.state.blocking_failures(&plan.cluster, &plan.target).map(|(_, it)| it);
-        let until_ms = failures().filter(|it| it.rollout == *named).map(|it| it.at_ms).max();
+        let until_ms = failures().filter(|it| it.rollout == *accepted_id).map(|it| it.at_ms).max();
         failures().filter(|it| Some(it.at_ms) <= until_ms).map(|it| it.rollout.clone()).collect()
     }
 
@@ -28,16 +29,19 @@ impl Applier<'_> {
         let failures = upgrade
             .iter()
             .flat_map(|it| self.state.blocking_failures(&it.cluster, &it.plan.target));
-        let others: Vec<RolloutId> =
+        let other_rollouts: Vec<RolloutId> =
             failures.map(|(_, it)| it.rollout.clone()).filter(|it| it != id).collect();
-        let Some(rollout) = self.state.rollouts.get_mut(id).filter(|_| !others.is_empty()) else {
+        let Some(rollout) = self.state.rollouts.get_mut(id).filter(|_| !other_rollouts.is_empty())
+        else {
             return wrong_state(
                 "no failure of another rollout holds it back: leave `--override` out".to_owned(),
             );
         };
-        rollout.accepted_failures.extend(others);
+
+        rollout.accepted_failures.extend(other_rollouts);
         let is_paused = rollout.state == RolloutState::Paused;
-        let (action, reason) = (control.action.label().to_owned(), reason.to_owned());
+        let action = control.action.label().to_owned();
+        let reason = reason.to_owned();
         self.emit_action(id, &control.by, EventBody::Operator { action, reason });
         if is_paused {
             self.continue_rollout(id);

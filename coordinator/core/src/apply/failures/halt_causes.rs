@@ -1,4 +1,5 @@
-//! Stores the causes of a halt. Each stands until its own check passes, and an abort records those that do (S7).
+//! Stores the causes of a halt. Each stands until its own check passes, and an abort records those
+//! that do (S7).
 
 use grayfin_types::{Code, RolloutId, Seq, reason::Reason, rollout::RolloutState};
 
@@ -14,8 +15,8 @@ use crate::{
 /// Adds a cause, unless it is known. Chunks come and go, so the first stands for all.
 pub(crate) fn add_cause(causes: &mut Vec<Reason>, why: Reason) {
     let is_per_node = verdict(why.code).cause == Cause::Node || why.code == Code::NodeDown;
-    let is_same = |it: &Reason| {
-        it.code == why.code && (!is_per_node || it.subject_key() == why.subject_key())
+    let is_same = |cause: &Reason| {
+        cause.code == why.code && (!is_per_node || cause.subject_key() == why.subject_key())
     };
     if !causes.iter().any(is_same) {
         causes.push(why);
@@ -47,13 +48,16 @@ impl Applier<'_> {
         let is_stored = self.is_after_format_14();
         let rollout = self.state.rollouts.get_mut(id).filter(|it| is_stored && it.keeps_verdicts());
         let Some(rollout) = rollout else { return };
-        let by_probes = rollout.halted.as_ref().filter(|_| rollout.is_halted_by_probes());
-        let first = rollout.pending_failure().or(by_probes).cloned();
+
+        let probe_failure = rollout.halted.as_ref().filter(|_| rollout.is_halted_by_probes());
+        let main_cause = rollout.pending_failure().or(probe_failure).cloned();
         // The waits of a host at work are about its steps.
-        let is_judged = |why: &Reason| rollout.upgraded_nodes().any(|it| why.is_about(&it.alias));
-        let symptoms =
-            waits.into_iter().filter(|why| is_node_symptom(rollout, why) && is_judged(why));
-        first.into_iter().chain(symptoms).for_each(|why| add_cause(&mut causes, why));
+        let is_about_upgraded_node =
+            |why: &Reason| rollout.upgraded_nodes().any(|it| why.is_about(&it.alias));
+        let symptoms = waits
+            .into_iter()
+            .filter(|why| is_node_symptom(rollout, why) && is_about_upgraded_node(why));
+        main_cause.into_iter().chain(symptoms).for_each(|why| add_cause(&mut causes, why));
         rollout.halt_causes = Some(causes);
     }
 
@@ -72,21 +76,23 @@ impl Applier<'_> {
     }
 
     /// Called before a rollout changes its state.
-    pub(super) fn update_halt_causes(&mut self, id: &RolloutId, to: RolloutState) {
+    pub(super) fn update_halt_causes(&mut self, id: &RolloutId, new_state: RolloutState) {
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
         let mut causes = rollout.standing_causes();
         let is_halted = rollout.state == RolloutState::Halted;
-        let is_given_up = matches!(to, RolloutState::Aborting | RolloutState::Failed);
+        let is_given_up = matches!(new_state, RolloutState::Aborting | RolloutState::Failed);
+
         if is_given_up && !is_halted {
             let symptoms = rollout.waiting.iter().filter(|why| is_node_symptom(rollout, why));
-            let is_of_node = |why: &&Reason| {
+            let is_about_node = |why: &&Reason| {
                 rollout.plan.hosts.iter().flat_map(|it| &it.nodes).any(|it| why.is_about(&it.alias))
             };
-            symptoms.filter(is_of_node).for_each(|why| add_cause(&mut causes, why.clone()));
+            symptoms.filter(is_about_node).for_each(|why| add_cause(&mut causes, why.clone()));
         } else if !is_given_up && is_halted && rollout.has_failed_start() {
             // The step is its own check, and runs again.
             causes.clear();
         }
+
         (rollout.halt_cause, rollout.waits_at_halt) = (None, Vec::new());
         rollout.halt_causes = (!causes.is_empty()).then(|| causes.clone());
         if is_given_up {

@@ -1,7 +1,7 @@
 //! Failed hosts and failed versions (S7). [`crate::state::verdicts`] says what fails them.
 //!
-//! A failure is recorded with its verdict, and no command on the rollout erases it. It ends only when its own check
-//! passes in a soak, or when an operator clears it.
+//! A failure is recorded with its verdict, and no command on the rollout erases it. It ends only
+//! when its own check passes in a soak, or when an operator clears it.
 
 mod clearing;
 mod consent;
@@ -30,7 +30,8 @@ use crate::{
 
 /// Describes a failed host, and the ways to clear it.
 pub fn host_reason(state: &State, cluster: &ClusterId, failure: &Failure) -> Reason {
-    let (host, id) = (&failure.host, &failure.rollout);
+    let host = &failure.host;
+    let id = &failure.rollout;
     let remedy = match state.rollouts.get(id) {
         Some(rollout) if !rollout.state.is_final() => {
             format!("`grayfin explain {id}` says what it waits for")
@@ -49,8 +50,11 @@ pub(crate) fn describe_host(state: &State, cluster: &ClusterId, failure: &Failur
 }
 
 pub(crate) fn repair_remedy(state: &State, cluster: &ClusterId, host: &HostId) -> String {
-    let (repair, place) = (repair_command(cluster), acknowledge_target(state, cluster, host));
-    format!("`{repair}`. Only if it is healthy: `grayfin host acknowledge {place} --reason REASON`")
+    let repair = repair_command(cluster);
+    let target = acknowledge_target(state, cluster, host);
+    format!(
+        "`{repair}`. Only if it is healthy: `grayfin host acknowledge {target} --reason REASON`"
+    )
 }
 
 pub(crate) fn left_down_reason(state: &State, cluster: &ClusterId, failure: &Failure) -> Reason {
@@ -59,14 +63,17 @@ pub(crate) fn left_down_reason(state: &State, cluster: &ClusterId, failure: &Fai
         "it is left down, so no other host is stopped; {}",
         describe_host(state, cluster, failure)
     );
-    let (repair, place) = (repair_command(cluster), acknowledge_target(state, cluster, host));
+    let repair = repair_command(cluster);
+    let target = acknowledge_target(state, cluster, host);
     let remedy = format!(
-        "`{repair}`. Only if another host must go first: `grayfin host acknowledge {place} --reason REASON`"
+        "`{repair}`. Only if another host must go first: `grayfin host acknowledge {target} \
+         --reason REASON`"
     );
     Reason::new(Code::HostLeftDown, host.as_str(), evidence, remedy)
 }
 
-/// How `host acknowledge` names a host, so that it clears nothing in the other clusters of its machine.
+/// How `host acknowledge` names a host, so that it clears nothing in the other clusters of its
+/// machine.
 pub(crate) fn acknowledge_target(state: &State, cluster: &ClusterId, host: &HostId) -> String {
     if shares_machine(state, host) { format!("{cluster}/{host}") } else { host.to_string() }
 }
@@ -78,34 +85,40 @@ pub(crate) fn shares_machine(state: &State, host: &HostId) -> bool {
 /// The hosts that have failed in a rollout, and are not cleared yet.
 pub fn open_failures(state: &State, rollout: &Rollout) -> Vec<Reason> {
     let failures = state.failed_hosts(&rollout.cluster).map(|it| &it.failure);
-    let own = failures.filter(|failure| failure.rollout == rollout.id);
-    own.map(|failure| host_reason(state, &rollout.cluster, failure)).collect()
+    let rollout_failures = failures.filter(|failure| failure.rollout == rollout.id);
+    rollout_failures.map(|failure| host_reason(state, &rollout.cluster, failure)).collect()
 }
 
 /// Describes a cluster whose hosts have different versions while no upgrade is under way.
 pub fn mixed_versions(state: &State, view: &View, cluster: &ClusterId) -> Option<Reason> {
-    let mut hosts: BTreeMap<&DdbVersion, BTreeSet<&str>> = BTreeMap::new();
+    let mut hosts_by_version: BTreeMap<&DdbVersion, BTreeSet<&str>> = BTreeMap::new();
     for host in state.hosts_of(cluster).map(|it| &it.host) {
         let Some(facts) = view.facts(host, cluster).map(|it| &it.value) else { continue };
         for node in &facts.nodes {
             let Some(version) = node.version.known().or_else(|| facts.installed.known()) else {
                 continue;
             };
-            let same = hosts.keys().copied().find(|it| it.has_same_numbers(version));
-            hosts.entry(same.unwrap_or(version)).or_default().insert(host.as_str());
+            let equivalent =
+                hosts_by_version.keys().copied().find(|it| it.has_same_numbers(version));
+            hosts_by_version
+                .entry(equivalent.unwrap_or(version))
+                .or_default()
+                .insert(host.as_str());
         }
     }
-    if hosts.len() < 2
+
+    if hosts_by_version.len() < 2
         || state.active_rollout(cluster).is_some_and(|it| it.plan.kind().replaces_software())
     {
         return None;
     }
-    let remedy = finish_upgrade_remedy(state, view, cluster, hosts.last_key_value()?.0);
-    let each = hosts
+
+    let remedy = finish_upgrade_remedy(state, view, cluster, hosts_by_version.last_key_value()?.0);
+    let groups = hosts_by_version
         .into_iter()
         .map(|(version, hosts)| format!("{version} ({})", Vec::from_iter(hosts).join(", ")));
     let evidence =
-        format!("its hosts run different versions: {}", each.collect::<Vec<_>>().join("; "));
+        format!("its hosts run different versions: {}", groups.collect::<Vec<_>>().join("; "));
     Some(Reason::new(Code::UpgradeUnfinished, cluster.as_str(), evidence, remedy))
 }
 
@@ -119,19 +132,21 @@ pub(crate) fn finish_upgrade_remedy(
     if state.has_failed_hosts(cluster) {
         return format!("repair the failed host first: `{}`", repair_command(cluster));
     }
-    let last = state
+
+    let latest = state
         .rollouts
         .values()
         .filter(|it| it.cluster == *cluster && it.plan.kind().replaces_software() && it.has_begun())
         .max_by_key(|it| it.started_ms);
-    if let Some(rollout) = last.filter(|it| {
-        it.plan.kind().is_rollback()
-            && it.state != RolloutState::Succeeded
-            && !rollback::has_failed(state, it)
+    if let Some(rollout) = latest.filter(|rollout| {
+        rollout.plan.kind().is_rollback()
+            && rollout.state != RolloutState::Succeeded
+            && !rollback::has_failed(state, rollout)
     }) {
         let command = accept_lost_undos(state, view, rollout.repeat_request()).start_command();
         return format!("finish the rollback first: `{command}`");
     }
+
     let request = upgrade_request(state, cluster, newest);
     if state.failed_version(cluster, newest).is_some() {
         return describe_fix(request);
@@ -160,7 +175,8 @@ pub(crate) fn accept_lost_undos(
     request
 }
 
-/// Whether a host has passed a soak since its last start in these upgrades, which are sorted newest first.
+/// Whether a host has passed a soak since its last start in these upgrades, which are sorted newest
+/// first.
 pub(crate) fn has_soaked(upgrades: &[&Rollout], host: &HostId) -> bool {
     let mut runs = upgrades.iter().filter_map(|rollout| rollout.host(host));
     runs.find(|run| run.soaked || run.started_ms.is_some()).is_some_and(|run| run.soaked)
@@ -173,10 +189,11 @@ pub(crate) fn unfinished_soak<'a>(
     host: &HostId,
 ) -> Option<&'a Rollout> {
     let has_judged = |run: &HostRun| run.soaked || run.has_started_target();
-    let own = state.rollouts.values().filter(|it| it.cluster == *cluster && it.keeps_verdicts());
-    let last =
-        own.filter(|it| it.host(host).is_some_and(has_judged)).max_by_key(|it| it.started_ms);
-    last.filter(|it| it.host(host).is_some_and(|run| !run.soaked))
+    let rollouts =
+        state.rollouts.values().filter(|it| it.cluster == *cluster && it.keeps_verdicts());
+    let latest =
+        rollouts.filter(|it| it.host(host).is_some_and(has_judged)).max_by_key(|it| it.started_ms);
+    latest.filter(|it| it.host(host).is_some_and(|run| !run.soaked))
 }
 
 /// Whether the soak after a host's upgrade was cut short, and no operator has cleared the host.

@@ -28,17 +28,17 @@ pub(crate) fn is_failed_start(step: Step, code: Code) -> bool {
     step.is_past_first_start() && verdict(code).is_recorded(Recording::AtFailedStart)
 }
 
-/// Finds the host and node that a verdict is about. The site check names neither, so it counts against the host that
-/// came up last.
+/// Finds the host and node that a verdict is about. The site check names neither, so it counts
+/// against the host that came up last.
 fn find_subject<'a>(
     rollout: &'a Rollout,
     why: &Reason,
 ) -> Option<(&'a HostId, Option<&'a NodeAlias>)> {
     if why.code == Code::SiteCheckFailed {
-        let started = rollout.upgraded_hosts().filter(|run| run.started_ms.is_some());
-        let last: Option<&HostRun> = started.max_by_key(|run| run.token);
+        let started_runs = rollout.upgraded_hosts().filter(|run| run.started_ms.is_some());
+        let last_run: Option<&HostRun> = started_runs.max_by_key(|run| run.token);
         return Some((
-            last.map(|run| &run.host).or_else(|| rollout.plan.soak_first.first())?,
+            last_run.map(|run| &run.host).or_else(|| rollout.plan.soak_first.first())?,
             None,
         ));
     }
@@ -61,26 +61,27 @@ pub(crate) fn spares_version(rollout: &Rollout, why: &Reason) -> bool {
 
 /// Whether a plan only soaks failed hosts, in the version that they ran before they failed.
 fn only_checks_undo(state: &State, plan: &Plan) -> bool {
-    let previous = |host: &HostId| {
-        let failed_in = &state.failed_host(&plan.cluster, host)?.failure.rollout;
-        state.rollouts.get(failed_in)?.plan.host(host)?.from.as_ref()
+    let previous_version = |host: &HostId| {
+        let rollout_id = &state.failed_host(&plan.cluster, host)?.failure.rollout;
+        state.rollouts.get(rollout_id)?.plan.host(host)?.from.as_ref()
     };
     plan.is_repair()
         && plan.hosts.iter().all(|host| host.already_done)
         && plan
             .repair
             .iter()
-            .all(|host| previous(host).is_some_and(|it| it.has_same_numbers(&plan.target)))
+            .all(|host| previous_version(host).is_some_and(|it| it.has_same_numbers(&plan.target)))
         && state.failed_version(&plan.cluster, &plan.target).is_none()
 }
 
-/// Whether a restart is the repair of a failed upgrade. What fails in it is further evidence against the version.
+/// Whether a restart is the repair of a failed upgrade. What fails in it is further evidence
+/// against the version.
 fn restarts_failed_upgrade(state: &State, plan: &Plan, failure: &Failure) -> bool {
     let Some(record) = state.failed_host(&plan.cluster, &failure.host) else { return false };
-    let mut of_version =
+    let mut version_entries =
         state.version_entries(&plan.cluster).iter().filter(|it| it.is_of(&failure.version));
     plan.kind().is_restart()
-        && of_version.any(|entry| record.entries().iter().any(|it| it.is_same_entry(entry)))
+        && version_entries.any(|entry| record.entries().iter().any(|it| it.is_same_entry(entry)))
 }
 
 /// An entry that is there already moves to the newer rollout, so that no earlier consent covers it.
@@ -102,23 +103,23 @@ impl Applier<'_> {
     }
 
     /// Called before a rollout changes its state.
-    pub(crate) fn update_failures(&mut self, id: &RolloutId, to: RolloutState) {
+    pub(crate) fn update_failures(&mut self, id: &RolloutId, new_state: RolloutState) {
         if self.is_after_format_14() {
-            self.update_halt_causes(id, to);
+            self.update_halt_causes(id, new_state);
         } else {
-            self.update_former_halt_cause(id, to);
+            self.update_former_halt_cause(id, new_state);
         }
-        if to.is_final() {
+        if new_state.is_final() {
             self.record_lost_rows(id);
         }
-        if to == RolloutState::Succeeded {
+        if new_state == RolloutState::Succeeded {
             self.clear_proven_version(id);
         }
     }
 
-    pub(crate) fn record_waits(&mut self, id: &RolloutId, counts: impl Fn(Code) -> bool) {
+    pub(crate) fn record_waits(&mut self, id: &RolloutId, is_counted: impl Fn(Code) -> bool) {
         let waits = self.state.rollouts.get(id).map(|it| it.waiting.clone()).unwrap_or_default();
-        for why in waits.iter().filter(|why| counts(why.code)) {
+        for why in waits.iter().filter(|why| is_counted(why.code)) {
             self.record_verdict(id, why);
         }
     }
@@ -133,10 +134,11 @@ impl Applier<'_> {
         }
     }
 
-    /// Records a reason that may name no node: then it counts against the host that was started last.
+    /// Records a reason that may name no node: then it counts against the host that was started
+    /// last.
     pub(crate) fn record_standing(&mut self, id: &RolloutId, why: &Reason) {
         let rollout = self.state.rollouts.get(id).filter(|_| self.knows_causes());
-        let Some((rollout, last)) = rollout.and_then(|it| Some((it, it.last_started_host()?)))
+        let Some((rollout, last_host)) = rollout.and_then(|it| Some((it, it.last_started_host()?)))
         else {
             return;
         };
@@ -144,7 +146,9 @@ impl Applier<'_> {
             self.record_verdict(id, why);
             return;
         }
-        let (host, has_failed_start) = (last.clone(), rollout.has_failed_start());
+
+        let host = last_host.clone();
+        let has_failed_start = rollout.has_failed_start();
         // The subject of a failed step is its host.
         let evidence = if has_failed_start {
             why.evidence.clone()
@@ -194,6 +198,7 @@ impl Applier<'_> {
             {
                 run.rollback_start_failed = true;
             }
+
             self.record_failure(
                 id,
                 host,
@@ -226,9 +231,11 @@ impl Applier<'_> {
         if self.state.hosts.get(host).is_none_or(|it| it.gone.is_some()) {
             return;
         }
-        let planned = rollout.plan.host(host);
-        let is_foreign =
-            |node: &NodeAlias| planned.iter().flat_map(|it| &it.nodes).all(|it| it.alias != *node);
+
+        let host_plan = rollout.plan.host(host);
+        let is_foreign = |node: &NodeAlias| {
+            host_plan.iter().flat_map(|it| &it.nodes).all(|it| it.alias != *node)
+        };
         // Somebody may have dropped the canary's table.
         let is_doubtful = node.as_ref().is_some_and(is_foreign)
             || circumstance == Circumstance::CleanExit
@@ -245,6 +252,7 @@ impl Applier<'_> {
             other_codes: BTreeSet::new(),
             spares_host: self.is_after_format_14() && rollout.is_old_node_down(why),
         };
+
         let tries_version = rollout.plan.kind().is_upgrade()
             || self.is_after_format_15()
                 && restarts_failed_upgrade(self.state, &rollout.plan, &failure);
@@ -257,24 +265,27 @@ impl Applier<'_> {
             }
             return;
         }
+
         // The nodes that come after the one that did not start were never tried.
-        let unstarted = planned
+        let unstarted = host_plan
             .filter(|_| circumstance == Circumstance::FailedStart)
             .into_iter()
             .flat_map(|it| &it.nodes);
         let nodes: Vec<NodeAlias> = unstarted.map(|it| it.alias.clone()).chain(node).collect();
+
         let lacks_memory = verdict(why.code).failure.is_some_and(|it| it.check == Gate::MemoryLoss);
         let mut memory =
-            planned.filter(|_| lacks_memory).map(|it| it.memory.clone()).unwrap_or_default();
-        memory.retain(|it| {
-            let name = it.loss_name();
+            host_plan.filter(|_| lacks_memory).map(|it| it.memory.clone()).unwrap_or_default();
+        memory.retain(|object| {
+            let name = object.loss_name();
             let is_excused = |run: &HostRun| {
                 run.was_gone_before_stop(&name) || run.missing_objects.contains(&name)
             };
-            it.provided_for
+            object.provided_for
                 && !rollout.plan.accepted_losses.contains(&name)
                 && !rollout.host(host).is_some_and(is_excused)
         });
+
         let record = self.insert_failure(&rollout.cluster.clone(), failure, is_blamed);
         record.nodes.extend(nodes);
         memory.retain(|it| !record.memory.contains(it));
@@ -285,10 +296,10 @@ impl Applier<'_> {
         if !self.is_after_format_15() {
             return self.replace_version_failure(cluster, failure);
         }
-        let failed = self.state.failed_versions(cluster);
-        let is_full =
-            failed.len() >= VERSIONS_MAX && !failed.iter().any(|it| it.is_of(&failure.version));
-        let evicted = failed.first().filter(|_| is_full).map(|it| it.version.clone());
+        let failed_versions = self.state.failed_versions(cluster);
+        let is_full = failed_versions.len() >= VERSIONS_MAX
+            && !failed_versions.iter().any(|it| it.is_of(&failure.version));
+        let evicted = failed_versions.first().filter(|_| is_full).map(|it| it.version.clone());
 
         let entries = &mut self.state.failures.entry(cluster.clone()).or_default().versions;
         entries.retain(|it| evicted.as_ref().is_none_or(|version| !it.is_of(version)));
@@ -315,6 +326,7 @@ impl Applier<'_> {
             memory: Vec::new(),
             left_down: None,
         });
+
         record.codes.insert(failure.code);
         if has_entries {
             add_entry(&mut record.entries, &failure);

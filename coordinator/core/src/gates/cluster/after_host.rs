@@ -22,8 +22,8 @@ pub(crate) fn is_target(version: &DdbVersion, target: &DdbVersion) -> bool {
     version.has_same_numbers(target) && version.has_same_variant(target)
 }
 
-/// Returns for how long every controller must have named the same leader. The policy is for the default
-/// election tick; elections of a slower one take longer in proportion.
+/// Returns for how long every controller must have named the same leader. The policy is for the
+/// default election tick; elections of a slower one take longer in proportion.
 fn settled_after_ms(input: &GateInput<'_>) -> Result<u64, Reason> {
     let facts = input.cluster_facts()?;
     let tick = input.require_known(&facts.election_tick, "the controllers' raftElectionTick")?;
@@ -31,9 +31,11 @@ fn settled_after_ms(input: &GateInput<'_>) -> Result<u64, Reason> {
     Ok(settled_ms.saturating_mul((*tick).max(DEFAULT_ELECTION_TICK)) / DEFAULT_ELECTION_TICK)
 }
 
-/// For each controller that has not named the leader for long enough, how long it has; and the required time.
+/// For each controller that has not named the leader for long enough, how long it has; and the
+/// required time.
 pub(crate) fn settling_times(input: &GateInput<'_>) -> Result<(Vec<u64>, u64), Reason> {
-    let (leader, controllers) = (input.leader()?, input.controllers()?);
+    let leader = input.leader()?;
+    let controllers = input.controllers()?;
     let needed_ms = settled_after_ms(input)?;
     let votes = input.view.clusters.get(input.cluster).map(|cluster| &cluster.votes);
     let times = votes
@@ -45,10 +47,11 @@ pub(crate) fn settling_times(input: &GateInput<'_>) -> Result<(Vec<u64>, u64), R
     Ok((times.collect(), needed_ms))
 }
 
-/// Every DolphinDB controller runs and has named the same leader for two election ticks. One that reports that it is
-/// not ready also needs its start marker. Evidence, not proof.
+/// Every DolphinDB controller runs and has named the same leader for two election ticks. One that
+/// reports that it is not ready also needs its start marker. Evidence, not proof.
 pub(in crate::gates) fn controllers_caught_up(input: &GateInput<'_>) -> GateResult {
-    let (leader, controllers) = (input.leader()?, input.controllers()?);
+    let leader = input.leader()?;
+    let controllers = input.controllers()?;
     let needed_ms = settled_after_ms(input)?;
     let mut verdict = GateVerdict::default();
     let not_caught_up = |alias: &NodeAlias, evidence: String| {
@@ -59,26 +62,28 @@ pub(in crate::gates) fn controllers_caught_up(input: &GateInput<'_>) -> GateResu
             "it catches up automatically; if this stays, see the log of this DolphinDB controller",
         )
     };
+
     let empty = BTreeMap::new();
     let votes = input.view.clusters.get(input.cluster).map_or(&empty, |c| &c.votes);
+
     let mut exempt = input.state.dead_nodes(input.cluster);
-    // A controller that runs counts for the quorum, so it must have caught up, unless its own host is next.
-    let (alive, host_nodes) = (
-        input.live_nodes()?,
-        input.host().map(|host| input.nodes_of(host)).transpose()?.unwrap_or_default(),
-    );
-    exempt.extend(input.unstable_nodes().into_iter().filter(|it| {
-        input.phase == GatePhase::After || host_nodes.contains(it) || !alive.contains(it)
+    // A controller that runs counts for the quorum, so it must have caught up, unless its own host
+    // is next.
+    let alive = input.live_nodes()?;
+    let host_nodes = input.host().map(|host| input.nodes_of(host)).transpose()?.unwrap_or_default();
+    exempt.extend(input.unstable_nodes().into_iter().filter(|node| {
+        input.phase == GatePhase::After || host_nodes.contains(node) || !alive.contains(node)
     }));
     if let Some(host) = input.host().filter(|_| input.phase == GatePhase::Grant) {
         exempt.extend(input.accepted_exited_nodes(host).into_keys());
     }
+
     for alias in controllers.difference(&exempt) {
         match votes.get(alias) {
             None => verdict.wait(not_caught_up(alias, "it does not say who leads".to_owned())),
-            Some((named, _)) if named != leader => verdict.wait(not_caught_up(
+            Some((voted_for, _)) if voted_for != leader => verdict.wait(not_caught_up(
                 alias,
-                format!("it names `{named}` as the leader, the majority names `{leader}`"),
+                format!("it names `{voted_for}` as the leader, the majority names `{leader}`"),
             )),
             Some((_, since_ms)) => {
                 let settled_ms = input.now_ms.saturating_sub(*since_ms);
@@ -94,6 +99,7 @@ pub(in crate::gates) fn controllers_caught_up(input: &GateInput<'_>) -> GateResu
             }
         }
     }
+
     for enrolment in input.state.hosts_of(input.cluster) {
         let Some(observed) = input.view.facts(&enrolment.host, input.cluster) else { continue };
         let host_controllers =
@@ -119,16 +125,18 @@ pub(in crate::gates) fn controllers_caught_up(input: &GateInput<'_>) -> GateResu
     Ok(verdict)
 }
 
-/// No chunk is RECOVERING: the state of each one is counted. Any number of CONSTRUCTING chunks is normal under load;
-/// one counts only if the same chunk and version are seen in two scans far enough apart. If there are very many, only
-/// some are inspected.
+/// No chunk is RECOVERING: the state of each one is counted. Any number of CONSTRUCTING chunks is
+/// normal under load; one counts only if the same chunk and version are seen in two scans far
+/// enough apart. If there are very many, only some are inspected.
 pub(in crate::gates) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
     if input.has_failed_replicas() {
         return Ok(GateVerdict::excused());
     }
     let chunks = input.chunks()?;
     let mut verdict = GateVerdict::default();
-    let remedy = "it ends automatically; getRecoveryTaskStatus() on the leading DolphinDB controller shows how far it is";
+    let remedy = "it ends automatically; getRecoveryTaskStatus() on the leading DolphinDB \
+                  controller shows how far it is";
+
     let recovering: Vec<&UnsettledChunk> =
         chunks.unsettled.iter().filter(|c| c.state == "RECOVERING").collect();
     for chunk in &recovering {
@@ -143,6 +151,7 @@ pub(in crate::gates) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
             verdict.wait(Reason::new(Code::ChunksRecovering, example, evidence, remedy));
         }
     }
+
     let stuck = input.view.clusters.get(input.cluster).map_or(&[][..], |c| &c.stuck);
     for chunk in chunks.unsettled.iter().filter(|c| stuck.contains(&c.id)) {
         verdict.wait(Reason::new(
@@ -157,12 +166,14 @@ pub(in crate::gates) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
             "a transaction does not end: see DolphinDB's getTransactionStatus() on the data nodes",
         ));
     }
+
     for (state, _, example) in chunks.chunk_groups() {
         if !matches!(state, "COMPLETE" | "CONSTRUCTING" | "RECOVERING") {
             let evidence = format!("its state is `{state}`, which Grayfin does not know");
             verdict.wait(Reason::new(Code::FactUnknown, example, evidence, remedy));
         }
     }
+
     let placed = chunks.placed_count();
     if placed != chunks.total {
         let why = format!("{} chunks were counted, and the states of {placed}", chunks.total);
@@ -180,13 +191,18 @@ pub(in crate::gates) fn recovery_idle(input: &GateInput<'_>) -> GateResult {
     if tasks == 0 {
         return Ok(GateVerdict::default());
     }
-    let elsewhere = input.host().filter(|_| input.phase == GatePhase::After);
-    let elsewhere = elsewhere.map_or(0, |host| copies_elsewhere(input.view, input.cluster, host));
+
+    let finished_host = input.host().filter(|_| input.phase == GatePhase::After);
+    let copies_to_others =
+        finished_host.map_or(0, |host| copies_elsewhere(input.view, input.cluster, host));
     let mut evidence = format!("DolphinDB still copies chunks, {tasks} to go");
-    let mut remedy = "it ends automatically; getRecoveryTaskStatus() on the leading DolphinDB controller shows the copies".to_owned();
-    if elsewhere > 0 {
-        evidence =
-            format!("{evidence}; {elsewhere} of them to other hosts, though this one is up again");
+    let mut remedy = "it ends automatically; getRecoveryTaskStatus() on the leading DolphinDB \
+                      controller shows the copies"
+        .to_owned();
+    if copies_to_others > 0 {
+        evidence = format!(
+            "{evidence}; {copies_to_others} of them to other hosts, though this one is up again"
+        );
         remedy = format!("it ends automatically; {CANCEL}");
     }
     Err(Reason::new(Code::RecoveryRunning, input.cluster.to_string(), evidence, remedy))
@@ -214,11 +230,14 @@ fn check_host_versions(
             "Grayfin asks it again automatically; if this stays, see the node's log",
         )
     };
+
     // A host that joined late would need a rollout of its own.
     let joined_late = input.rollout.is_some_and(|rollout| rollout.host(host).is_none());
-    let joined = if joined_late { ", and its host joined after the rollout began" } else { "" };
+    let late_suffix =
+        if joined_late { ", and its host joined after the rollout began" } else { "" };
     // A restart may leave another failed host for later.
     let failed = input.failed_nodes();
+
     for alias in input.nodes_of(host)?.into_iter().filter(|it| !failed.contains(it)) {
         let Some(node) = facts.nodes.iter().find(|n| n.spec.alias == alias) else {
             verdict.wait(not_reached(
@@ -227,13 +246,14 @@ fn check_host_versions(
             ));
             continue;
         };
+
         if !matches!(node.process, ProcessState::Running(_)) {
             verdict.wait(not_reached(&alias, format!("it has {}", node.no_process_message())));
         }
         match &node.version {
             Observed::Known(version) if is_target(version, target) => {}
             Observed::Known(version) => {
-                let evidence = format!("it answers with {version}, not {target}{joined}");
+                let evidence = format!("it answers with {version}, not {target}{late_suffix}");
                 verdict.wait(not_reached(&alias, evidence));
             }
             Observed::Unknown(_) if input.is_vouched(host, VouchedFact::Version) => {}
@@ -242,6 +262,7 @@ fn check_host_versions(
                 verdict.wait(input.offer_vouch(host, VouchedFact::Version, unknown));
             }
         }
+
         match &node.ready {
             Observed::Known(true) => {}
             Observed::Known(false) => {
@@ -254,6 +275,7 @@ fn check_host_versions(
             }
         }
     }
+
     if matches!(input.phase, GatePhase::After | GatePhase::End) && facts.nodes.is_empty() {
         verdict.wait(GateInput::unknown_host_fact(host, "the list of its nodes", "it is empty"));
     }

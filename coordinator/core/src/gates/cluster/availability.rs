@@ -1,5 +1,5 @@
-//! The checks of S4: what must stay alive while a host is down. They have no override, except the one about new
-//! partitions.
+//! The checks of S4: what must stay alive while a host is down. They have no override, except the
+//! one about new partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,8 @@ pub(in crate::gates) fn leader_clear(input: &GateInput<'_>) -> GateResult {
     input.leader().map(|_| GateVerdict::default())
 }
 
-/// Returns the hosts that would go down, each with its nodes. A host whose nodes are unknown adds a wait to `verdict`.
+/// Returns the hosts that would go down, each with its nodes. A host whose nodes are unknown adds a
+/// wait to `verdict`.
 fn outage_hosts<'a>(
     input: &GateInput<'a>,
     verdict: &mut GateVerdict,
@@ -35,35 +36,42 @@ fn outage_hosts<'a>(
 
 /// DolphinDB's controllers alive now, minus this host's, are a majority of all configured.
 pub(in crate::gates) fn controller_quorum(input: &GateInput<'_>) -> GateResult {
-    let (controllers, alive) = (input.controllers()?, input.live_nodes()?);
+    let controllers = input.controllers()?;
+    let alive = input.live_nodes()?;
     let down: Vec<String> =
         controllers.iter().filter(|c| !alive.contains(*c)).map(|c| format!("`{c}`")).collect();
+
     let mut verdict = GateVerdict::default();
     for (host, host_nodes) in outage_hosts(input, &mut verdict) {
         let margin = Outage { up: &alive, gone: &host_nodes }.controller_margin(&controllers);
         if margin.enough {
             continue;
         }
-        let (stay, needed) = (margin.stay, (margin.of / 2).saturating_add(1));
+
+        let stay = margin.stay;
+        let needed = (margin.of / 2).saturating_add(1);
         let down_summary = if down.is_empty() {
             "all are up now".to_owned()
         } else {
             format!("not up now: {}", down.join(", "))
         };
         let evidence = format!(
-            "with `{host}` down, {stay} of {} DolphinDB controllers would be up, and {needed} are needed ({silent})",
-            controllers.len(),
-            silent = down_summary
+            "with `{host}` down, {stay} of {} DolphinDB controllers would be up, and {needed} are \
+             needed ({down_summary})",
+            controllers.len()
         );
+
         let is_structural =
             controllers.iter().filter(|c| !host_nodes.contains(*c)).count() < needed;
         let remedy = if is_structural {
-            "a rolling upgrade needs DolphinDB controllers on at least three hosts: add some, or plan an outage with `grayfin help outage.md`"
+            "a rolling upgrade needs DolphinDB controllers on at least three hosts: add some, or \
+             plan an outage with `grayfin help outage.md`"
         } else if !input.state.dead_nodes(input.cluster).is_disjoint(&controllers) {
             crate::apply::dead_hosts::REPLACE_REMEDY
         } else {
             "start the DolphinDB controllers that do not answer; this has no override"
         };
+
         let why = Reason::new(Code::QuorumAtRisk, host.to_string(), evidence, remedy);
         if is_structural { verdict.block(why) } else { verdict.block_at_start(input, why) }
     }
@@ -75,6 +83,7 @@ pub(in crate::gates) fn raft_groups(input: &GateInput<'_>) -> GateResult {
     let groups =
         input.require_known(&input.cluster_facts()?.raft_groups, "the list of Raft groups")?;
     let alive = input.live_nodes()?;
+
     let mut verdict = GateVerdict::default();
     for (host, host_nodes) in outage_hosts(input, &mut verdict) {
         for group in groups {
@@ -84,10 +93,12 @@ pub(in crate::gates) fn raft_groups(input: &GateInput<'_>) -> GateResult {
                     Code::GroupAtRisk,
                     format!("{} group {}", group.kind, group.id),
                     format!(
-                        "with `{host}` down, {} of its {} members would be up; a majority is needed",
+                        "with `{host}` down, {} of its {} members would be up; a majority is \
+                         needed",
                         margin.stay, margin.of
                     ),
-                    "start the members that are down, or move members to other hosts; this has no override",
+                    "start the members that are down, or move members to other hosts; this has no \
+                     override",
                 );
                 verdict.block_at_start(input, why);
             }
@@ -96,8 +107,8 @@ pub(in crate::gates) fn raft_groups(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// Every running member of a Raft group of data nodes has what its leader had when it was queried. Where DolphinDB does
-/// not report that, the plan says so.
+/// Every running member of a Raft group of data nodes has what its leader had when it was queried.
+/// Where DolphinDB does not report that, the plan says so.
 pub(in crate::gates) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
     let facts = input.cluster_facts()?;
     let groups = input.require_known(&facts.raft_groups, "the list of Raft groups")?;
@@ -109,6 +120,7 @@ pub(in crate::gates) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
     // The failed members of the next host go down with it anyway.
     let host_nodes = input.host().map(|host| input.nodes_of(host)).transpose()?.unwrap_or_default();
     let leaving = &input.unstable_nodes() & &host_nodes;
+
     let mut verdict = GateVerdict::default();
     for progress in facts.group_progress.iter().flatten() {
         let group =
@@ -118,15 +130,19 @@ pub(in crate::gates) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
             // Without a quorum it can have no leader; the majority check reports that.
             continue;
         }
+
         let name = format!("{} group {}", progress.kind, progress.id);
         let mut wait = |evidence: String| {
-            let remedy = "it catches up automatically; if this stays, see the node's log. `--override groups-caught-up=REASON` does not wait: then writes to the group's tables can stop while a host is down";
+            let remedy = "it catches up automatically; if this stays, see the node's log. \
+                          `--override groups-caught-up=REASON` does not wait: then writes to the \
+                          group's tables can stop while a host is down";
             verdict.wait(Reason::new(Code::GroupBehind, name.clone(), evidence, remedy));
         };
         if progress.leader == Observed::Known(None) {
             wait("it has no leader now".to_owned());
             continue;
         }
+
         for member in progress
             .apart
             .iter()
@@ -139,7 +155,8 @@ pub(in crate::gates) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
         {
             wait(match has {
                 Some(has) => format!(
-                    "`{node}` has the group's log up to {has} in table `{table}`; the leader had {needs} when it was asked"
+                    "`{node}` has the group's log up to {has} in table `{table}`; the leader had \
+                     {needs} when it was asked"
                 ),
                 None => format!("`{node}` does not have table `{table}` yet"),
             });
@@ -148,10 +165,12 @@ pub(in crate::gates) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// Every chunk keeps a current, uncorrupted replica on a live node of another host. A host on which nothing runs takes
-/// no replica away: it may even have the missing one, which only its upgrade may bring back. A rollback could damage it.
+/// Every chunk keeps a current, uncorrupted replica on a live node of another host. A host on which
+/// nothing runs takes no replica away: it may even have the missing one, which only its upgrade may
+/// bring back. A rollback could damage it.
 pub(in crate::gates) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
-    let (chunks, alive) = (input.chunks()?, input.live_nodes()?);
+    let chunks = input.chunks()?;
+    let alive = input.live_nodes()?;
     let placed = chunks.placed_count();
     if placed != chunks.total {
         return Err(input.unknown_fact(
@@ -159,6 +178,7 @@ pub(in crate::gates) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
             &format!("{} chunks were counted, {placed} were placed", chunks.total),
         ));
     }
+
     let mut verdict = GateVerdict::default();
     // A failure record excuses no last copy.
     let needs_consent =
@@ -170,28 +190,35 @@ pub(in crate::gates) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
             || needs_consent(host)
             || host_nodes.iter().any(|node| !exited.contains_key(node))
     };
+
     let (hosts, nodes): (Vec<&HostId>, Vec<BTreeSet<NodeAlias>>) =
         outage_hosts(input, &mut verdict).into_iter().filter(may_lose_replicas).unzip();
     for (host, loss) in hosts.into_iter().zip(chunks.replica_losses(|n| alive.contains(n), &nodes))
     {
-        let mut remedy = "copy a replica to another host (`copyReplicas`), or start the data nodes that are down; this has no override".to_owned();
+        let mut remedy = "copy a replica to another host (`copyReplicas`), or start the data \
+                          nodes that are down; this has no override"
+            .to_owned();
         let can_stop = can_stop_remaining(input, host, &alive, &loss);
         if input.kind.is_rollback() && input.has_exited_data_nodes(host) {
             remedy = format!(
-                "start the data nodes that are down, or upgrade to a version with the fix. A rollback could damage the only copy on `{host}`, so this has no override"
+                "start the data nodes that are down, or upgrade to a version with the fix. A \
+                 rollback could damage the only copy on `{host}`, so this has no override"
             );
         } else if can_stop && needs_consent(host) {
-            let (commands, warning) =
-                (input.override_commands(Gate::NodesUp), last_copy_warning(input, host));
+            let commands = input.override_commands(Gate::NodesUp);
+            let warning = last_copy_warning(input, host);
             remedy = format!(
-                "start the data nodes that are down. If only this rollout can start those of `{host}`, end all its nodes, then {commands}. {warning}"
+                "start the data nodes that are down. If only this rollout can start those of \
+                 `{host}`, end all its nodes, then {commands}. {warning}"
             );
         } else if can_stop {
             remedy.push_str(&format!(
-                ". If those of `{host}` cannot start before it is upgraded, end its other nodes too: then this check passes for it, and `{}` says how it is upgraded next",
+                ". If those of `{host}` cannot start before it is upgraded, end its other nodes \
+                 too: then this check passes for it, and `{}` says how it is upgraded next",
                 Gate::NodesUp.name()
             ));
         }
+
         for placement in loss.lost {
             let holders: Vec<_> = placement.current_on.iter().map(|n| format!("`{n}`")).collect();
             let holders =
@@ -200,18 +227,21 @@ pub(in crate::gates) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
                 Code::ReplicaAtRisk,
                 placement.example.clone(),
                 format!(
-                    "{} chunk(s) like this one have current replicas on {on} only: with `{host}` down, no live node would have one",
-                    placement.chunks,
-                    on = holders
+                    "{} chunk(s) like this one have current replicas on {holders} only: with \
+                     `{host}` down, no live node would have one",
+                    placement.chunks
                 ),
                 remedy.clone(),
             );
             verdict.block_at_start(input, why);
         }
         verdict.add_omitted(loss.more);
+
         if let Some(group) = loss.unsure {
             let why = format!(
-                "{} chunk(s) like `{}` had current replicas at {} address(es) when they were counted; with `{host}` down, and the nodes that went down since, there may be none",
+                "{} chunk(s) like `{}` had current replicas at {} address(es) when they were \
+                 counted; with `{host}` down, and the nodes that went down since, there may be \
+                 none",
                 group.chunks, group.example, group.addresses
             );
             verdict.wait(input.unknown_fact("where some chunks are stored", &why));
@@ -220,21 +250,22 @@ pub(in crate::gates) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// Whether an operator may stop the remaining nodes of a host whose data nodes have exited. Every replica that would be
-/// lost with it must be down already, and the other hosts must keep their quorums. Never while a host agent is stopping
-/// nodes itself.
+/// Whether an operator may stop the remaining nodes of a host whose data nodes have exited. Every
+/// replica that would be lost with it must be down already, and the other hosts must keep their
+/// quorums. Never while a host agent is stopping nodes itself.
 fn can_stop_remaining(
     input: &GateInput<'_>,
     host: &HostId,
     alive: &BTreeSet<NodeAlias>,
     loss: &ReplicaLoss<'_>,
 ) -> bool {
-    let is_gone = |lost: &&Placement| !lost.current_on.iter().any(|node| alive.contains(node));
+    let is_already_down =
+        |lost: &&Placement| !lost.current_on.iter().any(|node| alive.contains(node));
     matches!(input.phase, GatePhase::Start | GatePhase::Grant)
         && input.has_exited_data_nodes(host)
         && loss.more == 0
         && loss.unsure.is_none()
-        && loss.lost.iter().all(is_gone)
+        && loss.lost.iter().all(is_already_down)
         && Gate::ControllerQuorum.evaluate(input).is_pass()
         && Gate::RaftGroups.evaluate(input).is_pass()
 }
@@ -251,23 +282,26 @@ pub(crate) fn has_unavailable_chunks(input: &GateInput<'_>) -> bool {
 /// The warning for upgrading a host that may have the only current replicas of some chunks.
 pub(crate) fn last_copy_warning(input: &GateInput<'_>, host: &HostId) -> String {
     format!(
-        "Some chunks have no current copy on a running node, and `{host}` may have the only one. Once {} has started there, there is no rollback",
+        "Some chunks have no current copy on a running node, and `{host}` may have the only one. \
+         Once {} has started there, there is no rollback",
         input.target
     )
 }
 
-/// Enough data nodes stay up for new partitions: as many as the replication factor, and on as many hosts if replicas
-/// must be on different ones.
+/// Enough data nodes stay up for new partitions: as many as the replication factor, and on as many
+/// hosts if replicas must be on different ones.
 pub(in crate::gates) fn partition_capacity(input: &GateInput<'_>) -> GateResult {
     let facts = input.cluster_facts()?;
     let factor = *input.require_known(&facts.replication_factor, "dfsReplicationFactor")?;
     let level = *input.require_known(&facts.reliability_level, "dfsReplicaReliabilityLevel")?;
-    let (nodes, alive) = (input.nodes()?, input.live_nodes()?);
+    let nodes = input.nodes()?;
+    let alive = input.live_nodes()?;
     let owners: BTreeMap<NodeAlias, HostId> = input.node_owners();
     let location_of = |node: &ClusterNode| {
         let host = owners.get(&node.spec.alias).map(ToString::to_string);
         host.unwrap_or_else(|| node.spec.address.clone())
     };
+
     let mut verdict = GateVerdict::default();
     for host in input.hosts_going_down() {
         let host_nodes = input.nodes_of(host)?;
@@ -279,9 +313,11 @@ pub(in crate::gates) fn partition_capacity(input: &GateInput<'_>) -> GateResult 
                 Code::PartitionCapacity,
                 host.to_string(),
                 format!(
-                    "{stay} {what} would stay{zone} while `{host}` is down; a new partition needs {needed} (dfsReplicationFactor)"
+                    "{stay} {what} would stay{zone} while `{host}` is down; a new partition needs \
+                     {needed} (dfsReplicationFactor)"
                 ),
-                "new partitions cannot be made meanwhile, and writes to existing ones may fail too: `--override partition-capacity=REASON` accepts that",
+                "new partitions cannot be made meanwhile, and writes to existing ones may fail \
+                 too: `--override partition-capacity=REASON` accepts that",
             );
             verdict.block_at_start(input, why);
         }
@@ -289,8 +325,8 @@ pub(in crate::gates) fn partition_capacity(input: &GateInput<'_>) -> GateResult 
     Ok(verdict)
 }
 
-/// The release note by which a DolphinDB controller of a cluster with several keeps running after SIGTERM; `None` if it
-/// exits. If `lanCluster` is unknown, either value counts.
+/// The release note by which a DolphinDB controller of a cluster with several keeps running after
+/// SIGTERM; `None` if it exits. If `lanCluster` is unknown, either value counts.
 fn sigterm_problem(
     version: &DdbVersion,
     lan_cluster: Option<bool>,
@@ -330,7 +366,8 @@ pub(in crate::gates) fn controllers_end(input: &GateInput<'_>) -> GateResult {
                 Code::StopFailed,
                 alias.to_string(),
                 why,
-                "`--override controllers-end=REASON` allows SIGKILL for exactly the controllers named here; the others keep their replicas of its metadata",
+                "`--override controllers-end=REASON` allows SIGKILL for exactly the controllers \
+                 named here; the others keep their replicas of its metadata",
             ));
         }
     }

@@ -33,6 +33,7 @@ use crate::{
 pub(in crate::gates) fn cluster_free(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     let Some(active) = input.state.active_rollout(input.cluster) else { return Ok(verdict) };
+
     if active.plan.kind().is_turn() {
         for why in turns::taken_reasons(input.view, active, input.now_ms) {
             verdict.wait(why);
@@ -54,7 +55,8 @@ pub(in crate::gates) fn cluster_free(input: &GateInput<'_>) -> GateResult {
             input.cluster.to_string(),
             evidence,
             format!(
-                "wait for its end (`grayfin rollout watch {}`), or ask {} before you type `grayfin rollout abort {}`",
+                "wait for its end (`grayfin rollout watch {}`), or ask {} before you type \
+                 `grayfin rollout abort {}`",
                 active.id, active.by, active.id
             ),
         ));
@@ -91,19 +93,22 @@ pub(in crate::gates) fn agents_connected(input: &GateInput<'_>) -> GateResult {
             verdict.block_at_start(input, why);
         }
     }
+
     duplicates(input).for_each(|why| verdict.block_at_start(input, why));
     if !has_agents {
         verdict.block(Reason::new(
             Code::AgentMissing,
             input.cluster.to_string(),
             "no host agent has an installation of this cluster",
-            "start a host agent on each of its hosts; `grayfin hosts` shows the clusters that are known",
+            "start a host agent on each of its hosts; `grayfin hosts` shows the clusters that are \
+             known",
         ));
     }
     Ok(verdict)
 }
 
-/// Hosts whose agent has a duplicate. Their facts may be those of the copy, so nothing else about them counts.
+/// Hosts whose agent has a duplicate. Their facts may be those of the copy, so nothing else about
+/// them counts.
 pub(crate) fn duplicates(input: &GateInput<'_>) -> impl Iterator<Item = Reason> {
     input.state.hosts_of(input.cluster).filter_map(|enrolment| {
         let facts = &input.view.facts(&enrolment.host, input.cluster)?.value;
@@ -135,6 +140,7 @@ pub(in crate::gates) fn facts_fresh(input: &GateInput<'_>) -> GateResult {
     if let Err(why) = input.nodes() {
         verdict.wait(why);
     }
+
     if input.phase == GatePhase::Start
         && let Some(skew) =
             crate::apply::clocks::cluster_skew(input.state, input.view, input.cluster)
@@ -148,6 +154,7 @@ pub(in crate::gates) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
     if let Some(verdict) = moved_nodes(input) {
         return Ok(verdict);
     }
+
     let nodes = input.nodes()?;
     let live: BTreeSet<NodeAlias> = nodes
         .iter()
@@ -158,8 +165,9 @@ pub(in crate::gates) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
     for node in nodes {
         topology.configured.entry(node.spec.alias.clone()).or_insert_with(|| node.spec.clone());
     }
-    // No host agent claims the nodes of a host that an operator declared dead. If one of them is alive, the host is not
-    // dead.
+
+    // No host agent claims the nodes of a host that an operator declared dead. If one of them is
+    // alive, the host is not dead.
     let dead = input.state.dead_nodes(input.cluster);
     topology.configured.retain(|alias, _| !dead.contains(alias));
     // The process of a crash loop may be gone by the time its host agent looks.
@@ -169,24 +177,27 @@ pub(in crate::gates) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
     if let Some(unreported_host) = topology.unheard.first().filter(|_| !unclaimed.is_empty()) {
         input.host_facts(unreported_host)?;
     }
+
     let mut verdict = GateVerdict::default();
     if !unclaimed.is_empty() && !needed_edits(input).is_empty() {
         // Host agents find their nodes by these files.
         return config_equal(input);
     }
+
     for mut why in unclaimed {
         let down = topology.configured.keys().find(|it| why.is_about(it) && !live.contains(*it));
-        if let Some(way) =
+        if let Some(remedy) =
             down.and_then(|node| removed_host_remedy(input.state, input.view, input.cluster, node))
         {
-            why.remedy = format!("{}; {way}", why.remedy);
+            why.remedy = format!("{}; {remedy}", why.remedy);
         }
         verdict.block_at_start(input, why);
     }
     Ok(verdict)
 }
 
-/// The hosts whose nodes run from another directory. That explains what else seems wrong with those nodes.
+/// The hosts whose nodes run from another directory. That explains what else seems wrong with those
+/// nodes.
 fn moved_nodes(input: &GateInput<'_>) -> Option<GateVerdict> {
     if input.phase != GatePhase::Start {
         return None;
@@ -230,7 +241,8 @@ pub(crate) fn is_host_checks_overridden(input: &GateInput<'_>) -> bool {
 
 /// What `host-checks` finds, which is also what its override covers.
 pub(crate) fn host_findings(input: &GateInput<'_>) -> Vec<(HostId, Problem)> {
-    let (mut findings, edits) = (Vec::new(), LazyCell::new(|| needed_edits(input)));
+    let mut findings = Vec::new();
+    let edits = LazyCell::new(|| needed_edits(input));
     for host in input.state.hosts_of(input.cluster).map(|it| &it.host) {
         // `facts-fresh` reports missing facts.
         let problems = input.host_facts(host).into_iter().flat_map(|facts| &facts.problems);
@@ -267,8 +279,8 @@ fn staging_problem(input: &GateInput<'_>, host: &HostId) -> Option<Problem> {
     })
 }
 
-/// Before a host goes down, other tools on every host count, except on the host that has the turn. Afterwards only that
-/// host counts: a tool that has only scheduled its reboot is not done.
+/// Before a host goes down, other tools on every host count, except on the host that has the turn.
+/// Afterwards only that host counts: a tool that has only scheduled its reboot is not done.
 pub(in crate::gates) fn other_tools(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     for host in input.state.hosts_of(input.cluster).map(|it| &it.host) {
@@ -291,22 +303,24 @@ pub(in crate::gates) fn other_tools(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// Explains how to upgrade a host whose nodes no longer start, for example because upgraded nodes refuse them. `None`
-/// if it is not to be upgraded, or its upgrade has begun.
+/// Explains how to upgrade a host whose nodes no longer start, for example because upgraded nodes
+/// refuse them. `None` if it is not to be upgraded, or its upgrade has begun.
 fn upgrade_next_hint(input: &GateInput<'_>, host: &HostId) -> Option<String> {
     if input.kind.is_turn() {
         return None;
     }
+
     if !input.repair.is_empty() && !input.repair.contains(host) {
         // Only a rollout of the whole cluster reaches a host that has no failure on record.
-        let mut whole = PlanRequest { repair: Vec::new(), ..input.repeat_request() };
+        let mut request = PlanRequest { repair: Vec::new(), ..input.repeat_request() };
         if input.kind.is_rollback() {
             // A second host goes back only with the vendor's confirmation.
-            whole.rollback = Some(RollbackConsent::template(true));
+            request.rollback = Some(RollbackConsent::template(true));
         }
-        let commands = input.start_commands(&whole.with_override(Gate::NodesUp.name()));
+        let commands = input.start_commands(&request.with_override(Gate::NodesUp.name()));
         return Some(format!("if `{host}` has the same fault, take every host: {commands}"));
     }
+
     let is_pending_run = |run: &HostRun| {
         matches!(run.phase(), HostPhase::Waiting | HostPhase::Staged | HostPhase::Granting)
     };
@@ -317,13 +331,13 @@ fn upgrade_next_hint(input: &GateInput<'_>, host: &HostId) -> Option<String> {
     if !is_pending {
         return None;
     }
+
     let commands = input.override_commands(Gate::NodesUp);
     if input.kind.is_restart() {
-        return Some(format!("to have all of `{host}` restarted next: {way}", way = commands));
+        return Some(format!("to have all of `{host}` restarted next: {commands}"));
     }
     Some(format!(
-        "if it cannot start before `{host}` is upgraded, have that host upgraded next: {way}",
-        way = commands
+        "if it cannot start before `{host}` is upgraded, have that host upgraded next: {commands}"
     ))
 }
 
@@ -343,6 +357,7 @@ pub(in crate::gates) fn nodes_up(input: &GateInput<'_>) -> GateResult {
     if let Some(verdict) = moved_nodes(input) {
         return Ok(verdict);
     }
+
     let is_stopping = matches!(input.phase, GatePhase::FirstPermit | GatePhase::Permit);
     let exempt = match input.host().filter(|_| is_stopping) {
         Some(host) => input.nodes_of(host)?,
@@ -352,10 +367,12 @@ pub(in crate::gates) fn nodes_up(input: &GateInput<'_>) -> GateResult {
         Ok(down) => down,
         Err(why) => return stopped_controllers(input).ok_or(why),
     };
+
     let owners = input.node_owners();
     // Lazy, because it scans all chunk placements.
-    let copies_down = LazyCell::new(|| has_unavailable_chunks(input));
+    let has_copies_down = LazyCell::new(|| has_unavailable_chunks(input));
     let edits = LazyCell::new(|| needed_edits(input));
+
     let mut verdict = GateVerdict::default();
     let failed: Vec<String> = input.failed_nodes().iter().map(ToString::to_string).collect();
     if !failed.is_empty() {
@@ -364,38 +381,46 @@ pub(in crate::gates) fn nodes_up(input: &GateInput<'_>) -> GateResult {
             failed.join(", ")
         ));
     }
+
     for DownNode { alias, role, evidence, isolated } in down {
         let is_retired = || edits.iter().flat_map(|(_, it)| &it.remove).any(|it| it.alias == alias);
         if exempt.contains(&alias) || is_retired() {
             continue;
         }
+
         let mut remedy =
             if isolated { unreachable_node_remedy(&alias) } else { start_node_remedy(&alias) };
         let owner = owners.get(&alias);
         if let Some((host, hint)) =
             owner.and_then(|host| Some((host, upgrade_next_hint(input, host)?)))
         {
-            remedy = format!("{remedy}; {way}", way = hint);
-            if input.has_exited_data_nodes(host) && *copies_down {
+            remedy = format!("{remedy}; {hint}");
+            if input.has_exited_data_nodes(host) && *has_copies_down {
                 remedy = format!("{remedy}. {}", last_copy_warning(input, host));
             }
         }
-        let (subject, evidence) = (alias.to_string(), format!("this {role} {evidence}"));
+
+        let subject = alias.to_string();
+        let evidence = format!("this {role} {evidence}");
         verdict.block_at_start(input, Reason::new(Code::NodeDown, subject, evidence, remedy));
     }
     Ok(verdict)
 }
 
-/// Without a leading controller nobody lists the nodes. The host agents still see which controllers have no process.
+/// Without a leading controller nobody lists the nodes. The host agents still see which controllers
+/// have no process.
 fn stopped_controllers(input: &GateInput<'_>) -> Option<GateVerdict> {
     if input.phase != GatePhase::Start {
         return None;
     }
-    let (mut verdict, accepted) = (GateVerdict::default(), input.accepted_down());
+
+    let mut verdict = GateVerdict::default();
+    let accepted = input.accepted_down();
     let facts =
         input.state.hosts_of(input.cluster).filter_map(|it| input.host_facts(&it.host).ok());
     for node in facts.flat_map(|it| &it.nodes).filter(|it| it.process == ProcessState::Absent) {
-        let (alias, role) = (&node.spec.alias, node.spec.role);
+        let alias = &node.spec.alias;
+        let role = node.spec.role;
         if role == NodeRole::Controller && !accepted.contains(alias) {
             let evidence = format!("has {}", node.no_process_message());
             let evidence = format!("this {role} {evidence}");
@@ -425,8 +450,10 @@ pub(crate) fn nodes_down(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason>
     let mut report = |alias: &NodeAlias, role: NodeRole, evidence: String| {
         down.push(DownNode { alias: alias.clone(), role, evidence, isolated: false });
     };
+
     for node in input.nodes()? {
-        let (alias, role) = (&node.spec.alias, node.spec.role);
+        let alias = &node.spec.alias;
+        let role = node.spec.role;
         match &node.answers {
             _ if node.up && mutant_active("node-answers-itself") => {}
             Observed::Known(true) if !node.up => isolated.push(DownNode {
@@ -441,17 +468,20 @@ pub(crate) fn nodes_down(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason>
             Observed::Unknown(why) => report(alias, role, format!("may not answer: {why}")),
         }
     }
+
     for enrolment in input.state.hosts_of(input.cluster) {
         let Some(observed) = input.view.facts(&enrolment.host, input.cluster) else { continue };
         if mutant_active("node-answers-itself") {
             continue;
         }
         for node in &observed.value.nodes {
-            let (alias, role) = (&node.spec.alias, node.spec.role);
+            let alias = &node.spec.alias;
+            let role = node.spec.role;
             let evidence = match &node.process {
                 ProcessState::Running(_) => continue,
                 ProcessState::Absent => {
-                    // Replaces the leader controller's evidence: this one includes the end of the node's log.
+                    // Replaces the leader controller's evidence: this one includes the end of the
+                    // node's log.
                     down.retain(|it| it.alias != *alias);
                     format!("has {}", node.no_process_message())
                 }
@@ -465,6 +495,7 @@ pub(crate) fn nodes_down(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason>
             down.push(DownNode { alias: alias.clone(), role, evidence, isolated: false });
         }
     }
+
     isolated.retain(|it| down.iter().all(|listed| listed.alias != it.alias));
     down.append(&mut isolated);
     Ok(down)
@@ -477,8 +508,8 @@ fn start_node_remedy(alias: &NodeAlias) -> String {
 /// For a node that already runs, so that starting it would not help.
 fn unreachable_node_remedy(alias: &NodeAlias) -> String {
     format!(
-        "find out why `{alias}` and the leading controller do not hear each other: a network or firewall \
-         between their hosts, an address or port in `cluster.nodes` that is not the node's, versions that do \
-         not work together. The logs of both say more"
+        "find out why `{alias}` and the leading controller do not hear each other: a network or \
+         firewall between their hosts, an address or port in `cluster.nodes` that is not the \
+         node's, versions that do not work together. The logs of both say more"
     )
 }

@@ -1,4 +1,5 @@
-//! Compares the hosts' `cluster.nodes` with the live list of nodes, as after a cluster was resized online.
+//! Compares the hosts' `cluster.nodes` with the live list of nodes, as after a cluster was resized
+//! online.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,11 +28,13 @@ const fn identity(spec: &NodeSpec) -> (&NodeAlias, NodeRole, u16) {
     (&spec.alias, spec.role, spec.port)
 }
 
-/// The hosts whose files differ. Empty where `config-equal` does not run, so other checks may leave these nodes to it.
+/// The hosts whose files differ. Empty where `config-equal` does not run, so other checks may leave
+/// these nodes to it.
 pub(in crate::gates) fn needed_edits<'a>(input: &GateInput<'a>) -> Vec<(&'a HostFacts, Edits<'a>)> {
     let (GatePhase::Start | GatePhase::Grant, Ok(nodes)) = (input.phase, input.nodes()) else {
         return Vec::new();
     };
+
     let live: BTreeSet<_> = nodes.iter().map(|it| identity(&it.spec)).collect();
     let hosts = input.state.hosts_of(input.cluster);
     let hosts = Vec::from_iter(hosts.filter_map(|it| input.host_facts(&it.host).ok()));
@@ -39,7 +42,8 @@ pub(in crate::gates) fn needed_edits<'a>(input: &GateInput<'a>) -> Vec<(&'a Host
         hosts.iter().flat_map(|it| &it.nodes).map(|it| identity(&it.spec)).collect();
     let specs = || nodes.iter().map(|it| &it.spec);
     let unclaimed = Vec::from_iter(specs().filter(|it| !claimed.contains(&identity(it))));
-    let compare = |facts: &'a HostFacts| {
+
+    let edits_for = |facts: &'a HostFacts| {
         let mut listed = Vec::from_iter(facts.nodes.iter().map(|it| &it.spec));
         let mut add: BTreeSet<&NodeSpec> = if reads_cluster_nodes(facts) {
             facts.nodes_digest.known()?;
@@ -48,8 +52,10 @@ pub(in crate::gates) fn needed_edits<'a>(input: &GateInput<'a>) -> Vec<(&'a Host
             let names_controllers =
                 facts.configured.iter().filter(|it| it.role == NodeRole::Controller).count() > 1;
             specs()
-                .filter(|it| {
-                    it.role != NodeRole::Controller || names_controllers || unclaimed.contains(it)
+                .filter(|spec| {
+                    spec.role != NodeRole::Controller
+                        || names_controllers
+                        || unclaimed.contains(spec)
                 })
                 .collect()
         } else {
@@ -62,12 +68,14 @@ pub(in crate::gates) fn needed_edits<'a>(input: &GateInput<'a>) -> Vec<(&'a Host
                 .filter(|_| facts.nodes_file.is_some())
                 .collect()
         };
+
         let in_file: BTreeSet<_> = listed.iter().copied().map(identity).collect();
         add.retain(|it| !in_file.contains(&identity(it)));
         let remove = listed.into_iter().filter(|it| !live.contains(&identity(it))).collect();
         Some((facts, Edits { add, remove })).filter(|(_, edits)| *edits != Edits::default())
     };
-    hosts.into_iter().filter_map(compare).collect()
+
+    hosts.into_iter().filter_map(edits_for).collect()
 }
 
 fn edits_reason(input: &GateInput<'_>) -> Option<Reason> {
@@ -76,12 +84,15 @@ fn edits_reason(input: &GateInput<'_>) -> Option<Reason> {
         let file = facts.nodes_file.as_deref().unwrap_or("cluster.nodes");
         groups.entry(edits).or_default().entry(file).or_default().push(&facts.host);
     }
+
     let zones = &input.cluster_facts().ok()?.zones;
     let line = |spec: &NodeSpec| {
         let zone = zones.iter().find(|it| it.data_nodes.contains(&spec.alias));
         quoted(&spec.config_line(zone.map_or("", |it| &it.name)))
     };
-    let (mut steps, mut nodes) = (Vec::new(), BTreeSet::new());
+
+    let mut steps = Vec::new();
+    let mut nodes = BTreeSet::new();
     for (Edits { add, remove }, files) in &groups {
         for (file, hosts) in files {
             let hosts = join_names(hosts);
@@ -92,12 +103,14 @@ fn edits_reason(input: &GateInput<'_>) -> Option<Reason> {
         nodes.extend(add.union(remove).map(|it| &it.alias));
     }
     steps.push("no node needs a restart".to_owned());
+
     let evidence = "cluster.nodes differs from the live list of nodes, which counts";
     (!nodes.is_empty())
         .then(|| Reason::new(Code::NodesDiffer, join_names(nodes), evidence, steps.join("; ")))
 }
 
-/// Names two groups of hosts that share no node. Rewriting their files would harm one of two clusters.
+/// Names two groups of hosts that share no node. Rewriting their files would harm one of two
+/// clusters.
 fn two_clusters_reason(input: &GateInput<'_>) -> Option<Reason> {
     let facts =
         input.state.hosts_of(input.cluster).filter_map(|it| input.host_facts(&it.host).ok());
@@ -114,12 +127,19 @@ fn two_clusters_reason(input: &GateInput<'_>) -> Option<Reason> {
     groups.sort_by_key(Vec::len);
     let [minority, majority] = groups.map(|group| join_names(group.iter().map(|(host, _)| host)));
 
-    (!minority.is_empty()).then(|| Reason::new(
-        Code::NodesDiffer,
-        minority,
-        format!("no DolphinDB controller in common with `{majority}`: two clusters seem to have one name"),
-        "type `sudo grayfin-agent leave` on the hosts that do not belong here, and join them under another name. Only if it is one cluster, write its addresses alike in every cluster.nodes",
-    ))
+    (!minority.is_empty()).then(|| {
+        Reason::new(
+            Code::NodesDiffer,
+            minority,
+            format!(
+                "no DolphinDB controller in common with `{majority}`: two clusters seem to have \
+                 one name"
+            ),
+            "type `sudo grayfin-agent leave` on the hosts that do not belong here, and join them \
+             under another name. Only if it is one cluster, write its addresses alike in every \
+             cluster.nodes",
+        )
+    })
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "the signature of all checks")]
@@ -129,6 +149,7 @@ pub(in crate::gates) fn config_equal(input: &GateInput<'_>) -> GateResult {
         verdict.block_at_start(input, two_clusters_reason(input).unwrap_or(reason));
         return Ok(verdict);
     }
+
     let mut first: Option<(&HostId, &String)> = None;
     for host in input.state.hosts_of(input.cluster).map(|it| &it.host) {
         let digest =
@@ -153,6 +174,7 @@ pub(in crate::gates) fn config_equal(input: &GateInput<'_>) -> GateResult {
             (Ok(Some(Observed::Known(_)) | None), _) => {}
         }
     }
+
     if let Err(why) = input.nodes() {
         verdict.wait(why);
     }

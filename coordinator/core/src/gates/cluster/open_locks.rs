@@ -18,11 +18,13 @@ pub(in crate::gates) fn locks_closed(input: &GateInput<'_>) -> GateResult {
         .rollout
         .and_then(|r| input.state.lock_of(&r.id))
         .map(|lock| (lock.host.clone(), lock.token));
-    // Only clusters of the hosts in question count. Other machines may be held for their own clusters.
+    // Only clusters of the hosts in question count. Other machines may be held for their own
+    // clusters.
     let hosts = input.hosts.iter();
     let mut covered: BTreeSet<_> =
         hosts.flat_map(|host| locks::covered_clusters(input.state, host, input.cluster)).collect();
     covered.insert(input.cluster.clone());
+
     for cluster in &covered {
         for enrolment in input.state.hosts_of(cluster) {
             let Some(token) = input.view.open_lock(&enrolment.host, cluster) else { continue };
@@ -32,6 +34,7 @@ pub(in crate::gates) fn locks_closed(input: &GateInput<'_>) -> GateResult {
             if is_rollout_lock {
                 continue;
             }
+
             match unknown_lock(input.state, input.view, cluster, enrolment) {
                 // A readmission closes it.
                 Some(why) if enrolment.readmission.is_some() => verdict.wait(why),
@@ -44,6 +47,7 @@ pub(in crate::gates) fn locks_closed(input: &GateInput<'_>) -> GateResult {
             }
         }
     }
+
     for (cluster, record) in input.state.left_down_hosts(&covered) {
         let is_next = input.hosts.contains(&record.failure.host)
             && (cluster == input.cluster || input.hosts.len() == 1);
@@ -56,6 +60,7 @@ pub(in crate::gates) fn locks_closed(input: &GateInput<'_>) -> GateResult {
             verdict.block_at_start(input, why);
         }
     }
+
     if let Some(other) = locks::conflicting_lock(input.state, input.cluster, &covered)
         && input.phase != GatePhase::Start
     {
@@ -64,10 +69,14 @@ pub(in crate::gates) fn locks_closed(input: &GateInput<'_>) -> GateResult {
             Code::LockOpen,
             other.host.to_string(),
             format!(
-                "rollout {} works on this host. It and the next one serve `{shared}`, and two hosts of a cluster are never down at once",
+                "rollout {} works on this host. It and the next one serve `{shared}`, and two \
+                 hosts of a cluster are never down at once",
                 other.rollout
             ),
-            format!("it continues when that host is done: `grayfin rollout watch {}`", other.rollout),
+            format!(
+                "it continues when that host is done: `grayfin rollout watch {}`",
+                other.rollout
+            ),
         ));
     }
     Ok(verdict)
@@ -84,21 +93,24 @@ fn known_lock_reasons(
     host: &HostId,
     token: Token,
 ) -> Vec<Reason> {
-    let why = |evidence, remedy| vec![Reason::new(Code::LockOpen, host.as_str(), evidence, remedy)];
+    let lock_open =
+        |evidence, remedy| vec![Reason::new(Code::LockOpen, host.as_str(), evidence, remedy)];
     if !input.state.knows_lock(host, token) {
         let evidence =
             format!("its host agent has just closed the lock with fencing token {token}");
-        return why(evidence, operator_actions::reprobe_remedy(Some(host)));
+        return lock_open(evidence, operator_actions::reprobe_remedy(Some(host)));
     }
+
     if let Some(turn) = turns::find_lent_turn(input.state, token) {
         return turns::taken_reasons(input.view, turn, input.now_ms);
     }
     let remedy =
         "it ends automatically when the host is up and checked; `grayfin lock show` says more";
-    why(describe_lock(cluster, token), remedy.to_owned())
+    lock_open(describe_lock(cluster, token), remedy.to_owned())
 }
 
-/// Explains an open lock that the coordinators do not know, as after a restore. Only an operator can close it.
+/// Explains an open lock that the coordinators do not know, as after a restore. Only an operator
+/// can close it.
 pub(crate) fn unknown_lock(
     state: &State,
     view: &View,
@@ -113,16 +125,19 @@ pub(crate) fn unknown_lock(
     if token == enrolment.allotted && is_outdated && enrolment.stale_ledger.is_none() {
         return None;
     }
-    let why = |evidence, remedy| Some(Reason::new(Code::LockOpen, host.as_str(), evidence, remedy));
+
+    let lock_open =
+        |evidence, remedy| Some(Reason::new(Code::LockOpen, host.as_str(), evidence, remedy));
     if let Some(tool) = standing.and_then(|it| it.lent_to.as_ref()) {
         let evidence = format!(
-            "it is lent to `{tool}` under fencing token {token}, which the coordinators do not know"
+            "it is lent to `{tool}` under fencing token {token}, which the coordinators do not \
+             know"
         );
-        return why(evidence, operator_actions::unknown_turn_remedy(cluster, host));
+        return lock_open(evidence, operator_actions::unknown_turn_remedy(cluster, host));
     }
     let evidence = format!(
         "{works}, which the coordinators do not know",
         works = describe_lock(cluster, token)
     );
-    why(evidence, operator_actions::unknown_lock_remedy(cluster, host))
+    lock_open(evidence, operator_actions::unknown_lock_remedy(cluster, host))
 }

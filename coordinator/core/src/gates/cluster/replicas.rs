@@ -1,9 +1,10 @@
-//! Whether every chunk has its replicas (S7): as many as the replication factor or, if it had fewer before the rollout,
-//! as many as then.
+//! Whether every chunk has its replicas (S7): as many as the replication factor or, if it had fewer
+//! before the rollout, as many as then.
 //!
-//! Chunks are compared one by one, never by sums: a sum would let a loss hide behind a repair. Coordinators list a few
-//! under-replicated chunks themselves. Where the factor was raised, or a zone was added, there are millions: then some
-//! host agents store the list and compare, and the rollout records the digest of each one's list.
+//! Chunks are compared one by one, never by sums: a sum would let a loss hide behind a repair.
+//! Coordinators list a few under-replicated chunks themselves. Where the factor was raised, or a
+//! zone was added, there are millions: then some host agents store the list and compare, and the
+//! rollout records the digest of each one's list.
 
 use grayfin_types::{
     Code,
@@ -23,7 +24,9 @@ use crate::{
     view::{exceeds_baseline_max, under_replicated},
 };
 
-const REMEDY: &str = "recovery brings them back automatically; if this stays, have the data nodes report again (triggerNodeReport), see getRecoveryTaskStatus(), or copyReplicas";
+const REMEDY: &str = "recovery brings them back automatically; if this stays, have the data nodes \
+                      report again (triggerNodeReport), see getRecoveryTaskStatus(), or \
+                      copyReplicas";
 
 /// Every chunk has its replicas on live nodes, or as many as before the rollout.
 pub(in crate::gates) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
@@ -34,14 +37,17 @@ pub(in crate::gates) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
         // Another check ensures that each chunk has a replica elsewhere.
         return Ok(GateVerdict::default());
     }
+
     let facts = input.cluster_facts()?;
     let factor = *input.require_known(&facts.replication_factor, "dfsReplicationFactor")?;
     let chunks = input.chunks()?;
     let alive = input.live_nodes()?;
     let short_chunks = under_replicated(chunks, factor);
     let mut verdict = GateVerdict::default();
-    // There is no baseline for the other clusters of a host in turn: there, each chunk needs all of its replicas.
-    let before = match input.rollout {
+
+    // There is no baseline for the other clusters of a host in turn: there, each chunk needs all of
+    // its replicas.
+    let recorded = match input.rollout {
         Some(rollout) if rollout.cluster != *input.cluster => Some((None, &[][..])),
         Some(rollout) => {
             let rollout_with_lists = Some(rollout).filter(|it| !it.lists.is_empty());
@@ -49,15 +55,16 @@ pub(in crate::gates) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
         }
         None => None,
     };
-    let Some((rollout_with_lists, baseline)) = before else {
+    let Some((rollout_with_lists, baseline)) = recorded else {
         check_before_baseline(input, chunks, factor, &mut verdict);
         return Ok(verdict);
     };
+
     let remedy = remedy(input);
     let is_within_baseline = |chunk: &UnsettledChunk| {
         baseline.iter().any(|b| b.id == chunk.id && b.replica_count <= chunk.replica_count)
     };
-    let accounted = if let Some(rollout) = rollout_with_lists {
+    let excused_count = if let Some(rollout) = rollout_with_lists {
         let comparison = baseline_comparison(input, rollout, chunks)?;
         for chunk in &comparison.examples {
             verdict.wait(missing_replicas_reason(
@@ -76,30 +83,34 @@ pub(in crate::gates) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
         chunks.short.as_ref().map_or(0, |short| short.complete)
     } else {
         for chunk in short_chunks.iter().filter(|c| !is_within_baseline(c)) {
-            let before = baseline.iter().find(|b| b.id == chunk.id);
-            let needed = before.map_or(factor, |b| b.replica_count);
-            let (id, replica_count) = (&chunk.id, chunk.replica_count);
+            let baseline_entry = baseline.iter().find(|b| b.id == chunk.id);
+            let needed = baseline_entry.map_or(factor, |b| b.replica_count);
+            let id = &chunk.id;
+            let replica_count = chunk.replica_count;
             verdict.wait(missing_replicas_reason(&chunk.path, id, replica_count, needed, &remedy));
         }
         short_chunks.iter().filter(|c| c.state == "COMPLETE" && is_within_baseline(c)).count()
             as u64
     };
+
     // Nodes may have gone down since the scan. This can only find more under-replicated chunks.
     let (short_count, example) =
         match chunks.count_under_replicated(factor, |node| alive.contains(node)) {
-            Ok(counted) => counted,
+            Ok(result) => result,
             Err(node) => {
                 let why = format!("`{node}` has gone down since they were counted");
                 verdict.wait(input.unknown_fact("how many replicas chunks have", &why));
                 return Ok(verdict);
             }
         };
-    if short_count > accounted {
+
+    if short_count > excused_count {
         verdict.wait(Reason::new(
             Code::ReplicasMissing,
             example,
             format!(
-                "{found} chunk(s) have fewer than {factor} current replicas on live nodes; {given} had so before", found = short_count, given = accounted
+                "{short_count} chunk(s) have fewer than {factor} current replicas on live nodes; \
+                 {excused_count} had so before"
             ),
             remedy,
         ));
@@ -107,8 +118,8 @@ pub(in crate::gates) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// The cluster's previous rollout with a baseline, if that was scanned within a day before `at_ms`. Chunks may have
-/// gained replicas since an older scan, which would hide their loss.
+/// The cluster's previous rollout with a baseline, if that was scanned within a day before `at_ms`.
+/// Chunks may have gained replicas since an older scan, which would hide their loss.
 pub(crate) fn recent_baseline_source<'a>(
     state: &'a State,
     rollout: &Rollout,
@@ -127,7 +138,8 @@ fn baseline_ms(rollout: &Rollout) -> u64 {
     rollout.baseline_ms.unwrap_or(rollout.started_ms)
 }
 
-/// Whether the baseline is empty only because a data node was down, in this rollout or in one that it continues.
+/// Whether the baseline is empty only because a data node was down, in this rollout or in one that
+/// it continues.
 fn is_baseline_unknown(state: &State, rollout: &Rollout) -> bool {
     let plan = &rollout.plan;
     let was_data_node_down = plan.down.iter().flatten().any(|alias| {
@@ -147,38 +159,51 @@ fn remedy(input: &GateInput<'_>) -> String {
     }
     let commands = input.override_commands(Gate::ReplicasWhole);
     format!(
-        "wait for recovery: see getRecoveryTaskStatus(). A data node was down at the start, so the earlier replica counts are unknown. Only if the replication factor was raised after these chunks were created: {commands}"
+        "wait for recovery: see getRecoveryTaskStatus(). A data node was down at the start, so \
+         the earlier replica counts are unknown. Only if the replication factor was raised after \
+         these chunks were created: {commands}"
     )
 }
 
-fn missing_replicas_reason(path: &str, id: &str, has: u32, needed: u32, remedy: &str) -> Reason {
+fn missing_replicas_reason(
+    path: &str,
+    id: &str,
+    replicas: u32,
+    needed: u32,
+    remedy: &str,
+) -> Reason {
     Reason::new(
         Code::ReplicasMissing,
         path,
-        format!("chunk {id} has {has} replica(s); {needed} are needed"),
+        format!("chunk {id} has {replicas} replica(s); {needed} are needed"),
         remedy,
     )
 }
 
-/// Chunks that are already under-replicated need no more replicas than they have, but it must be possible to list them.
+/// Chunks that are already under-replicated need no more replicas than they have, but it must be
+/// possible to list them.
 fn check_before_baseline(
     input: &GateInput<'_>,
     chunks: &ChunkFacts,
     factor: u32,
     verdict: &mut GateVerdict,
 ) {
-    let (short_chunks, max) = (under_replicated(chunks, factor), input.policy.baseline_max);
+    let short_chunks = under_replicated(chunks, factor);
+    let max = input.policy.baseline_max;
     let listed = short_chunks.len() as u64;
-    let all = chunks.short.as_ref().map_or(listed, |it| it.chunks.max(listed));
+    let total = chunks.short.as_ref().map_or(listed, |it| it.chunks.max(listed));
+
     if chunks.short.is_none() && exceeds_baseline_max(chunks, factor, max) {
-        let first = short_chunks.first().map_or("", |chunk| &chunk.path);
-        verdict.block(legacy::peers::too_old_for_chunk_list(first, all, factor, max));
-    } else if all > 0 {
-        let (verb, they) = if all == 1 { ("has", "it needs") } else { ("have", "they need") };
-        let has = if all == 1 { "it has" } else { "they have" };
+        let example = short_chunks.first().map_or("", |chunk| &chunk.path);
+        verdict.block(legacy::peers::too_old_for_chunk_list(example, total, factor, max));
+    } else if total > 0 {
+        let (verb, need_phrase) =
+            if total == 1 { ("has", "it needs") } else { ("have", "they need") };
+        let have_phrase = if total == 1 { "it has" } else { "they have" };
         verdict.set_note(format!(
-            "{} {verb} fewer than {factor} replicas, as before the factor was raised; {they} no more than {has}. If it never was raised, repair them first",
-            pluralize(usize::try_from(all).unwrap_or(usize::MAX), "chunk")
+            "{} {verb} fewer than {factor} replicas, as before the factor was raised; \
+             {need_phrase} no more than {have_phrase}. If it never was raised, repair them first",
+            pluralize(usize::try_from(total).unwrap_or(usize::MAX), "chunk")
         ));
     }
 }
@@ -189,27 +214,34 @@ fn baseline_comparison<'a>(
     rollout: &Rollout,
     chunks: &'a ChunkFacts,
 ) -> Result<&'a BaselineComparison, Reason> {
-    let what = "how many replicas the chunks had before the rollout";
+    let fact = "how many replicas the chunks had before the rollout";
     let reported = chunks.short.as_ref().and_then(|short| short.list.as_ref());
-    let is_known = |it: &BaselineComparison| {
-        it.rollout == *rollout.lists_id() && rollout.lists.values().any(|list| *list == it.list)
+    let is_known = |comparison: &BaselineComparison| {
+        comparison.rollout == *rollout.lists_id()
+            && rollout.lists.values().any(|list| *list == comparison.list)
     };
     match reported {
-        Some(Observed::Known(it)) if check_rule("list-from-before", is_known(it)) => return Ok(it),
-        Some(Observed::Unknown(why)) => return Err(input.unknown_fact(what, why)),
+        Some(Observed::Known(comparison))
+            if check_rule("list-from-before", is_known(comparison)) =>
+        {
+            return Ok(comparison);
+        }
+        Some(Observed::Unknown(why)) => return Err(input.unknown_fact(fact, why)),
         Some(Observed::Known(_)) | None => {}
     }
+
     let list_hosts = rollout.lists.keys();
     if list_hosts.clone().any(|host| input.view.is_connected(host) && !input.hosts.contains(host)) {
-        return Err(input.unknown_fact(what, "the next scan is not there yet"));
+        return Err(input.unknown_fact(fact, "the next scan is not there yet"));
     }
+
     let names: Vec<String> = list_hosts.clone().map(|host| format!("`{host}`")).collect();
     let disconnected = list_hosts.clone().find(|host| !input.view.is_connected(host));
     Err(Reason::new(
         Code::FactUnknown,
         input.cluster.to_string(),
         format!(
-            "{what} is known on {} alone, and no host agent there can probe now",
+            "{fact} is known on {} alone, and no host agent there can probe now",
             names.join(", ")
         ),
         disconnected

@@ -1,4 +1,5 @@
-//! Nodes must stay the same when they are restarted (S14); a rolling restart also needs a version for every host.
+//! Nodes must stay the same when they are restarted (S14); a rolling restart also needs a version
+//! for every host.
 
 use std::collections::BTreeMap;
 
@@ -33,16 +34,18 @@ pub(crate) fn running_version(
     hosts_by_version.retain(|_, hosts| {
         named_hosts.is_empty() || named_hosts.iter().any(|it| hosts.contains(&it.as_str()))
     });
+
     let listing =
         hosts_by_version.iter().map(|(version, hosts)| format!("{version} ({})", hosts.join(", ")));
     let listing = listing.collect::<Vec<_>>().join("; ");
     match (hosts_by_version.pop_last(), hosts_by_version.is_empty() || !named_hosts.is_empty()) {
         (Some((version, _)), true) => Ok(version),
         (Some((newest, _)), false) => {
-            let evidence = format!("its hosts run different versions: {each}", each = listing);
+            let evidence = format!("its hosts run different versions: {listing}");
             let finish = finish_upgrade_remedy(state, view, cluster, &newest);
             let remedy = format!(
-                "{finish}. To restart hosts in the versions that they have, name each with `--host`"
+                "{finish}. To restart hosts in the versions that they have, name each with \
+                 `--host`"
             );
             Err(Reason::new(Code::VersionsMixed, cluster.as_str(), evidence, remedy))
         }
@@ -67,12 +70,14 @@ pub(in crate::gates) fn same_nodes(input: &GateInput<'_>) -> GateResult {
     if !input.kind.is_restart() {
         return Ok(same_nodes_if_known(input));
     }
+
     let mut uncompared = Vec::new();
     let mut verdict = check_each_host(input, |host, facts, verdict| {
         let Some(pending) = &facts.pending_settings else {
             verdict.block(legacy::peers::too_old_for_restart(host));
             return Ok(());
         };
+
         let version = input.target_of(host);
         // `same-software` says what may be put back.
         if !facts.has_software_drift()
@@ -83,6 +88,7 @@ pub(in crate::gates) fn same_nodes(input: &GateInput<'_>) -> GateResult {
                 "if somebody has replaced it, put the running one back: a restart must not upgrade";
             verdict.block(Reason::new(Code::VersionsMixed, host.as_str(), evidence, remedy));
         }
+
         let pending = match pending {
             Observed::Known(pending) => pending,
             // The host agent compares the nodes that answer.
@@ -90,14 +96,15 @@ pub(in crate::gates) fn same_nodes(input: &GateInput<'_>) -> GateResult {
                 return Ok(());
             }
             Observed::Unknown(why) => {
-                let what = "what a restart would change";
-                return Err(GateInput::unknown_host_fact(host, what, why));
+                let fact = "what a restart would change";
+                return Err(GateInput::unknown_host_fact(host, fact, why));
             }
         };
         block_identity_changes(input, pending, verdict);
         uncompared.extend(facts.uncompared_nodes.iter().cloned());
         Ok(())
     });
+
     // A failed node may hang, and its repair does not wait for it.
     let unstable = input.unstable_nodes();
     uncompared.retain(|it| !unstable.contains(&it.node));
@@ -113,7 +120,8 @@ pub(in crate::gates) fn same_nodes(input: &GateInput<'_>) -> GateResult {
 
 /// In an upgrade or a rollback.
 fn same_nodes_if_known(input: &GateInput<'_>) -> GateVerdict {
-    let (mut verdict, mut uncompared) = (GateVerdict::default(), Vec::new());
+    let mut verdict = GateVerdict::default();
+    let mut uncompared = Vec::new();
     for host in input.hosts {
         let facts = input.host_facts(host).ok().filter(|it| it.has_reliable_settings());
         match facts.and_then(|it| it.pending_settings.as_ref()?.known()) {
@@ -123,6 +131,7 @@ fn same_nodes_if_known(input: &GateInput<'_>) -> GateVerdict {
         let nodes = facts.into_iter().flat_map(|it| &it.uncompared_nodes);
         uncompared.extend(nodes.map(|it| it.node.as_str()));
     }
+
     if !uncompared.is_empty()
         && input.hosts.iter().all(|it| uncompared.contains(&it.as_str()))
         && verdict.blocks.is_empty()

@@ -26,6 +26,7 @@ pub(in crate::gates) fn failed_hosts_first(input: &GateInput<'_>) -> GateResult 
     {
         result.block_at_start(input, why);
     }
+
     let is_healthy = |host: &HostId| {
         !input.is_failed_host(host)
             && !input.is_repair(host)
@@ -49,7 +50,8 @@ fn is_covered(input: &GateInput<'_>, record: &FailedHost) -> bool {
     let Some(rollout) = input.rollout else {
         return input.kind.replaces_software() || input.hosts.contains(host);
     };
-    // An upgrade must be able to end mixed versions, even if it has no check that could clear the host.
+    // An upgrade must be able to end mixed versions, even if it has no check that could clear the
+    // host.
     let is_waived = input.kind.replaces_software()
         || clearing_checks(record).any(|gate| input.is_overridden(gate.name()));
     // After its own failure a rollout continues only on an operator's command.
@@ -66,37 +68,48 @@ fn can_be_spared(input: &GateInput<'_>, host: &HostId) -> bool {
     !reasons.iter().any(is_needed) && last_serving_reason(input, host).is_none()
 }
 
-/// A turn queries no node, and a plan does so only once. So this relies on what the last rollout saw.
+/// A turn queries no node, and a plan does so only once. So this relies on what the last rollout
+/// saw.
 fn last_serving_reason(input: &GateInput<'_>, host: &HostId) -> Option<Reason> {
     let rollouts = input.state.rollouts.values().filter(|it| it.cluster == *input.cluster);
-    let last = rollouts.filter(|it| it.probes_after.is_some()).max_by_key(|it| it.started_ms)?;
-    let probes = last.probes_after.iter().flat_map(|it| it.upgraded.iter().chain(&it.old));
+    let last_rollout =
+        rollouts.filter(|it| it.probes_after.is_some()).max_by_key(|it| it.started_ms)?;
+    let probes = last_rollout.probes_after.iter().flat_map(|it| it.upgraded.iter().chain(&it.old));
     let failing: BTreeSet<&NodeAlias> =
         probes.filter(|(_, results)| results.failing().is_some()).map(|(node, _)| node).collect();
-    let (own, alive) = (input.nodes_of(host).ok()?, input.live_nodes().ok()?);
+
+    let host_nodes = input.nodes_of(host).ok()?;
+    let alive = input.live_nodes().ok()?;
     let specs = input.nodes().ok()?.iter().map(|node| &node.spec);
     let data_nodes = specs.filter(|it| it.role == NodeRole::DataNode).map(|it| &it.alias);
-    let (on_host, others): (Vec<&NodeAlias>, Vec<_>) = data_nodes.partition(|it| own.contains(*it));
+    let (on_host, others): (Vec<&NodeAlias>, Vec<_>) =
+        data_nodes.partition(|it| host_nodes.contains(*it));
     let serves = |node: &&NodeAlias| alive.contains(*node) && !failing.contains(node);
     if others.iter().any(serves) || !others.iter().any(|node| failing.contains(node)) {
         return None;
     }
-    let (id, failed) = (&last.id, &input.state.failed_hosts(input.cluster).next()?.failure.host);
-    let place = acknowledge_target(input.state, input.cluster, failed);
+
+    let id = &last_rollout.id;
+    let failed_host = &input.state.failed_hosts(input.cluster).next()?.failure.host;
+    let target = acknowledge_target(input.state, input.cluster, failed_host);
     Some(Reason::new(
         Code::LastServing,
         on_host.into_iter().find(serves)?.as_str(),
         format!(
-            "in rollout {id}, no data node of another host answered queries, so {host} is not stopped"
+            "in rollout {id}, no data node of another host answered queries, so {host} is not \
+             stopped"
         ),
         format!(
-            "repair another data node first. Only if all are healthy again: `grayfin host acknowledge {place} --reason REASON`"
+            "repair another data node first. Only if all are healthy again: `grayfin host \
+             acknowledge {target} --reason REASON`"
         ),
     ))
 }
 
 fn repair_reason(input: &GateInput<'_>, failure: &Failure) -> Reason {
-    let (state, cluster, host) = (input.state, input.cluster, &failure.host);
+    let state = input.state;
+    let cluster = input.cluster;
+    let host = &failure.host;
     let mut remedy = repair_remedy(state, cluster, host);
     if let Some(rollout) = input.rollout.filter(|it| it.cluster == *cluster) {
         remedy = format!("`grayfin rollout abort {}`; {}", rollout.id, remedy);

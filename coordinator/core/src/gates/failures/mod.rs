@@ -40,25 +40,31 @@ pub(super) fn failed_version(input: &GateInput<'_>) -> GateResult {
     }
 
     let blocking = input.state.blocking_failures(input.cluster, input.target);
-    let open = Vec::from_iter(
+    let unaccepted = Vec::from_iter(
         blocking.filter(|(_, failure)| input.rollout.is_none_or(|it| !is_accepted(it, failure))),
     );
-    for entries in open.chunk_by(|one, other| one.0 == other.0) {
+    for entries in unaccepted.chunk_by(|a, b| a.0 == b.0) {
         let Some(&(cluster, _)) = entries.first() else { continue };
-        let is_own = cluster == input.cluster;
+        let is_this_cluster = cluster == input.cluster;
         let evidence = describe_entries(entries.iter().map(|(_, it)| *it), |failure| {
-            if is_own { failure.describe() } else { failure.describe_in(cluster) }
+            if is_this_cluster { failure.describe() } else { failure.describe_in(cluster) }
         });
-        let why = |remedy| Reason::new(Code::VersionFailed, cluster.as_str(), evidence, remedy);
+        let version_failed =
+            |remedy| Reason::new(Code::VersionFailed, cluster.as_str(), evidence, remedy);
+
         match input.rollout {
             Some(rollout) => {
                 let id = &rollout.id;
-                verdict.wait(why(format!(
-                    "`grayfin rollout abort {id}`, and upgrade to a version with the fix. Only if this version was not at fault: `grayfin rollout resume {id} --override failed-version=REASON`"
+                verdict.wait(version_failed(format!(
+                    "`grayfin rollout abort {id}`, and upgrade to a version with the fix. Only if \
+                     this version was not at fault: `grayfin rollout resume {id} --override \
+                     failed-version=REASON`"
                 )));
             }
-            None if !input.hosts.is_empty() || is_own && input.state.has_failed_hosts(cluster) => {
-                verdict.block(why(start_remedy(input)));
+            None if !input.hosts.is_empty()
+                || is_this_cluster && input.state.has_failed_hosts(cluster) =>
+            {
+                verdict.block(version_failed(start_remedy(input)));
             }
             None => {}
         }
@@ -66,7 +72,8 @@ pub(super) fn failed_version(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// After its own failure a rollout continues only on an operator's command. So did those of earlier releases begin.
+/// After its own failure a rollout continues only on an operator's command. So did those of earlier
+/// releases begin.
 fn is_accepted(rollout: &Rollout, failure: &Failure) -> bool {
     failure.rollout == rollout.id
         || failure.cause == FailureCause::Unrecorded
@@ -79,10 +86,13 @@ fn start_remedy(input: &GateInput<'_>) -> String {
         return fleet_remedy(input.cluster);
     }
     if request.for_fleet {
-        return "upgrade to a version with the fix. Only if this version was not at fault, add `--override failed-version=REASON`".to_owned();
+        return "upgrade to a version with the fix. Only if this version was not at fault, add \
+                `--override failed-version=REASON`"
+            .to_owned();
     }
     format!(
-        "upgrade to a version with the fix: `{}`. Only if this version was not at fault, add `--override failed-version=REASON`",
+        "upgrade to a version with the fix: `{}`. Only if this version was not at fault, add \
+         `--override failed-version=REASON`",
         request.for_fixed_version().start_command()
     )
 }
@@ -107,18 +117,20 @@ pub(crate) fn failure_notes(
     version: &DdbVersion,
     except: Option<&ClusterId>,
 ) -> Vec<String> {
-    let all = state.failures.keys().filter_map(|it| Some((it, state.failed_version(it, version)?)));
-    let mut others: Vec<_> = all.filter(|(cluster, _)| Some(*cluster) != except).collect();
+    let failures =
+        state.failures.keys().filter_map(|it| Some((it, state.failed_version(it, version)?)));
+    let mut others: Vec<_> = failures.filter(|(cluster, _)| Some(*cluster) != except).collect();
     others.sort_by_key(|(_, failure)| std::cmp::Reverse(failure.cause));
-    let named =
+    let notes =
         others.iter().take(NOTES_MAX).map(|(cluster, failure)| failure.describe_in(cluster));
-    let more = others.len().saturating_sub(NOTES_MAX);
-    named.chain((more > 0).then(|| format!("and {more} more like this"))).collect()
+    let omitted = others.len().saturating_sub(NOTES_MAX);
+    notes.chain((omitted > 0).then(|| format!("and {omitted} more like this"))).collect()
 }
 
 pub(crate) fn fleet_remedy(cluster: &ClusterId) -> String {
     format!(
-        "`grayfin fleet stop`, and upgrade to a version with the fix. Only if this version was not at fault: `grayfin fleet retry {cluster} --override failed-version=REASON`"
+        "`grayfin fleet stop`, and upgrade to a version with the fix. Only if this version was \
+         not at fault: `grayfin fleet retry {cluster} --override failed-version=REASON`"
     )
 }
 
@@ -131,6 +143,7 @@ pub(crate) fn hosts_to_soak(input: &GateInput<'_>, staying: &[HostId]) -> Vec<Ho
     };
     let mut provable = provable_entries(input.state, input.cluster, input.target);
     provable.retain(|_| input.is_overridden(Gate::FailedVersion.name()));
+
     let must_soak = |host: &&HostId| match input.kind {
         // The repair of another host waits for no soak.
         RolloutKind::Upgrade | RolloutKind::Rollback if input.keeps_version(host) => false,
@@ -149,12 +162,14 @@ pub(crate) fn hosts_to_soak(input: &GateInput<'_>, staying: &[HostId]) -> Vec<Ho
     staying.iter().filter(must_soak).cloned().collect()
 }
 
-/// The checks that must judge a failed host before it is cleared. Any soak sees whether its nodes run.
+/// The checks that must judge a failed host before it is cleared. Any soak sees whether its nodes
+/// run.
 pub(crate) fn clearing_checks(record: &FailedHost) -> impl Iterator<Item = Gate> {
     record.codes.iter().filter_map(|code| verdict(*code).check())
 }
 
-/// Whether a soak with these findings shows that a failed host is healthy. A check that was left out shows nothing.
+/// Whether a soak with these findings shows that a failed host is healthy. A check that was left
+/// out shows nothing.
 pub(crate) fn has_recovered(
     input: &GateInput<'_>,
     record: &FailedHost,
@@ -166,15 +181,17 @@ pub(crate) fn has_recovered(
         && !reasons.any(|why| record.nodes.iter().any(|node| why.is_about(node)))
 }
 
-/// For a host that stays failed: the codes whose own checks have passed in this soak, if there are any.
+/// For a host that stays failed: the codes whose own checks have passed in this soak, if there are
+/// any.
 pub(crate) fn ended_codes(
     input: &GateInput<'_>,
     record: &FailedHost,
     findings: &[Finding],
 ) -> Option<BTreeSet<Code>> {
     // A node that is down, or fails queries, may hide any other fault.
-    let is_blind = [Gate::NodesUp, Gate::Serves].iter().any(|it| input.is_overridden(it.name()));
-    if is_blind || record.left_down.is_some() {
+    let may_hide_faults =
+        [Gate::NodesUp, Gate::Serves].iter().any(|it| input.is_overridden(it.name()));
+    if may_hide_faults || record.left_down.is_some() {
         return None;
     }
 
@@ -186,9 +203,11 @@ pub(crate) fn ended_codes(
 
 /// Whether an operator has cleared the host of a failure.
 pub(crate) fn is_acknowledged(state: &State, failure: &Failure) -> bool {
-    let since = state.rollouts.get(&failure.rollout);
-    let later = state.rollouts.values().filter(|it| {
-        since.is_some_and(|since| it.cluster == since.cluster && it.started_ms >= since.started_ms)
+    let origin = state.rollouts.get(&failure.rollout);
+    let later = state.rollouts.values().filter(|rollout| {
+        origin.is_some_and(|origin| {
+            rollout.cluster == origin.cluster && rollout.started_ms >= origin.started_ms
+        })
     });
     later.filter_map(|it| it.host(&failure.host)).any(|run| run.acknowledged.is_some())
 }
@@ -206,14 +225,15 @@ pub(crate) fn provable_entries<'a>(
 
 /// With an acknowledged host, what some checks compare with is gone.
 fn is_provable(state: &State, failure: &Failure) -> bool {
-    let compares = |gate| {
+    let needs_baseline = |gate| {
         matches!(gate, Gate::MemoryLoss | Gate::Subscriptions | Gate::Latency | Gate::ReplicasWhole)
     };
     !is_acknowledged(state, failure)
-        || !failure.codes().filter_map(|it| verdict(it).check()).any(compares)
+        || !failure.codes().filter_map(|it| verdict(it).check()).any(needs_baseline)
 }
 
-/// Whether this is the last soak of an upgrade, and passes every check with which its version has failed here.
+/// Whether this is the last soak of an upgrade, and passes every check with which its version has
+/// failed here.
 pub(crate) fn proves_version(
     input: &GateInput<'_>,
     rollout: &Rollout,
@@ -234,14 +254,15 @@ fn disproves(
     failure: &Failure,
     findings: &[Finding],
 ) -> bool {
-    let accepted_then =
+    let earlier_losses =
         input.state.rollouts.get(&failure.rollout).map(|it| &it.plan.accepted_losses);
-    let given_up = rollout.hosts.iter().flat_map(|run| &run.missing_objects);
+    let missing_objects = rollout.hosts.iter().flat_map(|run| &run.missing_objects);
     let accepts_more = input
         .accepted_losses
         .iter()
-        .chain(given_up)
-        .any(|it| accepted_then.is_none_or(|all| !all.contains(it)));
+        .chain(missing_objects)
+        .any(|it| earlier_losses.is_none_or(|losses| !losses.contains(it)));
+
     let hosts = Vec::from_iter(rollout.hosts.iter().map(|run| run.host.clone()));
     let input = GateInput { hosts: &hosts, ..*input };
     failure.codes().filter_map(|code| verdict(code).check()).all(|gate| {
@@ -258,6 +279,7 @@ fn has_passed(input: &GateInput<'_>, gate: Gate, findings: &[Finding]) -> bool {
     if input.is_overridden(gate.name()) {
         return false;
     }
+
     // No soak has these two. It reads the canary's rows back before it ends.
     if gate == Gate::Canary {
         return *input.canary != CanarySpec::Off;
@@ -265,7 +287,8 @@ fn has_passed(input: &GateInput<'_>, gate: Gate, findings: &[Finding]) -> bool {
     if gate == Gate::OldNodesServe {
         return has_probes() && serving::failing_old_nodes(input).is_empty();
     }
-    let is_blind = if gate == Gate::Subscriptions {
+
+    let cannot_judge = if gate == Gate::Subscriptions {
         subscriptions::unjudged_note(input, input.hosts).is_some()
     } else if gate == Gate::StreamGraphs {
         !crate::gates::workload::pipelines::Kind::Graphs.has_recovered(input)
@@ -275,8 +298,9 @@ fn has_passed(input: &GateInput<'_>, gate: Gate, findings: &[Finding]) -> bool {
     } else {
         gate.spec().needs_every_node && input.has_failed_replicas()
     };
+
     // The soak of another host has not looked at this one's memory.
-    !is_blind
+    !cannot_judge
         && findings.iter().any(|it| it.gate == gate.name())
         && (gate == Gate::SiteCheck || gate.evaluate(input).is_pass())
 }

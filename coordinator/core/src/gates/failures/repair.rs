@@ -1,4 +1,5 @@
-//! What the repair of a failed host does not wait for (S7). Nothing here reaches the quorums or the last copies (S4).
+//! What the repair of a failed host does not wait for (S7). Nothing here reaches the quorums or the
+//! last copies (S4).
 
 use std::collections::BTreeSet;
 
@@ -15,8 +16,8 @@ use crate::gates::{self, Gate, GateInput, GatePhase};
 const CRASH_LOOP_MS: u64 = 300_000;
 
 impl<'a> GateInput<'a> {
-    /// The hosts that the cluster must be able to do without. Before a start these are all hosts. If one is down
-    /// already, it is only that one: the others are checked when it is up again.
+    /// The hosts that the cluster must be able to do without. Before a start these are all hosts.
+    /// If one is down already, it is only that one: the others are checked when it is up again.
     pub fn hosts_going_down(&self) -> Vec<&'a HostId> {
         if self.hosts.len() > 1
             && !self.unstable_nodes().is_empty()
@@ -40,21 +41,25 @@ impl<'a> GateInput<'a> {
         has_failed && self.kind.controls_nodes()
     }
 
-    /// The recorded nodes of the failed hosts that have not come up again. None is excused for a healthy host's stop.
+    /// The recorded nodes of the failed hosts that have not come up again. None is excused for a
+    /// healthy host's stop.
     pub(crate) fn failed_nodes(&self) -> BTreeSet<NodeAlias> {
         let is_about_repair =
             self.hosts.is_empty() || self.hosts.iter().any(|host| self.is_repair(host));
         if !is_about_repair {
             return BTreeSet::new();
         }
+
         let Some(rollout) = self.rollout else {
-            let pending = self.state.failed_hosts(self.cluster).filter(|it| {
-                self.keeps_version(&it.failure.host) || self.hosts.contains(&it.failure.host)
+            let pending = self.state.failed_hosts(self.cluster).filter(|record| {
+                self.keeps_version(&record.failure.host)
+                    || self.hosts.contains(&record.failure.host)
             });
             return pending
                 .flat_map(|it| &it.nodes & &self.nodes_of(&it.failure.host).unwrap_or_default())
                 .collect();
         };
+
         let mut nodes = rollout.plan.failed_nodes.clone();
         if !nodes.is_empty() {
             for node in rollout.upgraded_nodes() {
@@ -64,7 +69,8 @@ impl<'a> GateInput<'a> {
         nodes
     }
 
-    /// Those of them that are down, or may be in a crash loop. A node that only fails queries is waited for as usual.
+    /// Those of them that are down, or may be in a crash loop. A node that only fails queries is
+    /// waited for as usual.
     pub(crate) fn unstable_nodes(&self) -> BTreeSet<NodeAlias> {
         let mut nodes = self.failed_nodes();
         // An override may have accepted down nodes of a host that goes after this one.
@@ -76,6 +82,7 @@ impl<'a> GateInput<'a> {
         if nodes.is_empty() {
             return nodes;
         }
+
         let down: BTreeSet<NodeAlias> =
             gates::nodes_down(self).into_iter().flatten().map(|it| it.alias).collect();
         let may_loop = |node: &NodeAlias| {
@@ -100,8 +107,8 @@ impl<'a> GateInput<'a> {
     }
 }
 
-/// The host that must go before the others: a left-down one; otherwise, of the failed hosts and those with accepted down
-/// nodes, one that the cluster can do without.
+/// The host that must go before the others: a left-down one; otherwise, of the failed hosts and
+/// those with accepted down nodes, one that the cluster can do without.
 pub(crate) fn most_urgent<'a>(
     input: &GateInput<'_>,
     hosts: impl IntoIterator<Item = &'a HostId>,
@@ -118,6 +125,7 @@ pub(crate) fn most_urgent<'a>(
                 .any(|why| why.code == Code::LastServing)
     };
     let is_left_down = |host: &HostId| input.state.is_left_down(input.cluster, host);
+
     let candidates = hosts.into_iter().filter(|host| {
         let has_failed = input.is_repair(host) || input.is_failed_host(host);
         is_left_down(host) || !is_up(host) || has_failed && !has_last_serving_node(host)
@@ -143,7 +151,8 @@ struct RepairOrder {
     is_not_chosen: bool,
 }
 
-/// The nodes of a host that have a process, and answer neither their own host agent nor the observer.
+/// The nodes of a host that have a process, and answer neither their own host agent nor the
+/// observer.
 pub(crate) fn hung_nodes(input: &GateInput<'_>, host: &HostId) -> Vec<Reason> {
     let describe = |node: &NodeFacts| {
         let (ProcessState::Running(process), Observed::Unknown(_)) = (&node.process, &node.version)
@@ -155,7 +164,9 @@ pub(crate) fn hung_nodes(input: &GateInput<'_>, host: &HostId) -> Vec<Reason> {
             .ok()?
             .iter()
             .find(|it| it.spec.alias == node.spec.alias && it.answers != Observed::Known(true))?;
-        let (role, pid) = (node.spec.role, process.pid);
+
+        let role = node.spec.role;
+        let pid = process.pid;
         let evidence = format!("this {role} runs as process {pid}, and does not answer");
         let remedy = format!("if its log shows no progress, end it: `kill -9 {pid}` on {host}");
         Some(Reason::new(Code::NodeHung, node.spec.alias.as_str(), evidence, remedy))

@@ -1,5 +1,5 @@
-//! The check that old nodes keep serving beside upgraded ones (S7). Finishing the upgrade may be the cure, or may spread
-//! the cause, so an operator chooses.
+//! The check that old nodes keep serving beside upgraded ones (S7). Finishing the upgrade may be
+//! the cure, or may spread the cause, so an operator chooses.
 
 use grayfin_types::{Code, reason::Reason, ways_out::halt_remedy};
 
@@ -28,6 +28,7 @@ pub(in crate::gates) fn old_nodes_serve(input: &GateInput<'_>) -> GateResult {
         .rollout
         .filter(|it| it.plan.kind().replaces_software() && it.upgraded_hosts().next().is_some());
     let Some(rollout) = mixed_rollout else { return Ok(verdict) };
+
     let is_accepted = |alias| {
         rollout.accepted_old_nodes.contains(alias) || input.is_overridden_for(Gate::Serves, alias)
     };
@@ -35,13 +36,16 @@ pub(in crate::gates) fn old_nodes_serve(input: &GateInput<'_>) -> GateResult {
         newly_failing(input).filter(|node| !is_accepted(node.alias)).collect();
     let streaks = nodes.iter().filter_map(|node| node.now.failing());
     let Some(streak) = streaks.max_by_key(|streak| streak.lasted_ms) else { return Ok(verdict) };
+
     let names: Vec<&str> = nodes.iter().map(|node| node.alias.as_str()).collect();
-    let (error, is_rollback) = (&streak.error, rollout.plan.kind().is_rollback());
+    let error = &streak.error;
+    let is_rollback = rollout.plan.kind().is_rollback();
     let evidence = if is_rollback {
         format!("not rolled back, and queries fail that worked before the first host: {error}")
     } else {
         format!("not upgraded yet, and queries fail that worked before the first host: {error}")
     };
+
     if has_lasted(input, streak) {
         let advice = if is_rollback {
             "see the log, and ask the vendor, since damage may be spreading"

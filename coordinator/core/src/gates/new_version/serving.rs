@@ -1,4 +1,5 @@
-//! The checks that upgraded nodes answer queries (S7), and that a data node which does stays up (S4).
+//! The checks that upgraded nodes answer queries (S7), and that a data node which does stays up
+//! (S4).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,8 +77,9 @@ fn upgraded_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAlias> {
         return rollout.upgraded_nodes().map(|spec| spec.alias.clone()).collect();
     }
     let hosts = input.state.hosts_of(input.cluster).filter(|_| input.kind.is_upgrade());
-    let done = hosts.filter(|it| !input.hosts.contains(&it.host) && !input.keeps_version(&it.host));
-    done.flat_map(|it| input.nodes_of(&it.host).unwrap_or_default()).collect()
+    let upgraded_hosts =
+        hosts.filter(|it| !input.hosts.contains(&it.host) && !input.keeps_version(&it.host));
+    upgraded_hosts.flat_map(|it| input.nodes_of(&it.host).unwrap_or_default()).collect()
 }
 
 pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'a>>, Unjudged> {
@@ -86,6 +88,7 @@ pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'
     let Some(reads) = &input.cluster_facts()?.reads else {
         return Err(Unjudged::Never("the host agent that probes the cluster is too old"));
     };
+
     let id = input.rollout.map(|rollout| &rollout.id);
     let reads = match reads {
         Observed::Known(reads) if reads.rollout.as_ref() == id => reads,
@@ -103,10 +106,13 @@ pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'
             });
         }
     };
+
     let upgraded = upgraded_nodes(input);
-    let probed = |node: &'a ClusterNode| {
-        let (alias, role) = (&node.spec.alias, node.spec.role);
-        let (now, upgraded) = (reads.nodes.get(alias)?, upgraded.contains(alias));
+    let to_probed_node = |node: &'a ClusterNode| {
+        let alias = &node.spec.alias;
+        let role = node.spec.role;
+        let results = reads.nodes.get(alias)?;
+        let upgraded = upgraded.contains(alias);
         let is_outdated = upgraded
             && !input.kind.is_restart()
             && node.version.known().is_some_and(|it| !is_target(it, input.target));
@@ -115,11 +121,11 @@ pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'
             alias,
             role,
             upgraded,
-            now: if is_outdated { &NONE } else { now },
+            now: if is_outdated { &NONE } else { results },
             before,
         })
     };
-    Ok(input.nodes()?.iter().filter_map(probed).collect())
+    Ok(input.nodes()?.iter().filter_map(to_probed_node).collect())
 }
 
 /// Every upgraded node answers, if it did before or an old node does.
@@ -128,14 +134,16 @@ pub(in crate::gates) fn serves(input: &GateInput<'_>) -> GateResult {
         Ok(nodes) => nodes,
         Err(why) => return why.into(),
     };
-    let old = || nodes.iter().filter(|node| !node.upgraded);
-    let old_serves = old().any(|node| node.now.serves());
+
+    let old_nodes = || nodes.iter().filter(|node| !node.upgraded);
+    let old_serves = old_nodes().any(|node| node.now.serves());
     // If all nodes fail, the cause may be elsewhere: an election, or the observer's own network.
     let any_serves = nodes.iter().any(|node| node.now.serves());
     let mut verdict = GateVerdict { note: failing_before_note(input), ..GateVerdict::default() };
+
     for node in nodes.iter().filter(|node| node.upgraded && !node.now.serves()) {
         let is_required = old_serves || node.before.is_some_and(|it| it.successes > 0);
-        let may_be_required = is_required || old().any(|node| node.now.is_empty());
+        let may_be_required = is_required || old_nodes().any(|node| node.now.is_empty());
         let Some(streak) = &node.now.failure else {
             if input.rollout.is_some() && input.phase != GatePhase::FirstPermit {
                 let evidence = "it has not answered a query yet".to_owned();
@@ -143,6 +151,7 @@ pub(in crate::gates) fn serves(input: &GateInput<'_>) -> GateResult {
             }
             continue;
         };
+
         let failed_before = input.rollout.is_some_and(|it| it.failed_before(node.alias));
         let evidence = if failed_before {
             format!(
@@ -154,10 +163,12 @@ pub(in crate::gates) fn serves(input: &GateInput<'_>) -> GateResult {
         } else {
             format!("queries through this upgraded {} fail: {}", node.role, streak.error)
         };
+
         if is_required && (input.rollout.is_none() || node.now.failing().is_some()) {
             let remedy = if failed_before {
                 format!(
-                    "see its log. If this rollout was to mend it, it has not: abort. If the fault is this node's alone: {}",
+                    "see its log. If this rollout was to mend it, it has not: abort. If the fault \
+                     is this node's alone: {}",
                     input.override_commands(Gate::Serves)
                 )
             } else {
@@ -178,13 +189,14 @@ pub(in crate::gates) fn serves(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// Whether a failure below the threshold holds the rollout back. It does not restart the soak of a node that has
-/// answered, nor turn back a host that is locked.
+/// Whether a failure below the threshold holds the rollout back. It does not restart the soak of a
+/// node that has answered, nor turn back a host that is locked.
 pub(in crate::gates) fn holds_back(input: &GateInput<'_>, results: &ProbeResults) -> bool {
     input.phase == GatePhase::Grant || input.phase == GatePhase::After && results.successes == 0
 }
 
-/// Whether a node has failed for long enough to halt the rollout. A resume gives it that time again.
+/// Whether a node has failed for long enough to halt the rollout. A resume gives it that time
+/// again.
 pub(in crate::gates) fn has_lasted(input: &GateInput<'_>, streak: &FailureStreak) -> bool {
     let Some(rollout) = input.rollout else { return true };
     let since_ms = input.view.stages.get(&rollout.id).map_or(input.now_ms, |stage| stage.at_ms);
@@ -198,13 +210,15 @@ pub(in crate::gates) fn has_lasted(input: &GateInput<'_>, streak: &FailureStreak
 pub(in crate::gates) fn failure_remedy(input: &GateInput<'_>, gate: Gate) -> String {
     match input.kind {
         RolloutKind::Restart => format!(
-            "see its log. If a changed setting is at fault, undo it, abort, and restart that host again. To continue in spite of it: {}",
+            "see its log. If a changed setting is at fault, undo it, abort, and restart that host \
+             again. To continue in spite of it: {}",
             input.override_commands(gate)
         ),
         RolloutKind::Rollback => {
             let commands = override_verdict(input, gate);
             format!(
-                "see its log. If the older version is at fault, abort, and upgrade to a version with the fix. {commands}"
+                "see its log. If the older version is at fault, abort, and upgrade to a version \
+                 with the fix. {commands}"
             )
         }
         RolloutKind::Upgrade | RolloutKind::Turn => format!(
@@ -238,32 +252,38 @@ pub(in crate::gates) fn serving_elsewhere(input: &GateInput<'_>) -> GateResult {
     };
     // Of several hosts another one goes first, and may serve afterwards.
     let [host] = input.hosts else { return Ok(GateVerdict::default()) };
+
     let host_nodes = input.nodes_of(host)?;
     let data_nodes = nodes.iter().filter(|node| node.role == NodeRole::DataNode);
     let (on_host, others): (Vec<&ProbedNode<'_>>, Vec<_>) =
         data_nodes.partition(|node| host_nodes.contains(node.alias));
-    let last = on_host.iter().find(|node| node.now.serves() || node.now.is_empty());
-    let Some(last) = last.filter(|_| !others.iter().any(|node| node.now.serves())) else {
+    let last_serving = on_host.iter().find(|node| node.now.serves() || node.now.is_empty());
+    let Some(last_serving) = last_serving.filter(|_| !others.iter().any(|node| node.now.serves()))
+    else {
         return Ok(GateVerdict::default());
     };
-    if last.now.is_empty() || others.iter().any(|node| node.now.is_empty()) {
+    if last_serving.now.is_empty() || others.iter().any(|node| node.now.is_empty()) {
         let unknown =
             input.unknown_fact("which data nodes answer queries", "no node was queried yet");
         return input.rollout.map_or_else(|| Ok(GateVerdict::default()), |_| Err(unknown));
     }
+
     let remedy = match input.rollout {
         Some(rollout) => format!(
-            "repair another data node, and it continues; or `grayfin rollout abort {}`, and fix the cause",
+            "repair another data node, and it continues; or `grayfin rollout abort {}`, and fix \
+             the cause",
             rollout.id
         ),
-        None => "repair another data node first. If mixed versions are the cause, acknowledge this host, and finish the upgrade".to_owned(),
+        None => "repair another data node first. If mixed versions are the cause, acknowledge \
+                 this host, and finish the upgrade"
+            .to_owned(),
     };
     let evidence =
         format!("no data node of another host answers queries, so {host} is not stopped");
     let mut verdict = GateVerdict::default();
     verdict.block_at_start(
         input,
-        Reason::new(Code::LastServing, last.alias.as_str(), evidence, remedy),
+        Reason::new(Code::LastServing, last_serving.alias.as_str(), evidence, remedy),
     );
     Ok(verdict)
 }
@@ -272,15 +292,19 @@ pub(in crate::gates) fn serving_elsewhere(input: &GateInput<'_>) -> GateResult {
 pub(crate) fn failing_nodes<'a>(input: &GateInput<'a>) -> impl Iterator<Item = ProbedNode<'a>> {
     let nodes = probed_nodes(input).unwrap_or_default();
     // A plan has one probe of each node.
-    let fails = |now: &ProbeResults| {
-        if input.rollout.is_some() { now.failing().is_some() } else { now.failure.is_some() }
+    let is_failing = |results: &ProbeResults| {
+        if input.rollout.is_some() {
+            results.failing().is_some()
+        } else {
+            results.failure.is_some()
+        }
     };
     let any_serves = nodes.iter().any(|node| node.now.serves());
-    nodes.into_iter().filter(move |node| any_serves && fails(node.now))
+    nodes.into_iter().filter(move |node| any_serves && is_failing(node.now))
 }
 
-/// Those of them that are still to be upgraded. Their hosts go first: that stops no node that serves, and the new version
-/// may have the fix.
+/// Those of them that are still to be upgraded. Their hosts go first: that stops no node that
+/// serves, and the new version may have the fix.
 pub(crate) fn failing_old_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAlias> {
     failing_nodes(input).filter(|node| !node.upgraded).map(|node| node.alias.clone()).collect()
 }
@@ -289,10 +313,13 @@ pub(crate) fn failing_before_note(input: &GateInput<'_>) -> Option<String> {
     let nodes = failing_old_nodes(input);
     let judged = nodes.iter().filter(|node| !input.is_overridden_for(Gate::Serves, node));
     let names: Vec<&str> = judged.map(NodeAlias::as_str).collect();
-    (!names.is_empty()).then(|| format!(
-        "queries through `{}` fail already. If they still fail afterwards, the rollout halts, unless it has `--override serves=REASON`",
-        names.join(", ")
-    ))
+    (!names.is_empty()).then(|| {
+        format!(
+            "queries through `{}` fail already. If they still fail afterwards, the rollout halts, \
+             unless it has `--override serves=REASON`",
+            names.join(", ")
+        )
+    })
 }
 
 /// Whether a host has one of these nodes.
@@ -300,8 +327,8 @@ pub(crate) fn has_any(input: &GateInput<'_>, host: &HostId, nodes: &BTreeSet<Nod
     !nodes.is_empty() && input.nodes_of(host).is_ok_and(|host_nodes| !host_nodes.is_disjoint(nodes))
 }
 
-/// The results of old nodes that are to be recorded before the next host, or what is still missing for that. Until the
-/// first host they replace earlier ones.
+/// The results of old nodes that are to be recorded before the next host, or what is still missing
+/// for that. Until the first host they replace earlier ones.
 pub(crate) fn baseline_probes(
     input: &GateInput<'_>,
 ) -> Result<BTreeMap<NodeAlias, ProbeResults>, Reason> {
@@ -310,10 +337,13 @@ pub(crate) fn baseline_probes(
         Err(Unjudged::Never(_)) => Vec::new(),
         Err(Unjudged::NotYet(why)) => return Err(why),
     };
+
     let has_begun = input.rollout.is_some_and(|rollout| rollout.has_begun());
     let to_record =
         nodes.iter().filter(|node| !node.upgraded && (!has_begun || node.before.is_none()));
-    // A fix for slowness is measured against the time before it. So are the other nodes, which are its control.
+
+    // A fix for slowness is measured against the time before it. So are the other nodes, which are
+    // its control.
     let mut slow_hosts = input
         .state
         .failed_hosts(input.cluster)
@@ -321,6 +351,7 @@ pub(crate) fn baseline_probes(
         .filter(|it| it.code == Code::NodeSlow);
     let healthy_probes =
         slow_hosts.find_map(|it| Some(&input.state.rollouts.get(&it.rollout)?.probes_before));
+
     let unstable = input.unstable_nodes();
     let to_record = to_record
         .filter(|node| !unstable.contains(node.alias) || node.now.successes >= BASELINE_PROBES);
@@ -331,10 +362,8 @@ pub(crate) fn baseline_probes(
                 .filter(|it| it.serves() && node.now.serves());
             return Ok((node.alias.clone(), earlier.unwrap_or(node.now).clone()));
         }
-        let (evidence, remedy) = (
-            "it is probed before its restart, for comparison",
-            "it continues automatically within seconds",
-        );
+        let evidence = "it is probed before its restart, for comparison";
+        let remedy = "it continues automatically within seconds";
         Err(Reason::new(Code::NodeProbed, node.alias.as_str(), evidence, remedy))
     });
     baseline.collect()

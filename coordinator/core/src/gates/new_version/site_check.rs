@@ -47,13 +47,15 @@ pub(in crate::gates) fn site_check(input: &GateInput<'_>) -> GateResult {
         // It is asked again after the resume.
         return Ok(GateVerdict::unjudged(NOT_RUNNING));
     }
-    let why = |code, evidence: String, remedy: &str| {
+
+    let overridable_reason = |code, evidence: String, remedy: &str| {
         let remedy = format!(
             "{remedy}. To continue without it: {}",
             input.override_commands(Gate::SiteCheck)
         );
         Reason::new(code, input.cluster.as_str(), evidence, remedy)
     };
+
     let Some(result) = current_result(input) else {
         let evidence = "the site check has no result yet";
         return Err(Reason::new(
@@ -63,12 +65,15 @@ pub(in crate::gates) fn site_check(input: &GateInput<'_>) -> GateResult {
             WAIT_REMEDY,
         ));
     };
+
     let (_, evidence) = describe(result);
     match result.verdict {
         CheckVerdict::Pass => verdict.set_note(evidence),
-        CheckVerdict::Wait => verdict.wait(why(Code::SiteCheckWaits, evidence, WAIT_REMEDY)),
+        CheckVerdict::Wait => {
+            verdict.wait(overridable_reason(Code::SiteCheckWaits, evidence, WAIT_REMEDY));
+        }
         CheckVerdict::Halt => {
-            let mut failure = why(Code::SiteCheckFailed, evidence, "find the cause");
+            let mut failure = overridable_reason(Code::SiteCheckFailed, evidence, "find the cause");
             if !spares_version(rollout, &failure) {
                 failure.remedy =
                     format!("find the cause. {}", override_verdict(input, Gate::SiteCheck));
@@ -77,7 +82,7 @@ pub(in crate::gates) fn site_check(input: &GateInput<'_>) -> GateResult {
         }
         CheckVerdict::Broken => {
             let remedy = "repair `[check]` of the leading coordinator, and it continues";
-            verdict.wait(why(Code::SiteCheckBroken, evidence, remedy));
+            verdict.wait(overridable_reason(Code::SiteCheckBroken, evidence, remedy));
         }
     }
     Ok(verdict)

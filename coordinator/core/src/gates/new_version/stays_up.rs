@@ -1,7 +1,8 @@
 //! The check that upgraded nodes stay up (S7).
 //!
-//! A process is compared with the one that was recorded, so an exit is seen however quickly the node is started again,
-//! and however long nobody probed it. The record is part of the replicated state.
+//! A process is compared with the one that was recorded, so an exit is seen however quickly the
+//! node is started again, and however long nobody probed it. The record is part of the replicated
+//! state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,8 +53,8 @@ pub(crate) fn replaced_executables(input: &GateInput<'_>) -> impl Iterator<Item 
     hosts.filter(move |host| is_replaced(host)).map(|host| {
         let commands = crate::gates::software::same_software::upgrade_commands(input, host);
         let remedy = format!(
-            "keep whoever replaced it from doing so again; to install it once more, without an undo: {again}",
-            again = commands
+            "keep whoever replaced it from doing so again; to install it once more, without an \
+             undo: {commands}"
         );
         Reason::new(
             Code::ExecutableReplaced,
@@ -80,7 +81,8 @@ pub(crate) fn process_changes<'a>(
 }
 
 fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, Reason> {
-    let (host, facts) = (&run.host, input.host_facts(&run.host)?);
+    let host = &run.host;
+    let facts = input.host_facts(&run.host)?;
     // A ledger that was replaced has begun its positions again.
     let committed = input.state.hosts.get(host).map_or(0, |it| it.committed_position);
     let min_position = run.watched.as_ref().map_or(committed, |it| it.position.min(committed));
@@ -95,8 +97,9 @@ fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, 
             reprobe_remedy(Some(host)),
         ));
     }
+
     let mut changes = ProcessChanges::default();
-    let Some(before) = run.watched.as_ref().filter(|it| it.processes.boot_id == facts.boot_id)
+    let Some(recorded) = run.watched.as_ref().filter(|it| it.processes.boot_id == facts.boot_id)
     else {
         // While a machine boots, a node may need several attempts to start.
         let accepted = input.accepted_down();
@@ -108,7 +111,8 @@ fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, 
         }
         return Ok(changes);
     };
-    for (alias, key) in &before.processes.nodes {
+
+    for (alias, key) in &recorded.processes.nodes {
         if running.nodes.get(alias) == Some(key) {
             continue;
         }
@@ -127,13 +131,14 @@ fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, 
         }
     }
 
-    if running != before.processes {
+    if running != recorded.processes {
         changes.watched = Some(WatchedProcesses { processes: running, position });
     }
     Ok(changes)
 }
 
-/// Describes the exit of a node whose recorded process is not seen, or why it is not known to have exited.
+/// Describes the exit of a node whose recorded process is not seen, or why it is not known to have
+/// exited.
 fn find_exit(
     input: &GateInput<'_>,
     host: &HostId,
@@ -146,6 +151,7 @@ fn find_exit(
     };
     let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
     let node = node.ok_or_else(|| unknown("its host agent does not name it any more"))?;
+
     let role = node.spec.role;
     let mut evidence = match &node.process {
         ProcessState::Unknown(why) => return Err(unknown(why)),
@@ -165,13 +171,15 @@ fn find_exit(
             format!("this {role} has exited after the upgrade of {host}, and was started again")
         }
     };
+
     if is_clean {
         evidence = format!("{evidence}; its log shows a clean shutdown");
     } else if !node.last_words.is_empty() {
         evidence = format!("{evidence}; {}", node.last_words);
     }
     let remedy = format!(
-        "see its log on {host}. No further host is stopped: the rollout halts when the present one is up"
+        "see its log on {host}. No further host is stopped: the rollout halts when the present \
+         one is up"
     );
     Ok(Reason::new(Code::NodeExited, alias.as_str(), evidence, remedy))
 }

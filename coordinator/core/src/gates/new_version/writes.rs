@@ -26,11 +26,12 @@ pub(crate) fn write_results<'a>(
     let Some(rollout) = input.rollout.filter(|it| it.canary.phase != CanaryPhase::Ended) else {
         return Err(Unjudged::Never("the canary has ended"));
     };
-    let live = input.view.canaries.get(&rollout.id).filter(|report| {
+
+    let fresh_report = input.view.canaries.get(&rollout.id).filter(|report| {
         report.value.epoch == rollout.canary.epoch
             && input.now_ms.saturating_sub(report.at_ms) <= input.policy.fact_age_max_ms
     });
-    let nodes = match live {
+    let nodes = match fresh_report {
         Some(report) => report.value.status.nodes.as_ref(),
         None => {
             rollout.canary.writers.last().and_then(|it| it.status.nodes.as_ref()).map(|_| &NONE)
@@ -39,7 +40,8 @@ pub(crate) fn write_results<'a>(
     nodes.ok_or(Unjudged::Never("the host agent of the canary is too old"))
 }
 
-/// A node that fails queries fails writes too. The check `serves` judges it, so that one override covers it.
+/// A node that fails queries fails writes too. The check `serves` judges it, so that one override
+/// covers it.
 fn left_to_serves<'a>(input: &GateInput<'a>) -> Vec<&'a NodeAlias> {
     let nodes = probed_nodes(input).unwrap_or_default();
     let any_serves = nodes.iter().any(|node| node.now.serves());
@@ -48,21 +50,26 @@ fn left_to_serves<'a>(input: &GateInput<'a>) -> Vec<&'a NodeAlias> {
     failing.map(|node| node.alias).collect()
 }
 
-/// The canary has written through every upgraded data node that is up. A failure counts because another node has
-/// acknowledged the rows before it.
+/// The canary has written through every upgraded data node that is up. A failure counts because
+/// another node has acknowledged the rows before it.
 pub(in crate::gates) fn accepts_writes(input: &GateInput<'_>) -> GateResult {
     let results = match write_results(input) {
         Ok(results) => results,
         Err(why) => return why.into(),
     };
-    let (gate, up, mut verdict) =
-        (Gate::AcceptsWrites, input.live_nodes()?, GateVerdict::default());
+
+    let gate = Gate::AcceptsWrites;
+    let live_nodes = input.live_nodes()?;
+    let mut verdict = GateVerdict::default();
     let failing_queries = left_to_serves(input);
     let nodes = input.rollout.iter().flat_map(|rollout| rollout.upgraded_nodes());
     let nodes = nodes.filter(|spec| !failing_queries.contains(&&spec.alias));
-    for spec in nodes.filter(|spec| spec.role == NodeRole::DataNode && up.contains(&spec.alias)) {
-        let (alias, results) =
-            (spec.alias.as_str(), results.get(&spec.alias).filter(|it| !it.is_empty()));
+
+    for spec in
+        nodes.filter(|spec| spec.role == NodeRole::DataNode && live_nodes.contains(&spec.alias))
+    {
+        let alias = spec.alias.as_str();
+        let results = results.get(&spec.alias).filter(|it| !it.is_empty());
         let Some(results) = results else {
             if input.phase != GatePhase::FirstPermit {
                 verdict.wait(probing_reason(
@@ -74,6 +81,7 @@ pub(in crate::gates) fn accepts_writes(input: &GateInput<'_>) -> GateResult {
             }
             continue;
         };
+
         let Some(streak) = &results.failure else { continue };
         let evidence = match input.kind {
             RolloutKind::Restart | RolloutKind::Rollback => {
@@ -83,6 +91,7 @@ pub(in crate::gates) fn accepts_writes(input: &GateInput<'_>) -> GateResult {
                 format!("writes through this upgraded data node fail: {}", streak.error)
             }
         };
+
         if results.failing().is_some() {
             let why =
                 Reason::new(Code::WritesRefused, alias, evidence, failure_remedy(input, gate));

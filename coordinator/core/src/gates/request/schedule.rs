@@ -22,6 +22,7 @@ fn first_host_blocker(input: &GateInput<'_>, first: &HostId) -> Result<Option<St
     if !input.hosts.contains(first) {
         return Ok(Some("it is not among the hosts that this rollout stops".to_owned()));
     }
+
     let failing = serving::failing_old_nodes(input);
     let urgency = |host: &HostId| {
         (
@@ -38,11 +39,15 @@ fn first_host_blocker(input: &GateInput<'_>, first: &HostId) -> Result<Option<St
             "{other} must go first: one of its nodes is down or fails queries"
         )));
     }
+
     let leader = input.leader()?;
     let is_forced = input.hosts.len() == 1 || urgency(first) != (false, false, false);
     let has_leader = input.topology().host_of(leader) == Some(first);
     Ok((has_leader && !is_forced).then(|| {
-        format!("it has the leading DolphinDB controller, {leader}: writes would pause for two elections instead of one")
+        format!(
+            "it has the leading DolphinDB controller, {leader}: writes would pause for two \
+             elections instead of one"
+        )
     }))
 }
 
@@ -57,6 +62,7 @@ pub(in crate::gates) fn not_before(input: &GateInput<'_>) -> GateResult {
         return Ok(GateVerdict::default());
     }
     let evidence = format!("no host is stopped before {}", time.text);
-    let remedy = "it continues automatically then; to begin earlier, abort it and start again without `--not-before`";
+    let remedy = "it continues automatically then; to begin earlier, abort it and start again \
+                  without `--not-before`";
     Err(Reason::new(Code::WindowClosed, input.cluster.as_str(), evidence, remedy))
 }

@@ -33,13 +33,16 @@ pub(in crate::gates) fn lost_rows(input: &GateInput<'_>) -> GateResult {
         verdict.blocks.extend(data_loss::vanished_table(rollout));
         verdict.waits.extend(data_loss::rest_obstacle(rollout));
     }
-    // The event log of the rollout that lost the rows is closed, so the next one's records who acknowledged them.
+
+    // The event log of the rollout that lost the rows is closed, so the next one's records who
+    // acknowledged them.
     let previous =
         input.state.newest_rollout(Some(input.cluster)).filter(|_| input.rollout.is_none());
     let unverified = data_loss::unverified_rollout(input.state, input.cluster);
     if let Some(id) = unverified.filter(|_| input.rollout.is_none()).map(|it| &it.id) {
         verdict.set_note(format!(
-            "the canary's rows of rollout {id} are unverified: the next rollout with a canary reads them back first"
+            "the canary's rows of rollout {id} are unverified: the next rollout with a canary \
+             reads them back first"
         ));
     } else if let Some(rollout) = previous
         && let Some(loss) = &rollout.loss
@@ -67,14 +70,16 @@ pub(in crate::gates) fn lost_rows(input: &GateInput<'_>) -> GateResult {
 
 pub(in crate::gates) fn recovery_wait(input: &GateInput<'_>) -> GateResult {
     match input.policy.recovery {
-        // Recovery resumes before the host counts as done (S10). It is not known whether DolphinDB then makes copies
-        // that it no longer needs, so operators are told if those would not fit.
+        // Recovery resumes before the host counts as done (S10). It is not known whether DolphinDB
+        // then makes copies that it no longer needs, so operators are told if those would
+        // not fit.
         RecoveryPolicy::Suspend => {
             let mut verdict = GateVerdict::default();
             let space_verdict = check_recovery_space(input).ok();
             if let Some(shortage) = space_verdict.as_ref().and_then(GateVerdict::first_reason) {
                 verdict.set_note(format!(
-                    "recovery is suspended while a host is down. If DolphinDB still makes copies afterwards, they may not fit: {}: {}",
+                    "recovery is suspended while a host is down. If DolphinDB still makes copies \
+                     afterwards, they may not fit: {}: {}",
                     shortage.subject, shortage.evidence
                 ));
             }
@@ -85,14 +90,15 @@ pub(in crate::gates) fn recovery_wait(input: &GateInput<'_>) -> GateResult {
     }
 }
 
-/// DolphinDB copies the replicas of a host that stays down to the other hosts, until their volumes are full and their
-/// data nodes exit.
+/// DolphinDB copies the replicas of a host that stays down to the other hosts, until their volumes
+/// are full and their data nodes exit.
 fn check_recovery_space(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     let facts = input.cluster_facts()?;
     if *input.require_known(&facts.recovery_wait_ms, "dfsRecoveryWaitTime")? == 0 {
         return Ok(verdict);
     }
+
     let volumes = |host: &HostId| {
         let facts = input.host_facts(host)?;
         let has_data_nodes = facts.nodes.iter().any(|node| node.spec.role == NodeRole::DataNode);
@@ -108,6 +114,7 @@ fn check_recovery_space(input: &GateInput<'_>) -> GateResult {
         }
         Ok(data_volumes)
     };
+
     let floor = input.policy.free_floor_bytes;
     let usable_bytes = |host: &HostId| -> Result<u64, Reason> {
         let free = volumes(host)?.into_iter().map(|it| it.free_bytes.saturating_sub(floor));
@@ -117,16 +124,19 @@ fn check_recovery_space(input: &GateInput<'_>) -> GateResult {
     for enrolment in input.state.hosts_of(input.cluster) {
         cluster_usable_bytes = cluster_usable_bytes.saturating_add(usable_bytes(&enrolment.host)?);
     }
+
     for host in input.hosts {
-        let used = |volume: &&VolumeFacts| volume.total_bytes.saturating_sub(volume.free_bytes);
-        let needed = volumes(host)?.iter().map(used).fold(0, u64::saturating_add);
+        let used_bytes =
+            |volume: &&VolumeFacts| volume.total_bytes.saturating_sub(volume.free_bytes);
+        let needed = volumes(host)?.iter().map(used_bytes).fold(0, u64::saturating_add);
         let free = cluster_usable_bytes.saturating_sub(usable_bytes(host)?);
         if free < needed {
             verdict.block(Reason::new(
                 Code::RecoveryWait,
                 host.to_string(),
                 format!(
-                    "DolphinDB would copy up to {} from it to the other hosts, which have disk space for {}",
+                    "DolphinDB would copy up to {} from it to the other hosts, which have disk \
+                     space for {}",
                     text::format_bytes(needed),
                     text::format_bytes(free)
                 ),
@@ -144,6 +154,7 @@ fn check_predicted_downtime(input: &GateInput<'_>) -> GateResult {
     if wait_ms == 0 {
         return Ok(verdict);
     }
+
     for host in input.hosts {
         let predicted_ms = downtime_ms(&input.host_facts(host)?.backup);
         if predicted_ms > wait_ms {
@@ -151,11 +162,13 @@ fn check_predicted_downtime(input: &GateInput<'_>) -> GateResult {
                 Code::RecoveryWait,
                 host.to_string(),
                 format!(
-                    "it would be down for about {}; after {} DolphinDB copies its replicas to other nodes",
+                    "it would be down for about {}; after {} DolphinDB copies its replicas to \
+                     other nodes",
                     format_duration(predicted_ms),
                     format_duration(wait_ms)
                 ),
-                "`--recovery suspend`, and nothing is copied; or `--recovery allow`, and wait for the copies to end; or raise dfsRecoveryWaitTime, which needs a restart",
+                "`--recovery suspend`, and nothing is copied; or `--recovery allow`, and wait for \
+                 the copies to end; or raise dfsRecoveryWaitTime, which needs a restart",
             ));
         }
     }
@@ -168,15 +181,17 @@ pub(in crate::gates) fn settings_restored(input: &GateInput<'_>) -> GateResult {
     Ok(GateVerdict { waits, ..GateVerdict::default() })
 }
 
-/// Why a canary that creates partitions would soon halt its own rollout: all replicas of a new partition may be placed
-/// on one host. `None` if a fact is unknown, because the partition capacity check needs the same facts and waits for
-/// them.
+/// Why a canary that creates partitions would soon halt its own rollout: all replicas of a new
+/// partition may be placed on one host. `None` if a fact is unknown, because the partition capacity
+/// check needs the same facts and waits for them.
 fn canary_placement_risk(input: &GateInput<'_>) -> Option<Reason> {
     let facts = input.cluster_facts().ok()?;
-    let (level, factor) = (*facts.reliability_level.known()?, *facts.replication_factor.known()?);
+    let level = *facts.reliability_level.known()?;
+    let factor = *facts.replication_factor.known()?;
     if level != 0 && factor > 1 {
         return None;
     }
+
     let owners = input.node_owners();
     let mut data_nodes_by_host: BTreeMap<&HostId, BTreeSet<&NodeAlias>> = BTreeMap::new();
     for node in input.nodes().ok()?.iter().filter(|n| n.spec.role == NodeRole::DataNode) {
@@ -185,6 +200,7 @@ fn canary_placement_risk(input: &GateInput<'_>) -> Option<Reason> {
             .or_default()
             .insert(&node.spec.alias);
     }
+
     let data_nodes = data_nodes_by_host.values().flatten().copied().collect();
     let needed = facts.replica_requirements(factor, &data_nodes);
     // With zones, a host has all replicas only if it has those of every zone.
@@ -195,18 +211,23 @@ fn canary_placement_risk(input: &GateInput<'_>) -> Option<Reason> {
     };
     let (host, host_nodes) =
         data_nodes_by_host.into_iter().find(|(_, host_nodes)| can_hold_all_replicas(host_nodes))?;
+
     let count = host_nodes.len();
     Some(Reason::new(
         Code::ReplicaAtRisk,
         "canary",
         format!(
-            "it makes partitions, and DolphinDB may put every replica of one on `{host}` ({count} data nodes, dfsReplicationFactor {factor}, dfsReplicaReliabilityLevel {level}), which then could not go down"
+            "it makes partitions, and DolphinDB may put every replica of one on `{host}` ({count} \
+             data nodes, dfsReplicationFactor {factor}, dfsReplicaReliabilityLevel {level}), \
+             which then could not go down"
         ),
-        "let it write to a table that is there, `--canary table DB.TABLE`, or start with `--canary off`",
+        "let it write to a table that is there, `--canary table DB.TABLE`, or start with \
+         `--canary off`",
     ))
 }
 
-/// Whether the canary's writer has yet to show that it writes at its full rate, in every storage engine.
+/// Whether the canary's writer has yet to show that it writes at its full rate, in every storage
+/// engine.
 fn is_ramping_up(input: &GateInput<'_>, rollout: &Rollout, live: &LiveCanary) -> bool {
     let enrolment = input.state.hosts.get(&live.host);
     let is_start_pending = enrolment
@@ -223,6 +244,7 @@ pub(in crate::gates) fn canary(input: &GateInput<'_>) -> GateResult {
             *rows_per_second
         }
     };
+
     let mut verdict = GateVerdict::default();
     let Some(rollout) = input.rollout else {
         if rate == 0 || rate > CANARY_RATE_MAX {
@@ -240,53 +262,63 @@ pub(in crate::gates) fn canary(input: &GateInput<'_>) -> GateResult {
         }
         return Ok(verdict);
     };
-    let down = |evidence: String| {
+
+    let canary_down = |evidence: String| {
         Reason::new(
             Code::CanaryDown,
             rollout.canary.phase.host().map_or_else(|| "canary".to_owned(), HostId::to_string),
             evidence,
-            "Grayfin starts it again automatically; if this stays, see `journalctl -u grayfin-agent` on that host",
+            "Grayfin starts it again automatically; if this stays, see `journalctl -u \
+             grayfin-agent` on that host",
         )
     };
     match &rollout.canary.phase {
         CanaryPhase::Off => return Ok(GateVerdict::unjudged("the canary is off")),
         CanaryPhase::Idle | CanaryPhase::Starting { .. } | CanaryPhase::Stopping { .. } => {
-            let refused = rollout.canary.refused.iter();
-            let refused: Vec<_> =
-                refused.map(|(host, why)| format!("`{host}` refused: {why}")).collect();
-            let mut why = down("the canary is about to start or to move".to_owned());
-            if !refused.is_empty() {
+            let refusals = rollout.canary.refused.iter();
+            let refusals: Vec<_> =
+                refusals.map(|(host, why)| format!("`{host}` refused: {why}")).collect();
+            let mut why = canary_down("the canary is about to start or to move".to_owned());
+            if !refusals.is_empty() {
                 let id = &rollout.id;
-                why.evidence = refused.join("; ");
+                why.evidence = refusals.join("; ");
                 why.remedy = format!(
-                    "fix what is named there; then `grayfin rollout pause {id}` and `grayfin rollout resume {id}` try it again"
+                    "fix what is named there; then `grayfin rollout pause {id}` and `grayfin \
+                     rollout resume {id}` try it again"
                 );
             }
             return Err(why);
         }
-        CanaryPhase::Ended => return Err(down("the canary has ended".to_owned())),
+        CanaryPhase::Ended => return Err(canary_down("the canary has ended".to_owned())),
         CanaryPhase::Writing { host } => {
             if input.host() == Some(host) {
-                verdict.wait(down(format!("it writes from `{host}`, which goes down next")));
+                verdict.wait(canary_down(format!("it writes from `{host}`, which goes down next")));
             }
         }
     }
+
     let latest = input.view.canaries.get(&rollout.id);
-    let live = latest.filter(|s| s.value.epoch == rollout.canary.epoch);
-    match live {
+    let current_report = latest.filter(|s| s.value.epoch == rollout.canary.epoch);
+    match current_report {
         None => {
-            verdict.wait(down("its host agent has not told yet whether rows arrive".to_owned()));
+            verdict.wait(canary_down(
+                "its host agent has not told yet whether rows arrive".to_owned(),
+            ));
         }
         Some(report) => {
             let age_ms = input.now_ms.saturating_sub(report.at_ms);
             if age_ms > input.policy.fact_age_max_ms {
-                verdict.wait(down(format!("its last report is {} old", format_duration(age_ms))));
+                verdict.wait(canary_down(format!(
+                    "its last report is {} old",
+                    format_duration(age_ms)
+                )));
             } else if let Some(problem) = &report.value.status.problem {
-                verdict.wait(down(problem.clone()));
+                verdict.wait(canary_down(problem.clone()));
             } else if report.value.status.acknowledged == 0 {
-                verdict.wait(down("no row was acknowledged yet".to_owned()));
+                verdict.wait(canary_down("no row was acknowledged yet".to_owned()));
             } else if input.host().is_some() && is_ramping_up(input, rollout, &report.value) {
-                let mut why = down("the canary is about to write at its full rate".to_owned());
+                let mut why =
+                    canary_down("the canary is about to write at its full rate".to_owned());
                 // The order is written to the ledger before the writer gets it.
                 "if that lasts, see whether the disk with its host agent's state answers"
                     .clone_into(&mut why.remedy);
@@ -301,70 +333,76 @@ fn pass_unless(blocker: Option<Reason>) -> GateResult {
     blocker.map_or_else(|| Ok(GateVerdict::default()), Err)
 }
 
-/// No partner of the cluster is being upgraded, or was left with a host that may be down. Partners may have been
-/// declared while both were being upgraded: then the one that began first continues, as soon as the other one's host is
-/// up.
+/// No partner of the cluster is being upgraded, or was left with a host that may be down. Partners
+/// may have been declared while both were being upgraded: then the one that began first continues,
+/// as soon as the other one's host is up.
 pub(in crate::gates) fn partners(input: &GateInput<'_>) -> GateResult {
     let start_order = |rollout: &Rollout| (rollout.started_ms, rollout.id.clone());
     let started_earlier = |other: &Rollout| {
         input.rollout.is_none_or(|current| start_order(other) < start_order(current))
     };
-    let (state, cluster) = (input.state, input.cluster);
+    let state = input.state;
+    let cluster = input.cluster;
     let host_run = input.host().and_then(|host| input.rollout?.host(host));
     let is_disturbed = host_run.is_some_and(|run| run.is_disturbed());
+
     for partner in state.fleet.partners(cluster) {
         let active = state.active_rollout(partner);
         let lock = active.and_then(|rollout| state.lock_of(&rollout.id));
         let is_locked = lock.is_some_and(|lock| lock.stage != LockStage::Asking);
-        // The partner waits for the lock of a host that was begun, so that host is finished first. Its undo may have
-        // failed: if it were turned back again, the two would deadlock.
+        // The partner waits for the lock of a host that was begun, so that host is finished first.
+        // Its undo may have failed: if it were turned back again, the two would deadlock.
         let is_finished_first = is_disturbed && !is_locked;
         let goes_first = !is_finished_first && active.is_some_and(started_earlier);
         if goes_first || state.is_partner_down(cluster, partner) {
             return Err(partner_busy_reason(state, cluster, partner));
         }
     }
+
     pass_unless(partner_lock_conflict(input, started_earlier))
 }
 
-/// Names a host that must finish first, because its lock covers a partner. A machine that serves several clusters
-/// counts for each of them (S1), whichever is upgraded there.
+/// Names a host that must finish first, because its lock covers a partner. A machine that serves
+/// several clusters counts for each of them (S1), whichever is upgraded there.
 fn partner_lock_conflict(
     input: &GateInput<'_>,
     started_earlier: impl Fn(&Rollout) -> bool,
 ) -> Option<Reason> {
-    let (state, cluster, host) = (input.state, input.cluster, input.host()?);
+    let state = input.state;
+    let cluster = input.cluster;
+    let host = input.host()?;
     let rollout_id = input.rollout.map(|rollout| &rollout.id);
     let is_ahead = |lock: &HostLock| {
-        // Of two rollouts that request their locks at the same time, the one that began first goes first.
+        // Of two rollouts that request their locks at the same time, the one that began first goes
+        // first.
         let has_priority = || {
             input.phase == GatePhase::Grant
                 && state.rollouts.get(&lock.rollout).is_some_and(&started_earlier)
         };
         rollout_id != Some(&lock.rollout) && (lock.stage != LockStage::Asking || has_priority())
     };
+
     for served in locks::covered_clusters(state, host, cluster) {
         for partner in state.fleet.partners(&served) {
             if state.is_partner_down(&served, partner) {
                 return Some(partner_busy_reason(state, &served, partner));
             }
             let mut locks = state.locks.values();
-            let ahead = locks.find(|lock| lock.covers.contains(partner) && is_ahead(lock));
-            let Some(HostLock { host: other, rollout, .. }) = ahead else { continue };
+            let prior_lock = locks.find(|lock| lock.covers.contains(partner) && is_ahead(lock));
+            let Some(HostLock { host: other, rollout, .. }) = prior_lock else { continue };
+
             let constraint = if served == *cluster {
                 "the two must not be upgraded at the same time (`never_with`)".to_owned()
             } else {
                 format!(
-                    "`{served}`, which `{host}` serves too, must not be upgraded at the same time (`never_with`)"
+                    "`{served}`, which `{host}` serves too, must not be upgraded at the same time \
+                     (`never_with`)"
                 )
             };
             return Some(Reason::new(
                 Code::PartnerBusy,
                 cluster.as_str(),
-                format!(
-                    "`{other}` of `{partner}` is being upgraded, and {never}",
-                    never = constraint
-                ),
+                format!("`{other}` of `{partner}` is being upgraded, and {constraint}"),
                 format!("it continues when that host is done: `grayfin rollout status {rollout}`"),
             ));
         }

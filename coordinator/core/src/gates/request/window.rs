@@ -1,4 +1,5 @@
-//! The check of maintenance windows and freezes, and the consent that lets a repair go outside them.
+//! The check of maintenance windows and freezes, and the consent that lets a repair go outside
+//! them.
 
 use grayfin_types::{
     ClusterId, Code, HostId, host::ProcessState, ids::NodeRole, plan::REPAIR_WINDOW,
@@ -16,9 +17,11 @@ use crate::{
 pub(in crate::gates) fn window(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     if !input.state.fleet.has_time_limits(input.cluster) {
-        // Fast path: every rollout runs this constantly, and a prediction scans all earlier rollouts.
+        // Fast path: every rollout runs this constantly, and a prediction scans all earlier
+        // rollouts.
         return Ok(verdict);
     }
+
     // Once the host has its lock, only the window itself must still be open.
     let granting = input.rollout.filter(|_| input.phase == GatePhase::Grant);
     let host_ms = granting.and_then(|rollout| {
@@ -27,6 +30,7 @@ pub(in crate::gates) fn window(input: &GateInput<'_>) -> GateResult {
     });
     let closed = closed_reason(input.state, input.view, input.cluster, host_ms.unwrap_or_default());
     let Some((why, _)) = closed else { return Ok(verdict) };
+
     let failed = next_repairs(input);
     let is_start = input.phase == GatePhase::Start;
     // A rollout may start long before its window, but should know if none will come.
@@ -73,14 +77,17 @@ pub(crate) fn describe_consent<'a>(
             })
         })
     };
+
     let hosts = join_names(&failed);
     if failed.iter().any(may_serve) {
         format!(
-            "with `repair-window`, `{hosts}` goes outside the window, although it may still serve clients. Healthy hosts wait"
+            "with `repair-window`, `{hosts}` goes outside the window, although it may still serve \
+             clients. Healthy hosts wait"
         )
     } else {
         format!(
-            "with `repair-window`, `{hosts}` goes outside the window; it serves no client now. Healthy hosts wait"
+            "with `repair-window`, `{hosts}` goes outside the window; it serves no client now. \
+             Healthy hosts wait"
         )
     }
 }

@@ -48,23 +48,27 @@ fn reported_edits<'a>(input: &GateInput<'_>, facts: &'a HostFacts) -> Option<&'a
     facts.edited_files.as_ref()?.known().filter(|it| is_target(&it.target, input.target))
 }
 
-/// What the hosts report, with the operator's choice. A repair inherits from the rollout that failed.
+/// What the hosts report, with the operator's choice. A repair inherits from the rollout that
+/// failed.
 pub(crate) fn plan_edits(input: &GateInput<'_>) -> EditPlan {
-    let earlier = || input.repaired_plans().filter_map(|it| it.edits.as_ref());
-    let choice =
-        input.request.and_then(|it| it.edited_files).or_else(|| earlier().find_map(|it| it.choice));
+    let earlier_plans = || input.repaired_plans().filter_map(|it| it.edits.as_ref());
+    let choice = input
+        .request
+        .and_then(|it| it.edited_files)
+        .or_else(|| earlier_plans().find_map(|it| it.choice));
 
     let mut hosts = BTreeMap::new();
     for host in input.hosts {
         let Ok(facts) = input.host_facts(host) else { continue };
         let Some(mut edits) = reported_edits(input, facts).cloned() else { continue };
         if edits.base.is_none() {
-            for plan in earlier() {
+            for plan in earlier_plans() {
                 let files = plan.hosts.get(host).into_iter().flat_map(|it| it.files.clone());
                 edits.files.extend(files.filter(|(_, kind)| kind.is_kept(plan.choice)));
             }
         }
-        // The check `same-software` names the libraries beside the executable, and has its own consent.
+        // The check `same-software` names the libraries beside the executable, and has its own
+        // consent.
         if facts.has_software_drift() {
             edits.files.retain(|path, kind| *kind != EditKind::VersionBound || path.contains('/'));
         }
@@ -76,16 +80,16 @@ pub(crate) fn plan_edits(input: &GateInput<'_>) -> EditPlan {
 /// Waits while the installed version's package is on its way. A repair does not.
 fn await_old_package(input: &GateInput<'_>, facts: &HostFacts) -> Result<(), Reason> {
     let host = &facts.host;
-    let is_lacking = reported_edits(input, facts).is_some_and(|it| it.base.is_none());
+    let lacks_base = reported_edits(input, facts).is_some_and(|it| it.base.is_none());
     let Some(installed) = facts
         .installed
         .known()
-        .filter(|_| is_lacking && !input.state.has_failed_hosts(input.cluster))
+        .filter(|_| lacks_base && !input.state.has_failed_hosts(input.cluster))
     else {
         return Ok(());
     };
 
-    let is_coming =
+    let is_in_transit =
         |file: &&String| match transfer_state(input.state, input.view, host, input.cluster, file) {
             TransferState::InTransit { .. } | TransferState::Unknown => true,
             // It may have arrived since the probe.
@@ -94,7 +98,7 @@ fn await_old_package(input: &GateInput<'_>, facts: &HostFacts) -> Result<(), Rea
             | TransferState::OtherPlatform
             | TransferState::NotNeeded => false,
         };
-    added_packages(input.state, installed).map(|(file, _)| file).find(is_coming).map_or(
+    added_packages(input.state, installed).map(|(file, _)| file).find(is_in_transit).map_or(
         Ok(()),
         |file| {
             let evidence =
@@ -116,7 +120,8 @@ fn choice_reason(input: &GateInput<'_>, plan: &EditPlan) -> Option<Reason> {
         (None, None) => return None,
         (None, Some(_)) => "undo the edits, or add `--edited-files replace`",
         (Some(_), _) => {
-            "choose for all hosts: `--edited-files keep` leaves your copies, without the vendor's changes, and `--edited-files replace` installs the vendor's"
+            "choose for all hosts: `--edited-files keep` leaves your copies, without the vendor's \
+             changes, and `--edited-files replace` installs the vendor's"
         }
     };
 
@@ -127,8 +132,14 @@ fn choice_reason(input: &GateInput<'_>, plan: &EditPlan) -> Option<Reason> {
         version_bound.map(|files| {
             format!("these edited files belong to one version, and are always replaced: {files}")
         }),
-        plan.has_doubtful_conflicts().then(|| "a calendar may also differ because the vendor has corrected it: the package of the installed version would tell".to_owned()),
-        has_runtime.then(|| "the new version may not start with a libstdc++ that is older than its own".to_owned()),
+        plan.has_doubtful_conflicts().then(|| {
+            "a calendar may also differ because the vendor has corrected it: the package of the \
+             installed version would tell"
+                .to_owned()
+        }),
+        has_runtime.then(|| {
+            "the new version may not start with a libstdc++ that is older than its own".to_owned()
+        }),
         Some(describe_backups(input)),
     ];
     let evidence = Vec::from_iter(evidence.into_iter().flatten()).join("; ");
@@ -158,7 +169,10 @@ pub(crate) fn note(input: &GateInput<'_>, plan: &EditPlan) -> Option<String> {
         notes.extend([format!("edits that are replaced: {files}"), describe_backups(input)]);
     }
     if let Some(files) = plan.describe(|kind| kind == EditKind::Superseded) {
-        notes.push(format!("these calendars differ from the package's, which have all their dates and replace them: {files}"));
+        notes.push(format!(
+            "these calendars differ from the package's, which have all their dates and replace \
+             them: {files}"
+        ));
     }
     (!notes.is_empty()).then(|| notes.join("; "))
 }
@@ -169,15 +183,18 @@ fn describe_unchecked(input: &GateInput<'_>, plan: &EditPlan) -> Vec<String> {
         let cause = match plan.hosts.get(&facts.host) {
             Some(edits) if edits.base.is_some() => continue,
             Some(_) => {
-                "only calendars were checked for edits. To check dolphindb.dos and all other files, add the package of the installed version"
+                "only calendars were checked for edits. To check dolphindb.dos and all other \
+                 files, add the package of the installed version"
             }
             None if is_too_old(facts) => {
-                "the host agent is too old to look for edited files, and replaces them, calendars too"
+                "the host agent is too old to look for edited files, and replaces them, calendars \
+                 too"
             }
             None => "no file was compared with the new package yet",
         };
         hosts_by_cause.entry(cause).or_default().push(&facts.host);
     }
+
     hosts_by_cause
         .into_iter()
         .map(|(cause, hosts)| format!("{}: {cause}", join_names(hosts)))

@@ -20,7 +20,8 @@ use grayfin_types::{
 
 use crate::gates::{GateInput, host_version};
 
-/// A change that the hosts have behind them still keeps a node from starting with a setting that was saved since.
+/// A change that the hosts have behind them still keeps a node from starting with a setting that
+/// was saved since.
 fn start_verdict(
     input: &GateInput<'_>,
     entry: &ReleaseNote,
@@ -38,6 +39,7 @@ fn start_verdict(
         condition.names().any(is_pending)
             || condition.is == SettingPredicate::AboveHalfOfMemory && is_pending(MEMORY)
     };
+
     // A key that is unset may have a default, which only the step across the change moves.
     let is_refusal = entry.severity == Severity::Blocks
         && entry.when.iter().all(|it| it.is != SettingPredicate::Unset);
@@ -65,10 +67,11 @@ pub(crate) fn blockers(input: &GateInput<'_>) -> Vec<Reason> {
     let (versions, _) = hosts_by_version(input);
     let blocking =
         assess_release_notes(input, &versions).into_iter().filter(|assessed| assessed.blocks);
+
     blocking
         .map(|AssessedRisk { risk, .. }| {
-            let unknown = risk.severity == Severity::Unknown;
-            let code = if unknown { Code::FactUnknown } else { Code::StartBlocked };
+            let is_unknown = risk.severity == Severity::Unknown;
+            let code = if is_unknown { Code::FactUnknown } else { Code::StartBlocked };
             let hosts: BTreeSet<&HostId> =
                 risk.evidence.iter().filter_map(|evidence| evidence.host.as_ref()).collect();
             let subject = join_truncated(hosts.iter().map(|host| host.as_str()), ", ");
@@ -77,7 +80,7 @@ pub(crate) fn blockers(input: &GateInput<'_>) -> Vec<Reason> {
             Reason::new(
                 code,
                 subject,
-                format!("{}: {} ({seen})", risk.what, risk.effect, seen = values),
+                format!("{}: {} ({values})", risk.what, risk.effect),
                 risk.remedy,
             )
         })
@@ -89,13 +92,10 @@ fn join_truncated<'a>(texts: impl Iterator<Item = &'a str>, separator: &str) -> 
     const SHOWN_MAX: usize = 3;
     let distinct: BTreeSet<&str> = texts.collect();
     let first: Vec<&str> = distinct.iter().copied().take(SHOWN_MAX).collect();
-    let more = distinct.len().saturating_sub(SHOWN_MAX);
-    let end = if more == 0 {
-        String::new()
-    } else {
-        format!("{between}and {more} more", between = separator)
-    };
-    format!("{}{end}", first.join(separator))
+    let omitted = distinct.len().saturating_sub(SHOWN_MAX);
+    let suffix =
+        if omitted == 0 { String::new() } else { format!("{separator}and {omitted} more") };
+    format!("{}{suffix}", first.join(separator))
 }
 
 /// Returns the versions that the input's hosts run, and a risk for each that is not known.
@@ -105,13 +105,13 @@ pub(crate) fn hosts_by_version(input: &GateInput<'_>) -> (HostsByVersion, Vec<Ri
     for host in input.hosts {
         match input.host_facts(host).and_then(|facts| host_version(input.state, host, facts)) {
             Ok(newest) => {
-                let mut own =
+                let mut host_versions =
                     input.host_facts(host).map(HostFacts::running_versions).unwrap_or_default();
-                own.insert(&newest);
-                if own.len() > 1 {
-                    own.remove(input.target);
+                host_versions.insert(&newest);
+                if host_versions.len() > 1 {
+                    host_versions.remove(input.target);
                 }
-                for version in own {
+                for version in host_versions {
                     versions.entry(version.clone()).or_default().push(host.clone());
                 }
             }
@@ -157,6 +157,7 @@ fn read_settings<'a>(input: &GateInput<'a>) -> ClusterNodeSettings<'a> {
                 continue;
             }
         };
+
         for pending in input.pending_settings(host) {
             if let Some(value) = &pending.next {
                 settings.add_pending(&pending.node, &pending.key, value, &pending.place);

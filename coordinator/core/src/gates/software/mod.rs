@@ -32,7 +32,8 @@ use crate::{
     view::View,
 };
 
-/// Whether an installation runs a package, or could be upgraded or rolled back to it; `None` before any facts about it have arrived.
+/// Whether an installation runs a package, or could be upgraded or rolled back to it; `None` before
+/// any facts about it have arrived.
 pub(crate) fn is_needed(
     state: &State,
     view: &View,
@@ -44,6 +45,7 @@ pub(crate) fn is_needed(
     let facts = &view.facts(host, cluster)?.value;
     // A surplus package does no harm; a missing one does.
     let Ok(from) = host_version(state, host, facts) else { return Some(true) };
+
     // A plugin archive serves every patch of its release.
     let is_for_patch = parse_name(file).is_none() && from.release() == target.release();
     let is_for_rollback = is_same_release(&from, &target)
@@ -116,6 +118,7 @@ fn compat_reason(input: &GateInput<'_>, facts: &HostFacts, from: &DdbVersion) ->
             WHOLE_CLUSTER,
         ));
     }
+
     let PathEvidence { compatibility, ask: proven_on, lacking } =
         proofs::path_evidence(input, from);
     if compatibility.evidence.is_some() || input.compat_accepted.is_some() {
@@ -127,6 +130,7 @@ fn compat_reason(input: &GateInput<'_>, facts: &HostFacts, from: &DdbVersion) ->
     {
         return Some(why);
     }
+
     let host = host.to_string();
     if let Some(cluster) = proven_on {
         return Some(Reason::new(
@@ -139,21 +143,23 @@ fn compat_reason(input: &GateInput<'_>, facts: &HostFacts, from: &DdbVersion) ->
             "`--accept-proof` relies on it; nobody is asked again for these versions",
         ));
     }
+
     let target = input.target;
-    let published = compatibility.level.map_or_else(
+    let level_text = compatibility.level.map_or_else(
         || format!("Grayfin knows no level for {from} to {target}"),
         |level| {
             let needed = ROLLING_LEVEL;
             format!("{from} to {target} is level {level}, and it takes level {needed}")
         },
     );
-    let others: String =
+    let other_clusters: String =
         lacking.iter().map(|(cluster, why)| format!("; {cluster}: {why}")).collect();
     Some(Reason::new(
         Code::CompatRisk,
         host,
         format!(
-            "DolphinDB does not promise that old and new nodes work together: {published} ({}){others}",
+            "DolphinDB does not promise that old and new nodes work together: {level_text} \
+             ({}){other_clusters}",
             compatibility.why
         ),
         "ask the vendor; then `--accept-compat-risk REASON` accepts it",
@@ -182,6 +188,7 @@ fn downgrade_reason(
     if from.numbers() <= target.numbers() {
         return rollback::hidden_downgrade(input, host);
     }
+
     let evidence = format!("it runs {from}, and {target} is older");
     let remedy = if from.release() == target.release() {
         // Perhaps the fourth number was forgotten.
@@ -198,7 +205,8 @@ fn downgrade_reason(
     Some(Reason::new(Code::Downgrade, host.to_string(), evidence, remedy))
 }
 
-/// The licence's product name for the GPU server. `version()` does not distinguish it from other builds.
+/// The licence's product name for the GPU server. `version()` does not distinguish it from other
+/// builds.
 const SHARK: &str = "SHARK";
 
 pub(super) fn variant(input: &GateInput<'_>) -> GateResult {
@@ -208,11 +216,14 @@ pub(super) fn variant(input: &GateInput<'_>) -> GateResult {
             verdict.block(Reason::new(
                 Code::VariantMismatch,
                 host.to_string(),
-                "installed is Shark, DolphinDB's build for graphics processors (GPU), which another package would replace",
-                "Grayfin cannot tell packages of Shark from others: ask the vendor for the right one, and upgrade this cluster by hand",
+                "installed is Shark, DolphinDB's build for graphics processors (GPU), which \
+                 another package would replace",
+                "Grayfin cannot tell packages of Shark from others: ask the vendor for the right \
+                 one, and upgrade this cluster by hand",
             ));
             return Ok(());
         }
+
         // The architecture is in the package's name. Without a package, check `package` blocks.
         let on_arm64 = package_of(facts, input.target)
             .is_none_or(|package| matches!(parse_name(&package.file), Some((Platform::Arm64, _))));
@@ -246,10 +257,12 @@ pub(super) fn check_package(input: &GateInput<'_>) -> GateVerdict {
             report_missing_package(input, host, &facts.packages, verdict);
             return Ok(());
         };
+
         match &package.intact {
             Observed::Known(true) => {}
             Observed::Known(false) => {
-                // Report the specific problem: a package can be the wrong one without being damaged.
+                // Report the specific problem: a package can be the wrong one without being
+                // damaged.
                 let problem = facts.problems.iter().find(|problem| {
                     matches!(problem.code, Code::PackageCorrupt | Code::PackageWrongVersion)
                         && parse_name(&problem.subject) == parse_name(&package.file)
@@ -258,16 +271,19 @@ pub(super) fn check_package(input: &GateInput<'_>) -> GateVerdict {
                     (Code::PackageCorrupt, "reading it through failed: the zip is damaged"),
                     |problem| (problem.code, problem.detail.as_str()),
                 );
+
                 let file = &package.file;
                 // A copy of another size is not the one that was added.
                 let added = input.state.packages.get(file);
                 let remedy = if added.is_some_and(|added| added.bytes == package.bytes) {
                     format!(
-                        "`grayfin package remove {file}`; then download it again, compare its checksum with the vendor's, and `grayfin package add` it"
+                        "`grayfin package remove {file}`; then download it again, compare its \
+                         checksum with the vendor's, and `grayfin package add` it"
                     )
                 } else {
                     format!(
-                        "replace it on `{host}` with the vendor's zip as it was downloaded, and compare checksums"
+                        "replace it on `{host}` with the vendor's zip as it was downloaded, and \
+                         compare checksums"
                     )
                 };
                 verdict.block(Reason::new(code, format!("{host}: {file}"), evidence, remedy));
@@ -281,6 +297,7 @@ pub(super) fn check_package(input: &GateInput<'_>) -> GateVerdict {
                 ));
             }
         }
+
         match &package.sha256 {
             Observed::Unknown(why) => {
                 verdict.wait(GateInput::unknown_host_fact(host, "the package's checksum", why));
@@ -293,6 +310,7 @@ pub(super) fn check_package(input: &GateInput<'_>) -> GateVerdict {
         }
         Ok(())
     });
+
     let mut digests: BTreeMap<&str, &HostId> = BTreeMap::new();
     let mut files = BTreeSet::new();
     for host in input.hosts {
@@ -302,6 +320,7 @@ pub(super) fn check_package(input: &GateInput<'_>) -> GateVerdict {
             digests.entry(digest).or_insert(host);
         }
     }
+
     if digests.len() > 1 {
         let hosts: Vec<_> = digests.values().map(|h| format!("`{h}`")).collect();
         let hosts = hosts.join(" and ");
@@ -341,7 +360,8 @@ fn added_package_mismatch(
             added.sha256
         ),
         format!(
-            "remove the file on `{host}`, and the right one comes automatically; if it is the right one, `grayfin package remove {file}`"
+            "remove the file on `{host}`, and the right one comes automatically; if it is the \
+             right one, `grayfin package remove {file}`"
         ),
     ))
 }
@@ -349,7 +369,8 @@ fn added_package_mismatch(
 /// An override that names no check: it omits backup parts of class *should*.
 pub(crate) const WITHOUT_SHOULD: &str = "backup-should";
 
-/// Sums what would be written on each volume: the backup, and the package unpacked next to the installation.
+/// Sums what would be written on each volume: the backup, and the package unpacked next to the
+/// installation.
 pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
     let omits_should = input.is_overridden(WITHOUT_SHOULD);
     let lowest_class = if omits_should { BackupClass::Must } else { BackupClass::Should };
@@ -369,7 +390,9 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
             // Check `package` reports that it is missing.
             None => 0,
         };
-        let (mut backup_bytes, mut should_bytes) = (0u64, 0u64);
+
+        let mut backup_bytes = 0u64;
+        let mut should_bytes = 0u64;
         for part in facts.backup.iter().filter(|p| p.class <= lowest_class) {
             match &part.bytes {
                 Observed::Known(bytes) => {
@@ -388,7 +411,8 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
                 }
             }
         }
-        let mut needs: BTreeMap<u64, (u64, &VolumeFacts)> = BTreeMap::new();
+
+        let mut needs_by_device: BTreeMap<u64, (u64, &VolumeFacts)> = BTreeMap::new();
         for volume in facts.volumes.iter().filter(|v| v.purpose != VolumeFacts::DATA) {
             let bytes = match volume.purpose.as_str() {
                 "backup" => backup_bytes,
@@ -396,34 +420,36 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
                 "ledger" => SPARE_BYTES,
                 _ => 0,
             };
-            let entry = needs.entry(volume.device).or_insert((0, volume));
+            let entry = needs_by_device.entry(volume.device).or_insert((0, volume));
             let skips_sum = mutant_active("room-adds-up");
             entry.0 = if skips_sum { entry.0.max(bytes) } else { entry.0.saturating_add(bytes) };
         }
+
         for purpose in ["backup", "installation"] {
             if !facts.volumes.iter().any(|v| v.purpose == purpose) {
-                let what = format!("the free space on the {purpose} volume");
+                let fact = format!("the free space on the {purpose} volume");
                 verdict.wait(GateInput::unknown_host_fact(
                     host,
-                    &what,
+                    &fact,
                     "the host agent did not report it",
                 ));
             }
         }
-        for (bytes, volume) in needs.values() {
+
+        for (bytes, volume) in needs_by_device.values() {
             let floor = input.policy.free_floor_bytes;
             let required_bytes = bytes.saturating_add(floor);
             let missing_bytes = required_bytes.saturating_sub(volume.free_bytes);
             if missing_bytes > 0 {
-                let smaller_backup_hint = if volume.purpose == "backup"
-                    && should_bytes >= missing_bytes
-                {
-                    format!(
-                        ", or leave out persisted streams and redo logs: `--override {WITHOUT_SHOULD}=REASON`"
-                    )
-                } else {
-                    String::new()
-                };
+                let smaller_backup_hint =
+                    if volume.purpose == "backup" && should_bytes >= missing_bytes {
+                        format!(
+                            ", or leave out persisted streams and redo logs: `--override \
+                             {WITHOUT_SHOULD}=REASON`"
+                        )
+                    } else {
+                        String::new()
+                    };
                 verdict.block(Reason::new(
                     Code::DiskTooSmall,
                     format!("{host}: {}", volume.path),
@@ -434,9 +460,9 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
                         text::format_bytes(floor)
                     ),
                     format!(
-                        "free {} there, or point `backup_dir` to another volume{leaner}",
-                        text::format_bytes(missing_bytes),
-                        leaner = smaller_backup_hint
+                        "free {} there, or point `backup_dir` to another \
+                         volume{smaller_backup_hint}",
+                        text::format_bytes(missing_bytes)
                     ),
                 ));
             }
@@ -466,13 +492,14 @@ pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
                 return Err(GateInput::unknown_host_fact(host, "the licence", why));
             }
         };
+
         // The node has answered, and will answer the same again.
-        let unreadable = |what: &str, why: &str| {
+        let unreadable = |fact: &str, why: &str| {
             let commands = input.override_commands(Gate::Licence);
             let remedy = format!(
                 "read `license()` on its nodes. Only if that is valid for the target: {commands}"
             );
-            Reason { remedy, ..GateInput::unknown_host_fact(host, what, why) }
+            Reason { remedy, ..GateInput::unknown_host_fact(host, fact, why) }
         };
         match &licence.days_left {
             Observed::Known(days) if *days > 0 => {}
@@ -480,7 +507,8 @@ pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
                 Code::LicenceExpired,
                 host.to_string(),
                 format!(
-                    "it expired on {} ({days} days left): a node that is stopped would not start again",
+                    "it expired on {} ({days} days left): a node that is stopped would not start \
+                     again",
                     licence.expires.known().map_or("an unknown day", String::as_str)
                 ),
                 "put a new dolphindb.lic in place first (`updateLicense()` on each node)",
@@ -489,6 +517,7 @@ pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
                 verdict.block_at_start(input, unreadable("the licence's expiry", why));
             }
         }
+
         match &licence.version_cap {
             Observed::Known(None) => {}
             Observed::Known(Some(cap)) => match input.target_of(host).is_covered_by(cap) {
@@ -548,6 +577,7 @@ fn report_missing_package(
             .collect();
     // Prefer the package for this host's architecture.
     transfers.sort_by_key(|(_, _, transfer)| *transfer == TransferState::OtherPlatform);
+
     let Some((file, added, transfer)) = transfers.into_iter().next() else {
         let target = input.target;
         verdict.block(Reason::new(
@@ -558,11 +588,14 @@ fn report_missing_package(
                 available_versions_hint(input, host_packages)
             ),
             format!(
-                "`grayfin package add FILE` brings the vendor's zip of {target} to every host; or put it into the package directory of each host, named exactly as the vendor names it"
+                "`grayfin package add FILE` brings the vendor's zip of {target} to every host; or \
+                 put it into the package directory of each host, named exactly as the vendor \
+                 names it"
             ),
         ));
         return;
     };
+
     let subject = format!("{host}: {file}");
     let in_transit = |evidence: String, remedy: &str| {
         Reason::new(Code::PackageTravels, subject.clone(), evidence, remedy)
@@ -598,7 +631,8 @@ fn report_missing_package(
             verdict.wait(Reason::new(
                 Code::AgentMissing,
                 subject,
-                "its host agent has not asked for packages: it is not connected, or too old for that",
+                "its host agent has not asked for packages: it is not connected, or too old for \
+                 that",
                 "upgrade the host agent, or put the file into the host's package directory",
             ));
         }

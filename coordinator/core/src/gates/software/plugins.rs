@@ -1,4 +1,5 @@
-//! Plugins: which added archives an upgrade installs, and whether every installed plugin then fits (S5).
+//! Plugins: which added archives an upgrade installs, and whether every installed plugin then fits
+//! (S5).
 
 use std::collections::BTreeMap;
 
@@ -23,22 +24,23 @@ fn cluster_platform(input: &GateInput<'_>) -> Platform {
     names.next().map_or(Platform::Linux64, |(platform, _)| platform)
 }
 
-/// The added archives that the upgrade installs: of each plugin the newest that fits the target, unless the package or
-/// a host has a newer one.
+/// The added archives that the upgrade installs: of each plugin the newest that fits the target,
+/// unless the package or a host has a newer one.
 pub(crate) fn archives(input: &GateInput<'_>) -> Vec<(PluginArchiveName, Package)> {
     let platform = cluster_platform(input);
     let is_outdated = |name: &PluginArchiveName| {
         let facts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
-        let mut present = facts.flat_map(|facts| {
+        let mut plugins = facts.flat_map(|facts| {
             let bundled = package_of(facts, input.target).map(|it| &it.plugins);
             facts.plugins.known().into_iter().chain(bundled).flatten()
         });
-        present.any(|(plugin, version)| {
+        plugins.any(|(plugin, version)| {
             plugin.eq_ignore_ascii_case(&name.plugin)
                 && is_of_release(version, input.target.release())
                 && version_numbers(version) > name.numbers
         })
     };
+
     let mut fitting: Vec<(PluginArchiveName, Package)> = Vec::new();
     for (file, added) in &input.state.packages {
         let name = PluginArchiveName::parse(file).filter(|it| it.fits(platform, input.target));
@@ -46,6 +48,7 @@ pub(crate) fn archives(input: &GateInput<'_>) -> Vec<(PluginArchiveName, Package
             || Package { file: file.clone(), sha256: added.sha256.clone(), bytes: added.bytes };
         fitting.extend(name.map(|name| (name, package())));
     }
+
     fitting.sort_by(|(a, _), (b, _)| a.numbers.cmp(&b.numbers));
     let newest: BTreeMap<String, _> =
         fitting.into_iter().map(|it| (it.0.plugin.to_ascii_lowercase(), it)).collect();
@@ -114,17 +117,20 @@ fn is_unused(
     }
 }
 
-/// Returns the plugins of a host that neither match a version nor are replaced by its package or an archive. The vendor bundles a few
-/// that lag behind: those count unless they are known to be unused.
+/// Returns the plugins of a host that neither match a version nor are replaced by its package or an
+/// archive. The vendor bundles a few that lag behind: those count unless they are known to be
+/// unused.
 pub(crate) fn mismatched_plugins<'a>(
     input: &GateInput<'_>,
     host: &'a HostId,
     facts: &'a HostFacts,
 ) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
-    let (target, archives) = (input.target, archives(input));
+    let target = input.target;
+    let archives = archives(input);
     let target_release = target.release();
     let from = host_version(input.state, host, facts).ok();
     let bundled = package_of(facts, target).map_or(&[][..], |package| &package.plugins);
+
     let stays_mismatched = move |(name, version): &&(String, String)| {
         let mut bundled = bundled.iter().filter(|(other, _)| other == name);
         // Up to 2.00.8 a package's plugins name no version.
@@ -136,11 +142,13 @@ pub(crate) fn mismatched_plugins<'a>(
         let is_added = archives.iter().any(|(it, _)| it.plugin.eq_ignore_ascii_case(name));
         !is_of_release(version, target_release) && !is_added && !bundled.any(is_acceptable)
     };
+
     let installed = facts.plugins.known().into_iter().flatten();
     installed.filter(stays_mismatched).map(|(name, version)| (name.as_str(), version.as_str()))
 }
 
-/// A restart installs nothing. But a plugin may have been replaced on disk, or be preloaded from now on.
+/// A restart installs nothing. But a plugin may have been replaced on disk, or be preloaded from
+/// now on.
 fn restarted_plugins(input: &GateInput<'_>) -> GateVerdict {
     check_each_host(input, |host, facts, verdict| {
         let target = input.target_of(host);
@@ -148,6 +156,7 @@ fn restarted_plugins(input: &GateInput<'_>) -> GateVerdict {
         let loaded =
             facts.known_memory().iter().filter(|it| it.kind == "plugin").map(|it| it.name.as_str());
         let used: Vec<&str> = preloaded.chain(loaded).collect();
+
         let installed = || facts.plugins.known().into_iter().flatten();
         let fits = |version: &str| version.is_empty() || is_of_release(version, target.release());
         for (name, version) in installed().filter(|(name, _)| used.contains(&plugin_dir_name(name)))
@@ -175,6 +184,7 @@ pub(in crate::gates) fn plugins(input: &GateInput<'_>) -> GateResult {
     if input.kind.is_restart() {
         return Ok(restarted_plugins(input));
     }
+
     Ok(check_each_host(input, |host, facts, verdict| {
         if let Observed::Unknown(why) = &facts.plugins {
             return Err(GateInput::unknown_host_fact(host, "the list of plugins", why));
@@ -184,7 +194,9 @@ pub(in crate::gates) fn plugins(input: &GateInput<'_>) -> GateResult {
             // The package is being transferred, and its plugins are unknown until it arrives.
             return Ok(());
         }
-        // An uninspected package's plugins are unknown; the check that needs the package reports that.
+
+        // An uninspected package's plugins are unknown; the check that needs the package reports
+        // that.
         let is_inspected = package.is_some_and(|package| package.sha256.known().is_some());
         let mismatched = mismatched_plugins(input, host, facts);
         for (name, version) in mismatched.filter(|(_, version)| is_inspected || !version.is_empty())
@@ -193,27 +205,32 @@ pub(in crate::gates) fn plugins(input: &GateInput<'_>) -> GateResult {
                 "" => "its description names no version".to_owned(),
                 version => format!("installed is {version}"),
             };
+
             let is_bundled = package.is_some_and(|it| it.plugins.iter().any(|(it, _)| it == name));
             let archive = PluginArchiveName::pattern(name, cluster_platform(input), input.target);
             // Outside the installation's own `plugins`, its directory follows its name.
             let remedy = if name.contains('/') {
-                "have the matching plugin ready and install it with the new version, then `--override plugins=REASON`; or remove the plugin".to_owned()
+                "have the matching plugin ready and install it with the new version, then \
+                 `--override plugins=REASON`; or remove the plugin"
+                    .to_owned()
             } else if is_bundled {
                 format!(
-                    "the package brings it with an older number too: `grayfin package add {archive}`; if no node loads it, `--override plugins=REASON` continues"
+                    "the package brings it with an older number too: `grayfin package add \
+                     {archive}`; if no node loads it, `--override plugins=REASON` continues"
                 )
             } else {
                 format!(
-                    "no archive was added for it: `grayfin package add {archive}`; if no node loads it, `--override plugins=REASON` continues"
+                    "no archive was added for it: `grayfin package add {archive}`; if no node \
+                     loads it, `--override plugins=REASON` continues"
                 )
             };
+
             verdict.block(Reason::new(
                 Code::PluginMismatch,
                 format!("{host}: {name}"),
                 format!(
-                    "{is}; its first three numbers must be those of {}",
-                    input.target,
-                    is = version_text
+                    "{version_text}; its first three numbers must be those of {}",
+                    input.target
                 ),
                 remedy,
             ));

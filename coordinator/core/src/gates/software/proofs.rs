@@ -1,16 +1,19 @@
-//! Whether two versions are known to work side by side: because the vendor says so, or because another cluster of this
-//! site took the same upgrade path.
+//! Whether two versions are known to work side by side: because the vendor says so, or because
+//! another cluster of this site took the same upgrade path.
 //!
-//! An upgrade for which an operator has to accept the risk is a [`Trial`]. It proves its pair of versions if
+//! An upgrade for which an operator has to accept the risk is a [`Trial`]. It proves its pair of
+//! versions if
 //!
-//! - its rollout never halted, and took every host of the cluster from the one version to the other,
+//! - its rollout never halted, and took every host of the cluster from the one version to the
+//!   other,
 //! - nodes of both versions ran at the same time for at least an hour,
 //! - the canary's rows were read back from every storage engine in use, and none was lost,
 //! - no node restarted unexpectedly for a day afterwards,
 //! - and the cluster is not a simulated one.
 //!
-//! The proof counts for clusters that use no other engines or features. Time is measured by the leader coordinator's
-//! clock, so time without a leader does not count; nor do jumps of the wall clock.
+//! The proof counts for clusters that use no other engines or features. Time is measured by the
+//! leader coordinator's clock, so time without a leader does not count; nor do jumps of the wall
+//! clock.
 
 use std::collections::BTreeSet;
 
@@ -58,11 +61,14 @@ pub(crate) fn path_evidence<'a>(input: &GateInput<'a>, from: &DdbVersion) -> Pat
     if has_evidence || is_target(from, input.target) || is_major_change(from, input.target) {
         return path;
     }
-    let (proofs, pair) = (&input.state.proofs, VersionPair::new(from, input.target));
+
+    let proofs = &input.state.proofs;
+    let pair = VersionPair::new(from, input.target);
     let uses = input
         .cluster_facts()
         .and_then(|facts| input.require_known(&facts.uses, "what the cluster uses of DolphinDB"));
     let is_other = |cluster: &ClusterId| cluster != input.cluster;
+
     for proof in proofs.proven.iter().rev().filter(|it| it.pair == pair && is_other(&it.cluster)) {
         let unproven = match &uses {
             Ok(uses) => unproven_features(proof, uses),
@@ -72,46 +78,51 @@ pub(crate) fn path_evidence<'a>(input: &GateInput<'a>, from: &DdbVersion) -> Pat
                 continue;
             }
         };
+
         if unproven.is_empty() {
-            let agreed = proofs.agreed.contains(&pair);
-            if agreed || input.proof_accepted {
+            let is_agreed = proofs.agreed.contains(&pair);
+            if is_agreed || input.proof_accepted {
                 let source = proof.cluster.to_string();
                 let kind = EvidenceKind::Site;
-                path.compatibility.evidence = Some(Evidence { kind, source, first: !agreed });
+                path.compatibility.evidence = Some(Evidence { kind, source, first: !is_agreed });
             } else {
                 path.ask = Some(&proof.cluster);
             }
             path.lacking.clear();
             return path;
         }
+
         let why =
             format!("it works there, but {} also uses {}", input.cluster, unproven.join(", "));
         path.lacking.push((&proof.cluster, why));
     }
+
     let trials = proofs.trials.iter().filter(|(cluster, it)| it.pair == pair && is_other(cluster));
     path.lacking.extend(trials.map(|(cluster, trial)| (cluster, describe_trial(trial))));
     path.lacking.truncate(NAMED_MAX);
     path
 }
 
-/// The versions that the target will run beside: of the input's hosts, and in a repair also of those that it leaves alone.
+/// The versions that the target will run beside: of the input's hosts, and in a repair also of
+/// those that it leaves alone.
 pub(in crate::gates) fn coexisting_versions<'a>(
     input: &GateInput<'a>,
 ) -> Vec<(&'a HostFacts, DdbVersion)> {
-    let is_beside = |host: &&HostId| input.kind.is_upgrade() && input.keeps_version(host);
-    let others = input.state.hosts_of(input.cluster).map(|it| &it.host).filter(is_beside);
-    let mut all = Vec::new();
+    let keeps_version = |host: &&HostId| input.kind.is_upgrade() && input.keeps_version(host);
+    let others = input.state.hosts_of(input.cluster).map(|it| &it.host).filter(keeps_version);
+
+    let mut coexisting = Vec::new();
     for host in input.hosts.iter().chain(others) {
         let Some(facts) = input.view.facts(host, input.cluster).map(|it| &it.value) else {
             continue;
         };
-        let own = host_version(input.state, host, facts).ok();
+        let current = host_version(input.state, host, facts).ok();
         let mut versions = facts.running_versions();
-        versions.extend(&own);
+        versions.extend(&current);
         versions.retain(|it| !is_target(it, input.target));
-        all.extend(versions.into_iter().map(|version| (facts, version.clone())));
+        coexisting.extend(versions.into_iter().map(|version| (facts, version.clone())));
     }
-    all
+    coexisting
 }
 
 /// The worst compatibility among those versions.
@@ -123,8 +134,8 @@ pub(crate) fn worst_compatibility(input: &GateInput<'_>) -> Compatibility {
         .unwrap_or_else(|| compatibility_between(input.target, input.target))
 }
 
-/// Finds a proof that a fleet rollout over these clusters would rely on, and that no operator has accepted yet. The
-/// operator can then be asked at the start, not in the middle of the night.
+/// Finds a proof that a fleet rollout over these clusters would rely on, and that no operator has
+/// accepted yet. The operator can then be asked at the start, not in the middle of the night.
 pub fn find_unaccepted_proof<'a>(
     state: &'a State,
     view: &View,
@@ -138,6 +149,7 @@ pub fn find_unaccepted_proof<'a>(
     if unaccepted.is_empty() {
         return None;
     }
+
     clusters.flat_map(|cluster| state.hosts_of(cluster).map(move |it| (cluster, it))).find_map(
         |(cluster, host)| {
             let facts = &view.facts(&host.host, cluster)?.value;
@@ -176,18 +188,21 @@ fn describe_trial(trial: &Trial) -> String {
 pub(crate) fn begin_trial(plan: &Plan, rollout: &grayfin_types::RolloutId) -> Trial {
     let from_versions: BTreeSet<&DdbVersion> =
         plan.hosts.iter().filter_map(|it| it.from.as_ref()).collect();
-    let done = plan.hosts.iter().find(|host| host.already_done);
-    let why = match (done, from_versions.len()) {
-        (Some(done), _) => Some(format!("{} ran {} before its rollout", done.host, plan.target)),
+    let upgraded_host = plan.hosts.iter().find(|host| host.already_done);
+    let void_reason = match (upgraded_host, from_versions.len()) {
+        (Some(upgraded), _) => {
+            Some(format!("{} ran {} before its rollout", upgraded.host, plan.target))
+        }
         (None, 1) => None,
         (None, _) => Some("its hosts ran different versions".to_owned()),
     };
+
     let pending = plan.hosts.iter().filter(|host| !host.already_done);
     let from = pending.filter_map(|host| host.from.as_ref()).next().unwrap_or(&plan.target);
     Trial {
         pair: VersionPair::new(from, &plan.target),
         rollout: rollout.clone(),
-        stage: why.map_or(TrialStage::Upgrading, |why| TrialStage::Void { why }),
+        stage: void_reason.map_or(TrialStage::Upgrading, |why| TrialStage::Void { why }),
         side_by_side_ms: 0,
         uses: None,
         processes: std::collections::BTreeMap::new(),
@@ -203,12 +218,14 @@ pub(crate) fn proof_shortfall(trial: &Trial, rollout: &Rollout) -> Option<String
     if uses.stand_in {
         return Some("its nodes are simulated, for tests".to_owned());
     }
+
     if let Some(run) = rollout.hosts.iter().find(|run| run.phase() != HostPhase::Done) {
         return Some(format!("{} was left out", run.host));
     }
     if trial.side_by_side_ms < SIDE_BY_SIDE_MS {
         return Some(format!(
-            "both versions ran side by side for {}, not for an hour (`--pause-after first` gives the time)",
+            "both versions ran side by side for {}, not for an hour (`--pause-after first` gives \
+             the time)",
             format_duration(trial.side_by_side_ms)
         ));
     }
@@ -217,6 +234,7 @@ pub(crate) fn proof_shortfall(trial: &Trial, rollout: &Rollout) -> Option<String
     {
         return Some(format!("the nodes of {} were not seen at its end", unobserved.host));
     }
+
     let total = rollout.canary.total(None);
     if total.lost > 0 || total.verified == 0 || !rollout.canary.is_round_answered() {
         return Some("the canary has read no rows back, or not all".to_owned());
@@ -228,9 +246,10 @@ pub(crate) fn proof_shortfall(trial: &Trial, rollout: &Rollout) -> Option<String
 /// Tells whether rows were written to an engine, and all of them were read back.
 fn is_read_back(rollout: &Rollout, engine: &str) -> bool {
     let results = rollout.canary.checks.values().filter_map(|check| check.result.as_ref());
-    let rows = results.flat_map(|it| &it.engines).filter(|it| it.engine == engine);
-    let (mut acknowledged, mut all_verified) = (0_u64, true);
-    for rows in rows {
+    let engine_rows = results.flat_map(|it| &it.engines).filter(|it| it.engine == engine);
+    let mut acknowledged = 0_u64;
+    let mut all_verified = true;
+    for rows in engine_rows {
         acknowledged = acknowledged.saturating_add(rows.acknowledged);
         all_verified &=
             rows.lost == 0 && rows.problem.is_none() && rows.verified >= rows.acknowledged;

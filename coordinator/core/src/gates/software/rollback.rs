@@ -38,6 +38,7 @@ pub(in crate::gates) fn rollback(input: &GateInput<'_>) -> GateResult {
         }
         Ok(())
     });
+
     for check in REQUIRED_CHECKS.map(Gate::name).into_iter().filter(|it| input.is_overridden(it)) {
         let evidence = "a rollback needs this check to notice missing chunks";
         verdict.block(Reason::new(
@@ -48,6 +49,7 @@ pub(in crate::gates) fn rollback(input: &GateInput<'_>) -> GateResult {
         ));
     }
     verdict.blocks.extend(running_fleet_reason(input));
+
     let is_confirmed = input.rollback.is_some_and(|it| it.vendor_confirmation().is_some());
     let is_newer = |host: &HostId| {
         let version =
@@ -55,10 +57,11 @@ pub(in crate::gates) fn rollback(input: &GateInput<'_>) -> GateResult {
         version.is_ok_and(|it| it.numbers() > record.previous.numbers())
     };
     // A host whose version is unknown makes this check wait.
-    let counted: Vec<HostId> = input.hosts.iter().filter(|it| is_newer(it)).cloned().collect();
-    if verdict.blocks.is_empty() && record.needs_vendor(&counted) && !is_confirmed {
-        verdict.block(unconfirmed_reason(input, &record, &counted));
+    let newer_hosts: Vec<HostId> = input.hosts.iter().filter(|it| is_newer(it)).cloned().collect();
+    if verdict.blocks.is_empty() && record.needs_vendor(&newer_hosts) && !is_confirmed {
+        verdict.block(unconfirmed_reason(input, &record, &newer_hosts));
     }
+
     verdict.note = newer_hosts_note(input, &record);
     Ok(verdict)
 }
@@ -68,9 +71,10 @@ pub(crate) fn newer_hosts_note(input: &GateInput<'_>, record: &UpgradeRecord) ->
     let hosts = input.state.hosts_of(input.cluster).map(|it| &it.host);
     let newer: Vec<&HostId> =
         hosts.filter(|host| input.target_of(host).numbers() > record.previous.numbers()).collect();
-    let (names, version) = (join_names(&newer), input.target_of(newer.first()?));
-    let named = join_names(input.repair);
-    Some(format!("`{names}` keep {version}, and damage could spread to them from `{named}`"))
+    let names = join_names(&newer);
+    let version = input.target_of(newer.first()?);
+    let repair_hosts = join_names(input.repair);
+    Some(format!("`{names}` keep {version}, and damage could spread to them from `{repair_hosts}`"))
 }
 
 pub(crate) fn version_problem(record: &UpgradeRecord, from: &DdbVersion) -> Option<String> {
@@ -88,12 +92,12 @@ pub(crate) fn version_problem(record: &UpgradeRecord, from: &DdbVersion) -> Opti
 
 /// Later waves would get the version that this cluster gives up.
 fn running_fleet_reason(input: &GateInput<'_>) -> Option<Reason> {
-    let is_running = |it: &&FleetRollout| {
-        it.ended_ms.is_none()
-            && !it.paused
-            && !it.stopped
-            && it.against.is_none()
-            && it.members.contains_key(input.cluster)
+    let is_running = |fleet_rollout: &&FleetRollout| {
+        fleet_rollout.ended_ms.is_none()
+            && !fleet_rollout.paused
+            && !fleet_rollout.stopped
+            && fleet_rollout.against.is_none()
+            && fleet_rollout.members.contains_key(input.cluster)
     };
     let target = &input.state.fleet.fleet_rollouts.values().find(is_running)?.target;
     Some(Reason::new(
@@ -104,25 +108,32 @@ fn running_fleet_reason(input: &GateInput<'_>) -> Option<Reason> {
     ))
 }
 
-fn unconfirmed_reason(input: &GateInput<'_>, record: &UpgradeRecord, counted: &[HostId]) -> Reason {
-    let earlier = record.rolled_back.keys().filter(|host| !counted.contains(host));
-    let hosts = join_names(earlier.chain(counted));
+fn unconfirmed_reason(
+    input: &GateInput<'_>,
+    record: &UpgradeRecord,
+    newer_hosts: &[HostId],
+) -> Reason {
+    let earlier = record.rolled_back.keys().filter(|host| !newer_hosts.contains(host));
+    let hosts = join_names(earlier.chain(newer_hosts));
     let UpgradeRecord { previous, newest, .. } = record;
     Reason::new(
         Code::RollbackUnconfirmed,
         input.cluster.as_str(),
         format!(
-            "counting earlier rollouts, `{hosts}` would be rolled back, so a chunk may keep no untouched copy"
+            "counting earlier rollouts, `{hosts}` would be rolled back, so a chunk may keep no \
+             untouched copy"
         ),
         format!(
-            "ask the vendor whether {previous} and {newest} have compatibility level 5. If so, add `--vendor-confirmed REFERENCE`, with the ticket or mail that says it"
+            "ask the vendor whether {previous} and {newest} have compatibility level 5. If so, \
+             add `--vendor-confirmed REFERENCE`, with the ticket or mail that says it"
         ),
     )
 }
 
 /// A host whose rollback has failed may still have the files of the newer version.
 pub(in crate::gates) fn hidden_downgrade(input: &GateInput<'_>, host: &HostId) -> Option<Reason> {
-    let (from, target) = (input.state.rolled_back_from(input.cluster, host)?, input.target);
+    let from = input.state.rolled_back_from(input.cluster, host)?;
+    let target = input.target;
     let is_unproven = input.is_failed_host(host)
         || input.state.unsoaked_rollbacks(input.cluster).any(|it| it == host);
     (is_unproven && target.numbers() < from.numbers()).then(|| {

@@ -1,4 +1,5 @@
-//! The software on disk must be the one that runs: an undo and a restart start whatever is there (S12).
+//! The software on disk must be the one that runs: an undo and a restart start whatever is there
+//! (S12).
 
 use grayfin_types::{
     Code, DdbVersion, HostId, RolloutKind,
@@ -43,9 +44,11 @@ pub(crate) fn describe_drift(facts: &HostFacts) -> Option<String> {
             let nodes = facts.nodes.iter().filter(|it| it.version.known() == Some(version));
             format!("{version} ({})", join_names(nodes.map(|it| &it.spec.alias)))
         };
-        let each = Vec::from_iter(facts.running_versions().into_iter().map(describe)).join(", ");
-        return Some(format!("its nodes run different versions: {each}"));
+        let versions =
+            Vec::from_iter(facts.running_versions().into_iter().map(describe)).join(", ");
+        return Some(format!("its nodes run different versions: {versions}"));
     }
+
     facts.has_replaced_software().then(|| match &facts.replaced_files {
         Some(files) => {
             let files = quoted(&join_names(files));
@@ -63,6 +66,7 @@ fn drift_reason(input: &GateInput<'_>, host: &HostId, facts: &HostFacts) -> Opti
     if input.kind.replaces_software() && input.accepted_losses.contains(&undo_loss_name(host)) {
         return None;
     }
+
     let is_allowed = |newest: &DdbVersion| match input.kind {
         RolloutKind::Upgrade => newest.numbers() <= input.target.numbers(),
         RolloutKind::Rollback => input
@@ -77,22 +81,27 @@ fn drift_reason(input: &GateInput<'_>, host: &HostId, facts: &HostFacts) -> Opti
     } else {
         upgrade_commands(input, host)
     };
+
     let remedy = match restorable_version(facts) {
         Some(version) => format!(
-            "put the files of {version} back; or have the package installed without an undo: {commands}"
+            "put the files of {version} back; or have the package installed without an undo: \
+             {commands}"
         ),
         None if may_have_run_unknown(facts) => format!(
-            "a node may have run the files on disk, so choose no older version than theirs: {commands}"
+            "a node may have run the files on disk, so choose no older version than theirs: \
+             {commands}"
         ),
         None => format!("bring it to one version, without an undo: {commands}"),
     };
     let evidence = format!(
-        "{finding}; a start would bring up other software, so there is no undo: if a step fails, the host stays down until a retry succeeds"
+        "{finding}; a start would bring up other software, so there is no undo: if a step fails, \
+         the host stays down until a retry succeeds"
     );
     Some(Reason::new(Code::ExecutableReplaced, host.as_str(), evidence, remedy))
 }
 
-/// The version whose files may be put back. A node that is down or silent may have run the files on disk.
+/// The version whose files may be put back. A node that is down or silent may have run the files on
+/// disk.
 fn restorable_version(facts: &HostFacts) -> Option<&DdbVersion> {
     facts.newest_version().filter(|newest| {
         facts.nodes.iter().all(|node| {
@@ -108,8 +117,10 @@ fn may_have_run_unknown(facts: &HostFacts) -> bool {
 
 /// Somebody has upgraded the host by hand while it waited for its turn.
 fn newer_than_planned(input: &GateInput<'_>, host: &HostId, facts: &HostFacts) -> Option<Reason> {
-    let (plan, from) = (&input.rollout?.plan, facts.newest_version()?);
-    let (planned, target) = (plan.host(host)?.from.as_ref()?, plan.target_of(host));
+    let plan = &input.rollout?.plan;
+    let from = facts.newest_version()?;
+    let planned = plan.host(host)?.from.as_ref()?;
+    let target = plan.target_of(host);
     (from.numbers() > planned.numbers().max(target.numbers())).then(|| {
         let commands = upgrade_commands(input, host);
         let evidence = format!("it runs {from}, and {target} is older");
@@ -124,6 +135,7 @@ pub(in crate::gates) fn upgrade_commands(input: &GateInput<'_>, host: &HostId) -
     let facts = hosts.filter_map(|it| input.view.facts(&it.host, input.cluster));
     let newest = facts.filter_map(|it| it.value.newest_version()).max().unwrap_or(input.target);
     let is_unknown = input.host_facts(host).is_ok_and(may_have_run_unknown);
+
     let mut request = input.repeat_request();
     if is_unknown || !is_target(newest, input.target) {
         // Its consents were given for another version.

@@ -67,7 +67,8 @@ fn objects<'a>(input: &GateInput<'a>) -> impl Iterator<Item = &'a MemoryObject> 
     facts.flat_map(|it| it.value.known_memory())
 }
 
-/// The list that a new consent would cover. Accepted losses stay in it, so that they do not change its digest.
+/// The list that a new consent would cover. Accepted losses stay in it, so that they do not change
+/// its digest.
 fn current_list(input: &GateInput<'_>) -> ExpectedBack {
     let unprovided = objects(input).filter(|it| !it.provided_for && !it.is_batch_job());
     let names: BTreeSet<String> = unprovided.map(MemoryObject::loss_name).collect();
@@ -81,7 +82,8 @@ fn current_list(input: &GateInput<'_>) -> ExpectedBack {
     ExpectedBack { digest: format!("{:08x}", hasher.finalize()), names }
 }
 
-/// The consent in force. A digest stands for the current list, or for one that an earlier plan has stored.
+/// The consent in force. A digest stands for the current list, or for one that an earlier plan has
+/// stored.
 fn consent<'a>(input: &GateInput<'a>) -> Option<Cow<'a, ExpectedBack>> {
     if let Some(rollout) = input.rollout {
         return rollout.plan.expected_back.as_ref().map(Cow::Borrowed);
@@ -106,7 +108,8 @@ fn stored_consents<'a>(input: &GateInput<'a>) -> impl Iterator<Item = &'a Expect
     rollouts.into_iter().rev().filter_map(|it| it.plan.expected_back.as_ref())
 }
 
-/// What a plan stores, and repairs inherit: no accepted loss, but the earlier names of the hosts that stay up.
+/// What a plan stores, and repairs inherit: no accepted loss, but the earlier names of the hosts
+/// that stay up.
 pub(crate) fn consent_to_store(input: &GateInput<'_>, hosts: &[HostPlan]) -> Option<ExpectedBack> {
     let mut consent = consent(input)?.into_owned();
     if let Some(earlier) = stored_consents(input).next() {
@@ -156,6 +159,7 @@ fn at_risk_reason(input: &GateInput<'_>, object: &MemoryObject) -> Reason {
         let remedy = format!("wait for its end, or accept the loss with {accept}");
         return Reason::new(Code::MemoryLoss, name, evidence, remedy);
     }
+
     Reason::new(
         Code::MemoryLoss,
         name,
@@ -164,12 +168,12 @@ fn at_risk_reason(input: &GateInput<'_>, object: &MemoryObject) -> Reason {
     )
 }
 
-/// Offers `--expect-back` in a plan's findings, where many objects become one reason. Returns the digest that the
-/// rollout needs, or has.
+/// Offers `--expect-back` in a plan's findings, where many objects become one reason. Returns the
+/// digest that the rollout needs, or has.
 pub(crate) fn offer_consent(input: &GateInput<'_>, findings: &mut [Finding]) -> Option<String> {
-    let given_digest = consent(input).map(|it| it.digest.clone());
+    let consent_digest = consent(input).map(|it| it.digest.clone());
     let finding = findings.iter_mut().find(|it| it.gate == Gate::MemoryLoss.name())?;
-    let Decision::Block { reasons } = &mut finding.decision else { return given_digest };
+    let Decision::Block { reasons } = &mut finding.decision else { return consent_digest };
 
     let list = current_list(input);
     let (mut uncovered, others): (Vec<Reason>, Vec<Reason>) =
@@ -184,7 +188,7 @@ pub(crate) fn offer_consent(input: &GateInput<'_>, findings: &mut [Finding]) -> 
     }
 
     *reasons = [uncovered, others].concat();
-    if is_needed { Some(list.digest) } else { given_digest }
+    if is_needed { Some(list.digest) } else { consent_digest }
 }
 
 fn merge_reasons(input: &GateInput<'_>, reasons: &[Reason]) -> Reason {
@@ -195,10 +199,12 @@ fn merge_reasons(input: &GateInput<'_>, reasons: &[Reason]) -> Reason {
         Code::MemoryLoss,
         input.cluster.as_str(),
         format!(
-            "{count} objects exist only in memory, and were not found in the startup scripts: {names}"
+            "{count} objects exist only in memory, and were not found in the startup scripts: \
+             {names}"
         ),
         format!(
-            "have startup.dos create what was made by hand, or take it out of the list with {accept}; `--verbose` in the plan shows these names"
+            "have startup.dos create what was made by hand, or take it out of the list with \
+             {accept}; `--verbose` in the plan shows these names"
         ),
     )
 }
@@ -217,7 +223,8 @@ fn describe_offer(input: &GateInput<'_>, digest: &str) -> String {
         format!("your digest is of another list, so start with `{command}`")
     };
     format!(
-        "check the names, above all of shared tables: a mistake loses one host's objects, and then the rollout halts. If your scripts create them all, {action}"
+        "check the names, above all of shared tables: a mistake loses one host's objects, and \
+         then the rollout halts. If your scripts create them all, {action}"
     )
 }
 
@@ -297,7 +304,7 @@ pub(crate) fn missing_objects<'a>(
         .chain(owed);
 
     let mut missing = match (&facts.memory, &facts.partial_memory) {
-        (Observed::Known(now), _) => MemoryObject::missing(expected, now),
+        (Observed::Known(current), _) => MemoryObject::missing(expected, current),
         (Observed::Unknown(_), Some(partial)) => partial.missing(expected),
         (Observed::Unknown(_), None) => Vec::new(),
     };
@@ -320,9 +327,10 @@ fn owed_objects<'a>(input: &GateInput<'a>, host: &HostId) -> &'a [MemoryObject] 
 fn check_restored(input: &GateInput<'_>, facts: &HostFacts, verdict: &mut GateVerdict) {
     for object in missing_objects(input, facts) {
         let remedy = if owed_objects(input, &facts.host).contains(object) {
-            let place = acknowledge_target(input.state, input.cluster, &facts.host);
+            let target = acknowledge_target(input.state, input.cluster, &facts.host);
             format!(
-                "create it by hand; the node's log has the errors of startup.dos. Only if you give up what is missing: `grayfin host acknowledge {place} --reason REASON`"
+                "create it by hand; the node's log has the errors of startup.dos. Only if you \
+                 give up what is missing: `grayfin host acknowledge {target} --reason REASON`"
             )
         } else {
             "create it by hand; the node's log has the errors of startup.dos".to_owned()

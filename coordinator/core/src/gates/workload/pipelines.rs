@@ -1,5 +1,5 @@
-//! The checks that replication and Orca's stream graphs work after each host if they did before (S7), and that no graph
-//! loses its state without consent (S13).
+//! The checks that replication and Orca's stream graphs work after each host if they did before
+//! (S7), and that no graph loses its state without consent (S13).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,21 +55,23 @@ impl Kind {
     }
 
     pub(in crate::gates) fn is_in_use(self, input: &GateInput<'_>) -> bool {
-        self.facts(input).is_some_and(|it| it.known().is_none_or(|all| !all.is_empty()))
+        self.facts(input).is_some_and(|it| it.known().is_none_or(|pipelines| !pipelines.is_empty()))
             || baseline(input).any(|id| Self::of(id) == self)
     }
 
-    /// The pipelines that worked before, each with what is wrong now. A graph's name may have several records.
+    /// The pipelines that worked before, each with what is wrong now. A graph's name may have
+    /// several records.
     fn regressions<'a>(
         self,
         input: &GateInput<'a>,
     ) -> Vec<(&'a PipelineId, Option<&'a PipelineHealth>)> {
-        let now = |id: &PipelineId| {
+        let current_health = |id: &PipelineId| {
             let records = self.known(input).iter().filter(|it| it.id == *id).map(|it| &it.health);
             records.min_by_key(|health| (**health == PipelineHealth::Retired, *health))
         };
-        let judged = baseline(input).filter(|id| Self::of(id) == self).map(|id| (id, now(id)));
-        judged
+        let pipelines =
+            baseline(input).filter(|id| Self::of(id) == self).map(|id| (id, current_health(id)));
+        pipelines
             .filter(|(_, health)| {
                 !matches!(health, Some(PipelineHealth::Healthy | PipelineHealth::Retired))
             })
@@ -83,9 +85,11 @@ impl Kind {
     }
 }
 
-/// What worked before a host was stopped: in this rollout, or in one whose host has failed or still owes its soak.
+/// What worked before a host was stopped: in this rollout, or in one whose host has failed or still
+/// owes its soak.
 fn baseline<'a>(input: &GateInput<'a>) -> impl Iterator<Item = &'a PipelineId> + use<'a> {
-    let (state, cluster) = (input.state, input.cluster);
+    let state = input.state;
+    let cluster = input.cluster;
     let has_any = state
         .rollouts
         .values()
@@ -100,8 +104,8 @@ fn baseline<'a>(input: &GateInput<'a>) -> impl Iterator<Item = &'a PipelineId> +
 
 /// What is to be recorded before a host.
 pub(crate) fn next_baseline(input: &GateInput<'_>) -> BTreeSet<PipelineId> {
-    let all = Kind::Replication.known(input).iter().chain(Kind::Graphs.known(input));
-    let healthy = all.filter(|it| it.health == PipelineHealth::Healthy).map(|it| &it.id);
+    let pipelines = Kind::Replication.known(input).iter().chain(Kind::Graphs.known(input));
+    let healthy = pipelines.filter(|it| it.health == PipelineHealth::Healthy).map(|it| &it.id);
     healthy.chain(baseline(input)).cloned().collect()
 }
 
@@ -145,20 +149,25 @@ fn regression_reason(
             (Code::GraphStopped, Gate::StreamGraphs, Some("getStreamGraphMeta()"))
         }
     };
-    let (what, why, commands) =
-        (describe(id), describe_health(health), input.override_commands(gate));
+
+    let pipeline = describe(id);
+    let why = describe_health(health);
+    let commands = input.override_commands(gate);
     let remedy = match call {
         Some(call) => format!(
-            "see `{call}` on a data node; it continues when the graph runs again. To continue without it: {commands}"
+            "see `{call}` on a data node; it continues when the graph runs again. To continue \
+             without it: {commands}"
         ),
         None => format!(
-            "see `getSlaveReplicationStatus()` on the standby's leading controller, fix the cause, and call `startClusterReplication()` there: it does not resume by itself. The rollout then continues. To continue without it: {commands}"
+            "see `getSlaveReplicationStatus()` on the standby's leading controller, fix the \
+             cause, and call `startClusterReplication()` there: it does not resume by itself. The \
+             rollout then continues. To continue without it: {commands}"
         ),
     };
     Reason::new(
         code,
         input.cluster.as_str(),
-        format!("{what} worked before, and does not now: {why}"),
+        format!("{pipeline} worked before, and does not now: {why}"),
         remedy,
     )
 }
@@ -182,26 +191,44 @@ pub(crate) fn plan_notes(input: &GateInput<'_>, kind: Kind) -> Vec<String> {
             Kind::Graphs => format!("stream graphs are not judged: {why}"),
         }];
     }
+
     let is_broken =
         |it: &&Pipeline| matches!(it.health, PipelineHealth::Stalled | PipelineHealth::Broken(_));
     let note = |pipeline: &Pipeline| {
-        let (what, why) = (describe(&pipeline.id), describe_health(Some(&pipeline.health)));
+        let name = describe(&pipeline.id);
+        let why = describe_health(Some(&pipeline.health));
         if baseline(input).any(|id| *id == pipeline.id) {
-            format!("{what} has stopped in an earlier rollout, so healthy hosts wait for it: {why}")
+            format!("{name} has stopped in an earlier rollout, so healthy hosts wait for it: {why}")
         } else {
-            format!("{what} is broken already, so it holds no host back: {why}")
+            format!("{name} is broken already, so it holds no host back: {why}")
         }
     };
-    let unconfirmed = kind.known(input).iter().filter(|it| it.health == PipelineHealth::Unconfirmed).map(|it| {
-        format!("{what} has a backlog, and was not seen to advance yet. If it stands still for two minutes, it counts as broken already", what = describe(&it.id))
-    });
-    let unread = kind.known(input).iter().filter(|it| it.is_volatility_unknown).map(|it| {
-        format!("whether a restart loses the state of {what}: its checkpoints or engines cannot be read", what = describe(&it.id))
-    });
+
+    let unconfirmed = kind
+        .known(input)
+        .iter()
+        .filter(|pipeline| pipeline.health == PipelineHealth::Unconfirmed)
+        .map(|pipeline| {
+            format!(
+                "{what} has a backlog, and was not seen to advance yet. If it stands still for \
+                 two minutes, it counts as broken already",
+                what = describe(&pipeline.id)
+            )
+        });
+    let unread = kind.known(input).iter().filter(|pipeline| pipeline.is_volatility_unknown).map(
+        |pipeline| {
+            format!(
+                "whether a restart loses the state of {what}: its checkpoints or engines cannot \
+                 be read",
+                what = describe(&pipeline.id)
+            )
+        },
+    );
     let unjudged =
         unread_orca_note(input).filter(|_| kind == Kind::Graphs).into_iter().chain(unread);
+
     unjudged
-        .map(|what| not_judged(&what))
+        .map(|text| not_judged(&text))
         .chain(kind.known(input).iter().filter(is_broken).map(note))
         .chain(unconfirmed)
         .take(crate::gates::REASONS_MAX)
@@ -217,6 +244,7 @@ fn judge(input: &GateInput<'_>, kind: Kind) -> GateVerdict {
             return verdict;
         }
     };
+
     if input.phase == GatePhase::Start {
         verdict.note = plan_notes(input, kind).into_iter().next();
         return verdict;
@@ -225,6 +253,7 @@ fn judge(input: &GateInput<'_>, kind: Kind) -> GateVerdict {
         verdict.set_note(not_judged("a repair does not wait for it"));
         return verdict;
     }
+
     for (id, health) in kind
         .regressions(input)
         .into_iter()
@@ -232,12 +261,15 @@ fn judge(input: &GateInput<'_>, kind: Kind) -> GateVerdict {
     {
         verdict.wait(regression_reason(input, id, health));
     }
-    // Before a host it must be known whether it works, so that it can be judged afterwards. Samples of a soak are taken
-    // without the soak, so a pause between two tasks delays its end and does not restart it.
+
+    // Before a host it must be known whether it works, so that it can be judged afterwards. Samples
+    // of a soak are taken without the soak, so a pause between two tasks delays its end and
+    // does not restart it.
     let soaked_ms = input.rollout.and_then(|it| input.view.soaks.get(&it.id)?.soaked_ms());
-    let is_awaited = |it: &&Pipeline| {
+    let is_awaited = |pipeline: &&Pipeline| {
         input.phase == GatePhase::Grant
-            || soaked_ms >= Some(input.policy.soak_ms) && baseline(input).any(|id| *id == it.id)
+            || soaked_ms >= Some(input.policy.soak_ms)
+                && baseline(input).any(|id| *id == pipeline.id)
     };
     for pipeline in
         pipelines.iter().filter(|it| it.health == PipelineHealth::Unconfirmed).filter(is_awaited)
@@ -262,12 +294,19 @@ pub(in crate::gates) fn stream_graphs(input: &GateInput<'_>) -> GateResult {
         }
         return Ok(verdict);
     }
+
     let names = Vec::from_iter(volatile_graphs(input).map(quoted)).join(", ");
-    let note = (!names.is_empty()).then(|| format!("these stream graphs have no checkpoints, so a restart of the nodes loses their state: {names}"));
+    let note = (!names.is_empty()).then(|| {
+        format!(
+            "these stream graphs have no checkpoints, so a restart of the nodes loses their \
+             state: {names}"
+        )
+    });
     Ok(GateVerdict { note, ..GateVerdict::default() })
 }
 
-/// The nodes on which an upgrade must keep Orca on, each with its setting if that is known. A repair has none.
+/// The nodes on which an upgrade must keep Orca on, each with its setting if that is known. A
+/// repair has none.
 fn orca_nodes<'a>(input: &GateInput<'a>) -> Vec<(&'a NodeFacts, Option<&'a OrcaSetting>)> {
     let is_needed = input.phase != GatePhase::After
         && input.kind.is_upgrade()
@@ -299,14 +338,19 @@ fn orca_off_reason(input: &GateInput<'_>) -> Option<Reason> {
             places.entry(place).or_default().push(alias);
         }
     }
+
     let step = |(place, nodes): (&str, Vec<&NodeAlias>)| {
         format!("write `enableORCA=true` into {place}, for `{nodes}`", nodes = join_names(nodes))
     };
     let steps = Vec::from_iter(places.into_iter().map(step)).join("; ");
     (!steps.is_empty()).then(|| {
-        let (target, commands) = (input.target, input.override_commands(Gate::StreamGraphs));
+        let target = input.target;
+        let commands = input.override_commands(Gate::StreamGraphs);
         let evidence = format!("stream graphs run, and {target} would start with Orca off");
-        let remedy = format!("{steps}; `grayfin preflight` reads the settings again. To upgrade without the graphs: {commands}");
+        let remedy = format!(
+            "{steps}; `grayfin preflight` reads the settings again. To upgrade without the \
+             graphs: {commands}"
+        );
         Reason::new(Code::StartBlocked, input.cluster.as_str(), evidence, remedy)
     })
 }
@@ -329,19 +373,24 @@ pub(in crate::gates) fn check_graph_state(input: &GateInput<'_>, verdict: &mut G
     if input.phase == GatePhase::After || input.host().is_some_and(|host| input.is_repair(host)) {
         return;
     }
+
     for name in volatile_graphs(input)
         .map(|name| ["graph/", name].concat())
         .filter(|it| !input.accepted_losses.contains(it))
     {
         let accept = accept_loss_remedy(input, &name);
-        let evidence = "this stream graph holds state, and no checkpoint of it has succeeded: a restart loses its state";
+        let evidence = "this stream graph holds state, and no checkpoint of it has succeeded: a \
+                        restart loses its state";
         verdict.block_at_start(
             input,
             Reason::new(
                 Code::MemoryLoss,
                 name,
                 evidence,
-                format!("turn its checkpoints on, and wait until `getOrcaCheckpointJobInfo()` shows SUCCESS for it; or accept the loss with {accept}"),
+                format!(
+                    "turn its checkpoints on, and wait until `getOrcaCheckpointJobInfo()` shows \
+                     SUCCESS for it; or accept the loss with {accept}"
+                ),
             ),
         );
     }

@@ -37,6 +37,7 @@ fn has_gap(jobs: &[&ScheduledJob], from_ms: u64, length_ms: u64, wait_ms: u64) -
         .flat_map(|job| job.runs(from_ms, latest_ms.saturating_add(length_ms)))
         .collect();
     runs.sort_unstable();
+
     let mut free_ms = from_ms;
     for at_ms in runs {
         if free_ms.saturating_add(length_ms) <= at_ms {
@@ -58,33 +59,42 @@ fn awaited_jobs(jobs: &[ScheduledJob], from_ms: u64, downtime_ms: u64) -> Vec<&S
         let count_runs =
             |job: &&ScheduledJob| job.runs(from_ms, from_ms.saturating_add(wait_ms)).count();
         awaited.sort_by_cached_key(count_runs);
-        let rare = awaited.partition_point(|job| count_runs(job) < runs_min);
+        let rare_count = awaited.partition_point(|job| count_runs(job) < runs_min);
         let candidates: Vec<&[&ScheduledJob]> =
-            (rare..awaited.len()).filter_map(|last| awaited.get(..=last)).collect();
-        let fitting = candidates.partition_point(|jobs| has_gap(jobs, from_ms, length_ms, wait_ms));
-        awaited.truncate(rare.saturating_add(fitting));
+            (rare_count..awaited.len()).filter_map(|last| awaited.get(..=last)).collect();
+        let fitting_count =
+            candidates.partition_point(|jobs| has_gap(jobs, from_ms, length_ms, wait_ms));
+        awaited.truncate(rare_count.saturating_add(fitting_count));
     }
     awaited
 }
 
 fn unjudged_note(input: &GateInput<'_>, hosts: &[HostId]) -> Option<String> {
-    let (mut names, mut is_old) = (Vec::new(), false);
+    let mut names = Vec::new();
+    let mut has_old_agent = false;
     for facts in hosts.iter().filter_map(|host| input.host_facts(host).ok()) {
         match &facts.workload {
             Some(workload) => names.extend(workload.unread_jobs.iter().map(NodeAlias::as_str)),
             None => {
-                is_old = true;
+                has_old_agent = true;
                 names.push(facts.host.as_str());
             }
         }
     }
+
     let names = names.join(", ");
-    if is_old {
+    if has_old_agent {
         return Some(format!(
-            "the scheduled jobs of `{names}` are not judged: their times cannot be read, or the host agent is too old"
+            "the scheduled jobs of `{names}` are not judged: their times cannot be read, or the \
+             host agent is too old"
         ));
     }
-    (!names.is_empty()).then(|| format!("the scheduled jobs of `{names}` are not judged: the node is down, or their times cannot be read"))
+    (!names.is_empty()).then(|| {
+        format!(
+            "the scheduled jobs of `{names}` are not judged: the node is down, or their times \
+             cannot be read"
+        )
+    })
 }
 
 pub(in crate::gates) fn jobs_due(input: &GateInput<'_>) -> GateResult {
@@ -95,6 +105,7 @@ pub(in crate::gates) fn jobs_due(input: &GateInput<'_>) -> GateResult {
     if input.is_repair(host) || input.has_exited_data_nodes(host) {
         return Ok(GateVerdict::excused());
     }
+
     let mut verdict =
         GateVerdict { note: unjudged_note(input, input.hosts), ..GateVerdict::default() };
     let workload = input.workload(host).filter(|it| !it.jobs.is_empty());
@@ -113,6 +124,7 @@ pub(in crate::gates) fn jobs_due(input: &GateInput<'_>) -> GateResult {
     let forecast_ms =
         with_margin(Forecast::new(input.state, &rollout.plan, Some(rollout)).work_ms(host_plan));
     let remaining_ms = forecast_ms.saturating_sub(elapsed_ms).max(downtime_ms(&host_plan.backup));
+
     let now_ms = clocks::host_time_ms(input.view, host, input.view.fleet.wall_ms);
     // The schedule may have gaps that the runs themselves fill.
     let has_given_up =
@@ -126,6 +138,7 @@ pub(in crate::gates) fn jobs_due(input: &GateInput<'_>) -> GateResult {
         let Some(at_ms) = job.runs(now_ms, now_ms.saturating_add(remaining_ms)).next() else {
             continue;
         };
+
         let name = quoted(&job.id);
         let time = job.format_time(at_ms);
         let downtime = format_estimate(remaining_ms);
@@ -133,7 +146,10 @@ pub(in crate::gates) fn jobs_due(input: &GateInput<'_>) -> GateResult {
         verdict.wait(Reason::new(
             Code::JobDue,
             job.node.as_str(),
-            format!("the scheduled job {name} is due at {time}, and {host} would be down for about {downtime}"),
+            format!(
+                "the scheduled job {name} is due at {time}, and {host} would be down for about \
+                 {downtime}"
+            ),
             format!("it continues after that run. To miss it instead: {commands}"),
         ));
     }
@@ -166,12 +182,14 @@ pub(crate) fn plan_notes(input: &GateInput<'_>, plan: &Plan) -> Vec<String> {
             let Some(at_ms) = job.runs(from_ms, from_ms.saturating_add(duration_ms)).next() else {
                 continue;
             };
+
             let is_awaited = awaited.contains(&job);
             let name = quoted(&job.id);
             let time = job.format_time(at_ms);
             let note = match (is_awaited, may_wait) {
                 (false, _) => format!(
-                    "the scheduled job {name} runs so often that no gap fits, so it may miss runs while {host} is down"
+                    "the scheduled job {name} runs so often that no gap fits, so it may miss runs \
+                     while {host} is down"
                 ),
                 (true, true) => format!(
                     "the scheduled job {name} is due at {time}, and {host} waits for it if need be"
@@ -183,14 +201,16 @@ pub(crate) fn plan_notes(input: &GateInput<'_>, plan: &Plan) -> Vec<String> {
             notes.push((is_awaited && may_wait, at_ms, format!("{}: {note}", job.node)));
         }
     }
+
     notes.sort();
-    let more = notes.len().saturating_sub(LISTED_MAX);
-    let rest = (more > 0).then(|| format!("{more} more scheduled jobs are due during the rollout"));
+    let omitted = notes.len().saturating_sub(LISTED_MAX);
+    let omitted_note =
+        (omitted > 0).then(|| format!("{omitted} more scheduled jobs are due during the rollout"));
     notes
         .into_iter()
         .take(LISTED_MAX)
         .map(|(_, _, note)| note)
-        .chain(rest)
+        .chain(omitted_note)
         .chain(unjudged_note(input, input.hosts))
         .chain(cluster_jobs_note(input))
         .collect()
@@ -203,6 +223,9 @@ fn cluster_jobs_note(input: &GateInput<'_>) -> Option<String> {
     let hosts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
     let mut versions = hosts.flat_map(|facts| &facts.nodes).filter_map(|node| node.version.known());
     versions.any(|version| version.numbers() >= CLUSTER_JOBS_SINCE).then(|| {
-        "cluster jobs (`scheduleClusterJob`, `submitClusterJob`) are not judged: DolphinDB moves one whose node stops to another node, so it may run twice. `getClusterScheduledJobs()` shows when they are due".to_owned()
+        "cluster jobs (`scheduleClusterJob`, `submitClusterJob`) are not judged: DolphinDB moves \
+         one whose node stops to another node, so it may run twice. `getClusterScheduledJobs()` \
+         shows when they are due"
+            .to_owned()
     })
 }

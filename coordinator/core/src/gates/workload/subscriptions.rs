@@ -1,4 +1,5 @@
-//! The check that subscriptions which were healthy before still are, once their node or their publisher is upgraded (S7).
+//! The check that subscriptions which were healthy before still are, once their node or their
+//! publisher is upgraded (S7).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,8 @@ use crate::{
 /// What another host's downtime has caused may show for this long after its end.
 const SETTLE_MS: u64 = WINDOW_MS + 15_000;
 
-/// A suspicion extends a soak by at most this time: among many subscriptions, one may always have failed lately.
+/// A suspicion extends a soak by at most this time: among many subscriptions, one may always have
+/// failed lately.
 const EXTENSION_MAX_MS: u64 = 4 * WINDOW_MS;
 
 /// The judged subscriptions that were healthy before, and are not now.
@@ -32,12 +34,14 @@ struct Regressions<'a> {
     suspected: BTreeMap<&'a NodeAlias, &'a SubscriptionStatus>,
 }
 
-/// A Raft group counts from its first upgraded member on. If its members are unknown, any data or compute node does.
+/// A Raft group counts from its first upgraded member on. If its members are unknown, any data or
+/// compute node does.
 pub(crate) fn has_upgraded_publisher(input: &GateInput<'_>, status: &SubscriptionStatus) -> bool {
     let mut upgraded = input.rollout.into_iter().flat_map(Rollout::upgraded_nodes);
     if let Some(publisher) = publisher_alias(&status.topic) {
         return upgraded.any(|node| node.alias.as_str() == publisher);
     }
+
     let groups = input.cluster_facts().ok().and_then(|facts| facts.raft_groups.known());
     let group = groups.into_iter().flatten().find(|group| {
         group.kind == "streaming" && publisher_group(&status.topic) == Some(group.id.as_str())
@@ -59,6 +63,7 @@ fn find_regressions<'a>(input: &GateInput<'a>) -> Regressions<'a> {
             topics.any(|topic| is_same_topic(topic, &status.topic))
                 && (is_upgraded || has_upgraded_publisher(input, status))
         };
+
         let statuses = input.workload(host).into_iter().flat_map(|facts| &facts.subscriptions);
         let is_settled = std::cell::LazyCell::new(|| is_settled(input, host));
         for status in
@@ -74,9 +79,10 @@ fn find_regressions<'a>(input: &GateInput<'a>) -> Regressions<'a> {
     regressions
 }
 
-/// Whether no node of another host is down, or was until a moment ago. An election is shorter than [`WINDOW_MS`].
+/// Whether no node of another host is down, or was until a moment ago. An election is shorter than
+/// [`WINDOW_MS`].
 fn is_settled(input: &GateInput<'_>, host: &HostId) -> bool {
-    let is_other_at_work = input.rollout.is_some_and(|rollout| {
+    let is_other_host_down = input.rollout.is_some_and(|rollout| {
         let since_ms = input.view.turns.get(&rollout.id).and_then(|it| it.since_ms);
         let is_recent =
             since_ms.is_some_and(|at_ms| input.now_ms.saturating_sub(at_ms) < SETTLE_MS);
@@ -85,7 +91,7 @@ fn is_settled(input: &GateInput<'_>, host: &HostId) -> bool {
             run.may_be_down() || run.phase() == HostPhase::Recovering && is_recent
         })
     });
-    !is_other_at_work && Gate::NodesUp.evaluate(input).is_pass()
+    !is_other_host_down && Gate::NodesUp.evaluate(input).is_pass()
 }
 
 pub(in crate::gates) fn failing_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAlias> {
@@ -107,7 +113,12 @@ pub(crate) fn unjudged_note<'a>(
         nodes.extend(subscribers.filter(is_unread).map(NodeAlias::as_str));
     }
     let nodes = Vec::from_iter(nodes).join(", ");
-    (!nodes.is_empty()).then(|| format!("the subscriptions of `{nodes}` are not judged: their counters cannot be read, or the host agent is too old"))
+    (!nodes.is_empty()).then(|| {
+        format!(
+            "the subscriptions of `{nodes}` are not judged: their counters cannot be read, or the \
+             host agent is too old"
+        )
+    })
 }
 
 pub(in crate::gates) fn subscriptions(input: &GateInput<'_>) -> GateResult {
@@ -115,6 +126,7 @@ pub(in crate::gates) fn subscriptions(input: &GateInput<'_>) -> GateResult {
     if input.phase != GatePhase::After && input.host().is_some_and(|host| input.is_repair(host)) {
         return Ok(GateVerdict::excused());
     }
+
     let note = unjudged_note(input, rollout.upgraded_hosts().map(|run| &run.host));
     let mut verdict = GateVerdict { note, ..GateVerdict::default() };
     let Regressions { confirmed, suspected } = find_regressions(input);
@@ -148,7 +160,8 @@ fn failure_reason(input: &GateInput<'_>, statuses: &[&SubscriptionStatus]) -> Op
     let topic = quoted(&status.topic);
     let mut evidence = vec![if status.health == SubscriptionHealth::Stuck {
         format!(
-            "the subscription {topic} was healthy before, and is stuck: its queue has grown, and it processes nothing"
+            "the subscription {topic} was healthy before, and is stuck: its queue has grown, and \
+             it processes nothing"
         )
     } else {
         format!("the subscription {topic} was healthy before, and keeps failing")
@@ -157,12 +170,14 @@ fn failure_reason(input: &GateInput<'_>, statuses: &[&SubscriptionStatus]) -> Op
         let error = quoted(&truncate_foreign(&status.last_error));
         evidence.push(format!("its last error is {error}"));
     }
-    if let more @ 1.. = others.len() {
-        evidence.push(format!("and {more} more like this"));
+    if let omitted @ 1.. = others.len() {
+        evidence.push(format!("and {omitted} more like this"));
     }
+
     let commands = override_verdict(input, Gate::Subscriptions);
     let remedy = format!(
-        "see `getStreamingStat().subWorkers` on that node; it continues when the subscription works again. {commands}"
+        "see `getStreamingStat().subWorkers` on that node; it continues when the subscription \
+         works again. {commands}"
     );
     Some(Reason::new(Code::SubscriptionFails, status.node.as_str(), evidence.join("; "), remedy))
 }

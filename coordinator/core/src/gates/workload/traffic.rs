@@ -1,6 +1,7 @@
 //! Decides which hosts get the site's traffic (S7), and checks that none is left out.
 //!
-//! The coordinators store nothing for this. Each host agent records which hook it ran last, and reports that.
+//! The coordinators store nothing for this. Each host agent records which hook it ran last, and
+//! reports that.
 
 use grayfin_types::{
     ClusterId, Code, HostId,
@@ -88,24 +89,28 @@ impl<'a> Traffic<'a> {
 
     /// The hook that must have run last on a host. `None` leaves it as it is.
     fn verdict(self, facts: &'a HostFacts) -> Option<TrafficHook> {
-        let (host, failure) = (&facts.host, self.own_failure(facts));
+        let host = &facts.host;
+        let failure = self.own_failure(facts);
         if self.run(host).is_some_and(is_at_work) {
             return None;
         }
-        let judge = self.rollout().filter(|it| {
-            !matches!(it.state, RolloutState::Staging | RolloutState::Aborting)
-                && it.upgraded_hosts().any(|run| run.host == *host)
+
+        let judging_rollout = self.rollout().filter(|rollout| {
+            !matches!(rollout.state, RolloutState::Staging | RolloutState::Aborting)
+                && rollout.upgraded_hosts().any(|run| run.host == *host)
         });
-        let Some(rollout) = judge else {
-            let is_held = self.state.failed_host(self.cluster, host).is_some()
+        let Some(rollout) = judging_rollout else {
+            let is_held_back = self.state.failed_host(self.cluster, host).is_some()
                 || self.run(host).is_some_and(HostRun::is_current);
-            let may_serve = !is_held && workers(facts).all(answers);
+            let may_serve = !is_held_back && workers(facts).all(answers);
             return failure
                 .map(|_| TrafficHook::Withdraw)
                 .or_else(|| may_serve.then_some(TrafficHook::Admit));
         };
-        // A repair or a resume puts a failed host on probation: its record stays until the soak has passed.
-        let is_standing = |record: &FailedHost| {
+
+        // A repair or a resume puts a failed host on probation: its record stays until the soak has
+        // passed.
+        let still_applies = |record: &FailedHost| {
             rollout.state == RolloutState::Halted && record.failure.rollout == rollout.id
                 || facts.nodes.iter().any(|it| rollout.exits.contains_key(&it.spec.alias))
         };
@@ -114,7 +119,8 @@ impl<'a> Traffic<'a> {
             verdict(why.code).fails_clients()
                 && facts.nodes.iter().any(|it| why.is_about(&it.spec.alias))
         };
-        if failure.is_some_and(is_standing)
+
+        if failure.is_some_and(still_applies)
             || rollout.state == RolloutState::Halted && rollout.waiting.iter().any(is_failing)
         {
             return Some(TrafficHook::Withdraw);
@@ -122,11 +128,13 @@ impl<'a> Traffic<'a> {
         (is_admitted(facts) || self.passes_probes(rollout, facts)).then_some(TrafficHook::Admit)
     }
 
-    /// Whether a host's nodes are up, and have answered queries and accepted writes, as far as that is judged.
+    /// Whether a host's nodes are up, and have answered queries and accepted writes, as far as that
+    /// is judged.
     fn passes_probes(self, rollout: &'a Rollout, facts: &'a HostFacts) -> bool {
         let input = self.input(rollout, Some(&facts.host));
         let (Ok(live), down) = (input.live_nodes(), input.accepted_down()) else { return false };
-        // The probes begin with the canary's first row. Without them, only a new start speaks for a failed host.
+        // The probes begin with the canary's first row. Without them, only a new start speaks for a
+        // failed host.
         let are_probes_due =
             *input.canary != CanarySpec::Off && !input.is_overridden(Gate::Canary.name());
         let is_restarted = rollout.host(&facts.host).is_some_and(|run| run.started_ms.is_some());
@@ -135,10 +143,11 @@ impl<'a> Traffic<'a> {
         {
             return false;
         }
+
         let is_up = |node: &NodeFacts| {
             answers(node) && live.contains(&node.spec.alias) || down.contains(&node.spec.alias)
         };
-        let others = || {
+        let other_nodes = || {
             rollout.plan.hosts.iter().filter(|it| it.host != facts.host).flat_map(|it| &it.nodes)
         };
         let reasons =
@@ -146,7 +155,7 @@ impl<'a> Traffic<'a> {
         // A full list may leave reasons out.
         workers(facts).all(is_up)
             && reasons.len() < REASONS_MAX
-            && reasons.iter().all(|why| others().any(|node| why.is_about(&node.alias)))
+            && reasons.iter().all(|why| other_nodes().any(|node| why.is_about(&node.alias)))
     }
 
     /// Whether another admitted host has a data node that serves.
@@ -154,17 +163,18 @@ impl<'a> Traffic<'a> {
         let probes = self.rollout().and_then(|it| gates::snapshot(&self.input(it, None)).ok());
         let serves = |node: &NodeFacts| {
             let alias = &node.spec.alias;
-            let passes = probes.as_ref().is_none_or(|it| {
-                let results = it.upgraded.get(alias).or_else(|| it.old.get(alias));
-                results.is_some_and(|results| results.serves()) && !it.fails_clients(alias)
+            let passes = probes.as_ref().is_none_or(|snapshot| {
+                let results = snapshot.upgraded.get(alias).or_else(|| snapshot.old.get(alias));
+                results.is_some_and(|results| results.serves()) && !snapshot.fails_clients(alias)
             });
             node.spec.role == NodeRole::DataNode && answers(node) && passes
         };
-        self.hosts().filter(|it| it.host != *host).any(|it| {
-            is_admitted(it)
-                && self.verdict(it) != Some(TrafficHook::Withdraw)
-                && !self.run(&it.host).is_some_and(is_at_work)
-                && it.nodes.iter().any(serves)
+
+        self.hosts().filter(|facts| facts.host != *host).any(|facts| {
+            is_admitted(facts)
+                && self.verdict(facts) != Some(TrafficHook::Withdraw)
+                && !self.run(&facts.host).is_some_and(is_at_work)
+                && facts.nodes.iter().any(serves)
         })
     }
 
@@ -195,6 +205,7 @@ impl<'a> Traffic<'a> {
         if hosts().all(|host| last_state(host).is_none()) {
             return Vec::new();
         }
+
         let note = |host: &HostId| {
             let Some(facts) = self.view.facts(host, self.cluster).map(|it| &it.value) else {
                 let is_in_doubt = last_state(host) != Some(&TrafficState::Admitted)
@@ -217,7 +228,8 @@ impl<'a> Traffic<'a> {
     }
 
     pub(crate) fn note(self, facts: &'a HostFacts) -> Option<Reason> {
-        let (host, traffic) = (&facts.host, facts.traffic.as_ref()?);
+        let host = &facts.host;
+        let traffic = facts.traffic.as_ref()?;
         let verdict = self.verdict(facts);
         let next_step = || {
             if verdict == Some(TrafficHook::Withdraw)
@@ -231,6 +243,7 @@ impl<'a> Traffic<'a> {
         let note = |evidence: String, remedy| {
             Some(Reason::new(Code::HostOut, host.as_str(), evidence, remedy))
         };
+
         match (traffic.state, verdict) {
             (TrafficState::Withdrawn, None | Some(TrafficHook::Withdraw)) => {
                 note(format!("{host} is withdrawn from the load balancer"), next_step())
@@ -305,21 +318,25 @@ pub(in crate::gates) fn has_hooks(input: &GateInput<'_>) -> bool {
     Traffic::of(input).hosts().any(|facts| facts.traffic.is_some())
 }
 
-/// Every host that works is admitted, and the last admitted one is not stopped. A repair begins all the same.
+/// Every host that works is admitted, and the last admitted one is not stopped. A repair begins all
+/// the same.
 pub(in crate::gates) fn admitted(input: &GateInput<'_>) -> GateResult {
-    let next = input.host().filter(|_| input.phase == GatePhase::Grant);
-    if next.is_some_and(|host| input.is_repair(host)) {
+    let next_host = input.host().filter(|_| input.phase == GatePhase::Grant);
+    if next_host.is_some_and(|host| input.is_repair(host)) {
         return Ok(GateVerdict::excused());
     }
-    let (traffic, mut verdict) = (Traffic::of(input), GateVerdict::default());
-    let others = || traffic.hosts().filter(|it| Some(&it.host) != next);
-    for facts in
-        others().filter(|it| !is_admitted(it) && traffic.verdict(it) == Some(TrafficHook::Admit))
+
+    let traffic = Traffic::of(input);
+    let mut verdict = GateVerdict::default();
+    let other_hosts = || traffic.hosts().filter(|it| Some(&it.host) != next_host);
+    for facts in other_hosts()
+        .filter(|it| !is_admitted(it) && traffic.verdict(it) == Some(TrafficHook::Admit))
     {
         verdict.waits.extend(facts.traffic.iter().map(|it| admit_reason(&facts.host, it)));
     }
-    let with_workers = || others().filter(|it| workers(it).next().is_some());
-    if next.is_some() && verdict.waits.is_empty() && !with_workers().any(is_admitted) {
+
+    let with_workers = || other_hosts().filter(|it| workers(it).next().is_some());
+    if next_host.is_some() && verdict.waits.is_empty() && !with_workers().any(is_admitted) {
         verdict.waits.extend(with_workers().filter_map(|facts| traffic.note(facts)));
     }
     Ok(verdict)

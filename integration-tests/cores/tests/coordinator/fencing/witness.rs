@@ -163,13 +163,13 @@ fn nobody_is_asked_to_promise_before_all_have_spoken() {
         w.state.locks.values().any(|h| h.stage == LockStage::Asking)
     });
     let held = world.state.locks[&cluster()].host.clone();
-    assert_eq!(decide(&world.state, &world.view, world.now_ms).wanted.promises.len(), 2);
+    assert_eq!(decide(&world.state, &world.view, world.now_ms).requests.promises.len(), 2);
     for absent in [1, 2, 3] {
         world.disconnect(&host(absent));
-        let wanted = decide(&world.state, &world.view, world.now_ms).wanted.promises;
+        let wanted = decide(&world.state, &world.view, world.now_ms).requests.promises;
         assert!(wanted.is_empty(), "{absent}: {wanted:?}");
         world.connect(&host(absent));
     }
-    let wanted = decide(&world.state, &world.view, world.now_ms).wanted.promises;
+    let wanted = decide(&world.state, &world.view, world.now_ms).requests.promises;
     assert!(wanted.iter().all(|w| w.held == held && w.host != held));
 }

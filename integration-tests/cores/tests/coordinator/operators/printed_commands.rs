@@ -73,7 +73,7 @@ fn a_halt_says_how_to_stop_a_node_that_fails_queries_or_writes_until_it_is_stopp
     for mut world in [started(&request(CANARY), new_fails), refusing] {
         world.until_halted();
         world.steps(300);
-        let probes = decide(&world.state, &world.view, world.now_ms).wanted.looks;
+        let probes = decide(&world.state, &world.view, world.now_ms).requests.probes;
         assert!(probes.iter().any(|probe| probe.chunks), "the scan would go stale");
         let advice = stop_advice(&world).unwrap();
         let node = world.model.nodes.iter().find(|it| it.spec.alias == alias("node2")).unwrap();

@@ -238,7 +238,7 @@ fn hosts_are_looked_at_deeply_until_the_last_question_is_answered() {
     let mut world = World::new(3);
     world.look_around(NEW);
     let deep = |world: &World| {
-        let looks = decide(&world.state, &world.view, world.now_ms).wanted.looks;
+        let looks = decide(&world.state, &world.view, world.now_ms).requests.probes;
         assert!(!looks.is_empty(), "a start mostly follows");
         looks.iter().filter(|look| look.package.is_some()).count()
     };

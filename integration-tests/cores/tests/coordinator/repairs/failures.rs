@@ -410,7 +410,8 @@ pub(crate) fn begin_in_fleet(world: &mut World, site_check: bool) -> PlanRespons
     for command in fleet::decide(&world.state, &world.view, world.now_ms).commands {
         world.apply(command);
     }
-    let request = fleet::decide(&world.state, &world.view, world.now_ms).wanted.remove(0).request;
+    let request =
+        fleet::decide(&world.state, &world.view, world.now_ms).pending_plans.remove(0).request;
     let response = world.plan(&PlanRequest { site_check, ..request });
     if let Some(plan) = response.plan.clone().filter(|_| response.ready) {
         world.id = RolloutId::new(format!("r{}", world.now_ms)).unwrap();

@@ -489,15 +489,15 @@ impl World {
             self.view.tick(&self.state, self.now_ms);
             let mut decision = decide(&self.state, &self.view, self.now_ms);
             assert_eq!(decision, decide(&self.state, &self.view, self.now_ms));
-            self.probes.clone_from(&decision.wanted.looks);
-            for wanted in &decision.wanted.promises {
+            self.probes.clone_from(&decision.requests.probes);
+            for wanted in &decision.requests.promises {
                 self.agents.get_mut(&wanted.host).unwrap().promise(&wanted.cluster, wanted.token);
             }
-            for wanted in &decision.wanted.temporary {
-                self.agents.get_mut(&wanted.host).unwrap().ask_controller(&wanted.asked);
+            for wanted in &decision.requests.temporary {
+                self.agents.get_mut(&wanted.host).unwrap().ask_controller(&wanted.settings);
             }
-            decision.wanted.hooks.iter().for_each(|wanted| self.hooks.run(wanted));
-            for wanted in &decision.wanted.orders {
+            decision.requests.hooks.iter().for_each(|wanted| self.hooks.run(wanted));
+            for wanted in &decision.requests.orders {
                 let plan = &self.state.rollouts[&wanted.order.rollout].plan;
                 let agent = self.agents.get_mut(&wanted.host).unwrap();
                 agent.order(&wanted.order, plan, self.now_ms);
