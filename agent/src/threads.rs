@@ -104,7 +104,7 @@ mod tests {
     };
 
     #[test]
-    fn the_door_to_the_files_is_closed_to_threads_that_others_wait_for() {
+    fn blocking_file_access_is_forbidden_on_runtime_threads() {
         let ways: [fn(&Path) -> bool; 5] = [
             |path| path.is_directory(),
             |path| RealDisk.sync_dir(path).is_ok(),

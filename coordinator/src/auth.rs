@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn one_sender_brings_a_few_large_messages_at_a_time_and_small_ones_always() {
+    fn concurrent_large_messages_are_limited_per_sender_and_small_ones_are_not() {
         let large = Arc::default();
         let body = |who| LimitedBody::new(Body::empty(), who, &large);
         let mut all: Vec<LimitedBody> = (0..AT_ONCE).map(|_| body("db1")).collect();

@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_in_the_way_is_told_with_what_to_type() {
+    fn a_failed_certificate_renewal_names_its_cause_and_remedy() {
         let dir = tempfile::tempdir().unwrap();
         let (dir, others) = (dir.path(), dir.path().join("others"));
         issue(dir, "own", SHORT);
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn what_somebody_puts_there_is_used_once_it_fits() {
+    fn a_replaced_certificate_is_reloaded_once_it_is_valid() {
         let dir = tempfile::tempdir().unwrap();
         let file = |name: &str| dir.path().join(name);
         issue(dir.path(), "own", certificates::YEAR);

@@ -705,7 +705,7 @@ key = "1.key"
     }
 
     #[test]
-    fn the_folder_that_is_there_is_named() {
+    fn the_read_only_remedy_names_an_existing_directory() {
         let disk = tempfile::tempdir().unwrap();
         let path = disk.path().join("added/package.zip");
         let said = read_only_remedy(&path, &io::ErrorKind::ReadOnlyFilesystem.into()).unwrap();

@@ -405,7 +405,7 @@ mod tests {
     use super::file_limit::{OTHERS, agent_capacity, descriptors_needed};
 
     #[test]
-    fn what_fits_is_never_more_than_the_limit_allows() {
+    fn the_agent_capacity_stays_within_the_file_descriptor_limit() {
         for limit in [0, 100, 1_024, 4_096, 20_000, 524_288] {
             let room = agent_capacity(limit);
             assert!(u64::from(room) <= limit, "{limit}: {room}");

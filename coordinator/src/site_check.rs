@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_is_told_the_nodes_and_the_end_of_its_output_is_kept() {
+    async fn the_site_check_gets_the_nodes_and_the_tail_of_its_output_is_kept() {
         let told =
             check("echo $GRAYFIN_NEW_NODES/$GRAYFIN_OLD_NODES; grep -o ctl1 >&2", 60_000).await;
         assert_eq!(told.output, "db1:2/db1:3 | ctl1");

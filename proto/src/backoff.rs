@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_doubles_up_to_its_limit() {
+    fn the_backoff_doubles_up_to_its_limit() {
         let mut backoff = Backoff::starting_at(Duration::from_secs(1));
         let delays = [(); 5].map(|()| backoff.advance(Duration::from_secs(5)).as_secs());
         assert_eq!(delays, [1, 2, 4, 5, 5]);

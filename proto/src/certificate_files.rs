@@ -514,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_named() {
+    fn mismatched_tls_files_are_refused_with_the_cause() {
         install_provider();
         let folder = tempfile::tempdir().unwrap();
         let dir = folder.path();
@@ -591,7 +591,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_has_the_ca_renews_its_own_certificate_in_its_place() {
+    fn a_certificate_is_renewed_in_place_with_a_local_ca() {
         install_provider();
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
@@ -646,7 +646,7 @@ mod tests {
     }
 
     #[test]
-    fn one_for_many_years_is_renewed_when_the_new_one_lasts_longer() {
+    fn a_long_lived_certificate_is_renewed_only_when_the_new_one_lasts_longer() {
         let now_ms = 4_000 * DAY_MS;
         let life = |left: u64| Validity { from_ms: 0, until_ms: now_ms + left * DAY_MS };
         assert!(!life(300).is_renewal_due(now_ms) && life(121).is_renewal_due(now_ms));
@@ -670,7 +670,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_revoked_stays_so() {
+    fn a_revoked_certificate_stays_revoked() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("revoked");
         let load = || RevocationFile::new(file.clone());

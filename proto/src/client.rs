@@ -500,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn each_side_reads_what_is_wrong() {
+    fn tls_errors_are_explained_for_each_side() {
         let alert = |alert| words(TlsError::AlertReceived(alert));
         let refused = "`db1:7430` refused the certificate `ann.pem`: ";
         for (text, end) in [
@@ -520,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_pass_is_told_from_what_lasts() {
+    fn transient_connection_errors_are_distinguished_from_permanent_ones() {
         let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
         let silent = told().handshake_error(&refused);
         assert!(!silent.is_permanent() && !silent.is_refusal(), "{silent}");
@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_that_cannot_be_found_any_more_leads_where_it_led() {
+    async fn a_name_that_no_longer_resolves_uses_its_cached_address() {
         // Without a port no resolver is asked.
         let (name, place) = ("a name of no use", SocketAddr::from(([127, 0, 0, 1], 7430)));
         assert!(resolve_address(name).await.is_err());

@@ -151,7 +151,7 @@ mod tests {
     use super::{wrap::is_terminal_control, *};
 
     #[test]
-    fn nothing_that_a_terminal_obeys_is_left_in_a_text() {
+    fn terminal_control_characters_are_removed_from_output() {
         let name = "data\x1b[2K\x1b]0;title\x07\u{9b}1A\r\u{202e}x\u{7f}";
         let mut written = Vec::new();
         writeln!(SanitizingWriter(&mut written), "{name}").unwrap();

@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_it_is_told_without_the_secret() {
+    fn a_malformed_join_token_is_explained_without_its_secret() {
         let token = token(None);
         let text = token.encode();
         let mut other = text.clone().into_bytes();

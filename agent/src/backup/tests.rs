@@ -148,7 +148,7 @@ macro_rules! store {
 }
 
 #[test]
-fn everything_that_counts_is_chosen_and_data_is_not() {
+fn a_backup_selects_software_and_metadata_but_no_user_data() {
     let host = Host::new();
     let backup = host.take("one", 1);
     store!(host, store, control);
@@ -381,7 +381,7 @@ fn a_backup_is_restored_and_compared() {
 }
 
 #[test]
-fn in_place_only_under_a_lock_with_nothing_running() {
+fn a_restore_in_place_needs_a_lock_and_no_running_node() {
     let host = Host::new();
     host.take("one", 1);
     store!(host, store, control);

@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_power_loss_left_of_the_last_line_is_no_damage() {
+    fn a_last_line_torn_by_a_power_loss_is_not_corruption() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("j");
         drop(Journal::open(&path, &order(1), "").unwrap());

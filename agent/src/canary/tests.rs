@@ -519,7 +519,7 @@ fn figures_become_a_status() {
 }
 
 #[test]
-fn it_is_the_set_that_it_should_be() {
+fn a_range_set_behaves_like_a_set_of_its_numbers() {
     // A linear congruential generator: the same cases each time.
     let mut state = 7_u64;
     let mut next = |below: u64| {

@@ -396,7 +396,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root: `cargo lab suite --part root` runs it"]
-    fn what_would_run_as_root_is_found_unless_it_is_meant_and_closed_to_others() {
+    fn a_script_run_as_root_is_reported_unless_intended_and_write_protected() {
         let dir = tempfile::tempdir().unwrap();
         let mut site = installation(dir.path());
         fs::create_dir_all(&site.work_dir).unwrap();
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn as_whom_a_command_starts_a_node_is_read() {
+    fn the_account_that_a_start_command_switches_to_is_parsed() {
         let of = |command: &str| switches_in_command(command.split_ascii_whitespace());
         for (command, account) in [
             ("/usr/bin/setsid su ddb -s /bin/sh -c cd /opt/ddb && sh startController.sh", "ddb"),
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn the_trial_runs_nothing_of_the_site() {
+    fn the_login_test_runs_no_command_of_the_site() {
         let login = LoginSwitch { program: "su".to_owned(), account: "ddb".to_owned() };
         assert_eq!(login.test_command()[2], "exec su -s /bin/sh ddb -c true < /dev/null");
     }

@@ -733,7 +733,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_end_more_is_named_with_its_line() {
+    fn a_stop_script_line_that_could_kill_other_processes_is_reported() {
         let good = "ps -ef | grep vi | xargs kill\n";
         for (script, word) in [
             ("kill $(cat other.pid)", "`ps` did not find"),
@@ -772,7 +772,7 @@ mod tests {
     }
 
     #[test]
-    fn it_finds_what_grep_finds() {
+    fn the_grep_emulation_matches_the_same_lines_as_grep() {
         for (command, lines, others) in [
             ("grep $USER", &["ddb 5 x"][..], &["db"][..]),
             ("grep \"mode controller\"", &["-mode controller -x"], &["-mode datanode"]),
@@ -797,7 +797,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_more_than_words_is_refused() {
+    fn a_grep_command_with_more_than_literal_words_is_refused() {
         for command in [
             "grep",
             "grep 'd.*b'",

@@ -88,7 +88,7 @@ fn a_folder_that_was_replaced_under_its_node_is_found() {
 }
 
 #[test]
-fn a_folder_that_a_backup_cannot_do_without_is_missed() {
+fn a_missing_directory_that_the_backup_requires_is_reported() {
     let place = Place::new();
     let raft = place.raft().display().to_string();
     let missed = || files::check_required_parts(&place.parts).find(|it| it.subject == raft);
@@ -126,7 +126,7 @@ fn only_a_folder_with_a_longer_name_beside_it_is_taken_for_the_moved_one() {
 }
 
 #[test]
-fn a_file_is_closed_to_whom_its_mode_shuts_out() {
+fn file_access_is_denied_to_users_that_the_mode_excludes() {
     use std::os::unix::fs::PermissionsExt;
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("file");
@@ -146,7 +146,7 @@ fn a_file_is_closed_to_whom_its_mode_shuts_out() {
 
 /// Such as a copy that root has made beside the node's own files.
 #[test]
-fn what_was_closed_to_a_node_when_it_started_does_not_keep_it_from_starting() {
+fn a_file_already_inaccessible_when_its_node_started_is_no_blocker() {
     use std::os::unix::fs::{MetadataExt, PermissionsExt};
     let place = Place::new();
     let (raft, log) = (place.raft(), place.raft().join("log"));
@@ -435,7 +435,7 @@ fn a_port_that_another_program_took_is_found() {
 }
 
 #[test]
-fn a_volume_that_nothing_mounts_at_boot_is_worth_a_word() {
+fn a_volume_that_is_not_mounted_at_boot_is_reported() {
     use crate::{
         checks::files::{mount_unit_name, transient_mount},
         files::volumes::{parse_fstab, parse_mountinfo},
@@ -501,7 +501,7 @@ fn settings_that_a_node_does_not_run_with_are_named_without_their_values() {
 }
 
 #[test]
-fn what_is_mounted_in_a_folder_is_listed_without_the_folder_itself() {
+fn nested_mounts_are_listed_without_the_directory_itself() {
     assert!(nested_mounts(Path::new("/")).contains(&PathBuf::from("proc")));
     assert!(!nested_mounts(Path::new("/proc")).contains(&PathBuf::new()));
     assert!(is_mount_point(Path::new("/proc")) && !is_mount_point(Path::new("/proc/self")));
@@ -542,7 +542,7 @@ fn a_node_whose_agent_would_give_it_another_home_is_found() {
 }
 
 #[test]
-fn what_the_manual_calls_the_default_stands_against_nothing() {
+fn a_home_outside_the_agents_directory_is_a_note_and_no_blocker() {
     let folder = tempfile::tempdir().unwrap();
     let mut sh =
         process::spawn_waiting(Command::new("sh").args(["-c", "read line", "-home", "data"]));

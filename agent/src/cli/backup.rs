@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_restores_a_doubtful_backup_sees_first_what_it_would_write() {
+    fn restoring_an_untrusted_backup_first_shows_what_it_would_write() {
         let dir = tempfile::tempdir().unwrap();
         let installation = crate::testing::installation(dir.path());
         take_one(&installation);

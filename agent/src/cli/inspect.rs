@@ -275,7 +275,7 @@ mod tests {
     use crate::terminal::ConfigArg;
 
     #[test]
-    fn before_a_host_has_joined_one_learns_what_can_be_looked_at() {
+    fn doctor_suggests_join_or_the_files_option_before_a_host_has_joined() {
         let config = ConfigArg { config: "/no/such/agent.toml".into() };
         let chosen = InstallationArgs { config, cluster: None };
         let ask = DoctorArgs {

@@ -173,7 +173,7 @@ fn the_word_that_the_stop_script_kills_by_is_refused_where_it_is_ours() {
 }
 
 #[test]
-fn who_has_another_hosts_certificate_reads_how_to_get_the_right_one() {
+fn a_certificate_of_another_host_is_refused_with_a_remedy() {
     let folder = tempfile::tempdir().unwrap();
     let identity = Identity::HostAgent { host: "db2".parse().unwrap(), generation: Generation(1) };
     grayfin_proto::certificates::create_ca(folder.path()).unwrap();
@@ -188,7 +188,7 @@ fn who_has_another_hosts_certificate_reads_how_to_get_the_right_one() {
 
 /// The shipped file lists every key, and those that have a default with that default.
 #[test]
-fn the_shipped_file_says_what_holds_without_it() {
+fn the_shipped_configuration_states_the_defaults() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/config/agent.toml");
     let shipped = AgentConfig::load(&file).unwrap();
     let one = shipped.installations.first().unwrap();
@@ -235,7 +235,7 @@ fn a_configuration_of_the_first_builds_is_read() {
 }
 
 #[test]
-fn this_very_process_can_be_named() {
+fn the_ps_identity_of_the_current_process_is_read() {
     let own = PsIdentity::current();
     assert!(!own.user.is_empty() && own.executable.is_absolute() && !own.arguments.is_empty());
 }

@@ -556,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn whom_everybody_refuses_calls_less_often_unless_its_host_is_held() {
+    fn an_agent_refused_by_all_coordinators_backs_off_unless_its_host_is_locked() {
         let mut dialler = Dialler::new(&["a".to_owned(), "b".to_owned()]);
         let refused = || SessionEnd::Refused { why: "another CA".to_owned() };
         for _ in 0..20 {
@@ -578,7 +578,7 @@ mod tests {
     }
 
     #[test]
-    fn two_that_take_each_others_place_rest_in_between() {
+    fn a_displaced_agent_waits_before_it_reconnects() {
         let mut dialler = Dialler::new(&["a".to_owned()]);
         dialler.on_session_end("a", SessionEnd::Displaced);
         assert!(

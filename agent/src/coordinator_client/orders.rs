@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_of_a_package_leads_nowhere() {
+    fn a_package_name_with_path_components_is_refused() {
         assert_eq!(validate_package_name("DolphinDB_Linux64_V2.00.8.12.zip"), Ok(()));
         for bad in ["/etc/passwd", "../x.zip", "a/b.zip", "..", "a\0b"] {
             assert!(validate_package_name(bad).is_err(), "{bad:?}");

@@ -499,7 +499,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_left_beside_what_was_made_and_nothing_is_replaced() {
+    fn staged_creation_leaves_no_temporary_entry_and_replaces_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let own = rustix::process::geteuid().as_raw();
         let gid = rustix::process::getegid().as_raw();
@@ -521,7 +521,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root: `cargo lab suite --part root` runs it"]
-    fn what_belongs_to_others_is_never_seen_as_ours() {
+    fn a_staged_entry_is_only_ever_visible_with_its_final_owner() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x");
         let to = Attributes { mode: 0o755, uid: 4321, gid: 4321, ..Attributes::default() };

@@ -421,7 +421,7 @@ mod tests {
     use crate::files::RealDisk;
 
     #[test]
-    fn any_change_is_noticed() {
+    fn any_change_to_a_manifest_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("m");
         let entries = vec!["one".to_owned(), "two".to_owned()];

@@ -710,7 +710,7 @@ mod tests {
     use crate::files::{IoControl, RealDisk};
 
     #[test]
-    fn what_may_not_be_read_is_told_while_the_nodes_still_run() {
+    fn an_unreadable_source_is_reported_while_the_nodes_still_run() {
         let dir = tempfile::tempdir().unwrap();
         let (real, link) = (dir.path().join("real"), dir.path().join("link"));
         fs::create_dir_all(real.join("data")).unwrap();

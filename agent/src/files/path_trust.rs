@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_or_no_file_is_not_read() {
+    fn read_owned_file_refuses_an_oversized_or_non_regular_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("mark");
         assert_eq!(read_owned_file(&path, 3).unwrap(), None);

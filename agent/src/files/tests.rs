@@ -162,7 +162,7 @@ fn a_source_that_changes_meanwhile_is_noticed() {
 
 /// A watchdog of the site continues writing its log while no node runs.
 #[test]
-fn what_is_written_once_more_is_copied_once_more() {
+fn a_file_rewritten_during_the_copy_is_copied_again() {
     let scratch = Scratch::new();
     let (from, to) = (scratch.tree(), scratch.path("copy"));
     let (log, new, old) = (from.join("a/one"), from.join("a/late"), from.join("a/nothing"));
@@ -265,7 +265,7 @@ fn removing_a_tree_follows_no_link() {
 }
 
 #[test]
-fn two_may_remove_a_tree_at_once() {
+fn concurrent_removals_of_one_tree_both_succeed() {
     let scratch = Scratch::new();
     let tree = scratch.path("tree");
     for folder in 0..10 {
@@ -282,7 +282,7 @@ fn two_may_remove_a_tree_at_once() {
 }
 
 #[test]
-fn a_pace_makes_bytes_cost_time_and_a_stop_ends_the_wait() {
+fn a_rate_limit_delays_io_and_cancelling_ends_the_wait() {
     let control = IoControl::default().with_rate_limit(1 << 20);
     let begin = Instant::now();
     control.advance(1 << 16).unwrap();
@@ -306,7 +306,7 @@ fn each_line_of_a_program_has_its_own_encoding() {
 }
 
 #[test]
-fn what_is_no_text_file_is_not_read() {
+fn read_text_refuses_a_directory_or_an_oversized_file() {
     let dir = tempfile::tempdir().unwrap();
     assert_eq!(read_text(&dir.path().join("none"), 10).unwrap(), None);
     assert!(read_text(dir.path(), 10).unwrap_err().to_string().contains("not a file"));

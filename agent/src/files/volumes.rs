@@ -238,7 +238,7 @@ mod tests {
     const LIMIT: Duration = Duration::from_secs(60);
 
     #[test]
-    fn who_does_not_answer_is_not_waited_for() {
+    fn a_hung_call_is_abandoned_at_its_timeout() {
         let (end, never) = mpsc::channel::<()>();
         assert_eq!(with_timeout(Duration::from_millis(20), move || never.recv().is_ok()), None);
         drop(end);
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_begun_where_something_hangs() {
+    fn the_hang_guard_starts_no_call_while_an_earlier_one_hangs() {
         let patient = HangGuard::default();
         let (end, never) = mpsc::channel::<()>();
         assert_eq!(
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_the_whole_limit_of_another_one() {
+    fn a_second_call_does_not_wait_out_the_timeout_of_a_hung_one() {
         let patient = HangGuard::default();
         let ((end, never), (hangs, hanging)) = (mpsc::channel::<()>(), mpsc::channel());
         std::thread::scope(|scope| {

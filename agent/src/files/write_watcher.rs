@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_log_is_heard_that_was_not_there_and_each_line_once() {
+    async fn the_watcher_reports_each_write_once_even_to_a_log_created_later() {
         let folder = tempfile::tempdir().unwrap();
         let log = folder.path().join("node.log");
         let writes = WriteWatcher::for_files([Path::new("/nowhere/other.log"), &log]);

@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_told_is_unknown() {
+    fn the_process_state_is_unknown_if_processes_are_ambiguous_or_unreadable() {
         let nameless =
             NodeProcess::from_process(member(Path::new("/nowhere"), &["x", "-mode", "agent"]));
         let arguments = ["x", "-mode", "datanode", "-home", "data/n1"];

@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_judged_while_blocking_work_goes_on() {
+    async fn a_step_has_no_result_until_its_blocking_work_has_ended() {
         let (ctx, canceller) = context();
         let (end, ended) = mpsc::channel::<()>();
         let (started_tx, started_rx) = tokio::sync::oneshot::channel();
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nothing_follows_a_change_that_hangs_until_it_has_returned() {
+    async fn a_hung_write_blocks_the_sequence_until_it_returns() {
         let (env, canceller) = (Arc::new(FakeEnvironment::default()), Canceller::default());
         let ctx = env.context(step_input(), Step::Upgrade);
         let (call, end, may_continue) = hanging(true);

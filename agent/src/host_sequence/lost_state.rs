@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_is_waited_for_for_long_and_an_answer_not_at_all() {
+    async fn the_wait_for_a_trust_verdict_is_bounded_and_ends_with_the_verdict() {
         let (sender, receiver) = watch::channel(LedgerTrust::Unknown);
         let started_at = Instant::now();
         wait_for_trust_verdict(&receiver).await;
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_old_copy_waits_until_it_is_readmitted() {
+    async fn a_stale_ledger_waits_until_it_is_readmitted() {
         let (sender, receiver) = watch::channel(LedgerTrust::StaleLedger);
         let waiting = wait_while_stale(&receiver);
         tokio::pin!(waiting);

@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn what_joining_made_goes_and_the_database_and_packages_stay() {
+    fn leaving_removes_generated_files_and_keeps_the_database_and_packages() {
         let folder = tempfile::tempdir().unwrap();
         let settings = settings(folder.path(), MADE_BY);
         assert_eq!(remove_files(&settings).unwrap(), Vec::<PathBuf>::new());
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn what_somebody_wrote_by_hand_stays() {
+    fn leaving_keeps_a_hand_written_configuration() {
         let folder = tempfile::tempdir().unwrap();
         let settings = settings(folder.path(), "# ours");
         fs::create_dir(settings.state_dir.join("nodes")).unwrap();

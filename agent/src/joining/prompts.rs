@@ -583,7 +583,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_runs_joins_and_its_name_is_asked_for() {
+    fn the_running_installation_is_chosen_and_its_cluster_name_is_prompted_for() {
         let mut prompter = ScriptedPrompter::with_answers(&["no name", "trade"]);
         let both = vec![
             discovered_installation("/a/server", true),
@@ -772,7 +772,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_is_missing_comes_with_the_statements_that_make_it() {
+    fn account_problems_come_with_the_statements_that_fix_them() {
         let folder = tempfile::tempdir().unwrap();
         let one = installation(folder.path());
         let mut prompter = ScriptedPrompter::default();

@@ -621,7 +621,7 @@ mod tests {
 
     /// Their successors have never heard of the rollout that is open here.
     #[test]
-    fn whoever_has_lost_all_coordinators_reads_how_to_join_new_ones() {
+    fn a_host_that_lost_all_coordinators_is_told_how_to_join_new_ones() {
         let folder = tempfile::tempdir().unwrap();
         let text = configuration(folder.path());
         let settings = AgentConfig::parse(Path::new("agent.toml"), &text).unwrap();

@@ -76,7 +76,7 @@ fn found(folder: &str) -> DiscoveredInstallation {
 }
 
 #[test]
-fn what_is_written_is_a_configuration_that_says_what_was_found() {
+fn the_generated_configuration_describes_the_discovered_installations() {
     let folder = tempfile::tempdir().unwrap();
     let places = AgentDirs::resolve(Some(folder.path())).unwrap();
     let one = |cluster: &str, folder: &str| SelectedInstallation {
@@ -150,7 +150,7 @@ fn files_that_are_not_kept_are_as_before() {
 
 /// Hardened servers give root one that closes new files to others.
 #[test]
-fn a_strict_umask_does_not_close_them_either() {
+fn restored_files_keep_their_mode_under_a_strict_umask() {
     let strict =
         "umask 077; exec \"$0\" --exact joining::tests::files_that_are_not_kept_are_as_before";
     let mut again = std::process::Command::new("sh");
@@ -161,7 +161,7 @@ fn a_strict_umask_does_not_close_them_either() {
 
 /// The coordinators give a certificate once.
 #[test]
-fn nobody_is_asked_for_what_could_not_be_written() {
+fn reserving_space_leaves_no_file_and_fails_on_an_unusable_directory() {
     let folder = tempfile::tempdir().unwrap();
     let places = AgentDirs::resolve(Some(folder.path())).unwrap();
     let chosen = [SelectedInstallation {
@@ -225,7 +225,7 @@ fn of_playbook(file: &'static str) -> Vec<Vec<&'static str>> {
 }
 
 #[test]
-fn what_the_manual_and_the_playbook_say_is_understood() {
+fn commands_in_the_manual_and_the_playbook_parse() {
     let pages: Vec<_> = PAGES.into_iter().flat_map(typed).collect();
     assert!(pages.len() > 8, "{pages:?}");
     for line in pages {
@@ -277,7 +277,7 @@ fn a_token_that_was_typed_as_an_address_is_refused_and_not_shown() {
 }
 
 #[test]
-fn whoever_forgets_sudo_on_a_host_that_has_joined_makes_no_second_host_agent() {
+fn joining_without_sudo_is_refused_if_root_already_has_a_host_agent() {
     let folder = tempfile::tempdir().unwrap();
     let of_root = folder.path().join("agent.toml");
     ensure_no_root_agent(&of_root).unwrap();
@@ -287,7 +287,7 @@ fn whoever_forgets_sudo_on_a_host_that_has_joined_makes_no_second_host_agent() {
 }
 
 #[test]
-fn without_root_one_reads_what_is_reduced_and_may_say_no() {
+fn joining_without_root_explains_the_limits_and_can_be_declined() {
     // An empty answer means no: most of the time `sudo` was only forgotten.
     for answer in ["no", ""] {
         let mut prompter = ScriptedPrompter::with_answers(&[answer]);

@@ -39,7 +39,7 @@ fn floor(ledger: &Ledger) -> u64 {
 }
 
 #[test]
-fn what_was_appended_survives_and_the_id_stays() {
+fn appended_entries_and_the_ledger_id_survive_a_power_loss() {
     let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     let id = ledger.id().clone();
@@ -219,7 +219,7 @@ fn an_entry_whose_sync_failed_is_on_the_disk_before_the_next_life_believes_it() 
 }
 
 #[test]
-fn nobody_sees_an_entry_that_was_not_written() {
+fn an_entry_whose_write_failed_is_invisible_to_readers() {
     let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     file.fail_next_sync();
@@ -230,7 +230,7 @@ fn nobody_sees_an_entry_that_was_not_written() {
 }
 
 #[test]
-fn nobody_who_reads_waits_for_the_disk() {
+fn ledger_readers_do_not_wait_for_the_disk() {
     let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     let (hangs, end) = file.block_next_sync();
@@ -280,7 +280,7 @@ fn newer_forms_are_refused_with_their_number() {
 }
 
 #[test]
-fn only_one_hand_works_on_a_folder() {
+fn a_directory_lock_has_only_one_holder() {
     let folder = tempfile::tempdir().unwrap();
     let server = folder.path().join("server");
     std::fs::create_dir(&server).unwrap();
@@ -397,7 +397,7 @@ fn entries_are_written_in_the_oldest_form_that_has_them() {
 }
 
 #[test]
-fn names_are_unique_and_know_every_step() {
+fn fail_point_names_are_unique_and_cover_every_step() {
     let names = fail_points();
     let unique: BTreeSet<_> = names.iter().collect();
     assert_eq!(unique.len(), names.len());

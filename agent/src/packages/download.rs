@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn it_goes_on_after_a_restart_and_gets_its_name_when_it_is_right() {
+    fn a_download_resumes_after_a_restart_and_is_renamed_once_verified() {
         let dir = tempfile::tempdir().unwrap();
         let fetched = FetchedPackages::new(dir.path());
         let target = dir.path().join("packages").join(FILE);
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_takes_no_room_and_no_link_is_written_through() {
+    fn an_oversized_download_takes_no_space_and_no_symlink_is_written_through() {
         let dir = tempfile::tempdir().unwrap();
         let target = dir.path().join(FILE);
         let wanted = wanted(b"abcdefg");
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_fetched_and_is_still_the_same_goes() {
+    fn only_fetched_and_unmodified_packages_are_removed() {
         let dir = tempfile::tempdir().unwrap();
         let fetched = FetchedPackages::new(dir.path());
         let folder = dir.path().join("packages");

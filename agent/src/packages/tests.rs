@@ -152,7 +152,7 @@ fn a_package_is_unpacked_in_an_installation_whose_quota_takes_no_files_from_outs
 /// The database's account could put a whole directory beside the installation, with a program that
 /// root makes its own.
 #[test]
-fn what_an_unpacked_package_says_of_itself_makes_nobody_root() {
+fn a_staged_packages_manifest_cannot_grant_setuid_or_capabilities() {
     let scratch = Scratch::new(&good());
     let staged = scratch.stage(&RealDisk).unwrap();
     let mut entries = staged.entries.clone();
@@ -249,7 +249,7 @@ fn hostile_packages_are_refused() {
 }
 
 #[test]
-fn what_lies_beside_the_server_is_skipped() {
+fn zip_entries_outside_the_server_directory_are_skipped() {
     let scratch = Scratch::new(&good());
     let names = scratch.unpacked();
     assert!(names.contains("server/dolphindb") && !names.contains("README.txt"), "{names:?}");
@@ -551,7 +551,7 @@ fn a_package_for_newer_systems_is_known_before_anything_is_stopped() {
 }
 
 #[test]
-fn nothing_is_unpacked_writable_for_others() {
+fn unpacked_files_are_not_writable_by_others() {
     let scratch =
         Scratch::new(&good_with(&[("server/new/", 0o777, ""), ("server/a.so", 0o777, "x")]));
     let staged = scratch.stage(&RealDisk).unwrap();

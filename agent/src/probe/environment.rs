@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn what_scripts_make_that_a_startup_script_runs_is_made_again() {
+    fn objects_made_by_nested_startup_scripts_count_as_recreated() {
         let dir = tempfile::tempdir().unwrap();
         let installation = crate::testing::installation(dir.path());
         std::fs::create_dir_all(&installation.work_dir).unwrap();

@@ -424,7 +424,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_canarys_own_databases_are_no_use() {
+    fn canary_databases_do_not_count_as_features_in_use() {
         for (path, own) in [
             ("dfs://grayfin_canary", true),
             ("dfs://grayfin_canary_tsdb", true),

@@ -368,7 +368,7 @@ async fn a_hung_node_costs_its_deadline_and_nothing_else() {
 
 #[tokio::test]
 #[should_panic(expected = "broke off")]
-async fn answers_without_one_that_broke_off_are_not_taken_for_all() {
+async fn a_panic_in_one_task_fails_the_whole_fan_out() {
     let cluster = Cluster::start(PASSWORD).await;
     let all = vec![1, 2, 3];
     cluster

@@ -300,13 +300,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn colours_go_and_words_stay() {
+    fn terminal_escape_sequences_are_stripped_from_output() {
         let said = "\u{1b}[H\u{1b}[2Jdone  \u{1b}[32m UpgradeSuccess\u{1b}[0m\r\n";
         assert_eq!(strip_control_chars(said), "done   UpgradeSuccess\n");
     }
 
     #[test]
-    fn a_flood_keeps_its_beginning_and_its_end() {
+    fn truncated_output_keeps_its_beginning_and_its_end() {
         let mut words = TruncatedOutput::default();
         words.push(b"begin ");
         for _ in 0..1000 {

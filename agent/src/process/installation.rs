@@ -281,7 +281,7 @@ mod tests {
     use crate::process;
 
     #[test]
-    fn the_folder_decides_and_not_the_name() {
+    fn an_executable_is_matched_by_its_directory_and_not_its_name() {
         let dir = tempfile::tempdir().unwrap();
         let server = dir.path().join("one/server");
         fs::create_dir_all(&server).unwrap();
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_lives_over_a_reboot() {
+    fn a_process_session_from_another_boot_is_not_alive() {
         let own = std::process::id();
         let family = ProcessSession::for_leader(own).unwrap();
         let session = process::read_stat(own).unwrap().unwrap().session;

@@ -613,7 +613,7 @@ mod tests {
     }
 
     #[test]
-    fn we_can_be_read() {
+    fn the_proc_files_of_the_current_process_are_read() {
         let own = read_stat(std::process::id()).unwrap().unwrap();
         assert!(own.start_ticks > 0 && !own.is_dead());
         assert!(pids().unwrap().contains(&own.pid));
@@ -721,7 +721,7 @@ mod tests {
     }
 
     #[test]
-    fn it_stays_the_same_while_the_machine_runs() {
+    fn the_boot_id_is_stable_while_the_machine_runs() {
         use grayfin_proto::boot::boot_id;
         let life = boot_id().unwrap();
         assert_eq!(life, boot_id().unwrap());

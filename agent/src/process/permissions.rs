@@ -168,7 +168,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_list_is_judged_as_the_kernel_does() {
+    fn an_acl_is_evaluated_as_the_kernel_does() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let found = file.as_file().metadata().unwrap();
         let (owner, group) = (found.uid(), found.gid());
@@ -215,7 +215,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_is_no_list_is_none() {
+    fn a_malformed_or_missing_acl_is_none() {
         assert_eq!(PosixAcl::parse(b""), None);
         assert_eq!(PosixAcl::parse(&[1, 0, 0, 0]), None);
         assert_eq!(PosixAcl::read(Path::new("/proc/self/stat")), None);

@@ -188,7 +188,7 @@ mod tests {
     use crate::host::config_files::NodeAddress;
 
     #[test]
-    fn what_a_systemd_does_not_know_is_left_out() {
+    fn scope_properties_unknown_to_this_systemd_are_omitted() {
         let call = |known| {
             start_scope_args("n.scope", &[7], &[], Duration::from_secs(600), known).join(" ")
         };
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn each_node_has_one_addition_that_names_the_mounts() {
+    fn each_node_has_one_drop_in_that_names_the_mounts() {
         let dir = tempfile::tempdir().unwrap();
         let spec = NodeAddress::parse("h:8920:ctl43").unwrap().to_spec(NodeRole::Controller);
         for name in ["grayfin-node-8920-5.scope", "grayfin-node-8920-6.scope"] {

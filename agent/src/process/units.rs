@@ -590,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn what_systemd_says_of_a_unit_is_read() {
+    fn a_unit_definition_is_parsed_from_systemctl_output() {
         let unit = parse_definition(
             "ExecStart={ path=/bin/sh ; argv[]=/bin/sh controller.sh start ; ignore_errors=no ; pid=0 }\n\
              Environment=TZ=UTC MALLOC_ARENA_MAX=2\n\

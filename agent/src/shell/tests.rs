@@ -46,7 +46,7 @@ fn a_script_is_split_as_a_shell_does_it() {
 }
 
 #[test]
-fn what_is_not_understood_is_named_with_its_line() {
+fn unsupported_shell_syntax_is_reported_with_its_line() {
     let clear = ["a | b", "a $((1 + $(b) + (2)))", "if [ \"$a\" -gt 1 ]; then b; fi", "a <<< b"];
     for text in clear {
         assert_eq!(parse_script(text).unclear, None, "{text}");
@@ -84,7 +84,7 @@ fn pipelines_are_told_apart() {
 }
 
 #[test]
-fn the_program_stands_behind_what_only_runs_it() {
+fn the_program_name_is_found_behind_assignments_and_wrappers() {
     for (text, name) in [
         ("then A=1 B=$C exec nohup /bin/su - d", Some("su")),
         ("! kill 5", Some("kill")),
@@ -99,7 +99,7 @@ fn the_program_stands_behind_what_only_runs_it() {
 
 /// Accounts other than root write these files.
 #[test]
-fn every_text_has_an_end_and_loses_no_plain_command() {
+fn parsing_any_script_terminates_and_loses_no_plain_command() {
     const PIECES: [&str; 32] = [
         "a", " ", "\n", "'", "\"", "`", "$", "$(", "$((", "${", "}", "(", ")", "((", "))", "{",
         "|", "&", ";", "<", "<<", "<<-E", "E", ">", "\\", "#", "=", "=(", "\r\n", "\t", "function",

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_nodes_wrote_after_a_failed_undoing_is_backed_up_before_the_new_version_starts() {
+    async fn metadata_written_after_a_failed_undo_is_backed_up_before_the_new_version_starts() {
         let host = BackedUp::new().await;
         let (steps, raft) = (&host.steps, host.dir.path().join("raft"));
         let upgrade = host.context(Step::Upgrade);
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_retries_after_a_backup_was_named_as_missing_goes_on_with_another_one() {
+    async fn a_retry_after_a_missing_backup_was_reported_continues_with_a_new_one() {
         let host = BackedUp::new().await;
         let guard = host.context(Step::Guard);
         host.env.set_backup_may_be_old(true);

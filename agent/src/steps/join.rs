@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_and_not_accepted_is_lost() {
+    fn a_missing_memory_object_counts_as_lost_unless_accepted() {
         let object = |name: &str| MemoryObject {
             node: "node43".parse().unwrap(),
             kind: "stream_table".into(),

@@ -365,7 +365,7 @@ mod tests {
     use crate::testing::installation;
 
     #[test]
-    fn what_cannot_be_looked_through_is_named_and_does_not_count_as_nothing() {
+    fn an_unreadable_backup_source_is_reported_and_not_counted_as_empty() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         std::fs::write(&file, [0_u8; 4096]).unwrap();

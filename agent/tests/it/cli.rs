@@ -138,7 +138,7 @@ fn a_host_without_backups_and_journals_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_connects_locks_and_ends_when_it_is_told_to() {
+async fn the_host_agent_connects_takes_its_locks_and_exits_when_told_to() {
     let site = Site::new();
     let coordinator = Coordinator::start(&site).await;
     let config = site.configure(&[coordinator.address()]);

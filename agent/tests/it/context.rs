@@ -23,7 +23,7 @@ fn nodes() -> Vec<NodeAlias> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_go_is_durable_intent_while_it_is_fresh_and_worth_nothing_later() {
+async fn a_fresh_permit_records_a_durable_intent_and_a_stale_one_is_refused() {
     let (double, ctx) = start();
     let go = ctx.request_permit(&nodes()).await.unwrap();
     assert!(double.records().is_empty(), "asking alone disturbs nothing");
@@ -41,7 +41,7 @@ async fn a_go_is_durable_intent_while_it_is_fresh_and_worth_nothing_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_goes_down_after_an_abort_or_the_limit() {
+async fn a_permit_cannot_be_used_after_an_abort_or_the_deadline() {
     let (double, whole) = start();
     let stop = Canceller::default();
     let ctx = whole.for_step(Step::Stop, false, Duration::from_secs(3), stop.clone());

@@ -124,7 +124,7 @@ fn files_are_compared_three_ways() {
 }
 
 #[test]
-fn what_grayfin_has_installed_is_no_edit() {
+fn files_installed_by_grayfin_do_not_count_as_edits() {
     let mut host = host_with(&[
         ("plugins/zip/libPluginZip.so", ["old", "archive", "new"], None),
         (MODULE, ["", "rolled back", "new"], None),

@@ -84,7 +84,7 @@ async fn a_start_command_that_ends_with_an_error_is_not_waited_for() {
 
 /// A port is free again a while later: attempts are spread over some time.
 #[tokio::test]
-async fn what_passes_after_a_while_keeps_no_node_down() {
+async fn a_transient_start_failure_is_retried_until_the_node_is_up() {
     let mut host = before_start().await;
     host.policy.start_timeout_ms = 50_000;
     let script = host.work_file("startController.sh");
@@ -148,7 +148,7 @@ async fn there_is_no_way_back_once_data_nodes_were_told_to_start() {
 }
 
 #[tokio::test]
-async fn nothing_is_held_while_a_node_of_the_new_version_runs() {
+async fn the_executable_is_not_interlocked_while_a_node_of_the_new_version_runs() {
     let host = before_start().await;
     // Somebody has started it by hand.
     let server = &host.installation.server_dir;

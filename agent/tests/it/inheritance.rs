@@ -120,7 +120,7 @@ async fn a_held_executable_or_an_interrupted_restore_keeps_the_lock() {
 }
 
 #[tokio::test]
-async fn what_an_older_host_agent_has_captured_is_saved_when_its_lock_is_closed() {
+async fn values_captured_by_an_older_host_agent_are_saved_when_its_lock_closes() {
     let mut host = Host::up().await;
     fs::create_dir_all(host.work_file(CHUNKS).join("db")).unwrap();
     host.run_to(Step::Start).await;

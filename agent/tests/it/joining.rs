@@ -57,7 +57,7 @@ fn without_a_good_token_nothing_is_asked_and_nothing_is_left() {
 }
 
 #[test]
-fn whoever_has_not_joined_cannot_leave_and_is_told_so() {
+fn leave_on_a_host_that_has_not_joined_says_so() {
     let folder = tempfile::tempdir().unwrap();
     let config = folder.path().join("agent.toml");
     let output = typed(&["leave", "--config", config.to_str().unwrap()], "");
@@ -147,7 +147,7 @@ fn a_certificate_that_has_ended_is_told_before_anybody_refuses_it() {
 
 /// Somebody copies a server that has joined, and switches the copy on: it has all that the original has.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_is_copied_with_its_ledger_says_so() {
+async fn a_displaced_host_agent_reports_a_duplicate_identity() {
     let (_site, coordinator, agent) = connected().await;
     coordinator.displace();
     let is_told = |facts: &HostFacts| {

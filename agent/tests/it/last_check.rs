@@ -52,7 +52,7 @@ async fn one_entry_lies_between_the_last_check_and_the_signal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_gets_a_signal_on_a_permit_that_grew_old_while_its_entry_was_written() {
+async fn a_permit_that_expires_during_the_ledger_write_allows_no_signal() {
     let host = Host::up().await;
     host.run_to(Step::Guard).await;
     let before = host.process("agent43");

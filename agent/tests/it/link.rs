@@ -349,7 +349,7 @@ async fn a_panic_beside_the_session_ends_the_host_agent() {
 
 /// The coordinator's word alone is not enough where recovery is to be suspended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_goes_down_for_whom_nobody_asked_for_temporary_settings() {
+async fn no_node_stops_unless_the_planned_temporary_settings_were_requested() {
     let (site, coordinator, agent) = connected().await;
     let mut suspends = plan();
     suspends.policy.recovery = RecoveryPolicy::Suspend;
@@ -367,7 +367,7 @@ async fn nothing_goes_down_for_whom_nobody_asked_for_temporary_settings() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_go_nothing_more_goes_down_and_the_host_comes_back() {
+async fn a_denied_or_stale_permit_stops_no_further_node_and_the_host_comes_back() {
     for (go, code) in [(Go::No, Code::NoPermit), (Go::Stale, Code::NoPermit)] {
         let (site, coordinator, agent) = connected().await;
         coordinator.world(|world| {
@@ -460,7 +460,7 @@ async fn the_leader_is_found_by_what_others_say() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn looks_come_by_themselves_and_when_they_are_asked_for() {
+async fn probes_run_periodically_and_on_request() {
     let (_site, coordinator, agent) = connected().await;
     coordinator.until("three looks", |world| (world.host_facts.len() >= 3).then_some(())).await;
     coordinator.send(to_host::Message::Observe(v1::Observe {
@@ -496,7 +496,7 @@ async fn looks_come_by_themselves_and_when_they_are_asked_for() {
 
 /// A coordinator keeps the look that began last, so it drops the slow one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_asked_for_a_full_look_waits_for_no_clock_after_a_quick_one_has_overtaken_it() {
+async fn a_full_probe_overtaken_by_a_quick_one_is_reported_without_delay() {
     let (site, coordinator, agent) = connected().await;
     coordinator.world(|world| world.look_interval_ms = 3_600_000);
     coordinator.cut_until_hello().await;
@@ -526,7 +526,7 @@ async fn who_asked_for_a_full_look_waits_for_no_clock_after_a_quick_one_has_over
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_look_at_a_package_is_under_way_whoever_asks() {
+async fn concurrent_requests_run_only_one_package_probe_at_a_time() {
     let (site, coordinator, agent) = connected().await;
     let slow = site.path().join("world/slow");
     std::fs::write(&slow, "").unwrap();

@@ -178,7 +178,7 @@ async fn objects_that_are_expected_back_permit_the_stop_and_are_compared() {
 }
 
 #[tokio::test]
-async fn what_an_undone_stop_has_destroyed_is_still_expected_back() {
+async fn memory_objects_lost_in_an_undone_stop_are_still_expected_back() {
     let host = guarded(&[&[MemoryObject { provided_for: true, ..table("manual") }]]).await;
     quiesce(&host).await.unwrap();
     host.fake.set(|inner| inner.memory.clear());

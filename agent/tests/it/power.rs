@@ -330,7 +330,7 @@ fn script(host: &Host) -> String {
 }
 
 #[tokio::test]
-async fn what_the_sites_script_copied_is_durable_before_it_counts() {
+async fn files_copied_by_the_upgrade_script_are_durable_before_the_step_is_done() {
     let mut host = Host::still("dolphindb");
     host.mode = UpgradeMode::Script;
     let package = host.installation.package_dir.join(format!("DolphinDB_Linux64_V{NEW}.zip"));
@@ -446,7 +446,7 @@ fn look(root: &Path, skip: &dyn Fn(&Path) -> bool) -> BTreeMap<String, (Attribut
 }
 
 #[tokio::test]
-async fn what_a_host_backed_up_is_restored_as_it_was_and_each_flipped_bit_is_named() {
+async fn a_backup_restores_exactly_and_each_flipped_bit_is_reported() {
     let host = Host::still("testnode");
     let server = host.installation.server_dir.clone();
     let library = server.join("libDolphinDB.so");

@@ -92,7 +92,7 @@ fn spec() -> NodeSpec {
 }
 
 #[tokio::test]
-async fn a_started_node_is_in_no_way_ours() {
+async fn a_started_node_is_fully_detached_from_the_host_agent() {
     let one = Installation::new();
     one.script(
         "start.sh",
@@ -133,7 +133,7 @@ async fn a_started_node_is_in_no_way_ours() {
 }
 
 #[tokio::test]
-async fn a_node_starts_even_if_there_is_no_place_for_its_words() {
+async fn a_node_starts_even_if_its_output_file_cannot_be_created() {
     let one = Installation::new();
     one.script("start.sh", "echo said; mkfifo fifo; ../testnode -c 'read x < fifo; :' &\n");
     let nowhere = one.dir.path().join("not/there/said");
@@ -188,7 +188,7 @@ async fn a_program_that_somebody_has_open_for_writing_starts_when_it_is_closed()
 
 #[tokio::test]
 #[ignore = "needs root: `cargo lab suite --part root` runs it"]
-async fn as_the_owner_with_its_groups() {
+async fn a_program_runs_as_the_owner_with_its_groups() {
     let one = Installation::new();
     let open = fs::Permissions::from_mode(0o777);
     fs::set_permissions(one.dir.path(), open.clone()).unwrap();
@@ -212,7 +212,7 @@ async fn a_script_gets_its_answers_and_its_end_is_reported() {
 }
 
 #[tokio::test]
-async fn nothing_that_a_script_started_is_left() {
+async fn processes_started_by_a_script_do_not_outlive_it() {
     let one = Installation::new();
     // A grandchild in a session of its own, one that ignores signals, and one whose parent is gone.
     one.script(
@@ -229,7 +229,7 @@ async fn nothing_that_a_script_started_is_left() {
 
 /// Some upgrade scripts start the nodes.
 #[tokio::test]
-async fn what_a_script_left_running_may_get_time_to_write_what_it_holds() {
+async fn leftover_processes_of_a_script_can_get_a_grace_period() {
     let one = Installation::new();
     one.script(
         "leave.sh",
@@ -257,7 +257,7 @@ async fn a_script_that_asks_too_much_or_never_ends_is_ended_with_all_its_childre
 }
 
 #[tokio::test]
-async fn what_an_earlier_life_left_is_found_and_ended() {
+async fn helpers_left_by_an_earlier_agent_process_are_found_and_killed() {
     let one = Installation::new();
     one.script("slow.sh", "../testnode -c 'while :; do sleep 1; done'\n");
     let program = one.program(&["bash", "slow.sh"]);

@@ -120,7 +120,7 @@ async fn an_old_version_that_somebody_has_started_again_counts_as_the_way_back()
 }
 
 #[tokio::test]
-async fn nothing_is_stopped_beside_a_node_that_could_not_be_started_again() {
+async fn no_node_is_stopped_while_another_could_not_be_restarted() {
     let host = Host::up().await;
     host.run_to(Step::Stop).await;
     // As undoing does first.

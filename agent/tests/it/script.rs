@@ -81,7 +81,7 @@ async fn upgrade_within(host: &Host, limit: Duration) -> Result<(), Code> {
 }
 
 #[tokio::test]
-async fn a_script_that_does_what_it_says() {
+async fn a_working_upgrade_script_installs_the_new_version() {
     let script = format!("{ANSWERS}{COPY}{SUCCESS}");
     let host = host(&script).await;
     let before = host.software();

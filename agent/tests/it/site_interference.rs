@@ -67,7 +67,7 @@ async fn a_late_answer_about_memory_is_asked_for_again() {
 }
 
 #[tokio::test]
-async fn what_the_site_writes_beside_its_scripts_does_not_keep_the_old_version_down() {
+async fn a_site_log_beside_the_start_scripts_does_not_block_the_undo() {
     let host = Host::still("testnode");
     let log = host.work_file("watchdog.out");
     fs::write(&log, "").unwrap();

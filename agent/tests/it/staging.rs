@@ -25,7 +25,7 @@ async fn the_package_is_hashed_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_preflight_has_found_counts_only_for_the_same_bytes() {
+async fn a_preflight_inspection_is_reused_only_for_an_identical_package() {
     let host = Host::up().await;
     let package = find(&host.installation.package_dir, &NEW.parse().unwrap()).unwrap();
     let found = inspect(&RealDisk, &package.path, &package.version, &IoControl::default()).unwrap();

@@ -8,7 +8,7 @@ use grayfin_types::{Code, OrderNumber, Token, lost_state::Readmit, plan::Plan};
 const NOTHING: Option<&Plan> = None;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_copy_of_a_ledger_only_looks() {
+async fn a_host_agent_with_a_stale_ledger_only_observes() {
     let (site, mut coordinator, agent) = connected().await;
     agent.kill().await;
     let copy = std::fs::read(site.ledger()).unwrap();

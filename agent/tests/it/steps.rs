@@ -111,7 +111,7 @@ async fn undoing_after_each_step_brings_the_old_version_back() {
 }
 
 #[tokio::test]
-async fn without_a_go_nothing_is_stopped() {
+async fn no_node_is_stopped_without_a_permit() {
     let host = Host::up().await;
     host.run_to(Step::Guard).await;
     host.double.deny_permits(PermitDenied { reasons: vec![], why: "the link is cut".into() });
@@ -142,7 +142,7 @@ async fn nodes_that_load_after_a_restart_of_the_machine_are_waited_for() {
 }
 
 #[tokio::test]
-async fn what_fails_before_anything_was_captured_is_undone_at_once() {
+async fn a_step_that_fails_before_capturing_anything_is_undone_at_once() {
     let host = Host::up().await;
     host.run_to(Step::Guard).await;
     host.double.break_ledger(Some(StepError::new(Code::DiskTooSmall, "the ledger is full")));
@@ -333,7 +333,7 @@ async fn an_upgrade_that_is_taken_back_already_is_taken_back_again() {
 
 /// As after an undoing that a ledger forgot, because it was put back to an older copy.
 #[tokio::test]
-async fn nothing_is_replaced_while_the_old_version_could_be_started() {
+async fn the_upgrade_replaces_no_file_while_the_old_version_can_be_started() {
     let host = Host::still("testnode");
     let software = host.software();
     host.run_to(Step::Backup).await;
@@ -485,7 +485,7 @@ async fn a_setting_that_is_saved_after_staging_is_told_once() {
 
 /// Its host agent may have been away since the guard looked.
 #[tokio::test]
-async fn nothing_is_stopped_beside_a_node_that_has_ended_by_itself() {
+async fn no_node_is_stopped_after_another_has_exited_by_itself() {
     let host = Host::up().await;
     host.run_to(Step::Guard).await;
     let controller = host.running("ctl43").await;
@@ -500,7 +500,7 @@ async fn nothing_is_stopped_beside_a_node_that_has_ended_by_itself() {
 
 /// Whatever has changed since `preflight` looked.
 #[tokio::test]
-async fn nothing_is_stopped_that_could_not_start_again() {
+async fn a_node_that_could_not_restart_is_not_stopped() {
     let host = Host::up().await;
     let obstacle = |code| Problem { code, subject: "raft".into(), detail: "it is empty".into() };
     host.fake.set(|inner| inner.obstacles = vec![obstacle(Code::MayNotRestart)]);
@@ -513,7 +513,7 @@ async fn nothing_is_stopped_that_could_not_start_again() {
 }
 
 #[tokio::test]
-async fn a_lie_another_home_and_a_lost_table_are_noticed_at_join() {
+async fn join_detects_a_wrong_version_a_changed_home_and_a_lost_table() {
     let host = Host::new("testnode");
     let object = |name: &str| MemoryObject {
         node: "node43".parse().unwrap(),
@@ -600,7 +600,7 @@ async fn an_abort_ends_a_wait_at_once() {
 
 /// A node that has its signal answers until it has written out what it holds.
 #[tokio::test]
-async fn what_was_told_to_end_is_up_again_only_after_it_has_ended() {
+async fn a_signalled_node_counts_as_up_only_after_its_old_process_has_exited() {
     for (step, before, slow) in
         [(Step::Quiesce, Step::Guard, "node43"), (Step::Stop, Step::Quiesce, "ctl43")]
     {
@@ -722,7 +722,7 @@ async fn data_nodes_go_before_their_agent_only_where_no_controller_restarts_them
 }
 
 #[tokio::test]
-async fn what_could_not_start_again_is_found_before_the_first_stop_in_either_order() {
+async fn a_restart_obstacle_is_found_before_the_first_stop_in_either_order() {
     for restarts_off in [true, false] {
         let host = Host::up().await;
         host.run_to(Step::Guard).await;

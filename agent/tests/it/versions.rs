@@ -20,7 +20,7 @@ fn changed<T: serde::Serialize>(value: &T, change: impl FnOnce(&mut Value)) -> O
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_newer_coordinator_says_is_done_as_far_as_it_is_understood() {
+async fn orders_of_a_newer_coordinator_are_followed_as_far_as_they_are_understood() {
     let (site, coordinator, agent) = connected().await;
     // A message whose kind is not known is none at all when it is read.
     coordinator.send_nothing();
@@ -41,7 +41,7 @@ async fn what_a_newer_coordinator_says_is_done_as_far_as_it_is_understood() {
 
 /// What is not understood is refused in words before anything is disturbed, and the session lives on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_not_understood_is_refused_in_words_before_anything_is_disturbed() {
+async fn an_unsupported_plan_is_refused_with_a_reason_before_any_change() {
     let (site, coordinator, agent) = connected().await;
     let beyond =
         Document { schema: grayfin_types::SCHEMA_MAX + 1, ..documents::to_document(&plan()) };

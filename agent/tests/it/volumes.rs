@@ -7,7 +7,7 @@ use grayfin_agent::{step_context::Canceller, steps::Executor};
 use grayfin_types::{Code, step::Step};
 
 #[tokio::test]
-async fn nothing_is_started_while_data_of_a_node_are_not_there() {
+async fn no_node_is_started_while_a_data_directory_is_missing() {
     let host = Host::new("testnode");
     fs::create_dir_all(host.work_file("data/node43/storage/CHUNKS/db")).unwrap();
     host.start_all().await;

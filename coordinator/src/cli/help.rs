@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn what_operators_search_for_leads_to_its_page_at_the_first_hit() {
+    fn common_search_terms_lead_to_their_page_at_the_first_hit() {
         let readme = include_str!("../../../README.md").to_lowercase();
         for (term, page) in [
             ("downtime", "clients"),

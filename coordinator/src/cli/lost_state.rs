@@ -338,7 +338,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root: `cargo lab suite --part root` runs it"]
-    fn what_root_restores_belongs_to_the_account_of_the_coordinator() {
+    fn state_restored_by_root_is_owned_by_the_coordinators_account() {
         let place = tempfile::tempdir().unwrap();
         let [key, dir] = ["key.pem", "state"].map(|name| place.path().join(name));
         let [state, linked] = ["grayfin.sqlite", "linked"].map(|name| dir.join(name));

@@ -376,7 +376,7 @@ hint: `grayfin help GF0705` explains: the present state must change first
     }
 
     #[test]
-    fn what_is_the_same_on_many_hosts_is_said_once() {
+    fn a_reason_shared_by_many_hosts_is_printed_once() {
         let reason = |host: &str, evidence: &str, remedy: &str| {
             Reason::new(Code::PackageMissing, host, evidence, remedy)
         };

@@ -521,7 +521,7 @@ db2
     }
 
     #[test]
-    fn what_stands_below_a_row_has_its_whole_width() {
+    fn a_note_below_a_table_row_uses_the_full_width() {
         let command = "`grayfin rollout retry 4f1c`";
         let rows = [
             TableRow::new(Tone::Title, ["CHECK", "WHAT WAS SEEN"]),
@@ -553,7 +553,7 @@ db2
     }
 
     #[test]
-    fn what_does_not_fit_is_cut() {
+    fn a_frame_is_truncated_to_the_terminal_size() {
         let (mut screen, size) = (Screen::default(), TerminalSize { rows: 3, columns: 4 });
         let drawn = screen.render_frame(&text(&["äbcdef", "second"]), size, false);
         assert_eq!(drawn, "\r\x1b[2Käbc\n\x1b[2Ksec\n\x1b[0J");

@@ -631,7 +631,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_waited_for_is_asked_for_after_a_while_whatever_else_happens() {
+    fn the_wait_reminder_comes_due_regardless_of_other_events() {
         for (json, quiet, asks) in
             [(false, false, true), (true, false, false), (false, true, false)]
         {
@@ -673,7 +673,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_told_that_a_halted_rollout_goes_on() {
+    fn leaving_a_watch_does_not_claim_that_a_halted_rollout_continues() {
         let id = RolloutId::new("4f1c").unwrap();
         for (state, words) in [
             (None, "rollout 4f1c continues."),
@@ -690,7 +690,7 @@ mod tests {
     }
 
     #[test]
-    fn it_fits_any_terminal_and_says_that_nothing_ends_with_it() {
+    fn the_watch_screen_fits_any_terminal_and_says_that_quitting_stops_nothing() {
         for (rows, columns) in [(24, 60), (24, 80), (50, 200)] {
             for status in [running(), hundred()] {
                 let lines = drawn(&status, TerminalSize { rows, columns }, Duration::ZERO);
@@ -719,7 +719,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_small_terminal_has_no_room_for_is_not_left_out_without_a_word() {
+    fn a_truncated_watch_screen_points_to_explain() {
         let lines = drawn(&running(), TerminalSize { rows: 10, columns: 60 }, Duration::ZERO);
         assert!(lines.len() < 10 && lines[0].contains("upgrading db3"), "{lines:#?}");
         assert!(

@@ -620,7 +620,7 @@ trading_days = [2026-12-21]
     }
 
     #[test]
-    fn what_is_printed_is_read() {
+    fn printed_durations_and_times_parse_back() {
         use grayfin_language::Language;
         use grayfin_types::text::format_estimate;
         use rand::{RngExt, SeedableRng, rngs::StdRng};

@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_bounded_in_number_and_size() {
+    fn the_event_cache_is_bounded_in_count_and_size() {
         assert_eq!(kept(1, 1_000, 1).events.len(), KEPT_MAX);
         let large = kept(1, 10, KEPT_BYTES / 2);
         assert_eq!((large.events.len(), large.events[0].0), (2, Seq(9)));

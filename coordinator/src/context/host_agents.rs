@@ -687,7 +687,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_agent_that_calls_again_keeps_its_seat() {
+    fn a_reconnecting_host_agent_keeps_its_session_slot() {
         let (sessions, (out, _stream)) = (AgentSessions::new(1), mpsc::channel(1));
         let first = sessions.register(&host(), out.clone(), true, sessions.acquire_slot());
         let second = sessions.register(&host(), out, true, sessions.acquire_slot());

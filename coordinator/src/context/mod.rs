@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_asks_a_lot_lets_others_go_first() {
+    async fn the_probe_queue_lets_other_callers_overtake_a_frequent_one() {
         let turns = Arc::new(ProbeQueue::default());
         let (trade, risk): (ClusterId, ClusterId) =
             ("trade".parse().unwrap(), "risk".parse().unwrap());
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn those_who_ask_at_the_same_time_share_a_round_of_looks() {
+    async fn concurrent_callers_share_one_probe_round() {
         let (rounds, begun) = (Arc::new(ProbeRounds::default()), Arc::new(AtomicUsize::new(0)));
         let mut asked = JoinSet::new();
         for _ in 0..50 {
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_way_that_works_again_is_not_complained_about() {
+    fn a_recovered_notification_channel_is_no_longer_reported() {
         let unsent = DeliveryFailures::default();
         let mut notice = Notice::for_test("a".to_owned(), String::new(), 0);
         let failed =

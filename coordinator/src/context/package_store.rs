@@ -467,7 +467,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_share_the_limit_and_a_long_line_sends_away() {
+    fn the_bandwidth_limit_is_shared_and_a_long_queue_refuses_requests() {
         let pace = BandwidthLimiter::new(1 << 20);
         let (now, second) = (Instant::now(), Duration::from_secs(1));
         for turn in 0..4 {

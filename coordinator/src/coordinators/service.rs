@@ -475,7 +475,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_is_asked_about_waits_and_is_let_in_when_nobody_else_is_there() {
+    async fn an_unknown_peer_waits_for_its_lookup_and_is_admitted_if_no_other_member_exists() {
         let ask = || PeerLookup {
             files: certificate_files::TlsFiles {
                 ca: "a".into(),

@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_be_misread_is_refused_with_its_line() {
+    fn ambiguous_calendar_input_is_refused_with_its_line() {
         for (text, line) in [
             ("2026-13-05\n2026-01-06\n", 1),
             ("2026-01-05,2026-01-06\n", 1),

@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_word_for_success_counts_as_told() {
+    fn a_chat_message_counts_as_delivered_only_on_a_success_response() {
         let answer = |body: &str| WebhookResponse {
             status: StatusCode::OK,
             body: body.into(),

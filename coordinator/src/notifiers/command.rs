@@ -33,7 +33,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_reads_the_document_and_its_end_is_told() {
+    async fn the_notify_command_gets_the_document_on_stdin_and_its_exit_is_reported() {
         let long = Duration::from_secs(60);
         let expected = "read line; [ \"$line\" = '{\"id\":1}' ] && ! read more";
         assert_eq!(shell(expected, long).await, Ok(()));
@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_that_hangs_is_ended_with_what_it_started() {
+    async fn a_hung_notify_command_is_killed_with_its_children() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("pid");
         let script = format!("sleep 600 & echo $! > {}; wait", file.display());

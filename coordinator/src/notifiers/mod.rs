@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_work_is_named() {
+    fn invalid_notify_settings_are_refused_with_the_cause() {
         for (text, expected) in [
             ("", "needs a `command` or a `url`"),
             ("command = []", "notify.command needs a program"),

@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_durable_and_is_missing_is_named() {
+    fn durable_raft_state_that_has_gone_missing_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let mark = OpenMarker::open(dir.path(), "a", 0, 0).unwrap();
         mark.record_append(10);

@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_of_an_earlier_state_gets_into_one_that_is_put_back() {
+    fn a_restored_state_inherits_nothing_from_an_earlier_one() {
         let dir = tempfile::tempdir().unwrap();
         let [old, file, state] = ["old", "backup", "state"].map(|name| dir.path().join(name));
         let _runs = SqliteFile::open(&old).unwrap();

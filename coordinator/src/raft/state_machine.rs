@@ -666,7 +666,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_who_reads_the_state_waits_for_the_disk() {
+    fn state_readers_do_not_wait_for_the_disk() {
         let dir = tempfile::tempdir().unwrap();
         let file = SqliteFile::open(&dir.path().join("state")).unwrap();
         let machine = StateMachine::load(Arc::new(file)).unwrap();

@@ -40,7 +40,7 @@ fn a_path_is_assessed_and_the_exit_code_says_whether_something_must_be_mended() 
 }
 
 #[test]
-fn what_keeps_a_node_from_starting_is_shown_first_and_refuses_the_rollout() {
+fn a_setting_that_prevents_a_start_is_shown_first_and_refuses_the_rollout() {
     let lab = Lab::new();
     for name in lab.world.hosts() {
         lab.world.change(&name, |machine| machine.version = "3.00.4.1".parse().unwrap());

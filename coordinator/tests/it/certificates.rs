@@ -205,7 +205,7 @@ fn a_coordinator_that_was_never_added_cannot_speak_to_the_group() {
 }
 
 #[test]
-fn who_wants_too_much_is_refused_and_others_are_served() {
+fn excessive_requests_are_refused_and_other_clients_are_served() {
     let (pki, dir, port) = (Pki::new(), tempfile::tempdir().unwrap(), free_port());
     common::process(async {
         let _running = start(&pki, dir.path(), port).await;
@@ -248,7 +248,7 @@ fn who_wants_too_much_is_refused_and_others_are_served() {
 }
 
 #[test]
-fn what_a_role_may_not_call_is_not_read_and_a_host_agent_has_few_sessions() {
+fn a_forbidden_call_is_refused_unread_and_host_agent_sessions_are_limited() {
     let (pki, dir, port) = (Pki::new(), tempfile::tempdir().unwrap(), free_port());
     common::process(async {
         let _running = start(&pki, dir.path(), port).await;

@@ -351,7 +351,7 @@ fn somebody_else() -> String {
 }
 
 #[test]
-fn what_waiting_does_not_mend_is_said_at_once() {
+fn permanent_connection_errors_are_reported_at_once() {
     let (pki, dir, port) = (Pki::new(), tempfile::tempdir().unwrap(), free_port());
     common::process(async {
         let _running = start(&pki, dir.path(), port).await;

@@ -88,7 +88,7 @@ impl Store for Doubtful {
 }
 
 #[test]
-fn without_a_confirmed_lead_no_go_is_given() {
+fn no_permit_is_given_without_confirmed_leadership() {
     let (pki, dir, port) = (Pki::new(), tempfile::tempdir().unwrap(), free_port());
     common::process(async {
         let config = configuration(&pki, dir.path(), port);

@@ -214,7 +214,7 @@ fn no_token_is_used_up_while_the_ca_cannot_be_read() {
 
 /// Whoever has joined has the token and its key for good. They must not open another door.
 #[test]
-fn with_a_token_that_was_used_nobody_becomes_somebody_else() {
+fn a_used_join_token_cannot_obtain_another_identity() {
     let site = Site::new();
     common::process(async {
         let _running = site.up().await;

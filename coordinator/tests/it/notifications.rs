@@ -152,7 +152,7 @@ fn a_webhook_that_fails_is_named_and_its_secrets_are_told_to_nobody() {
 }
 
 #[test]
-fn what_could_not_be_told_is_told_by_whoever_leads_next_with_the_same_id() {
+fn an_undelivered_notification_is_sent_by_the_next_leader_with_the_same_id() {
     let lab = Lab::new();
     let posted = Posted::default();
     for count in 1..=2 {

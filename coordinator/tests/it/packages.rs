@@ -163,7 +163,7 @@ fn an_upload_goes_on_after_a_restart_and_only_what_is_right_is_added() {
 }
 
 #[test]
-fn what_leads_elsewhere_is_too_large_or_has_no_room_is_refused_before_it_is_sent() {
+fn an_upload_with_a_bad_name_excessive_size_or_no_space_is_refused_up_front() {
     let (pki, port, dir) = (Pki::new(), free_port(), tempfile::tempdir().unwrap());
     let package = package(b"12345");
     common::process(async {

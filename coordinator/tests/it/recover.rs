@@ -126,7 +126,7 @@ fn the_folder_of_a_backup_is_opened_for_its_sync_after_the_rename() {
 }
 
 #[test]
-fn the_one_that_is_left_goes_on_alone_and_knows_whom_it_left() {
+fn a_sole_surviving_coordinator_continues_alone_and_knows_the_dropped_members() {
     let pki = Pki::new();
     let dir = tempfile::tempdir().unwrap();
     let before = common::process(async {

@@ -286,7 +286,7 @@ fn held_ms() -> u64 {
 }
 
 #[test]
-fn what_is_waited_for_is_looked_at_before_the_next_look_interval() {
+fn an_awaited_condition_is_probed_before_the_next_regular_probe() {
     // About 40 ms for each host; with regular looks only it would be seconds each time. A busy
     // machine may take as long now and then.
     let mut tries = (0..10).map(|_| held_ms());

@@ -135,7 +135,7 @@ impl Drop for Process {
 }
 
 #[test]
-fn it_survives_kill_9_in_a_rollout_and_ends_cleanly_on_sigterm() {
+fn the_coordinator_survives_sigkill_in_a_rollout_and_exits_cleanly_on_sigterm() {
     let site = Site::new();
     let config = site.write("");
     common::process(async {

@@ -144,7 +144,7 @@ fn a_host_agent_that_speaks_for_another_host_loses_its_session() {
 }
 
 #[test]
-fn a_look_that_finds_the_same_is_told_in_short_and_kept_in_full() {
+fn an_unchanged_probe_result_is_sent_abridged_and_kept_in_full() {
     let setup = Setup::new();
     common::process(async {
         let running = setup.up().await;
@@ -340,7 +340,7 @@ fn a_cluster_is_looked_at_closely_for_one_question_at_a_time() {
 
 /// They count until they are answered, not only while they are read.
 #[test]
-fn one_person_has_so_many_calls_under_way_and_others_are_served() {
+fn concurrent_calls_are_limited_per_user_and_others_are_served() {
     let setup = Setup::new();
     common::process(async {
         let running = setup.up().await;
@@ -426,7 +426,7 @@ fn requests_that_make_no_sense_are_refused_with_codes() {
 }
 
 #[test]
-fn what_an_operator_did_is_recorded_with_the_certificates_serial_number() {
+fn operator_actions_are_recorded_with_the_certificates_serial_number() {
     let setup = Setup::new();
     common::process(async {
         let running = setup.up().await;

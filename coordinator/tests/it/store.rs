@@ -143,7 +143,7 @@ async fn fill(pki: &Pki, dir: &Path, times: u64) -> RolloutId {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_when_the_process_just_ends() {
+fn acknowledged_commands_survive_an_abrupt_process_exit() {
     let pki = Pki::new();
     let dir = tempfile::tempdir().unwrap();
     let rollout = filled(&pki, dir.path(), 21);

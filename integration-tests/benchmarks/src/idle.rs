@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_words_are_read() {
+    fn proc_stat_and_status_are_parsed() {
         let stat = "42 (a) b) (c) S 7 42 42 0 -1 4194560 1 0 0 0 31 11 0 0 20 0 1 0 12345 0 0";
         assert_eq!(parse_ticks(stat), Some(42));
         assert_eq!(parse_ticks("42 (a"), None);

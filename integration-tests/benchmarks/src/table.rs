@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_a_hundred_may_be_slower_than_the_99th_percentile() {
+    fn percentiles_use_the_nearest_rank() {
         let of = |count: u64, percent| (1..=count).collect::<Samples>().percentile(percent);
         assert_eq!(
             (of(100, 99), of(100, 50), of(200, 99), of(1, 99), of(0, 99)),

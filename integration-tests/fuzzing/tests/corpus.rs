@@ -67,19 +67,19 @@ fn all(targets: &[Target], first: u64, mutations: u64) {
 }
 
 #[test]
-fn the_first_half_of_the_readers_comes_back_from_everything() {
+fn the_first_half_of_the_parsers_survives_the_mutated_corpus() {
     all(&TARGETS[..5], 0, MUTATIONS);
 }
 
 #[test]
-fn the_second_half_of_the_readers_comes_back_from_everything() {
+fn the_second_half_of_the_parsers_survives_the_mutated_corpus() {
     all(&TARGETS[5..], 0, MUTATIONS);
 }
 
 /// An input that fails is kept, and its place is said.
 #[test]
 #[ignore = "takes other mutations each time: `cargo lab suite --part fresh` runs it"]
-fn every_reader_comes_back_from_fresh_mutations() {
+fn every_parser_survives_fresh_mutations() {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
     all(TARGETS, now.as_secs() * FRESH, FRESH);
 }

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_frozen_waits_and_what_is_cut_is_gone() {
+    async fn a_frozen_relay_holds_traffic_and_a_cut_one_drops_it() {
         let listen = format!("127.0.0.1:{}", mutation_tests::free_port());
         let relay = Relay::start(&listen, echo().await).await.unwrap();
         let mut stream = TcpStream::connect(&listen).await.unwrap();
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_slow_comes_late_and_whole() {
+    async fn a_slow_relay_delivers_data_late_but_intact() {
         let listen = format!("127.0.0.1:{}", mutation_tests::free_port());
         let relay = Relay::start(&listen, echo().await).await.unwrap();
         let late = Duration::from_millis(60);

@@ -118,13 +118,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_doubtful_may_run_once_more() {
+    fn a_possibly_flaky_failure_allows_a_rerun() {
         let doubtful: anyhow::Error = MaybeFlaky("the leader changed twice".to_owned()).into();
         assert!(Verdict::from_error(&doubtful.context("at night")).is_late());
     }
 
     #[test]
-    fn who_tells_nothing_was_wrong() {
+    fn a_missing_verdict_file_counts_as_a_failure() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("verdict");
         assert!(matches!(Verdict::read(&file), Verdict::Wrong(_)));

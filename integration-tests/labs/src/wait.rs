@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_does_not_end_is_late_and_not_wrong() {
+    async fn a_future_that_never_completes_gives_a_timeout_error() {
         let never = std::future::pending::<()>();
         let late = within("the sun", Duration::from_millis(1), never).await.unwrap_err();
         assert_eq!(late.to_string(), "waited 1ms for the sun: it has not ended");
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_returns_what_was_found() {
+    async fn until_returns_the_value_of_the_first_successful_poll() {
         let mut left = 3;
         let found = until("three looks", Duration::from_secs(60), || {
             left -= 1;

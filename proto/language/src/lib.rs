@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_put_together_is_said_as_a_whole() {
+    fn a_composed_line_is_translated_as_a_whole() {
         let text =
             "  0 lost of 1,509 rows read back in OLAP and TSDB, longest gap 2m 10s (GF0414)\n";
         let said = Chinese.translate(text);
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_of_any_length_has_an_end() {
+    fn translation_terminates_on_a_line_of_any_length() {
         for unit in ["1 of ", "(", "`", "waits, ", "3 hosts ", "节 ", ". ", ".", "a (b) "] {
             for times in [99, 570, 3_900, 100_000] {
                 assert!(!Chinese.translate(&unit.repeat(times)).is_empty());

@@ -300,7 +300,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_contradictions_refute() {
+    fn a_package_version_is_refuted_only_by_contradicting_hints() {
         let claimed = "2.00.8.12".parse().unwrap();
         let plugin = |version: &&str| Plugin {
             name: "zip".to_owned(),

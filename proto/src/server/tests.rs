@@ -78,7 +78,7 @@ async fn connect(files: &TlsFiles, to: SocketAddr) -> Option<client::TlsStream<T
 }
 
 #[tokio::test]
-async fn one_holder_has_so_many_connections_and_nobody_else_has_fewer() {
+async fn connections_are_limited_per_certificate_holder_without_affecting_others() {
     let dir = tempfile::tempdir().unwrap();
     certificates::create_ca(dir.path()).unwrap();
     let server = files(dir.path(), &Identity::Coordinator(1), "server");
@@ -132,7 +132,7 @@ fn the_log_has_one_line_a_minute_of_whoever_is_refused() {
 }
 
 #[tokio::test]
-async fn the_same_one_is_counted_and_not_listed_twice() {
+async fn a_repeated_rejection_is_counted_and_not_listed_twice() {
     let memory = RecentRejections::default();
     let address = IpAddr::from([10, 0, 0, 2]);
     let alert =

@@ -6,7 +6,7 @@ use super::*;
 
 /// Whoever wrote such a manifest would have it written wherever the link leads.
 #[test]
-fn nothing_is_restored_through_a_link_of_the_same_backup() {
+fn a_restore_never_writes_through_a_symlink_of_the_same_backup() {
     let host = Host::new();
     host.take("one", 1);
     store!(host, store, control);
@@ -40,7 +40,7 @@ fn nothing_is_restored_through_a_link_of_the_same_backup() {
 
 /// Root gives files their owners and modes back, so these must not be anybody's choice.
 #[test]
-fn what_a_doubtful_backup_says_of_rights_does_not_count() {
+fn an_untrusted_backup_loses_setuid_bits_and_privileged_xattrs() {
     let host = Host::new();
     host.take("one", 1);
     let folder = host.path("backups");

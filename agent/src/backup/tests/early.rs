@@ -75,7 +75,7 @@ impl Host {
 }
 
 #[test]
-fn what_nobody_changed_is_read_again_and_not_copied() {
+fn an_unchanged_precopied_file_is_reread_but_not_copied_again() {
     let host = Host::new();
     let early = host.copy_early();
     assert!(early.files > 10 && early.bytes > 50, "{early:?}");
@@ -97,7 +97,7 @@ fn what_nobody_changed_is_read_again_and_not_copied() {
 }
 
 #[test]
-fn whatever_changes_after_the_early_copy_is_in_the_backup() {
+fn changes_after_the_precopy_are_in_the_backup() {
     let changes: [Change; 11] = [
         (
             "it grows",
@@ -198,7 +198,7 @@ fn raft_file(name: &str) -> String {
 /// A clock that was set back, mapped memory and other file systems can give new bytes the old
 /// times.
 #[test]
-fn other_bytes_are_found_whatever_size_and_times_say() {
+fn changed_content_is_detected_despite_equal_size_and_timestamps() {
     let host = Host::new();
     host.copy_early();
     // As if the early copy had read other bytes, and everything else were the same.
@@ -282,7 +282,7 @@ fn an_early_copy_is_no_backup_and_goes_with_its_lock() {
 }
 
 #[test]
-fn what_would_take_the_last_room_is_left_to_the_backup() {
+fn the_precopy_skips_files_that_would_use_up_the_free_space() {
     let host = Host::new();
     assert_eq!(host.copy_early_with(&RealDisk, u64::MAX).unwrap(), PrecopySummary::default());
     host.take_after_early();
@@ -310,7 +310,7 @@ fn owner((host, cluster): &(HostId, ClusterId)) -> (&HostId, &ClusterId) {
 /// A life ends at every third operation of the early copy and of the backup that is made of it,
 /// with the machine's power or alone.
 #[test]
-fn a_life_that_ends_anywhere_leaves_a_whole_backup_to_the_next() {
+fn a_backup_completes_after_a_crash_at_any_point() {
     for (first, loses_power) in [(0, true), (1, false)] {
         for at in (first..).step_by(3) {
             let host = Host::new();

@@ -171,7 +171,7 @@ fn user_data_below_a_folder_of_state_stay_out_of_the_backup() {
 
 /// A busy data node removes files while its directories are weighed.
 #[test]
-fn a_file_that_goes_while_a_part_is_weighed_is_not_there() {
+fn a_file_deleted_while_a_part_is_measured_is_skipped() {
     let dir = tempfile::tempdir().unwrap();
     for name in ["redo/1.log", "redo/2.log", "redo/3.log"] {
         write(&dir.path().join(name));
@@ -187,7 +187,7 @@ fn a_file_that_goes_while_a_part_is_weighed_is_not_there() {
 
 /// DolphinDB has dumps made by default, in the directory in which a node works.
 #[test]
-fn what_nodes_leave_beside_the_software_is_not_copied_with_it() {
+fn node_output_such_as_core_dumps_is_not_backed_up_with_the_software() {
     let dir = tempfile::tempdir().unwrap();
     let work = dir.path().join("server/clusterDemo");
     let dump = [&b"\x7fELF\x02\x01\x01"[..], &[0; 9], &[4, 0], &[0; 64]].concat();

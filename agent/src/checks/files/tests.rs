@@ -111,7 +111,7 @@ impl Drop for Place {
 
 #[test]
 #[ignore = "needs root: `cargo lab suite --part root` runs it"]
-fn files_that_were_given_to_root_are_missed() {
+fn node_files_chowned_to_root_are_reported() {
     let place = Place::new(UID);
     place.ensure_fine("nothing has changed");
     for (file, mode) in [("controller.nohup", 0o644), ("log/controller.log", 0o600)] {
@@ -130,7 +130,7 @@ fn files_that_were_given_to_root_are_missed() {
 
 #[test]
 #[ignore = "needs root: `cargo lab suite --part root` runs it"]
-fn files_that_were_removed_are_missed_where_they_cannot_be_made_anew() {
+fn removed_node_files_are_reported_if_they_cannot_be_recreated() {
     let place = Place::new(UID);
     fs::remove_file(place.at("log/controller.log")).unwrap();
     place.ensure_fine("it is made anew");
@@ -153,7 +153,7 @@ fn files_that_were_removed_are_missed_where_they_cannot_be_made_anew() {
 /// The node continues writing to what it has open, and root is refused as well.
 #[test]
 #[ignore = "needs root, and a file system with `chattr`: `cargo lab suite --part root` runs it"]
-fn files_that_were_made_immutable_are_missed() {
+fn immutable_node_files_are_reported() {
     let place = Place::new(UID);
     let while_immutable = |name: &str| {
         let file = File::open(place.at(name)).unwrap();
@@ -177,7 +177,7 @@ fn files_that_were_made_immutable_are_missed() {
 /// files open.
 #[test]
 #[ignore = "needs root: `cargo lab suite --part root` runs it"]
-fn what_root_opened_for_a_node_does_not_keep_it_from_starting() {
+fn an_output_file_that_root_opens_for_a_node_does_not_block_its_start() {
     let mut place = Place::new(UID);
     let output = place.at("controller.nohup");
     chown(&output, Some(0), Some(0)).unwrap();

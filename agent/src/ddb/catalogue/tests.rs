@@ -136,7 +136,7 @@ fn scripts_call_only_what_they_name() {
 }
 
 #[test]
-fn versions_have_what_came_before_them() {
+fn a_function_exists_from_the_version_that_introduced_it() {
     let version = |text: &str| text.parse().unwrap();
     assert!(!GET_LOADED_PLUGINS.exists_in(&version("2.00.12.3")));
     assert!(!GET_LOADED_PLUGINS.exists_in(&version("3.00.1.9")));

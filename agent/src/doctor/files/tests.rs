@@ -105,7 +105,7 @@ fn plugins_are_listed_with_the_versions_that_they_name() {
 }
 
 #[test]
-fn what_cannot_be_understood_is_named_and_secrets_are_not_shown() {
+fn unparsable_lines_are_reported_without_showing_secrets() {
     let found = read_files(&[
         ("cluster.cfg", b"s3SecretAccessKey=abc\nworkerNum 4\nmaxMemSize=8\n"),
         ("cluster.nodes", b"localSite,mode\n198.51.100.1:8900:c1,controller\nsomething\n"),

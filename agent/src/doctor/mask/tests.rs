@@ -12,7 +12,7 @@ fn masks() -> Masks {
 }
 
 #[test]
-fn names_and_addresses_go_and_what_was_wrong_stays() {
+fn redaction_masks_names_and_addresses_but_keeps_the_error() {
     let mut masks = masks();
     let mut shown = |text: &str| masks.redact_text(text, true);
     assert_eq!(

@@ -43,7 +43,7 @@ fn links_of_ours_are_followed_and_paths_end_where_they_do_for_everybody() {
 /// Only root can be led anywhere, and only root can play somebody else.
 #[test]
 #[ignore = "needs root: `cargo lab suite --part root` runs it"]
-fn nobody_leads_root_into_folders_that_are_not_his_own() {
+fn a_users_symlink_cannot_lead_root_into_directories_of_others() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path();
     for folder in ["server/plugins", "etc", "other"] {
@@ -89,7 +89,7 @@ fn nobody_leads_root_into_folders_that_are_not_his_own() {
 
 #[test]
 #[ignore = "needs root: `cargo lab suite --part root` runs it"]
-fn nobody_has_root_read_to_him_what_he_may_not_read() {
+fn root_reads_no_file_for_a_user_who_may_not_read_it() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path();
     let permit = |name: &str, mode: u32| {
@@ -125,7 +125,7 @@ fn nobody_has_root_read_to_him_what_he_may_not_read() {
 }
 
 #[test]
-fn any_name_survives() {
+fn path_encoding_round_trips_any_bytes() {
     for bytes in [
         &b"a/b.c"[..],
         b"100%",
@@ -189,7 +189,7 @@ fn a_backup_goes_on_where_its_volume_does_not_know_the_owner() {
 }
 
 #[test]
-fn a_file_that_stays_ours_runs_nobody_with_our_rights() {
+fn a_file_that_cannot_be_chowned_loses_its_setuid_bits() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("program");
     fs::write(&path, "").unwrap();

@@ -327,7 +327,7 @@ fn a_file_that_was_copied_with_its_folder_claims_nothing() {
 }
 
 #[test]
-fn what_may_be_this_hosts_is_still_claimed() {
+fn nodes_that_may_belong_to_this_host_are_still_claimed() {
     let all = ["c1", "a1", "n1", "c4", "a4", "n4"].map(str::to_owned).to_vec();
     let both = [NodeRole::Controller, NodeRole::DdbAgent];
     for (seen, is_here) in [
@@ -361,7 +361,7 @@ fn an_address_of_this_machine_can_be_bound_and_no_other() {
 }
 
 #[test]
-fn what_would_drop_a_node_in_silence_is_a_problem() {
+fn a_typo_that_would_silently_drop_a_node_is_reported() {
     for (name, text, place, cause) in [
         (
             "agent.cfg",

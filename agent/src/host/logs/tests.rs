@@ -89,7 +89,7 @@ fn the_end_of_a_long_log_is_read() {
 }
 
 #[test]
-fn nothing_secret_is_quoted() {
+fn secrets_are_hidden_in_quoted_log_lines() {
     for (line, shown) in [
         ("s3SecretAccessKey=abc is wrong", "s3Secret (the rest is hidden)"),
         ("login(`admin, \"123456\")", "login( (the rest is hidden)"),
@@ -242,7 +242,7 @@ fn the_marker_is_found_far_back_and_in_archives() {
 }
 
 #[test]
-fn without_the_log_of_its_start_only_who_has_run_for_long_has_surely_started() {
+fn a_node_without_a_start_log_counts_as_started_only_after_a_long_uptime() {
     let log = Log::new();
     log.add(&format!("{} <INFO> :later\n", stamp(T + 60_000)));
     assert!(log.look(1, T).why_unknown().is_some());

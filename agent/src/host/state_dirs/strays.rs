@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_looks_at_a_silent_server_behind_a_link_or_a_mount() {
+    fn the_stray_scan_avoids_a_hung_file_server_behind_a_symlink_or_mount() {
         let dir = tempfile::tempdir().unwrap();
         let (home, nas) = (dir.path().join("home"), dir.path().join("nas"));
         for folder in [&home.join("own"), &home.join("mounted"), &nas.join("backups")] {

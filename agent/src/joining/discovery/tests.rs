@@ -161,7 +161,7 @@ fn a_unit_is_known_by_a_link_to_its_installation_and_by_its_template() {
 }
 
 #[test]
-fn what_does_not_run_is_found_on_the_disk_with_what_starts_it() {
+fn a_stopped_installation_is_found_on_disk_with_its_start_commands() {
     let played = ScriptedPrompter::new();
     let server = played.install("opt/ddb/server");
     // The site's own ways to start it.

@@ -122,7 +122,7 @@ fn a_thousand_turns_leave_only_their_running_hashes() {
 }
 
 #[test]
-fn nothing_is_forgotten_in_any_sequence_of_entries_compactions_and_power_losses() {
+fn the_ledger_survives_any_sequence_of_appends_compactions_and_power_losses() {
     for seed in 0..8_u64 {
         let mut dice = seed;
         let mut roll = |sides: u64| {

@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn no_other_list_is_taken_for_it() {
+    fn a_chunk_baseline_of_another_rollout_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("r1.chunks");
         let made = with(&path, "r1", None, &BEFORE).unwrap();

@@ -178,7 +178,7 @@ fn kept(chunk: &Chunk, on: impl Fn(&str) -> bool) -> usize {
 }
 
 #[tokio::test]
-async fn whatever_is_listed_chunks_are_judged_as_each_one_would_be() {
+async fn a_grouped_scan_of_random_chunks_matches_judging_each_chunk() {
     assert_eq!(judge_random_tables(RegexLoop::All, None).await, SEEDS, "one table for each scan");
 }
 

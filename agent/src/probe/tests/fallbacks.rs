@@ -179,7 +179,7 @@ async fn held_names(cluster: &Cluster) -> Result<Vec<String>, String> {
 }
 
 #[tokio::test]
-async fn what_orca_restores_is_not_lost_but_a_subscription_of_group_zero_is() {
+async fn objects_that_orca_restores_are_not_lost_but_a_group_zero_subscription_is() {
     let cluster = Cluster::start(PASSWORD).await;
     let node = &cluster.data[0];
     empty(node);

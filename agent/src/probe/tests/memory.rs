@@ -58,7 +58,7 @@ async fn a_persisted_stream_table_that_is_not_loaded_is_not_there() {
 }
 
 #[tokio::test]
-async fn what_dolphindb_keeps_on_disk_is_provided_for() {
+async fn objects_that_dolphindb_persists_count_as_surviving_a_restart() {
     let cluster = Cluster::start(PASSWORD).await;
     let node = &cluster.data[0];
     empty(node);

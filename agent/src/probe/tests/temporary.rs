@@ -42,7 +42,7 @@ async fn a_controller_without_a_process_has_no_settings() {
 }
 
 #[tokio::test]
-async fn what_a_controller_has_not_answered_it_does_not_do_later() {
+async fn a_timed_out_setting_change_is_not_applied_later() {
     let cluster = Cluster::within(PASSWORD, Duration::from_secs(1)).await;
     let stuck = &cluster.controllers[0];
     stuck.set_reply("suspendRecovery", Value::Nothing);
@@ -60,7 +60,7 @@ async fn what_a_controller_has_not_answered_it_does_not_do_later() {
 }
 
 #[tokio::test]
-async fn what_a_controller_does_not_know_cannot_be_set_and_need_not_be_restored() {
+async fn an_unsupported_setting_cannot_be_set_and_needs_no_restore() {
     let cluster = Cluster::start(PASSWORD).await;
     let effect = TemporarySetting::RestartInterval { original_s: 60 };
     for text in [

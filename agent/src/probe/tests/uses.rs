@@ -57,7 +57,7 @@ async fn thousands_of_databases_are_asked_for_their_engine_once() {
 }
 
 #[tokio::test]
-async fn who_may_see_little_does_not_know_what_is_used() {
+async fn features_in_use_are_unknown_without_an_administrator_account() {
     let cluster = Cluster::with(2, "A site", false).await;
     let why = cluster.prober.current_engines().await;
     let why = why.why_unknown().unwrap();

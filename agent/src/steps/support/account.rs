@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn who_unpacked_the_software_is_not_taken_for_whom_it_runs_as() {
+    fn root_is_not_guessed_as_the_node_account_from_file_ownership() {
         let mut site = installation(Path::new("/s"));
         let spec = NodeAddress::parse("h:1:c1").unwrap().to_spec(NodeRole::Controller);
         let down = LaunchSpec::for_stopped_node(&spec, owner(0), "boot");
@@ -146,7 +146,7 @@ mod tests {
     /// The account of somebody who put a link to a file of root's in place of the executable.
     #[test]
     #[ignore = "needs root: `cargo lab suite --part root` runs it"]
-    fn nobody_becomes_root_by_replacing_a_file() {
+    fn replacing_the_executable_or_a_script_does_not_gain_root() {
         let dir = tempfile::tempdir().unwrap();
         let mut site = installation(dir.path());
         fs::create_dir_all(&site.work_dir).unwrap();

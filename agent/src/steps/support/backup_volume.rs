@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_stopped_for_a_backup_that_its_volume_cannot_take_in_time() {
+    fn a_backup_volume_too_slow_for_the_time_limit_is_detected() {
         let (gib, limit) = (1_u64 << 30, Duration::from_secs(1_800));
         assert!(is_too_slow(25 * gib, 100 * gib, limit), "a busy file server");
         assert!(!is_too_slow(55 * gib, 100 * gib, limit), "the rest takes less time");

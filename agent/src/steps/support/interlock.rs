@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_else_writes_a_command_that_root_is_to_type() {
+    fn a_restore_note_cannot_inject_into_the_printed_command() {
         let good = said(&note("20261222-host43-7", "node43-chunkMeta"), None);
         assert!(good.ends_with("--in-place --part ctl43-raft --part node43-chunkMeta`"), "{good}");
         for (backup, part) in [("x; reboot #", "a"), ("x", "$(reboot)"), ("--to", "a"), ("", "a")] {

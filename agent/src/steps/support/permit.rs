@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_saved_is_named_by_file_and_key_without_its_value() {
+    fn changed_settings_are_named_by_file_and_key_without_values() {
         let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         let file = |name: &str, pairs: &[(String, String)]| (name.to_owned(), digest_values(pairs));
         let old = SettingDigests::from([

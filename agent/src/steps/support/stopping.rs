@@ -398,7 +398,7 @@ mod tests {
 
     /// The clock runs ahead as soon as everybody waits.
     #[tokio::test(start_paused = true)]
-    async fn who_takes_long_to_stop_is_named_with_the_time_that_is_left() {
+    async fn a_node_that_is_slow_to_stop_is_reported_with_the_remaining_time() {
         let mut child = process::spawn_waiting(&mut Command::new("cat"));
         let identity = identify(child.id()).unwrap().unwrap();
         let double = Arc::new(testing::FakeEnvironment::default());

@@ -25,7 +25,7 @@ fn a_follower_sends_us_to_the_leader() {
 }
 
 #[test]
-fn whoever_reaches_no_coordinator_is_told_how_one_is_started() {
+fn the_unreachable_error_says_how_to_start_a_coordinator() {
     let lost = [("h:1".to_owned(), NoResponse::transient("h:1", "no answer in 2 s"))];
     let hints = unreachable_error(&lost).hints.concat();
     assert!(hints.contains(" start grayfin-coordinator`"), "{hints}");
@@ -60,7 +60,7 @@ fn common() -> ConnectionArgs {
 }
 
 #[test]
-fn what_is_kept_is_read_again_and_what_is_given_wins() {
+fn stored_credentials_are_read_back_and_options_override_them() {
     let home = tempfile::tempdir().unwrap();
     let account = UnixAccount { home: home.path().to_owned(), ..UnixAccount::current() };
     let folder = home.path().join("own/grayfin");
@@ -90,7 +90,7 @@ fn what_is_kept_is_read_again_and_what_is_given_wins() {
 }
 
 #[test]
-fn everything_that_is_missing_is_named_at_once() {
+fn all_missing_credential_settings_are_named_at_once() {
     let mut missing = Vec::new();
     assert!(resolve_files(&common(), None, &mut missing).is_none());
     let error = not_set_up(&missing);

@@ -98,7 +98,7 @@ fn site() -> (State, View) {
 }
 
 #[test]
-fn what_is_declared_and_what_follows_from_it() {
+fn fleet_show_and_window_next_render_the_declared_settings() {
     let (state, view) = site();
     let mut shown = fleet::fleet_overview(&state, &view);
     shows("fleet show", &windows::draw_overview(&shown, &zone(), WIDTH));
@@ -145,7 +145,7 @@ CLUSTER  HOSTS  LABELS  WINDOW
 }
 
 #[test]
-fn what_a_campaign_would_do() {
+fn the_plan_of_a_fleet_rollout_is_rendered() {
     let (state, view) = site();
     let strategy = fleet::find_strategy(state.fleet.settings(), "careful").unwrap();
     let candidates = CLUSTERS.map(|(cluster, hosts)| {

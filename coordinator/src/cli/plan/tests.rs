@@ -20,7 +20,7 @@ fn finding(stop: bool, code: Code) -> Finding {
 }
 
 #[test]
-fn what_a_person_must_fix_goes_before_what_clears_by_itself() {
+fn blocking_findings_come_before_transient_ones() {
     let asked = PlanRequest::new("trade".parse().unwrap(), "2.00.8.12".to_owned());
     let findings = [finding(false, Code::FactStale), finding(true, Code::NodeDown)];
     let error = not_started_error(&asked, &findings);
@@ -139,7 +139,7 @@ BLOCKS    the cache is too large
 }
 
 #[test]
-fn nothing_speaks_against_it_only_if_all_is_known() {
+fn an_assessment_says_no_known_problem_only_if_it_has_at_most_notes() {
     let fine = "no known problem";
     assert!(drawn(Vec::new(), 80).ends_with(&format!("\n{fine}\n")));
     assert!(drawn(vec![risk(Severity::Note)], 80).contains(fine));

@@ -514,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_a_configuration_that_works() {
+    fn setup_writes_a_working_configuration() {
         let dir = tempfile::tempdir().unwrap();
         let place = SetupPaths::new(Some(dir.path())).unwrap();
         place.ensure_ca(None).unwrap();
@@ -537,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_of_this_machine_alone_is_served_alone() {
+    fn a_loopback_address_is_served_only_on_loopback() {
         for (advertise, expected) in [
             ("db1:7430", "0.0.0.0:7430"),
             ("10.0.0.1:9", "0.0.0.0:9"),
@@ -612,7 +612,7 @@ Local:
     }
 
     #[test]
-    fn a_name_that_means_each_machine_itself_is_refused_unless_somebody_only_tries() {
+    fn localhost_is_refused_as_the_address_except_in_a_trial_setup() {
         let output = Output::new(false, true);
         for own in ["localhost", "LOCALHOST:7430", "localhost.localdomain:9"] {
             let refused = choose_address(Some(own), false, output).unwrap_err();
@@ -630,7 +630,7 @@ Local:
     }
 
     #[test]
-    fn an_address_must_be_one() {
+    fn an_invalid_address_is_refused() {
         assert_eq!(validate_address("127.0.0.1").unwrap(), "127.0.0.1:7430");
         for bad in ["0.0.0.0:7430", "https://db1", "db1:x"] {
             assert_eq!(validate_address(bad).unwrap_err().exit, Exit::Usage, "{bad}");
@@ -638,7 +638,7 @@ Local:
     }
 
     #[test]
-    fn other_hosts_and_other_coordinators_need_it() {
+    fn hosts_and_coordinators_that_depend_on_this_coordinator_are_named() {
         let mut state = State::default();
         let mut said = |host: &str, left: bool, members: &[u64]| {
             let joined = JoinRecord { left, ..JoinRecord::default() };

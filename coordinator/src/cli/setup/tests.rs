@@ -51,7 +51,7 @@ fn played(file: &'static str) -> Vec<Vec<&'static str>> {
 }
 
 #[test]
-fn what_the_manual_and_the_playbook_say_is_understood() {
+fn commands_in_the_manual_and_the_playbook_parse() {
     let pages: Vec<_> = PAGES.into_iter().flat_map(typed).collect();
     assert!(pages.len() > 20, "{pages:?}");
     for line in pages {
@@ -121,7 +121,7 @@ fn a_coordinator_that_its_group_does_not_know_yet_is_not_called_ready() {
 }
 
 #[test]
-fn what_is_asked_for_and_not_done_is_told() {
+fn setup_reports_the_options_that_it_ignores() {
     let dir = tempfile::tempdir().unwrap();
     let place = SetupPaths::new(Some(dir.path())).unwrap();
     place.write_config(1, false, "db1:7430").unwrap();

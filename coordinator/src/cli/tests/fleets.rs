@@ -193,15 +193,15 @@ pub(crate) fn large() -> FleetRolloutStatus {
 }
 
 #[test]
-fn one_that_runs_and_waits_for_a_window() {
-    assert_screen("fleets-one_that_runs_and_waits_for_a_window", &drawn(&fleet(), 80));
+fn a_running_fleet_rollout_shows_its_wait_for_a_window() {
+    assert_screen("fleets-a_running_fleet_rollout_shows_its_wait_for_a_window", &drawn(&fleet(), 80));
     ensure_fits(|width| drawn(&fleet(), width));
     assert_eq!(drawn(&fleet(), 200), drawn(&fleet(), 100), "longer lines are hard to read");
 }
 
 #[test]
-fn one_that_halted_says_why_once() {
-    assert_screen("fleets-one_that_halted_says_why_once", &drawn(&halted(), 80));
+fn a_halted_fleet_rollout_shows_its_reason_once() {
+    assert_screen("fleets-a_halted_fleet_rollout_shows_its_reason_once", &drawn(&halted(), 80));
     ensure_fits(|width| drawn(&halted(), width));
 }
 

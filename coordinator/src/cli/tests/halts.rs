@@ -67,7 +67,7 @@ fn screen(status: &RolloutStatus) -> String {
 }
 
 #[test]
-fn it_fits_24_rows_with_the_repair_and_the_first_cause() {
+fn the_halt_screen_fits_24_rows_with_the_repair_and_the_first_cause() {
     for (nodes, log_lines) in [(1, 1), (1, 40), (2, 8), (5, 8), (20, 1)] {
         for options in ["", CHANGE] {
             let status = failure(nodes, log_lines, options);
@@ -84,7 +84,7 @@ fn it_fits_24_rows_with_the_repair_and_the_first_cause() {
 }
 
 #[test]
-fn what_is_left_out_is_marked() {
+fn omissions_on_the_halt_screen_are_marked() {
     assert_screen("halts-long_error", &screen(&failure(1, 80, CHANGE)));
     assert_screen("halts-many_nodes", &screen(&failure(40, 8, CHANGE)));
 }
@@ -101,7 +101,7 @@ fn a_remedy_of_an_earlier_release_is_followed_by_the_repair() {
 }
 
 #[test]
-fn what_clients_experience_is_never_left_out() {
+fn the_halt_screen_never_omits_the_impact_on_clients() {
     let status = changed(failure(40, 8, CHANGE), |now| {
         now.waits[39].code = Code::ClientsAffected;
         now.traffic = ["db1", "db2", "db3"].map(|host| format!("{host} is withdrawn")).into();

@@ -175,7 +175,7 @@ fn a_plan_names_every_folder_if_asked() {
 }
 
 #[test]
-fn what_an_operator_accepted_is_never_left_out() {
+fn a_plan_always_shows_overrides_and_accepted_losses() {
     let mut sample = sample_plan();
     sample.overrides.push(Override {
         gate: "partition-capacity".to_owned(),

@@ -22,21 +22,21 @@ fn drawn(status: &RolloutStatus, width: usize) -> String {
 }
 
 #[test]
-fn one_that_runs() {
+fn a_running_rollout_is_rendered() {
     for width in [60, 80, 200] {
-        assert_screen("rollouts-one_that_runs", &drawn(&running(), width));
+        assert_screen("rollouts-a_running_rollout_is_rendered", &drawn(&running(), width));
     }
 }
 
 #[test]
-fn one_that_waits() {
-    assert_screen("rollouts-one_that_waits", &drawn(&waiting(), 80));
+fn a_waiting_rollout_is_rendered() {
+    assert_screen("rollouts-a_waiting_rollout_is_rendered", &drawn(&waiting(), 80));
     ensure_fits(|width| drawn(&waiting(), width));
 }
 
 #[test]
-fn one_that_halted() {
-    assert_screen("rollouts-one_that_halted", &drawn(&halted(), 80));
+fn a_halted_rollout_is_rendered() {
+    assert_screen("rollouts-a_halted_rollout_is_rendered", &drawn(&halted(), 80));
     ensure_fits(|width| drawn(&halted(), width));
     assert_eq!(drawn(&halted(), 200), drawn(&halted(), 100), "longer lines are hard to read");
 }

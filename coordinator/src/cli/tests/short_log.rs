@@ -34,7 +34,7 @@ fn assert_log(name: &str, json_lines: &str) -> usize {
 
 /// Recorded at 0.7 of the vendor's documented timers, so that waits last long enough to show.
 #[test]
-fn a_good_night_fits_one_page() {
+fn the_log_of_a_successful_rollout_fits_one_page() {
     assert!(assert_log("good", include_str!("logs/good.jsonl")) <= 50);
 }
 

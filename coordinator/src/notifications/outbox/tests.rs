@@ -189,7 +189,7 @@ async fn only_the_channel_that_failed_is_retried_and_not_for_ever() {
 }
 
 #[tokio::test]
-async fn one_that_hangs_keeps_no_other_notification_waiting() {
+async fn a_hung_notification_delays_no_other() {
     let command = "command = ['sh', '-c', 'read line; case $line in *slow*) sleep 600;; esac']";
     let mut sender = Sender::new(command, Arc::default());
     sender.queue("slow", RolloutState::Halted);

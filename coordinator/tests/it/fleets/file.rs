@@ -82,7 +82,7 @@ fn errors_name_file_line_and_key() {
 }
 
 #[test]
-fn what_people_type_gives_the_result_of_the_clean_form() {
+fn loosely_typed_settings_parse_like_their_canonical_form() {
     let clean = WHOLE.replace("env=test", "env=prod,region=sh").replace("01:00", "08:30");
     for (from, to) in [
         ("env=prod,region=sh", "env=prod，region=sh"),

@@ -130,7 +130,7 @@ fn a_cluster_that_comes_late_is_watched_as_long_as_the_others() {
 }
 
 #[test]
-fn what_speaks_against_the_version_stops_every_cluster_between_two_hosts() {
+fn a_version_failure_stops_every_cluster_between_two_hosts() {
     let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
     world.declare(WAVES);
     world.launch("careful");
@@ -237,7 +237,7 @@ fn a_new_leader_does_not_take_clusters_for_away_that_it_has_not_seen() {
 }
 
 #[test]
-fn what_a_person_has_to_mend_is_looked_at_again_by_itself() {
+fn a_cluster_blocked_on_a_manual_fix_is_rechecked_automatically() {
     let mut world = World::new(NOW, &[("a", 3), ("b", 3)]);
     let site = |world: &mut World, against| {
         world.sites.get_mut(&cluster("a")).unwrap().against = against;

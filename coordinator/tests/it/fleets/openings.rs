@@ -81,7 +81,7 @@ fn daylight_saving_moves_a_window_and_never_its_length() {
 }
 
 #[test]
-fn what_no_calendar_covers_is_neither_open_nor_closed() {
+fn days_outside_the_calendar_are_neither_trading_nor_closed_days() {
     let days = ["2026-12-21", "2026-12-22", "2026-12-24"];
     let closed = fleet("UTC", &[Day::Closed], "10:00", 1, &days);
     let expected = ["2026-12-23T10:00:00Z 2026-12-23T11:00:00Z"];

@@ -104,7 +104,7 @@ fn a_stop_leaves_the_rollouts_paused_in_peoples_hands() {
 }
 
 #[test]
-fn wishes_that_make_no_sense_are_refused() {
+fn invalid_fleet_requests_are_refused() {
     let mut world = World::new(NOW, &[("a", 3)]);
     assert_eq!(refused(&world.launch("careful")), Some(Code::NoSuchObject));
     let (now_ms, select) = (world.now_ms, Selector::default());

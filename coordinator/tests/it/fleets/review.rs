@@ -98,7 +98,7 @@ fn changes_are_listed() {
 }
 
 #[test]
-fn what_protects_nothing_gets_a_warning() {
+fn a_fleet_setting_that_protects_nothing_gets_a_warning() {
     for (from, to, expected) in [
         ("cluster.trade", "cluster.Trade", "did you mean `trade`?"),
         ("[\"risk\"]", "[\"rsik\"]", "no host of `rsik` has joined"),

@@ -122,7 +122,7 @@ fn one_host_of_three_may_go_and_it_is_said_what_stays() {
 type Case = (&'static str, fn(&mut ClusterFacts), Code);
 
 #[test]
-fn each_thing_that_is_wrong_refuses_alone() {
+fn each_guard_violation_alone_causes_a_refusal() {
     let cases: [Case; 14] = [
         ("leader", |f| f.leader = Observed::Unknown("x".to_owned()), Code::FactUnknown),
         ("nodes", |f| f.nodes = Observed::Unknown("x".to_owned()), Code::FactUnknown),

@@ -76,7 +76,7 @@ fn only_a_rollout_that_brings_the_host_up_ends_the_mark() {
 }
 
 #[test]
-fn it_is_refused_at_work_and_while_the_software_may_be_half_replaced() {
+fn leave_down_is_refused_during_a_step_or_with_half_replaced_software() {
     for step in Step::ALL {
         assert!(!Driver::at(step).order(5, Task::LeaveDown), "{step}");
     }

@@ -17,7 +17,7 @@ fn undone() -> Driver {
 }
 
 #[test]
-fn what_was_brought_back_is_brought_back_again_before_the_lock_is_closed() {
+fn an_undone_host_is_restarted_after_a_reboot_before_its_lock_closes() {
     let mut driver = undone();
     let why = driver.lock().failure.clone();
     let from = driver.entries.len();
@@ -41,7 +41,7 @@ fn what_was_brought_back_is_brought_back_again_before_the_lock_is_closed() {
 }
 
 #[test]
-fn a_second_restart_in_the_middle_begins_it_once_more() {
+fn a_second_reboot_restarts_the_undo_again() {
     let mut driver = undone();
     driver.boot += 1;
     driver.turn(&mut |_| None);
@@ -85,7 +85,7 @@ fn a_host_that_was_never_touched_is_closed_all_the_same() {
 
 /// Builds before this one closed such a lock. Their ledgers must be read.
 #[test]
-fn a_ledger_in_which_it_was_closed_at_once_is_read() {
+fn a_ledger_whose_lock_closed_right_after_a_reboot_is_read() {
     let mut driver = undone();
     driver.event(Event::HostRestarted { boot_id: "boot-2".to_owned() });
     let mut close = order(7, 5, Task::Close);

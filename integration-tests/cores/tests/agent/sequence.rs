@@ -50,7 +50,7 @@ fn failed(first_start: bool) -> Driver {
 }
 
 #[test]
-fn everything_goes_well_with_an_intent_before_each_act() {
+fn a_successful_sequence_records_an_intent_before_each_action() {
     let mut driver = Driver::running();
     let from = driver.entries.len();
     assert_eq!(driver.finish_well(), Some(SequenceState::Up));
@@ -479,7 +479,7 @@ fn retried_after_an_undo_and_a_reboot() -> (Driver, usize) {
 }
 
 #[test]
-fn what_went_down_after_an_undo_is_brought_back_when_the_retry_is_refused() {
+fn nodes_that_went_down_after_an_undo_are_restarted_if_the_retry_is_refused() {
     for step in [Step::Stage, Step::Guard] {
         let (mut driver, from) = retried_after_an_undo_and_a_reboot();
         let end = driver.finish(refuses(step));

@@ -55,7 +55,7 @@ fn a_newer_order_replaces_an_older_one() {
 }
 
 #[test]
-fn failures_end_it_and_so_do_crashes_without_end() {
+fn staging_ends_on_a_failure_or_after_repeated_crashes() {
     let mut driver = Driver::default();
     assert!(driver.order(0, Task::Stage { plan: plan() }));
     let failed = Err(failure(Step::Stage));

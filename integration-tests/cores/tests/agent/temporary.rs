@@ -28,7 +28,7 @@ fn write(driver: &mut Driver, asked: TemporarySettings, changed: Vec<TemporarySe
 }
 
 #[test]
-fn what_was_there_before_is_noted_once_and_stays_until_it_is_restored() {
+fn the_original_value_of_a_setting_is_recorded_once_and_kept_until_restored() {
     let mut driver = Driver::default();
     let of = |driver: &Driver, asked, interval_s| {
         planned_changes(&driver.state, &cluster(), &asked, interval_s)
@@ -68,7 +68,7 @@ fn a_ledger_that_knows_of_nothing_restores_what_the_coordinators_know() {
 
 /// A host agent dies while its controller has a call. The next process knows only what the ledger says.
 #[test]
-fn what_an_earlier_process_asked_is_awaited_before_all_counts_as_restored() {
+fn settings_count_as_restored_only_after_pending_calls_of_an_earlier_process() {
     let mut driver = Driver::default();
     let left = |driver: &Driver, asked| may_have_pending_calls(&driver.state, &cluster(), &asked);
     assert!(!left(&driver, asked(1, Some(5))));
@@ -94,7 +94,7 @@ fn a_new_ledger_waits_for_calls_of_which_the_one_before_it_knew() {
 /// A ledger of `d94d4b6`: the interval was changed, restored and begun to be changed again, and it is not sure that
 /// recovery was suspended.
 #[test]
-fn what_an_older_host_agent_had_changed_is_still_to_be_restored() {
+fn settings_changed_by_an_older_host_agent_must_still_be_restored() {
     let lines = include_str!("../ledger-with-debts.jsonl").lines();
     let entries: Vec<LedgerEntry> = lines.map(|line| serde_json::from_str(line).unwrap()).collect();
     let state = fold(&entries).unwrap();

@@ -17,7 +17,7 @@ fn ids_are_checked_also_when_they_come_from_outside() {
 }
 
 #[test]
-fn what_a_newer_coordinator_adds_is_passed_over() {
+fn unknown_status_fields_of_a_newer_coordinator_are_ignored() {
     let text = r#"{"at_ms":5,"standing":"sleeps","now":"dreaming","moon":"full",
         "waits":[{"code":"GF0699","text":"sheep","who":"shepherd","remedy":""}],
         "hosts":[{"host":"db1","group":"in_bed","step":"asleep"}]}"#;
@@ -69,7 +69,7 @@ fn a_download_may_have_what_browsers_add_to_its_name() {
 }
 
 #[test]
-fn what_a_newer_host_agent_says_of_a_package_is_unknown_and_no_error() {
+fn a_transfer_state_of_a_newer_host_agent_parses_as_unknown() {
     let said = r#"{"cluster":"trade","file":"f","arrival":"beamed","by":"whom"}"#;
     let said: PackageTransfer = serde_json::from_str(said).unwrap();
     assert_eq!(said.arrival, TransferState::Unknown);

@@ -19,7 +19,7 @@ fn letters_of_a_chinese_keyboard_are_told_from_those_that_are_meant() {
 }
 
 #[test]
-fn a_word_is_typed_so_that_a_shell_takes_it_for_one() {
+fn shell_quote_yields_a_single_shell_word() {
     assert_eq!(shell_quote("/srv/try-1/控制"), "/srv/try-1/控制");
     assert_eq!(shell_quote("/srv/my try"), "'/srv/my try'");
     assert_eq!(shell_quote("a'; reboot"), r"'a'\''; reboot'");

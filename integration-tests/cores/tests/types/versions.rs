@@ -52,7 +52,7 @@ fn an_answer_of_version_is_read() {
 }
 
 #[test]
-fn one_variant_continues_another_only_where_that_one_has_ended() {
+fn a_build_variant_succeeds_another_only_where_that_one_is_discontinued() {
     let v = |t: &str| t.parse::<DdbVersion>().unwrap();
     for (from, to, on_arm64, continues) in [
         ("3.00.4", "3.00.5", false, true),

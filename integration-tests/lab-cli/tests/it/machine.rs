@@ -92,7 +92,7 @@ async fn a_power_loss_takes_everything_orphans_included() {
 }
 
 #[tokio::test]
-async fn what_ends_is_reaped_and_what_takes_too_long_is_killed() {
+async fn a_finished_command_is_reaped_and_an_overdue_one_is_killed() {
     for isolation in kinds() {
         let Place { machine, _folder } = place(isolation);
         let _owner = machine.switch_on(None).await.unwrap();

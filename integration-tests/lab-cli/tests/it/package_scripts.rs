@@ -129,7 +129,7 @@ impl Installation {
 const YES_OFFLINE: &str = "y\n2\n2.00.8.12\n";
 
 #[test]
-fn success_is_zero_and_deletes_package_and_folder() {
+fn a_successful_upgrade_exits_with_0_and_deletes_package_and_folder() {
     for tools in kinds() {
         let installation = Installation::new(tools);
         installation.add_zip();
@@ -153,7 +153,7 @@ fn success_is_zero_and_deletes_package_and_folder() {
 }
 
 #[test]
-fn a_refusal_or_a_wrong_number_is_zero_and_does_nothing() {
+fn a_refusal_or_a_wrong_number_exits_with_0_and_changes_nothing() {
     for tools in kinds() {
         let installation = Installation::new(tools);
         installation.add_zip();
@@ -170,7 +170,7 @@ fn a_refusal_or_a_wrong_number_is_zero_and_does_nothing() {
 }
 
 #[test]
-fn a_missing_package_is_zero() {
+fn a_missing_package_exits_with_0() {
     for tools in kinds() {
         let installation = Installation::new(tools);
         let (code, text) = installation.upgrade(YES_OFFLINE);
@@ -181,7 +181,7 @@ fn a_missing_package_is_zero() {
 }
 
 #[test]
-fn a_corrupt_package_is_nine_without_a_word() {
+fn a_corrupt_package_silently_exits_with_9() {
     for tools in kinds() {
         let installation = Installation::new(tools);
         fs::write(installation.zip(), vec![7_u8; 5000]).unwrap();
@@ -193,7 +193,7 @@ fn a_corrupt_package_is_nine_without_a_word() {
 }
 
 #[test]
-fn a_package_without_server_is_one_and_leaves_the_folder() {
+fn a_package_without_server_exits_with_1_and_leaves_the_folder() {
     for tools in kinds() {
         let installation = Installation::new(tools);
         let release = Release::find(NEW).unwrap();
@@ -212,7 +212,7 @@ fn a_package_without_server_is_one_and_leaves_the_folder() {
 }
 
 #[test]
-fn a_leftover_folder_is_one() {
+fn a_leftover_folder_exits_with_1() {
     for tools in kinds() {
         let installation = Installation::new(tools);
         installation.add_zip();
@@ -226,7 +226,7 @@ fn a_leftover_folder_is_one() {
 }
 
 #[test]
-fn the_end_of_the_input_is_one() {
+fn the_end_of_the_input_exits_with_1() {
     for tools in kinds() {
         let installation = Installation::new(tools);
         installation.add_zip();
@@ -238,7 +238,7 @@ fn the_end_of_the_input_is_one() {
 }
 
 #[test]
-fn without_a_terminal_type_it_is_one_before_anything() {
+fn a_missing_terminal_type_exits_with_1_before_any_change() {
     for tools in kinds() {
         let installation = Installation::new(tools);
         installation.add_zip();
@@ -263,7 +263,7 @@ fn the_plain_shell_cannot_read_the_script() {
 }
 
 #[test]
-fn while_a_process_runs_it_succeeds_and_takes_the_execute_bit_away() {
+fn upgrading_a_running_server_succeeds_and_clears_the_execute_bit() {
     for tools in kinds() {
         let installation = Installation::new(tools);
         installation.add_zip();

@@ -26,7 +26,7 @@ fn each_kept_trial_contradicts_what_stands_beside_it() {
 }
 
 #[test]
-fn what_cannot_be_tried_is_refused_by_name_before_anything_is_made() {
+fn invalid_trial_input_is_refused_by_name_before_anything_is_created() {
     let dir = tempfile::tempdir().unwrap();
     for name in ["server.zip", "DolphinDB_Linux64_V3.00.5.zip"] {
         fs::write(dir.path().join(name), "<html>").unwrap();

@@ -113,7 +113,7 @@ mod tests {
     const LOOKS: u64 = 20;
 
     #[tokio::test]
-    async fn it_looks_often_enough_even_with_nothing_to_see() {
+    async fn the_observer_samples_often_enough_even_without_nodes() {
         let observer = Observer::start(Vec::new(), Vec::new()).unwrap();
         let since = Cell::new((0_u64, 0_u64));
         wait::until("looks that are 50 ms apart", Duration::from_secs(120), || async {

@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn who_held_only_the_second_time_is_named_in_one_line_with_the_reason() {
+    fn a_lab_that_passed_only_on_its_rerun_is_named_in_one_line_with_the_reason() {
         let line = flaky_summary("cuts::one", "waited 90s for a leader:\n  nobody leads");
         let expected = "unsteady: cuts::one passed when it ran again; at first: waited 90s for a leader: nobody leads";
         assert_eq!(line, expected);

@@ -28,7 +28,7 @@ const GATE: &[&str] = &[
     "bad_versions::a_node_that_crashes_halts_the_rollout_however_quickly_it_is_back",
     "waiting::an_abort_brings_the_host_back_before_the_upgrade_and_forward_after_the_first_start",
     "packages::two_plugin_archives_are_asked_for_added_and_installed_with_the_server",
-    "refusals::what_must_be_refused_is_refused_before_anything_is_stopped",
+    "refusals::unsafe_rollouts_are_refused_before_any_stop",
 ];
 
 /// The part that the gate runs.

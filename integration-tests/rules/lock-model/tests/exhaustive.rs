@@ -110,19 +110,19 @@ fn a_tool_an_operator_and_an_upgrade() {
 }
 
 #[test]
-fn what_ties_a_turn_to_its_tool_is_missed() {
+fn dropping_the_rules_that_tie_a_turn_to_its_tool_violates_safety() {
     missed(Rule::TurnOutlivesReboot, S1_TOOL, Bounds { faults: 1, ..TOOL });
     missed(Rule::SignalProvesNothing, S1_TOOL, TOOL);
 }
 
 #[test]
-fn one_lock_over_both_clusters_is_missed() {
+fn dropping_the_single_lock_over_both_clusters_violates_safety() {
     missed(Rule::OneLockOverBoth, S1, Bounds { shared: 1, ..Bounds::PLAIN });
     missed(Rule::OneLockOverBoth, S1, Bounds { shared: 2, ..Bounds::PLAIN });
 }
 
 #[test]
-fn promises_are_missed() {
+fn dropping_the_promise_rules_violates_safety() {
     missed(Rule::PromisesAsked, S1, Bounds { clones: 1, ..ONE });
     // The older group must come to the same term, or its orders are refused for that.
     missed(Rule::PromiseKept, S1, Bounds { clones: 1, leads: 1, ..ONE });
@@ -130,19 +130,19 @@ fn promises_are_missed() {
 }
 
 #[test]
-fn closing_is_missed() {
+fn dropping_the_lock_closing_rules_violates_safety() {
     missed(Rule::ReleaseByEvidence, S3_KEPT, Bounds::PLAIN);
     missed(Rule::CloseRecorded, S3_KEPT, Bounds::PLAIN);
     missed(Rule::CloseKept, S3_CLOSED, Bounds { clones: 1, ..ONE });
 }
 
 #[test]
-fn a_broken_holds_promise_is_missed() {
+fn dropping_the_rule_that_a_lock_break_closes_nothing_violates_safety() {
     missed(Rule::BreakClosesNothing, S2_OPEN, Bounds { acts: 2, ..Bounds::PLAIN });
 }
 
 #[test]
-fn the_memory_of_ledgers_is_missed() {
+fn dropping_the_stale_ledger_rules_violates_safety() {
     missed(Rule::FloorTaken, S2_PROMISED, Bounds { ledgers: 1, ..ONE });
     missed(Rule::Amnesia, S1, Bounds { ledgers: 1, ..Bounds::PLAIN });
 }
@@ -166,7 +166,7 @@ fn a_host_that_is_left_down_loses_its_ledger_or_serves_two_clusters() {
 }
 
 #[test]
-fn what_keeps_a_left_down_host_disturbed_is_missed() {
+fn dropping_the_left_down_host_rules_violates_safety() {
     missed(Rule::LeftDownHostFirst, S1, LEFT_DOWN);
     missed(Rule::NoPromiseWhileLeftDown, S1, Bounds { restores: 1, ..LEFT_DOWN });
 }

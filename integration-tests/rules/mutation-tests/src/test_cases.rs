@@ -51,13 +51,13 @@ pub const JUDGED: &[MutationCase] = &[
     mutation_case(
         "s9-vouch-for-known",
         "cores/coordinator",
-        "operators::vouching::nobody_vouches_for_what_is_known_or_protects_data",
+        "operators::vouching::a_vouch_is_refused_for_known_facts_and_checks_that_protect_data",
         "`versions` of db3 was vouched for",
     ),
     mutation_case(
         "s9-vouch-for-silent",
         "cores/coordinator",
-        "operators::vouching::nobody_vouches_for_a_silent_node",
+        "operators::vouching::a_vouch_is_refused_for_an_unresponsive_node",
         "a silent node was vouched for",
     ),
     mutation_case(
@@ -135,19 +135,19 @@ pub const JUDGED: &[MutationCase] = &[
     mutation_case(
         "s8-two-agents",
         "grayfin-agent/grayfin_agent",
-        "ledger::tests::only_one_hand_works_on_a_folder",
+        "ledger::tests::a_directory_lock_has_only_one_holder",
         "called `Result::unwrap_err()` on an `Ok` value: Locks(",
     ),
     mutation_case(
         "s8-helpers-live-on",
         "grayfin-agent/it",
-        "process::what_an_earlier_life_left_is_found_and_ended",
+        "process::helpers_left_by_an_earlier_agent_process_are_found_and_killed",
         "left: Same\n right: Gone",
     ),
     mutation_case(
         "s10-late-call-is-fine",
         "grayfin-agent/grayfin_agent",
-        "probe::tests::temporary::what_a_controller_has_not_answered_it_does_not_do_later",
+        "probe::tests::temporary::a_timed_out_setting_change_is_not_applied_later",
         "it was carried out late",
     ),
     mutation_case(
@@ -201,37 +201,37 @@ pub const JUDGED: &[MutationCase] = &[
     mutation_case(
         "s12-restore-anywhere",
         "grayfin-agent/grayfin_agent",
-        "backup::tests::in_place_only_under_a_lock_with_nothing_running",
+        "backup::tests::a_restore_in_place_needs_a_lock_and_no_running_node",
         "called `Result::unwrap_err()` on an `Ok` value: [",
     ),
     mutation_case(
         "s13-loss-unnoticed",
         "grayfin-agent/grayfin_agent",
-        "steps::join::tests::what_is_missing_and_not_accepted_is_lost",
+        "steps::join::tests::a_missing_memory_object_counts_as_lost_unless_accepted",
         "left: []",
     ),
     mutation_case(
         "s14-guard-unproven",
         "grayfin-agent/it",
-        "steps::nothing_is_stopped_that_could_not_start_again",
+        "steps::a_node_that_could_not_restart_is_not_stopped",
         "it could not start again",
     ),
     mutation_case(
         "s14-another-node-is-fine",
         "grayfin-agent/it",
-        "steps::a_lie_another_home_and_a_lost_table_are_noticed_at_join",
+        "steps::join_detects_a_wrong_version_a_changed_home_and_a_lost_table",
         "called `Result::unwrap_err()` on an `Ok` value",
     ),
     mutation_case(
         "commitment-old-go",
         "grayfin-agent/it",
-        "context::a_go_is_durable_intent_while_it_is_fresh_and_worth_nothing_later",
+        "context::a_fresh_permit_records_a_durable_intent_and_a_stale_one_is_refused",
         "called `Result::unwrap_err()` on an `Ok` value: ()",
     ),
     mutation_case(
         "commitment-no-go-needed",
         "grayfin-agent/it",
-        "steps::without_a_go_nothing_is_stopped",
+        "steps::no_node_is_stopped_without_a_permit",
         "down: `agent43`, `node43`",
     ),
     mutation_case(
@@ -243,13 +243,13 @@ pub const JUDGED: &[MutationCase] = &[
     mutation_case(
         "commitment-unconfirmed",
         "grayfin/it",
-        "confirmed::without_a_confirmed_lead_no_go_is_given",
+        "confirmed::no_permit_is_given_without_confirmed_leadership",
         "a node went down without a confirmed lead",
     ),
     mutation_case(
         "s2-lost-promise-counts",
         "cores/coordinator",
-        "rollouts::faults::nothing_goes_down_after_another_host_lost_its_promise_with_its_ledger",
+        "rollouts::faults::no_node_stops_after_another_host_lost_its_promise_with_its_ledger",
         "never: halted",
     ),
     mutation_case(
@@ -303,7 +303,7 @@ pub const JUDGED: &[MutationCase] = &[
     mutation_case(
         "s3-reboot-unnoticed",
         "cores/agent",
-        "restarts::what_was_brought_back_is_brought_back_again_before_the_lock_is_closed",
+        "restarts::an_undone_host_is_restarted_after_a_reboot_before_its_lock_closes",
         "its nodes are down, recorded or not",
     ),
     mutation_case(

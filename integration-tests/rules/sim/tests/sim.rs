@@ -117,7 +117,7 @@ fn seeds_that_failed_once_are_good_now() {
 
 /// A part of `cargo sim deaths`: some writes and commits, and every step for everything that strikes.
 #[test]
-fn nothing_breaks_when_something_strikes_at_any_write_commit_or_step_and_again_in_the_recovery() {
+fn the_rules_hold_with_a_fault_at_any_write_commit_or_step_and_another_in_recovery() {
     let share = Sampling { first: 31, second: 60 };
     let within = |blow: &InjectedFault| !blow.applies_to_commits();
     let every: BTreeSet<(InjectedFault, Step)> = InjectedFault::ALL

@@ -356,7 +356,7 @@ fn copies_that_waited_are_dropped_or_made_when_the_node_is_back() {
 /// Nodes crash and come back at random while rows are written; in the end every acknowledged row
 /// is on every replica exactly once, and no row is there that a client was told is not.
 #[test]
-fn what_a_dead_writer_left_undecided_is_settled_without_it() {
+fn an_undecided_write_of_a_crashed_node_is_resolved_without_it() {
     let mut left = 0;
     for seed in 0..40 {
         let mut world = ready(seed, Timing::default());

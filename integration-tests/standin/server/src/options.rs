@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_refused() {
+    fn unknown_incomplete_or_missing_options_are_refused() {
         assert_eq!(parse("-mode agent -x 1"), Err(Error::Unknown("-x".to_owned())));
         assert_eq!(parse("-mode"), Err(Error::NoValue("-mode".to_owned())));
         assert_eq!(parse("-mode agent"), Err(Error::Missing("-home")));

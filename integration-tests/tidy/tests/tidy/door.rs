@@ -102,7 +102,7 @@ fn goes_past_the_door(line: &str) -> bool {
 
 /// Root's work in directories that others can change goes through `crate::files`, which no link leads elsewhere.
 #[test]
-fn root_works_through_one_door_where_others_can_change_files() {
+fn root_uses_only_the_safe_file_api_where_others_can_change_files() {
     for past in [
         "std::fs::read(file)",
         "let a = fs::create_dir_all(&to)?;",

@@ -67,7 +67,7 @@ const FOREIGN_PHRASES: [&str; 3] = ["too large: ", "/32 host LOCAL", "valid UTF-
 
 /// These crates never talk to DolphinDB, so any other phrase that they look for is ours.
 #[test]
-fn nothing_else_matches_our_own_english() {
+fn only_legacy_code_matches_on_our_own_english_messages() {
     assert_eq!(matched_phrase(r#"if why.contains("is too old") {"#), Some("is too old"));
     let mut found = Vec::new();
     for (path, text) in sources_in(&["agent/core", "coordinator", "proto/types"]) {

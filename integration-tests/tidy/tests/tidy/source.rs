@@ -132,7 +132,7 @@ fn our_types_never_take_the_words_that_dolphindb_has_taken() {
 }
 
 #[test]
-fn nothing_is_left_for_later_in_the_source() {
+fn the_source_has_no_markers_of_unfinished_work() {
     // The words are put together here so that this file does not find itself.
     let marks = [["TO", "DO"].concat(), ["FIX", "ME"].concat(), ["XX", "X"].concat()];
     for (path, text) in every_source() {

@@ -70,7 +70,7 @@ fn only_a_debug_build_obeys_the_switches() {
 }
 
 #[test]
-fn nothing_gives_a_release_build_debug_assertions() {
+fn release_builds_never_enable_debug_assertions() {
     let manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();
     let others = manifest.split("\n[").filter(|table| !table.starts_with("profile.dev"));
     let files = [".cargo/config.toml", "deploy/package"];

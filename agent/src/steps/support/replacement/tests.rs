@@ -315,7 +315,7 @@ fn links_of_the_package_are_installed_and_taken_back_across_a_crash() {
 
 /// A file cannot be moved there, although it is the same file system.
 #[test]
-fn what_is_mounted_in_the_installation_is_kept_or_refused_before_anything_is_stopped() {
+fn mounts_inside_the_installation_are_kept_or_refused_before_any_stop() {
     let fixture = Scene::new();
     let change = fixture.change_where(&["plugins".into()], None).unwrap();
     assert_eq!(change.notes.kept, ["plugins/zip/PluginZip.txt", "plugins/fresh/deep/Plugin.txt"]);
@@ -425,7 +425,7 @@ fn a_list_cut_anywhere_is_completed_and_taken_back() {
 }
 
 #[test]
-fn somebody_elses_changes_are_never_overwritten() {
+fn concurrent_changes_to_the_installation_are_never_overwritten() {
     let fixture = Scene::new();
     let change = fixture.change();
     let disk = fixture.faulty(Fault::None);

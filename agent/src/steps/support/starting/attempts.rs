@@ -317,7 +317,7 @@ mod tests {
     use crate::host::config_files::NodeAddress;
 
     #[test]
-    fn whoever_has_a_port_is_named_also_with_an_outgoing_connection() {
+    fn the_holder_of_a_port_is_named_even_for_an_outgoing_connection() {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let client = TcpStream::connect(server.local_addr().unwrap()).unwrap();
         let spec = |address: &str, port: u16| {

@@ -286,7 +286,7 @@ fn a_host_that_enrols_while_promises_are_asked_for_must_promise_too() {
 }
 
 #[test]
-fn what_is_staged_for_one_cluster_is_not_there_for_another() {
+fn staging_for_one_cluster_does_not_count_for_another() {
     let mut group = Group::new();
     group.enrol(&host(1), &["a", "b"]);
     let (a, b) = (group.start("a"), group.start("b"));
@@ -330,7 +330,7 @@ fn progress_of_preparing_a_machine_for_one_cluster_is_recorded_once_and_for_that
 }
 
 #[test]
-fn of_two_that_come_to_wait_for_each_other_the_later_one_gives_way() {
+fn the_later_of_two_deadlocked_lock_requests_gives_way() {
     let mut group = Group::new();
     group.enrol(&host(1), &["a"]);
     group.enrol(&host(2), &["b"]);

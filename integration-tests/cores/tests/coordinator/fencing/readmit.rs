@@ -174,7 +174,7 @@ fn a_host_that_is_enrolled_anew_takes_the_floor_before_it_works() {
 
 /// A held host's machine is replaced by a new one: its host agent has never heard of that lock.
 #[test]
-fn of_a_held_host_that_is_enrolled_anew_the_break_is_named_and_leads_on() {
+fn a_locked_host_that_is_enrolled_anew_is_freed_by_the_suggested_lock_break() {
     let works = |step| (None, HostPhase::Working { step });
     let moments = [
         works(Step::Guard),

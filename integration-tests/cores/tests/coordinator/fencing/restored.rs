@@ -77,7 +77,7 @@ fn a_host_that_is_up_again_stays_so_and_is_skipped() {
 }
 
 #[test]
-fn what_could_not_be_undone_is_undone_by_a_retry_and_the_rollout_ends_all_the_same() {
+fn a_failed_undo_is_retried_after_a_restore_and_the_rollout_still_aborts() {
     let mut world = failing(Fault::Fail(Step::Backup));
     restore(&mut world);
     mend(&mut world);
@@ -129,7 +129,7 @@ fn a_host_that_cannot_go_back_is_finished_by_a_retry() {
 
 /// The order to run is given again, for its answer was lost with the newer state.
 #[test]
-fn what_a_host_agent_reports_counts_more_than_that_it_refuses_to_begin_again() {
+fn a_reported_sequence_state_outranks_a_refused_run_order() {
     let mut world = failing(Fault::Fail(Step::Backup));
     let sequence = |w: &World| w.state.rollouts[&w.id].host(&host(2)).unwrap().sequence().cloned();
     let failed = sequence(&world);

@@ -90,7 +90,7 @@ fn refused(response: Response) -> String {
 }
 
 #[test]
-fn a_token_is_good_for_one_and_for_its_time() {
+fn a_join_token_is_single_use_and_expires() {
     let mut group = Group::new();
     let one = || party(&host(1), "m1", false);
     assert!(refused(group.join("a", "k1", one())).contains("do not know this join token"));
@@ -117,7 +117,7 @@ fn a_token_is_good_for_one_and_for_its_time() {
 }
 
 #[test]
-fn who_has_joined_gets_the_same_answer_again_and_nothing_else() {
+fn a_repeated_join_gets_the_same_answer_and_nothing_more() {
     let mut group = Group::new();
     let one = || party(&host(1), "m1", false);
     assert_eq!(group.take_in(party(&host(2), "m2", false)), Response::Done);

@@ -150,14 +150,14 @@ fn an_enrolment_proves_nothing_and_an_operators_act_does() {
 }
 
 #[test]
-fn a_host_agent_that_knows_by_itself_is_believed() {
+fn a_host_agent_that_reports_its_own_ledger_as_stale_is_believed() {
     let mut world = World::new(3);
     let lost = LedgerClaims { lost: Some("a mark says more".to_owned()), ..said(0, &[]) };
     assert!(hello(&mut world, 2, lost).0.unwrap().contains("a mark says more"));
 }
 
 #[test]
-fn nobody_is_asked_to_promise_before_all_have_spoken() {
+fn promises_are_requested_only_while_all_host_agents_are_connected() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until("a token is allotted", |w| {
         w.state.locks.values().any(|h| h.stage == LockStage::Asking)

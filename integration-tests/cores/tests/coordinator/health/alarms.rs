@@ -10,7 +10,7 @@ use crate::support::{
 };
 
 #[test]
-fn a_good_night_with_its_election_notifies_only_its_end() {
+fn a_successful_rollout_with_an_election_notifies_only_its_end() {
     let mut site = Site::new(Situation::Ended);
     site.wait_minutes(20);
     assert_eq!((site.world.model.elections, site.notices().count()), (1, 1));

@@ -194,7 +194,7 @@ fn a_stuck_recovery_refuses_the_ways_that_would_wait_and_prints_a_restart() {
 }
 
 #[test]
-fn that_restart_never_stops_the_last_current_copy() {
+fn the_restart_for_a_stuck_recovery_never_stops_the_last_current_replica() {
     let mut site = halted_by_recovery(2);
     site.world.model.chunks[0].current_on = vec![alias("node2")];
     site.wait(10);

@@ -63,7 +63,7 @@ fn broken_by(number: usize, id: &PipelineId, health: Option<PipelineHealth>) -> 
 }
 
 #[test]
-fn what_a_host_has_broken_holds_the_rollout_until_it_works_also_after_the_last_host() {
+fn a_pipeline_broken_by_any_host_holds_the_rollout_until_it_works() {
     for (id, code) in ids() {
         for (number, health) in
             [(2, Some(stopped())), (3, Some(PipelineHealth::Stalled)), (1, None)]
@@ -80,7 +80,7 @@ fn what_a_host_has_broken_holds_the_rollout_until_it_works_also_after_the_last_h
 }
 
 #[test]
-fn it_is_judged_across_an_abort_and_the_printed_override_continues() {
+fn a_broken_pipeline_is_judged_across_an_abort_and_the_printed_override_continues() {
     for (id, code) in ids() {
         let mut world = broken_by(2, &id, Some(stopped()));
         world.until_waiting(code);
@@ -95,7 +95,7 @@ fn it_is_judged_across_an_abort_and_the_printed_override_continues() {
 }
 
 #[test]
-fn what_was_broken_before_is_named_and_blocks_nothing() {
+fn an_already_broken_pipeline_is_named_and_blocks_nothing() {
     for (id, _) in ids() {
         let (mut world, response) = started(&id, stopped());
         assert!(
@@ -190,7 +190,7 @@ fn a_soak_ends_only_on_a_recent_advance() {
 }
 
 #[test]
-fn what_can_no_longer_be_read_is_named_to_the_end_and_is_no_passed_check() {
+fn a_pipeline_that_becomes_unreadable_is_named_to_the_end_and_does_not_pass() {
     for ((id, code), number) in ids().into_iter().zip([1, 2, 1]) {
         let check = if code == Code::GraphStopped { "stream-graphs" } else { "replication" };
         let mut world = broken_by(number, &id, None);
@@ -208,7 +208,7 @@ fn what_can_no_longer_be_read_is_named_to_the_end_and_is_no_passed_check() {
 }
 
 #[test]
-fn what_can_be_read_again_is_not_named() {
+fn a_pipeline_that_is_readable_again_is_no_longer_named() {
     let mut world = broken_by(2, &PipelineId::FromMaster, None);
     world.pipelines = PipelineFacts::default();
     world.until_phase(2, HostPhase::Done);

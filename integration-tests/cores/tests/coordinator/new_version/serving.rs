@@ -150,7 +150,7 @@ fn two_failures_in_a_row_and_an_outage_of_all_nodes_halt_nothing() {
 }
 
 #[test]
-fn what_cannot_be_judged_says_so_and_blocks_nothing() {
+fn a_serving_check_that_cannot_be_judged_says_so_and_blocks_nothing() {
     for (mut world, why) in [
         (started(&request(CanarySpec::Off), new_fails), "the canary is off"),
         (World::started(3, CANARY), "the host agent that probes the cluster is too old"),

@@ -64,7 +64,7 @@ fn wait_codes(world: &World) -> Vec<Code> {
 }
 
 #[test]
-fn it_runs_before_and_after_each_host_and_each_result_is_one_event() {
+fn the_site_check_runs_before_and_after_each_host_with_one_event_per_result() {
     let mut world = started(&checked());
     let told = play(&mut world, 1_500, |_| CheckVerdict::Pass);
     assert_eq!(world.rollout_state(), Some(RolloutState::Succeeded));
@@ -129,7 +129,7 @@ fn neither_an_old_pass_nor_that_of_another_coordinator_counts() {
 }
 
 #[test]
-fn it_does_not_run_if_it_is_overridden_or_the_rollout_is_postponed() {
+fn the_site_check_does_not_run_if_overridden_or_the_rollout_is_postponed() {
     let overrides = vec![("site-check".to_owned(), "it is broken".to_owned())];
     let mut world = started(&PlanRequest { overrides, ..checked() });
     assert_eq!(play(&mut world, 1_500, |_| CheckVerdict::Halt), []);
@@ -145,7 +145,7 @@ fn it_does_not_run_if_it_is_overridden_or_the_rollout_is_postponed() {
 }
 
 #[test]
-fn its_halt_names_only_the_repair_which_offers_the_override() {
+fn a_site_check_halt_names_only_the_repair_which_offers_the_override() {
     for verdict in [CheckVerdict::Halt, CheckVerdict::Wait, CheckVerdict::Broken] {
         let mut world = World::new(3);
         world.policy.recover_timeout_ms = 20_000;

@@ -99,7 +99,7 @@ fn start(tamper: fn(&mut HostFacts), pause_after: PauseAfter) -> World {
 }
 
 #[test]
-fn it_holds_the_next_host_back_and_is_forgotten_once_it_works() {
+fn a_failing_subscription_holds_the_next_host_and_is_forgotten_once_it_works() {
     let mut world = start(NEW_FAILS, PauseAfter::Never);
     let reason = world.until_waiting(Code::SubscriptionFails);
     assert!(
@@ -117,7 +117,7 @@ fn it_holds_the_next_host_back_and_is_forgotten_once_it_works() {
 }
 
 #[test]
-fn one_that_failed_before_or_cannot_be_read_delays_nothing() {
+fn a_subscription_that_failed_before_or_is_unreadable_delays_nothing() {
     let cases: [fn(&mut HostFacts); 4] =
         [|_| {}, HEALTHY, |facts| subscribe(facts, Stuck, Failing), |facts| facts.workload = None];
     let ends = cases.map(|tamper| {
@@ -147,7 +147,7 @@ fn the_override_covers_only_the_failed_node() {
 }
 
 #[test]
-fn an_abort_remembers_it_and_no_later_rollout_takes_it_for_an_old_fault() {
+fn a_failed_subscription_outlasts_an_abort_and_never_counts_as_preexisting() {
     let mut world = start(HEALTHY, PauseAfter::First);
     world.until_state(RolloutState::Paused);
     world.tamper = NEW_FAILS;

@@ -116,7 +116,7 @@ fn a_broken_lock_leaves_the_rows_unverified() {
 }
 
 #[test]
-fn the_next_rollout_continues_once_it_has_read_them() {
+fn the_next_rollout_continues_once_it_has_read_the_unverified_rows() {
     let mut world = unverified();
     assert!(world.state.notices.pending.back().unwrap().text.contains("unverified"));
     start_next(&mut world, CANARY);
@@ -126,7 +126,7 @@ fn the_next_rollout_continues_once_it_has_read_them() {
 }
 
 #[test]
-fn the_next_rollout_finds_their_loss_and_keeps_the_evidence() {
+fn the_next_rollout_finds_the_loss_of_unverified_rows_and_keeps_the_evidence() {
     let mut world = unverified();
     (writer(&mut world).rows_unread, writer(&mut world).rows_lost) = (0, 2);
     let first = start_next(&mut world, CANARY);
@@ -151,7 +151,7 @@ fn rows_that_stay_unreadable_can_be_acknowledged() {
 }
 
 #[test]
-fn a_rollout_without_a_canary_leaves_them_for_a_later_one() {
+fn a_rollout_without_a_canary_leaves_unverified_rows_for_a_later_one() {
     let mut world = unverified();
     let first = start_next(&mut world, CanarySpec::Off);
     world.finish(RolloutState::Succeeded);

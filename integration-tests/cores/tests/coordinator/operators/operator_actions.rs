@@ -233,7 +233,7 @@ fn check(trouble: Trouble, verb: RolloutAction, does: Does) {
 }
 
 #[test]
-fn every_verb_does_in_every_trouble_what_the_rules_say() {
+fn every_operator_action_follows_the_rules_in_every_failure_state() {
     for trouble in troubles() {
         for (verb, does) in VERBS.into_iter().zip(expected(trouble)) {
             check(trouble, verb, does);
@@ -318,7 +318,7 @@ fn a_lock_can_be_broken_in_every_trouble() {
 
 /// Leaving a host out closes its lock, and that is not done on the word of an old ledger (S8).
 #[test]
-fn of_a_host_whose_ledger_is_old_only_verbs_that_are_accepted_are_named() {
+fn a_host_with_a_stale_ledger_is_offered_only_accepted_actions() {
     let old = || {
         let mut world = failing(Fault::Undo(Step::Backup));
         world.disconnect(&host(2));

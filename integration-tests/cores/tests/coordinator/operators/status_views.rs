@@ -157,7 +157,7 @@ fn a_halted_rollout_names_the_commands_that_are_accepted_and_what_they_do() {
 }
 
 #[test]
-fn whoever_decides_learns_whether_the_host_is_down_and_rows_still_arrive() {
+fn a_halted_status_shows_whether_the_host_is_down_and_writes_continue() {
     let mut world = failing(Fault::Fail(Step::Backup));
     let first = now(&world);
     assert!(!first.hosts[0].step.contains("nodes run"), "what is known is from before: {first:?}");
@@ -169,7 +169,7 @@ fn whoever_decides_learns_whether_the_host_is_down_and_rows_still_arrive() {
 
 /// A time that has run out has the code of what was waited for, and that clears by itself otherwise.
 #[test]
-fn what_halted_a_rollout_is_told_in_its_own_words_and_needs_a_person() {
+fn a_halted_status_quotes_its_reason_and_needs_an_operator() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until_phase(2, HostPhase::Recovering);
     let reason = Reason::new(

@@ -48,7 +48,7 @@ fn garbled(fact: VouchedFact, of: &str) -> World {
 }
 
 #[test]
-fn each_host_needs_a_word_of_its_own_and_its_agent_is_told_under_its_lock() {
+fn each_host_needs_its_own_vouch_which_its_agent_gets_under_its_lock() {
     let cases = VouchedFact::ALL.map(|fact| (fact, NEW)).into_iter();
     for (fact, of) in cases.chain([(VouchedFact::Memory, OLD)]) {
         let mut world = garbled(fact, of);
@@ -74,7 +74,7 @@ fn each_host_needs_a_word_of_its_own_and_its_agent_is_told_under_its_lock() {
 }
 
 #[test]
-fn nobody_vouches_for_what_is_known_or_protects_data() {
+fn a_vouch_is_refused_for_known_facts_and_checks_that_protect_data() {
     let mut world = garbled(VouchedFact::Version, NEW);
     world.until("a word is asked for", |it| offer(it, &host(2), VouchedFact::Version).is_some());
     for (number, name) in [
@@ -93,7 +93,7 @@ fn nobody_vouches_for_what_is_known_or_protects_data() {
 }
 
 #[test]
-fn nobody_vouches_for_a_silent_node() {
+fn a_vouch_is_refused_for_an_unresponsive_node() {
     let mut world = garbled(VouchedFact::Version, NEW);
     world.until("a word is asked for", |it| offer(it, &host(2), VouchedFact::Version).is_some());
     world.model.node_mut("node2").answers = false;
@@ -103,7 +103,7 @@ fn nobody_vouches_for_a_silent_node() {
 }
 
 #[test]
-fn a_word_does_not_count_against_what_becomes_known() {
+fn a_vouch_does_not_override_a_fact_that_becomes_known() {
     let mut world = garbled(VouchedFact::Version, NEW);
     world.until_phase(2, HostPhase::Recovering);
     world.steps(5);
@@ -132,7 +132,7 @@ fn after_a_halt_the_first_command_that_is_named_goes_on() {
 
 /// The world itself checks after each step that one host is down at most, and every invariant.
 #[test]
-fn in_any_sequence_no_host_is_done_without_its_own_word() {
+fn no_host_is_done_without_its_own_vouch_in_any_sequence() {
     for seed in 0..16 {
         let mut dice = Dice(seed);
         let fact = VouchedFact::ALL[usize::try_from(seed % 3).unwrap()];

@@ -223,7 +223,7 @@ fn other_major_lines_are_refused_whatever_was_accepted() {
 }
 
 #[test]
-fn what_the_running_version_does_when_it_is_stopped_is_said() {
+fn shutdown_faults_of_the_running_version_are_reported() {
     let assessment = assessed(&path("3.00.4.1", "3.00.5"));
     let id = "controller-outlives-sigterm-udp";
     assert_eq!(find(&assessment, id).unwrap().severity, Severity::Risk);
@@ -258,7 +258,7 @@ fn plugins_are_wrong_replaced_or_not_seen_yet() {
 }
 
 #[test]
-fn what_keeps_3_00_5_from_starting_blocks_2_00_18_too() {
+fn settings_that_keep_3_00_5_from_starting_block_2_00_18_too() {
     for (key, value, id) in [
         ("OLAPCacheEngineSize", "6", "olap-cache-above-half"),
         ("TSDBCacheEngineSize", "6", "tsdb-cache-above-half"),

@@ -102,7 +102,7 @@ fn another_file_under_the_name_of_the_one_that_was_added_is_refused_by_name() {
 }
 
 #[test]
-fn names_lead_nowhere_and_one_name_is_one_file() {
+fn a_package_name_is_no_path_and_identifies_one_file() {
     let mut world = World::new(1);
     for bad in ["../x.zip", "p.zip", "", "DolphinDB_Linux64_V2.00.8.12.zip/..", "a/b"] {
         assert_eq!(code(&add(&mut world, bad, "ab")), Some(Code::BadRequest), "{bad}");

@@ -298,7 +298,7 @@ fn a_proof_counts_for_clusters_that_use_nothing_else_and_for_others_alone() {
 }
 
 #[test]
-fn what_is_on_its_way_is_told() {
+fn a_proof_in_progress_is_shown_in_the_plan() {
     let mut test = world();
     upgraded(&mut test, &wish(), LONG_ENOUGH_MS);
     pass(&mut test, 3 * HOUR_MS, 10 * MINUTE_MS);

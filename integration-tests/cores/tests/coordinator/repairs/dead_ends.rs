@@ -266,7 +266,7 @@ fn the_offered_actions_lead_from_every_defect_to_a_healthy_cluster() {
 
 /// In every other run the older version has the defect too.
 #[test]
-fn so_they_do_for_an_operator_who_prefers_a_rollback() {
+fn the_offered_actions_lead_to_a_healthy_cluster_when_rollback_is_preferred() {
     assert!(play_every_defect(true) >= 15);
 }
 
@@ -366,7 +366,7 @@ fn the_printed_commands_lead_out_of_every_row_of_the_table() {
 
 /// The rows that no step of a host reports, and that no defect of a node shows.
 #[test]
-fn so_they_do_after_lost_rows_and_a_failed_site_check() {
+fn the_printed_commands_recover_from_lost_rows_and_a_failed_site_check() {
     let cases = [Code::CanaryLoss, Code::SiteCheckFailed]
         .into_iter()
         .flat_map(|code| [2, 3, 1].map(|number| (code, number)));

@@ -186,7 +186,7 @@ fn half_dead() -> Bench {
 
 /// Whoever reads that does it at once.
 #[test]
-fn nobody_is_told_to_end_nodes_that_the_cluster_cannot_do_without() {
+fn the_remedy_never_advises_stopping_nodes_that_the_cluster_needs() {
     let told = |bench: &Bench| {
         let found = bench.ask(Gate::ReplicaElsewhere);
         found.reasons()[0].remedy.contains("end its other nodes too")

@@ -54,7 +54,7 @@ fn consent() -> ControlAction {
 }
 
 #[test]
-fn every_plan_names_it_and_evidence_from_a_node_needs_consent() {
+fn a_failure_in_another_cluster_is_in_every_plan_and_node_evidence_needs_consent() {
     for cause in [FailureCause::Node, FailureCause::Unknown, FailureCause::Unrecorded] {
         let mut world = World::new(3);
         fail_elsewhere(&mut world, NEW, cause);

@@ -83,7 +83,7 @@ fn a_last_copy_is_not_rolled_back_alone_either() {
 }
 
 #[test]
-fn it_proves_and_clears_no_version() {
+fn a_single_host_repair_proves_and_clears_no_version() {
     let mut world = aborted_after(Code::NodeExited);
     succeed(&mut world, &only(2, overriding("failed-version", request(CANARY))));
     assert_eq!((records(&world), world.granted()), ((vec![], true), vec![]));

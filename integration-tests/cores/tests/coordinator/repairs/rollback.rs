@@ -74,7 +74,7 @@ pub(crate) fn versions(world: &mut World) -> [String; 3] {
 }
 
 #[test]
-fn it_takes_only_the_failed_host_and_the_version_stays_failed() {
+fn a_rollback_takes_only_the_failed_host_and_the_version_stays_failed() {
     let aborted = [Code::NodeExited, Code::NotServing, Code::NodeSlow]
         .map(aborted_after)
         .map(with_old_package);
@@ -102,7 +102,7 @@ fn it_takes_only_the_failed_host_and_the_version_stays_failed() {
 }
 
 #[test]
-fn a_halt_offers_it_only_for_a_patch() {
+fn a_halt_offers_a_rollback_only_for_a_patch() {
     let offer = |world: &World| {
         crate::repairs::ways_out::way(world, grayfin_types::ways_out::WayKind::Rollback)
     };
@@ -228,7 +228,7 @@ fn a_possible_last_copy_is_refused_even_if_nothing_runs() {
 }
 
 #[test]
-fn it_needs_its_package_a_current_host_agent_and_no_lost_rows() {
+fn a_rollback_needs_its_package_a_current_host_agent_and_no_lost_rows() {
     type Change = fn(&mut World);
     let cases: [(Change, Code); 4] = [
         (|world| facts(world).packages.clear(), Code::PackageMissing),
@@ -255,7 +255,7 @@ fn it_needs_its_package_a_current_host_agent_and_no_lost_rows() {
 }
 
 #[test]
-fn no_request_gets_around_its_consent_or_its_checks() {
+fn no_request_bypasses_the_consent_or_the_checks_of_a_rollback() {
     let mut world = left_down();
     for (request, expected) in [
         (overriding("replicas-whole", rollback(None)), Code::RollbackRefused),
@@ -370,7 +370,7 @@ fn a_second_attempt_does_not_accept_the_chunks_that_the_first_has_lost() {
 }
 
 #[test]
-fn another_node_that_begins_to_fail_halts_it() {
+fn a_rollback_halts_when_another_node_begins_to_fail() {
     let mut world = upgraded_to(NEW);
     world.reads = Some(ReadProber::new(|_| FAST));
     assert!(world.start_next(&rollback(Some("T-1"))).ready);

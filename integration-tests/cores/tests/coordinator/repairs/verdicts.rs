@@ -12,7 +12,7 @@ fn codes(matches: impl Fn(Verdict) -> bool) -> String {
 
 /// The log of an earlier release is applied with these columns. A change must depend on the command's format.
 #[test]
-fn what_stored_commands_depend_on_stays() {
+fn the_verdicts_that_stored_commands_depend_on_are_pinned() {
     let recorded = |recording| codes(|it| it.is_recorded(recording));
     assert_eq!(recorded(Recording::AtOnce), "NodeExited");
     assert_eq!(

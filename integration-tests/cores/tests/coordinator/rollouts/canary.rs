@@ -58,7 +58,7 @@ fn assert_idles(world: &mut World) {
 }
 
 #[test]
-fn it_rests_until_the_first_window_and_idles_between_windows() {
+fn the_canary_rests_until_the_first_window_and_idles_between_windows() {
     let mut world = World::started(3, CANARY);
     set_window(&mut world, false);
     world.until_state(RolloutState::Running);
@@ -82,7 +82,7 @@ fn it_rests_until_the_first_window_and_idles_between_windows() {
 }
 
 #[test]
-fn it_stops_again_if_the_rollout_is_paused_before_its_first_host() {
+fn the_canary_stops_if_the_rollout_is_paused_before_its_first_host() {
     let mut world = World::started(3, CANARY);
     world.until("a writer", |w| writer(w).is_some());
     world.control(ControlAction::Pause);
@@ -95,7 +95,7 @@ fn it_stops_again_if_the_rollout_is_paused_before_its_first_host() {
 }
 
 #[test]
-fn a_pause_slows_it_down_only_when_the_host_is_done() {
+fn a_pause_slows_the_canary_only_when_the_host_is_done() {
     let mut world = World::started(3, CANARY);
     world.until_at_work(2);
     world.control(ControlAction::Pause);
@@ -109,7 +109,7 @@ fn a_pause_slows_it_down_only_when_the_host_is_done() {
 }
 
 #[test]
-fn a_halt_slows_it_down_and_it_is_known_at_every_moment_that_writes_go_on() {
+fn a_halt_slows_the_canary_and_the_status_always_shows_that_writes_continue() {
     let mut world = failing(Fault::Undo(Step::Backup));
     for _ in 0..20 {
         assert!(status(&world).situation.unwrap().canary.starts_with("writes continue"));

@@ -273,7 +273,7 @@ fn messages_that_come_twice_and_late_change_nothing() {
 
 /// It had promised that `db3` may be held, and does not know that any more.
 #[test]
-fn nothing_goes_down_after_another_host_lost_its_promise_with_its_ledger() {
+fn no_node_stops_after_another_host_lost_its_promise_with_its_ledger() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until("db3 is in turn", |w| w.held() == Some(host(3)));
     world.disconnect(&host(2));

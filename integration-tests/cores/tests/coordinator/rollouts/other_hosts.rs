@@ -112,7 +112,7 @@ fn is_urgent(world: &World) -> bool {
 }
 
 #[test]
-fn what_gets_worse_during_a_halt_is_named_and_notified_until_it_is_mended() {
+fn a_further_failure_during_a_halt_is_shown_and_notified_until_it_is_fixed() {
     for (node, command, outage) in [
         ("node3", "`startDataNode(", "no node that is up has a current copy"),
         ("ctl3", "`sh startController.sh` on db3", "no majority"),

@@ -121,7 +121,7 @@ fn without_a_watch_all_hosts_are_prepared_at_once() {
 
 /// Where its package is unpacked already nothing is written, and nothing can be learnt.
 #[test]
-fn who_was_prepared_by_an_earlier_rollout_is_not_the_one_that_is_watched() {
+fn a_host_staged_by_an_earlier_rollout_is_not_the_watched_one() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until_staging(&host(2));
     assert_eq!(world.control(ControlAction::Abort), Response::Done);

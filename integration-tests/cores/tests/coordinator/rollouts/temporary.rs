@@ -52,7 +52,7 @@ fn open(world: &World) -> Vec<Reason> {
 }
 
 #[test]
-fn every_controller_has_them_before_a_host_is_held_and_none_when_it_is_done() {
+fn temporary_settings_are_applied_before_a_lock_and_restored_when_its_host_is_done() {
     let mut world = suspending();
     down(&mut world);
     assert_eq!(world.model.changed(), ["ctl1", "ctl3"]);
@@ -139,7 +139,7 @@ fn a_host_is_held_also_when_a_controller_is_reached_only_after_hours() {
 
 /// A controller is restarted between the grant and the first go, and has forgotten them.
 #[test]
-fn nothing_goes_down_before_a_controller_that_forgot_them_has_them_again() {
+fn no_node_stops_until_a_restarted_controller_has_its_temporary_settings_again() {
     let mut world = suspending();
     world.until("db2 is granted", |w| !w.granted().is_empty());
     all(&mut world, true);
@@ -189,7 +189,7 @@ fn recovery_is_not_kept_from_what_the_next_host_waits_for() {
 }
 
 #[test]
-fn a_failed_host_keeps_them_until_it_is_up_or_nothing_came_of_it_for_too_long() {
+fn temporary_settings_stay_until_a_failed_host_is_up_or_a_timeout_passes() {
     let mut world = suspending();
     world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Fail(Step::Start));
     world.until_state(RolloutState::Halted);
@@ -210,7 +210,7 @@ fn a_failed_host_keeps_them_until_it_is_up_or_nothing_came_of_it_for_too_long() 
 
 /// Its nodes run, and only their version is wrong. Until somebody comes, its replicas catch up.
 #[test]
-fn a_failed_host_that_runs_again_does_not_keep_them() {
+fn temporary_settings_are_restored_once_a_failed_host_runs_again() {
     let mut world = suspending();
     world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Fail(Step::Join));
     world.until_state(RolloutState::Halted);
@@ -225,7 +225,7 @@ fn a_failed_host_that_runs_again_does_not_keep_them() {
 
 /// Its controller still runs, and nobody came for so long that they were given up.
 #[test]
-fn nothing_more_of_a_failed_host_goes_down_before_they_are_there_again() {
+fn a_failed_host_stops_no_further_node_until_temporary_settings_are_reapplied() {
     let mut world = suspending();
     world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Fail(Step::Stop));
     world.until_state(RolloutState::Halted);
@@ -332,7 +332,7 @@ fn coordinators_that_were_put_back_take_over_what_host_agents_know() {
 /// What `d94d4b6` stored while a host was down: one host agent had changed every controller, and was told to do it
 /// again for another leader.
 #[test]
-fn debts_that_older_coordinators_stored_are_restored() {
+fn temporary_settings_stored_by_older_coordinators_are_restored() {
     let stored = include_str!("../../stored-debts.json");
     let mut world = World::new(3);
     world.state = serde_json::from_str::<State>(stored).unwrap();
@@ -361,7 +361,7 @@ fn debts_that_older_coordinators_stored_are_restored() {
 /// DolphinDB has kept copies that it queued while a host was down. Grayfin tells it, and neither cancels them nor holds them
 /// back: they may be real repairs.
 #[test]
-fn how_many_copies_wait_is_told_before_recovery_goes_on() {
+fn the_number_of_pending_replica_copies_is_reported_before_recovery_resumes() {
     let mut world = suspending();
     down(&mut world);
     world.model.recovery_tasks = 9;

@@ -96,7 +96,7 @@ fn a_host_that_was_timed_by_two_coordinators_is_left_out_of_the_forecast() {
 }
 
 #[test]
-fn that_no_window_will_open_is_said_before_the_start_and_notified() {
+fn the_lack_of_a_future_window_is_reported_before_the_start_and_notified() {
     let found = |window| {
         let answer =
             bench(window, [None; 3]).world.plan(&crate::support::world::request(CanarySpec::Off));

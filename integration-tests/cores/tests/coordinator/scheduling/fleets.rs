@@ -171,7 +171,7 @@ fn to_be_approved() -> World {
 }
 
 #[test]
-fn nothing_follows_a_wave_that_nobody_has_approved() {
+fn an_unapproved_wave_blocks_the_next_one() {
     let mut world = to_be_approved();
     assert_eq!(go_on(&mut world), FleetRolloutStage::Wave { wave: 0 });
     wish(

@@ -324,7 +324,7 @@ async fn follow(mut output: Lines<BufReader<ChildStdout>>, lines: mpsc::Unbounde
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn it_asks_is_refused_and_fails_over() {
+async fn the_official_client_queries_is_refused_and_fails_over() {
     let Some(python) = python() else { return };
     suite::in_lab(&options(), async |lab| {
         let mut client = Client::start(lab, &python)?;

@@ -123,7 +123,7 @@ async fn a_service_that_restarts_nodes_where_a_package_is_unpacked_gets_at_one_h
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn nothing_changes_around_an_installation_before_its_host_is_held() {
+async fn files_around_an_installation_are_unchanged_until_its_host_is_locked() {
     suite::in_lab(&options(), async |lab| {
         let hosts = lab.arm_stop_points(&["act.execute.guard.before"]).await?;
         lab.wait_ready(TO, &CANARY).await?;
@@ -408,7 +408,7 @@ async fn no_bytes(lab: &Lab) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn what_else_a_next_start_needs_is_missed_before_anything_is_stopped() {
+async fn other_missing_start_prerequisites_are_reported_before_any_stop() {
     suite::in_lab(&options(), async |lab| {
         chunks_on_a_volume(lab, 3, EMPTY).await?;
         lab.wait_ready(TO, &CANARY).await?;

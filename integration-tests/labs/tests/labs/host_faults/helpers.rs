@@ -148,7 +148,7 @@ async fn supervisor_ends_it(lab: &Lab, host: u8) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn what_a_killed_host_agents_helpers_left_is_ended_before_anything_is_judged() {
+async fn helper_processes_of_a_killed_host_agent_are_ended_before_any_check() {
     let options = Options { version: FROM.to_owned(), ..Options::default() };
     suite::in_lab(&options, async |lab| {
         let more = [&CANARY[..], &["--mode", "script"]].concat();

@@ -128,7 +128,7 @@ async fn follow_the_readme(lab: &Lab, tarball: &Path) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn its_lines_upgrade_a_cluster_on_centos_7_while_the_official_client_writes() {
+async fn the_readme_commands_upgrade_on_centos_7_while_the_official_client_writes() {
     let Some(python) = python() else { return };
     let (_folder, tarball) = packed().expect("a tarball can be made");
     let tarball = tarball.canonicalize().expect("the tarball is there");

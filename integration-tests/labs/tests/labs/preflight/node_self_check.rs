@@ -45,7 +45,7 @@ async fn is_mentioned(lab: &Lab, words: &[&str]) -> anyhow::Result<()> {
 /// Files are taken from the nodes' account in five ways; each node continues writing to its own.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn files_that_a_node_could_not_open_again_are_missed() {
+async fn files_that_a_node_could_not_reopen_are_reported() {
     suite::in_lab(&options(), async |lab| {
         lab.wait_ready(TO, &CANARY).await?;
         let observer = lab.observer()?;
@@ -88,7 +88,7 @@ async fn files_that_a_node_could_not_open_again_are_missed() {
 /// The password of the account has expired that a unit's `su` becomes. Old processes do not mind.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn an_account_that_su_refuses_is_missed() {
+async fn an_account_that_su_refuses_is_reported() {
     suite::in_lab(&options(), async |lab| {
         if lab.database_user().is_none() {
             suite::skip("only root can give hosts accounts of their own");
@@ -155,7 +155,7 @@ async fn an_account_that_su_refuses_is_missed() {
 /// What names mean is changed on one host: nodes and old connections live on.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn names_and_ports_that_mean_something_else_by_now_are_missed() {
+async fn host_names_and_ports_that_have_been_reassigned_are_reported() {
     let options = Options { netns: true, names: true, ..options() };
     suite::in_lab(&options, async |lab| {
         lab.wait_ready(TO, &CANARY).await?;

@@ -375,7 +375,7 @@ fn cases(lab: &Lab) -> Vec<Case<'_>> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn what_must_be_refused_is_refused_before_anything_is_stopped() {
+async fn unsafe_rollouts_are_refused_before_any_stop() {
     let options = Options {
         data_nodes_per_host: 2,
         controller_cfg: vec![

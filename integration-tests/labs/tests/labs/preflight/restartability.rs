@@ -62,7 +62,7 @@ async fn no_inodes(lab: &Lab) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn what_keeps_nodes_from_starting_again_is_found_before_anything_is_stopped() {
+async fn restart_obstacles_are_found_before_any_stop() {
     suite::in_lab(&options(), async |lab| {
         lab.wait_ready(TO, &CANARY).await?;
         let observer = lab.observer()?;

@@ -318,7 +318,7 @@ async fn after_a_fix_that_fails_too_a_restart_accepts_the_repair_by_hand() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn typed_again_after_its_retry_it_watches_the_rollout_to_its_end() {
+async fn a_repair_repeated_after_its_retry_watches_the_rollout_to_its_end() {
     suite::in_lab(&options(), async |lab| {
         let (id, host) = fail_to_start(lab, Role::DataNode).await?;
         let refusal = run(lab, &["rollout", "rollback-host", &id], 1).await?;
@@ -468,7 +468,7 @@ async fn one_command_brings_the_last_host_back_while_the_official_client_writes(
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn so_it_does_in_chinese() {
+async fn the_repair_command_brings_the_last_host_back_in_chinese() {
     repair_last_host_at_terminal("zh", "暂无修复版本", ["选择哪个方案", "损坏可能从", "尚未运行"])
         .await;
 }

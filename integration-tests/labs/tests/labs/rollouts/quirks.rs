@@ -333,7 +333,7 @@ fn every_switch_has_a_row() {
 
 #[test]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-fn a_rollout_ends_well_whichever_belief_is_wrong() {
+fn a_rollout_ends_well_under_every_server_quirk() {
     let chosen = std::env::var(CHOSEN).unwrap_or_default();
     let chosen = chosen.split(',').filter(|name| !name.is_empty());
     let chosen: Vec<Quirk> = chosen.map(|name| name.parse().unwrap()).collect();

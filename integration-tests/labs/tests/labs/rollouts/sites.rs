@@ -210,7 +210,7 @@ async fn where_the_manual_is_unclear_settings_are_risks_and_block_nothing() {
 /// Every chunk has a replica on each host, and each compute group lies on one.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn what_programs_notice_while_a_host_is_down_is_told_before() {
+async fn the_impact_on_clients_of_a_host_going_down_is_shown_in_advance() {
     let options =
         Options { replication: 3, compute_nodes_per_host: 1, compute_groups: true, ..options() };
     let words = ["`highAvailabilitySites`", "compute group `group2` are on host44", "may fail"];

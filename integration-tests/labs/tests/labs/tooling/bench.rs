@@ -16,7 +16,7 @@ fn ensure_filled(rows: &[Row], count: usize) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn it_fills_its_table() {
+async fn the_benchmark_fills_its_table() {
     let arguments = Arguments::short();
     let options = bench::options(&arguments).expect("there are enough releases");
     in_lab(&options, async |lab| {
@@ -29,7 +29,7 @@ async fn it_fills_its_table() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn it_measures_what_a_host_agent_takes() {
+async fn the_benchmark_measures_the_footprint_of_a_host_agent() {
     let arguments = Arguments { rollouts: 1, ..Arguments::short() };
     let options = bench::options(&arguments).expect("there are enough releases");
     in_lab(&options, async |lab| {

@@ -39,7 +39,7 @@ fn no_mounts_under(folder: &Path) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn it_is_healthy_is_observed_and_leaves_nothing() {
+async fn a_lab_comes_up_healthy_is_observed_and_leaves_nothing_behind() {
     let (_outer, folder) = folder();
     let lab = Lab::up(&folder, &database_only()).await.unwrap();
     let status = lab.status().await.unwrap();
@@ -142,7 +142,7 @@ async fn half_way_up(folder: &Path, more: &[&str]) -> Child {
 
 #[tokio::test]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn interrupted_on_the_way_up_it_leaves_nothing() {
+async fn a_lab_interrupted_during_startup_leaves_nothing_behind() {
     for more in [&[][..], &["--no-namespaces"]] {
         let (_outer, folder) = folder();
         let mut child = half_way_up(&folder, more).await;
@@ -156,7 +156,7 @@ async fn interrupted_on_the_way_up_it_leaves_nothing() {
 
 #[tokio::test]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn killed_on_the_way_up_its_machines_go_by_themselves_and_down_tidies_up() {
+async fn a_lab_killed_during_startup_loses_its_machines_and_down_cleans_up() {
     let (_outer, folder) = folder();
     let mut child = half_way_up(&folder, &[]).await;
     let claimed = Lab::open(&folder).unwrap().topology().range;

@@ -62,7 +62,7 @@ fn the_second_package_is_restarted_and_upgraded_on_two_hosts() -> anyhow::Result
 
 #[test]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-fn our_beliefs_are_what_the_stand_in_shows() -> anyhow::Result<()> {
+fn a_trial_of_the_stand_in_confirms_every_assumption() -> anyhow::Result<()> {
     let folder = lab::temp_lab_dir("grayfin-")?;
     let Some(trial) = trial(folder.path(), of_stand_in(VERSIONS)?, &[])? else { return Ok(()) };
     ensure!(trial.failures.is_empty() && trial.compare() == (vec![], vec![]), "{}", trial.replay());
@@ -71,7 +71,7 @@ fn our_beliefs_are_what_the_stand_in_shows() -> anyhow::Result<()> {
 
 #[test]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-fn one_host_shows_all_but_the_upgrade() -> anyhow::Result<()> {
+fn a_one_host_trial_covers_everything_but_the_upgrade() -> anyhow::Result<()> {
     let folder = lab::temp_lab_dir("grayfin-")?;
     let Some(trial) = trial(folder.path(), of_stand_in(VERSIONS)?, &["--one-host"])? else {
         return Ok(());
@@ -100,7 +100,7 @@ fn the_second_package_contradicts_what_its_kept_trial_does() -> anyhow::Result<(
 #[test]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 #[expect(clippy::disallowed_methods, reason = "this test has no runtime")]
-fn one_host_shows_whether_an_older_patch_starts() -> anyhow::Result<()> {
+fn a_one_host_trial_shows_whether_an_older_patch_starts() -> anyhow::Result<()> {
     for starts in [true, false] {
         let folder = lab::temp_lab_dir("grayfin-")?;
         let (path, packages) = (folder.path().to_owned(), of_stand_in(["3.00.5", "3.00.5.1"])?);

@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_token_is_named_with_its_line() {
+    fn an_invalid_token_is_reported_with_its_line() {
         assert_eq!(tokenize("1\n#x"), Err(LexError { line: 2, token: "#".into() }));
         assert_eq!(tokenize("12abc"), Err(LexError { line: 1, token: "12abc".into() }));
         assert!(tokenize("\"open").is_err());

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn open_places_are_filled_in_turn() {
+    fn a_partial_application_fills_its_open_arguments_in_order() {
         let partial = Function::named("f").bind(vec![None, Some(Value::int(2))]);
         assert_eq!(
             partial.arguments(vec![Value::int(1), Value::int(3)]),

@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn one_name_or_several() {
+    fn to_texts_accepts_a_string_or_a_vector_of_strings() {
         assert_eq!(Value::string("a").to_texts(), Some(vec!["a".to_owned()]));
         let several = Value::Vector(Vector::strings(["a", "b"]));
         assert_eq!(several.to_texts().map(|texts| texts.len()), Some(2));

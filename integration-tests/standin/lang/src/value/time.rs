@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_lead_there_and_back() {
+    fn dates_round_trip_through_day_numbers() {
         assert_eq!(days(1970, 1, 1), Some(0));
         assert_eq!(days(2023, 1, 1), Some(19_358));
         assert_eq!(days(2024, 2, 29), Some(19_782));

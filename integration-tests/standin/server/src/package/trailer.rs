@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn a_trailer_round_trips() {
         let mut bytes = b"program".to_vec();
         bytes.extend(trailer("2.00.8.12").to_bytes());
         assert_eq!(program_length(&bytes), 7);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn none_and_damaged_are_told_apart() {
+    fn a_missing_trailer_is_distinguished_from_a_damaged_one() {
         for bytes in [&b""[..], b"short", b"a program without any trailer"] {
             let path = scratch(bytes);
             assert_eq!(read(&path).unwrap(), None);

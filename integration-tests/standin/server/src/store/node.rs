@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_committed_comes_back_and_what_is_not_is_undecided() {
+    fn committed_records_survive_a_reopen_and_uncommitted_ones_are_undecided() {
         let folder = tempfile::tempdir().unwrap();
         let mut store = open(folder.path(), "2.00.8.10").store;
         let chunk = ChunkId(1);
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn files_say_what_a_lost_list_does_not() {
+    fn chunk_files_make_up_for_a_lost_chunk_list() {
         let folder = tempfile::tempdir().unwrap();
         let mut store = open(folder.path(), "2.00.8.10").store;
         let chunk = ChunkId(1);

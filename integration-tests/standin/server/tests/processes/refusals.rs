@@ -11,7 +11,7 @@ use crate::cluster::{Client, Cluster, NEW, Options, until};
 use crate::{MAKE, client, ids, insert};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_modelled_is_refused_and_counted() {
+async fn unmodelled_functions_are_refused_and_counted() {
     let cluster = Cluster::up(&Options { hosts: 1, ..Options::default() }).await;
     let error = cluster.run("node1", "createGroup(`g)").await.unwrap_err();
     assert_eq!(error, "Syntax Error: [line #1] Cannot recognize the token createGroup");
@@ -187,7 +187,7 @@ async fn recovery_can_be_kept_from_ending() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_lives_in_memory_is_gone_after_a_restart() {
+async fn in_memory_objects_are_gone_after_a_restart() {
     let options = Options { cluster: "maxPubConnections=8\n", ..Options::default() };
     let mut cluster = Cluster::up(&options).await;
     let make = "share streamTable(1:0, [`time,`x], [TIMESTAMP,INT]) as trades";

@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn what_overlaps_may_have_come_in_either_order_and_what_is_unknown_at_any_time() {
+    fn concurrent_operations_may_take_either_order_and_unknown_ones_any_time() {
         let history = History::default();
         let (one, two) = (history.begin(Op::Allot(1)), history.begin(Op::Allot(2)));
         history.end(one, Ret::No);

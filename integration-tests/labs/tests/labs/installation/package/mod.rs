@@ -139,7 +139,7 @@ fn expected(server: &Server) -> anyhow::Result<BTreeMap<String, String>> {
 
 #[test]
 #[ignore = "needs root: `cargo lab suite` runs it"]
-fn it_installs_what_it_says_twice_the_same_and_leaves_nothing_but_state() {
+fn the_installer_is_idempotent_and_uninstalling_leaves_only_state() {
     report(installs_and_leaves());
 }
 
@@ -283,7 +283,7 @@ fn a_site_that_was_set_up_by_hand_works_as_it_is() {
 
 #[test]
 #[ignore = "needs root: `cargo lab suite` runs it"]
-fn where_it_cannot_run_it_says_so_and_changes_nothing() {
+fn the_installer_refuses_an_unsupported_system_and_changes_nothing() {
     let outcome = server().and_then(|server| {
         let arm = "#!/bin/sh\n[ \"$1\" = -m ] && echo aarch64 || echo Linux\n";
         let refusals = [

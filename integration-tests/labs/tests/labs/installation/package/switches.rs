@@ -21,7 +21,7 @@ const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 
 #[test]
 #[ignore = "looks at what `deploy/package` has made: `cargo lab suite` runs it"]
-fn the_released_programs_do_not_even_contain_their_names() {
+fn the_released_programs_contain_no_test_switch_names() {
     report(released().and_then(|released| {
         let Some((_folder, programs)) = released else {
             suite::skip(NO_TARBALL);
@@ -41,7 +41,7 @@ fn the_released_programs_do_not_even_contain_their_names() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn the_released_programs_roll_out_as_ever_with_all_of_them_set() {
+async fn the_released_programs_roll_out_normally_with_all_test_switches_set() {
     let Some((_folder, programs)) = released().expect("the tarball can be unpacked") else {
         return suite::skip(NO_TARBALL);
     };

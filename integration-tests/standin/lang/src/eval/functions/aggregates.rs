@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_aggregates_to_null() {
+    fn an_empty_vector_aggregates_to_null() {
         let empty = Value::Vector(Vector::empty(Type::Timestamp));
         assert_eq!(
             run("max", std::slice::from_ref(&empty)),

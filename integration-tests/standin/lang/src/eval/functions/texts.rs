@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_asked() {
+    fn string_functions_take_scalars_and_vectors() {
         assert_eq!(run("strlen", &[text("abc")]), Ok(Value::int(3)));
         let uppercase = run("upper", &[Vector::strings(["a", "b"]).into()]);
         assert_eq!(uppercase, Ok(Vector::strings(["A", "B"]).into()));

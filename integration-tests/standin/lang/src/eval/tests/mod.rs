@@ -291,7 +291,7 @@ async fn errors_are_worded_as_on_the_server() {
 }
 
 #[tokio::test]
-async fn what_is_not_modelled_is_answered_and_counted() {
+async fn unmodelled_syntax_gets_an_error_and_is_counted() {
     for (source, token, line) in [
         ("foo bar", "foo", 1),
         ("foo", "foo", 1),
