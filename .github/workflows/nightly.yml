@@ -6,8 +6,8 @@ on:
 permissions:
   contents: read
 jobs:
-  gate:
-    uses: ./.github/workflows/gate.yml
+  ci:
+    uses: ./.github/workflows/ci.yml
   suite:
     runs-on: ubuntu-24.04
     timeout-minutes: 360

@@ -5,8 +5,8 @@ on:
 permissions:
   contents: read
 jobs:
-  gate:
-    uses: ./.github/workflows/gate.yml
+  ci:
+    uses: ./.github/workflows/ci.yml
   packages:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
@@ -24,7 +24,7 @@ jobs:
             target/package/SHA256SUMS
   # The only job that may write, and it runs no code of a dependency.
   publish:
-    needs: [gate, packages]
+    needs: [ci, packages]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:

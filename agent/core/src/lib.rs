@@ -16,6 +16,9 @@
 //! Only [`State::apply`] changes a state. It rejects entries that would break a rule, so that a bug
 //! elsewhere causes an error and never reaches the disk. [`fold`] also reads ledgers of builds that
 //! knew fewer steps.
+//!
+//! The tests are in `integration-tests/cores/tests/agent`: run
+//! `cargo test --workspace --test agent`. `integration-tests/rules/sim` simulates both cores.
 
 #![cfg_attr(
     not(test),

@@ -9,9 +9,12 @@
 //! - [`health`] says whether a cluster serves, whatever its rollout is doing.
 //! - [`status_view`] describes all of that as text: the model that every view renders.
 //!
-//! The driver (in `grayfin-coordinator`) does the rest: it puts observations into the view, calls
+//! The driver (in `coordinator/src`) does the rest: it puts observations into the view, calls
 //! [`View::tick`] and `decide`, proposes the commands, and sends the requests. Nothing here has
 //! side effects, and a decision takes effect only when it is applied.
+//!
+//! The tests are in `integration-tests/cores/tests/coordinator`: run
+//! `cargo test --workspace --test coordinator`. `integration-tests/rules/sim` simulates both cores.
 
 #![cfg_attr(
     not(test),

@@ -1,4 +1,7 @@
-//! The one place where the state changes: deterministic and total.
+//! The one entry point for changes of the state: deterministic and total.
+//!
+//! Each transition is a method of `Applier`. Most are in this module. The others stand beside their
+//! subject, in `decide`, `fleet`, `packages` and `legacy`.
 //!
 //! No command is assumed to be applicable: it may have been decided on an older state, or be a
 //! duplicate. A command that no longer applies gets [`Response::Ignored`] and changes nothing.

@@ -194,7 +194,10 @@ pub(crate) fn large() -> FleetRolloutStatus {
 
 #[test]
 fn a_running_fleet_rollout_shows_its_wait_for_a_window() {
-    assert_screen("fleets-a_running_fleet_rollout_shows_its_wait_for_a_window", &drawn(&fleet(), 80));
+    assert_screen(
+        "fleets-a_running_fleet_rollout_shows_its_wait_for_a_window",
+        &drawn(&fleet(), 80),
+    );
     ensure_fits(|width| drawn(&fleet(), width));
     assert_eq!(drawn(&fleet(), 200), drawn(&fleet(), 100), "longer lines are hard to read");
 }

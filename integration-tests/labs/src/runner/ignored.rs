@@ -4,7 +4,7 @@ use std::{env, path::Path, process::Command};
 
 use anyhow::{Context, ensure};
 
-use super::selection::GATE_PART;
+use super::selection::CI_PART;
 use super::test_programs::{self, UNIT_TESTS};
 
 /// Tests that are run together.
@@ -30,11 +30,11 @@ impl IgnoredTests {
         }
     }
 
-    /// The groups that belong to a part of the suite. The gate and the suite have labs as well.
+    /// The groups that belong to a part of the suite. CI and the suite have labs as well.
     pub(super) fn for_part(part: Option<&str>) -> Vec<Self> {
         let belongs = |tests: &Self| match part {
             None => true,
-            Some(GATE_PART) => *tests == Self::Root,
+            Some(CI_PART) => *tests == Self::Root,
             Some(part) => part == tests.name(),
         };
         Self::ALL.into_iter().filter(belongs).collect()
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_gate_has_those_that_need_root_and_the_suite_all() {
+    fn ci_has_those_that_need_root_and_the_suite_all() {
         assert_eq!(IgnoredTests::for_part(None), IgnoredTests::ALL);
         assert_eq!(IgnoredTests::for_part(Some("gate")), [IgnoredTests::Root]);
         assert_eq!(IgnoredTests::for_part(Some("fresh")), [IgnoredTests::Fresh]);

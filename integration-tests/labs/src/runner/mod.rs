@@ -41,7 +41,7 @@ const WHY_MAX: usize = 400;
 pub struct Arguments {
     /// Run this part alone: a name in front of `::` in the list, one whole name of it, or `gate` for
     /// those that `.ci/run` runs. `root` and `fresh` are tests without a lab that `cargo test` leaves out: they
-    /// need root, or try something new each time. Without a part, all that the gate leaves out, and those.
+    /// need root, or try something new each time. Without a part, all that CI leaves out, and those.
     #[arg(long, value_name = "NAME")]
     part: Option<String>,
     /// Print the names and run nothing.

@@ -10,7 +10,7 @@ pub(super) const IDLE_LAB: &str =
 
 /// The labs that `.ci/run` runs before each change lands: those that show most for their time, and one for each headline
 /// of the README. They need nothing but the package index. The shortest come last, so that parallel runs end together.
-const GATE: &[&str] = &[
+const CI_LABS: &[&str] = &[
     IDLE_LAB,
     "fleets::a_new_version_that_does_not_start_in_the_first_wave_reaches_no_other_cluster",
     "guards::guards_turn_back_when_others_die_and_a_host_that_is_down_comes_up_alone",
@@ -31,19 +31,19 @@ const GATE: &[&str] = &[
     "refusals::unsafe_rollouts_are_refused_before_any_stop",
 ];
 
-/// The part that the gate runs.
-pub(super) const GATE_PART: &str = "gate";
+/// The part that CI runs.
+pub(super) const CI_PART: &str = "gate";
 
 /// Chooses from all labs; a name that chooses nothing is an error that lists the parts.
 pub(super) fn choose(all: &[String], part: Option<&str>) -> anyhow::Result<Vec<String>> {
     let missing: Vec<&&str> =
-        GATE.iter().filter(|name| !all.iter().any(|lab| lab == **name)).collect();
-    ensure!(missing.is_empty(), "the gate names labs that do not exist: {missing:?}");
-    if part == Some(GATE_PART) {
-        return Ok(GATE.iter().map(|name| (*name).to_owned()).collect());
+        CI_LABS.iter().filter(|name| !all.iter().any(|lab| lab == **name)).collect();
+    ensure!(missing.is_empty(), "CI names labs that do not exist: {missing:?}");
+    if part == Some(CI_PART) {
+        return Ok(CI_LABS.iter().map(|name| (*name).to_owned()).collect());
     }
     let wanted = |name: &str| match part {
-        None => !GATE.contains(&name),
+        None => !CI_LABS.contains(&name),
         Some(part) => name == part || part_of(name) == part,
     };
     let chosen: Vec<String> = all.iter().filter(|name| wanted(name)).cloned().collect();
@@ -52,7 +52,7 @@ pub(super) fn choose(all: &[String], part: Option<&str>) -> anyhow::Result<Vec<S
     let part = part.unwrap_or_default();
     let others = IgnoredTests::ALL.map(IgnoredTests::name).join(", ");
     let parts = parts.join(", ");
-    ensure!(!chosen.is_empty(), "there is no part `{part}`: {GATE_PART}, {others}, {parts}");
+    ensure!(!chosen.is_empty(), "there is no part `{part}`: {CI_PART}, {others}, {parts}");
     Ok(chosen)
 }
 
@@ -65,14 +65,14 @@ mod tests {
     use super::*;
 
     fn all() -> Vec<String> {
-        let mut all: Vec<String> = GATE.iter().map(|name| (*name).to_owned()).collect();
+        let mut all: Vec<String> = CI_LABS.iter().map(|name| (*name).to_owned()).collect();
         all.extend(["cuts::one", "cuts::two", "guards::more"].map(str::to_owned));
         all.sort();
         all
     }
 
     #[test]
-    fn the_gate_and_the_suite_are_all_labs_and_share_none() {
+    fn ci_and_the_suite_are_all_labs_and_share_none() {
         let rest = choose(&all(), None).unwrap();
         assert_eq!(rest, ["cuts::one", "cuts::two", "guards::more"]);
         let gate = choose(&all(), Some("gate")).unwrap();

@@ -172,7 +172,7 @@ fn all_nights() -> Vec<Night> {
     nights
 }
 
-/// The nights that the gate always plays.
+/// The nights that CI always plays.
 fn named_nights() -> Vec<(&'static str, Night)> {
     use Symptom::{LosesReplicas, NoStart, RefusesWrites};
     let night = |cause, event, goal| Night { cause, host: FIRST, event, goal };

@@ -1,4 +1,4 @@
-name: gate
+name: ci
 on:
   push:
     branches: [main]
@@ -7,7 +7,7 @@ on:
 permissions:
   contents: read
 jobs:
-  gate:
+  ci:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:
@@ -18,5 +18,5 @@ jobs:
       - if: failure()
         uses: actions/upload-artifact@v6
         with:
-          name: gate-logs
+          name: ci-logs
           path: target/debug/labs/*.log
