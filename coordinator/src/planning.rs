@@ -10,7 +10,7 @@ use grayfin_proto::{
     v1::{StartAnswer, StartRequest},
 };
 use grayfin_types::{
-    ClusterId, Code, DdbVersion, RolloutKind,
+    CheckName, ClusterId, Code, DdbVersion, RolloutKind,
     host::{BackupPart, PackageFacts},
     plan::{Plan, PlanRequest, PlanResponse},
     reason::{Decision, Finding, Reason},
@@ -187,15 +187,13 @@ fn unknown_sections(ctx: &CoordinatorContext) -> Option<Finding> {
          shows their names"
     );
     (!sections.is_empty()).then(|| Finding {
-        gate: CONFIGURATION.to_owned(),
+        gate: CheckName::Configuration,
         rule: "S9".to_owned(),
         decision: Decision::Pass,
         overridden: None,
         note: Some(note),
     })
 }
-
-pub(crate) const CONFIGURATION: &str = "configuration";
 
 /// As `--not-before` takes it.
 pub(crate) fn format_start_time(at_ms: u64) -> Result<String, Status> {
@@ -296,7 +294,7 @@ fn start_answer(rollout: String, response: PlanResponse) -> StartAnswer {
 fn refuse_start(mut response: PlanResponse, reason: Reason) -> StartAnswer {
     response.ready = false;
     response.findings.push(Finding {
-        gate: "start".to_owned(),
+        gate: "start".into(),
         rule: "S1".to_owned(),
         decision: Decision::Block { reasons: vec![reason] },
         overridden: None,

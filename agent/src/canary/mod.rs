@@ -30,7 +30,7 @@ use std::{
 
 use grayfin_proto::{client::error_chain, documents, v1};
 use grayfin_types::{
-    ClusterId, HostId, RolloutId,
+    CanaryState, ClusterId, HostId, RolloutId,
     host::NodeSpec,
     ids::NodeRole,
     plan::{CanaryOrder, CanarySpec},
@@ -216,7 +216,7 @@ impl coordinator_client::Canary for Canaries {
             Err(why) => {
                 tracing::error!(%cluster, rollout = %order.rollout, reason = %why, "the canary's writer could not start");
                 let status = CanaryStatus {
-                    state: "failed".to_owned(),
+                    state: CanaryState::Failed,
                     host: Some(self.host.clone()),
                     problem: Some(why),
                     ..CanaryStatus::default()
@@ -260,7 +260,7 @@ impl coordinator_client::Canary for Canaries {
                 (active.order.clone(), Arc::clone(&active.writers), active.journals.clone())
             })
         };
-        "ended".clone_into(&mut total.state);
+        total.state = CanaryState::Ended;
 
         let deadline = Instant::now() + site.limits.check;
         let journals =
@@ -487,7 +487,7 @@ impl Canaries {
     /// Sums up the journals of an order.
     fn persisted_status(&self, cluster: &ClusterId, order: &CanaryOrder) -> CanaryStatus {
         let mut total = CanaryStatus { host: Some(self.host.clone()), ..CanaryStatus::default() };
-        "ended".clone_into(&mut total.state);
+        total.state = CanaryState::Ended;
         let journals = self
             .list_journals(cluster, &order.rollout)
             .map_err(|error| format!("the canary's journals cannot be listed: {error}"));
@@ -508,7 +508,7 @@ impl Canaries {
                 }
             }
             Err(why) => {
-                "failed".clone_into(&mut total.state);
+                total.state = CanaryState::Failed;
                 total.problem = Some(why);
             }
         }
@@ -558,7 +558,7 @@ impl Canaries {
 
 /// The status of a stopped writer, from its journal.
 fn journal_status(journal: &JournalContents) -> CanaryStatus {
-    CanaryStatus { problem: journal.damage.clone(), ..journal.tally.status("ended") }
+    CanaryStatus { problem: journal.damage.clone(), ..journal.tally.status(CanaryState::Ended) }
 }
 
 /// Reads back the rows that one epoch's tally records as acknowledged in one engine.
@@ -696,10 +696,10 @@ impl Tally {
     }
 
     /// This writer's status, without read-back results.
-    pub fn status(&self, state: &str) -> CanaryStatus {
+    pub fn status(&self, state: CanaryState) -> CanaryStatus {
         let acknowledged = self.acked.count();
         CanaryStatus {
-            state: state.to_owned(),
+            state,
             sent: self.figures.sent,
             acknowledged,
             unknown: self

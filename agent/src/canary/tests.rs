@@ -510,7 +510,7 @@ fn figures_become_a_status() {
     }
     tally.record_send(1, false, true);
     tally.record_outage(700);
-    let status = tally.status("writing");
+    let status = tally.status("writing".into());
     assert_eq!((status.sent, status.acknowledged, status.unknown), (100, 99, 1));
     assert_eq!((status.retries, status.longest_gap_ms, status.writer_outage_ms), (1, 20, 700));
     assert_eq!(status.p50_ms, 3);

@@ -12,7 +12,7 @@ use std::{
 
 use grayfin_proto::{client::error_chain, clock::wall_ms};
 use grayfin_types::{
-    HostId, NodeAlias,
+    CanaryState, HostId, NodeAlias,
     host::NodeSpec,
     plan::{CanaryOrder, CanarySpec},
     reason::Observed,
@@ -164,13 +164,13 @@ impl SharedWriterState {
 
         let since_ack = state.last_ack.map_or(state.started, |(at, _)| at).elapsed();
         let state_name = if state.broken || since_ack > FAILED_AFTER && !state.resting {
-            "failed"
+            CanaryState::Failed
         } else if state.last_ack.is_none() {
-            "starting"
+            CanaryState::Starting
         } else if state.idle {
-            "idle"
+            CanaryState::Idle
         } else {
-            "writing"
+            CanaryState::Writing
         };
 
         let status = tally.status(state_name);
@@ -776,10 +776,10 @@ fn combine_statuses(writers: Vec<(CanaryStatus, bool)>) -> CanaryStatus {
         merge_status(&mut total, &status);
     }
 
-    let state = ["failed", "starting", "idle"]
+    let state = [CanaryState::Failed, CanaryState::Starting, CanaryState::Idle]
         .into_iter()
-        .find(|state| states.iter().any(|it| it == state));
-    state.unwrap_or("writing").clone_into(&mut total.state);
+        .find(|state| states.contains(state));
+    total.state = state.unwrap_or(CanaryState::Writing);
     total
 }
 
@@ -814,7 +814,7 @@ mod tests {
         let longest_gap_ms = rows;
         let acknowledged = rows;
         let status = CanaryStatus {
-            state,
+            state: state.into(),
             acknowledged,
             longest_gap_ms,
             problem,

@@ -594,7 +594,7 @@ fn parse_raft_groups(cfg: &Properties) -> Result<Vec<RaftGroup>, String> {
                 return Err(format!("`{key}={item}` names no member"));
             }
 
-            let group = RaftGroup { kind: kind.to_owned(), id, members };
+            let group = RaftGroup { kind: kind.into(), id, members };
             if !groups.contains(&group) {
                 groups.push(group);
             }

@@ -8,7 +8,7 @@ use std::{
 
 use grayfin_proto::client::error_chain;
 use grayfin_types::{
-    Code, DdbVersion,
+    Code, DdbVersion, VolumePurpose,
     host::{NodeSpec, PackageFacts, Problem, VolumeFacts},
     ids::NodeRole,
     known_problems::{SettingValue, SettingsFacts, setting_names},
@@ -32,10 +32,6 @@ const FILES_MIN: u64 = 5_000;
 /// Timeout for probing a volume. Facts age by that much, and no host is stopped on facts that are
 /// 15 s old.
 const SILENT: Duration = Duration::from_secs(5);
-/// The purpose of the volume with the packages.
-pub(super) const PACKAGES: &str = "package";
-/// The purpose of the volume with the backups.
-pub(super) const BACKUPS: &str = "backup";
 
 /// The result of verifying a package, or an error code and message.
 type PackageVerification = Result<Inspection, (Code, String)>;
@@ -51,11 +47,11 @@ impl Volumes {
         installation: &Installation,
         state_dir: &Path,
     ) -> (Vec<VolumeFacts>, Vec<Problem>) {
-        let directories: [(&Path, &'static str); 4] = [
-            (&installation.backup_dir, BACKUPS),
-            (&installation.package_dir, PACKAGES),
-            (&installation.server_dir, "installation"),
-            (state_dir, "ledger"),
+        let directories: [(&Path, VolumePurpose); 4] = [
+            (&installation.backup_dir, VolumePurpose::Backup),
+            (&installation.package_dir, VolumePurpose::Package),
+            (&installation.server_dir, VolumePurpose::Installation),
+            (state_dir, VolumePurpose::Ledger),
         ];
 
         let mut volumes = Vec::new();
@@ -81,18 +77,18 @@ impl Volumes {
 }
 
 /// Reads the disk space for one purpose, and the volume's problems.
-fn probe_volume(path: &Path, purpose: &str) -> (Option<VolumeFacts>, Vec<Problem>) {
+fn probe_volume(path: &Path, purpose: VolumePurpose) -> (Option<VolumeFacts>, Vec<Problem>) {
     let problem = |code, detail| Problem { code, subject: path.display().to_string(), detail };
     let mut problems = Vec::new();
     // A directory that is yet to be created is on the volume of its nearest existing ancestor.
     let existing = path.ancestors().find(|path| path.exists()).unwrap_or(path);
 
     // Packages are only read.
-    if purpose != PACKAGES && is_read_only(existing) {
+    if purpose != VolumePurpose::Package && is_read_only(existing) {
         let detail = format!("it is read-only: there is no disk space for {purpose}");
         problems.push(problem(Code::DiskTooSmall, detail));
     }
-    if purpose != PACKAGES && has_few_inodes(existing) {
+    if purpose != VolumePurpose::Package && has_few_inodes(existing) {
         let detail = format!(
             "fewer than {FILES_MIN} more files fit on its volume (`df -i`): too few for {purpose}"
         );
@@ -102,7 +98,7 @@ fn probe_volume(path: &Path, purpose: &str) -> (Option<VolumeFacts>, Vec<Problem
     let volume = match DiskSpace::for_path(existing) {
         Ok(space) => Some(VolumeFacts {
             path: path.display().to_string(),
-            purpose: purpose.to_owned(),
+            purpose,
             device: space.device,
             free_bytes: space.free_bytes,
             total_bytes: space.total_bytes,
@@ -143,7 +139,7 @@ pub(super) fn data_volumes(nodes: &[NodeSettings]) -> Vec<VolumeFacts> {
             if volumes.iter().all(|volume| volume.device != space.device) {
                 volumes.push(VolumeFacts {
                     path: path.display().to_string(),
-                    purpose: VolumeFacts::DATA.to_owned(),
+                    purpose: VolumePurpose::Data,
                     device: space.device,
                     free_bytes: space.free_bytes,
                     total_bytes: space.total_bytes,
@@ -435,7 +431,7 @@ mod tests {
         assert_eq!(hangs, None);
         let (found, problems) = volumes.probe(&installation, dir.path());
         let found: Vec<&str> = found.iter().map(|it| it.purpose.as_str()).collect();
-        assert_eq!(found, [PACKAGES, "installation", "ledger"]);
+        assert_eq!(found, ["package", "installation", "ledger"]);
         let backups = installation.backup_dir.display().to_string();
         let unknown = problems.iter().find(|it| it.code == Code::FactUnknown).unwrap();
         assert!(unknown.subject == backups && unknown.detail.contains("does not answer"));

@@ -12,7 +12,7 @@ use std::{
 };
 
 use grayfin_types::{
-    NodeAlias,
+    NodeAlias, RaftGroupKind,
     cluster::RaftGroup,
     host::NodeSpec,
     ids::NodeRole,
@@ -214,7 +214,10 @@ impl Prober {
             }
         };
 
-        let kinds = [("streaming", features::STREAMS_HA), ("mvcc", features::MVCC_HA)];
+        let kinds = [
+            (RaftGroupKind::Streaming, features::STREAMS_HA),
+            (RaftGroupKind::Mvcc, features::MVCC_HA),
+        ];
         let kinds_in_use =
             kinds.iter().filter(|(kind, _)| groups.iter().any(|group| group.kind == *kind));
         uses.features.extend(kinds_in_use.map(|(_, feature)| (*feature).to_owned()));

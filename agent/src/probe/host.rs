@@ -11,7 +11,7 @@ use std::{
 
 use grayfin_proto::clock::wall_ms;
 use grayfin_types::{
-    Code, DdbVersion, NodeAlias,
+    Code, DdbVersion, NodeAlias, VolumePurpose,
     host::{
         AgentStatus, BackupPart, HostFacts, MemoryInventory, MemoryObject, NodeFacts, NodeSpec,
         Problem, ProcessIdentity, ProcessState,
@@ -572,9 +572,9 @@ impl Inner {
         let (mut volumes, mut problems) =
             self.host_cache.volumes.probe(&self.installation, &self.state_dir);
         // Any access to an unresponsive volume would hang as well.
-        let is_responsive = |purpose: &str| volumes.iter().any(|it| it.purpose == purpose);
-        let can_read_packages = is_responsive(environment::PACKAGES);
-        let can_read_backups = is_responsive(environment::BACKUPS);
+        let is_responsive = |purpose| volumes.iter().any(|it| it.purpose == purpose);
+        let can_read_packages = is_responsive(VolumePurpose::Package);
+        let can_read_backups = is_responsive(VolumePurpose::Backup);
         volumes.extend(environment::data_volumes(settings));
 
         let (full, package) = match depth {

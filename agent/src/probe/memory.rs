@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, net::ToSocketAddrs, time::Instant};
 
 use grayfin_proto::client::error_chain;
 use grayfin_types::{
-    NodeAlias,
+    NodeAlias, ObjectKind,
     host::{MemoryGap, MemoryInventory, MemoryObject, NodeSpec, ProcessIdentity},
     ids::NodeRole,
 };
@@ -318,7 +318,13 @@ fn unfinished_jobs(spec: &NodeSpec, jobs: &Table) -> Vec<MemoryObject> {
         let node = spec.alias.clone();
         let kind = "batch_job".to_owned();
         let name = text("jobId", row)?;
-        Some(MemoryObject { node, kind, name, provided_for: false, user: text("userID", row) })
+        Some(MemoryObject {
+            node,
+            kind: kind.into(),
+            name,
+            provided_for: false,
+            user: text("userID", row),
+        })
     };
     let is_running =
         |row: &usize| jobs.column("endTime").is_none_or(|end_times| end_times.is_null(*row));
@@ -474,7 +480,7 @@ impl ObjectCollector<'_> {
         let node: NodeAlias = self.spec.alias.clone();
         self.inventory.objects.push(MemoryObject {
             node,
-            kind: kind.to_owned(),
+            kind: kind.into(),
             name,
             provided_for,
             user: None,
@@ -482,10 +488,10 @@ impl ObjectCollector<'_> {
     }
 
     fn add_gap(&mut self, kind: &str, why: String) {
-        if self.inventory.gaps.iter().all(|gap| gap.kind != kind) {
+        if self.inventory.gaps.iter().all(|gap| gap.kind.as_str() != kind) {
             let node = self.spec.alias.clone();
             let kind = kind.to_owned();
-            self.inventory.gaps.push(MemoryGap { node, kind, why });
+            self.inventory.gaps.push(MemoryGap { node, kind: kind.into(), why });
         }
     }
 
@@ -498,7 +504,7 @@ impl ObjectCollector<'_> {
             objects.sort_by_key(|it| it.provided_for);
             let why = format!("`{}` holds more than {OBJECTS_MAX} objects", self.spec.alias);
             for left_out in objects.split_off(OBJECTS_MAX) {
-                self.add_gap(&left_out.kind, why.clone());
+                self.add_gap(left_out.kind.as_str(), why.clone());
             }
         }
         InMemoryState { inventory: self.inventory, hides_subscriptions: self.hides_subscriptions }
@@ -602,7 +608,7 @@ impl Prober {
             Err(why) => {
                 let gap = |spec: NodeSpec| MemoryGap {
                     node: spec.alias,
-                    kind: "subscription".to_owned(),
+                    kind: ObjectKind::Subscription,
                     why: why.clone(),
                 };
                 merged.gaps.extend(hiding_nodes.into_iter().map(gap));
@@ -615,7 +621,7 @@ impl Prober {
             let provided_for = startup.recreates("subscription", &name);
             Some(MemoryObject {
                 node,
-                kind: "subscription".to_owned(),
+                kind: ObjectKind::Subscription,
                 name,
                 provided_for,
                 user: None,

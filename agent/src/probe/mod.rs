@@ -45,7 +45,7 @@ use std::{
 
 use grayfin_proto::dial;
 use grayfin_types::{
-    ClusterId, DdbVersion, Generation, HostId, NodeAlias,
+    ClusterId, DdbVersion, Generation, HostId, NodeAlias, RaftGroupKind,
     cluster::{BaselineRequest, ClusterFacts},
     host::{AgentStatus, HostFacts, NodeSpec, ProcessState},
     ids::NodeRole,
@@ -276,7 +276,7 @@ struct ProbeCache {
     started_ms: BTreeMap<NodeAlias, i64>,
     cluster_cfg: Option<cluster::ClusterCfg>,
     /// The catch-up targets of Raft group members, by kind and id of the group.
-    groups: BTreeMap<(String, String), raft_groups::CatchUpTracker>,
+    groups: BTreeMap<(RaftGroupKind, String), raft_groups::CatchUpTracker>,
     /// The next `startDataNode` names nodes by `host:port` first.
     starts_by_site: bool,
 }

@@ -12,11 +12,10 @@ use std::{
 
 use grayfin_agent_core::guard::{GuardInput, check_safety};
 use grayfin_types::{
-    Code, DdbVersion, NodeAlias,
+    CheckName, Code, DdbVersion, NodeAlias,
     host::PendingSetting,
     host::{MemoryInventory, NodeSpec, Problem, ProcessIdentity, ProcessState},
     ids::NodeRole,
-    plan::HOST_CHECKS,
     reason::Observed,
     rule::mutant_active,
 };
@@ -189,9 +188,6 @@ pub trait NodeControl: Send + Sync + 'static {
     ) -> Boxed<'a, NodeSelfReport>;
 }
 
-/// Checks that an operator may override.
-const CAPACITY_GATE: &str = "partition-capacity";
-const LICENCE_GATE: &str = "licence";
 /// How long to wait for transactions that were pending when a node was told to flush. The engines
 /// flush automatically every 30 and 60 s; what is left after that only makes the stop and the next
 /// start longer.
@@ -203,7 +199,7 @@ const FLUSH_SHARE: u32 = 4;
 fn unless_accepted(ctx: &Context, mut problem: Problem) -> Option<Problem> {
     let plan = ctx.plan();
     let input = ctx.input();
-    if is_hard_blocker(&problem, ctx.mode()) || !plan.is_overridden(HOST_CHECKS) {
+    if is_hard_blocker(&problem, ctx.mode()) || !plan.is_overridden(CheckName::HostChecks) {
         return Some(problem);
     }
     if plan.accepts_finding(&input.host, problem.code, &problem.subject) {
@@ -287,7 +283,7 @@ impl ProbedNodes {
             is_rollback: plan.kind().is_rollback(),
             hosts: &hosts,
             fact_age_max_ms: plan.policy.fact_age_max_ms,
-            capacity_overridden: plan.is_overridden(CAPACITY_GATE),
+            capacity_overridden: plan.is_overridden(CheckName::PartitionCapacity),
         };
 
         match check_safety(&input) {
@@ -309,7 +305,8 @@ impl ProbedNodes {
             .into_iter()
             .chain(next_config.missing_plugins.iter().cloned())
             .filter_map(|problem| unless_accepted(ctx, problem));
-        let licence = blockers.licence.into_iter().filter(|_| !plan.is_overridden(LICENCE_GATE));
+        let licence =
+            blockers.licence.into_iter().filter(|_| !plan.is_overridden(CheckName::Licence));
         let mut problems: Vec<Problem> = checks.chain(licence).collect();
         problems.extend(self.0.identity_changes(plan, &next_config).await);
         problems

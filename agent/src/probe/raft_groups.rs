@@ -8,7 +8,7 @@ use std::{
 };
 
 use grayfin_types::{
-    NodeAlias,
+    NodeAlias, RaftGroupKind,
     cluster::{ClusterFacts, GroupProgress, LaggingMember, RaftGroup},
     host::NodeSpec,
     reason::Observed,
@@ -148,7 +148,11 @@ impl CatchUpTracker {
 
 /// The name of the DolphinDB function that returns a group's leader.
 pub(super) fn leader_function(group: &RaftGroup) -> &'static str {
-    if group.kind == "mvcc" { GET_HA_MVCC_LEADER.name } else { GET_STREAMING_LEADER.name }
+    if group.kind == RaftGroupKind::Mvcc {
+        GET_HA_MVCC_LEADER.name
+    } else {
+        GET_STREAMING_LEADER.name
+    }
 }
 
 impl Prober {
@@ -206,7 +210,7 @@ impl Prober {
                 id: group.id.clone(),
                 behind: match &refusal {
                     Some(why) => Observed::Unknown(why.clone()),
-                    None if group.kind == "mvcc" => {
+                    None if group.kind == RaftGroupKind::Mvcc => {
                         Observed::Unknown(MVCC_TELLS_NOTHING.to_owned())
                     }
                     None => Observed::Known(Vec::new()),
@@ -230,7 +234,7 @@ impl Prober {
         let refused = |why: String| IndexQueryError::Refused(why);
         let id: i32 = group.id.parse().map_err(|_| refused(format!("`{}` is no id", group.id)))?;
         let functions: [&Function; 2] = [&GET_HA_MVCC_LEADER, &GET_STREAMING_LEADER];
-        let function = functions[usize::from(group.kind != "mvcc")];
+        let function = functions[usize::from(group.kind != RaftGroupKind::Mvcc)];
         let call = CallOptions::urgent(self.0.options.probe);
         let response = match self.0.pool.query(spec, function, &[Value::int(id)], &call).await {
             Err(QueryError::Call(error)) if error.is_leaderless() => return Ok(None),

@@ -6,7 +6,7 @@ use std::{
 };
 
 use grayfin_types::{
-    NodeAlias,
+    NodeAlias, ObjectKind,
     host::{HostFacts, NodeFacts, NodeSpec, ProcessState, WorkloadFacts},
     ids::NodeRole,
     reason::Observed,
@@ -143,8 +143,10 @@ fn parse_row(workers: &Table, row: usize) -> Option<WorkerRow<'_>> {
 
 /// The list of memory objects leaves out the subscriptions that move between nodes.
 fn topics_of(facts: &HostFacts, node: &NodeAlias) -> BTreeSet<String> {
-    let subscriptions =
-        facts.known_memory().iter().filter(|it| it.kind == "subscription" && it.node == *node);
+    let subscriptions = facts
+        .known_memory()
+        .iter()
+        .filter(|it| it.kind == ObjectKind::Subscription && it.node == *node);
     subscriptions.map(|it| it.name.clone()).collect()
 }
 

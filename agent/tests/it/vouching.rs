@@ -73,7 +73,7 @@ async fn a_host_joins_whose_new_version_does_not_list_its_memory_if_somebody_vou
 
 fn make_unreadable(host: &Host, kind: &str) {
     let (node, kind, why) = ("node43".parse().unwrap(), kind.to_owned(), "???".to_owned());
-    host.fake.set(|inner| inner.memory_gaps = vec![MemoryGap { node, kind, why }]);
+    host.fake.set(|inner| inner.memory_gaps = vec![MemoryGap { node, kind: kind.into(), why }]);
     vouch(host, VouchedFact::Memory);
 }
 

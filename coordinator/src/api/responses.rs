@@ -375,7 +375,7 @@ fn check(finding: &Finding, siblings: &[Finding]) -> v1::Check {
         CheckResult::Other => v1::CheckResult::Unspecified,
     };
     v1::Check {
-        name: finding.gate.clone(),
+        name: finding.gate.to_string(),
         result: result.into(),
         reasons: reasons(finding.decision.reasons()),
         note: finding.note.clone().unwrap_or_default(),

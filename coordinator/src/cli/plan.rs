@@ -12,7 +12,7 @@ use grayfin_proto::{
     v1::{StartAnswer, StartRequest},
 };
 use grayfin_types::{
-    ClusterId, NodeAlias, RolloutKind,
+    CheckName, ClusterId, NodeAlias, RolloutKind,
     assessment::compatibility::describe_compatibility,
     host::{BackupClass, BackupPart},
     memory::describe_objects,
@@ -181,16 +181,21 @@ pub(crate) async fn start(
 /// With `--yes` nobody has seen the plan.
 fn print_unseen_findings(findings: &[Finding], output: Output) {
     for finding in findings {
-        match (finding.gate.as_str(), &finding.note, finding.decision.reasons().first()) {
-            ("overrides" | "rollback" | "window" | "edited-files", Some(note), _) => {
-                output.print_note(note);
-            }
+        match (&finding.gate, &finding.note, finding.decision.reasons().first()) {
             (
-                check @ (crate::planning::CONFIGURATION | grayfin_types::plan::SITE_CHECK),
+                CheckName::Overrides
+                | CheckName::Rollback
+                | CheckName::Window
+                | CheckName::EditedFiles,
                 Some(note),
                 _,
-            ) => output.print_warning(&format!("{check}: {note}")),
-            (grayfin_types::plan::SITE_CHECK, _, Some(why)) => {
+            ) => {
+                output.print_note(note);
+            }
+            (check @ (CheckName::Configuration | CheckName::SiteCheck), Some(note), _) => {
+                output.print_warning(&format!("{check}: {note}"));
+            }
+            (CheckName::SiteCheck, _, Some(why)) => {
                 output.print_warning(&format!("{}; {} ({})", why.evidence, why.remedy, why.code));
             }
             _ => {}
@@ -552,7 +557,7 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
     line("canary", &describe_canary(&plan.canary));
     let soak = format!("the cluster must be healthy for {}", format_duration(plan.policy.soak_ms));
     line("after each host", &soak);
-    if plan.site_check && !plan.is_overridden(grayfin_types::plan::SITE_CHECK) {
+    if plan.site_check && !plan.is_overridden(CheckName::SiteCheck) {
         line("site check", "must pass before each host, and all through that time");
     }
 

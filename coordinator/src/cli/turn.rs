@@ -585,7 +585,7 @@ fn print_memory(response: &PlanResponse, host: &HostId, output: Output) {
         ));
     }
 
-    let graphs = response.findings.iter().filter(|it| it.gate == gates::Gate::StreamGraphs.name());
+    let graphs = response.findings.iter().filter(|it| it.gate == gates::Gate::StreamGraphs);
     graphs.filter_map(|it| it.note.as_deref()).for_each(|note| output.print_warning(note));
 }
 

@@ -182,7 +182,7 @@ impl FleetService {
             })?;
             let response = result?;
 
-            let edits = response.findings.iter().find(|it| it.gate == Gate::EditedFiles.name());
+            let edits = response.findings.iter().find(|it| it.gate == Gate::EditedFiles);
             notes.extend(
                 edits.and_then(|it| it.note.as_ref()).map(|note| format!("{cluster}: {note}")),
             );

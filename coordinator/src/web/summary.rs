@@ -193,7 +193,9 @@ fn waivers(rollout: &Rollout, timeline: &Timeline) -> Vec<Waiver> {
             add(WaiverKind::VendorConfirmation, "", &rollout.by, reference);
         }
     }
-    plan.overrides.iter().for_each(|it| add(WaiverKind::Override, &it.gate, &it.by, &it.reason));
+    plan.overrides
+        .iter()
+        .for_each(|it| add(WaiverKind::Override, it.gate.as_str(), &it.by, &it.reason));
 
     for run in &rollout.hosts {
         if let Some(consent) = &run.acknowledged {

@@ -268,7 +268,7 @@ fn chunk_facts(current_on: Vec<NodeAlias>) -> ChunkFacts {
         placements: vec![Placement {
             current_on,
             stale_on: Vec::new(),
-            state: "COMPLETE".to_owned(),
+            state: "COMPLETE".into(),
             replica_count: 2,
             chunks: 10,
             example: "/db/1".to_owned(),
@@ -332,7 +332,7 @@ fn volumes() -> Vec<grayfin_types::host::VolumeFacts> {
         .into_iter()
         .map(|purpose| grayfin_types::host::VolumeFacts {
             path: format!("/{purpose}"),
-            purpose: purpose.to_owned(),
+            purpose: purpose.into(),
             device: 1,
             free_bytes: 1 << 40,
             total_bytes: 1 << 41,

@@ -199,7 +199,7 @@ fn canary_journal(bytes: &[u8]) {
 fn interpret_journal(bytes: &[u8]) {
     let damage = match journal::replay(Path::new("/state/canary/1.journal"), bytes) {
         Ok(Some(told)) => {
-            drop(told.tally.status("ended"));
+            drop(told.tally.status("ended".into()));
             told.damage
         }
         Ok(None) => {

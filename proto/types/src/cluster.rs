@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, DdbVersion, HostId, NodeAlias, RolloutId, host::NodeSpec, ids::NodeRole,
-    known_problems::SettingsFacts, pipelines::PipelineFacts, proofs::FeaturesInUse,
+    ChunkState, ClusterId, DdbVersion, HostId, NodeAlias, RaftGroupKind, RolloutId, host::NodeSpec,
+    ids::NodeRole, known_problems::SettingsFacts, pipelines::PipelineFacts, proofs::FeaturesInUse,
     reason::Observed, rule::check_rule, serving::MemoryUsage, serving::ReadFacts,
 };
 
@@ -142,8 +142,7 @@ pub struct Placement {
     pub current_on: Vec<NodeAlias>,
     /// The nodes that hold an outdated or corrupted replica.
     pub stale_on: Vec<NodeAlias>,
-    /// `COMPLETE`, `CONSTRUCTING` or `RECOVERING`.
-    pub state: String,
+    pub state: ChunkState,
     /// The controller's replica count.
     pub replica_count: u32,
     /// The number of chunks with this placement.
@@ -155,8 +154,7 @@ pub struct Placement {
 /// Chunks for which only the spread of their replicas is known.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spread {
-    /// `COMPLETE`, `CONSTRUCTING` or `RECOVERING`.
-    pub state: String,
+    pub state: ChunkState,
     /// The number of distinct node addresses with a current replica.
     pub addresses: u32,
     /// How many current replicas there are.
@@ -184,8 +182,7 @@ pub struct UnsettledChunk {
     pub id: String,
     /// DFS path.
     pub path: String,
-    /// DolphinDB's name for its state, such as `RECOVERING`.
-    pub state: String,
+    pub state: ChunkState,
     /// Its newest version.
     pub version: i64,
     /// Its replica count. For a `COMPLETE` chunk only current replicas on running nodes count;
@@ -303,7 +300,7 @@ impl<'a> ReplicaLoss<'a> {
 }
 
 /// State, count and an example path of chunks with the same placement.
-type ChunkGroup<'a> = (&'a str, u64, &'a str);
+type ChunkGroup<'a> = (&'a ChunkState, u64, &'a str);
 
 impl Placement {
     fn chunk_group(&self) -> ChunkGroup<'_> {
@@ -324,7 +321,7 @@ impl ChunkFacts {
     }
 
     /// The state, chunk count and an example path of each placement and spread.
-    pub fn chunk_groups(&self) -> impl Iterator<Item = (&str, u64, &str)> {
+    pub fn chunk_groups(&self) -> impl Iterator<Item = (&ChunkState, u64, &str)> {
         let others = self.others.iter().flat_map(|others| &others.groups);
         self.placements.iter().map(Placement::chunk_group).chain(others.map(Spread::chunk_group))
     }
@@ -399,7 +396,9 @@ impl ChunkFacts {
             listed.map(Placement::chunk_group).chain(spread.map(Spread::chunk_group));
 
         let mut tally = (0_u64, "");
-        for (_, chunks, example) in short_groups.filter(|(state, ..)| *state == "COMPLETE") {
+        for (_, chunks, example) in
+            short_groups.filter(|(state, ..)| **state == ChunkState::Complete)
+        {
             let first = if tally.0 == 0 { example } else { tally.1 };
             tally = (tally.0.saturating_add(chunks), first);
         }
@@ -509,8 +508,7 @@ fn to_usize(count: u32) -> usize {
 /// A Raft group of data nodes: streaming or MVCC.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaftGroup {
-    /// `streaming` or `mvcc`.
-    pub kind: String,
+    pub kind: RaftGroupKind,
     /// The group's id.
     pub id: String,
     /// Its configured members.
@@ -520,8 +518,7 @@ pub struct RaftGroup {
 /// The replication progress of a Raft group's running members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupProgress {
-    /// As in [`RaftGroup`].
-    pub kind: String,
+    pub kind: RaftGroupKind,
     /// As in [`RaftGroup`].
     pub id: String,
     /// The leader, according to the members; `None` while none is elected.

@@ -3,10 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    HostId, RolloutId, Seq, Token,
+    CheckName, HostId, RolloutId, Seq, Token,
     cluster::UnsettledChunk,
     host_sequence::Report,
-    pipelines::{REPLICATION, STREAM_GRAPHS},
     plan::Plan,
     reason::{Finding, HasReasons, Reason},
     rollout::{CanaryStatus, RolloutState},
@@ -66,7 +65,7 @@ impl HasReasons for Event {
 impl Finding {
     /// Whether replication or stream graphs are not judged. Unlike an unjudged probe, that is news.
     pub fn is_unjudged_pipeline(&self) -> bool {
-        [REPLICATION, STREAM_GRAPHS].contains(&self.gate.as_str())
+        matches!(self.gate, CheckName::Replication | CheckName::StreamGraphs)
             && self.outcome(&[]) == CheckResult::NotJudged
     }
 }
@@ -76,7 +75,7 @@ impl EventBody {
     /// older clients could not read.
     pub fn site_check(&self) -> Option<&Finding> {
         let Self::Gates { findings, .. } = self else { return None };
-        findings.first().filter(|it| findings.len() == 1 && it.gate == crate::plan::SITE_CHECK)
+        findings.first().filter(|it| findings.len() == 1 && it.gate == CheckName::SiteCheck)
     }
 
     /// Whether it only names checks that are no longer judged.

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, Code, DdbVersion, Generation, HostId, LedgerId, NodeAlias, Token,
+    ClusterId, Code, DdbVersion, Generation, HostId, LedgerId, NodeAlias, ObjectKind, Token,
+    VolumePurpose,
     edited_files::EditedFiles,
     ids::NodeRole,
     known_problems::SettingsFacts,
@@ -133,20 +134,13 @@ impl NodeFacts {
 pub struct VolumeFacts {
     /// The queried directory.
     pub path: String,
-    /// What Grayfin would put there: `backup`, `package`, `installation`, `ledger`; or
-    /// [`Self::DATA`].
-    pub purpose: String,
+    pub purpose: VolumePurpose,
     /// Identifies the file system, so that needs on one volume are added up.
     pub device: u64,
     /// Bytes free for the host agent.
     pub free_bytes: u64,
     /// The volume's size in bytes.
     pub total_bytes: u64,
-}
-
-impl VolumeFacts {
-    /// The purpose of a volume on which data nodes store their chunks.
-    pub const DATA: &str = "data";
 }
 
 /// A package file on a host.
@@ -214,9 +208,7 @@ pub enum BackupClass {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MemoryObject {
     pub node: NodeAlias,
-    /// `stream_table`, `subscription`, `engine`, `shared_table`, `shared_dict`, `plugin`,
-    /// `batch_job`, `scheduled_job`.
-    pub kind: String,
+    pub kind: ObjectKind,
     pub name: String,
     /// It is expected back after a restart: a startup script mentions it, DolphinDB persists it,
     /// or in a plan, `--expect-back` covers it.
@@ -234,7 +226,7 @@ impl MemoryObject {
 
     /// Whether it is a running batch job: that ends by itself, and no script brings it back.
     pub fn is_batch_job(&self) -> bool {
-        self.kind == "batch_job"
+        self.kind == ObjectKind::BatchJob
     }
 
     /// The objects of `before` that are not in `now`.
@@ -247,7 +239,7 @@ impl MemoryObject {
     }
 
     fn is_renamed(&self, other: &Self) -> bool {
-        self.kind == "subscription"
+        self.kind == ObjectKind::Subscription
             && self.kind == other.kind
             && self.node == other.node
             && is_same_topic(&self.name, &other.name)
@@ -280,7 +272,7 @@ pub struct MemoryInventory {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryGap {
     pub node: NodeAlias,
-    pub kind: String,
+    pub kind: ObjectKind,
     /// The query that failed, and its response.
     pub why: String,
 }

@@ -21,6 +21,7 @@ pub mod known_problems;
 pub mod legacy;
 pub mod lost_state;
 pub mod memory;
+mod names;
 pub mod notices;
 pub mod packages;
 pub mod pipelines;
@@ -49,6 +50,7 @@ pub use ids::{
     ClusterId, FleetRolloutId, Generation, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber,
     RolloutId, Seq, Term, Token,
 };
+pub use names::{CanaryState, CheckName, ChunkState, ObjectKind, RaftGroupKind, VolumePurpose};
 pub use reason::Code;
 pub use rollout_kind::RolloutKind;
 pub use version::DdbVersion;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    ObjectKind,
     host::{MemoryObject, NodeSpec},
     subscriptions::publisher_alias,
     text::{join_names, quoted},
@@ -50,8 +51,8 @@ impl ExpectedBack {
 }
 
 /// Shared tables and dictionaries are the likeliest to be made by hand.
-pub fn is_shared_kind(kind: &str) -> bool {
-    matches!(kind, "shared_table" | "shared_dict")
+pub const fn is_shared_kind(kind: &ObjectKind) -> bool {
+    matches!(kind, ObjectKind::SharedTable | ObjectKind::SharedDict)
 }
 
 /// Lists objects. Nodes that have the same ones share an entry, and shared tables come first.
@@ -68,7 +69,7 @@ pub fn describe_objects(names: impl IntoIterator<Item: AsRef<str>>) -> String {
     }
     let mut groups: BTreeMap<_, Vec<&str>> = BTreeMap::new();
     for ((kind, name), nodes) in nodes_by_object {
-        groups.entry((!is_shared_kind(kind), kind, nodes)).or_default().push(name);
+        groups.entry((!is_shared_kind(&kind.into()), kind, nodes)).or_default().push(name);
     }
 
     let mut entries = Vec::new();

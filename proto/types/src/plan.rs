@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::canary::{CanaryOrder, CanarySpec, ReadProbe};
 use crate::{
-    ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId, RolloutKind, SCHEMA, SCHEMA_REPAIR,
-    SCHEMA_RESTART, SCHEMA_ROLLBACK, SCHEMA_SITE_STATE,
+    CheckName, ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId, RolloutKind, SCHEMA,
+    SCHEMA_REPAIR, SCHEMA_RESTART, SCHEMA_ROLLBACK, SCHEMA_SITE_STATE,
     edited_files::{EditChoice, EditPlan},
     host::{BackupPart, MemoryObject, NodeSpec, PendingSetting},
     memory::ExpectedBack,
@@ -34,7 +34,7 @@ pub enum UpgradeMode {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Override {
     /// The check's name.
-    pub gate: String,
+    pub gate: CheckName,
     /// The operator's reason.
     pub reason: String,
     /// The operator's name.
@@ -670,7 +670,8 @@ impl Plan {
         self.hosts.iter().find(|it| &it.host == host)
     }
 
-    pub fn is_overridden(&self, check: &str) -> bool {
+    pub fn is_overridden(&self, check: impl Into<CheckName>) -> bool {
+        let check = check.into();
         self.overrides.iter().any(|it| it.gate == check)
     }
 
@@ -679,7 +680,7 @@ impl Plan {
         let is_same = |finding: &AcceptedFinding| {
             (&finding.host, finding.code, finding.subject.as_str()) == (host, code, subject)
         };
-        self.is_overridden(HOST_CHECKS)
+        self.is_overridden(CheckName::HostChecks)
             && self.accepted_findings.as_ref().is_none_or(|findings| findings.iter().any(is_same))
     }
 

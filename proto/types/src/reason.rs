@@ -1,6 +1,7 @@
 //! Why something waits, is refused or is unknown: [`Code`], [`Reason`], [`Observed`], and the
 //! results of checks.
 
+use crate::CheckName;
 use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
@@ -418,7 +419,7 @@ impl Decision {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
     /// The check's name, e.g. `controller-quorum`.
-    pub gate: String,
+    pub gate: CheckName,
     /// The safety rule it serves, e.g. `S4`.
     pub rule: String,
     pub decision: Decision,

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, DdbVersion, HostId, NodeAlias, RolloutId, RolloutKind, Seq, Token,
+    CanaryState, ClusterId, DdbVersion, HostId, NodeAlias, RolloutId, RolloutKind, Seq, Token,
     host::PendingSetting,
     host_sequence::SequenceState,
     plan::MaintenanceTurn,
@@ -155,9 +155,7 @@ pub struct LossAcknowledgement {
 /// The canary's result so far.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct CanaryStatus {
-    /// `off`, `resting` (before the first host), `starting`, `writing`, `idle` (slowed down),
-    /// `moving`, `failed`, `ended`.
-    pub state: String,
+    pub state: CanaryState,
     /// Host that writes.
     pub host: Option<HostId>,
     /// Rows sent.

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    HostId, RolloutId, RolloutKind,
+    CheckName, HostId, RolloutId, RolloutKind,
     edited_files::EditChoice,
     plan::{
         CANARY_RATE, CanarySpec, FAILED_VERSION, HOST_CHECKS, NODES_UP, Override, PauseAfter, Plan,
@@ -26,8 +26,11 @@ pub const FIXED_VERSION: &str = "FIXED_VERSION";
 pub const YOUR_REASON: &str = "YOUR_REASON";
 
 /// Splits the name of an override into its check, and the rollout that limits it.
-pub fn split_override(name: &str) -> (&str, Option<&str>) {
-    name.split_once('@').map_or((name, None), |(check, rollout)| (check, Some(rollout)))
+pub fn split_override(name: &str) -> (CheckName, Option<&str>) {
+    match name.split_once('@') {
+        Some((check, rollout)) => (check.into(), Some(rollout)),
+        None => (name.into(), None),
+    }
 }
 
 impl PlanRequest {
@@ -197,7 +200,7 @@ impl Plan {
     pub fn to_request(&self) -> PlanRequest {
         let RequestedOptions { mode, soak_ms, recovery, allow_kill, accept_compat_risk } =
             self.requested.clone().unwrap_or_else(|| self.inferred_options());
-        let to_pair = |it: &Override| (it.gate.clone(), it.reason.clone());
+        let to_pair = |it: &Override| (it.gate.to_string(), it.reason.clone());
         let hosts = self.hosts.iter().filter(|it| !it.already_done).map(|it| &it.host);
         let target = if self.kind().starts_known_version() {
             String::new()

@@ -23,7 +23,7 @@ impl Bench {
     }
 
     async fn rests(&self) -> CanaryStatus {
-        self.until("idle", |status| status.state == "idle").await
+        self.until("idle", |status| status.state.as_str() == "idle").await
     }
 
     /// Lets the writer make three more reports: at least half a second, in which the full rate is a
@@ -59,7 +59,7 @@ async fn an_idle_writer_rests_and_goes_on_in_the_same_epoch_without_a_gap() {
     );
 
     bench.canaries.start(&cluster(), &order(1)).await;
-    let woken = bench.until("writing", |status| status.state == "writing").await;
+    let woken = bench.until("writing", |status| status.state.as_str() == "writing").await;
     assert!(woken.acknowledged > before.acknowledged, "only a new row shows that it writes");
     bench.acked(before.acknowledged + 20).await;
     bench.canaries.start(&cluster(), &idle(1)).await;
@@ -85,7 +85,7 @@ async fn an_idle_writer_writes_single_rows_and_notices_an_outage() {
     let longest = status.longest_gap_ms;
     bench.until("a gap", |it| it.problem.is_some() && it.longest_gap_ms > longest + 300).await;
     bench.nodes.iter().for_each(|node| node.set_inserts(InsertBehaviour::Good));
-    bench.until("rows again", |it| it.problem.is_none() && it.state == "idle").await;
+    bench.until("rows again", |it| it.problem.is_none() && it.state.as_str() == "idle").await;
 }
 
 #[tokio::test]
@@ -106,7 +106,7 @@ async fn the_tables_and_journals_hold_one_rollout() {
         let order = first_of(rollout);
         bench.canaries.prune(&cluster(), &order.rollout);
         bench.canaries.start(&cluster(), &order).await;
-        bench.until("rows in both", |it| it.state == "writing").await;
+        bench.until("rows in both", |it| it.state.as_str() == "writing").await;
         let written = bench.canaries.stop(&cluster(), &order).await.acknowledged;
         let rows = bench.store.tables.lock().unwrap().values().map(Table::rows).sum::<usize>();
         assert_eq!(rows as u64, written, "{rollout}");

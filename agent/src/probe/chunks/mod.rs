@@ -27,7 +27,7 @@ use std::{
 
 use grayfin_proto::client::error_chain;
 use grayfin_types::{
-    NodeAlias,
+    ChunkState, NodeAlias,
     cluster::{
         BaselineRequest, ChunkFacts, Placement, Spread, UnderReplicatedChunks, UnlistedChunks,
         UnsettledChunk,
@@ -182,7 +182,7 @@ fn text_cell(table: &Table, column: &str, row: usize) -> Result<String, String> 
         .ok_or_else(|| format!("row {row} of the chunk scan has no `{column}`"))
 }
 
-type PlacementKey = (Vec<NodeAlias>, Vec<NodeAlias>, String, u32);
+type PlacementKey = (Vec<NodeAlias>, Vec<NodeAlias>, ChunkState, u32);
 
 /// Accumulates chunk counts by placement.
 struct Placements<'a> {
@@ -215,7 +215,7 @@ impl<'a> Placements<'a> {
         &mut self,
         mut current: Vec<NodeAlias>,
         mut stale: Vec<NodeAlias>,
-        state: String,
+        state: ChunkState,
         replicas: u32,
         chunks: u64,
         example: String,
@@ -242,7 +242,7 @@ impl<'a> Placements<'a> {
                 list.push(self.resolve_alias(alias)?);
             }
 
-            let state = text_cell(table, "state", row)?;
+            let state = text_cell(table, "state", row)?.into();
             let replicas = int_cell(table, "replicaCount", row)?;
             let chunks = int_cell(table, "n", row)?;
             let example = text_cell(table, "example", row)?;
@@ -274,7 +274,7 @@ impl<'a> Placements<'a> {
             let replicas = text_cell(table, "replicas", row)?;
             let (current, stale) =
                 self.parse_replicas(&replicas, int_cell(table, "version", row)?)?;
-            let state = text_cell(table, "state", row)?;
+            let state = text_cell(table, "state", row)?.into();
             let count = int_cell(table, "replicaCount", row)?;
             self.add(current, stale, state, count, 1, text_cell(table, "file", row)?);
         }
@@ -500,13 +500,13 @@ fn replicas_from_commas(commas: &Value) -> usize {
 /// Chunk groups by state, address count and replica count; each with its placements, its chunks,
 /// and an example path.
 #[derive(Debug, Default)]
-struct SpreadGroups(BTreeMap<(String, u32, u32), (usize, u64, String)>);
+struct SpreadGroups(BTreeMap<(ChunkState, u32, u32), (usize, u64, String)>);
 
 impl SpreadGroups {
     fn add(&mut self, table: &Table) -> Result<(), String> {
         for row in 0..table.rows {
             let key = (
-                text_cell(table, "state", row)?,
+                text_cell(table, "state", row)?.into(),
                 int_cell(table, "addresses", row)?,
                 int_cell(table, "live", row)?,
             );
@@ -517,7 +517,13 @@ impl SpreadGroups {
         Ok(())
     }
 
-    fn add_group(&mut self, key: (String, u32, u32), places: usize, chunks: u64, example: String) {
+    fn add_group(
+        &mut self,
+        key: (ChunkState, u32, u32),
+        places: usize,
+        chunks: u64,
+        example: String,
+    ) {
         let sum = self.0.entry(key).or_insert_with(|| (0, 0, example));
         sum.0 = sum.0.saturating_add(places);
         sum.1 = sum.1.saturating_add(chunks);
@@ -595,7 +601,7 @@ impl Replicas<'_> {
             Ok(UnsettledChunk {
                 id: text_cell(rows, "id", row)?,
                 path: text_cell(rows, "file", row)?,
-                state: text_cell(rows, "state", row)?,
+                state: text_cell(rows, "state", row)?.into(),
                 version: int_cell(rows, "version", row)?,
                 replica_count: self.count_at(rows, row)?,
             })
@@ -649,13 +655,14 @@ async fn fetch_details(
     let lacks_replicas = |chunk: &UnsettledChunk| {
         filter.as_ref().is_some_and(|filter| chunk.replica_count < filter.factor)
     };
-    incomplete.retain(|chunk| chunk.state != "COMPLETE" || lacks_replicas(chunk));
+    incomplete.retain(|chunk| chunk.state != ChunkState::Complete || lacks_replicas(chunk));
 
     let mut under_replicated = None;
     if let Some(filter) = &filter {
         let short_chunks: Vec<&UnsettledChunk> =
             incomplete.iter().filter(|chunk| lacks_replicas(chunk)).collect();
-        let complete = short_chunks.iter().filter(|chunk| chunk.state == "COMPLETE").count();
+        let complete =
+            short_chunks.iter().filter(|chunk| chunk.state == ChunkState::Complete).count();
         let mut summary = UnderReplicatedChunks {
             chunks: short_chunks.len() as u64,
             complete: complete as u64,

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    NodeAlias,
+    ChunkState, NodeAlias,
     cluster::{ChunkFacts, UnderReplicatedChunks, UnsettledChunk},
 };
 
@@ -129,8 +129,14 @@ impl<'a> Tally<'a> {
 
             let id = text_cell(rows, "chunkId", row)?;
             let example = path.clone();
-            self.placements.add(current, stale, state.clone(), reported_count, 1, example);
-            self.record_chunk(UnsettledChunk { id, path, state, version, replica_count });
+            self.placements.add(current, stale, state.clone().into(), reported_count, 1, example);
+            self.record_chunk(UnsettledChunk {
+                id,
+                path,
+                state: state.into(),
+                version,
+                replica_count,
+            });
         }
         Ok(())
     }
@@ -139,8 +145,8 @@ impl<'a> Tally<'a> {
     /// truncation.
     fn record_chunk(&mut self, chunk: UnsettledChunk) {
         let limit = self.bounds.unsettled.saturating_add(1);
-        let is_complete = chunk.state == "COMPLETE";
-        let (list, limit) = if chunk.state == "RECOVERING" {
+        let is_complete = chunk.state == ChunkState::Complete;
+        let (list, limit) = if chunk.state == ChunkState::Recovering {
             (&mut self.recovering, limit)
         } else if self.input.factor.is_some_and(|factor| chunk.replica_count < factor) {
             self.short.chunks += 1;

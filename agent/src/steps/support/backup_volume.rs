@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use grayfin_types::{Code, NodeAlias, host::BackupClass};
+use grayfin_types::{CheckName, Code, NodeAlias, host::BackupClass};
 
 use crate::{
     backup::create_backup_dir,
@@ -18,15 +18,12 @@ use crate::{
     },
 };
 
-/// The override that omits backup parts of class *should*.
-const WITHOUT_SHOULD: &str = "backup-should";
-
 /// Selects the parts of this host's backup from the running configuration.
 pub(in crate::steps) async fn select_parts(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<Vec<BackupSource>, StepError> {
-    let without_should = ctx.plan().is_overridden(WITHOUT_SHOULD);
+    let without_should = ctx.plan().is_overridden(CheckName::BackupShould);
     let lowest_class = if without_should { BackupClass::Must } else { BackupClass::Should };
     Ok(all_parts(host, ctx).await?.into_iter().filter(|part| part.class <= lowest_class).collect())
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use grayfin_types::{
-    Code, NodeAlias,
+    CheckName, Code, NodeAlias,
     rule::mutant_active,
     step::Step,
     text::{format_duration, millis},
@@ -20,9 +20,6 @@ use crate::{
         start_logs::log_excerpt,
     },
 };
-
-/// The check that an operator overrides to accept that nodes are down.
-const NODES_GATE: &str = "nodes-up";
 
 /// A failed check is retried for this long. DolphinDB takes 8 s by default to notice that a node is
 /// back; the host itself may be down for longer than that.
@@ -93,7 +90,7 @@ pub(in crate::steps) async fn ensure_all_running(
     ctx: &Context,
 ) -> Result<(), StepError> {
     let plan = ctx.plan();
-    let accepts_any = plan.down.is_none() && plan.is_overridden(NODES_GATE);
+    let accepts_any = plan.down.is_none() && plan.is_overridden(CheckName::NodesUp);
     let accepted_down = plan.down.as_deref().unwrap_or_default();
     let local_nodes = host.local_nodes(ctx, |_| true).await?;
     let exited = local_nodes

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use grayfin_types::{Code, packages::is_plugin_dir};
+use grayfin_types::{CheckName, Code, ObjectKind, packages::is_plugin_dir};
 
 use crate::{
     checks::{
@@ -19,7 +19,7 @@ pub(in crate::steps) async fn ensure_unused(
     ctx: &Context,
     unloadable: &[(String, String)],
 ) -> Result<(), StepError> {
-    if unloadable.is_empty() || ctx.plan().is_overridden("plugins") {
+    if unloadable.is_empty() || ctx.plan().is_overridden(CheckName::Plugins) {
         return Ok(());
     }
 
@@ -27,7 +27,7 @@ pub(in crate::steps) async fn ensure_unused(
     // Nodes report the name in the description, which several directories may share.
     let is_reported = |dir: &str| {
         ctx.host_plan().memory.iter().any(|object| {
-            object.kind == "plugin"
+            object.kind == ObjectKind::Plugin
                 && is_plugin_dir(dir, &object.name)
                 && !dirs_in_use.iter().any(|other| is_plugin_dir(other, &object.name))
         })

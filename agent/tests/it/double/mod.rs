@@ -293,7 +293,7 @@ impl FactSource for Looker {
 pub(crate) struct Bird(host::Host);
 
 fn said(state: &str) -> CanaryStatus {
-    CanaryStatus { state: state.to_owned(), ..CanaryStatus::default() }
+    CanaryStatus { state: state.into(), ..CanaryStatus::default() }
 }
 
 impl Canary for Bird {

@@ -12,6 +12,7 @@ use grayfin_types::{
 
 use crate::{
     apply::{Applier, data_loss, locks::is_untrusted, operator_actions},
+    state::read_back::ReadBackPurpose,
     state::{
         CloseAs, HostRun, LockStage, OrderBody, OrderKind, StagingProgress,
         commands::{Control, ControlAction, Response, wrong_state},
@@ -211,7 +212,7 @@ impl Applier<'_> {
         rollout.loss = rollout.data_loss();
         rollout.canary.refused.clear();
         rollout.canary.checks.clear();
-        rollout.canary.purpose.clear();
+        rollout.canary.purpose = ReadBackPurpose::None;
         for run in &mut rollout.hosts {
             if run.is_current() {
                 run.attempt = run.attempt.saturating_add(1);

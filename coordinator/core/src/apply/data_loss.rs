@@ -18,26 +18,12 @@ use grayfin_types::{
 use crate::{
     apply::Applier,
     legacy,
+    state::read_back::ReadBackPurpose,
     state::{
         CanaryRun, HostRun, OrderKind, ReadBackRound, Rollout, State,
         commands::{Control, Response, wrong_state},
     },
 };
-
-/// The purpose of the read-back after the last host.
-pub(crate) const AT_END: &str = "end";
-
-/// The purpose of an abort's read-back.
-pub(crate) const AT_ABORT: &str = "abort";
-
-/// The purpose of the read-back after a pause, a halt or a wait for a window.
-pub(crate) const AFTER_REST: &str = "rest";
-
-/// The purpose of the read-back that counts the rows of a vanished table.
-pub(crate) const AFTER_VANISHING: &str = "vanished";
-
-/// The purpose of a later rollout's read-back is this, and then its id.
-pub(crate) const BEFORE_NEXT: &str = "before ";
 
 /// Records the result of the canary's latest read-back. Only a complete round that finds every row
 /// clears a loss.
@@ -87,8 +73,7 @@ pub(crate) fn why_unread(canary: &CanaryRun, host: &HostId) -> Option<String> {
 
 /// Why the rows do not count as read back after the last host.
 fn why_unverified(canary: &CanaryRun) -> Option<String> {
-    let purpose = canary.purpose.as_str();
-    if ![AT_END, AT_ABORT].contains(&purpose) && !purpose.starts_with(BEFORE_NEXT) {
+    if !canary.purpose.is_final() {
         return Some("the rollout ended before the read-back".to_owned());
     }
     canary.wrote.iter().find_map(|host| why_unread(canary, host))
@@ -170,7 +155,9 @@ pub(crate) fn has_rested(rollout: &Rollout) -> bool {
     let canary = &rollout.canary;
     let follows_host =
         rollout.hosts.iter().any(|run| (run.started_ms.is_some() || run.soaked) && run.has_ended());
-    follows_host && !canary.wrote.is_empty() && ["", AFTER_REST].contains(&canary.purpose.as_str())
+    follows_host
+        && !canary.wrote.is_empty()
+        && matches!(canary.purpose, ReadBackPurpose::None | ReadBackPurpose::AfterRest)
 }
 
 /// Why a host that has kept its lock through a halt may stop no node yet.

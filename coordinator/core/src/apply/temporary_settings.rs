@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    ClusterId, Code, HostId, NodeAlias, RolloutId, Token,
+    ClusterId, Code, HostId, NodeAlias, RolloutId, Token, VolumePurpose,
     events::EventBody,
-    host::{HostFacts, NodeFacts, NodeSpec, ProcessState, VolumeFacts},
+    host::{HostFacts, NodeFacts, NodeSpec, ProcessState},
     ids::NodeRole,
     plan::RecoveryPolicy,
     reason::Reason,
@@ -264,7 +264,7 @@ pub(crate) fn would_fill_others(
 ) -> bool {
     let volumes = |host: &HostId| {
         let volumes = view.facts(host, cluster).into_iter().flat_map(|facts| &facts.value.volumes);
-        volumes.filter(|volume| volume.purpose == VolumeFacts::DATA)
+        volumes.filter(|volume| volume.purpose == VolumePurpose::Data)
     };
     let used_bytes = volumes(host).map(|it| it.total_bytes.saturating_sub(it.free_bytes));
     let other_hosts = state.hosts_of(cluster).filter(|other| &other.host != host);

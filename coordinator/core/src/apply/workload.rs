@@ -58,7 +58,7 @@ impl Applier<'_> {
         };
 
         rollout.healthy_pipelines.clone_from(healthy);
-        let checks = unjudged.iter().map(|it| it.gate.clone()).collect();
+        let checks = unjudged.iter().map(|it| it.gate.to_string()).collect();
         let previous = std::mem::replace(&mut rollout.unjudged_checks, checks);
         if !rollout.unjudged_checks.is_subset(&previous) {
             self.emit(

@@ -5,7 +5,7 @@
 //! write at all.
 
 use grayfin_types::{
-    HostId, OrderNumber, RolloutId, Token,
+    CanaryState, HostId, OrderNumber, RolloutId, Token,
     events::EventBody,
     plan::CanaryOrder,
     rollout::{CanaryStatus, RolloutState},
@@ -15,6 +15,7 @@ use crate::{
     apply::{Applier, data_loss, windows::is_postponed},
     decide::RolloutDecider,
     gates::{self, Gate, GatePhase},
+    state::read_back::ReadBackPurpose,
     state::{
         CanaryPhase, OrderBody, OrderKind, ReadBackRound, Rollout, State, WriterStatus,
         commands::{CanaryReported, Cmd, Response},
@@ -27,7 +28,7 @@ impl Rollout {
         let mut status = self.canary.total(live);
         let is_waiting = self.state == RolloutState::Paused || is_postponed(&self.waiting);
         if is_waiting && self.canary.phase == CanaryPhase::Idle && !self.has_judged_hosts() {
-            "resting".clone_into(&mut status.state);
+            status.state = CanaryState::Resting;
         }
         status
     }
@@ -50,7 +51,7 @@ impl Applier<'_> {
         };
         if idle && rollout.state == RolloutState::Running && rollout.keeps_verdicts() {
             // It waits for a window, which outdates the last read-back. A resume does the same.
-            rollout.canary.purpose.clear();
+            rollout.canary.purpose = ReadBackPurpose::None;
         }
 
         let is_writer = rollout.canary.phase == CanaryPhase::Writing { host: host.clone() };
@@ -134,7 +135,7 @@ impl Applier<'_> {
         Response::Done
     }
 
-    pub(crate) fn canary_check(&mut self, id: &RolloutId, purpose: &str) -> Response {
+    pub(crate) fn canary_check(&mut self, id: &RolloutId, purpose: &ReadBackPurpose) -> Response {
         let is_open = |it: &&mut Rollout| !it.state.is_final() || it.has_unverified_rows();
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(is_open) else {
             return Response::ignored("there is no such unfinished rollout");

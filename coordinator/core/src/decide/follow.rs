@@ -16,14 +16,12 @@ use grayfin_types::{
 
 use crate::{
     apply::{
-        data_loss::{self, AT_END},
-        operator_actions,
-        temporary_settings::outstanding_settings,
-        turns,
+        data_loss, operator_actions, temporary_settings::outstanding_settings, turns,
         windows::is_postponed,
     },
     decide::{Decision, RolloutDecider, proofs, vouching},
     gates::{self, GatePhase},
+    state::read_back::ReadBackPurpose,
     state::{HostRun, LockStage, State, commands::Cmd, verdicts::verdict},
     view::{Soak, View},
 };
@@ -152,7 +150,8 @@ impl<'a> RolloutDecider<'a> {
     pub(super) fn verify_rows_of_soak(&mut self, soak: &Soak) -> bool {
         let term = self.state.lease.as_ref().map_or(0, |lease| lease.term.0);
         let Soak { host, token, attempt, restarts, .. } = soak;
-        self.verify_canary_rows(&format!("{host}:{token}:{attempt}:{term}:{restarts}"))
+        let key = format!("{host}:{token}:{attempt}:{term}:{restarts}");
+        self.verify_canary_rows(ReadBackPurpose::AfterHost(key))
     }
 
     /// Returns how long the cluster has been healthy, once that is long enough.
@@ -440,7 +439,7 @@ impl View {
 
 impl RolloutDecider<'_> {
     pub(super) fn drive_final_check(&mut self) {
-        if !self.end_canary() || !self.verify_canary_rows(AT_END) {
+        if !self.end_canary() || !self.verify_canary_rows(ReadBackPurpose::AtEnd) {
             return;
         }
 

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    Code, HostId, NodeAlias, Token, reason::Reason, rollout::RolloutState, rule::check_rule,
+    CheckName, Code, HostId, NodeAlias, Token, reason::Reason, rollout::RolloutState,
+    rule::check_rule,
 };
 
 use crate::{
@@ -63,8 +64,7 @@ impl RolloutDecider<'_> {
         );
         if is_postponed(&gates::failures(&findings)) {
             // The rollout is postponed, so it waits neither for the canary nor for the site check.
-            let idle_gates = [Gate::Canary.name(), Gate::SiteCheck.name()];
-            findings.retain(|finding| !idle_gates.contains(&finding.gate.as_str()));
+            findings.retain(|it| !matches!(it.gate, CheckName::Canary | CheckName::SiteCheck));
             self.idle_canary(Some(&choice.host));
         } else {
             self.run_canary(Some(&choice.host));

@@ -5,10 +5,11 @@ use grayfin_types::{Code, HostId, reason::Reason, rollout::CanaryStatus, rule::c
 
 use crate::{
     apply::{
-        data_loss::{self, AFTER_REST, AFTER_VANISHING, AT_ABORT, BEFORE_NEXT},
+        data_loss,
         operator_actions::{self, start_agent_remedy},
     },
     decide::RolloutDecider,
+    state::read_back::ReadBackPurpose,
     state::{CanaryPhase, ReadBackRound, Rollout, commands::Cmd},
 };
 
@@ -23,7 +24,7 @@ const CHECK_RETRY_DELAY_MS: u64 = 5_000;
 impl RolloutDecider<'_> {
     /// Requests a read-back of every acknowledged row, once per `purpose`. Returns true once all
     /// were found.
-    pub(super) fn verify_canary_rows(&mut self, purpose: &str) -> bool {
+    pub(super) fn verify_canary_rows(&mut self, purpose: ReadBackPurpose) -> bool {
         let canary = &self.rollout.canary;
         if canary.phase == CanaryPhase::Off || canary.wrote.is_empty() {
             return true;
@@ -38,7 +39,6 @@ impl RolloutDecider<'_> {
             || self.is_round_overdue(self.rollout)
             || canary.wrote.iter().any(lacks_check)
         {
-            let purpose = purpose.to_owned();
             self.commands.push(Cmd::CanaryCheck { rollout, purpose });
             return false;
         }
@@ -79,15 +79,16 @@ impl RolloutDecider<'_> {
 
     /// Rows can be lost while a rollout rests. Returns true once the next host may begin.
     pub(super) fn verify_rows_after_rest(&mut self) -> bool {
-        !data_loss::has_rested(self.rollout) || self.verify_canary_rows(AFTER_REST)
+        !data_loss::has_rested(self.rollout) || self.verify_canary_rows(ReadBackPurpose::AfterRest)
     }
 
     /// The same for a host that is retried under its lock. Its first permit waits for the result.
     pub(super) fn read_back_for_retry(&mut self) {
-        let is_due = self.rollout.canary.purpose.is_empty() || self.is_round_overdue(self.rollout);
+        let is_due = self.rollout.canary.purpose == ReadBackPurpose::None
+            || self.is_round_overdue(self.rollout);
         if is_due && data_loss::rest_obstacle(self.rollout).is_some() {
             let rollout = self.rollout.id.clone();
-            let purpose = AFTER_REST.to_owned();
+            let purpose = ReadBackPurpose::AfterRest;
             self.commands.push(Cmd::CanaryCheck { rollout, purpose });
         }
     }
@@ -96,9 +97,9 @@ impl RolloutDecider<'_> {
     /// present.
     pub(super) fn count_vanished_rows(&mut self) {
         let canary = &self.rollout.canary;
-        if canary.table_vanished && canary.purpose != AFTER_VANISHING {
+        if canary.table_vanished && canary.purpose != ReadBackPurpose::AfterVanishing {
             let rollout = self.rollout.id.clone();
-            let purpose = AFTER_VANISHING.to_owned();
+            let purpose = ReadBackPurpose::AfterVanishing;
             self.commands.push(Cmd::CanaryCheck { rollout, purpose });
         }
     }
@@ -136,9 +137,9 @@ impl RolloutDecider<'_> {
         if !rollout.has_begun() || canary.wrote.is_empty() {
             return true;
         }
-        if canary.purpose != AT_ABORT {
+        if canary.purpose != ReadBackPurpose::AtAbort {
             let rollout = rollout.id.clone();
-            let purpose = AT_ABORT.to_owned();
+            let purpose = ReadBackPurpose::AtAbort;
             self.commands.push(Cmd::CanaryCheck { rollout, purpose });
             return false;
         }
@@ -181,7 +182,7 @@ impl RolloutDecider<'_> {
         };
 
         let canary = &earlier.canary;
-        let purpose = format!("{BEFORE_NEXT}{}", self.rollout.id);
+        let purpose = ReadBackPurpose::BeforeNext(self.rollout.id.to_string());
         if canary.purpose != purpose || self.is_round_overdue(earlier) {
             self.commands.push(Cmd::CanaryCheck { rollout: earlier.id.clone(), purpose });
             return false;

@@ -4,10 +4,10 @@
 //! result.
 
 use grayfin_types::{
-    ClusterId, HostId, RolloutId,
+    CheckName, ClusterId, HostId, RolloutId,
     events::EventBody,
     host::NodeSpec,
-    plan::{Plan, SITE_CHECK},
+    plan::Plan,
     reason::{Decision, Finding, Reason},
     rollout::RolloutState,
 };
@@ -55,7 +55,7 @@ pub fn for_preflight(plan: &Plan) -> Option<CheckInput> {
     let is_repair = plan.soak_first.is_empty()
         && pending_hosts.iter().any(|host| plan.failed_hosts.contains(host));
     if !plan.site_check
-        || plan.is_overridden(SITE_CHECK)
+        || plan.is_overridden(CheckName::SiteCheck)
         || is_repair
         || pending_hosts.is_empty() && plan.soak_first.is_empty()
     {
@@ -102,7 +102,7 @@ pub fn preflight_finding(cluster: &ClusterId, result: Result<&CheckResult, &str>
 
     let note = result.err().map(str::to_owned);
     Finding {
-        gate: SITE_CHECK.to_owned(),
+        gate: CheckName::SiteCheck,
         rule: Gate::SiteCheck.rule().to_owned(),
         decision,
         overridden: None,
@@ -111,7 +111,8 @@ pub fn preflight_finding(cluster: &ClusterId, result: Result<&CheckResult, &str>
 }
 
 fn due_for(rollout: &Rollout) -> Option<CheckInput> {
-    let moment = rollout.check_moment().filter(|_| !rollout.plan.is_overridden(SITE_CHECK))?;
+    let moment =
+        rollout.check_moment().filter(|_| !rollout.plan.is_overridden(CheckName::SiteCheck))?;
     let is_soaking = moment.host.is_some();
     let is_due = if rollout.state == RolloutState::Paused {
         rollout.upgraded_hosts().next().is_some()

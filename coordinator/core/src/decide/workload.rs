@@ -54,7 +54,7 @@ impl RolloutDecider<'_> {
         let rollout = self.rollout;
         let unjudged = pipelines::unjudged_findings(&self.gate_input(GatePhase::Grant, None));
         let is_recorded = healthy == rollout.healthy_pipelines
-            && unjudged.iter().map(|it| it.gate.clone()).collect::<BTreeSet<_>>()
+            && unjudged.iter().map(|it| it.gate.to_string()).collect::<BTreeSet<_>>()
                 == rollout.unjudged_checks;
         if !is_recorded && rollout.plan.kind().controls_nodes() {
             self.commands.push(Cmd::RecordPipelines {

@@ -179,11 +179,12 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> FleetDecision {
 pub fn preflight_outcome(response: &PlanResponse) -> CheckOutcome {
     let Some(preflight) = &response.preflight else { return CheckOutcome::default() };
     let hosts_ms = preflight.hosts.iter().map(|host| host.ms).collect();
-    let package = response.findings.iter().find(|it| it.gate == Gate::Package.name());
+    let package = response.findings.iter().find(|it| it.gate == Gate::Package);
 
     // Some checks may still be waiting when a rollout starts; name one that prevents the start.
-    let prevents_start =
-        |name: &str| response.findings.iter().any(|it| it.gate == name && !allows_start(it));
+    let prevents_start = |name: &str| {
+        response.findings.iter().any(|it| it.gate.as_str() == name && !allows_start(it))
+    };
     let blocking_check = preflight.checks.iter().find(|check| prevents_start(&check.name));
     let failed_check =
         blocking_check.or_else(|| preflight.checks.first()).filter(|_| !response.ready);

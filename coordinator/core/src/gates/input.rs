@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutKind,
+    CheckName, ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutKind,
     cluster::{self, ChunkFacts, ClusterFacts, ClusterNode},
     host::{HostFacts, PendingSetting, ProcessState, WorkloadFacts},
     ids::NodeRole,
@@ -79,7 +79,8 @@ pub struct GateInput<'a> {
 }
 
 impl<'a> GateInput<'a> {
-    pub(crate) fn is_overridden(&self, check: &str) -> bool {
+    pub(crate) fn is_overridden(&self, check: impl Into<CheckName>) -> bool {
+        let check = check.into();
         self.overrides.iter().any(|it| it.gate == check)
     }
 
@@ -94,7 +95,7 @@ impl<'a> GateInput<'a> {
     }
 
     pub(super) fn is_overridden_for(&self, gate: Gate, node: &NodeAlias) -> bool {
-        self.is_overridden(gate.name())
+        self.is_overridden(gate)
             && self.overridden_nodes(gate).is_none_or(|nodes| nodes.contains(node))
     }
 
@@ -395,7 +396,7 @@ impl<'a> GateInput<'a> {
     /// upgrade to start them again next to nodes that run the new version. So this host goes
     /// next, and its nodes are not waited for.
     pub fn accepted_exited_nodes(&self, host: &HostId) -> BTreeMap<NodeAlias, NodeRole> {
-        let accepts_all = self.rollout.is_none() && self.is_overridden(Gate::NodesUp.name());
+        let accepts_all = self.rollout.is_none() && self.is_overridden(Gate::NodesUp);
         let mut exited = self.exited_nodes(host);
         // This runs for each of thousands of hosts, and hardly any has such a node.
         if !accepts_all && !exited.is_empty() {

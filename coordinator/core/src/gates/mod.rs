@@ -16,7 +16,7 @@ mod unreadable;
 pub(crate) mod workload;
 
 use grayfin_types::{
-    ClusterId, Code, HostId,
+    CheckName, ClusterId, Code, HostId,
     host::HostFacts,
     reason::{Decision, Finding, Reason},
     rule::mutant_active,
@@ -47,11 +47,23 @@ pub(crate) use input::host_version;
 pub use input::{GateInput, GatePhase};
 pub(crate) use new_version::stays_up::{process_changes, replaced_executables};
 pub(crate) use snapshot::snapshot;
+pub(crate) use software::package_of;
 pub(crate) use software::plugins::mismatched_plugins;
-pub(crate) use software::{WITHOUT_SHOULD, package_of};
 
 /// How many reasons one check gives; the rest are counted.
 const REASONS_MAX: usize = 10;
+
+impl From<Gate> for CheckName {
+    fn from(gate: Gate) -> Self {
+        gate.check_name().clone()
+    }
+}
+
+impl PartialEq<Gate> for CheckName {
+    fn eq(&self, gate: &Gate) -> bool {
+        self == gate.check_name()
+    }
+}
 
 impl Gate {
     /// The checks that probe each upgraded node.
@@ -74,7 +86,7 @@ impl Gate {
 
     /// The name that operators see and that `--override` takes.
     pub const fn name(self) -> &'static str {
-        self.spec().name
+        self.check_name().as_str()
     }
 
     /// Returns the safety rule that it serves.
@@ -85,6 +97,11 @@ impl Gate {
     /// Whether an operator may override it with a reason.
     pub fn is_overridable(self) -> bool {
         self.spec().overridable || mutant_active("some-gates-stay")
+    }
+
+    /// The gate behind a finding or an override, if it has one.
+    pub fn from_check(check: &CheckName) -> Option<Self> {
+        Self::ALL.into_iter().find(|gate| check == gate)
     }
 
     pub fn from_name(name: &str) -> Option<Self> {
@@ -165,9 +182,9 @@ pub fn evaluate_all(input: &GateInput<'_>) -> Vec<Finding> {
         evaluate_gates(Gate::for_phase(input.phase).filter(|it| it.applies(input)), input);
     // Before the start these two can only tell that they will not pass.
     findings.retain(|finding| {
-        let is_window = finding.gate == Gate::Window.name();
+        let is_window = finding.gate == Gate::Window;
         input.phase != Start
-            || !is_window && finding.gate != Gate::ServingElsewhere.name()
+            || !is_window && finding.gate != Gate::ServingElsewhere
             || !finding.decision.is_pass()
             || is_window && finding.note.is_some()
     });
@@ -182,7 +199,7 @@ pub fn evaluate_all(input: &GateInput<'_>) -> Vec<Finding> {
 /// has been accepted.
 fn colocated_cluster_findings(cluster: &ClusterId, input: &GateInput<'_>) -> Vec<Finding> {
     let mut overrides = input.overrides.to_vec();
-    overrides.retain(|it| it.gate != Gate::NodesUp.name());
+    overrides.retain(|it| it.gate != Gate::NodesUp);
     // These concern the lock, which covers all of the host's clusters.
     let lock_gates = [Gate::LocksClosed, Gate::FleetRollout];
     let input = GateInput { cluster, overrides: &overrides, ..*input };
@@ -217,10 +234,10 @@ fn build_finding(
     let is_in_scope = decision.reasons().iter().all(|why| input.is_in_override_scope(gate, why));
     let may_override =
         gate.is_overridable() && is_in_scope && !is_scoped && !is_mandatory && !decision.is_pass();
-    let applied_override = input.overrides.iter().find(|o| may_override && o.gate == gate.name());
+    let applied_override = input.overrides.iter().find(|o| may_override && o.gate == gate);
 
     Finding {
-        gate: gate.name().to_owned(),
+        gate: gate.into(),
         rule: gate.rule().to_owned(),
         overridden: applied_override.map(|o| format!("{} (`{}`)", quoted(&o.reason), o.by)),
         decision,
@@ -236,7 +253,7 @@ pub fn is_passing(finding: &Finding) -> bool {
 /// Whether a finding lets a rollout start: it passes, or it only waits.
 pub fn allows_start(finding: &Finding) -> bool {
     let may_wait = matches!(finding.decision, Decision::Wait { .. })
-        && Gate::from_name(&finding.gate).is_some_and(|gate| gate.spec().may_wait);
+        && Gate::from_check(&finding.gate).is_some_and(|gate| gate.spec().may_wait);
     is_passing(finding) || may_wait
 }
 
@@ -404,7 +421,6 @@ impl GateVerdict {
 #[derive(Clone, Copy)]
 struct GateSpec {
     /// The name that operators see and `--override` takes.
-    name: &'static str,
     rule: &'static str,
     phases: &'static [GatePhase],
     check: fn(&GateInput<'_>) -> GateResult,
@@ -440,13 +456,11 @@ enum GateScope {
 }
 
 const fn row(
-    name: &'static str,
     rule: &'static str,
     phases: &'static [GatePhase],
     check: fn(&GateInput<'_>) -> GateResult,
 ) -> GateSpec {
     GateSpec {
-        name,
         rule,
         phases,
         check,
@@ -504,6 +518,12 @@ macro_rules! gates {
                 }
             }
 
+            const fn check_name(self) -> &'static CheckName {
+                match self {
+                    $(Self::$gate => const { &CheckName::$gate },)+
+                }
+            }
+
             const fn spec(self) -> GateSpec {
                 match self {
                     $(Self::$gate => $row,)+
@@ -515,117 +535,117 @@ macro_rules! gates {
 
 gates! {
     ClusterFree: "no other rollout of the cluster runs"
-        => row("cluster-free", "S1", &[Start], host_agents::cluster_free),
+        => row("S1", &[Start], host_agents::cluster_free),
     LostRows: "no lost rows wait to be acknowledged"
-        => row("lost-rows", "S11", &[Start, Grant, FirstPermit], start_options::lost_rows),
+        => row("S11", &[Start, Grant, FirstPermit], start_options::lost_rows),
     FailedVersion: "the new version has not failed in this cluster"
-        => row("failed-version", "S7", &[Start, Grant, FirstPermit], failures::failed_version).overridable().for_upgrades(),
+        => row("S7", &[Start, Grant, FirstPermit], failures::failed_version).overridable().for_upgrades(),
     FailedHosts: "no failed host must go first"
-        => row("failed-hosts", "S7", &[Start, Grant], failed_hosts::failed_hosts_first).only(GateScope::FailedHosts),
+        => row("S7", &[Start, Grant], failed_hosts::failed_hosts_first).only(GateScope::FailedHosts),
     Partners: "no partner of the cluster is being upgraded"
-        => row("partners", "S4", &[Start, Grant, FirstPermit], start_options::partners),
+        => row("S4", &[Start, Grant, FirstPermit], start_options::partners),
     AgentsConnected: "every host agent is connected"
-        => row("agents-connected", "S2", &[Start, Grant], host_agents::agents_connected),
+        => row("S2", &[Start, Grant], host_agents::agents_connected),
     LocksClosed: "no other host is locked"
-        => row("holds-closed", "S3", &[Start, Grant, FirstPermit], cluster::open_locks::locks_closed),
+        => row("S3", &[Start, Grant, FirstPermit], cluster::open_locks::locks_closed),
     DebtsPaid: "every temporary setting is restored"
-        => row("debts-paid", "S10", &[After, End], start_options::settings_restored),
+        => row("S10", &[After, End], start_options::settings_restored),
     FactsFresh: "what is known of hosts and cluster is new enough"
-        => row("facts-fresh", "S9", &[Start, Grant, After, End], host_agents::facts_fresh),
+        => row("S9", &[Start, Grant, After, End], host_agents::facts_fresh),
     NodesClaimed: "every node belongs to one host agent"
-        => row("nodes-claimed", "S1", &[Start, Grant, End], host_agents::nodes_claimed),
+        => row("S1", &[Start, Grant, End], host_agents::nodes_claimed),
     ConfigEqual: "cluster.nodes is the same everywhere"
-        => row("config-equal", "S1", &[Start, Grant], node_list::config_equal),
+        => row("S1", &[Start, Grant], node_list::config_equal),
     HostChecks: "the host agents found nothing wrong"
-        => row("host-checks", "S5", &[Start], host_agents::host_checks).overridable().for_rollouts(),
+        => row("S5", &[Start], host_agents::host_checks).overridable().for_rollouts(),
     NodesUp: "every node is up and answers"
-        => row("nodes-up", "S4", &[Start, Grant, FirstPermit, After], host_agents::nodes_up).overridable().needs_every_node(),
+        => row("S4", &[Start, Grant, FirstPermit, After], host_agents::nodes_up).overridable().needs_every_node(),
     OtherTools: "no other tool is about to take a host down"
-        => row("other-tools", "S4", &[Start, Grant, FirstPermit, After], host_agents::other_tools).overridable().may_wait(),
+        => row("S4", &[Start, Grant, FirstPermit, After], host_agents::other_tools).overridable().may_wait(),
     Versions: "every node runs the target version"
-        => row("versions", "S7", &[After, End], after_host::versions).for_rollouts(),
+        => row("S7", &[After, End], after_host::versions).for_rollouts(),
     StaysUp: "no restarted node has exited"
-        => row("stays-up", "S7", &[Grant, FirstPermit, After, End], stays_up::stays_up).for_rollouts(),
+        => row("S7", &[Grant, FirstPermit, After, End], stays_up::stays_up).for_rollouts(),
     Serves: "every restarted node answers queries"
-        => row("serves", "S7", &[Start, Grant, FirstPermit, After], serving::serves).overridable().for_rollouts(),
+        => row("S7", &[Start, Grant, FirstPermit, After], serving::serves).overridable().for_rollouts(),
     AcceptsWrites: "every restarted data node accepts writes"
-        => row("accepts-writes", "S7", &[Grant, FirstPermit, After], writes::accepts_writes).overridable().for_rollouts(),
+        => row("S7", &[Grant, FirstPermit, After], writes::accepts_writes).overridable().for_rollouts(),
     Admitted: "every host that works is admitted"
-        => row("admitted", "S7", &[Grant, After], traffic::admitted).overridable().only(GateScope::TrafficHooks),
+        => row("S7", &[Grant, After], traffic::admitted).overridable().only(GateScope::TrafficHooks),
     Latency: "no restarted node is much slower than before"
-        => row("latency", "S7", &[Grant, After], latency::latency).overridable().for_rollouts(),
+        => row("S7", &[Grant, After], latency::latency).overridable().for_rollouts(),
     Subscriptions: "no subscription of a restarted node has begun to fail"
-        => row("subscriptions", "S7", &[Grant, FirstPermit, After], subscriptions::subscriptions).overridable().for_rollouts(),
+        => row("S7", &[Grant, FirstPermit, After], subscriptions::subscriptions).overridable().for_rollouts(),
     Replication: "replication between clusters has not stopped"
-        => row("replication", "S7", &[Start, Grant, After], pipelines::replication).overridable().only(GateScope::Replication),
+        => row("S7", &[Start, Grant, After], pipelines::replication).overridable().only(GateScope::Replication),
     StreamGraphs: "no stream graph has stopped"
-        => row("stream-graphs", "S7", &[Start, Grant, After], pipelines::stream_graphs).overridable().only(GateScope::StreamGraphs),
+        => row("S7", &[Start, Grant, After], pipelines::stream_graphs).overridable().only(GateScope::StreamGraphs),
     OldNodesServe: "the old nodes still answer queries"
-        => row("old-nodes-serve", "S7", &[Grant], old_nodes::old_nodes_serve).only(GateScope::Software),
+        => row("S7", &[Grant], old_nodes::old_nodes_serve).only(GateScope::Software),
     SiteCheck: "the site check passes"
-        => row("site-check", "S7", &[Grant, After], site_check::site_check).overridable().only(GateScope::SiteCheck),
+        => row("S7", &[Grant, After], site_check::site_check).overridable().only(GateScope::SiteCheck),
     ServingElsewhere: "a data node that answers queries stays up"
-        => row("serving-elsewhere", "S4", &[Start, Grant, FirstPermit], serving::serving_elsewhere).for_rollouts(),
+        => row("S4", &[Start, Grant, FirstPermit], serving::serving_elsewhere).for_rollouts(),
     LeaderClear: "the DolphinDB controllers agree on a leader"
-        => row("leader-clear", "S4", &[Start, Grant, FirstPermit, Permit, After], availability::leader_clear).needs_every_node(),
+        => row("S4", &[Start, Grant, FirstPermit, Permit, After], availability::leader_clear).needs_every_node(),
     ControllersCaughtUp: "every controller follows the leader"
-        => row("controllers-caught-up", "S4", &[Grant, After], after_host::controllers_caught_up).needs_every_node(),
+        => row("S4", &[Grant, After], after_host::controllers_caught_up).needs_every_node(),
     ControllerQuorum: "a majority of the controllers stays up"
-        => row("controller-quorum", "S4", &[Start, Grant, FirstPermit, Permit], availability::controller_quorum),
+        => row("S4", &[Start, Grant, FirstPermit, Permit], availability::controller_quorum),
     RaftGroups: "every Raft group of data nodes keeps a majority"
-        => row("raft-groups", "S4", &[Start, Grant, FirstPermit, Permit], availability::raft_groups),
+        => row("S4", &[Start, Grant, FirstPermit, Permit], availability::raft_groups),
     GroupsCaughtUp: "the members of Raft groups have caught up"
-        => row("groups-caught-up", "S7", &[Start, Grant, FirstPermit, After], availability::groups_caught_up).overridable().may_wait().needs_every_node(),
+        => row("S7", &[Start, Grant, FirstPermit, After], availability::groups_caught_up).overridable().may_wait().needs_every_node(),
     ReplicaElsewhere: "no host takes the last copy of a chunk away"
-        => row("replica-elsewhere", "S4", &[Start, Grant, FirstPermit, Permit], availability::replica_elsewhere),
+        => row("S4", &[Start, Grant, FirstPermit, Permit], availability::replica_elsewhere),
     PartitionCapacity: "enough data nodes stay up for new partitions"
-        => row("partition-capacity", "S4", &[Start, Grant, FirstPermit, Permit], availability::partition_capacity).overridable(),
+        => row("S4", &[Start, Grant, FirstPermit, Permit], availability::partition_capacity).overridable(),
     ChunksSettled: "no chunk is recovering"
-        => row("chunks-settled", "S7", &[Start, Grant, After], after_host::chunks_settled).overridable().may_wait().needs_every_node(),
+        => row("S7", &[Start, Grant, After], after_host::chunks_settled).overridable().may_wait().needs_every_node(),
     ReplicasWhole: "no chunk lacks copies"
-        => row("replicas-whole", "S7", &[Start, Grant, After], replicas::replicas_complete).overridable().may_wait().needs_every_node(),
+        => row("S7", &[Start, Grant, After], replicas::replicas_complete).overridable().may_wait().needs_every_node(),
     RecoveryIdle: "no recovery runs"
-        => row("recovery-idle", "S7", &[Start, Grant, After], after_host::recovery_idle).overridable().may_wait().needs_every_node(),
+        => row("S7", &[Start, Grant, After], after_host::recovery_idle).overridable().may_wait().needs_every_node(),
     SameSoftware: "the software on disk is the one that runs"
-        => row("same-software", "S12", &[Start, Grant], same_software::same_software).for_rollouts(),
+        => row("S12", &[Start, Grant], same_software::same_software).for_rollouts(),
     Compat: "the versions can run side by side"
-        => row("compat", "S12", &[Start], software::compat).for_upgrades(),
+        => row("S12", &[Start], software::compat).for_upgrades(),
     StartBlockers: "nothing known keeps the new version from starting"
-        => row("start-blockers", "S5", &[Start], software::start_blockers).overridable().for_rollouts(),
+        => row("S5", &[Start], software::start_blockers).overridable().for_rollouts(),
     Downgrade: "the new version is not older"
-        => row("downgrade", "S12", &[Start], software::downgrade).for_upgrades(),
+        => row("S12", &[Start], software::downgrade).for_upgrades(),
     Rollback: "a rollback may be attempted"
-        => row("rollback", "S12", &[Start], rollback::rollback).only(GateScope::Rollbacks),
+        => row("S12", &[Start], rollback::rollback).only(GateScope::Rollbacks),
     Variant: "the package fits the installed build"
-        => row("variant", "S5", &[Start], software::variant).only(GateScope::Software),
+        => row("S5", &[Start], software::variant).only(GateScope::Software),
     Package: "every host has the same complete package"
-        => row("package", "S5", &[Start], plugins::package_and_archives).only(GateScope::Software),
+        => row("S5", &[Start], plugins::package_and_archives).only(GateScope::Software),
     Room: "there is enough disk space"
-        => row("room", "S5", &[Start], software::disk_space).overridable().for_rollouts(),
+        => row("S5", &[Start], software::disk_space).overridable().for_rollouts(),
     Plugins: "the plugins fit the new version"
-        => row("plugins", "S5", &[Start], plugins::plugins).overridable().for_rollouts(),
+        => row("S5", &[Start], plugins::plugins).overridable().for_rollouts(),
     EditedFiles: "the package replaces no edited file"
-        => row("edited-files", "S5", &[Start], edited_files::edited_files).only(GateScope::Software),
+        => row("S5", &[Start], edited_files::edited_files).only(GateScope::Software),
     SameNodes: "every node keeps its address, directories and Raft groups"
-        => row("same-nodes", "S14", &[Start], restart::same_nodes).for_rollouts(),
+        => row("S14", &[Start], restart::same_nodes).for_rollouts(),
     Licence: "the licence lets every node start"
-        => row("licence", "S5", &[Start, Grant], software::licence).overridable().for_rollouts(),
+        => row("S5", &[Start, Grant], software::licence).overridable().for_rollouts(),
     MemoryLoss: "nothing that lives only in memory is lost"
-        => row("memory-loss", "S13", &[Start, Grant, After], memory::memory_loss).overridable().for_rollouts(),
+        => row("S13", &[Start, Grant, After], memory::memory_loss).overridable().for_rollouts(),
     JobsDue: "the host waits for no scheduled job"
-        => row("jobs-due", "S13", &[Grant, FirstPermit], scheduled_jobs::jobs_due).overridable().for_rollouts(),
+        => row("S13", &[Grant, FirstPermit], scheduled_jobs::jobs_due).overridable().for_rollouts(),
     RecoveryWait: "DolphinDB copies nothing while a host is down, or has disk space for it"
-        => row("recovery-wait", "S7", &[Start, Grant], start_options::recovery_wait).overridable().for_rollouts(),
+        => row("S7", &[Start, Grant], start_options::recovery_wait).overridable().for_rollouts(),
     ControllersEnd: "every controller ends on SIGTERM"
-        => row("controllers-end", "S5", &[Start], availability::controllers_end).overridable().for_rollouts(),
+        => row("S5", &[Start], availability::controllers_end).overridable().for_rollouts(),
     FirstHost: "the chosen host may go first"
-        => row("first-host", "S4", &[Start], schedule::first_host).only(GateScope::FirstHost),
+        => row("S4", &[Start], schedule::first_host).only(GateScope::FirstHost),
     NotBefore: "the time of `--not-before` has come"
-        => row("not-before", "S9", &[Grant], schedule::not_before).only(GateScope::StartTime),
+        => row("S9", &[Grant], schedule::not_before).only(GateScope::StartTime),
     Window: "a maintenance window is open"
-        => row("window", "S9", &[Start, Grant, FirstPermit], window::window).overridable().may_wait(),
+        => row("S9", &[Start, Grant, FirstPermit], window::window).overridable().may_wait(),
     FleetRollout: "no paused fleet rollout stops it"
-        => row("campaign", "S9", &[Grant, FirstPermit], start_options::fleet_rollout),
+        => row("S9", &[Grant, FirstPermit], start_options::fleet_rollout),
     Canary: "the canary can write"
-        => row("canary", "S11", &[Start, Grant], start_options::canary).overridable().for_rollouts(),
+        => row("S11", &[Start, Grant], start_options::canary).overridable().for_rollouts(),
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    NodeAlias,
+    ChunkState, NodeAlias,
     health::HealthLevel,
     ids::NodeRole,
     reason::{Observed, Reason},
@@ -175,7 +175,9 @@ fn lost_chunk(facts: &HealthFacts<'_>) -> Option<Symptom> {
     let counted = groups.filter(|it| it.replicas == 0).map(|it| (&it.state, &it.example));
 
     // A chunk in its first transaction has no copy yet.
-    if let Some((_, example)) = listed.chain(counted).find(|(state, _)| *state != "CONSTRUCTING") {
+    if let Some((_, example)) =
+        listed.chain(counted).find(|(state, _)| **state != ChunkState::Constructing)
+    {
         return Some(Symptom::lasting(
             "chunks",
             format!("no node that is up has a current copy of {example}"),
@@ -256,6 +258,6 @@ fn lacks_copies(facts: &HealthFacts<'_>) -> bool {
         || facts.chunks.is_some_and(|chunks| {
             let short = chunks.short.as_ref().zip(facts.baseline_chunks);
             short.is_some_and(|(short, baseline)| short.complete > baseline)
-                || chunks.chunk_groups().any(|(state, ..)| state == "RECOVERING")
+                || chunks.chunk_groups().any(|(state, ..)| *state == ChunkState::Recovering)
         })
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ClusterId, HostId, NodeAlias,
+    CanaryState, ClusterId, HostId, NodeAlias,
     cluster::{ChunkFacts, ClusterFacts},
     host::{HostFacts, NodeFacts, NodeSpec, ProcessState},
     ids::NodeRole,
@@ -119,7 +119,7 @@ impl<'a> HealthFacts<'a> {
             let report = view.canaries.get(&rollout.id).filter(|it| is_fresh(it.at_ms))?;
             let is_writing = matches!(rollout.canary.phase, CanaryPhase::Writing { .. })
                 && report.value.epoch == rollout.canary.epoch
-                && report.value.status.state != "failed"
+                && report.value.status.state != CanaryState::Failed
                 // At its first error it has not tried the other nodes yet.
                 && (report.value.status.problem.is_none() || report.value.had_problem);
             (is_writing && view.has_canary_rows(rollout) && can_log_in(&report.value.host))

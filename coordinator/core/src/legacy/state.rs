@@ -10,6 +10,7 @@ use grayfin_types::{
 use serde::{Deserialize, Deserializer, de::Error};
 use serde_json::Value;
 
+use crate::state::read_back::ReadBackPurpose;
 use crate::state::{
     DesiredTemporarySettings, HostRun, OrderEntry, Rollout, State, UpgradeRecord,
     commands::Response,
@@ -86,7 +87,8 @@ pub(crate) fn is_other_start(state: &State, id: &str, request: &PlanRequest) -> 
 ///
 /// Needed up to format 10.
 pub(crate) fn lost_rows_after(rollout: &Rollout, run: &HostRun) -> bool {
-    let checked_host = rollout.canary.purpose.split_once(':').map(|(host, _)| host);
+    let ReadBackPurpose::AfterHost(key) = &rollout.canary.purpose else { return false };
+    let checked_host = key.split_once(':').map(|(host, _)| host);
     checked_host == Some(run.host.as_str()) && rollout.canary.loss().is_some()
 }
 

@@ -9,7 +9,7 @@ mod rollback;
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    Code, DdbVersion, HostId, NodeAlias,
+    CheckName, Code, DdbVersion, HostId, NodeAlias, VolumePurpose,
     cluster::Outage,
     host::{BackupClass, HostFacts, MemoryObject},
     ids::NodeRole,
@@ -28,7 +28,7 @@ use crate::{
     apply::turns,
     decide::next_host,
     gates::{
-        self, Gate, GateInput, GatePhase, WITHOUT_SHOULD,
+        self, Gate, GateInput, GatePhase,
         cluster::restart,
         host_version, is_target,
         new_version::serving,
@@ -156,7 +156,7 @@ pub(crate) fn build_for(
     findings.extend(overrides::invalid(request).map(refuse_override));
     findings.extend(invalid_change(request));
     if !is_named {
-        findings.retain(|it| Gate::OF_VERSION.iter().all(|gate| gate.name() != it.gate));
+        findings.retain(|it| Gate::OF_VERSION.iter().all(|gate| it.gate != *gate));
         return PlanResponse {
             plan: None,
             findings,
@@ -351,7 +351,7 @@ fn unknown_cluster(state: &State, request: &PlanRequest) -> PlanResponse {
 
 fn blocking_finding(gate: &str, reason: Reason) -> Finding {
     Finding {
-        gate: gate.to_owned(),
+        gate: gate.into(),
         rule: Gate::from_name(gate).map_or("S9", Gate::rule).to_owned(),
         decision: Decision::Block { reasons: vec![reason] },
         overridden: None,
@@ -363,7 +363,7 @@ fn blocking_finding(gate: &str, reason: Reason) -> Finding {
 fn coverage_finding(plan: &Plan) -> Option<Finding> {
     let notes = overrides::coverage_notes(plan);
     (!notes.is_empty()).then(|| Finding {
-        gate: "overrides".to_owned(),
+        gate: CheckName::Overrides,
         rule: Gate::Serves.rule().to_owned(),
         decision: Decision::Pass,
         overridden: None,
@@ -426,7 +426,7 @@ fn has_nothing_to_roll_back(
 ) -> bool {
     request.kind().is_rollback()
         && state.failed_host(&request.cluster, &facts.host).is_none()
-        && request.overrides.iter().all(|(name, _)| split_override(name).0 != Gate::NodesUp.name())
+        && request.overrides.iter().all(|(name, _)| split_override(name).0 != Gate::NodesUp)
         && !facts.has_software_drift()
         && facts.installed.known().is_some_and(|it| is_target(it, target))
         && host_version(state, &facts.host, facts).is_ok_and(|it| is_target(&it, target))
@@ -519,7 +519,7 @@ fn assemble_plan(
     }
 
     let failure = input.state.newest_blocking_failure(input.cluster, input.target);
-    let failure = failure.filter(|_| input.is_overridden(Gate::FailedVersion.name()));
+    let failure = failure.filter(|_| input.is_overridden(Gate::FailedVersion));
     let mut plan = Plan {
         hash: String::new(),
         cluster: input.cluster.clone(),
@@ -585,7 +585,7 @@ fn assemble_plan(
 
 /// Returns the nodes that an operator accepts as they are.
 fn accepted_down(input: &GateInput<'_>) -> Option<Vec<NodeAlias>> {
-    let is_overridden = input.is_overridden(Gate::NodesUp.name());
+    let is_overridden = input.is_overridden(Gate::NodesUp);
     let down = gates::nodes_down(input).unwrap_or_default();
     let names: BTreeSet<NodeAlias> = down.into_iter().map(|down| down.alias).collect();
     is_overridden.then(|| names.into_iter().collect())
@@ -682,10 +682,10 @@ fn host_plan(
     let backup_dir = facts
         .volumes
         .iter()
-        .find(|v| v.purpose == "backup")
+        .find(|v| v.purpose == VolumePurpose::Backup)
         .map_or_else(String::new, |v| v.path.clone());
     let mut backup = facts.backup.clone();
-    if input.is_overridden(WITHOUT_SHOULD) {
+    if input.is_overridden(CheckName::BackupShould) {
         // Host agents copy none of these.
         for part in backup.iter_mut().filter(|it| it.class == BackupClass::Should) {
             part.class = BackupClass::Optional;

@@ -1,9 +1,9 @@
 //! What follows a preflight: the command that starts the rollout, and when its first host may stop.
 
 use grayfin_types::{
-    Code,
+    CheckName, Code,
     edited_files::{EditChoice, EditKind},
-    plan::{Plan, PlanRequest, PlanResponse, REPAIR_WINDOW},
+    plan::{Plan, PlanRequest, PlanResponse},
     rollback::RollbackConsent,
     start_command::YOUR_REASON,
     status_view::{Preflight, PreflightOutcome},
@@ -75,8 +75,8 @@ pub(super) fn first_stop(
     let not_before = plan.schedule.not_before.as_ref().filter(|it| it.at_ms > view.fleet.wall_ms);
     let describe_start = |time: &String| format!("The first host may stop from {time} on");
 
-    let ignores_windows = input.is_overridden(Gate::Window.name())
-        || input.is_overridden(REPAIR_WINDOW) && input.is_failed_host(&first_host.host);
+    let ignores_windows = input.is_overridden(Gate::Window)
+        || input.is_overridden(CheckName::RepairWindow) && input.is_failed_host(&first_host.host);
     if ignores_windows || !state.fleet.has_time_limits(cluster) {
         return not_before.map(|it| describe_start(&it.text));
     }

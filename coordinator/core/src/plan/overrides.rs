@@ -3,18 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    Code, NodeAlias, RolloutId,
-    plan::{Override, Plan, PlanRequest, REPAIR_WINDOW},
+    CheckName, Code, NodeAlias, RolloutId,
+    plan::{Override, Plan, PlanRequest},
     reason::Reason,
     start_command::split_override,
     text::quoted,
 };
 
-use crate::gates::{Gate, GateInput, WITHOUT_SHOULD, new_version::serving};
+use crate::gates::{Gate, GateInput, new_version::serving};
 
 pub(super) fn requested(request: &PlanRequest) -> Vec<Override> {
     let to_override = |(name, reason): &(String, String)| Override {
-        gate: split_override(name).0.to_owned(),
+        gate: split_override(name).0,
         reason: reason.clone(),
         by: request.by.clone(),
     };
@@ -26,8 +26,8 @@ pub(super) fn requested(request: &PlanRequest) -> Vec<Override> {
 pub(crate) fn invalid(request: &PlanRequest) -> impl Iterator<Item = Reason> {
     request.overrides.iter().filter_map(|(name, reason)| {
         let (check, _) = split_override(name);
-        let evidence = match Gate::from_name(check) {
-            None if ![WITHOUT_SHOULD, REPAIR_WINDOW].contains(&check) => {
+        let evidence = match Gate::from_check(&check) {
+            None if !matches!(check, CheckName::BackupShould | CheckName::RepairWindow) => {
                 "there is no check of this name".to_owned()
             }
             Some(gate) if !gate.is_overridable() => {
@@ -55,7 +55,7 @@ fn earlier_plan<'a>(input: &GateInput<'a>, name: &str) -> Option<&'a Plan> {
 pub(super) fn widened(input: &GateInput<'_>, request: &PlanRequest, plan: &Plan) -> Vec<Reason> {
     let refuse = |(name, _): &(String, String)| {
         let (check, Some(rollout)) = split_override(name) else { return None };
-        if check == Gate::FailedVersion.name() {
+        if check == Gate::FailedVersion {
             let is_same = plan.accepted_failure.as_ref().is_some_and(|id| id.as_str() == rollout);
             let evidence = format!(
                 "this version has not failed in rollout {rollout}, or has failed again since"
@@ -70,8 +70,8 @@ pub(super) fn widened(input: &GateInput<'_>, request: &PlanRequest, plan: &Plan)
                  version"
             ),
             Some(earlier) => {
-                let earlier_scope = earlier.override_scope(check)?;
-                let scope = plan.override_scope(check)?;
+                let earlier_scope = earlier.override_scope(check.as_str())?;
+                let scope = plan.override_scope(check.as_str())?;
                 let added: Vec<&str> =
                     scope.difference(&earlier_scope).map(String::as_str).collect();
                 if added.is_empty() {
@@ -102,7 +102,7 @@ pub(super) fn covered_nodes(
 ) -> BTreeMap<String, BTreeSet<NodeAlias>> {
     let coverage = |(name, _): &(String, String)| {
         let gate =
-            Gate::from_name(split_override(name).0).filter(|it| Gate::PROBES.contains(it))?;
+            Gate::from_check(&split_override(name).0).filter(|it| Gate::PROBES.contains(it))?;
         let mut nodes = BTreeSet::new();
         if gate == Gate::Serves {
             nodes.extend(serving::failing_nodes(input).map(|node| node.alias.clone()));
@@ -119,7 +119,8 @@ pub(super) fn covered_nodes(
 
 /// Says what each override of a probe covers.
 pub(super) fn coverage_notes(plan: &Plan) -> Vec<String> {
-    let checks = Gate::PROBES.map(Gate::name).into_iter().filter(|check| plan.is_overridden(check));
+    let checks =
+        Gate::PROBES.map(Gate::name).into_iter().filter(|check| plan.is_overridden(*check));
     let describe = |check| match plan.override_scope(check) {
         Some(nodes) => {
             format!("the override of `{check}` covers only `{}`", Vec::from_iter(nodes).join(", "))

@@ -25,6 +25,7 @@ use crate::{
     FORM,
     legacy::halt_cause::HaltCause,
     state::NodesByCluster,
+    state::read_back::ReadBackPurpose,
     state::{
         StagingWatch, WatchedProcesses,
         alarms::Alarm,
@@ -242,11 +243,7 @@ pub enum Cmd {
     /// The writer was lost with its host: it is abandoned, so that another may start.
     CanaryGiveUp { rollout: RolloutId },
     /// Every host that wrote reads its rows back.
-    CanaryCheck {
-        rollout: RolloutId,
-        /// What the round is for: a host with its token and attempt, or the end.
-        purpose: String,
-    },
+    CanaryCheck { rollout: RolloutId, purpose: ReadBackPurpose },
     /// A canary's report.
     CanaryReported(CanaryReported),
     /// Other temporary settings are needed on a cluster's DolphinDB controllers (S10).

@@ -13,6 +13,7 @@ mod host_agents;
 mod host_run;
 pub mod joining;
 pub mod proofs;
+pub mod read_back;
 pub mod rollout;
 mod shared_map;
 pub(crate) mod upgrades;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ClusterId, Code, DdbVersion, HostId, NodeAlias, OrderNumber, RolloutId, Seq,
+    CanaryState, ClusterId, Code, DdbVersion, HostId, NodeAlias, OrderNumber, RolloutId, Seq,
     cluster::{BaselineRef, UnsettledChunk},
     host::{NodeSpec, PendingSetting},
     host_sequence::SequenceState,
@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     legacy::halt_cause::HaltCause,
+    state::read_back::ReadBackPurpose,
     state::{
         OrderBody,
         deadlines::{Milestone, WaitClass, WaitClocks},
@@ -564,9 +565,8 @@ pub struct CanaryRun {
     pub writers: Vec<WriterStatus>,
     /// The current read-back round, by host; empty before the first.
     pub checks: BTreeMap<HostId, ReadBackRound>,
-    /// What the current round is for; empty before the first, and after a pause, a halt or a wait
-    /// for a window.
-    pub purpose: String,
+    /// What the current round is for.
+    pub purpose: ReadBackPurpose,
     /// Rounds so far.
     pub rounds: u32,
     /// Hosts that refused to write, and why; they are not asked again before a retry or resume.
@@ -588,7 +588,7 @@ impl CanaryRun {
             wrote: BTreeSet::new(),
             writers: Vec::new(),
             checks: BTreeMap::new(),
-            purpose: String::new(),
+            purpose: ReadBackPurpose::None,
             rounds: 0,
             refused: BTreeMap::new(),
             idle: false,
@@ -614,13 +614,12 @@ impl CanaryRun {
     pub fn total(&self, live: Option<&CanaryStatus>) -> CanaryStatus {
         let mut sum = CanaryStatus {
             state: match self.phase {
-                CanaryPhase::Off => "off",
-                CanaryPhase::Idle | CanaryPhase::Starting { .. } => "starting",
-                CanaryPhase::Writing { .. } => "writing",
-                CanaryPhase::Stopping { .. } => "moving",
-                CanaryPhase::Ended => "ended",
-            }
-            .to_owned(),
+                CanaryPhase::Off => CanaryState::Off,
+                CanaryPhase::Idle | CanaryPhase::Starting { .. } => CanaryState::Starting,
+                CanaryPhase::Writing { .. } => CanaryState::Writing,
+                CanaryPhase::Stopping { .. } => CanaryState::Moving,
+                CanaryPhase::Ended => CanaryState::Ended,
+            },
             host: self.phase.host().cloned(),
             ..CanaryStatus::default()
         };
@@ -698,7 +697,9 @@ fn add_writer(sum: &mut CanaryStatus, status: &CanaryStatus, is_current: bool) {
 
     if is_current {
         sum.problem.clone_from(&status.problem);
-        if sum.state == "writing" && matches!(status.state.as_str(), "failed" | "idle") {
+        if sum.state == CanaryState::Writing
+            && matches!(status.state, CanaryState::Failed | CanaryState::Idle)
+        {
             status.state.clone_into(&mut sum.state);
         }
     }

@@ -563,7 +563,7 @@ fn describe_check(finding: &Finding, siblings: &[Finding], same: Option<&Finding
     let note = finding.note.as_deref().or_else(|| finding.why_unjudged(siblings));
 
     let seen = match (same.filter(|_| first.is_some()), &finding.overridden) {
-        (_, Some(why)) if first.is_some() && finding.gate == Gate::HostChecks.name() => {
+        (_, Some(why)) if first.is_some() && finding.gate == Gate::HostChecks => {
             format!("reason: {why}; {}", list_reasons(reasons))
         }
         (_, Some(why)) if first.is_some() => {
@@ -571,7 +571,7 @@ fn describe_check(finding: &Finding, siblings: &[Finding], same: Option<&Finding
         }
         (Some(same), _) => format!("the same as {}", same.gate),
         (None, _) if note.is_some() && first.is_none() => note.unwrap_or_default().to_owned(),
-        (None, _) if first.is_none() => Gate::from_name(&finding.gate)
+        (None, _) if first.is_none() => Gate::from_check(&finding.gate)
             .map_or("nothing speaks against it", Gate::pass_text)
             .to_owned(),
         (None, _) => summarize_reasons(reasons),
@@ -581,7 +581,7 @@ fn describe_check(finding: &Finding, siblings: &[Finding], same: Option<&Finding
     let first = first.filter(|_| is_obstacle);
     let remedy = first.filter(|_| same.is_none()).map(|first| first.remedy.clone());
     Check {
-        name: finding.gate.clone(),
+        name: finding.gate.to_string(),
         result,
         seen,
         code: first.map(|first| first.code),

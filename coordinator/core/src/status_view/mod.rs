@@ -12,7 +12,7 @@ mod rollback;
 mod stop_advice;
 
 use grayfin_types::{
-    Code, RolloutKind,
+    CanaryState, Code, RolloutKind,
     host_sequence::{LeaveDownStatus, SequenceState},
     plan::HostPlan,
     reason::{Reason, Responsible},
@@ -336,7 +336,7 @@ fn activity_phrase(run: &HostStatus, status: &RolloutStatus) -> &'static str {
 
 /// Describes what the canary found.
 pub fn describe_canary(canary: &CanaryStatus) -> String {
-    if canary.state == "off" {
+    if canary.state == CanaryState::Off {
         return "off, so nobody checks that writes continue".to_owned();
     }
 
@@ -388,10 +388,10 @@ pub fn describe_canary(canary: &CanaryStatus) -> String {
         text.push_str(&format!("; missing: {}", canary.lost_examples.join(", ")));
     }
 
-    match canary.state.as_str() {
-        "resting" => text.push_str("; it rests until the first host begins"),
-        "idle" => text.push_str("; slowed down while the rollout waits"),
-        _ => {}
+    if canary.state == CanaryState::Resting {
+        text.push_str("; it rests until the first host begins");
+    } else if canary.state == CanaryState::Idle {
+        text.push_str("; slowed down while the rollout waits");
     }
     text
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use grayfin_types::{
-    ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId,
+    ChunkState, ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId,
     cluster::{
         BaselineComparison, BaselineRef, BaselineRequest, ChunkFacts, ClusterFacts, UnsettledChunk,
     },
@@ -142,7 +142,7 @@ impl ClusterView {
         self.constructing = chunks
             .unsettled
             .iter()
-            .filter(|chunk| chunk.state == "CONSTRUCTING")
+            .filter(|chunk| chunk.state == ChunkState::Constructing)
             .map(|chunk| {
                 let first_seen_ms = match self.constructing.get(&chunk.id) {
                     Some((version, first_seen_ms)) if *version == chunk.version => *first_seen_ms,
@@ -441,7 +441,7 @@ pub(crate) fn under_replicated(chunks: &ChunkFacts, factor: u32) -> Vec<&Unsettl
     chunks
         .unsettled
         .iter()
-        .filter(|chunk| chunk.replica_count < factor && chunk.state != "RECOVERING")
+        .filter(|chunk| chunk.replica_count < factor && chunk.state != ChunkState::Recovering)
         .collect()
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    Code, DdbVersion, HostId, SCHEMA_SITE_STATE,
+    CheckName, Code, DdbVersion, HostId, SCHEMA_SITE_STATE,
     assessment::compatibility::is_same_release,
     host::{MemoryObject, ProcessState},
     host_sequence::SequenceState,
@@ -64,7 +64,7 @@ pub fn workload_overrides(way: &WayOut) -> BTreeSet<String> {
 
 /// The consents that a repeated request has. Whoever repeats it gives them anew.
 fn repeated_consents(request: &PlanRequest) -> Vec<Risk> {
-    let overrides = request.overrides.iter().map(|(name, _)| split_override(name).0.to_owned());
+    let overrides = request.overrides.iter().map(|(name, _)| split_override(name).0.to_string());
     let consents = (overrides.map(Consent::Override))
         .chain(request.accept_losses.iter().cloned().map(Consent::Loss))
         .chain(request.accept_compat_risk.iter().map(|_| Consent::CompatRisk));
@@ -433,7 +433,7 @@ impl Situation<'_> {
     /// A rollout's request. A failed version needs a new consent.
     fn repeat(&self, rollout: &Rollout) -> PlanRequest {
         let mut request = rollout.repeat_request().as_of(self.judge.view.fleet.wall_ms);
-        request.overrides.retain(|(name, _)| split_override(name).0 != FAILED_VERSION);
+        request.overrides.retain(|(name, _)| split_override(name).0 != CheckName::FailedVersion);
         // That host may be done by now.
         request.schedule.first.take_if(|host| {
             self.judge.last.is_some_and(|it| it.id != rollout.id)

@@ -99,7 +99,7 @@ impl Judge<'_> {
         if request.kind().is_rollback() {
             let note = findings
                 .iter()
-                .filter(|it| it.gate == Gate::Rollback.name())
+                .filter(|it| it.gate == Gate::Rollback)
                 .find_map(|it| it.note.clone());
             let texts = [RISK.to_owned()].into_iter().chain(note);
             risks.splice(..0, texts.map(|text| Risk { consent: Consent::RollbackRisk, text }));
@@ -111,15 +111,13 @@ impl Judge<'_> {
             steps.push(WayStep::AcknowledgeLoss { rollout: rollout.id.clone() });
         }
 
-        let edits_note = findings
-            .iter()
-            .find(|it| it.gate == Gate::EditedFiles.name())
-            .and_then(|it| it.note.clone());
-        findings.retain(|it| !gates::is_passing(it) && it.gate != Gate::LostRows.name());
+        let edits_note =
+            findings.iter().find(|it| it.gate == Gate::EditedFiles).and_then(|it| it.note.clone());
+        findings.retain(|it| !gates::is_passing(it) && it.gate != Gate::LostRows);
 
         let mut obstacles = self.hung_nodes(&request);
         let is_overridden = |check: &Gate| {
-            request.overrides.iter().any(|(name, _)| split_override(name).0 == check.name())
+            request.overrides.iter().any(|(name, _)| split_override(name).0 == *check)
         };
         obstacles.extend(
             self.stalled
@@ -196,7 +194,7 @@ impl Judge<'_> {
 
     /// Notes a finding that does not pass. Returns whether it asks for a package.
     fn sort_finding(&self, finding: &Finding, way: &mut WayOut) -> bool {
-        let is_package = finding.gate == Gate::Package.name();
+        let is_package = finding.gate == Gate::Package;
         let is_in_doubt = self.ending.is_some_and(|it| it.starts_nodes) && !is_package;
 
         let mut needs_package = false;
@@ -264,7 +262,7 @@ impl Judge<'_> {
     /// rollout needed them too.
     fn needed_consents(&self, request: &PlanRequest, finding: &Finding) -> Vec<Risk> {
         let (Some(gate), Some(first)) =
-            (Gate::from_name(&finding.gate), finding.decision.reasons().first())
+            (Gate::from_check(&finding.gate), finding.decision.reasons().first())
         else {
             return Vec::new();
         };
@@ -276,7 +274,7 @@ impl Judge<'_> {
         let reasons = finding.decision.reasons().iter();
         let override_of = |check: &str| Consent::Override(check.to_owned());
         let is_blocked = matches!(finding.decision, Decision::Block { .. });
-        let was_overridden = self.last.is_some_and(|it| it.plan.is_overridden(gate.name()));
+        let was_overridden = self.last.is_some_and(|it| it.plan.is_overridden(gate));
 
         let mut needed = if gates::is_passing(finding) {
             Vec::new()
@@ -342,7 +340,10 @@ impl Judge<'_> {
 fn give(mut request: PlanRequest, consent: &Consent) -> PlanRequest {
     match consent {
         Consent::Override(check)
-            if !request.overrides.iter().any(|(name, _)| split_override(name).0 == check) =>
+            if !request
+                .overrides
+                .iter()
+                .any(|(name, _)| split_override(name).0.as_str() == check) =>
         {
             return request.with_override(check);
         }

@@ -16,7 +16,7 @@ use crate::cli::tests::{
 fn finding(stop: bool, code: Code) -> Finding {
     let reasons = vec![Reason::new(code, "db1", "seen", "do")];
     let decision = if stop { Decision::Block { reasons } } else { Decision::Wait { reasons } };
-    Finding { gate: "g".to_owned(), rule: "S4".to_owned(), decision, overridden: None, note: None }
+    Finding { gate: "g".into(), rule: "S4".to_owned(), decision, overridden: None, note: None }
 }
 
 #[test]
@@ -264,7 +264,11 @@ mod pasting {
             already_done: !named.is_empty() && !named.contains(&host),
             ..HostPlan::minimal(host)
         });
-        let to_override = |(gate, reason)| Override { gate, reason, by: "ann".to_owned() };
+        let to_override = |(gate, reason): (String, String)| Override {
+            gate: gate.into(),
+            reason,
+            by: "ann".to_owned(),
+        };
         Plan {
             overrides: request.overrides.iter().cloned().map(to_override).collect(),
             down: Some(Vec::new()),

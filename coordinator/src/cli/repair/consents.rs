@@ -273,7 +273,7 @@ impl<'a> Consents<'a> {
                 self.args
                     .overrides
                     .iter()
-                    .find(|it| it.gate == split_override(check).0)
+                    .find(|it| it.gate == split_override(check).0.as_str())
                     .map(|it| &it.reason),
             );
         }

@@ -89,7 +89,7 @@ fn phrases_of_the_catalogue_can_be_reasons() {
     for reason in phrases.chain(["backup", "done; a node is down (up)"].map(str::to_owned)) {
         let mut plan = sample_plan();
         let (gate, by) = ("room".to_owned(), "ann".to_owned());
-        plan.overrides.push(Override { gate, reason: reason.clone(), by });
+        plan.overrides.push(Override { gate: gate.into(), reason: reason.clone(), by });
         let (kind, source) = (EvidenceKind::Operator, format!("ann: {reason}"));
         plan.compatibility.evidence = Some(Evidence { kind, source, first: false });
         let bodies = [

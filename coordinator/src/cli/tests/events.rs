@@ -79,7 +79,7 @@ pub(super) fn events() -> Vec<Event> {
             10_500,
             EventBody::Canary {
                 canary: CanaryStatus {
-                    state: "writing".to_owned(),
+                    state: "writing".into(),
                     host: Some("db1".parse().unwrap()),
                     acknowledged: 1_050,
                     verified: 1_000,

@@ -116,7 +116,7 @@ pub(crate) fn status() -> RolloutStatus {
         )],
         waiting_since_ms: Some(START_MS + 430_000),
         canary: CanaryStatus {
-            state: "writing".to_owned(),
+            state: "writing".into(),
             verified: 12_000,
             longest_gap_ms: 340,
             ..CanaryStatus::default()

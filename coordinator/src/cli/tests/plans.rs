@@ -117,7 +117,7 @@ pub(crate) fn sample_plan() -> Plan {
 }
 
 fn finding(gate: &str, decision: Decision) -> Finding {
-    Finding { gate: gate.to_owned(), rule: "S4".to_owned(), decision, overridden: None, note: None }
+    Finding { gate: gate.into(), rule: "S4".to_owned(), decision, overridden: None, note: None }
 }
 
 /// What a coordinator answers that says how long it takes.
@@ -178,7 +178,7 @@ fn a_plan_names_every_folder_if_asked() {
 fn a_plan_always_shows_overrides_and_accepted_losses() {
     let mut sample = sample_plan();
     sample.overrides.push(Override {
-        gate: "partition-capacity".to_owned(),
+        gate: "partition-capacity".into(),
         reason: "no new partitions".to_owned(),
         by: "ann".to_owned(),
     });
@@ -187,7 +187,7 @@ fn a_plan_always_shows_overrides_and_accepted_losses() {
     sample.hosts[0].may_kill.push("ctl2".parse().unwrap());
     sample.hosts[0].memory.push(MemoryObject {
         node: "node2".parse().unwrap(),
-        kind: "stream_table".to_owned(),
+        kind: "stream_table".into(),
         name: "quotes".to_owned(),
         provided_for: false,
         user: None,

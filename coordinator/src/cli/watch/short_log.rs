@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use grayfin_coordinator_core::state::alarms::is_alarm;
 use grayfin_coordinator_core::state::verdicts::{Cause, verdict};
 use grayfin_types::{
-    Code, HostId, NodeAlias, Seq,
+    CanaryState, Code, HostId, NodeAlias, Seq,
     events::{Event, EventBody},
     host_sequence::{Report, ReportKind, SequenceState, node_state},
     reason::{Finding, Reason},
@@ -206,7 +206,7 @@ impl ShortLog {
         let previous = std::mem::replace(&mut self.canary, canary.clone());
         let is_worse = canary.lost > previous.lost
             || canary.duplicates > previous.duplicates
-            || canary.state == "off" && previous.state != "off";
+            || canary.state == CanaryState::Off && previous.state != CanaryState::Off;
         let failing = failing_writes(canary);
         let failing_before = failing_writes(&previous);
         let was_shown = failing != failing_before && self.release(&WaitKind::Canary);

@@ -423,7 +423,7 @@ fn every_cluster_gets_the_same_package() {
 #[test]
 fn a_check_names_what_keeps_a_rollout_from_starting() {
     let waits = |gate: Gate, code| Finding {
-        gate: gate.name().to_owned(),
+        gate: gate.into(),
         rule: gate.rule().to_owned(),
         decision: Decision::Wait { reasons: vec![reason(code)] },
         overridden: None,

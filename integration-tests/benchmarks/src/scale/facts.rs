@@ -58,7 +58,7 @@ impl Cluster {
         self.set_placements(places, 1);
         let data = self.hosts.iter().map(|host| (alias("dn", host), host.to_string()));
         let group = Spread {
-            state: "COMPLETE".to_owned(),
+            state: "COMPLETE".into(),
             addresses: 3,
             replicas: 3,
             chunks: chunks.saturating_sub(self.chunks.total),
@@ -179,7 +179,7 @@ fn placement(on: [&HostId; FACTOR], chunks: u64) -> Placement {
     Placement {
         current_on: on.map(|host| alias("dn", host)).to_vec(),
         stale_on: Vec::new(),
-        state: "COMPLETE".to_owned(),
+        state: "COMPLETE".into(),
         replica_count: 3,
         chunks,
         example: "/trade/2026.01.05/7".to_owned(),
@@ -189,7 +189,7 @@ fn placement(on: [&HostId; FACTOR], chunks: u64) -> Placement {
 fn volumes() -> Vec<VolumeFacts> {
     let volume = |purpose: &str| VolumeFacts {
         path: format!("/var/lib/{purpose}"),
-        purpose: purpose.to_owned(),
+        purpose: purpose.into(),
         device: 1,
         free_bytes: 1 << 40,
         total_bytes: 1 << 41,

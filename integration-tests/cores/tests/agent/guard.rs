@@ -37,7 +37,7 @@ fn facts() -> ClusterFacts {
     let placement = |on: &[&str]| Placement {
         current_on: on.iter().map(|name| alias(name)).collect(),
         stale_on: Vec::new(),
-        state: "COMPLETE".to_owned(),
+        state: "COMPLETE".into(),
         replica_count: 2,
         chunks: 5,
         example: format!("/db/{}", on.join("-")),
@@ -59,7 +59,7 @@ fn facts() -> ClusterFacts {
             ..ChunkFacts::default()
         }),
         raft_groups: Observed::Known(vec![RaftGroup {
-            kind: "streaming".to_owned(),
+            kind: "streaming".into(),
             id: "7".to_owned(),
             members: ["d1", "d2", "d3"].map(alias).to_vec(),
         }]),

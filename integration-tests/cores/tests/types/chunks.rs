@@ -57,13 +57,13 @@ fn scanned(chunks: &[BTreeSet<NodeAlias>], up: &BTreeSet<NodeAlias>, widest: usi
     let placement = |(on, chunks): (&BTreeSet<NodeAlias>, u64)| Placement {
         current_on: on.iter().cloned().collect(),
         stale_on: Vec::new(),
-        state: "COMPLETE".to_owned(),
+        state: "COMPLETE".into(),
         replica_count: FACTOR,
         chunks,
         example: format!("{on:?}"),
     };
     let group = |((addresses, replicas), chunks): ((usize, usize), u64)| Spread {
-        state: "COMPLETE".to_owned(),
+        state: "COMPLETE".into(),
         addresses: u32::try_from(addresses).unwrap(),
         replicas: u32::try_from(replicas).unwrap(),
         chunks,
@@ -153,7 +153,7 @@ fn many_places_are_counted_and_a_few_named() {
     let placement = |number: u64| Placement {
         current_on: vec![node(0)],
         stale_on: Vec::new(),
-        state: "COMPLETE".to_owned(),
+        state: "COMPLETE".into(),
         replica_count: 1,
         chunks: 1,
         example: number.to_string(),

@@ -10,4 +10,5 @@ mod json_compat;
 mod known_issues;
 mod limits;
 mod lookalikes;
+mod names;
 mod versions;

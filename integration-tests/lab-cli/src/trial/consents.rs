@@ -18,7 +18,7 @@ pub(super) type Waiver = (&'static str, String);
 pub(super) fn for_start(response: &PlanResponse) -> BTreeSet<Waiver> {
     let refusals = response.findings.iter().filter(|it| !is_passing(it));
     refusals
-        .flat_map(|it| it.decision.reasons().iter().map(move |why| (&it.gate, why)))
+        .flat_map(|it| it.decision.reasons().iter().map(move |why| (it.gate.as_str(), why)))
         // A rollout may start while a check waits, but would wait forever for an unreadable fact.
         .filter(|(_, why)| !response.ready || why.code == Code::FactUnknown)
         .filter_map(|(check, why)| waiver(check, why))

@@ -64,7 +64,7 @@ impl Writer {
     pub fn status(&self, _: &RolloutId, _: &Cluster) -> CanaryStatus {
         let idle = self.order.as_ref().is_some_and(|order| order.idle);
         CanaryStatus {
-            state: if idle { "idle" } else { "writing" }.to_owned(),
+            state: if idle { "idle" } else { "writing" }.into(),
             sent: self.epoch_rows,
             acknowledged: self.epoch_rows,
             ..CanaryStatus::default()
@@ -82,7 +82,7 @@ impl Writer {
         let all = rows.len() as u64;
         self.read = Some((read, all));
         CanaryStatus {
-            state: "ended".to_owned(),
+            state: "ended".into(),
             sent: all,
             acknowledged: all,
             verified: read - lost,

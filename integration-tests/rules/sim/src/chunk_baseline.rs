@@ -58,8 +58,9 @@ impl World {
     ) {
         let factor = self.cluster.factor;
         let Observed::Known(chunks) = &mut facts.chunks else { return };
-        let few =
-            |chunk: &&UnsettledChunk| chunk.state != "RECOVERING" && chunk.replica_count < factor;
+        let few = |chunk: &&UnsettledChunk| {
+            chunk.state.as_str() != "RECOVERING" && chunk.replica_count < factor
+        };
         let short: Vec<&UnsettledChunk> = chunks.unsettled.iter().filter(few).collect();
         let machine = &mut self.cluster.hosts[h];
         machine.list.take_if(|list| list.rollout != wanted.rollout);

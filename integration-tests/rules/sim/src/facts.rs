@@ -84,7 +84,7 @@ pub fn cluster_facts(
         chunks: chunks.map_or_else(|| Observed::Unknown(unknown()), Observed::Known),
         raft_groups: Observed::Known(vec![RaftGroup {
             id: "1".to_owned(),
-            kind: "streaming".to_owned(),
+            kind: "streaming".into(),
             members: cluster
                 .raft_group()
                 .iter()
@@ -139,7 +139,7 @@ fn chunk_facts(cluster: &Cluster) -> ChunkFacts {
             unsettled.push(UnsettledChunk {
                 id: chunk.id.clone(),
                 path: chunk.path.clone(),
-                state: state.to_owned(),
+                state: state.into(),
                 version: i64::try_from(chunk.version).unwrap_or(i64::MAX),
                 replica_count,
             });
@@ -152,10 +152,10 @@ fn chunk_facts(cluster: &Cluster) -> ChunkFacts {
         groups.into_iter().map(|((state, current_on, stale_on), (chunks, example))| {
             let replica_count = u32::try_from(current_on.len()).unwrap_or(u32::MAX);
             let state = state.to_owned();
-            Placement { current_on, stale_on, state, replica_count, chunks, example }
+            Placement { current_on, stale_on, state: state.into(), replica_count, chunks, example }
         });
     let short = |chunk: &&UnsettledChunk| {
-        chunk.state != "RECOVERING" && chunk.replica_count < cluster.factor
+        chunk.state.as_str() != "RECOVERING" && chunk.replica_count < cluster.factor
     };
     let short: Vec<&UnsettledChunk> = unsettled.iter().filter(short).collect();
     let short = UnderReplicatedChunks {
@@ -186,12 +186,12 @@ pub fn host_facts(cluster: &Cluster, host: usize, standing: AgentStatus, look: u
     };
     let volume = |purpose: &str| VolumeFacts {
         path: format!("/{purpose}"),
-        purpose: purpose.to_owned(),
+        purpose: purpose.into(),
         device: 1,
         free_bytes: if machine.full { 0 } else { 100 << 30 },
         total_bytes: 200 << 30,
     };
-    let data = VolumeFacts { device: 2, free_bytes: 1 << 30, ..volume(VolumeFacts::DATA) };
+    let data = VolumeFacts { device: 2, free_bytes: 1 << 30, ..volume("data") };
     let volumes = ["backup", "package", "installation", "ledger"].map(volume).into_iter();
     HostFacts {
         boot_id: machine.boot_id(),
@@ -227,7 +227,7 @@ fn memory_objects(cluster: &Cluster, host: usize) -> Vec<MemoryObject> {
     let Some(node) = data.filter(|n| cluster.nodes[*n].up) else { return Vec::new() };
     let object = |name: &str, provided_for| MemoryObject {
         node: cluster.nodes[node].spec.alias.clone(),
-        kind: "shared_table".to_owned(),
+        kind: "shared_table".into(),
         name: name.to_owned(),
         provided_for,
         user: None,

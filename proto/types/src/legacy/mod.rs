@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    SCHEMA_ROLLBACK,
+    CheckName, SCHEMA_ROLLBACK,
     host::{HostFacts, LIVE_CONFIG, PendingSetting, ProcessState},
     known_problems::SettingsFacts,
     plan::{Plan, Policy, RecoveryPolicy, RequestedOptions, UpgradeMode},
@@ -156,17 +156,16 @@ impl Finding {
     pub fn why_unjudged<'a>(&'a self, siblings: &'a [Self]) -> Option<&'a str> {
         let Some(note) = &self.note else {
             // Up to format 15 these two had no note of their own.
-            let needs_canary = matches!(self.gate.as_str(), "canary" | "old-nodes-serve");
+            let needs_canary = matches!(self.gate, CheckName::Canary | CheckName::OldNodesServe);
             let mut notes = siblings.iter().filter_map(|it| it.note.as_deref());
             return notes.find(|it| needs_canary && *it == "not judged: the canary is off");
         };
 
-        let is_unjudged = match self.gate.as_str() {
-            // These begin with the nodes.
-            "latency" | "subscriptions" | "jobs-due" => note.contains("not judged"),
-            "site-check" if note.starts_with("not tried") => true,
-            _ => note.starts_with("not judged"),
-        };
+        let begins_with_nodes =
+            matches!(self.gate, CheckName::Latency | CheckName::Subscriptions | CheckName::JobsDue);
+        let is_unjudged = note.starts_with("not judged")
+            || (begins_with_nodes && note.contains("not judged"))
+            || (self.gate == CheckName::SiteCheck && note.starts_with("not tried"));
         is_unjudged.then_some(note)
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use grayfin_types::{
-    Code, DdbVersion, HostId, NodeAlias,
+    ChunkState, Code, DdbVersion, HostId, NodeAlias,
     cluster::{DEFAULT_ELECTION_TICK, UnsettledChunk},
     host::{HostFacts, ProcessState},
     ids::NodeRole,
@@ -138,14 +138,14 @@ pub(in crate::gates) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
                   controller shows how far it is";
 
     let recovering: Vec<&UnsettledChunk> =
-        chunks.unsettled.iter().filter(|c| c.state == "RECOVERING").collect();
+        chunks.unsettled.iter().filter(|c| c.state == ChunkState::Recovering).collect();
     for chunk in &recovering {
         let evidence = format!("chunk {} is RECOVERING at version {}", chunk.id, chunk.version);
         verdict.wait(Reason::new(Code::ChunksRecovering, chunk.path.clone(), evidence, remedy));
     }
     if recovering.is_empty() {
         for (_, count, example) in
-            chunks.chunk_groups().filter(|(state, ..)| *state == "RECOVERING")
+            chunks.chunk_groups().filter(|(state, ..)| **state == ChunkState::Recovering)
         {
             let evidence = format!("{count} chunk(s) like this one are RECOVERING");
             verdict.wait(Reason::new(Code::ChunksRecovering, example, evidence, remedy));
@@ -168,7 +168,7 @@ pub(in crate::gates) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
     }
 
     for (state, _, example) in chunks.chunk_groups() {
-        if !matches!(state, "COMPLETE" | "CONSTRUCTING" | "RECOVERING") {
+        if matches!(state, ChunkState::Other(_)) {
             let evidence = format!("its state is `{state}`, which Grayfin does not know");
             verdict.wait(Reason::new(Code::FactUnknown, example, evidence, remedy));
         }

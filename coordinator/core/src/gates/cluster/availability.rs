@@ -182,7 +182,7 @@ pub(in crate::gates) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     // A failure record excuses no last copy.
     let needs_consent =
-        |host: &HostId| input.is_repair(host) && !input.is_overridden(Gate::NodesUp.name());
+        |host: &HostId| input.is_repair(host) && !input.is_overridden(Gate::NodesUp);
     let may_lose_replicas = |(host, host_nodes): &(&HostId, BTreeSet<NodeAlias>)| {
         let exited = input.exited_nodes(host);
         host_nodes.is_empty()

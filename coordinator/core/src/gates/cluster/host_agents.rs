@@ -3,11 +3,11 @@
 use std::{cell::LazyCell, collections::BTreeSet};
 
 use grayfin_types::{
-    Code, HostId, NodeAlias, RolloutKind,
+    CheckName, Code, HostId, NodeAlias, RolloutKind,
     host::{Problem, ProcessState},
     ids::NodeRole,
     packages::parse_name,
-    plan::{C_LIBRARY, HOST_CHECKS, PlanRequest},
+    plan::{C_LIBRARY, PlanRequest},
     reason::{Observed, Reason},
     rollback::RollbackConsent,
     rollout::HostPhase,
@@ -236,7 +236,7 @@ pub(in crate::gates) fn host_checks(input: &GateInput<'_>) -> GateResult {
 }
 
 pub(crate) fn is_host_checks_overridden(input: &GateInput<'_>) -> bool {
-    input.is_overridden(HOST_CHECKS)
+    input.is_overridden(CheckName::HostChecks)
 }
 
 /// What `host-checks` finds, which is also what its override covers.

@@ -7,7 +7,7 @@
 //! rollout records the digest of each one's list.
 
 use grayfin_types::{
-    Code,
+    ChunkState, Code,
     cluster::{BaselineComparison, ChunkFacts, UnsettledChunk},
     ids::NodeRole,
     reason::{Observed, Reason},
@@ -89,8 +89,10 @@ pub(in crate::gates) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
             let replica_count = chunk.replica_count;
             verdict.wait(missing_replicas_reason(&chunk.path, id, replica_count, needed, &remedy));
         }
-        short_chunks.iter().filter(|c| c.state == "COMPLETE" && is_within_baseline(c)).count()
-            as u64
+        short_chunks
+            .iter()
+            .filter(|c| c.state == ChunkState::Complete && is_within_baseline(c))
+            .count() as u64
     };
 
     // Nodes may have gone down since the scan. This can only find more under-replicated chunks.

@@ -53,7 +53,7 @@ fn is_covered(input: &GateInput<'_>, record: &FailedHost) -> bool {
     // An upgrade must be able to end mixed versions, even if it has no check that could clear the
     // host.
     let is_waived = input.kind.replaces_software()
-        || clearing_checks(record).any(|gate| input.is_overridden(gate.name()));
+        || clearing_checks(record).any(|gate| input.is_overridden(gate));
     // After its own failure a rollout continues only on an operator's command.
     record.failure.rollout == rollout.id
         || rollout.host(host).is_some_and(|run| !run.has_ended() || run.soaked && is_waived)

@@ -142,7 +142,7 @@ pub(crate) fn hosts_to_soak(input: &GateInput<'_>, staying: &[HostId]) -> Vec<Ho
         input.is_failed_host(host) || !input.hosts.is_empty() && (is_unproven || is_cut_short(host))
     };
     let mut provable = provable_entries(input.state, input.cluster, input.target);
-    provable.retain(|_| input.is_overridden(Gate::FailedVersion.name()));
+    provable.retain(|_| input.is_overridden(Gate::FailedVersion));
 
     let must_soak = |host: &&HostId| match input.kind {
         // The repair of another host waits for no soak.
@@ -189,8 +189,7 @@ pub(crate) fn ended_codes(
     findings: &[Finding],
 ) -> Option<BTreeSet<Code>> {
     // A node that is down, or fails queries, may hide any other fault.
-    let may_hide_faults =
-        [Gate::NodesUp, Gate::Serves].iter().any(|it| input.is_overridden(it.name()));
+    let may_hide_faults = [Gate::NodesUp, Gate::Serves].iter().any(|it| input.is_overridden(*it));
     if may_hide_faults || record.left_down.is_some() {
         return None;
     }
@@ -268,7 +267,7 @@ fn disproves(
     failure.codes().filter_map(|code| verdict(code).check()).all(|gate| {
         // Writes are not judged on a node that fails queries.
         let is_waived = gate == Gate::MemoryLoss && accepts_more
-            || gate == Gate::AcceptsWrites && input.is_overridden(Gate::Serves.name());
+            || gate == Gate::AcceptsWrites && input.is_overridden(Gate::Serves);
         !is_waived && has_passed(&input, gate, findings)
     })
 }
@@ -276,7 +275,7 @@ fn disproves(
 /// Whether a check has judged the hosts of `input` during a soak, and passes.
 fn has_passed(input: &GateInput<'_>, gate: Gate, findings: &[Finding]) -> bool {
     let has_probes = || serving::probed_nodes(input).is_ok();
-    if input.is_overridden(gate.name()) {
+    if input.is_overridden(gate) {
         return false;
     }
 
@@ -301,6 +300,6 @@ fn has_passed(input: &GateInput<'_>, gate: Gate, findings: &[Finding]) -> bool {
 
     // The soak of another host has not looked at this one's memory.
     !cannot_judge
-        && findings.iter().any(|it| it.gate == gate.name())
+        && findings.iter().any(|it| it.gate == gate)
         && (gate == Gate::SiteCheck || gate.evaluate(input).is_pass())
 }

@@ -235,7 +235,7 @@ pub(in crate::gates) fn probing_reason(
     evidence: String,
 ) -> Reason {
     // An override that is limited to other nodes would be so again.
-    let commands = if input.is_overridden(gate.name()) {
+    let commands = if input.is_overridden(gate) {
         input.start_commands(&PlanRequest { canary: CanarySpec::Off, ..input.repeat_request() })
     } else {
         input.override_commands(gate)

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    Code, HostId, NodeAlias,
+    CanaryState, Code, HostId, NodeAlias, VolumePurpose,
     host::VolumeFacts,
     ids::NodeRole,
     plan::{CanarySpec, RecoveryPolicy},
@@ -103,7 +103,7 @@ fn check_recovery_space(input: &GateInput<'_>) -> GateResult {
         let facts = input.host_facts(host)?;
         let has_data_nodes = facts.nodes.iter().any(|node| node.spec.role == NodeRole::DataNode);
         let data_volumes: Vec<&VolumeFacts> =
-            facts.volumes.iter().filter(|volume| volume.purpose == VolumeFacts::DATA).collect();
+            facts.volumes.iter().filter(|volume| volume.purpose == VolumePurpose::Data).collect();
         if has_data_nodes && data_volumes.is_empty() {
             let why = "its host agent does not report it";
             return Err(GateInput::unknown_host_fact(
@@ -234,7 +234,7 @@ fn is_ramping_up(input: &GateInput<'_>, rollout: &Rollout, live: &LiveCanary) ->
         .is_some_and(|it| it.is_order_pending(input.cluster, &rollout.id, OrderKind::CanaryStart));
     rollout.canary.idle
         || is_start_pending
-        || matches!(live.status.state.as_str(), "idle" | "starting")
+        || matches!(live.status.state, CanaryState::Idle | CanaryState::Starting)
 }
 
 pub(in crate::gates) fn canary(input: &GateInput<'_>) -> GateResult {

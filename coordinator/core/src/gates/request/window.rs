@@ -2,7 +2,7 @@
 //! them.
 
 use grayfin_types::{
-    ClusterId, Code, HostId, host::ProcessState, ids::NodeRole, plan::REPAIR_WINDOW,
+    CheckName, ClusterId, Code, HostId, host::ProcessState, ids::NodeRole, plan::REPAIR_WINDOW,
     reason::Reason, text::join_names,
 };
 
@@ -35,9 +35,9 @@ pub(in crate::gates) fn window(input: &GateInput<'_>) -> GateResult {
     let is_start = input.phase == GatePhase::Start;
     // A rollout may start long before its window, but should know if none will come.
     let applies = !is_start || why.code == Code::NoWindow;
-    if failed.is_empty() || input.is_overridden(Gate::Window.name()) {
+    if failed.is_empty() || input.is_overridden(Gate::Window) {
         verdict.waits.extend(applies.then_some(why));
-    } else if input.is_overridden(REPAIR_WINDOW) {
+    } else if input.is_overridden(CheckName::RepairWindow) {
         let has_healthy_hosts = input.hosts.iter().any(|host| !failed.contains(&host));
         verdict.note = is_start.then(|| describe_consent(input.view, input.cluster, failed));
         verdict.waits.extend((applies && has_healthy_hosts).then_some(why));

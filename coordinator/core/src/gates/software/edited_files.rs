@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    Code, HostId, SCHEMA_SITE_STATE,
+    Code, HostId, SCHEMA_SITE_STATE, VolumePurpose,
     edited_files::{CPP_RUNTIME, EditChoice, EditKind, EditPlan, EditedFiles},
     host::HostFacts,
     packages::TransferState,
@@ -148,7 +148,7 @@ fn choice_reason(input: &GateInput<'_>, plan: &EditPlan) -> Option<Reason> {
 
 fn describe_backups(input: &GateInput<'_>) -> String {
     let facts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
-    let volumes = facts.flat_map(|it| &it.volumes).filter(|it| it.purpose == "backup");
+    let volumes = facts.flat_map(|it| &it.volumes).filter(|it| it.purpose == VolumePurpose::Backup);
     let dirs = join_names(BTreeSet::from_iter(volumes.map(|it| &it.path)));
     format!("your copies go into each host's backup, below `{dirs}`")
 }

@@ -10,7 +10,7 @@ pub(crate) mod same_software;
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ClusterId, Code, DdbVersion, HostId,
+    CheckName, ClusterId, Code, DdbVersion, HostId, VolumePurpose,
     assessment::{
         compatibility::{ROLLING_LEVEL, WHOLE_CLUSTER, is_major_change, is_same_release},
         risks::{CHOOSE_NEWER, NAME_VARIANT, variant_mismatch},
@@ -372,7 +372,7 @@ pub(crate) const WITHOUT_SHOULD: &str = "backup-should";
 /// Sums what would be written on each volume: the backup, and the package unpacked next to the
 /// installation.
 pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
-    let omits_should = input.is_overridden(WITHOUT_SHOULD);
+    let omits_should = input.is_overridden(CheckName::BackupShould);
     let lowest_class = if omits_should { BackupClass::Must } else { BackupClass::Should };
     Ok(check_each_host(input, |host, facts, verdict| {
         let package = package_of(facts, input.target).filter(|_| !input.kind.is_restart());
@@ -413,19 +413,19 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
         }
 
         let mut needs_by_device: BTreeMap<u64, (u64, &VolumeFacts)> = BTreeMap::new();
-        for volume in facts.volumes.iter().filter(|v| v.purpose != VolumeFacts::DATA) {
-            let bytes = match volume.purpose.as_str() {
-                "backup" => backup_bytes,
-                "installation" => unpacked_bytes,
-                "ledger" => SPARE_BYTES,
-                _ => 0,
+        for volume in facts.volumes.iter().filter(|v| v.purpose != VolumePurpose::Data) {
+            let bytes = match volume.purpose {
+                VolumePurpose::Backup => backup_bytes,
+                VolumePurpose::Installation => unpacked_bytes,
+                VolumePurpose::Ledger => SPARE_BYTES,
+                VolumePurpose::Package | VolumePurpose::Data | VolumePurpose::Other(_) => 0,
             };
             let entry = needs_by_device.entry(volume.device).or_insert((0, volume));
             let skips_sum = mutant_active("room-adds-up");
             entry.0 = if skips_sum { entry.0.max(bytes) } else { entry.0.saturating_add(bytes) };
         }
 
-        for purpose in ["backup", "installation"] {
+        for purpose in [VolumePurpose::Backup, VolumePurpose::Installation] {
             if !facts.volumes.iter().any(|v| v.purpose == purpose) {
                 let fact = format!("the free space on the {purpose} volume");
                 verdict.wait(GateInput::unknown_host_fact(
@@ -442,7 +442,7 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
             let missing_bytes = required_bytes.saturating_sub(volume.free_bytes);
             if missing_bytes > 0 {
                 let smaller_backup_hint =
-                    if volume.purpose == "backup" && should_bytes >= missing_bytes {
+                    if volume.purpose == VolumePurpose::Backup && should_bytes >= missing_bytes {
                         format!(
                             ", or leave out persisted streams and redo logs: `--override \
                              {WITHOUT_SHOULD}=REASON`"

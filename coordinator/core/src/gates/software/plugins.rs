@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use grayfin_types::{
-    Code, HostId,
+    Code, HostId, ObjectKind,
     assessment::compatibility::{is_of_release, version_numbers},
     host::{HostFacts, MemoryObject},
     packages::{Platform, PluginArchiveName, TransferState, is_plugin_dir, parse_name},
@@ -108,7 +108,8 @@ fn is_unused(
     version: &str,
 ) -> bool {
     let Some(from) = from else { return false };
-    let is_loaded = |it: &MemoryObject| it.kind == "plugin" && is_plugin_dir(name, &it.name);
+    let is_loaded =
+        |it: &MemoryObject| it.kind == ObjectKind::Plugin && is_plugin_dir(name, &it.name);
     let cannot_be_loaded = !version.is_empty() && !is_of_release(version, from.release());
     match facts.memory.known() {
         Some(memory) if memory.iter().any(is_loaded) => false,
@@ -153,8 +154,11 @@ fn restarted_plugins(input: &GateInput<'_>) -> GateVerdict {
     check_each_host(input, |host, facts, verdict| {
         let target = input.target_of(host);
         let preloaded = facts.preloaded_plugins.iter().map(String::as_str);
-        let loaded =
-            facts.known_memory().iter().filter(|it| it.kind == "plugin").map(|it| it.name.as_str());
+        let loaded = facts
+            .known_memory()
+            .iter()
+            .filter(|it| it.kind == ObjectKind::Plugin)
+            .map(|it| it.name.as_str());
         let used: Vec<&str> = preloaded.chain(loaded).collect();
 
         let installed = || facts.plugins.known().into_iter().flatten();

@@ -39,7 +39,7 @@ pub(in crate::gates) fn rollback(input: &GateInput<'_>) -> GateResult {
         Ok(())
     });
 
-    for check in REQUIRED_CHECKS.map(Gate::name).into_iter().filter(|it| input.is_overridden(it)) {
+    for check in REQUIRED_CHECKS.map(Gate::name).into_iter().filter(|it| input.is_overridden(*it)) {
         let evidence = "a rollback needs this check to notice missing chunks";
         verdict.block(Reason::new(
             Code::RollbackRefused,

@@ -5,7 +5,7 @@
 use std::{borrow::Cow, collections::BTreeSet};
 
 use grayfin_types::{
-    Code, HostId, SCHEMA_SITE_STATE,
+    Code, HostId, ObjectKind, SCHEMA_SITE_STATE,
     host::{HostFacts, MemoryObject},
     memory::{ExpectedBack, UNGROUPED_MAX, describe_objects, is_shared_kind},
     plan::{HostPlan, Plan, PlanRequest},
@@ -172,7 +172,7 @@ fn at_risk_reason(input: &GateInput<'_>, object: &MemoryObject) -> Reason {
 /// digest that the rollout needs, or has.
 pub(crate) fn offer_consent(input: &GateInput<'_>, findings: &mut [Finding]) -> Option<String> {
     let consent_digest = consent(input).map(|it| it.digest.clone());
-    let finding = findings.iter_mut().find(|it| it.gate == Gate::MemoryLoss.name())?;
+    let finding = findings.iter_mut().find(|it| it.gate == Gate::MemoryLoss)?;
     let Decision::Block { reasons } = &mut finding.decision else { return consent_digest };
 
     let list = current_list(input);
@@ -275,7 +275,7 @@ fn check_note(input: &GateInput<'_>, consent: Option<&ExpectedBack>) -> Option<S
 /// Names what a plan merely expects back. Scheduled jobs are on disk.
 pub(crate) fn plan_note(plan: &Plan) -> Option<String> {
     let objects = plan.hosts.iter().filter(|it| !it.already_done).flat_map(|it| &it.memory);
-    let expected = objects.filter(|it| it.provided_for && it.kind != "scheduled_job");
+    let expected = objects.filter(|it| it.provided_for && it.kind != ObjectKind::ScheduledJob);
     let mut names = Vec::from_iter(expected.map(MemoryObject::loss_name));
     names.retain(|name| !plan.accepted_losses.contains(name));
 

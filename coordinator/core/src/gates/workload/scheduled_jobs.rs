@@ -164,7 +164,7 @@ pub(crate) fn plan_notes(input: &GateInput<'_>, plan: &Plan) -> Vec<String> {
         .saturating_add(plan.policy.stage_watch_ms);
     let first_host_ms = hosts().next().map_or(0, |host| forecast.host_ms(host));
     let opening_ms = match next_opening(input.state, input.view, input.cluster, first_host_ms) {
-        Some(WindowFit::From(at_ms)) if !plan.is_overridden(Gate::Window.name()) => at_ms,
+        Some(WindowFit::From(at_ms)) if !plan.is_overridden(Gate::Window) => at_ms,
         Some(_) | None => input.view.fleet.wall_ms,
     };
     let start_ms =
@@ -177,7 +177,7 @@ pub(crate) fn plan_notes(input: &GateInput<'_>, plan: &Plan) -> Vec<String> {
         let from_ms = clocks::host_time_ms(input.view, host, start_ms);
         let awaited =
             awaited_jobs(&workload.jobs, from_ms, with_margin(forecast.work_ms(host_plan)));
-        let may_wait = !input.is_repair(host) && !plan.is_overridden(Gate::JobsDue.name());
+        let may_wait = !input.is_repair(host) && !plan.is_overridden(Gate::JobsDue);
         for job in &workload.jobs {
             let Some(at_ms) = job.runs(from_ms, from_ms.saturating_add(duration_ms)).next() else {
                 continue;

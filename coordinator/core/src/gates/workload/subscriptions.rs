@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    Code, HostId, NodeAlias,
+    Code, HostId, NodeAlias, ObjectKind, RaftGroupKind,
     ids::NodeRole,
     reason::Reason,
     rollout::HostPhase,
@@ -44,7 +44,8 @@ pub(crate) fn has_upgraded_publisher(input: &GateInput<'_>, status: &Subscriptio
 
     let groups = input.cluster_facts().ok().and_then(|facts| facts.raft_groups.known());
     let group = groups.into_iter().flatten().find(|group| {
-        group.kind == "streaming" && publisher_group(&status.topic) == Some(group.id.as_str())
+        group.kind == RaftGroupKind::Streaming
+            && publisher_group(&status.topic) == Some(group.id.as_str())
     });
     upgraded.any(|node| match group {
         Some(group) => group.members.contains(&node.alias),
@@ -105,8 +106,11 @@ pub(crate) fn unjudged_note<'a>(
 ) -> Option<String> {
     let mut nodes = BTreeSet::new();
     for facts in hosts.into_iter().filter_map(|host| input.host_facts(host).ok()) {
-        let subscribers =
-            facts.known_memory().iter().filter(|it| it.kind == "subscription").map(|it| &it.node);
+        let subscribers = facts
+            .known_memory()
+            .iter()
+            .filter(|it| it.kind == ObjectKind::Subscription)
+            .map(|it| &it.node);
         let is_unread = |node: &&NodeAlias| {
             facts.workload.as_ref().is_none_or(|it| it.unread_subscriptions.contains(*node))
         };

@@ -135,8 +135,7 @@ impl<'a> Traffic<'a> {
         let (Ok(live), down) = (input.live_nodes(), input.accepted_down()) else { return false };
         // The probes begin with the canary's first row. Without them, only a new start speaks for a
         // failed host.
-        let are_probes_due =
-            *input.canary != CanarySpec::Off && !input.is_overridden(Gate::Canary.name());
+        let are_probes_due = *input.canary != CanarySpec::Off && !input.is_overridden(Gate::Canary);
         let is_restarted = rollout.host(&facts.host).is_some_and(|run| run.started_ms.is_some());
         if !self.view.has_canary_rows(rollout)
             && (are_probes_due || !is_restarted && self.own_failure(facts).is_some())

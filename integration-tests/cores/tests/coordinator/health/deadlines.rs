@@ -187,7 +187,7 @@ fn a_stuck_recovery_refuses_the_ways_that_would_wait_and_prints_a_restart() {
         site.wait(10);
         take(&mut site, WayKind::Finish);
         let plan = &site.world.state.rollouts[&site.world.id].plan;
-        assert!(plan.overrides.iter().all(|it| it.gate == "failed-version"), "{plan:?}");
+        assert!(plan.overrides.iter().all(|it| it.gate.as_str() == "failed-version"), "{plan:?}");
         assert_eq!(records(&site.world), (Vec::new(), false));
         assert!(site.world.model.nodes.iter().all(|it| it.answers && it.version == version(NEW)));
     }

@@ -44,7 +44,7 @@ fn status(world: &World) -> RolloutStatus {
 fn is_blocked(world: &mut World) -> bool {
     world.look_around(NEW);
     let answer = world.plan(&request(CANARY));
-    let gate = answer.findings.iter().find(|it| it.gate == "lost-rows").unwrap();
+    let gate = answer.findings.iter().find(|it| it.gate.as_str() == "lost-rows").unwrap();
     matches!(gate.decision, Decision::Block { .. }) && !answer.ready
 }
 

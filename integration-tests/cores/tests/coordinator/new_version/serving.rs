@@ -45,7 +45,7 @@ pub(crate) fn behave(world: &mut World, behaviour: impl FnMut(&Node) -> Option<L
 /// The note of a check that passes.
 pub(crate) fn note(world: &World, gate: &str) -> Option<String> {
     let gates = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap().gates;
-    gates.into_iter().find(|finding| finding.gate == gate).unwrap().note
+    gates.into_iter().find(|finding| finding.gate.as_str() == gate).unwrap().note
 }
 
 pub(crate) fn new_fails(node: &Node) -> Option<Latency> {

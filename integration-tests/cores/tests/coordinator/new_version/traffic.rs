@@ -208,7 +208,7 @@ fn a_site_without_hooks_has_no_such_check() {
     world.steps(5);
     let findings = &world.view.soaks[&world.id].findings;
     let is_new = |gate: &str| ["admitted", "replication", "stream-graphs"].contains(&gate);
-    assert!(!findings.is_empty() && !findings.iter().any(|it| is_new(&it.gate)));
+    assert!(!findings.is_empty() && !findings.iter().any(|it| is_new(it.gate.as_str())));
 }
 
 #[test]

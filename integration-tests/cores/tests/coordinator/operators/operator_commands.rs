@@ -198,7 +198,9 @@ fn a_broken_lock_closes_nothing_and_its_host_blocks_until_it_is_up() {
     world.id = "r2".parse().unwrap();
     let answer = world.start(&request(CanarySpec::Off));
     assert!(!answer.ready);
-    let says = |gate: &str| answer.findings.iter().any(|f| f.gate == gate && !f.decision.is_pass());
+    let says = |gate: &str| {
+        answer.findings.iter().any(|f| f.gate.as_str() == gate && !f.decision.is_pass())
+    };
     assert!(says("holds-closed"));
     // Its agent brings it up at last, is told to close, and all continues.
     world.id = "r1".parse().unwrap();

@@ -284,7 +284,13 @@ fn rows_that_are_still_to_be_read_back_are_counted() {
     let said = |acknowledged, verified, longest_gap_ms| {
         let state = "writing".to_owned();
         let none = CanaryStatus::default();
-        describe_canary(&CanaryStatus { state, acknowledged, verified, longest_gap_ms, ..none })
+        describe_canary(&CanaryStatus {
+            state: state.into(),
+            acknowledged,
+            verified,
+            longest_gap_ms,
+            ..none
+        })
     };
     assert_eq!(said(0, 0, 0), "no row written yet");
     assert_eq!(said(844, 0, 63), "844 rows written, to be read back, longest gap 63 ms");

@@ -165,13 +165,13 @@ fn a_vouch_for_memory_covers_only_what_was_unreadable() {
     assert_eq!(vouch(&mut world, &db2, "memory-loss"), Response::Done);
     let object = |kind: &str, provided_for| {
         let (node, kind, name) = (alias("node2"), kind.to_owned(), "x".to_owned());
-        MemoryObject { node, kind, name, provided_for, user: None }
+        MemoryObject { node, kind: kind.into(), name, provided_for, user: None }
     };
     let plan = &mut world.state.rollouts.get_mut(&world.id).unwrap().plan;
     let planned = plan.hosts.iter_mut().find(|it| it.host == db2).unwrap();
     planned.memory = vec![object("engine", true), object("scheduled_job", true)];
     let gap =
-        MemoryGap { node: alias("node2"), kind: "scheduled_job".to_owned(), why: "???".to_owned() };
+        MemoryGap { node: alias("node2"), kind: "scheduled_job".into(), why: "???".to_owned() };
     let facts = world.view.hosts.get_mut(&db2).unwrap().facts.get_mut(&cluster()).unwrap();
     std::sync::Arc::make_mut(facts).value.partial_memory =
         Some(MemoryInventory { objects: vec![object("shared_table", false)], gaps: vec![gap] });

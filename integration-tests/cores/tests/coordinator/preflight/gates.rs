@@ -233,7 +233,7 @@ fn host_checks_pass_problems_on_with_their_codes() {
     });
     bench.stops(Gate::HostChecks, Code::ConfigUnreadable, "db2: cluster.cfg:7");
     bench.overrides.push(Override {
-        gate: "host-checks".to_owned(),
+        gate: "host-checks".into(),
         reason: "as we want it".to_owned(),
         by: "ann".to_owned(),
     });
@@ -401,7 +401,7 @@ fn partition_capacity_may_be_overridden_and_quorum_may_not() {
     bench.stops(Gate::PartitionCapacity, Code::PartitionCapacity, "db1");
     for gate in ["partition-capacity", "controller-quorum", "replica-elsewhere"] {
         bench.overrides.push(Override {
-            gate: gate.to_owned(),
+            gate: gate.into(),
             reason: "no new partitions tonight".to_owned(),
             by: "ann".to_owned(),
         });
@@ -486,11 +486,11 @@ fn controllers_that_elect_more_slowly_are_given_more_time() {
 #[test]
 fn chunks_settled_knows_recovering_stuck_and_strange_ones() {
     let mut bench = Bench::new(3);
-    bench.chunks().placements[1].state = "RECOVERING".to_owned();
+    bench.chunks().placements[1].state = "RECOVERING".into();
     bench.holds(Gate::ChunksSettled, Code::ChunksRecovering, "/db/");
-    bench.chunks().placements[1].state = "CONSTRUCTING".to_owned();
+    bench.chunks().placements[1].state = "CONSTRUCTING".into();
     bench.goes(Gate::ChunksSettled);
-    bench.chunks().placements[1].state = "MELTING".to_owned();
+    bench.chunks().placements[1].state = "MELTING".into();
     bench.holds(Gate::ChunksSettled, Code::FactUnknown, "/db/");
     let mut bench = Bench::new(3);
     // Too many in construction to be listed: the state of each one is known all the same.
@@ -507,7 +507,7 @@ fn replicas_whole_takes_a_bounded_baseline() {
     let short = |id: usize| grayfin_types::cluster::UnsettledChunk {
         id: format!("c{id}"),
         path: format!("/db/c{id}"),
-        state: "COMPLETE".to_owned(),
+        state: "COMPLETE".into(),
         version: 1,
         replica_count: 1,
     };

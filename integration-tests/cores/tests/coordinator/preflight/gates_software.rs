@@ -2,7 +2,7 @@
 
 use grayfin_coordinator_core::gates::Gate;
 use grayfin_types::{
-    Code,
+    Code, VolumePurpose,
     cluster::ZoneFacts,
     host::{LicenceFacts, MemoryObject, Problem, VolumeFacts},
     ids::NodeRole,
@@ -20,7 +20,7 @@ fn memory_loss_is_accepted_by_name_only() {
     let mut bench = Bench::new(3);
     let table = MemoryObject {
         node: alias("node2"),
-        kind: "stream_table".to_owned(),
+        kind: "stream_table".into(),
         name: "ticks".to_owned(),
         provided_for: false,
         user: None,
@@ -42,7 +42,13 @@ fn memory_loss_is_accepted_by_name_only() {
 fn a_batch_job_is_named_with_its_user_and_is_to_be_waited_for() {
     let mut bench = Bench::new(3);
     let (node, kind, name) = (alias("node2"), "batch_job".to_owned(), "import".to_owned());
-    let job = MemoryObject { node, kind, name, provided_for: false, user: Some("etl".to_owned()) };
+    let job = MemoryObject {
+        node,
+        kind: kind.into(),
+        name,
+        provided_for: false,
+        user: Some("etl".to_owned()),
+    };
     bench.host(2).memory = Observed::Known(vec![job]);
     bench.stops(Gate::MemoryLoss, Code::MemoryLoss, "node2/batch_job/import");
     let why = bench.ask(Gate::MemoryLoss).reasons()[0].clone();
@@ -161,8 +167,13 @@ fn a_bundled_plugin_that_lags_behind_blocks_unless_it_is_known_to_be_unused() {
         host.packages[0].version = version(target);
         host.packages[0].plugins = vec![("aws".to_owned(), from.to_owned())];
         let (kind, name) = ("plugin".to_owned(), loaded.to_owned());
-        let loaded =
-            MemoryObject { node: alias("node1"), kind, name, provided_for: true, user: None };
+        let loaded = MemoryObject {
+            node: alias("node1"),
+            kind: kind.into(),
+            name,
+            provided_for: true,
+            user: None,
+        };
         host.memory = Observed::Known(vec![loaded]);
         bench.ask(Gate::Plugins).is_pass()
     };
@@ -200,7 +211,7 @@ fn room_adds_up_what_goes_onto_one_volume() {
     bench.host(2).backup[0].bytes = unknown();
     bench.holds(Gate::Room, Code::FactUnknown, "db2");
     let mut bench = Bench::new(3);
-    bench.host(1).volumes.retain(|v| v.purpose != "backup");
+    bench.host(1).volumes.retain(|v| v.purpose.as_str() != "backup");
     bench.holds(Gate::Room, Code::FactUnknown, "db1");
 }
 
@@ -287,7 +298,7 @@ fn copies_are_allowed_only_where_the_other_hosts_have_room_for_them() {
     for (number, free_bytes) in [(1, 60), (2, 25), (3, 25)] {
         bench.host(number).volumes.push(VolumeFacts {
             path: "/data".to_owned(),
-            purpose: VolumeFacts::DATA.to_owned(),
+            purpose: VolumePurpose::Data,
             device: 7,
             free_bytes,
             total_bytes: 100,

@@ -20,7 +20,8 @@ use crate::support::{
 };
 
 fn code_of(answer: &PlanResponse, gate: &str) -> Option<Code> {
-    let finding = answer.findings.iter().find(|f| f.gate == gate && !f.decision.is_pass())?;
+    let finding =
+        answer.findings.iter().find(|f| f.gate.as_str() == gate && !f.decision.is_pass())?;
     finding.decision.reasons().first().map(|r| r.code)
 }
 
@@ -55,7 +56,7 @@ fn a_plan_says_what_people_notice_while_a_host_is_down() {
 
     let cluster = bench.cluster();
     let (kind, id, members) = ("mvcc".to_owned(), "5".to_owned(), vec![alias("node3")]);
-    cluster.raft_groups = Observed::Known(vec![RaftGroup { kind, id, members }]);
+    cluster.raft_groups = Observed::Known(vec![RaftGroup { kind: kind.into(), id, members }]);
     let data_nodes = vec![alias("node3")];
     cluster.zones = vec![ZoneFacts { name: "east".to_owned(), replicas: 1, data_nodes }];
     let Observed::Known(nodes) = &mut cluster.nodes else { panic!("known") };
@@ -167,7 +168,7 @@ fn an_override_is_shown_with_its_reason_and_author() {
     let answer = world.plan(&message);
     assert!(answer.ready);
     let name = Gate::PartitionCapacity.name();
-    let finding = answer.findings.iter().find(|f| f.gate == name).unwrap();
+    let finding = answer.findings.iter().find(|f| f.gate.as_str() == name).unwrap();
     assert_eq!(finding.overridden.as_deref(), Some("«no new partitions» (`ann`)"));
     assert!(!finding.decision.is_pass());
 }

@@ -243,7 +243,7 @@ fn planned(
 }
 
 fn against(answer: &grayfin_types::plan::PlanResponse) -> (Option<Code>, String) {
-    let found = answer.findings.iter().find(|finding| finding.gate == "compat").unwrap();
+    let found = answer.findings.iter().find(|finding| finding.gate.as_str() == "compat").unwrap();
     let reason = found.decision.reasons().first();
     (reason.map(|it| it.code), reason.map(|it| it.evidence.clone()).unwrap_or_default())
 }

@@ -16,7 +16,7 @@ use crate::support::{
 fn raft_groups_keep_a_majority_of_their_configured_members() {
     let mut bench = Bench::new(3);
     let group = |members: &[&str]| RaftGroup {
-        kind: "streaming".to_owned(),
+        kind: "streaming".into(),
         id: "2".to_owned(),
         members: members.iter().map(|m| alias(m)).collect(),
     };
@@ -39,7 +39,7 @@ fn members_of_raft_groups_catch_up_before_the_next_host() {
     let members = ["node1", "node2", "node3"].map(alias).to_vec();
     let (kind, id) = ("streaming".to_owned(), "2".to_owned());
     let progress = GroupProgress {
-        kind: kind.clone(),
+        kind: kind.clone().into(),
         id: id.clone(),
         leader: Observed::Known(Some(alias("node1"))),
         apart: Vec::new(),
@@ -49,7 +49,7 @@ fn members_of_raft_groups_catch_up_before_the_next_host() {
         let mut seen = progress.clone();
         change(&mut seen);
         let groups =
-            vec![RaftGroup { kind: kind.clone(), id: id.clone(), members: members.clone() }];
+            vec![RaftGroup { kind: kind.clone().into(), id: id.clone(), members: members.clone() }];
         bench.cluster().raft_groups = Observed::Known(groups);
         bench.cluster().group_progress = Some(vec![seen]);
         bench.ask(Gate::GroupsCaughtUp)
@@ -74,7 +74,8 @@ fn members_of_raft_groups_catch_up_before_the_next_host() {
     assert_eq!(see(&|it| it.behind = unknown()), Decision::Pass);
     // A group that has lost its majority has no leader: that is another check's matter.
     let mut bench = Bench::new(3);
-    bench.cluster().raft_groups = Observed::Known(vec![RaftGroup { kind, id, members }]);
+    bench.cluster().raft_groups =
+        Observed::Known(vec![RaftGroup { kind: kind.into(), id, members }]);
     bench.cluster().group_progress =
         Some(vec![GroupProgress { leader: Observed::Known(None), ..progress }]);
     bench.node_down("node2");

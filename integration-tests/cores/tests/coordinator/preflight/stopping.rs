@@ -33,14 +33,14 @@ fn controllers_that_hear_no_sigterm_are_named_and_killed_only_with_an_operators_
     let mut message = request(CanarySpec::Off);
     let answer = world.plan(&message);
     assert!(!answer.ready);
-    let finding = answer.findings.iter().find(|f| f.gate == GATE).unwrap();
+    let finding = answer.findings.iter().find(|f| f.gate.as_str() == GATE).unwrap();
     let named: Vec<&str> = finding.decision.reasons().iter().map(|r| r.subject.as_str()).collect();
     assert_eq!(named, ["ctl1", "ctl3"], "`ctl2` ends");
     assert!(answer.plan.unwrap().hosts.iter().all(|host| host.may_kill.is_empty()));
 
     message.overrides.push((GATE.to_owned(), "the vendor says so".to_owned()));
     let answer = world.plan(&message);
-    let finding = answer.findings.iter().find(|f| f.gate == GATE).unwrap();
+    let finding = answer.findings.iter().find(|f| f.gate.as_str() == GATE).unwrap();
     assert!(finding.overridden.is_some());
     let plan = answer.plan.unwrap();
     let mut allowed: Vec<_> = plan.hosts.iter().flat_map(|host| host.may_kill.clone()).collect();
@@ -51,6 +51,6 @@ fn controllers_that_hear_no_sigterm_are_named_and_killed_only_with_an_operators_
     let mut message = request(CanarySpec::Off);
     message.allow_kill = true;
     let answer = world.plan(&message);
-    let finding = answer.findings.iter().find(|f| f.gate == GATE).unwrap();
+    let finding = answer.findings.iter().find(|f| f.gate.as_str() == GATE).unwrap();
     assert!(finding.decision.is_pass(), "that allows all of it");
 }

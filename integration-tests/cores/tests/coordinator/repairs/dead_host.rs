@@ -94,10 +94,10 @@ fn a_dead_host_that_has_the_only_copy_of_a_chunk_is_upgraded_next() {
     let mut message = request(CanarySpec::Off);
     let plain = world.start(&message);
     let passes = |gate: &str| {
-        plain.findings.iter().find(|found| found.gate == gate).unwrap().decision.is_pass()
+        plain.findings.iter().find(|found| found.gate.as_str() == gate).unwrap().decision.is_pass()
     };
     assert!(!passes("nodes-up"));
-    let down = plain.findings.iter().find(|found| found.gate == "nodes-up").unwrap();
+    let down = plain.findings.iter().find(|found| found.gate.as_str() == "nodes-up").unwrap();
     let remedy = &down.decision.reasons()[0].remedy;
     assert!(remedy.contains("--override nodes-up=REASON`") && remedy.contains(AT_STAKE));
     assert!(passes("replica-elsewhere"), "nothing is taken away with a host that is down");

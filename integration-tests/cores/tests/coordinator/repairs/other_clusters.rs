@@ -68,7 +68,10 @@ fn a_failure_in_another_cluster_is_in_every_plan_and_node_evidence_needs_consent
             "{cause:?}"
         );
         assert_eq!(
-            response.findings.iter().any(|it| it.gate == "failed-version" && it.note.is_some()),
+            response
+                .findings
+                .iter()
+                .any(|it| it.gate.as_str() == "failed-version" && it.note.is_some()),
             response.ready
         );
         if !response.ready {

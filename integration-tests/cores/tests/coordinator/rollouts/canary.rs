@@ -52,7 +52,7 @@ fn assert_idles(world: &mut World) {
     world.steps(100);
     let now = status(world);
     assert_eq!((now.canary.acknowledged, writer(world).cloned()), before);
-    assert_eq!(now.canary.state, "idle");
+    assert_eq!(now.canary.state, "idle".into());
     assert!(now.situation.unwrap().canary.contains("slowed down"));
     assert!(now.waiting.iter().all(|why| why.code != Code::CanaryDown), "{:?}", now.waiting);
 }
@@ -86,7 +86,7 @@ fn the_canary_stops_if_the_rollout_is_paused_before_its_first_host() {
     let mut world = World::started(3, CANARY);
     world.until("a writer", |w| writer(w).is_some());
     world.control(ControlAction::Pause);
-    world.until("it rests", |w| status(w).canary.state == "resting");
+    world.until("it rests", |w| status(w).canary.state.as_str() == "resting");
     assert_eq!(writer(&world), None);
     world.control(ControlAction::Resume);
     world.until("a writer", |w| writer(w).is_some());
@@ -151,7 +151,7 @@ fn no_host_is_locked_beside_an_idle_writer_whenever_windows_and_pauses_come() {
             world.step();
             if held.is_none() && world.held().is_some() {
                 assert!(!writer(&world).unwrap().idle, "seed {seed}");
-                assert_eq!(status(&world).canary.state, "writing", "seed {seed}");
+                assert_eq!(status(&world).canary.state, "writing".into(), "seed {seed}");
             }
         }
         set_window(&mut world, true);

@@ -229,7 +229,7 @@ fn rows_that_were_read_back_are_counted_once_however_often_it_is_said() {
 fn a_rollout_without_a_canary_says_so() {
     let mut world = World::started(3, CanarySpec::Off);
     world.finish(RolloutState::Succeeded);
-    assert_eq!(world.state.rollouts[&world.id].canary.total(None).state, "off");
+    assert_eq!(world.state.rollouts[&world.id].canary.total(None).state, "off".into());
 }
 
 #[test]

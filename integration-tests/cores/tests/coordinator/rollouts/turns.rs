@@ -79,7 +79,7 @@ fn lent() -> World {
 /// What the next turn is told.
 fn next_hears(world: &World) -> Vec<Reason> {
     let findings = world.plan(&wish(None)).findings.into_iter();
-    let busy = findings.filter(|finding| finding.gate == Gate::ClusterFree.name());
+    let busy = findings.filter(|finding| finding.gate == Gate::ClusterFree);
     busy.flat_map(|finding| finding.decision.reasons().to_vec()).collect()
 }
 

@@ -98,7 +98,7 @@ fn no_wave_begins_before_every_cluster_has_the_package_or_is_left_out() {
         "`grayfin package add FILE`",
     );
     let findings = vec![Finding {
-        gate: Gate::Package.name().to_owned(),
+        gate: Gate::Package.name().into(),
         rule: Gate::Package.rule().to_owned(),
         decision: Decision::Block { reasons: vec![why] },
         overridden: None,

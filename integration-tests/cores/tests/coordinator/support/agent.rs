@@ -403,7 +403,7 @@ impl FakeHostAgent {
         }
         let status = CanaryStatus {
             table_vanished: self.table_vanished,
-            state: if *idle { "idle" } else { "writing" }.to_owned(),
+            state: if *idle { "idle" } else { "writing" }.into(),
             host: Some(self.host.clone()),
             sent: *rows,
             acknowledged: *rows,

@@ -287,7 +287,7 @@ impl Model {
                 unsettled.push(UnsettledChunk {
                     id: chunk.id.clone(),
                     path: chunk.path.clone(),
-                    state: state.clone(),
+                    state: state.clone().into(),
                     version: chunk.version,
                     replica_count,
                 });
@@ -301,15 +301,16 @@ impl Model {
             .map(|((state, current_on), (chunks, example, replica_count))| Placement {
                 current_on,
                 stale_on: Vec::new(),
-                state,
+                state: state.into(),
                 replica_count,
                 chunks,
                 example,
             })
             .collect();
-        let short = |c: &&UnsettledChunk| c.state != "RECOVERING" && c.replica_count < self.factor;
+        let short =
+            |c: &&UnsettledChunk| c.state.as_str() != "RECOVERING" && c.replica_count < self.factor;
         let short: Vec<&UnsettledChunk> = unsettled.iter().filter(short).collect();
-        let complete = short.iter().filter(|c| c.state == "COMPLETE").count();
+        let complete = short.iter().filter(|c| c.state.as_str() == "COMPLETE").count();
         let short = UnderReplicatedChunks {
             chunks: short.len() as u64,
             complete: complete as u64,
@@ -402,12 +403,12 @@ impl Model {
             },
             nodes,
             configured: self.nodes.iter().map(|n| n.spec.clone()).collect(),
-            volumes: ["backup", "package", "installation", "ledger", VolumeFacts::DATA]
+            volumes: ["backup", "package", "installation", "ledger", "data"]
                 .into_iter()
-                .filter(|purpose| *purpose != VolumeFacts::DATA || self.crowded)
+                .filter(|purpose| *purpose != "data" || self.crowded)
                 .map(|purpose| VolumeFacts {
                     path: format!("/{purpose}"),
-                    purpose: purpose.to_owned(),
+                    purpose: purpose.into(),
                     device: 1,
                     free_bytes: if self.crowded { 10 << 30 } else { 100 << 30 },
                     total_bytes: 200 << 30,

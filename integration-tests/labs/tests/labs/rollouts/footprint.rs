@@ -29,7 +29,7 @@ async fn a_paused_canary_idles_and_the_next_rollout_removes_its_rows() {
         let id =
             lab.start_rollout(TO, &[&CANARY[..], &["--pause-after", "first"]].concat()).await?;
         lab.wait_state(&id, RolloutState::Paused).await?;
-        lab.wait_status(&id, "to idle", |it| it.canary.state == "idle").await?;
+        lab.wait_status(&id, "to idle", |it| it.canary.state.as_str() == "idle").await?;
         let (began, before) = (Instant::now(), rows(lab).await?);
         let idle = lab.rollout_status(&id).await?.canary;
         let more =

@@ -1,0 +1,212 @@
+//! Names that documents hold as strings, and that decisions match as enums.
+//!
+//! Events are hashed as they are written. So a name that this build does not know is kept in
+//! `Other`, and is written back unchanged.
+
+use std::{cmp::Ordering, fmt};
+
+use serde::{Deserialize, Serialize, Serializer};
+
+macro_rules! open_enum {
+    ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $text:literal,)+ }) => {
+        $(#[$doc])*
+        #[derive(Debug, Clone, PartialEq, Eq, Hash, Deserialize)]
+        #[serde(from = "String")]
+        pub enum $name {
+            $($(#[$variant_doc])* $variant,)+
+            /// Any other name. Build it with `From`, which recognises the known ones.
+            Other(String),
+        }
+
+        impl $name {
+            pub const fn as_str(&self) -> &str {
+                match self {
+                    $(Self::$variant => $text,)+
+                    Self::Other(text) => text.as_str(),
+                }
+            }
+        }
+
+        impl From<&str> for $name {
+            fn from(text: &str) -> Self {
+                match text {
+                    $($text => Self::$variant,)+
+                    _ => Self::Other(text.to_owned()),
+                }
+            }
+        }
+
+        impl From<String> for $name {
+            fn from(text: String) -> Self {
+                text.as_str().into()
+            }
+        }
+
+        impl Serialize for $name {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.serialize_str(self.as_str())
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.pad(self.as_str())
+            }
+        }
+
+        /// Alphabetical, so that every build sorts alike.
+        impl Ord for $name {
+            fn cmp(&self, other: &Self) -> Ordering {
+                self.as_str().cmp(other.as_str())
+            }
+        }
+
+        impl PartialOrd for $name {
+            fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+                Some(self.cmp(other))
+            }
+        }
+    };
+}
+
+open_enum! {
+    /// What a volume holds.
+    VolumePurpose {
+        Backup = "backup",
+        Package = "package",
+        Installation = "installation",
+        Ledger = "ledger",
+        /// The chunks of data nodes.
+        Data = "data",
+    }
+}
+
+open_enum! {
+    /// What the canary is doing.
+    CanaryState {
+        /// It has not reported yet.
+        Unknown = "",
+        Off = "off",
+        /// Before the first host.
+        Resting = "resting",
+        Starting = "starting",
+        Writing = "writing",
+        /// Slowed down while the rollout waits.
+        Idle = "idle",
+        Moving = "moving",
+        Failed = "failed",
+        Ended = "ended",
+    }
+}
+
+#[expect(clippy::derivable_impls, reason = "the other enums of the macro have no default")]
+impl Default for CanaryState {
+    fn default() -> Self {
+        Self::Unknown
+    }
+}
+
+open_enum! {
+    /// DolphinDB's state of a chunk.
+    ChunkState {
+        Complete = "COMPLETE",
+        Constructing = "CONSTRUCTING",
+        Recovering = "RECOVERING",
+    }
+}
+
+open_enum! {
+    /// What a Raft group of data nodes replicates.
+    RaftGroupKind {
+        Streaming = "streaming",
+        Mvcc = "mvcc",
+    }
+}
+
+open_enum! {
+    /// The kind of an object in a node's memory.
+    ObjectKind {
+        SharedTable = "shared_table",
+        SharedDict = "shared_dict",
+        StreamTable = "stream_table",
+        Subscription = "subscription",
+        Engine = "engine",
+        Plugin = "plugin",
+        BatchJob = "batch_job",
+        ScheduledJob = "scheduled_job",
+    }
+}
+
+open_enum! {
+    /// What a finding or an override is about. `Gate`, in the coordinator's core, describes the
+    /// checks.
+    CheckName {
+        ClusterFree = "cluster-free",
+        LostRows = "lost-rows",
+        FailedVersion = "failed-version",
+        FailedHosts = "failed-hosts",
+        Partners = "partners",
+        AgentsConnected = "agents-connected",
+        LocksClosed = "holds-closed",
+        DebtsPaid = "debts-paid",
+        FactsFresh = "facts-fresh",
+        NodesClaimed = "nodes-claimed",
+        ConfigEqual = "config-equal",
+        HostChecks = "host-checks",
+        NodesUp = "nodes-up",
+        OtherTools = "other-tools",
+        Versions = "versions",
+        StaysUp = "stays-up",
+        Serves = "serves",
+        AcceptsWrites = "accepts-writes",
+        Admitted = "admitted",
+        Latency = "latency",
+        Subscriptions = "subscriptions",
+        Replication = "replication",
+        StreamGraphs = "stream-graphs",
+        OldNodesServe = "old-nodes-serve",
+        SiteCheck = "site-check",
+        ServingElsewhere = "serving-elsewhere",
+        LeaderClear = "leader-clear",
+        ControllersCaughtUp = "controllers-caught-up",
+        ControllerQuorum = "controller-quorum",
+        RaftGroups = "raft-groups",
+        GroupsCaughtUp = "groups-caught-up",
+        ReplicaElsewhere = "replica-elsewhere",
+        PartitionCapacity = "partition-capacity",
+        ChunksSettled = "chunks-settled",
+        ReplicasWhole = "replicas-whole",
+        RecoveryIdle = "recovery-idle",
+        SameSoftware = "same-software",
+        Compat = "compat",
+        StartBlockers = "start-blockers",
+        Downgrade = "downgrade",
+        Rollback = "rollback",
+        Variant = "variant",
+        Package = "package",
+        Room = "room",
+        Plugins = "plugins",
+        EditedFiles = "edited-files",
+        SameNodes = "same-nodes",
+        Licence = "licence",
+        MemoryLoss = "memory-loss",
+        JobsDue = "jobs-due",
+        RecoveryWait = "recovery-wait",
+        ControllersEnd = "controllers-end",
+        FirstHost = "first-host",
+        NotBefore = "not-before",
+        Window = "window",
+        FleetRollout = "campaign",
+        Canary = "canary",
+
+        // Findings about the request or the coordinator, which no gate evaluates.
+        Configuration = "configuration",
+        Overrides = "overrides",
+
+        // Overrides that name no gate.
+        /// Leaves out of the backup what it only should hold.
+        BackupShould = "backup-should",
+        /// Failed hosts go outside the maintenance windows, and healthy ones wait.
+        RepairWindow = "repair-window",
+    }
+}
