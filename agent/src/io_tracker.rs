@@ -93,6 +93,8 @@ impl IoTracker {
         self.begin(path, true)
     }
 
+    /// Registers a file access until the guard is dropped. Fails if the tracker is closed.
+    /// With `blocks_host`, the guard also keeps `self.locks` alive.
     fn begin(&self, path: &Path, blocks_host: bool) -> io::Result<PendingIoGuard> {
         let closed_error = || io::Error::other("its step was given up");
         let locks = self.locks.as_ref().filter(|_| blocks_host);
@@ -106,6 +108,7 @@ impl IoTracker {
                 state.accesses.insert(state.last_id, access);
                 id = Some(state.last_id);
             }
+            // A new access need not wake any watcher.
             false
         });
 

@@ -113,15 +113,12 @@ where
         "host agent started"
     );
 
-    // Before the first connection: nodes that are down cannot defend their ports.
-    dial::avoid_ports(
-        ledger
-            .state(|state| {
-                let plan = state.lock.as_ref().and_then(|lock| lock.plan.host(&settings.host));
-                plan.map(|plan| plan.nodes.iter().map(|node| node.port).collect::<Vec<_>>())
-            })
-            .unwrap_or_default(),
-    );
+    // No outgoing connection may take the port of a node that is down, not even the first one.
+    let node_ports = ledger.state(|state| {
+        let plan = state.lock.as_ref().and_then(|lock| lock.plan.host(&settings.host));
+        plan.map(|plan| plan.nodes.iter().map(|node| node.port).collect::<Vec<_>>())
+    });
+    dial::avoid_ports(node_ports.unwrap_or_default());
 
     let (link, link_loop) = Link::new(
         Arc::clone(&settings),
@@ -144,7 +141,7 @@ where
     };
     let runner = Runner::new(context, Arc::clone(&link) as Arc<dyn Coordination>)?;
 
-    // In its own task: it waits for its journals, and the link must not.
+    // The canary gets its own task, so that waiting for its journals does not stall the link.
     let mut canary_task = tokio::task::JoinSet::new();
     canary_task.spawn(CanaryLoop::new(canary, link).run());
     tokio::select! {

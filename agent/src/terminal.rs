@@ -271,12 +271,13 @@ pub(crate) fn load_config(file: &Path) -> Result<AgentConfig, CliError> {
     AgentConfig::load(file).inspect(keep_names).map_err(|e| {
         let has_kind =
             |kind: io::ErrorKind| matches!(&e, Error::Read { source, .. } if source.kind() == kind);
-        let remedy =
-            match (has_kind(io::ErrorKind::NotFound), has_kind(io::ErrorKind::PermissionDenied)) {
-                (true, _) => ". `grayfin-agent join` makes it; `--config` names another one",
-                (false, true) => ". Only its owner may: use `sudo`",
-                (false, false) => "",
-            };
+        let remedy = if has_kind(io::ErrorKind::NotFound) {
+            ". `grayfin-agent join` makes it; `--config` names another one"
+        } else if has_kind(io::ErrorKind::PermissionDenied) {
+            ". Only its owner may: use `sudo`"
+        } else {
+            ""
+        };
         CliError::usage(Some(e.code()), error_chain(&e) + remedy)
     })
 }

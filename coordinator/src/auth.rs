@@ -65,6 +65,7 @@ pub(crate) fn control_answer(response: CmdResponse) -> ControlAnswer {
         }
         CmdResponse::Ignored { why } => refused(Code::WrongState, why),
         CmdResponse::Refused { code, why } => refused(code, why),
+        // These answer other kinds of commands, so the request ID was used before.
         CmdResponse::Enrolled { .. }
         | CmdResponse::Started { .. }
         | CmdResponse::Allotted { .. }
@@ -282,8 +283,8 @@ impl<S> AuthLayer<S> {
             && require_viewer(request).is_ok()
             && route(request) != GROUP_STATUS
         {
-            // It would respond from a wrong state, and does not know all revoked certificates. This
-            // code makes the CLI try the next coordinator.
+            // A diverged coordinator would respond from a wrong state, and does not know all
+            // revoked certificates. `NoQuorum` makes the CLI try the next coordinator.
             let why = describe_divergence(store.id());
             return Err(status_with(Code::NoQuorum, tonic::Code::Unavailable, &why));
         }
@@ -311,6 +312,7 @@ where
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let (mut parts, body) = request.into_parts();
         parts.extensions.insert(Route(parts.uri.path().to_owned()));
+        // Authorization needs a tonic request. Move the extensions into an empty one, and back.
         let head =
             Request::from_parts(MetadataMap::new(), std::mem::take(&mut parts.extensions), ());
         let call = Call::from_request(&head);

@@ -25,14 +25,14 @@ use crate::{
 
 /// The interval between checks of the files. Months are left when the certificate is renewed, but
 /// one that was installed by hand should be used soon.
-const LOOK_EVERY: Duration = Duration::from_mins(1);
+const CHECK_INTERVAL: Duration = Duration::from_mins(1);
 
 /// How often the same error is logged.
-const TOLD_EVERY: Duration = Duration::from_hours(24);
+const WARNING_INTERVAL: Duration = Duration::from_hours(24);
 
 /// Keeps the certificate current, forever.
 pub(crate) async fn run(ctx: Arc<CoordinatorContext>, server: server::TlsServer) -> Infallible {
-    let mut ticker = tokio::time::interval(LOOK_EVERY);
+    let mut ticker = tokio::time::interval(CHECK_INTERVAL);
     let mut last_warning: Option<(String, Instant)> = None;
     loop {
         ticker.tick().await;
@@ -46,7 +46,7 @@ pub(crate) async fn run(ctx: Arc<CoordinatorContext>, server: server::TlsServer)
         let Err(problem) = result else { continue };
 
         let is_repeat = |(previous, logged_at): &(String, Instant)| {
-            *previous == problem && logged_at.elapsed() < TOLD_EVERY
+            *previous == problem && logged_at.elapsed() < WARNING_INTERVAL
         };
         if !last_warning.as_ref().is_some_and(is_repeat) {
             tracing::warn!(code = %Code::CertificateEnds, "{problem}");
@@ -84,12 +84,13 @@ fn check_expiry(
 
     let validity = config.tls.validity().map_err(|e| unusable(error_chain(&e)))?;
     let now_ms = system_ms();
-    // A certificate that is not valid yet was issued while the clock was ahead.
-    if !validity.is_renewal_due(now_ms) && validity.from_ms <= now_ms {
+    // A certificate that is not valid yet was issued while the clock was ahead. Renew it too.
+    let needs_renewal = validity.is_renewal_due(now_ms) || validity.from_ms > now_ms;
+    if !needs_renewal {
         return Ok(());
     }
 
-    // The same key has the same serial number.
+    // A renewal keeps the key, and so the serial number.
     let serial = config.tls.serial().map_err(|e| unusable(error_chain(&e)))?;
     let renewed = renew(config, revoked.contains(&serial));
     let validity =

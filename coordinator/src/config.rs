@@ -192,29 +192,37 @@ impl RawWebConfig {
     fn validate(self, config: &Config, base: &Path) -> Result<WebConfig, Error> {
         let listen = resolve_address(&config.file, "web.listen", &self.listen)?;
         let coordinator_tls = config.tls.clone();
-        let tls = match (self.cert, self.key) {
-            (None, None) if !self.plain => Some(coordinator_tls),
-            (None, None) if listen.ip().is_loopback() => None,
-            (Some(cert), Some(key)) if !self.plain => Some(certificate_files::TlsFiles {
-                cert: base.join(cert),
-                key: base.join(key),
-                ..coordinator_tls
-            }),
-            _ if self.plain => {
+        let tls = if self.plain {
+            let has_tls_files = self.cert.is_some() || self.key.is_some();
+            if has_tls_files || !listen.ip().is_loopback() {
                 let why = "is only for a loopback address, and without `cert`: logins would cross \
                            the network in clear text";
                 return Err(config.value_error("web.plain", why));
             }
-            _ => return Err(config.value_error("web.cert", "and `key` go together")),
+            None
+        } else {
+            match (self.cert, self.key) {
+                (None, None) => Some(coordinator_tls),
+                (Some(cert), Some(key)) => Some(certificate_files::TlsFiles {
+                    cert: base.join(cert),
+                    key: base.join(key),
+                    ..coordinator_tls
+                }),
+                _ => return Err(config.value_error("web.cert", "and `key` go together")),
+            }
         };
 
-        let url = self.url.unwrap_or_else(|| match config.advertise.rsplit_once(':') {
-            Some((host, _)) if listen.ip().is_unspecified() => {
-                format!("https://{host}:{}", listen.port())
-            }
-            _ if self.plain => format!("http://{}", self.listen),
-            _ => format!("https://{}", self.listen),
-        });
+        let url = if let Some(url) = self.url {
+            url
+        } else if listen.ip().is_unspecified()
+            && let Some((host, _)) = config.advertise.rsplit_once(':')
+        {
+            format!("https://{host}:{}", listen.port())
+        } else if self.plain {
+            format!("http://{}", self.listen)
+        } else {
+            format!("https://{}", self.listen)
+        };
         let url = url.trim_end_matches('/').to_owned();
 
         let is_bare = |uri: hyper::Uri| {
@@ -416,9 +424,10 @@ impl Config {
         if self.id == 0 {
             return Err(self.value_error("id", "coordinators are numbered from 1"));
         }
-        if self.advertise.rsplit_once(':').is_none_or(|(host, port)| {
-            host.is_empty() || port.parse::<u16>().map_or(true, |port| port == 0)
-        }) {
+        let is_host_and_port = self.advertise.rsplit_once(':').is_some_and(|(host, port)| {
+            !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0)
+        });
+        if !is_host_and_port {
             let why = "not of the form host:port with a port from 1 to 65535, which others need \
                        to reach it";
             let hint = text::line_lookalike_hint(&self.advertise, 1);

@@ -48,7 +48,7 @@ const IDLE_TICK_MAX: Duration = Duration::from_secs(2);
 const REST_MAX: Duration = Duration::from_millis(100);
 
 /// The backoff between attempts to confirm leadership.
-const CONFIRM_AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Why the driver loop ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub async fn run(ctx: Arc<CoordinatorContext>) {
             () = ctx.stopped() => return,
             lead = leadership.wait_for(|l| l.leads || l.fatal.is_some()) => match lead {
                 Ok(lead) if lead.fatal.is_none() => lead.clone(),
-                // The caller then exits the process.
+                // The store has failed or is gone. The caller exits the process.
                 _ => return,
             },
         };
@@ -87,7 +87,7 @@ pub async fn run(ctx: Arc<CoordinatorContext>) {
         }
         tracing::warn!(term = %lead.term, "this coordinator does not lead any more");
         // The engine may report leadership for a moment longer.
-        tokio::time::sleep(CONFIRM_AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -132,6 +132,7 @@ async fn run_rounds(ctx: &Arc<CoordinatorContext>, term: Term) {
             halt_all(ctx, &current_violations).await
         };
         match result {
+            // The next round is due immediately.
             Ok(None) => {}
             Ok(Some(tick)) => {
                 // Facts from thousands of hosts arrive continuously: leave half of the time to
@@ -147,18 +148,20 @@ async fn run_rounds(ctx: &Arc<CoordinatorContext>, term: Term) {
             Err(StoreRefusal::NotLeader { .. }) => return,
             Err(refusal) => {
                 tracing::warn!(refused = %refusal, "the coordinators could not record a decision; this one retries");
-                tokio::time::sleep(CONFIRM_AGAIN).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
 }
 
+/// Confirms leadership with a quorum, and commits this term's lease. Founds the group first if
+/// there is none. Retries for as long as there is no quorum.
 async fn assume_leadership(ctx: &CoordinatorContext, term: Term) -> Result<(), StoreRefusal> {
     let store = &ctx.store;
     loop {
         match store.ensure_linearizable().await {
             Ok(()) => break,
-            Err(StoreRefusal::NoQuorum) => tokio::time::sleep(CONFIRM_AGAIN).await,
+            Err(StoreRefusal::NoQuorum) => tokio::time::sleep(RETRY_DELAY).await,
             Err(refusal) => return Err(refusal),
         }
     }
@@ -178,7 +181,7 @@ async fn assume_leadership(ctx: &CoordinatorContext, term: Term) -> Result<(), S
     loop {
         match store.propose_all(commands.clone()).await {
             Ok(_) => return Ok(()),
-            Err(StoreRefusal::NoQuorum) => tokio::time::sleep(CONFIRM_AGAIN).await,
+            Err(StoreRefusal::NoQuorum) => tokio::time::sleep(RETRY_DELAY).await,
             Err(refusal) => return Err(refusal),
         }
     }
@@ -211,11 +214,12 @@ async fn run_round(
     last_clock: &mut Option<ClockReading>,
 ) -> Result<Option<Duration>, StoreRefusal> {
     let clock = ClockReading::now();
-    let jump_ms = last_clock.map(|last| clock.jump_since(last));
+    let is_first_round = last_clock.is_none();
+    let jump_ms = last_clock.and_then(|last| clock.jump_since(last));
     *last_clock = Some(clock);
-    if jump_ms != Some(None) {
+    if is_first_round || jump_ms.is_some() {
         *windows = Windows::default();
-        record_clock_change(ctx, jump_ms.flatten()).await?;
+        record_clock_change(ctx, jump_ms).await?;
     }
 
     let started_at = Instant::now();
@@ -302,7 +306,6 @@ async fn halt_all(
     let details: Vec<String> =
         violations.iter().map(|v| format!("{}: {}", v.id, v.detail)).collect();
     let is_haltable = |state: RolloutState| {
-        // Rollouts in these states are not halted.
         !state.is_final() && !matches!(state, RolloutState::Halted | RolloutState::Aborting)
     };
     let state = ctx.store.state();
@@ -355,7 +358,7 @@ pub(crate) fn coalesce_wakeups() {
 
 /// The shortest interval between probes. Each wait loses half of it on average; more frequent
 /// probes would not be worth the load on the database hosts.
-const SHORTEST: Duration = Duration::from_millis(200);
+const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(200);
 
 /// A wait is re-probed after its elapsed time divided by this, so probing adds at most a twentieth
 /// to the wait.
@@ -380,7 +383,7 @@ fn plan_probe_pace(
 
         let remaining_soak = current_host.and_then(|_| soak_remaining(view, rollout, now_ms));
         let gap = remaining_soak.unwrap_or_else(|| time_in_state(view, rollout, now_ms) / PART);
-        pace.insert(rollout.cluster.clone(), gap.max(SHORTEST).min(probe_interval));
+        pace.insert(rollout.cluster.clone(), gap.max(PROBE_INTERVAL_MIN).min(probe_interval));
         if let Some(run) = current_host.or_else(|| watched_host(rollout)) {
             request_host_probe(&mut wanted.probes, run, &rollout.cluster);
         }
@@ -413,10 +416,11 @@ fn is_awaiting_probes(rollout: &Rollout, current_host: Option<&HostRun>) -> bool
             ) => false,
         },
         RolloutState::Verifying => true,
-        RolloutState::Staging => !rollout
-            .hosts
-            .iter()
-            .any(|run| !run.has_ended() && run.staging == StagingProgress::Ordered),
+        RolloutState::Staging => {
+            let is_preparing =
+                |run: &HostRun| !run.has_ended() && run.staging == StagingProgress::Ordered;
+            !rollout.hosts.iter().any(is_preparing)
+        }
         RolloutState::Halted
         | RolloutState::Aborting
         | RolloutState::Succeeded

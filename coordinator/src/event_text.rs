@@ -68,13 +68,12 @@ fn log_event(event: &Event, cluster: &grayfin_types::ClusterId) {
     let _step =
         report.map(|it| tracing::error_span!("step", step = %it.step, undo = it.undo).entered());
 
-    let is_routine = matches!(
-        &event.body,
-        EventBody::Canary { .. } | EventBody::Waiting { .. } | EventBody::Gates { .. }
-    ) || matches!(
-        &event.body,
-        EventBody::Reported { report } if matches!(report.happened, ReportKind::Progress { .. })
-    );
+    let is_progress = report.is_some_and(|it| matches!(it.happened, ReportKind::Progress { .. }));
+    let is_routine = is_progress
+        || matches!(
+            &event.body,
+            EventBody::Canary { .. } | EventBody::Waiting { .. } | EventBody::Gates { .. }
+        );
     let what = describe_event(event);
     if is_routine {
         tracing::debug!(%rollout, seq, by, what, "event");
@@ -166,7 +165,7 @@ pub(crate) fn describe_event(event: &Event) -> String {
             format!("{}: {action}", event.by)
         }
         EventBody::Operator { action, reason } => {
-            // A coordinator that acts by itself gives a reason of Grayfin's own.
+            // Quote only what a person wrote. A coordinator's reason is Grayfin's own text.
             let reason = if event.by == "coordinator" { reason.clone() } else { quoted(reason) };
             format!("{}: {action}, {reason}", event.by)
         }
@@ -199,21 +198,21 @@ fn describe_start(operator: &str, plan: &Plan) -> String {
         return format!("started by {operator}: restart of {}, {hosts}", plan.cluster);
     }
 
-    // The plan of an event does not say that it is a rollback.
+    // The plan in an event does not mark a rollback, so infer one from the versions.
     let cluster = &plan.cluster;
     let target = &plan.target;
-    if plan
+    let is_rollback = plan
         .hosts
         .iter()
         .filter(|it| !it.already_done)
         .filter_map(|it| it.from.as_ref())
-        .any(|from| from.numbers() > target.numbers())
-    {
+        .any(|from| from.numbers() > target.numbers());
+    if is_rollback {
         let hosts = pluralize(plan.hosts.iter().filter(|it| !it.already_done).count(), "host");
         return format!("started by {operator}: rollback of {cluster} to {target}, {hosts}");
     }
 
-    // Nor does it say that it is a repair, which leaves hosts on other versions.
+    // A repair marks hosts as done although they stay on other versions. Do not count those.
     let is_targeted = |host: &&HostPlan| {
         !host.already_done || host.from.as_ref().is_none_or(|from| from.has_same_numbers(target))
     };

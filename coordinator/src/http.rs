@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use crate::context::CoordinatorContext;
 
 /// A client that has not authenticated within this time is disconnected, to free its slot.
-const STRANGER_MAX: Duration = Duration::from_secs(30);
+const AUTH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A phone that has left the network is detected after twice this time.
 const KEEPALIVE: Duration = Duration::from_secs(30);
@@ -78,7 +78,7 @@ pub(crate) async fn serve(
     http2.max_concurrent_streams(64).max_send_buf_size(64 << 10);
 
     let auth_timeout = async {
-        tokio::time::sleep(STRANGER_MAX).await;
+        tokio::time::sleep(AUTH_TIMEOUT).await;
         if info.client().is_authenticated {
             std::future::pending::<()>().await;
         }

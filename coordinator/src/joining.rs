@@ -53,7 +53,7 @@ use crate::{
 // others (`grayfin_proto::joining`). A wrong token is rejected before anything is persisted.
 
 /// The timeout for one call, including issuing the certificate.
-const CALL_MAX: Duration = Duration::from_secs(12);
+const CALL_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The maximum request size: two certificate signing requests take 2 KiB.
 const REQUEST_MAX: usize = 64 << 10;
@@ -78,7 +78,7 @@ pub(crate) async fn run(
     let service = JoiningServer::new(JoiningService { ctx: Arc::clone(&ctx) })
         .max_decoding_message_size(REQUEST_MAX);
     let result = tonic::transport::Server::builder()
-        .timeout(CALL_MAX)
+        .timeout(CALL_TIMEOUT)
         .max_concurrent_streams(Some(1))
         .concurrency_limit_per_connection(1)
         .add_service(service)
@@ -171,7 +171,7 @@ impl JoiningService {
             .into());
         };
 
-        // Check this first, or the token would be consumed for nothing.
+        // Check first that the CA's key is readable, or the token would be consumed for nothing.
         self.read_issuer_file("ca.key").await?;
         match request.who {
             Some(Who::Host(host)) if request.trial => {
@@ -329,9 +329,8 @@ impl JoiningService {
     ) -> Result<JoinAnswer, JoinFailure> {
         let key = certificates::csr_key_hash(&joiner.request).map_err(|e| refuse(e.to_string()))?;
         let operator = Identity::Operator(joiner.operator.clone());
-        if !matches!(operator.to_string().parse(), Ok(Identity::Operator(_)))
-            || joiner.operator.len() > MAX_ID_BYTES
-        {
+        let is_valid_name = matches!(operator.to_string().parse(), Ok(Identity::Operator(_)));
+        if !is_valid_name || joiner.operator.len() > MAX_ID_BYTES {
             return Err(
                 refuse(format!("`{}` cannot be the name of an operator", joiner.operator)).into()
             );
@@ -434,7 +433,7 @@ impl JoiningService {
         self.ctx.store.members().into_iter().map(|member| member.address).collect()
     }
 
-    /// The clusters that host agents see, by their controllers.
+    /// Lists each cluster with its controllers, and the addresses of the hosts that have joined.
     fn known_clusters(&self, state: &State) -> Vec<KnownCluster> {
         // The node addresses of hosts that have joined. A host whose agent never connected may
         // belong to any cluster.

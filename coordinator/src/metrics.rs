@@ -152,7 +152,9 @@ fn gather(ctx: &CoordinatorContext, is_leader: bool) -> prometheus::Result<Strin
 fn gather_hosts(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> WriteResult {
     for line in lists::enrolled_hosts(state, view, now_ms) {
         for cluster in &line.clusters {
-            let labels = [("cluster", cluster.as_str()), ("host", line.host.as_str())];
+            let cluster_label = ("cluster", cluster.as_str());
+            let host_label = ("host", line.host.as_str());
+            let labels = [cluster_label, host_label];
             out.set(Metric::HostConnected, &labels, line.connected)?;
             let is_locked = view.open_lock(&line.host, cluster).is_some()
                 || state.locks.get(cluster).is_some_and(|lock| lock.host == line.host);
@@ -165,15 +167,18 @@ fn gather_hosts(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> W
             out.set(Metric::HostProblems, &labels, line.problems.len() as f64)?;
 
             let is_fresh = now_ms.saturating_sub(observation.at_ms) <= view.limits.fact_age_max_ms;
-            for node in observation.value.nodes.iter().filter(|_| is_fresh) {
+            if !is_fresh {
+                continue;
+            }
+            for node in &observation.value.nodes {
                 let role = node.spec.role.to_string();
-                let labels =
-                    [labels[0], labels[1], ("node", node.spec.alias.as_str()), ("role", &role)];
+                let node_label = ("node", node.spec.alias.as_str());
+                let labels = [cluster_label, host_label, node_label, ("role", &role)];
                 if let Some(is_up) = lists::is_running(node) {
                     out.set(Metric::NodeUp, &labels, is_up)?;
                 }
                 if let Some(version) = node.version.known().map(ToString::to_string) {
-                    let labels = [labels[0], labels[1], labels[2], ("version", &version)];
+                    let labels = [cluster_label, host_label, node_label, ("version", &version)];
                     out.set(Metric::NodeInfo, &labels, 1)?;
                 }
             }
@@ -268,16 +273,18 @@ fn gather_health(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> 
 
 fn gather_fleet(out: &mut Samples, state: &State, view: &View) -> WriteResult {
     for line in fleet::fleet_overview(state, view).clusters {
-        let labels = [("cluster", line.cluster.as_str())];
+        let cluster_label = ("cluster", line.cluster.as_str());
+        let labels = [cluster_label];
         out.set(Metric::WindowOpen, &labels, line.window.open)?;
         let is_mixed = failures::mixed_versions(state, view, &line.cluster).is_some();
+        // "Not mixed" is certain only if there are facts of every host.
         if is_mixed
             || state.hosts_of(&line.cluster).all(|it| view.facts(&it.host, &line.cluster).is_some())
         {
             out.set(Metric::ClusterMixedVersions, &labels, is_mixed)?;
         }
         for failure in state.failed_versions(&line.cluster) {
-            let labels = [labels[0], ("version", &failure.version.to_string())];
+            let labels = [cluster_label, ("version", &failure.version.to_string())];
             out.set(Metric::FailedVersionInfo, &labels, 1)?;
         }
     }

@@ -102,10 +102,11 @@ impl OperatorService {
         self.query_status(request, true).await
     }
 
+    /// Returns the status of a rollout. With `is_renewal`, the call also renews the rollout's turn.
     async fn query_status(
         &self,
         request: Request<RolloutName>,
-        renews: bool,
+        is_renewal: bool,
     ) -> Result<PossiblyStale, Status> {
         let caller = auth::require_viewer(&request)?;
         let is_operator = auth::is_operator(&request);
@@ -113,28 +114,29 @@ impl OperatorService {
 
         let state = self.ctx.store.state();
         let rollout = match find_rollout(&state, request.get_ref()) {
-            // Perhaps it was started since.
+            // A stale state may lack a new rollout, so the client must ask the leader.
             Err(_) if stale => {
                 return Err(auth::refusal_status(&StoreRefusal::NotLeader { leader: None }));
             }
             result => result?,
         };
 
-        // An older client renews nothing, but it polls its own turn by ID while it waits.
+        // An older client never calls `RenewTurn` (`turn.renews` is false). It polls its own turn
+        // by ID instead, and that poll counts as a renewal.
         let is_owner =
             is_operator && caller == rollout.by && request.get_ref().id == rollout.id.as_str();
-        if !stale
-            && rollout.plan.turn.as_ref().is_some_and(|turn| renews || is_owner && !turn.renews)
-        {
+        let turn = rollout.plan.turn.as_ref();
+        let should_renew = turn.is_some_and(|turn| is_renewal || (is_owner && !turn.renews));
+        if !stale && should_renew {
             self.ctx.view.update(|view| view.renew_turn(&rollout.id, monotonic_ms()));
         }
 
         let mut status = self.ctx.view.read(|view| {
             let live = (!stale).then(|| (view, monotonic_ms()));
             let mut status = lists::describe(&state, rollout, live, wall_ms());
-            live.inspect(|(view, now_ms)| {
-                ways_out::add_to_status(&state, view, &mut status, *now_ms);
-            });
+            if let Some((view, now_ms)) = live {
+                ways_out::add_to_status(&state, view, &mut status, now_ms);
+            }
             status
         });
         if let Some(situation) = &mut status.situation {
@@ -167,6 +169,7 @@ impl OperatorService {
             Err(refusal) => return Ok(control_answer(refusal)),
         };
 
+        // Refuse a host action that the current view rules out. Otherwise find the rollout.
         let rollout = match &action {
             ControlAction::AttestPoweredOff { host, .. } => {
                 if self.ctx.view.read(|view| view.is_connected(host)) {
@@ -235,7 +238,9 @@ impl OperatorService {
 
         let result = self.ctx.store.propose_signed(&operator.certificate, command).await;
         let response = result.map_err(|e| auth::refusal_status(&e))?;
-        if let Some(host) = readmitted_host.filter(|_| response == CmdResponse::Done) {
+        if let Some(host) = readmitted_host
+            && response == CmdResponse::Done
+        {
             // The host agent receives the readmission at its next hello.
             self.ctx
                 .agent_sessions
@@ -245,7 +250,8 @@ impl OperatorService {
     }
 
     /// Resolves a request to an action. A readmission (S8) and a vouch (S9) are reviewed here,
-    /// against the current view.
+    /// against the current view. The outer error is an invalid request. The inner error is the
+    /// refusal of a valid request.
     fn resolve_action(
         &self,
         message: &ControlRequest,
@@ -258,10 +264,8 @@ impl OperatorService {
         ) {
             let request = vouch_request(message, by)?;
             if let Some(reason) = message.overrides.get(Gate::FailedVersion.name()) {
-                if reason.trim().is_empty()
-                    || message.overrides.len() > 1
-                    || !message.host.is_empty()
-                {
+                let has_other_arguments = message.overrides.len() > 1 || !message.host.is_empty();
+                if reason.trim().is_empty() || has_other_arguments {
                     return Err(bad_request(
                         "`--override failed-version=REASON` needs a reason, and takes no other \
                          override and no host",
@@ -436,6 +440,7 @@ fn vouch_request(request: &ControlRequest, by: &str) -> Result<vouching::Request
 /// The kernel's boot IDs have 36 bytes.
 const BOOT_ID_MAX: usize = 128;
 
+/// Parses an action that the request alone determines. `resolve_action` handles the others.
 fn parse_simple_action(request: &ControlRequest) -> Result<ControlAction, Status> {
     let host = || HostId::new(request.host.clone()).map_err(|e| bad_request(&e.to_string()));
     let cluster = || {
@@ -598,10 +603,10 @@ const READ_MAX: usize = 256;
 const QUEUE: usize = 64;
 
 /// A watcher that accepts no event for this long is disconnected; it can resume where it was.
-const SEND_MAX: Duration = Duration::from_mins(1);
+const SEND_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A rollout that was started on another coordinator appears here a moment later.
-const APPEARS_MAX: Duration = Duration::from_secs(2);
+const NEW_ROLLOUT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Starts an event stream, which holds its slot until it ends.
 async fn start_watch(
@@ -612,14 +617,14 @@ async fn start_watch(
 ) -> Result<ReceiverStream<Result<Document, Status>>, Status> {
     let mut changes = ctx.store.changes();
     let rollout_known = changes.wait_for(|_| ctx.store.state().rollouts.contains_key(&rollout));
-    if !matches!(tokio::time::timeout(APPEARS_MAX, rollout_known).await, Ok(Ok(_))) {
+    if !matches!(tokio::time::timeout(NEW_ROLLOUT_TIMEOUT, rollout_known).await, Ok(Ok(_))) {
         let why = format!("there is no rollout `{rollout}`: `grayfin rollout list` shows all");
         return Err(auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why));
     }
 
     let (out, stream) = mpsc::channel(QUEUE);
-    // A full queue must not swallow the error: a stream that ends without one says that the rollout
-    // has ended.
+    // Reserve a place in the queue for an error. If a full queue lost the error, the client would
+    // take the end of the stream for the end of the rollout.
     let error_permit =
         out.clone().try_reserve_owned().map_err(|e| Status::internal(e.to_string()))?;
     let ctx = Arc::clone(ctx);
@@ -652,7 +657,8 @@ impl Watcher {
     async fn run(mut self) -> Result<(), Status> {
         loop {
             self.subscriber.mark_seen();
-            if !self.send_new().await? {
+            let expects_more = self.send_new().await?;
+            if !expects_more {
                 return Ok(());
             }
             tokio::select! {
@@ -670,7 +676,7 @@ impl Watcher {
 
     /// Sends the available events. Returns whether more may come.
     async fn send_new(&mut self) -> Result<bool, Status> {
-        // The state is read first: it may know fewer events than are read then, never more.
+        // Read the state before the events, so that every event up to `last_seq` is readable below.
         let state = self.ctx.store.state();
         let progress = state.rollouts.get(&self.rollout).map(|r| (r.last_seq, r.state.is_final()));
         drop(state);
@@ -686,7 +692,7 @@ impl Watcher {
             }
             for (seq, event) in events {
                 let send = self.out.send(Ok(event));
-                tokio::time::timeout(SEND_MAX, send)
+                tokio::time::timeout(SEND_TIMEOUT, send)
                     .await
                     .map_err(|_| Status::deadline_exceeded("the watcher takes no events"))?
                     .map_err(|_| Status::cancelled("the watcher is gone"))?;

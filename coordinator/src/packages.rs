@@ -53,7 +53,7 @@ use crate::{
 
 /// The timeout for fetching a missing chunk from another coordinator. The host agent waits 30 s,
 /// and there may be two to ask.
-const HELP_MAX: Duration = Duration::from_secs(10);
+const PROXY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The `Packages` service of this coordinator.
 #[derive(Debug, Clone)]
@@ -167,12 +167,13 @@ impl PackageService {
         let preferred = self.last_supplier.load(Ordering::Relaxed);
         let mut peers = self.ctx.store.members();
         peers.retain(|member| member.id != local_id);
+        // The peer that supplied the last chunk is asked first.
         peers.sort_by_key(|member| member.id != preferred);
 
         for member in peers {
             let Ok(channel) = channel_to(&self.ctx, &member.address) else { continue };
             let mut client = PackagesClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
-            let result = tokio::time::timeout(HELP_MAX, client.get(request.clone())).await;
+            let result = tokio::time::timeout(PROXY_TIMEOUT, client.get(request.clone())).await;
             if let Ok(Ok(piece)) = result {
                 self.last_supplier.store(member.id, Ordering::Relaxed);
                 return Ok(Response::new(piece.into_inner()));
@@ -224,8 +225,8 @@ fn coordinator_copy(
 #[tonic::async_trait]
 impl Packages for PackageService {
     async fn put(&self, request: Request<PackagePut>) -> Result<Response<PackageReceived>, Status> {
-        // Every operator call is logged; for an upload, logging the offset query before its chunks
-        // is enough.
+        // `require_operator` logs each call. An upload begins with a call without data, which asks
+        // for the offset. Only that call is logged, not the operator's chunks that follow.
         let is_continuation = !request.get_ref().data.is_empty()
             && matches!(certificates::peer_identity(&request), Ok(Identity::Operator(_)));
         if !is_continuation {
@@ -237,14 +238,14 @@ impl Packages for PackageService {
 
         let PackagePut { package, offset, data } = request.into_inner();
         let package = require_package(package)?;
-        let added = self.check_name_conflict(&package)?;
+        let is_registered = self.check_name_conflict(&package)?;
         let write = with_store_blocking(
             &self.ctx.package_store,
             &package,
             move |package_store, package| package_store.write_chunk(package, offset, &data),
         );
         let bytes = write.await.map_err(|e| error_status(&e))?;
-        let added = added && self.ctx.package_store.contains(&package);
+        let added = is_registered && self.ctx.package_store.contains(&package);
         Ok(Response::new(PackageReceived { bytes, added }))
     }
 
@@ -371,11 +372,11 @@ impl Packages for PackageService {
 const QUEUE: usize = 2;
 
 /// The longest poll interval in a small fleet. What a host needs changes with its facts.
-const LOOK_MAX: Duration = Duration::from_secs(2);
+const BASE_POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
 /// The poll interval grows by this per host, so that thousands of hosts cost no more time than
 /// hundreds.
-const LOOK_EACH: Duration = Duration::from_millis(3);
+const POLL_INTERVAL_PER_HOST: Duration = Duration::from_millis(3);
 
 /// The maximum number of packages in a host agent's report.
 const SAID_MAX: usize = 1_000;
@@ -408,6 +409,8 @@ fn spawn_sync_stream(
     ReceiverStream::new(stream)
 }
 
+/// Tells a host agent which packages it needs whenever that list changes, and records its transfer
+/// reports. Returns why the stream ended.
 async fn run_sync_stream(
     ctx: &CoordinatorContext,
     host: &HostId,
@@ -416,8 +419,8 @@ async fn run_sync_stream(
     out: &mpsc::Sender<Result<PackagesWanted, Status>>,
 ) -> Status {
     let hosts = u32::try_from(ctx.store.state().hosts.len()).unwrap_or(u32::MAX);
-    let period = ctx.config.look_interval.min(LOOK_MAX);
-    let mut ticker = interval(period.max(LOOK_EACH.saturating_mul(hosts)));
+    let period = ctx.config.look_interval.min(BASE_POLL_INTERVAL_MAX);
+    let mut ticker = interval(period.max(POLL_INTERVAL_PER_HOST.saturating_mul(hosts)));
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     let mut last_sent = None;
@@ -427,12 +430,12 @@ async fn run_sync_stream(
                 if !ctx.is_driving() {
                     return ctx.redirect_to_leader();
                 }
-                let now = wanted_packages(ctx, host);
-                if last_sent.as_ref() != Some(&now) {
-                    if out.send(Ok(now.clone())).await.is_err() {
+                let wanted = wanted_packages(ctx, host);
+                if last_sent.as_ref() != Some(&wanted) {
+                    if out.send(Ok(wanted.clone())).await.is_err() {
                         return Status::cancelled("the host agent is gone");
                     }
-                    last_sent = Some(now);
+                    last_sent = Some(wanted);
                 }
             }
             message = incoming.message() => match message {
@@ -469,16 +472,16 @@ fn wanted_packages(ctx: &CoordinatorContext, host: &HostId) -> PackagesWanted {
 }
 
 /// The timeout for one chunk; its sender may throttle it.
-const PIECE_MAX: Duration = Duration::from_secs(30);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The timeout for all chunks from one coordinator. Then the next one is asked for the rest.
-const FETCH_MAX: Duration = Duration::from_mins(10);
+const FETCH_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The interval between retries, and between checks for deleted files.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The minimum backoff before an undelivered chunk is requested again.
-const AGAIN_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
 
 /// Fetches and removes packages until the coordinator stops.
 pub async fn replicate_packages(ctx: Arc<CoordinatorContext>) {
@@ -488,6 +491,8 @@ pub async fn replicate_packages(ctx: Arc<CoordinatorContext>) {
     }
 }
 
+/// Keeps the local package files in line with the replicated state: removes old packages, and
+/// fetches missing ones from other coordinators.
 async fn replication_loop(ctx: &Arc<CoordinatorContext>) {
     let mut changes = ctx.store.changes();
     let mut previous = BTreeMap::new();
@@ -513,9 +518,9 @@ async fn replication_loop(ctx: &Arc<CoordinatorContext>) {
             }
         }
 
-        // Every command wakes this, but few concern packages.
+        // Every command changes the state, so wait for a change of the packages in particular.
         let packages_changed = changes.wait_for(|_| ctx.store.state().packages != current);
-        drop(tokio::time::timeout(AGAIN, packages_changed).await);
+        drop(tokio::time::timeout(RETRY_INTERVAL, packages_changed).await);
         previous = current;
     }
 }
@@ -622,15 +627,17 @@ async fn with_fetch_timeout(
 ) -> Result<(), PeerFetchError> {
     let timeout_error =
         |_| PeerFetchError::There("it sends too slowly; the rest is fetched later".to_owned());
-    tokio::time::timeout(FETCH_MAX, fetch).await.map_err(timeout_error)?
+    tokio::time::timeout(FETCH_TIMEOUT, fetch).await.map_err(timeout_error)?
 }
 
+/// Downloads the rest of a package from one coordinator, chunk by chunk.
 async fn fetch_from_peer(
     package_store: &Arc<PackageStore>,
     package: &PackageFile,
     channel: Channel,
 ) -> Result<(), PeerFetchError> {
     let mut client = PackagesClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
+    // An empty write returns how many bytes are already stored.
     let mut received = with_store_blocking(package_store, package, |package_store, package| {
         package_store.write_chunk(package, 0, &[])
     })
@@ -642,12 +649,13 @@ async fn fetch_from_peer(
         }
 
         let request = PackageGet { package: Some(package.clone()), offset };
-        let result = tokio::time::timeout(PIECE_MAX, client.get(request)).await;
+        let result = tokio::time::timeout(CHUNK_TIMEOUT, client.get(request)).await;
         let piece = result.map_err(|_| PeerFetchError::There("no answer in time".to_owned()))?;
         let piece = piece?.into_inner();
         if piece.data.is_empty() {
+            // The peer throttles the download, and says when to ask again.
             let delay = Duration::from_millis(piece.again_ms.into());
-            tokio::time::sleep(delay.clamp(AGAIN_MIN, PIECE_MAX)).await;
+            tokio::time::sleep(delay.clamp(BACKOFF_MIN, CHUNK_TIMEOUT)).await;
         }
 
         received = with_store_blocking(package_store, package, move |package_store, package| {

@@ -28,10 +28,10 @@ use crate::{
 
 /// The longest wait for fresh facts. Hashing and inflating a package of 1 GiB takes some 10 s the
 /// first time; whatever is still missing then is reported as unknown.
-const LOOK_MAX: Duration = Duration::from_secs(45);
+const DEEP_PROBE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// How long deep probes continue after the response: a start often follows.
-const STAYS_WANTED_MS: u64 = 30_000;
+const KEEP_PROBING_MS: u64 = 30_000;
 
 /// On the wire, a probe is deep only if it names a package's version. No package has this one, and
 /// no plan sees it.
@@ -45,10 +45,10 @@ pub(crate) async fn plan(
 ) -> Result<PlanResponse, Status> {
     request.by = by;
     if let Some(consent) = &request.rollback {
-        [&consent.reason]
-            .into_iter()
-            .chain(&consent.vendor_reference)
-            .try_for_each(|it| auth::check_reason(it))?;
+        auth::check_reason(&consent.reason)?;
+        if let Some(reference) = &consent.vendor_reference {
+            auth::check_reason(reference)?;
+        }
     }
     request.site_check = ctx.config.check(&request.cluster).is_some();
     if let Some(time) = &mut request.schedule.not_before {
@@ -71,14 +71,14 @@ pub(crate) async fn plan(
     result.map_err(|e| Status::internal(format!("{}: a plan was not made: {e}", Code::Internal)))
 }
 
-/// Probes what the plan of a request needs. An invalid version is refused without that.
+/// Probes what the plan of a request needs. Does nothing if the target version is invalid.
 async fn probe_for(ctx: &CoordinatorContext, request: &PlanRequest) {
     let state = ctx.store.state();
     let target = match request.kind() {
-        // Its version comes from the probes.
+        // A restart has no target version, but a deep probe must name one: use a placeholder.
         RolloutKind::Restart => NO_PACKAGE.parse().ok(),
         RolloutKind::Upgrade | RolloutKind::Rollback | RolloutKind::Turn => {
-            // Before an abort, a host may not count as failed yet.
+            // Ignore the hosts to repair: before an abort, they may not count as failed yet.
             let full_request = PlanRequest { repair: Vec::new(), ..request.clone() };
             ctx.view.read(|view| plan::resolve_target(&state, view, &full_request)).ok()
         }
@@ -129,7 +129,8 @@ pub(crate) async fn ways_out(
     let way = ways.iter().flat_map(|it| &it.ways).find(|way| Some(way.kind) == request.probe);
     let probe_request = match way.map(|way| way.steps.last()) {
         Some(Some(WayStep::Start(start))) => (**start).clone(),
-        // The facts may be from before an abort.
+        // The requested way is not offered, perhaps because the facts predate an abort.
+        // Refresh them by probing as for a restart.
         None if request.probe.is_some() && ways.is_some() => PlanRequest {
             restart: Some(Vec::new()),
             ..PlanRequest::new(request.cluster.clone(), "")
@@ -144,7 +145,8 @@ pub(crate) async fn ways_out(
 /// A plan and the site check together must fit into the deadline of their request.
 const PREFLIGHT_MAX_MS: u64 = 52_000;
 
-/// A plan for a person: it also tries the site check, if the caller may have commands run.
+/// Builds a plan, and adds findings about the site check and the configuration. The site check's
+/// command runs only if the caller is an operator.
 pub(crate) async fn preflight(
     ctx: &Arc<CoordinatorContext>,
     request: PlanRequest,
@@ -177,7 +179,8 @@ pub(crate) async fn preflight(
     Ok(response)
 }
 
-/// A misspelt name would silently leave its cluster without its check or policy.
+/// Reports `[cluster.NAME]` sections that match no cluster. A misspelt name would silently leave
+/// a cluster without its site check or policy.
 fn unknown_sections(ctx: &CoordinatorContext) -> Option<Finding> {
     let clusters = ctx.store.state().clusters();
     let unknown = ctx.config.policies.keys().filter(|name| !clusters.contains(name));
@@ -330,34 +333,35 @@ async fn deep_probe(
         }
 
         let mut changes = ctx.view.changes();
-        let until_ms =
-            monotonic_ms().saturating_add(millis(LOOK_MAX)).saturating_add(STAYS_WANTED_MS);
-        // Before the driver wakes up, or it would request the same probes twice.
+        let until_ms = monotonic_ms()
+            .saturating_add(millis(DEEP_PROBE_TIMEOUT))
+            .saturating_add(KEEP_PROBING_MS);
+        // Expedite before the view update wakes the driver, or the probes are requested twice.
         ctx.agent_sessions.expedite(cluster);
         ctx.view.update(|view| {
             view.request_probes(cluster, Some(target.clone()), until_ms);
             view.request_reads(cluster, &request.canary);
         });
         let _probe_guard = DeepProbeGuard { ctx, cluster };
-        // Its sender is part of `ctx`.
+        // The wait cannot fail, because `ctx` keeps the channel's sender alive.
         drop(changes.wait_for(|_| has_facts()).await);
     };
 
-    if tokio::time::timeout(LOOK_MAX, probe).await.is_err() {
+    if tokio::time::timeout(DEEP_PROBE_TIMEOUT, probe).await.is_err() {
         tracing::warn!(%cluster, "facts for a plan did not all arrive in time");
     }
 }
 
 /// With more hosts than this, cached facts are used, and shown with their age.
-const LOOKED_AT_MAX: usize = 200;
+const PROBED_HOSTS_MAX: usize = 200;
 
 /// The longest wait for fresh facts when listing hosts.
-const HOSTS_MAX: Duration = Duration::from_millis(1_500);
+const HOST_PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Requests a probe from every host agent, and waits for the results.
 pub(crate) async fn probe_hosts(ctx: &CoordinatorContext) {
     let state = ctx.store.state();
-    if state.hosts.is_empty() || state.hosts.len() > LOOKED_AT_MAX {
+    if state.hosts.is_empty() || state.hosts.len() > PROBED_HOSTS_MAX {
         return;
     }
 
@@ -380,7 +384,7 @@ pub(crate) async fn probe_hosts(ctx: &CoordinatorContext) {
         }
     };
     // A host that does not respond in time is shown with its last known facts.
-    tokio::time::timeout(HOSTS_MAX, wait).await.ok();
+    tokio::time::timeout(HOST_PROBE_TIMEOUT, wait).await.ok();
 }
 
 /// Keeps deep probes of a cluster coming until it is dropped.
@@ -409,9 +413,10 @@ fn has_plan_facts(
             view.facts(&enrolment.host, cluster).is_some_and(|observation| {
                 let packages = observation.value.packages.iter().filter(|p| &p.version == target);
                 let is_inspected = |package: &PackageFacts| {
-                    package.intact.known().is_some_and(|intact| !intact)
-                        || (package.sha256.known().is_some()
-                            && package.unpacked_bytes.known().is_some())
+                    let is_damaged = package.intact.known().is_some_and(|intact| !intact);
+                    let is_measured = package.sha256.known().is_some()
+                        && package.unpacked_bytes.known().is_some();
+                    is_damaged || is_measured
                 };
                 is_after_request(observation.at_ms, observation.value.asked_ms, requested_ms)
                     && is_backup_measured(&observation.value.backup, observation.value.asked_ms)
@@ -423,11 +428,11 @@ fn has_plan_facts(
         let is_fresh = cluster_view.facts.as_ref().is_some_and(|observation| {
             let at_ms = observation.at_ms;
             let echoed_ms = observation.value.asked_ms;
-            let is_scanned =
+            let is_scan_settled =
                 cluster_view.chunks.is_some() || has_no_scan(at_ms, echoed_ms, requested_ms);
-            is_scanned && is_after_request(at_ms, echoed_ms, requested_ms)
+            is_scan_settled && is_after_request(at_ms, echoed_ms, requested_ms)
         });
-        // No observer, nobody to wait for.
+        // Without an observer no cluster facts will arrive, so the host facts are enough.
         is_fresh || (cluster_view.observer.is_none() && has_host_facts)
     });
     has_host_facts && has_cluster_facts

@@ -103,11 +103,11 @@ impl CoordinatorHandle {
         config.tls.check()?;
         let identity = config.own_identity()?;
 
-        let browsers = if config.web.is_some() { web::CONNECTIONS_MAX } else { 0 };
-        let capacity = raise_file_limit(config.host_agents_max.saturating_add(browsers));
-        // If there are not enough file descriptors for all, browsers get a quarter.
-        let browsers =
-            browsers.min(capacity.saturating_sub(config.host_agents_max).max(capacity / 4));
+        let wanted_browsers = if config.web.is_some() { web::CONNECTIONS_MAX } else { 0 };
+        let capacity = raise_file_limit(config.host_agents_max.saturating_add(wanted_browsers));
+        // Browsers may use the connections that host agents leave, and at least a quarter of all.
+        let spare_capacity = capacity.saturating_sub(config.host_agents_max);
+        let browsers = wanted_browsers.min(spare_capacity.max(capacity / 4));
         config.host_agents_max = capacity - browsers;
 
         let tls = config.tls.server()?;
@@ -158,7 +158,7 @@ impl CoordinatorHandle {
         }
 
         let ctx = CoordinatorContext::new(config, Arc::new(store.clone()));
-        // Before the first connection is accepted.
+        // Revoked certificates must be known before the first connection is accepted.
         tls.set_revoked(ctx.store.state().coordinators.revoked.clone());
         let group = GroupService::new(&store, &ctx.config.tls);
         let driver_group = group.clone();
@@ -286,7 +286,7 @@ pub async fn run(config_file: &Path) -> Result<(), Error> {
             Err(error)
         }
         Some(error) => {
-            // Nothing can be drained through a dead engine; the log has everything.
+            // Skip the orderly stop, which needs a working engine. The Raft log is already on disk.
             tracing::error!(%error, "the coordinator ends");
             Err(error)
         }

@@ -23,7 +23,7 @@ const VERDICTS: [(i32, CheckVerdict); 3] =
     [(0, CheckVerdict::Pass), (1, CheckVerdict::Wait), (100, CheckVerdict::Halt)];
 
 /// The shortest pause between two looks at the state, which changes all the time in a large fleet.
-const REST: Duration = Duration::from_millis(50);
+const RESCAN_DELAY: Duration = Duration::from_millis(50);
 
 /// Added to a result's validity, for a busy machine.
 const SLACK_MS: u64 = 5_000;
@@ -36,6 +36,7 @@ pub(crate) async fn run(ctx: &Arc<CoordinatorContext>) {
     loop {
         changes.borrow_and_update();
         let due = site_check::due(&ctx.store.state());
+        // Abort the checks that are no longer due, and reap the tasks that have ended.
         for (_, (_, task)) in running.extract_if(.., |_, (input, _)| !due.contains(input)) {
             task.abort();
         }
@@ -46,13 +47,14 @@ pub(crate) async fn run(ctx: &Arc<CoordinatorContext>) {
             running.entry(input.rollout.clone()).or_insert_with(start);
         }
 
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(RESCAN_DELAY).await;
         if changes.changed().await.is_err() {
             return;
         }
     }
 }
 
+/// Runs a site check at its interval and records each result, until the task is aborted.
 async fn repeat(ctx: Arc<CoordinatorContext>, input: CheckInput) {
     let record =
         |result| ctx.view.update(|view| view.site_checks.insert(input.rollout.clone(), result));

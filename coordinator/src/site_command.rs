@@ -20,7 +20,7 @@ use tokio::{
 const OUTPUT_MAX: usize = 300;
 
 /// The timeout for draining the output after the exit: a descendant may hold it open.
-const REST_MAX: Duration = Duration::from_millis(200);
+const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Checks a configured command, and resolves a relative path of its program against `base`.
 pub(crate) fn resolve(mut argv: Vec<String>, base: &Path) -> Result<Vec<String>, String> {
@@ -61,7 +61,8 @@ pub(crate) struct Finished {
 }
 
 impl SiteCommand<'_> {
-    /// Runs it to completion or, on timeout or cancellation, kills it with all its descendants.
+    /// Runs the command with `document` as its input. On timeout or cancellation, the command is
+    /// killed with all its descendants.
     pub(crate) async fn run(&self, document: &str) -> Finished {
         let mut output = Vec::new();
         let status = match self.spawn() {
@@ -78,9 +79,15 @@ impl SiteCommand<'_> {
             }
         };
 
-        // The cut may have split a character.
-        let is_split = |byte: &&u8| output.len() == OUTPUT_MAX && **byte & 0xc0 == 0x80;
-        let intact = output.get(output.iter().take(3).take_while(is_split).count()..);
+        // Only the end of a long output is kept, so it may begin inside a UTF-8 character.
+        let is_truncated = output.len() == OUTPUT_MAX;
+        let is_continuation = |byte: &&u8| **byte & 0xc0 == 0x80;
+        let stray_bytes = if is_truncated {
+            output.iter().take(3).take_while(is_continuation).count()
+        } else {
+            0
+        };
+        let intact = output.get(stray_bytes..);
         let text = grayfin_proto::documents::decode(intact.unwrap_or_default()).text;
         Finished { status, output: text.trim().lines().collect::<Vec<_>>().join(" | ") }
     }
@@ -107,6 +114,7 @@ impl SiteCommand<'_> {
     }
 }
 
+/// Writes `document` to the child and waits for its exit. Keeps the end of its output in `output`.
 async fn communicate(
     child: &mut Child,
     mut pipe: pipe::Receiver,
@@ -134,8 +142,8 @@ async fn communicate(
     tokio::select! {
         status = child.wait() => {
             let status = status?;
-            // Its last output explains a failure.
-            tokio::time::timeout(REST_MAX, transfer).await.ok();
+            // Wait briefly for the remaining output, which may explain a failure.
+            tokio::time::timeout(LAST_OUTPUT_TIMEOUT, transfer).await.ok();
             Ok(status)
         }
         ((), ()) = &mut transfer => child.wait().await,

@@ -166,8 +166,8 @@ pub(crate) struct Windows {
 }
 
 impl Windows {
-    /// Recomputes the open windows if that is due. It takes a while for hundreds of clusters, so it
-    /// should not block others.
+    /// Recomputes the open windows if they are old or the fleet has changed. This is slow for
+    /// hundreds of clusters, so the caller should not block other work meanwhile.
     pub(crate) fn refresh_if_stale(&mut self, state: &State) -> Option<OpenWindows> {
         let fleet = &state.fleet;
         let fresh = self.last_input.as_ref().filter(|(_, since)| since.elapsed() < RENEWED_AFTER);
@@ -175,32 +175,30 @@ impl Windows {
             return None;
         }
 
-        // From two days ago, for hosts whose clocks are behind.
-        let now = i64::try_from(wall_ms().saturating_sub(2 * DAY_MS))
-            .ok()
-            .and_then(|ms| Timestamp::from_millisecond(ms).ok());
-        let now = now?;
+        // Begin two days in the past, for hosts whose clocks are behind.
+        let start_ms = i64::try_from(wall_ms().saturating_sub(2 * DAY_MS)).ok()?;
+        let start = Timestamp::from_millisecond(start_ms).ok()?;
 
         let reusable = fresh.filter(|(previous, _)| {
             previous.declared == fleet.declared && previous.freezes == fleet.freezes
         });
         let since = if let Some((previous, since)) = reusable {
-            // Only calendars have changed. Hundreds of clusters report theirs within a minute, one
-            // after the other.
+            // Only calendars have changed, so recompute only their clusters. Hundreds of clusters
+            // may report calendars within a minute.
             let queried_ms = |fleet: &Fleet, cluster: &ClusterId| {
-                fleet.calendars.get(cluster).map(|cluster| cluster.asked_ms)
+                fleet.calendars.get(cluster).map(|calendar| calendar.asked_ms)
             };
             let updated_clusters = fleet
                 .calendars
                 .keys()
                 .filter(|&it| queried_ms(previous, it) != queried_ms(fleet, it));
             for cluster in updated_clusters.filter(|&it| fleet.has_time_limits(it)) {
-                let windows = cluster_windows(fleet, cluster, now);
+                let windows = cluster_windows(fleet, cluster, start);
                 self.openings.insert(cluster.clone(), Arc::new(windows));
             }
             *since
         } else {
-            self.openings = all_open_windows(state, now);
+            self.openings = all_open_windows(state, start);
             Instant::now()
         };
 

@@ -38,7 +38,7 @@ use crate::{
 };
 
 /// The timeout for connect and handshake, after name resolution.
-const CONNECT_MAX: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An ALPN protocol that the CLI offers next to `h2`, and that is never selected. A coordinator
 /// whose certificate is rejected never sees the client's, so it uses this to distinguish a user
@@ -47,13 +47,13 @@ pub(crate) const PERSON: &[u8] = b"grayfin-person";
 
 /// The timeout for the coordinator's first bytes, which it sends right after the handshake. After
 /// the timeout the connection is used anyway.
-const FIRST_WORD_MAX: Duration = Duration::from_millis(500);
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A TLS stream that the server accepted. The buffer keeps the bytes read while checking that.
 type AcceptedStream = BufReader<TlsStream<TcpStream>>;
 
 /// `TCP_USER_TIMEOUT` for connections with infrequent pings.
-const ACKNOWLEDGED_MAX_MS: u32 = 5_000;
+const TCP_USER_TIMEOUT_MS: u32 = 5_000;
 
 /// Connects to coordinators over mTLS. It holds a snapshot of the TLS files: later changes do not
 /// affect it.
@@ -99,7 +99,8 @@ impl Connector {
                 let stream = dial(config, &error_context, &revoked).await?;
                 if has_rare_pings {
                     // If this fails, the pings still detect a dead peer, only later.
-                    set_tcp_user_timeout(stream.get_ref().get_ref().0, ACKNOWLEDGED_MAX_MS).ok();
+                    let (socket, _) = stream.get_ref().get_ref();
+                    set_tcp_user_timeout(socket, TCP_USER_TIMEOUT_MS).ok();
                 }
                 Ok::<_, ConnectError>(TokioIo::new(stream))
             }
@@ -178,17 +179,20 @@ pub(crate) async fn dial(
             context.dns_error(&error)
         }
     })?;
-    let handshake = timeout(CONNECT_MAX, tls_handshake(config, context, &addresses)).await;
+    let handshake = timeout(CONNECT_TIMEOUT, tls_handshake(config, context, &addresses)).await;
     let stream = handshake.map_err(|_| context.connection_error(&connect_timeout_error()))??;
 
-    let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let (_, tls_session) = stream.get_ref();
+    let certificates = tls_session.peer_certificates().unwrap_or_default();
     let serial = certificates.first().map(|der| certificates::serial_from_der(der));
     if serial.is_some_and(|serial| revoked.contains(&serial)) {
         return Err(ConnectError::Revoked { address: context.address.clone() });
     }
 
+    // The server's rejection of the client shows only at the first read. If the server stays
+    // silent, the connection is used anyway.
     let mut stream = BufReader::new(stream);
-    let is_accepted = match timeout(FIRST_WORD_MAX, stream.fill_buf()).await {
+    let is_accepted = match timeout(FIRST_BYTES_TIMEOUT, stream.fill_buf()).await {
         Ok(first_read) => {
             first_read.map(|bytes| !bytes.is_empty()).map_err(|e| context.handshake_error(&e))?
         }
@@ -213,7 +217,7 @@ async fn tls_handshake(
 /// Connects to the first address that responds. Each gets a share of the remaining time: a server
 /// has addresses in several networks, and a firewall may drop the packets to one of them.
 async fn connect_any(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
-    let deadline = Instant::now() + CONNECT_MAX;
+    let deadline = Instant::now() + CONNECT_TIMEOUT;
     let mut remaining = u32::try_from(addresses.len()).unwrap_or(u32::MAX);
     let mut last_error = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
     for address in addresses {
@@ -229,7 +233,7 @@ async fn connect_any(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
 }
 
 fn connect_timeout_error() -> io::Error {
-    let text = format!("no answer in {} s", CONNECT_MAX.as_secs());
+    let text = format!("no answer in {} s", CONNECT_TIMEOUT.as_secs());
     io::Error::new(io::ErrorKind::TimedOut, text)
 }
 
@@ -441,10 +445,10 @@ impl ConnectErrorContext {
 /// The DNS timeout for a name that was never resolved: if the first DNS server is dead, the next
 /// one is queried after five seconds. Callers give up after eight, and should learn before then
 /// that resolution is the problem.
-const FIRST_MAX: Duration = Duration::from_secs(7);
+const DNS_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The DNS timeout for a name that was resolved before: its cached addresses are the fallback.
-const AGAIN_MAX: Duration = Duration::from_millis(500);
+const DNS_REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The last resolved addresses of each name.
 static KNOWN: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTreeMap::new());
@@ -456,7 +460,7 @@ fn dns_cache() -> MutexGuard<'static, BTreeMap<String, Vec<SocketAddr>>> {
 /// Resolves `host:port`. Falls back to the cached addresses if the lookup fails or times out.
 async fn resolve_address(address: &str) -> io::Result<Vec<SocketAddr>> {
     let cached = dns_cache().get(address).cloned();
-    let time_limit = if cached.is_some() { AGAIN_MAX } else { FIRST_MAX };
+    let time_limit = if cached.is_some() { DNS_REFRESH_TIMEOUT } else { DNS_TIMEOUT };
 
     // The lookup continues after the timeout, so that the next call has its result.
     let lookup = tokio::spawn(lookup_and_cache(address.to_owned()));

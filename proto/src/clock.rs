@@ -29,9 +29,10 @@ pub fn system_ms() -> u64 {
     millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
+/// The clock skew that a test simulates. The switch holds a number, or the path of a file with one.
 fn offset_ms() -> i64 {
-    static WRONG: OnceLock<ClockOffset> = OnceLock::new();
-    let skew = WRONG.get_or_init(|| {
+    static SKEW: OnceLock<ClockOffset> = OnceLock::new();
+    let skew = SKEW.get_or_init(|| {
         let text = TestSwitch::ClockOffset.value().unwrap_or_default();
         if text.starts_with('/') {
             ClockOffset::File(PathBuf::from(text))

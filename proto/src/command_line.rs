@@ -112,8 +112,8 @@ pub fn prompt_secret(question: &str) -> io::Result<String> {
     let mut no_echo = original.clone();
     no_echo.local_modes.remove(LocalModes::ECHO);
     no_echo.local_modes.insert(LocalModes::ECHONL);
-    // Before the prompt is printed: earlier input is discarded, and a script may answer
-    // immediately.
+    // `Flush` discards pending input. It must precede the prompt, or a script's immediate answer
+    // would be lost.
     tcsetattr(io::stdin(), OptionalActions::Flush, &no_echo)?;
 
     write!(stderr, "{}", sanitize(&translate(question)))?;

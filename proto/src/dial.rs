@@ -46,7 +46,7 @@ pub fn avoid_ports(ports: impl IntoIterator<Item = u16>) {
 
 /// The delay before the next address is tried concurrently: a server may have an unroutable IPv6
 /// address, and healthy nodes would seem unresponsive.
-const ALONE: Duration = Duration::from_millis(250);
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 
 /// Connects to the first address that accepts, from a source port that belongs to no node. The
 /// caller must set a timeout.
@@ -64,7 +64,8 @@ pub async fn connect(target: impl ToSocketAddrs) -> io::Result<TcpStream> {
         if let Some(address) = next {
             attempts.spawn(connect_one(address));
         }
-        let time_limit = if untried.len() == 0 { Duration::MAX } else { ALONE };
+        // If an attempt is slow, the next address is tried in parallel.
+        let time_limit = if untried.len() == 0 { Duration::MAX } else { NEXT_ADDRESS_DELAY };
         match timeout(time_limit, attempts.join_next()).await {
             Ok(Some(Ok(Ok(stream)))) => return Ok(stream),
             Ok(Some(Ok(Err(error)))) => last_error = error,
@@ -188,7 +189,7 @@ mod tests {
         let listener = socket.listen(0).unwrap();
         let place = listener.local_addr().unwrap();
         let mut waiting = Vec::new();
-        while let Ok(stream) = timeout(ALONE, TcpStream::connect(place)).await {
+        while let Ok(stream) = timeout(NEXT_ADDRESS_DELAY, TcpStream::connect(place)).await {
             waiting.push(stream.unwrap());
         }
         (waiting, listener, place)

@@ -26,9 +26,10 @@ impl SentFacts {
     /// Encodes a probe's facts, in full or as a delta. Every message must be sent, in this order.
     pub fn encode(&mut self, facts: HostFacts) -> Message {
         let previous = self.newest.get_mut(&facts.cluster);
-        if !self.takes_looked_again
-            || previous.as_ref().is_some_and(|previous| previous.look > facts.look)
-        {
+        let peer_accepts_deltas = self.takes_looked_again;
+        // `look` is the number of a probe.
+        let is_out_of_order = previous.as_ref().is_some_and(|previous| previous.look > facts.look);
+        if !peer_accepts_deltas || is_out_of_order {
             return Message::HostFacts(documents::to_document(&facts));
         }
 
@@ -41,6 +42,7 @@ impl SentFacts {
                 wall_ms: facts.standing.wall_ms,
                 free_bytes: facts.volumes.iter().map(|volume| volume.free_bytes).collect(),
             };
+            // The delta is enough if it turns the previous facts into exactly the new ones.
             delta.apply_to(previous);
             if *previous == facts {
                 return Message::LookedAgain(delta);

@@ -39,7 +39,7 @@ pub(crate) const PROTOCOL: &[u8] = b"grayfin-join/1";
 
 /// The timeout for a response: a quorum of the coordinators records the join, and a certificate is
 /// issued.
-const ANSWER_MAX: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The TLS configuration for clients without a certificate.
 pub(crate) fn server_config(
@@ -137,11 +137,11 @@ async fn request_join_at(
     };
     let channel = connect_pinned(&token.ca, address).await?;
     let call = async { JoiningClient::new(channel).join(Request::new(request.clone())).await };
-    match tokio::time::timeout(ANSWER_MAX, call).await {
+    match tokio::time::timeout(RESPONSE_TIMEOUT, call).await {
         Ok(answer) => {
             answer.map(Response::into_inner).map_err(|status| join_error(&status.message()))
         }
-        Err(_) => Err(join_error(&format!("no answer in {} s", ANSWER_MAX.as_secs()))),
+        Err(_) => Err(join_error(&format!("no answer in {} s", RESPONSE_TIMEOUT.as_secs()))),
     }
 }
 

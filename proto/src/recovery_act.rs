@@ -89,8 +89,8 @@ pub fn verify(
     Ok((act, operator))
 }
 
-/// The certificate may have expired since signing: a host that was offline gets the act when it
-/// returns.
+/// Verifies that an operator signed the act, and returns it with the operator's name. The
+/// certificate must be valid now or at the time of signing: an offline host gets the act late.
 fn verify_at(
     ca: &Path,
     signed: &SignedRecoveryAct,

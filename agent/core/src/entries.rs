@@ -131,25 +131,13 @@ pub enum EntryBody {
 impl EntryBody {
     /// Returns the oldest format version that can represent this entry.
     pub fn version(&self) -> u8 {
+        if let Self::Ordered { order, .. } = self
+            && let Some(version) = Self::version_required_by(&order.task)
+        {
+            return version;
+        }
+
         match self {
-            Self::Ordered { order, .. } if matches!(&order.task, Task::Stage { plan } | Task::Run { plan } if plan.schema() >= SCHEMA_SITE_STATE) => {
-                11
-            }
-            Self::Ordered { order, .. } if matches!(&order.task, Task::Run { plan } if plan.kind().is_turn()) => {
-                7
-            }
-            Self::Ordered { order, .. } if matches!(order.task, Task::Vouch { .. }) => 8,
-            Self::Ordered { order, .. } if matches!(&order.task, Task::Stage { plan } | Task::Run { plan } if plan.kind().is_rollback()) => {
-                10
-            }
-            Self::Ordered { order, .. } if matches!(&order.task, Task::Stage { plan } | Task::Run { plan } if plan.schema() > SCHEMA) => {
-                9
-            }
-            Self::Ordered { order, .. }
-                if matches!(order.task, Task::LeaveDown | Task::Acknowledge) =>
-            {
-                10
-            }
             Self::Sequence { event: Event::LeftDown { .. }, .. } => 10,
             // The first entry of a start's undo.
             Self::Sequence { event: Event::UndoStarted { step: Step::Start, .. }, .. } => 6,
@@ -157,7 +145,7 @@ impl EntryBody {
             Self::Sequence { event: Event::UndoStarted { again: true, .. }, .. } => 4,
             Self::Effect { .. } => 3,
             Self::Readmitted { .. } => 2,
-            // One of these is the first entry that names a step.
+            // A step's name first appears in one of these entries, so they need the step's version.
             Self::Sequence {
                 event: Event::Started { step, .. } | Event::Failed { step, .. },
                 ..
@@ -174,6 +162,30 @@ impl EntryBody {
             | Self::Staging { .. }
             | Self::CanaryAnswered { .. }
             | Self::Sequence { .. } => 1,
+        }
+    }
+
+    /// Returns the format version that an order with this task needs, if it needs a special one.
+    fn version_required_by(task: &Task) -> Option<u8> {
+        match task {
+            Task::Stage { plan } | Task::Run { plan } if plan.schema() >= SCHEMA_SITE_STATE => {
+                Some(11)
+            }
+            Task::Run { plan } if plan.kind().is_turn() => Some(7),
+            Task::Vouch { .. } => Some(8),
+            Task::Stage { plan } | Task::Run { plan } if plan.kind().is_rollback() => Some(10),
+            Task::Stage { plan } | Task::Run { plan } if plan.schema() > SCHEMA => Some(9),
+            Task::LeaveDown | Task::Acknowledge => Some(10),
+            Task::Stage { .. }
+            | Task::Run { .. }
+            | Task::Retry
+            | Task::Undo
+            | Task::Abort
+            | Task::Close
+            | Task::CanaryStart { .. }
+            | Task::CanaryStop { .. }
+            | Task::CanaryCheck { .. }
+            | Task::Debt { .. } => None,
         }
     }
 }
@@ -445,6 +457,7 @@ pub fn entry_report(
     })
 }
 
+/// Returns `(token, step, is_undo, kind, summary)` for an event that the coordinator is told about.
 fn sequence_report(token: Token, event: &Event) -> Option<ReportContent> {
     let no_summary = String::new;
     Some(match event {
@@ -479,7 +492,8 @@ fn sequence_report(token: Token, event: &Event) -> Option<ReportContent> {
             let state = SequenceState::Running { step: *step };
             (token, *step, true, ReportKind::State { state }, no_summary())
         }
-        // Reported as part of the start; the sequence's final state carries the result.
+        // The undo of a start is reported as part of the start. The sequence's final state carries
+        // its result.
         Event::UndoStarted { step: Step::Start, .. } => {
             let summary = "it failed; are the metadata as they were?".to_owned();
             (token, Step::Start, false, ReportKind::Started, summary)

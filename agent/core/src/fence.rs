@@ -220,9 +220,9 @@ pub fn check_readmission(
             return ReadmissionVerdict::Refuse(Refusal { code: Code::LockOpen, why });
         }
         let lock = lock.for_boot(boot_id);
-        if !stale_ledger
-            && (!matches!(lock.phase, Phase::Ended(_)) || lock.undo_to_repeat().is_some())
-        {
+        let has_ended = matches!(lock.phase, Phase::Ended(_));
+        let has_work_left = || !has_ended || lock.undo_to_repeat().is_some();
+        if !stale_ledger && has_work_left() {
             let why = format!("lock {} is {}", lock.token, describe_state(&lock.state()));
             return ReadmissionVerdict::Refuse(Refusal { code: Code::WrongState, why });
         }
@@ -427,7 +427,8 @@ fn evaluate_close(state: &State, order: &Order, boot_id: &str) -> OrderResponse 
             Code::LockOpen,
             format!("fencing token {} is not the open one, {} is", order.token, lock.token),
         ),
-        // Never opened here, or closed before: it is refused from here on in any case.
+        // The lock was never opened here, or is closed already. Accepting the order ensures that
+        // its token is refused from now on.
         Some(_) | None => closed(),
     }
 }

@@ -63,6 +63,8 @@ pub fn check_safety(input: &GuardInput<'_>) -> Result<String, Refusal> {
     }
 }
 
+/// Checks that the cluster keeps working without this host's nodes (`gone`). Returns a summary of
+/// what stays up.
 fn evaluate(input: &GuardInput<'_>) -> Result<String, Refusal> {
     let GuardInput { facts, gone, .. } = input;
     require_known("the leading DolphinDB controller", &facts.leader)?;
@@ -131,6 +133,7 @@ fn check_raft_groups(facts: &ClusterFacts, outage: &Outage<'_>) -> Result<(), Re
     Ok(())
 }
 
+/// Checks that every chunk keeps a current replica on another host. Returns the number of chunks.
 fn check_chunks(input: &GuardInput<'_>, outage: &Outage<'_>) -> Result<u64, Refusal> {
     let chunks = require_known("the state of the chunks", &input.facts.chunks)?;
     if chunks.age_ms > input.fact_age_max_ms.saturating_add(chunks.staleness_allowance_ms()) {
@@ -169,6 +172,7 @@ fn check_chunks(input: &GuardInput<'_>, outage: &Outage<'_>) -> Result<u64, Refu
     Ok(chunks.total)
 }
 
+/// Checks that enough data nodes stay up to create a new partition. Returns a summary of them.
 fn check_capacity(
     input: &GuardInput<'_>,
     nodes: &[ClusterNode],
@@ -185,7 +189,7 @@ fn check_capacity(
 
     let factor = *require_known("dfsReplicationFactor", &facts.replication_factor)?;
     let level = *require_known("dfsReplicaReliabilityLevel", &facts.reliability_level)?;
-    // A node that is not in the plan is placed by its address.
+    // For a node that is not in the plan, its address stands in for the host's name.
     let host_of = |node: &ClusterNode| {
         let host = input.hosts.get(&node.spec.alias).map(ToString::to_string);
         host.unwrap_or_else(|| node.spec.address.clone())

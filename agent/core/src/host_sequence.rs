@@ -165,8 +165,8 @@ impl HostLock {
     /// Returns the first step, in order, that is not done.
     pub fn current_step(&self) -> Option<Step> {
         let is_skipped = |step: Step| {
-            step == Step::Backup && mutant_active("backup-before-upgrade")
-                || step == Step::Upgrade && self.plan.kind().is_restart()
+            (step == Step::Backup && mutant_active("backup-before-upgrade"))
+                || (step == Step::Upgrade && self.plan.kind().is_restart())
         };
         let steps: &[Step] = if self.is_turn() { &TURN_STEPS } else { &Step::ALL };
         steps.iter().copied().find(|step| !self.is_done(*step) && !is_skipped(*step))
@@ -254,10 +254,12 @@ impl HostLock {
         }
     }
 
+    /// Makes the sequence run forward again, and resets the steps that must be repeated.
     pub(crate) fn retry(&mut self) {
-        // The start was undone: all earlier steps are still in effect, and the executable is held.
+        // Undoing a start leaves all earlier steps in effect, including the interlock.
         let is_start_undone = self.steps.get(&Step::Start) == Some(&StepProgress::Undone);
         if self.is_lent() || self.is_returned() {
+            // The other tool has had its turn, so only the join remains.
             self.steps.insert(Step::Stop, StepProgress::Done);
             self.steps.remove(&Step::Join);
         } else if self.first_start || is_start_undone {
@@ -346,6 +348,7 @@ impl HostLock {
         }
     }
 
+    /// Applies a ledger event to the lock. Fails if the event is illegal in the current state.
     pub(crate) fn apply(&mut self, event: &Event) -> Result<(), String> {
         match event {
             Event::Started { step, attempt } => self.apply_started(*step, *attempt)?,
@@ -470,6 +473,8 @@ impl HostLock {
         Ok(())
     }
 
+    /// Records a step's failure. After the first start, start and join are repeated as often as the
+    /// policy allows. Otherwise the sequence is undone if it can be, and is stuck if not.
     fn apply_failed(&mut self, step: Step, code: Code, message: &str) -> Result<(), String> {
         if self.phase != Phase::Forward || self.current_step() != Some(step) {
             return Err(format!("step `{step}` failed while it was not its turn"));
@@ -510,7 +515,7 @@ impl HostLock {
             )
         });
 
-        // These two are preserved: as the host is, rolling forward is the only option.
+        // These two codes are passed on, because they say that the host can only roll forward.
         let is_refusal = matches!(code, Code::UndoImpossible | Code::ExecutableReplaced);
         let reported_code = if is_refusal { code } else { Code::UndoFailed };
         self.failure = Some(StepFailure {
@@ -520,6 +525,7 @@ impl HostLock {
         });
     }
 
+    /// Records that `nodes` are about to go down, and captures each key in `marks` as `true`.
     fn apply_going_down(&mut self, nodes: &[NodeAlias], marks: &[String]) -> Result<(), String> {
         let is_stopping = self.phase == Phase::Forward
             && self.is_done(Step::Guard)
@@ -542,10 +548,14 @@ impl HostLock {
 
     fn apply_host_restarted(&mut self, boot_id: &str) {
         boot_id.clone_into(&mut self.boot_id);
+        if self.is_lent() || self.is_returned() {
+            // The reboot has ended the nodes, so they must join again. The other tool may still run
+            // on another machine, so the coordinators keep the host lent.
+            self.retry();
+            return;
+        }
+
         match &self.phase {
-            // The observed nodes are gone. The tool may still run elsewhere: the coordinators keep
-            // the host lent.
-            _ if self.is_lent() || self.is_returned() => self.retry(),
             // Processes of the new version are gone: they are started again.
             Phase::Forward | Phase::Ended(SequenceState::Up) if self.first_start => {
                 self.reset_start_steps();
@@ -714,12 +724,12 @@ fn next_forward(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction 
         Some(ActionOutcome::Ran(ran_step, result)) if *ran_step == step => {
             return record_result(lock, step, result);
         }
-        Some(ActionOutcome::Checked(checked_step, _))
-            if *checked_step == step && lock.must_roll_back() => {}
-        Some(ActionOutcome::Checked(checked_step, precheck)) if *checked_step == step => {
+        Some(ActionOutcome::Checked(checked_step, precheck))
+            if *checked_step == step && !lock.must_roll_back() =>
+        {
             return next_after_precheck(lock, step, precheck);
         }
-        // An outcome for another step or action is ignored.
+        // Ignore the outcome of another step or action, and a precheck if a rollback is requested.
         Some(
             ActionOutcome::Ran(..)
             | ActionOutcome::Checked(..)
@@ -813,6 +823,7 @@ fn next_rollback(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction
     undo_step(lock, step, last_started.is_none(), outcome)
 }
 
+/// Returns the next action in a step's undo: recording its outcome, or beginning another attempt.
 fn undo_step(
     lock: &HostLock,
     step: Step,

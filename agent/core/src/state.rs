@@ -219,7 +219,9 @@ impl State {
     }
 
     fn apply_body(&mut self, body: &EntryBody) -> Result<(), String> {
-        if self.ledger.is_none() != matches!(body, EntryBody::Made { .. }) {
+        let is_first_entry = self.ledger.is_none();
+        let creates_ledger = matches!(body, EntryBody::Made { .. });
+        if is_first_entry != creates_ledger {
             return Err("the first entry, and no other, says whose ledger it is".to_owned());
         }
 
@@ -230,7 +232,7 @@ impl State {
             }
             EntryBody::Raised { authority } => self.raise_authority(authority)?,
             EntryBody::Welcomed { authority, membership } => {
-                // Log indexes compare only within one incarnation.
+                // `membership` is a Raft log index, which compares only within one incarnation.
                 let current = self.authority.as_ref();
                 let is_new_incarnation =
                     current.is_some_and(|it| authority.incarnation > it.incarnation);
@@ -257,7 +259,8 @@ impl State {
             }
             EntryBody::CanaryAnswered { cluster, number } => {
                 let pending = self.clusters.get_mut(cluster).map(|c| &mut c.canary_owed);
-                if pending.and_then(|pending| pending.remove(number)).is_none() {
+                let answered_task = pending.and_then(|pending| pending.remove(number));
+                if answered_task.is_none() {
                     return Err(format!("no canary report is owed for order {number}"));
                 }
             }
@@ -334,6 +337,7 @@ impl State {
         Ok(())
     }
 
+    /// Applies a readmission: closes the lock, and refuses all earlier tokens and orders.
     fn apply_readmitted(&mut self, readmit: &Readmit, authority: &Authority) -> Result<(), String> {
         if let Some(lock) = &self.lock
             && readmit.closes != Some(lock.token)
@@ -345,7 +349,8 @@ impl State {
         if !mutant_active("readmitted-takes-floor") {
             self.floor = self.floor.max(readmit.floor).max(readmit.closes.unwrap_or_default());
         }
-        // A floor adopted at enrolment proves nothing about the host.
+        // `own` is the highest token that this ledger accounts for. A floor that was only adopted
+        // when the host joined is unproven, and does not raise it.
         if readmit.is_proven() {
             self.own = self.own.max(self.floor);
         }
@@ -408,6 +413,7 @@ impl State {
         Ok(())
     }
 
+    /// Fails if an order that is recorded as accepted is illegal in the current state.
     fn check_accepted(&self, order: &Order) -> Result<(), String> {
         let matching_lock = self.lock.as_ref().filter(|lock| lock.token == order.token);
         match &order.task {
@@ -488,7 +494,8 @@ impl State {
                 self.floor = self.floor.max(order.token);
                 self.own = self.own.max(order.token);
                 let closed_lock = self.lock.take_if(|lock| lock.token == order.token);
-                // A turn compares no identities, and judges no node.
+                // A host that came up is no longer left down. Another tool's turn does not count,
+                // because it verifies neither the identity nor the health of the nodes.
                 if let Some(lock) =
                     closed_lock.filter(|it| !it.is_turn() && it.state() == SequenceState::Up)
                 {
@@ -499,7 +506,7 @@ impl State {
             Task::Acknowledge => self.clear_left_down(&order.cluster, order.token),
             Task::Retry => self.update_lock(HostLock::retry),
             Task::Undo => self.update_lock(HostLock::undo),
-            // Steps read it like any captured value, and it ends with the lock.
+            // A vouch is stored as a captured value, so steps can read it until the lock closes.
             Task::Vouch { vouch } => self.update_lock(|lock| {
                 lock.captured.insert(vouch.fact.key(), vouch.by.clone().into());
             }),

@@ -23,10 +23,10 @@ pub fn planned_changes(
     let has_history = requested.version > 1 || state.readmitted.is_some();
     let is_history_lost =
         recorded.asked.version == 0 && has_history && !mutant_active("original-is-the-sites-own");
-    // Nor can it know later whether an interval of 0 is the site's own: the coordinators send the
-    // other controllers' value.
+    // With a lost history or after a readmission, an interval of 0 may be Grayfin's own change.
+    // The requested original is then used, which the coordinators take from the other controllers.
     let is_zero_ambiguous = is_history_lost
-        || state.readmitted.is_some() && !mutant_active("original-is-the-sites-own");
+        || (state.readmitted.is_some() && !mutant_active("original-is-the-sites-own"));
 
     let mut changes = recorded.changed;
     if mutant_active("original-captured-once") {

@@ -145,6 +145,7 @@ pub fn create_backup(request: &BackupRequest<'_>) -> Result<CompletedBackup, bac
     Ok(CompletedBackup { path, ..completed })
 }
 
+/// Copies all parts into the directory `partial`, reusing valid precopies, and writes the manifest.
 fn write_backup(
     request: &BackupRequest<'_>,
     partial: &Path,
@@ -337,6 +338,7 @@ pub fn run_precopy(request: &PrecopyRequest<'_>) -> Result<PrecopySummary, Error
     })
 }
 
+/// Copies files into `folder` ahead of the backup, while time and disk space last, and lists them.
 fn write_precopy(request: &PrecopyRequest<'_>, folder: &Path) -> Result<PrecopySummary, Error> {
     let disk = request.disk;
     let tree = folder.join(TREE);
@@ -420,15 +422,15 @@ impl PrecopyIndex {
         let precopy_dir = backup_dir.join(precopy_name(host, cluster, token));
         for folder in [partial, precopy_dir.as_path()] {
             match Self::read(disk, folder) {
-                // A crashed process's changes count only once they are durable: a file that it
-                // removed could reappear.
+                // An interrupted backup left this directory. Sync its changes first, or a file that
+                // it removed could reappear after a power loss.
                 Ok(copies) if folder == partial => {
                     disk.sync_volume(folder)
                         .map_err(Error::with_context("make durable", folder))?;
                     return Ok(copies);
                 }
                 Ok(copies) => {
-                    // Its list was written last.
+                    // The precopy's list is written last, so only the directory may lack a sync.
                     disk.sync_dir(folder).map_err(Error::with_context("make durable", folder))?;
                     disk.rename(folder, partial).map_err(Error::with_context("rename", folder))?;
                     return Ok(copies);

@@ -269,13 +269,13 @@ impl<'a> BackupStore<'a> {
         for entry in entries {
             let entry = entry.map_err(list_error)?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            if !entry.path().is_directory()
-                || (name.starts_with('.') && !name.starts_with(PARTIAL_PREFIX))
-            {
+            let is_partial = name.starts_with(PARTIAL_PREFIX);
+            let is_hidden = name.starts_with('.') && !is_partial;
+            if !entry.path().is_directory() || is_hidden {
                 continue;
             }
 
-            let state = if name.starts_with(PARTIAL_PREFIX) {
+            let state = if is_partial {
                 let why = "it was interrupted".to_owned();
                 Err(Error::Bad { name: name.clone(), why })
             } else {
@@ -307,6 +307,7 @@ impl<'a> BackupStore<'a> {
         }
     }
 
+    /// Reads a backup's files from the disk, and compares them with its manifest.
     fn compare_copies(
         &self,
         backup: &Backup,
@@ -387,7 +388,7 @@ impl<'a> BackupStore<'a> {
                 )
             });
         result.inspect_err(|_| {
-            // The nodes need that disk space to start.
+            // Discard the staged copies, because the nodes need the disk space to start.
             copies.iter().for_each(|copy| drop(copy.discard(self.disk)));
         })?;
         Ok(copies)
@@ -459,7 +460,8 @@ impl<'a> BackupStore<'a> {
             .filter_map(|it| Some((it.name.as_str(), it.state.as_ref().ok()?)))
             .filter(|(_, header)| header.host == *host && header.cluster == *cluster)
             .collect();
-        // Tokens only grow; a clock that once ran ahead would make an old one the newest for years.
+        // Sort newest first, by token before time: tokens only grow, but a clock that once ran
+        // ahead would make an old backup look the newest for years.
         let is_just_taken = |header: &BackupHeader| (&header.rollout, header.token) == closed_lock;
         backups.sort_by_key(|(_, header)| {
             std::cmp::Reverse((is_just_taken(header), header.token, header.created_ms))
@@ -503,8 +505,9 @@ pub struct Retention<'a> {
 }
 
 impl Retention<'_> {
-    /// The newest lock with a backup of a version that neither runs nor has failed. A newer backup
-    /// of an unknown version may be that one, so its lock is returned too.
+    /// Returns the lock of the newest backup of a good version: one that neither runs now nor has
+    /// failed. Also returns the locks of newer backups whose version (`from`) is unknown, because
+    /// they may be good too.
     fn last_good_locks<'h>(
         &self,
         newest_first: impl Iterator<Item = &'h BackupHeader>,
@@ -587,7 +590,8 @@ impl Backup {
             part.scope == crate::host::state_dirs::Scope::Whole && part.id != "executable"
         };
         let unswappable = parts.iter().find(|(_, it)| !is_swappable(&it.part));
-        if let Some((_, copied)) = unswappable.filter(|_| !ids.is_empty()) {
+        let are_parts_named = !ids.is_empty();
+        if are_parts_named && let Some((_, copied)) = unswappable {
             let id = &copied.part.id;
             let why = format!("`{id}` is software, or shares its directory with other things");
             return Err(refused(why));

@@ -97,14 +97,13 @@ impl Backup {
         let required_parent = (uid == 0).then_some(server_dir);
         let foreign =
             writes.iter().find(|write| !is_dir_owned_by(&write.place, uid, required_parent));
-        foreign.map_or(Ok(()), |write| {
-            let why = format!(
-                "`{}` would go to `{}`, which does not belong to DolphinDB's account. Restore it \
+        let Some(write) = foreign else { return Ok(()) };
+        let why = format!(
+            "`{}` would go to `{}`, which does not belong to DolphinDB's account. Restore it \
                  with `--to DIR`, look at it, and copy it there yourself",
-                write.id,
-                write.place.display()
-            );
-            Err(Error::Doubtful { name: self.header.name.clone(), why })
-        })
+            write.id,
+            write.place.display()
+        );
+        Err(Error::Doubtful { name: self.header.name.clone(), why })
     }
 }

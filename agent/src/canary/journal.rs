@@ -133,7 +133,7 @@ impl Journal {
             if let Some(damage) = contents.damage {
                 return Err(Error::Damaged(damage));
             }
-            // An unfinished line would run into the next one.
+            // Cut off an unfinished last line, or the next entry would be appended to it.
             file.set_len(contents.good_bytes).map_err(Error::at("shorten", path))?;
             return Ok((Self { file, path: path.to_owned() }, contents));
         }
@@ -218,7 +218,7 @@ pub fn replay(path: &Path, bytes: &[u8]) -> Result<Option<JournalContents>, Erro
             }
             (Some(contents), Some(entry)) => contents.apply(entry),
             (_, None) if lines.peek().is_none() && is_torn(text) => break,
-            // Without its order nobody knows which table the rows are in.
+            // The first line must hold the order, which says in which table the rows are.
             (None, _) => return Err(Error::Damaged(corruption_message(path, number))),
             (Some(contents), None) => {
                 contents.damage.get_or_insert_with(|| corruption_message(path, number));

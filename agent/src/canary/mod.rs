@@ -221,7 +221,7 @@ impl coordinator_client::Canary for Canaries {
                     problem: Some(why),
                     ..CanaryStatus::default()
                 };
-                // If this is lost, the coordinator notices that nothing is written.
+                // If the report is lost, the coordinator notices that nothing is written.
                 drop(self.reports.try_send(build_report(cluster, order, &status)));
             }
         }
@@ -269,7 +269,7 @@ impl coordinator_client::Canary for Canaries {
                 vec![]
             });
         for (_, path) in journals {
-            // A writer that runs knows more than its journal.
+            // A running writer is ahead of its journal, so its own tally is checked below.
             if live.as_ref().is_some_and(|(_, _, journals)| journals.contains(&path)) {
                 continue;
             }
@@ -333,7 +333,10 @@ impl Canaries {
         rollout: &RolloutId,
         status: &CanaryStatus,
     ) -> bool {
-        let Some(site) = self.sites.get(cluster).filter(|_| status.lost > 0) else { return false };
+        if status.lost == 0 {
+            return false;
+        }
+        let Some(site) = self.sites.get(cluster) else { return false };
         let journals = run_blocking(|| self.list_journals(cluster, rollout)).unwrap_or_default();
         let read = |(_, path): (u64, PathBuf)| run_blocking(|| journal::read(&path)).ok().flatten();
         let Some(newest) =
@@ -353,6 +356,8 @@ impl Canaries {
         dropped_rows == status.lost
     }
 
+    /// Starts one writer per storage engine, and the tasks that watch them and report. Returns
+    /// `None` if the order has no engine to write to.
     async fn spawn_writers(
         &self,
         cluster: &ClusterId,
@@ -396,11 +401,11 @@ impl Canaries {
                 }
             }
         }
-        if let (true, Some(rows)) = (targets.is_empty(), unsupported.first()) {
-            return Err(rows.problem.clone().unwrap_or_default());
-        }
         if targets.is_empty() {
-            return Ok(None);
+            return match unsupported.first() {
+                Some(rows) => Err(rows.problem.clone().unwrap_or_default()),
+                None => Ok(None),
+            };
         }
 
         let (command, commands) = watch::channel(WriterCommand::for_order(order));
@@ -431,7 +436,7 @@ impl Canaries {
                 Arc::clone(&changed),
                 commands.clone(),
             );
-            // Rows that this writer may have sent before are evidence.
+            // Never drop a table to which this writer may have sent rows: they must be read back.
             writer.reset = order.reset && contents.tally.planned == 0;
             states.push((engine_name(order, &engine).to_owned(), Arc::clone(&writer.shared)));
             writers.push(writer);

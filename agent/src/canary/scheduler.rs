@@ -111,7 +111,8 @@ impl RowScheduler {
         due.max(self.last_batch_at + BEAT)
     }
 
-    /// Takes the rows that are due now, at least one.
+    /// Returns how many rows to send now, at least one, and counts them as taken. All writers share
+    /// `rate`, which is in rows per second.
     pub(super) fn take_due(&mut self) -> u64 {
         self.last_batch_at = Instant::now();
         let due =

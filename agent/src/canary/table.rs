@@ -162,6 +162,8 @@ impl CanaryTable {
         }
     }
 
+    /// Drops the table if it has the canary's columns and has rows, none of them from this rollout.
+    /// The script checks the last condition on the server.
     async fn drop_if_ours(
         &self,
         lease: &mut PooledConnection<'_>,
@@ -311,7 +313,8 @@ impl ReadBackResult {
 }
 
 /// Compares all acknowledged rows of one epoch with what is in the table. Tries every data node
-/// until `deadline`, and reports what it could not read.
+/// until `deadline`, and reports what it could not read. `column` is the value that the rows have
+/// in the table's epoch column.
 pub(super) async fn read_back(
     site: &CanaryCluster,
     target: &CanaryTable,
@@ -323,13 +326,12 @@ pub(super) async fn read_back(
     let mut result = ReadBackResult::default();
     let end = tally.acked.iter().last().map_or(0, |(_, to)| to).max(tally.planned);
     let mut from = 0;
-    let mut turn = 0;
+    let mut node_index = 0;
     while from < end {
         let to = end.min(from.saturating_add(WINDOW));
         if tally.acked.intersect(from, to).next().is_some() {
-            match fetch_row_counts(site, &target.count_query(column, from, to), &mut turn, deadline)
-                .await
-            {
+            let query = target.count_query(column, from, to);
+            match fetch_row_counts(site, &query, &mut node_index, deadline).await {
                 Ok(counts) => compare_window(&mut result, epoch, tally, from, to, &counts),
                 Err(why) => {
                     let unread = tally.acked.count() - result.verified - result.lost;
@@ -348,13 +350,13 @@ pub(super) async fn read_back(
 async fn fetch_row_counts(
     site: &CanaryCluster,
     query: &Script,
-    turn: &mut usize,
+    node_index: &mut usize,
     deadline: Instant,
 ) -> Result<HashMap<u64, u64>, String> {
     let mut failures = 0_usize;
     loop {
         let nodes = site.data_nodes().await;
-        let node = nodes.get(*turn % nodes.len().max(1));
+        let node = nodes.get(*node_index % nodes.len().max(1));
         let why = match node {
             Some(node) => match query_node(site, node, query)
                 .await
@@ -366,12 +368,13 @@ async fn fetch_row_counts(
             None => "no data node is known".to_owned(),
         };
 
-        *turn = turn.wrapping_add(1);
+        *node_index = node_index.wrapping_add(1);
         failures += 1;
         if Instant::now() >= deadline {
             return Err(why);
         }
-        if failures.is_multiple_of(nodes.len().max(1)) {
+        let has_tried_all_nodes = failures.is_multiple_of(nodes.len().max(1));
+        if has_tried_all_nodes {
             tokio::time::sleep(PAUSE).await;
         }
     }
@@ -401,6 +404,8 @@ fn parse_row_counts(response: &Value) -> Result<HashMap<u64, u64>, String> {
     (0..table.rows).map(|row| Ok((number("seq", row)?, number("n", row)?))).collect()
 }
 
+/// Counts each acknowledged row in `from..to` as verified or lost, and notes runs of lost rows as
+/// examples. `counts` says how often each sequence number is in the table.
 fn compare_window(
     result: &mut ReadBackResult,
     epoch: u64,

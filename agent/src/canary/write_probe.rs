@@ -34,24 +34,26 @@ impl WriteProbes {
         aliases: Vec<NodeAlias>,
         interval: Duration,
     ) -> Option<NodeAlias> {
-        let mut previous = std::mem::take(&mut self.0);
+        let Self(targets) = self;
+        let mut previous = std::mem::take(targets);
         for alias in aliases {
             let target = previous.remove(&alias).unwrap_or_else(|| Target {
                 created: Instant::now(),
                 last_probe: None,
                 window: ProbeWindow::default(),
             });
-            self.0.insert(alias, target);
+            targets.insert(alias, target);
         }
 
         let is_due = |target: &Target| {
             target.last_probe.is_none_or(|(at, backoff)| at.elapsed() >= interval + backoff)
         };
-        let due = self.0.iter().filter(|(_, target)| is_due(target));
+        let due = targets.iter().filter(|(_, target)| is_due(target));
         due.min_by_key(|(_, target)| target.last_probe).map(|(alias, _)| alias.clone())
     }
 
-    /// A node that hangs gets a backoff, so that it takes at most half of the writer's time.
+    /// Records a probe's outcome. A failed probe delays the next by its own duration, so that a
+    /// node that hangs takes at most half of the writer's time.
     pub(super) fn record(
         &mut self,
         alias: &NodeAlias,
@@ -59,8 +61,8 @@ impl WriteProbes {
         elapsed: Duration,
     ) {
         let Some(target) = self.0.get_mut(alias) else { return };
-        target.last_probe =
-            Some((Instant::now(), if outcome.is_ok() { Duration::ZERO } else { elapsed }));
+        let backoff = if outcome.is_ok() { Duration::ZERO } else { elapsed };
+        target.last_probe = Some((Instant::now(), backoff));
         match outcome {
             // The latency of writes is not judged: it depends on the replicas.
             Ok(()) => target.window.record_success(Latency::default()),

@@ -48,7 +48,7 @@ const FIGURES_EVERY: u32 = 20;
 /// rows.
 const LIST_AGE_MAX: Duration = Duration::from_secs(1);
 /// A node that timed out is avoided for this long, if there are others.
-const SLOW_FOR: Duration = Duration::from_secs(10);
+const AVOID_SLOW_NODE_FOR: Duration = Duration::from_secs(10);
 /// The backoff between two rounds over all nodes, and after a refusal.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The backoff after DolphinDB refused to create the table.
@@ -56,7 +56,7 @@ const TABLE_PAUSE: Duration = Duration::from_secs(5);
 /// Refusals in a row before another node is tried.
 const REFUSALS_MAX: u32 = 3;
 /// How often the writer checks whether its own process stalled.
-const PULSE: Duration = Duration::from_millis(50);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// A longer delay counts as an outage of the writer, not of the cluster.
 const LATE: Duration = Duration::from_millis(250);
 /// After this long without an acknowledgement the writer reports that it has failed.
@@ -163,7 +163,8 @@ impl SharedWriterState {
         tally.record_gap(gap.unwrap_or(0));
 
         let since_ack = state.last_ack.map_or(state.started, |(at, _)| at).elapsed();
-        let state_name = if state.broken || since_ack > FAILED_AFTER && !state.resting {
+        let is_ack_overdue = since_ack > FAILED_AFTER && !state.resting;
+        let state_name = if state.broken || is_ack_overdue {
             CanaryState::Failed
         } else if state.last_ack.is_none() {
             CanaryState::Starting
@@ -229,7 +230,10 @@ impl SharedWriterState {
     fn record_ack(&self, batch: &Batch, latency: Duration, is_idle: bool) {
         let stalled_ms = self.stalled_ms.load(Ordering::Relaxed);
         let mut state = self.state();
-        if batch.attempt != 2 || millis(latency) > state.probe_ms / 2 {
+        // `gap_ms` subtracts the time lost in a probe. That is right only if the probed node alone
+        // was slow, so that the usual node then accepted the same rows much faster.
+        let is_fast_retry = batch.attempt == 2 && millis(latency) <= state.probe_ms / 2;
+        if !is_fast_retry {
             state.probe_ms = 0;
         }
         let gap = self.gap_ms(&state);
@@ -250,8 +254,8 @@ impl SharedWriterState {
 pub(super) async fn detect_stalls(shared: Arc<SharedWriterState>) {
     loop {
         let started_at = Instant::now();
-        tokio::time::sleep(PULSE).await;
-        let delay = started_at.elapsed().saturating_sub(PULSE);
+        tokio::time::sleep(STALL_CHECK_INTERVAL).await;
+        let delay = started_at.elapsed().saturating_sub(STALL_CHECK_INTERVAL);
         if delay > LATE {
             shared.stalled_ms.fetch_add(millis(delay), Ordering::Relaxed);
             shared.state().tally.record_outage(millis(delay));
@@ -333,7 +337,7 @@ impl Writer {
 
     /// Writes until it is stopped, or until its journal cannot be written.
     pub(super) async fn run(mut self) {
-        let mut turn = 0_usize;
+        let mut node_index = 0_usize;
         let mut failures = 0_usize;
         // Nodes that timed out recently. The others are tried first.
         let mut slow_nodes: BTreeMap<NodeAlias, Instant> = BTreeMap::new();
@@ -354,13 +358,13 @@ impl Writer {
             }
 
             let node_count = u32::try_from(nodes.len()).unwrap_or(u32::MAX);
-            // Four partitions per node: with two replicas each, a node without any chunk is one in
-            // a million for three nodes.
+            // Write to four partitions per node. With three nodes and two replicas, the chance that
+            // a node gets no chunk is then about one in a million.
             self.parts.set_base(node_count.saturating_mul(4).clamp(8, 200));
             self.idle_interval = self.scheduler.idle_interval(self.site.limits.idle, nodes.len());
 
-            slow_nodes.retain(|_, since| since.elapsed() < SLOW_FOR);
-            let candidates = nodes.iter().cycle().skip(turn % nodes.len()).take(nodes.len());
+            slow_nodes.retain(|_, since| since.elapsed() < AVOID_SLOW_NODE_FOR);
+            let candidates = nodes.iter().cycle().skip(node_index % nodes.len()).take(nodes.len());
             let fast_node = candidates.clone().find(|node| !slow_nodes.contains_key(&node.alias));
             let Some(node) = fast_node.or_else(|| candidates.clone().next()) else { continue };
 
@@ -378,7 +382,7 @@ impl Writer {
                 }
                 Disconnect::Node(why) => {
                     self.shared.set_problem(format!("`{}`: {why}", node.alias));
-                    turn = nodes
+                    node_index = nodes
                         .iter()
                         .position(|n| n.alias == node.alias)
                         .map_or(0, |index| index + 1);
@@ -391,8 +395,10 @@ impl Writer {
                     if failures >= nodes.len() {
                         failures = 0;
                         self.backoff(PAUSE).await;
-                        // Each attempt may have left a copy of the row.
-                        if std::mem::take(&mut self.has_unknown_outcome) {
+                        // Each retry after an unknown outcome may duplicate the row, so an idle
+                        // writer waits longer before the next round.
+                        let had_unknown_outcome = std::mem::take(&mut self.has_unknown_outcome);
+                        if had_unknown_outcome {
                             self.wait_while_idle(
                                 self.scheduler.idle_interval(self.site.limits.idle, 1),
                             )
@@ -442,9 +448,11 @@ impl Writer {
         if !self.is_idle() {
             tokio::time::sleep_until(self.scheduler.next_due().into()).await;
         }
-        if !self.is_idle() || !std::mem::take(&mut self.is_idle_wait_due) {
+        // The writer may have become idle during the sleep.
+        if !self.is_idle() || !self.is_idle_wait_due {
             return Ok(());
         }
+        self.is_idle_wait_due = false;
 
         // A crash during the idle wait must not turn the last rows into rows of unknown outcome.
         self.planned = self.planned.max(self.next_seq + 1);
@@ -523,7 +531,8 @@ impl Writer {
                     Err(why) => return Disconnect::Journal(why),
                 },
             };
-            if batch.attempt == 1 && self.probe_if_due(&batch, nodes).await {
+            let was_sent_as_probe = batch.attempt == 1 && self.probe_if_due(&batch, nodes).await;
+            if was_sent_as_probe {
                 continue;
             }
 
@@ -554,8 +563,8 @@ impl Writer {
         }
     }
 
-    /// Sends new rows through a node whose probe is due, and returns whether one was. If that
-    /// fails, they are pending.
+    /// If a node's write probe is due, sends the batch through that node and returns `true`. If the
+    /// probe fails, the batch is left in `pending` for the usual node.
     async fn probe_if_due(&mut self, batch: &Batch, nodes: &[NodeSpec]) -> bool {
         let interval = if self.is_idle() { self.site.limits.idle } else { write_probe::INTERVAL };
         let targets = self.site.prober.write_targets();
@@ -596,8 +605,9 @@ impl Writer {
     async fn next_batch(&mut self) -> Result<Batch, String> {
         let is_idle = self.is_idle();
         let rows = if is_idle { 1 } else { self.scheduler.take_due() };
-        if self.next_seq + rows > self.planned || !is_idle && self.last_group.elapsed() >= GROUP {
-            // Half a second ahead: a group is due twice in that time.
+        let exceeds_planned = self.next_seq + rows > self.planned;
+        if exceeds_planned || (!is_idle && self.last_group.elapsed() >= GROUP) {
+            // Reserve row numbers for half a second, which is two commit intervals.
             let lookahead = u64::from(self.target.rows_per_second) / 2;
             self.planned = self.planned.max(self.next_seq + rows + lookahead);
             self.commit_group(false).await?;
@@ -605,7 +615,8 @@ impl Writer {
 
         let from = self.next_seq;
         self.next_seq += rows;
-        // New partitions are as frequent as idle rows, so each idle row would create one.
+        // An idle writer reuses partitions. Its rows are so rare that `pick` would create a new
+        // partition for each.
         let part = if is_idle { self.parts.pick_existing() } else { self.parts.pick() };
         Ok(Batch { from, to: from + rows, part, attempt: 1 })
     }
@@ -674,8 +685,8 @@ impl Writer {
     }
 }
 
-/// Returns a connection that has just worked: an insert into one that died with its node has an
-/// unknown outcome.
+/// Returns a pooled connection to the node, after a test query. The test avoids an insert over a
+/// dead connection, whose outcome would be unknown.
 async fn connect<'a>(
     site: &'a CanaryCluster,
     nodes: &[NodeSpec],
@@ -768,8 +779,9 @@ fn combine_statuses(writers: Vec<(CanaryStatus, bool)>) -> CanaryStatus {
         } else {
             states.push(std::mem::take(&mut status.state));
         }
-        if let (Some(problem), Some(rows), true) =
-            (&mut status.problem, status.engines.first(), has_several)
+        if has_several
+            && let Some(problem) = &mut status.problem
+            && let Some(rows) = status.engines.first()
         {
             *problem = format!("{}: {problem}", rows.engine);
         }
@@ -796,7 +808,11 @@ mod tests {
         let shown = SharedWriterState::new(&told, Arc::default());
         let changed = async || tokio::time::timeout(Duration::ZERO, shown.changed.notified()).await;
         let row = |from| {
-            shown.record_ack(&Batch { from, to: from + 1, part: 0, attempt: 1 }, PULSE, false);
+            shown.record_ack(
+                &Batch { from, to: from + 1, part: 0, attempt: 1 },
+                STALL_CHECK_INTERVAL,
+                false,
+            );
         };
         assert!(changed().await.is_err());
         row(0);

@@ -57,8 +57,12 @@ pub(crate) fn check_no_su(
     installation: &Installation,
     command: &[String],
 ) -> Result<(), StepError> {
+    if owner.uid == 0 {
+        return Ok(());
+    }
+
     let files = command.iter().map(|word| installation.work_dir.join(word));
-    for file in files.filter(|file| owner.uid != 0 && file.is_regular_file()) {
+    for file in files.filter(|file| file.is_regular_file()) {
         let script = files::read_text(&file, SCRIPT_BYTES_MAX).ok().flatten();
         if script.is_some_and(|script| needs_root(&script.text)) {
             let message = format!(
@@ -87,9 +91,9 @@ fn needs_root(script: &str) -> bool {
     // A script that first checks who runs it may not need `su`.
     let names_user = |part: &WordPart| matches!(part, WordPart::Variable(name) if name.contains("USER") || name.contains("UID"));
     let checks_user = |command: &ShellCommand| {
-        name_is(command, &["whoami", "id"])
-            || name_is(command, &["[", "[[", "test"])
-                && command.words.iter().flat_map(|word| &word.0).any(names_user)
+        let is_test = name_is(command, &["[", "[[", "test"]);
+        let mut word_parts = command.words.iter().flat_map(|word| &word.0);
+        name_is(command, &["whoami", "id"]) || (is_test && word_parts.any(names_user))
     };
     let switches_user =
         |command: &ShellCommand| name_is(command, &["su", "runuser"]) && !command.is_condition();
@@ -114,7 +118,8 @@ pub(crate) struct StartMethod<'a> {
 }
 
 impl<'a> StartMethod<'a> {
-    /// None for nodes that their DolphinDB agent starts.
+    /// Returns how a node is started: by its systemd unit or by the configured command. Returns
+    /// `None` if its DolphinDB agent starts it.
     pub(crate) fn for_node(installation: &'a Installation, node: &'a RunningNode) -> Option<Self> {
         let folder = &*installation.work_dir;
         let work_dir = &*installation.work_dir;
@@ -159,6 +164,7 @@ impl<'a> StartMethod<'a> {
 /// The key of the script that replaces the software, which only some rollouts run.
 pub(super) const UPGRADE_SCRIPT: &str = "upgrade_script";
 
+/// Finds scripts that would run as root although that is unsafe or not configured.
 pub(super) fn check_root_scripts(
     installation: &Installation,
     nodes: &[RunningNode],
@@ -181,9 +187,8 @@ pub(super) fn check_root_scripts(
         Some((node.alias().to_owned(), command.clone()))
     });
     let all_as_root = !nodes.is_empty() && nodes.iter().all(runs_as_root);
-    let other_scripts = site_scripts(installation)
-        .into_iter()
-        .filter(|_| is_root_configured.unwrap_or(all_as_root));
+    let site_scripts_run_as_root = is_root_configured.unwrap_or(all_as_root);
+    let other_scripts = site_scripts(installation).into_iter().filter(|_| site_scripts_run_as_root);
 
     let problems = start_scripts.chain(other_scripts).filter_map(|(subject, command)| {
         let (code, detail) =
@@ -255,7 +260,7 @@ fn root_objection(
 /// Commands that switch the account.
 const PROGRAMS: [&str; 2] = ["su", "runuser"];
 /// Their options that take a value.
-const WITH_VALUE: [&str; 10] = [
+const OPTIONS_WITH_VALUE: [&str; 10] = [
     "-s",
     "--shell",
     "-c",
@@ -300,6 +305,7 @@ pub(super) fn root_switches(installation: &Installation, node: &RunningNode) -> 
     command_switches.into_iter().chain(script_switches.collect::<Vec<_>>()).collect()
 }
 
+/// Finds account switches, such as `su`, that would fail when the node is started.
 pub(super) fn check_login(
     installation: &Installation,
     node: &RunningNode,
@@ -364,7 +370,8 @@ fn switches_in_command<'a>(words: impl Iterator<Item = &'a str>) -> Vec<LoginSwi
                 account = words.next().unwrap_or_default();
                 break;
             }
-            option if WITH_VALUE.contains(&option) => drop(words.next()),
+            // Skip the option's value too.
+            option if OPTIONS_WITH_VALUE.contains(&option) => drop(words.next()),
             option if option.starts_with('-') => {}
             name => {
                 account = name;

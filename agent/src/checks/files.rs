@@ -61,17 +61,18 @@ impl User {
 /// The maximum directory entries read per part. The metadata of ten million chunks has fewer.
 const NAMES_MAX: usize = 200_000;
 
+/// Finds files that the node needs at its next start, and that its account cannot access.
 pub(super) fn check_permissions(
     installation: &Installation,
     node: &RunningNode,
     parts: &[BackupSource],
 ) -> Vec<Problem> {
-    // The process has exited meanwhile; other checks report that.
+    // Root can access everything. If the process has exited meanwhile, other checks report that.
     let Some(user) = User::from_pid(node.process.pid).filter(|user| user.uid != 0) else {
         return Vec::new();
     };
 
-    // The node may never have used an unrecognized part.
+    // Skip unrecognized (stray) parts, because the node may never have used them.
     let node_parts = node.backup_parts(parts).filter(|part| !part.is_stray());
     let started_ms = started_ms(&node.process);
     let blocked_parts = node_parts.filter_map(|part| {
@@ -135,11 +136,10 @@ fn permission_problem(node: &RunningNode, user: &User, file: &Path) -> Problem {
     )
 }
 
-// Checks that a node's state directories are still the ones that it works in.
-//
-// Renaming a directory and putting another in its place does not disturb a process that has its
-// files open. The next process finds the other directory.
-
+/// Checks that a node's state directories are still the ones that it works in.
+///
+/// Renaming a directory and putting another in its place does not disturb a process that has its
+/// files open. The next process finds the other directory.
 pub(super) fn check_replaced_dirs(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem> {
     let essential_parts: Vec<&BackupSource> =
         node.backup_parts(parts).filter(|part| part.class == BackupClass::Must).collect();
@@ -160,7 +160,7 @@ pub(super) fn check_replaced_dirs(node: &RunningNode, parts: &[BackupSource]) ->
 
     // Thousands of open files may share a few directories, and only the directories matter.
     let open_paths = sample_open_files(node.process.pid);
-    // An unrecognized directory may be the moved one.
+    // Leave out unrecognized (stray) parts, because one of them may be the renamed directory.
     let part_paths: Vec<PathBuf> =
         node.backup_parts(parts).filter(|part| !part.is_stray()).map(BackupSource::path).collect();
     let holds_part = |dir: &PathBuf| part_paths.iter().any(|path| path.starts_with(dir));
@@ -246,10 +246,11 @@ const UNITS: [&str; 4] = [
     "/lib/systemd/system",
 ];
 
+/// Finds file systems that the node writes to, and that would not be mounted after a reboot.
 pub(super) fn check_mounts(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem> {
     let read = |file: &Path| fs::read_to_string(file).unwrap_or_default();
     let fstab = parse_fstab(&read(Path::new("/etc/fstab")));
-    // Without any entry somebody else mounts everything, as in a container.
+    // An empty fstab means that mounts are managed elsewhere, as in a container.
     if fstab.is_empty() {
         return vec![];
     }
@@ -337,11 +338,8 @@ fn space_problem(node: &RunningNode, path: PathBuf) -> Option<Problem> {
     // File systems that allocate inodes dynamically report none.
     let inode_shortage = (stats.f_files > 0 && stats.f_favail < FILES_MIN)
         .then(|| format!("only {} more files fit on its volume (`df -i`)", stats.f_favail));
-    let free_bytes = stats.f_bavail.saturating_mul(if stats.f_frsize == 0 {
-        stats.f_bsize
-    } else {
-        stats.f_frsize
-    });
+    let block_size = if stats.f_frsize == 0 { stats.f_bsize } else { stats.f_frsize };
+    let free_bytes = stats.f_bavail.saturating_mul(block_size);
     let space_shortage =
         (free_bytes < BYTES_MIN).then(|| format!("its volume has {} MiB left", free_bytes >> 20));
     let why = inode_shortage.or(space_shortage)?;
@@ -359,7 +357,7 @@ fn space_problem(node: &RunningNode, path: PathBuf) -> Option<Problem> {
 /// affects many.
 const FILES_MAX: usize = 1_000;
 /// Path prefixes that look like files on a disk but are not.
-const NO_FILES: [&str; 5] = ["/dev/", "/memfd:", "/proc/", "/sys/", "/SYSV"];
+const PSEUDO_FILE_PREFIXES: [&str; 5] = ["/dev/", "/memfd:", "/proc/", "/sys/", "/SYSV"];
 /// Standard output and standard error.
 const OUTPUT: [u32; 2] = [1, 2];
 
@@ -372,6 +370,7 @@ struct OpenFile {
     is_output: bool,
 }
 
+/// Finds files that the node writes now, but could not open again after a restart.
 pub(super) fn inspect_open_files(
     installation: &Installation,
     node: &RunningNode,
@@ -392,21 +391,21 @@ pub(super) fn inspect_open_files(
 
     let mut files = open_files(pid);
     if log.exists() {
-        // If it was renamed, the process has it open by its new name.
+        // Check the log's path in any case: a rotated log is open under another name.
         files.entry(log.clone()).or_insert(OpenFile { access: WRITE, is_output: false });
     }
 
     for (file, open_file) in files {
         let is_needed = open_file.is_output || file == log;
         let Some(error) = view.check_reopen(&file, &open_file, is_needed) else { continue };
-        let is_sure = if open_file.is_output {
+        let is_reopened_by_node = if open_file.is_output {
             let Some(opener) = output_opener(installation, node, &file) else { continue };
             opener == Opener::Node
         } else {
             dirs.iter().any(|dir| file.starts_with(dir))
         };
 
-        let is_sure = is_sure && error.is_sure;
+        let is_sure = is_reopened_by_node && error.is_sure;
         let alias = node.alias();
         let verb = if is_sure { "could" } else { "might" };
         let detail = format!("`{alias}` {verb} not start again: {}", error.why);
@@ -470,7 +469,7 @@ fn open_files(pid: u32) -> BTreeMap<PathBuf, OpenFile> {
         let Ok((file, _)) = process::read_link(pid, &format!("fd/{fd}")) else { continue };
         let has_prefix =
             |prefix: &&str| file.as_os_str().as_encoded_bytes().starts_with(prefix.as_bytes());
-        if !file.is_absolute() || NO_FILES.iter().any(has_prefix) {
+        if !file.is_absolute() || PSEUDO_FILE_PREFIXES.iter().any(has_prefix) {
             continue;
         }
         let Some(access) = fd_write_mode(pid, fd) else { continue };
@@ -567,7 +566,12 @@ impl MountNamespaceView {
             return Some(reopen_error(file, why, true));
         }
 
-        let folder = file.parent().filter(|_| is_needed && !open_file.is_output)?;
+        // To begin a new log, the node must also be able to create files in the log's directory.
+        let is_log = is_needed && !open_file.is_output;
+        if !is_log {
+            return None;
+        }
+        let folder = file.parent()?;
         let resolved_folder = self.resolve(folder);
         let folder_metadata = fs::metadata(&resolved_folder).ok()?;
         let is_denied = !self.user.can_access(&resolved_folder, &folder_metadata, WRITE | ENTER);
@@ -578,7 +582,8 @@ impl MountNamespaceView {
     fn check_recreate(&self, file: &Path, is_needed: bool) -> Option<ReopenError> {
         let folder = file.parent()?;
         let Ok(metadata) = fs::metadata(self.resolve(folder)) else {
-            // Nodes remove data directories that still have open files.
+            // A missing directory matters only for a file that is opened at each start: nodes
+            // themselves remove data directories that still have open files.
             let why = format!(
                 "the directory was removed while it writes `{}` there: make it again, and give it \
                  to {}",
@@ -653,14 +658,14 @@ impl MountNamespaceView {
             FileAccess::Recreate(name) => (format!("make `{name}` anew in"), "this directory"),
         };
 
-        let owner =
+        let (owner_uid, mode) =
             fs::metadata(self.resolve(path)).map_or((0, 0), |it| (it.uid(), it.mode() & 0o7777));
         let why = format!(
             "{} may not {verb} {object}: it belongs to {}, mode {:04o}. Give it back with chown \
              or chmod",
             self.user.name(),
-            user_label(owner.0),
-            owner.1,
+            user_label(owner_uid),
+            mode,
         );
         reopen_error(path, why, is_sure)
     }

@@ -95,8 +95,8 @@ pub fn find_blockers(
     let mut blockers = Vec::new();
     let mut warnings = Vec::new();
     if !nodes.is_empty() {
-        // Nobody is to put back an executable that the interlock holds. The guard refuses that
-        // state by itself.
+        // Do not report the executable as missing while the interlock has moved it aside: nobody
+        // should put it back by hand. The guard has its own check for this state.
         let held_path = installation.server_dir.join(HELD).join(&installation.executable);
         let is_held = |part: &&BackupSource| part.id == "executable" && held_path.entry_exists();
         let expected = Vec::from_iter(parts.iter().filter(|it| !is_held(it)).cloned());

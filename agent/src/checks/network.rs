@@ -54,6 +54,7 @@ pub(super) fn all_listeners(nodes: &[RunningNode]) -> Vec<Listener> {
     tables.filter_map(read).flatten().collect()
 }
 
+/// Reports another program that listens on the node's port.
 pub(super) fn check_port(node: &RunningNode, listeners: &[Listener]) -> Option<Problem> {
     let pid = node.process.pid;
     let spec = &node.source.spec;
@@ -112,6 +113,7 @@ pub(super) fn check_ephemeral_ports(nodes: &[RunningNode]) -> Option<Problem> {
     unreserved_ports_problem(ports, &read(RANGE)?, read(RESERVED)?.trim())
 }
 
+/// Reports ports that are in the kernel's ephemeral `range` and are not `reserved`.
 fn unreserved_ports_problem(mut ports: Vec<u16>, range: &str, reserved: &str) -> Option<Problem> {
     let mut bounds = range.split_ascii_whitespace().flat_map(str::parse::<u16>);
     let ephemeral = bounds.next()?..=bounds.next()?;
@@ -126,7 +128,7 @@ fn unreserved_ports_problem(mut ports: Vec<u16>, range: &str, reserved: &str) ->
     }
 
     let unreserved = format_port_ranges(&ports);
-    // The setting replaces what was there.
+    // The new value replaces the old one, so it must repeat the ports that are reserved already.
     let new_setting =
         [reserved, &unreserved].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>();
     let detail = format!(
@@ -157,12 +159,11 @@ fn format_port_ranges(ports: &[u16]) -> String {
     runs.map(run).collect::<Vec<String>>().join(",")
 }
 
-// Checks that a node's host name still resolves to the address that it listens on, and that this
-// machine still has that address.
-//
-// A process keeps listening on the address that its name resolved to at startup, and old
-// connections stay open: neither shows that `/etc/hosts` has changed since.
-
+/// Checks that a node's host name still resolves to the address that it listens on, and that this
+/// machine still has that address.
+///
+/// A process keeps listening on the address that its name resolved to at startup, and old
+/// connections stay open: neither shows that `/etc/hosts` has changed since.
 pub(super) fn check_address(
     node: &RunningNode,
     listeners: &[Listener],

@@ -37,8 +37,9 @@ const HIDDEN_KEYS: [&str; 4] = [
     "metricsToken",
 ];
 
-/// Lists what differs between a running node and `lines`, which are in `place`. `arguments` is a
-/// command line that overrides them. Blocks while it resolves paths.
+/// Lists the settings that would change if the running node restarted with the configuration
+/// `lines`. `place` names their source, and `arguments` is a command line that overrides them.
+/// Blocks while it resolves paths.
 pub(crate) fn compare(
     node: &NodeSource,
     lines: &[(String, String)],
@@ -55,6 +56,7 @@ pub(crate) fn compare(
         settings.map(|(key, value)| (as_reported(key), value)).collect()
     };
     let next_values = effective(lines);
+    // The last line of a repeated key wins, so the reversed lines give each key's first value.
     let first_values = effective(&Vec::from_iter(lines.iter().rev().cloned()));
 
     let is_argument = |key: &str| {
@@ -92,19 +94,25 @@ pub(crate) fn compare(
 
         let caveat = earlier_value.map(|_| SettingCaveat::Repeated);
         if is_hidden(key, running) {
-            pending.extend(next.map(|_| setting(None, next, false, Some(SettingCaveat::Hidden))));
-        } else if running
+            if next.is_some() {
+                pending.push(setting(None, next, false, Some(SettingCaveat::Hidden)));
+            }
+            continue;
+        }
+
+        let is_unchanged = running
             .zip(next)
-            .is_some_and(|(running, next)| is_same_setting(node, key, running, next))
-        {
-            pending.extend(earlier_value.map(|_| setting(running, running, false, caveat)));
+            .is_some_and(|(running, next)| is_same_setting(node, key, running, next));
+        if is_unchanged {
+            if earlier_value.is_some() {
+                pending.push(setting(running, running, false, caveat));
+            }
         } else if next.is_some() || !is_documented_default(node, key) {
             let changes_identity = moves_state(node, &locations, key, next)
                 || is_identity_change(node, key, running, next);
-            pending.extend(
-                (changes_identity || next.is_some())
-                    .then(|| setting(running, next, changes_identity, caveat)),
-            );
+            if changes_identity || next.is_some() {
+                pending.push(setting(running, next, changes_identity, caveat));
+            }
         }
     }
     pending
@@ -173,11 +181,11 @@ fn is_identity_change(
     };
 
     match key.as_str() {
-        // Its DolphinDB agent gives a data node these two, unless they are configured.
+        // An unset `localSite` or `home` is no change: the DolphinDB agent supplies both.
         "localsite" => running.is_some() && next.is_some(),
         "home" => next.is_some_and(|home| !resolve(&node.home).ends_with(resolve(Path::new(home)))),
-        _ if key.ends_with("hamode") => is_raft(running) != is_raft(next),
-        _ if key.ends_with("raftgroups") => node_groups(running) != node_groups(next),
+        name if name.ends_with("hamode") => is_raft(running) != is_raft(next),
+        name if name.ends_with("raftgroups") => node_groups(running) != node_groups(next),
         _ => false,
     }
 }

@@ -38,6 +38,7 @@ pub(crate) fn mapped_plugins(pid: u32) -> Vec<String> {
         .collect()
 }
 
+/// Finds plugins that the configuration `lines` make the node preload, and that are not installed.
 pub(crate) fn check(
     installation: &Installation,
     node: &NodeSource,

@@ -14,14 +14,14 @@ use std::{
 use crate::shell::{self, Connector, ShellCommand, ShellScope, Word};
 
 /// Commands that create nothing, and change no variable.
-const INERT: [&str; 33] = [
+const INERT_COMMANDS: [&str; 33] = [
     ":", "[", "[[", "basename", "cat", "cd", "chmod", "chown", "cut", "date", "dirname", "echo",
     "exit", "false", "grep", "head", "hostname", "id", "logger", "pgrep", "ps", "pwd", "readlink",
     "realpath", "rm", "sleep", "tail", "test", "true", "ulimit", "umask", "uname", "whoami",
 ];
 
 /// Commands whose effects [`Evaluator::apply`] follows.
-const FOLLOWED: [&str; 6] = ["export", "for", "mkdir", "set", "touch", "unset"];
+const SIMULATED_COMMANDS: [&str; 6] = ["export", "for", "mkdir", "set", "touch", "unset"];
 
 /// Says why a start script is bound to fail. `command` is what runs it.
 pub(super) fn find_certain_failure(text: &str, command: &[String]) -> Option<String> {
@@ -64,7 +64,8 @@ fn statements<'a>(commands: &'a [&'a ShellCommand]) -> impl Iterator<Item = &'a 
     commands.iter().copied().filter(|it| it.flow.scope != ShellScope::Substitution)
 }
 
-/// Whether the and-or list that begins here runs in the script's own shell, to its end.
+/// Whether the first command, and those chained to it by `&&` or `||`, run in the script's own
+/// shell: neither in a pipe nor in the background. The node's own start may be in the background.
 fn is_foreground(commands: &[&ShellCommand]) -> bool {
     let mut depth = 0;
     for (index, command) in statements(commands).enumerate() {
@@ -74,7 +75,8 @@ fn is_foreground(commands: &[&ShellCommand]) -> bool {
         }
         let is_piped = depth == 0 && connector == Connector::Pipe;
         depth = depth_after(depth, command);
-        if is_piped || depth == 0 && command.flow.is_background && !starts_node(command) {
+        let is_background = depth == 0 && command.flow.is_background;
+        if is_piped || (is_background && !starts_node(command)) {
             return false;
         }
     }
@@ -96,6 +98,7 @@ struct Evaluator {
 }
 
 impl Evaluator {
+    /// Reads the shell and its `-e` option from `command`, or else from the script's shebang line.
     fn new(text: &str, command: &[String]) -> Self {
         let is_shell =
             |word: &&str| ["sh", "dash", "bash"].contains(&word.rsplit('/').next().unwrap_or(word));
@@ -113,7 +116,8 @@ impl Evaluator {
         Self { errexit, is_posix, ..Self::default() }
     }
 
-    /// The line that fails, and the path that it needs.
+    /// Simulates the script. Returns the line that is certain to keep a node from starting, and the
+    /// missing path. Returns `None` if there is no such line, or the script is too complex to tell.
     fn run(mut self, commands: &[&ShellCommand]) -> Option<(usize, PathBuf)> {
         let mut depth = 0;
         let mut has_started = false;
@@ -125,7 +129,10 @@ impl Evaluator {
                 return None;
             }
             if let Some(name) = &flow.function {
-                (depth == 0 && has_keyword(command, &["{"])).then_some(())?;
+                let is_plain_definition = depth == 0 && has_keyword(command, &["{"]);
+                if !is_plain_definition {
+                    return None;
+                }
                 self.functions.insert(name.clone(), self.exits(rest));
                 in_function = true;
             }
@@ -149,7 +156,7 @@ impl Evaluator {
                 continue;
             }
 
-            // Once a node runs, the end of the script harms only a later one.
+            // After a node has started, an early exit matters only if another node follows.
             let can_block_node = !has_started || statements(rest).any(starts_node);
             if is_certain
                 && can_block_node
@@ -157,7 +164,8 @@ impl Evaluator {
             {
                 return Some((command.line, path));
             }
-            self.apply(command, is_certain && depth == 0 && is_foreground(rest))?;
+            let is_effect_certain = is_certain && depth == 0 && is_foreground(rest);
+            self.apply(command, is_effect_certain)?;
         }
         None
     }
@@ -179,18 +187,20 @@ impl Evaluator {
             .filter(|(_, it)| it.flow.scope != ShellScope::Substitution);
         if has_keyword(command, &["if"]) {
             let (index, next) = rest.next()?;
-            return (succeeds
-                && has_keyword(next, &["then"])
-                && self.exits(commands.get(index..)?))
-            .then_some(path);
+            let enters_branch = succeeds && has_keyword(next, &["then"]);
+            let ends_script = enters_branch && self.exits(commands.get(index..)?);
+            return ends_script.then_some(path);
         }
 
-        let is_special = has_keyword(command, &["exec"]) && command.program().is_empty()
-            || command.name().is_some_and(|name| [".", ":"].contains(&name.as_str()));
-        if is_special && self.is_posix {
+        // A POSIX shell exits when a special built-in fails.
+        let is_bare_exec = has_keyword(command, &["exec"]) && command.program().is_empty();
+        let is_special_builtin =
+            is_bare_exec || command.name().is_some_and(|name| [".", ":"].contains(&name.as_str()));
+        if is_special_builtin && self.is_posix {
             return Some(path);
         }
 
+        // Follow the `&&`/`||` chain to the next command that runs.
         let (skipping_connector, running_connector) = if succeeds {
             (Connector::Or, Connector::And)
         } else {
@@ -205,25 +215,32 @@ impl Evaluator {
                 break;
             }
             if starts_node(next) {
-                return Some(path).filter(|_| !succeeds);
+                return (!succeeds).then_some(path);
             }
-            (next.flow.scope == ShellScope::Script && depth_after(0, next) == 0).then_some(())?;
+            let is_simple_command =
+                next.flow.scope == ShellScope::Script && depth_after(0, next) == 0;
+            if !is_simple_command {
+                return None;
+            }
             is_alone = false;
         }
 
-        (self.errexit && is_alone && !succeeds && !has_keyword(command, &["!"])).then_some(path)
+        // `set -e` ignores a command that is negated, or followed by `&&` or `||`.
+        let triggers_errexit =
+            self.errexit && is_alone && !succeeds && !has_keyword(command, &["!"]);
+        triggers_errexit.then_some(path)
     }
 
     /// Whether the command, group or branch that begins here always ends the script.
     fn exits(&self, commands: &[&ShellCommand]) -> bool {
         let is_block = commands.first().is_some_and(|first| has_keyword(first, &["{", "then"]));
         for (index, command) in statements(commands).enumerate() {
-            let is_plain = command.flow.scope == ShellScope::Script
-                && !command.flow.is_background
-                && (index == 0
-                    || is_block
-                        && command.flow.connector == Connector::Sequence
-                        && command.words.len() == command.program().len());
+            let runs_in_own_shell =
+                command.flow.scope == ShellScope::Script && !command.flow.is_background;
+            let has_prefix_words = command.words.len() != command.program().len();
+            let continues_block =
+                is_block && command.flow.connector == Connector::Sequence && !has_prefix_words;
+            let is_plain = runs_in_own_shell && (index == 0 || continues_block);
             if !is_plain || has_keyword(command, &["if", "while", "until"]) {
                 return false;
             }
@@ -232,7 +249,7 @@ impl Evaluator {
                 Some(name) if name == "exit" || self.functions.get(&name) == Some(&true) => {
                     return true;
                 }
-                Some(name) if INERT.contains(&name.as_str()) || name == "printf" => {}
+                Some(name) if INERT_COMMANDS.contains(&name.as_str()) || name == "printf" => {}
                 None if command.program().is_empty() => {}
                 Some(_) | None => return false,
             }
@@ -240,7 +257,8 @@ impl Evaluator {
         false
     }
 
-    /// The missing path that makes a command fail; or succeed, if it is a test with `!`.
+    /// Returns a missing path that the command needs, and whether the command is a negated test.
+    /// Such a test succeeds because the path is missing; any other command fails.
     fn missing_path(&self, command: &ShellCommand) -> Option<(PathBuf, bool)> {
         if let Some(dir) = self.missing_output_dir(command) {
             return Some((dir, false));
@@ -298,25 +316,32 @@ impl Evaluator {
         (is_bracket || !text.contains([' ', '\t', '\n', '*', '?', '[', '{'])).then_some(text)
     }
 
-    /// Follows the effects of a command. `None` if they are unknown.
+    /// Records a command's effects on files, variables and options. Returns `None` to end the
+    /// simulation: the effects are unknown, or the script is certain to exit.
     fn apply(&mut self, command: &ShellCommand, is_certain: bool) -> Option<()> {
         for file in &command.redirections {
-            // A file that is written is no directory, so one of an unknown name can only satisfy a
-            // test.
-            let name = file.render().rsplit('/').next().map(OsString::from);
-            self.created.extend(name.into_iter().chain(
-                self.expand(file).and_then(|it| Path::new(&it).file_name().map(OsString::from)),
-            ));
+            // A redirection may create its file. Go on even if the name cannot be expanded: a
+            // redirection creates no directory, so it could only affect a file test.
+            let written_name = file.render().rsplit('/').next().map(OsString::from);
+            let expanded_name =
+                self.expand(file).and_then(|it| Path::new(&it).file_name().map(OsString::from));
+            self.created.extend(written_name);
+            self.created.extend(expanded_name);
         }
 
         let arguments = command.program().get(1..).unwrap_or_default();
         let name = if command.program().is_empty() { String::new() } else { command.name()? };
         if let Some(exits) = self.functions.get(&name) {
+            // A function that always exits cannot affect later lines. Any other function might.
             return exits.then_some(());
         }
-        let is_known = INERT.contains(&name.as_str()) || FOLLOWED.contains(&name.as_str());
+        let is_known =
+            INERT_COMMANDS.contains(&name.as_str()) || SIMULATED_COMMANDS.contains(&name.as_str());
         let is_printing = name == "printf" && !arguments.iter().any(|it| it.is_literal("-v"));
-        (is_known || is_printing || name.is_empty()).then_some(())?;
+        let has_known_effects = is_known || is_printing || name.is_empty();
+        if !has_known_effects {
+            return None;
+        }
 
         for word in &command.words {
             let Some(variable) = word.assigned_variable() else { continue };

@@ -72,6 +72,8 @@ impl ProcessSnapshot {
     }
 }
 
+/// Finds reasons why the node's start command would fail, or start the node differently from how
+/// it runs now.
 pub(super) fn check_start_command(installation: &Installation, node: &RunningNode) -> Vec<Problem> {
     let Some(snapshot) = ProcessSnapshot::from_pid(node.process.pid) else { return Vec::new() };
     let root = Path::new("/");
@@ -87,7 +89,7 @@ pub(super) fn check_start_command(installation: &Installation, node: &RunningNod
         return vec![problem];
     }
 
-    // A command that names the executable is no script.
+    // If the command runs the executable directly, compare its arguments and working directory.
     if node.unit.is_none() && is_node_executable(command, folder, &node.process.executable) {
         let arguments: Vec<&str> = command.iter().skip(1).map(String::as_str).collect();
         let key = start_command_key(node.source.spec.role);
@@ -128,7 +130,7 @@ pub(super) fn check_start_command(installation: &Installation, node: &RunningNod
         problems.extend(failure.map(|why| restart_problem(&script, why)));
 
         let is_modified = changed_since(&script, &node.process) == Some(true);
-        let modification = is_modified.then(|| script_mismatch(&text, &snapshot)).flatten();
+        let modification = if is_modified { script_mismatch(&text, &snapshot) } else { None };
         let dir_mismatch = work_dir_mismatch(&text, folder, cwd).or_else(|| {
             let mismatch = home_mismatch(&text, folder, &snapshot.arguments, cwd);
             mismatch.filter(|_| modification.is_none())
@@ -187,7 +189,8 @@ fn check_runnable(
     let key = start_command_key(node.source.spec.role);
     let arguments = process::arguments(node.process.pid).unwrap_or_default();
     let executable = Path::new(&node.process.executable);
-    // The command's relative paths resolve against the node's working directory.
+    // Suggest the original command only if it would run in the node's working directory, against
+    // which its relative paths resolve.
     let original_command = reconstruct_command(&arguments, executable, folder)
         .filter(|_| folder.canonicalize().is_ok_and(|it| it == *node.process.working_directory))
         .map(|words| toml::Value::from(words).to_string());
@@ -263,7 +266,8 @@ fn changes_directory(script: &str) -> bool {
         command.name().is_some_and(|name| ["cd", "pushd"].contains(&&*name))
             && !substitutions.contains(&command.pipeline)
     };
-    parsed.commands.iter().any(is_cd) || parsed.unclear.is_some() && script.contains("cd ")
+    let may_have_unparsed_cd = parsed.unclear.is_some() && script.contains("cd ");
+    parsed.commands.iter().any(is_cd) || may_have_unparsed_cd
 }
 
 /// Compares the home directory that a script passes to a node with the node's actual one. They can
@@ -341,12 +345,12 @@ pub(super) fn unit_mismatch(
         return Some(format!("now gives `{name}` another value"));
     }
 
-    // Otherwise it runs a script.
+    // Arguments can be compared only if the unit runs the executable itself, not a script.
     let (program, arguments) = unit.command.split_first()?;
     let canonical = |path: &str| Path::new(path).canonicalize().ok();
     let runs_executable = canonical(program)? == canonical(executable)?;
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    runs_executable.then(|| argument_mismatch(&arguments, &snapshot.arguments)).flatten()
+    if runs_executable { argument_mismatch(&arguments, &snapshot.arguments) } else { None }
 }
 
 /// Describes how a script's start command differs from what a process was started with.
@@ -412,7 +416,11 @@ fn environment_mismatch(words: &[String], snapshot: &ProcessSnapshot) -> Option<
             Some(format!("now gives `{name}` another value"))
         }
         "ulimit" => {
-            words.next().filter(|option| option.starts_with('-') && option.ends_with('n'))?;
+            let option = words.next()?;
+            let limits_open_files = option.starts_with('-') && option.ends_with('n');
+            if !limits_open_files {
+                return None;
+            }
             let limit: u64 = words.next()?.parse().ok()?;
             let is_lower = snapshot.open_files.is_none_or(|current| limit < current);
             is_lower.then(|| format!("now lets it open only {limit} files"))
@@ -435,7 +443,7 @@ pub(crate) fn reconstruct_command(
         return None;
     }
 
-    // The typed name may have been resolved through the operator's own `PATH`.
+    // Use the executable's path, because `argv[0]` may depend on the operator's own `PATH`.
     let program = match executable.strip_prefix(work_dir) {
         Ok(relative) => format!("./{}", relative.display()),
         Err(_) => executable.display().to_string(),
@@ -443,12 +451,11 @@ pub(crate) fn reconstruct_command(
     Some([&[program][..], arguments].concat())
 }
 
-// Checks that a node would keep its open file limit.
-//
-// Nodes that Grayfin starts by a script get the limits that they ran with; a systemd unit has its
-// own. Data and compute nodes inherit the limits of the DolphinDB agent that starts them, and an
-// agent that was started by hand later may have lower ones.
-
+/// Checks that a node would keep its open file limit.
+///
+/// Nodes that Grayfin starts by a script get the limits that they ran with; a systemd unit has its
+/// own. Data and compute nodes inherit the limits of the DolphinDB agent that starts them, and an
+/// agent that was started by hand later may have lower ones.
 pub(super) fn check_file_limit(node: &RunningNode, nodes: &[RunningNode]) -> Option<Problem> {
     let (current_limit, _) = open_files_limit(node.process.pid)?;
     let problem = |detail: String| {
@@ -466,8 +473,10 @@ pub(super) fn check_file_limit(node: &RunningNode, nodes: &[RunningNode]) -> Opt
 
     let is_agent_managed =
         matches!(node.source.spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
-    let agent = nodes.iter().find(|it| it.source.spec.role == NodeRole::DdbAgent);
-    let agent = agent.filter(|_| is_agent_managed && node.unit.is_none())?;
+    if !is_agent_managed || node.unit.is_some() {
+        return None;
+    }
+    let agent = nodes.iter().find(|it| it.source.spec.role == NodeRole::DdbAgent)?;
     let (_, agent_limit) = open_files_limit(agent.process.pid)?;
     let (agent, pid) = (agent.alias(), agent.process.pid);
     let shortfall = limit_shortfall(current_limit, agent_limit)?;
@@ -587,6 +596,7 @@ pub fn read_settings(file: &Path) -> Option<Vec<(String, String)>> {
     Some(Properties::parse_lenient("", &text).0.pairs())
 }
 
+/// Reports settings that were changed in the node's configuration file after the node started.
 pub(super) fn check_settings(installation: &Installation, node: &RunningNode) -> Option<Problem> {
     let file = config_file(installation, node.source.spec.role, node.process.pid)?;
     if !changed_since(&file, &node.process)? {
@@ -601,7 +611,7 @@ pub(super) fn check_settings(installation: &Installation, node: &RunningNode) ->
     let differences = file_settings.iter().filter(|(key, value)| {
         running_value(key).is_none_or(|running| !is_same_value(running, value))
     });
-    // Values may be secrets.
+    // Name only the keys, because values may be secrets.
     let keys = format_keys(differences.map(|(key, _)| key.as_str()))?;
 
     Some(Problem {

@@ -61,8 +61,8 @@ struct MatchedProcess {
 }
 
 /// Refuses a stop script unless it would kill these controllers, and nothing outside the
-/// installation. The site's other nodes have exited before it runs, and the vendor has a script for
-/// controllers alone.
+/// installation. The script need not match the other nodes: they have exited before it runs, and
+/// one of the vendor's scripts stops only controllers.
 pub(crate) fn check_scope(
     installation: &Installation,
     script: &[String],
@@ -241,6 +241,8 @@ struct ProcessSelection<'a> {
 }
 
 impl ProcessSelection<'_> {
+    /// Records which pipelines' processes a command kills. Fails, with a description of the
+    /// command, if it may kill processes in a way that cannot be analyzed.
     fn visit(&mut self, command: &ShellCommand) -> Result<(), String> {
         self.track_variables(command);
         let program = command.program();
@@ -262,7 +264,7 @@ impl ProcessSelection<'_> {
                 let source: Option<String> = arguments.iter().map(text).collect();
                 let is_plain =
                     source.is_some_and(|source| !exec_markers.iter().any(|it| source.contains(it)));
-                is_plain.then_some(()).ok_or_else(|| "an `awk` that may run a program".to_owned())
+                if is_plain { Ok(()) } else { Err("an `awk` that may run a program".to_owned()) }
             }
             "." | "source" => {
                 let file = arguments.first().and_then(|word| match word.0.last() {
@@ -270,16 +272,21 @@ impl ProcessSelection<'_> {
                     _ => None,
                 });
                 let is_profile = file.is_some_and(|file| PROFILES.contains(&file));
-                is_profile.then_some(()).ok_or_else(|| "another script".to_owned())
+                if is_profile { Ok(()) } else { Err("another script".to_owned()) }
             }
             name if HARMLESS.contains(&name)
                 || self.script.functions.iter().any(|it| it == name) =>
             {
                 Ok(())
             }
-            // It starts a node.
-            _ if arguments.iter().any(|word| word.is_literal("-mode")) => Ok(()),
-            name => Err(format!("`{name}`, and nobody can tell what that ends")),
+            name => {
+                let starts_node = arguments.iter().any(|word| word.is_literal("-mode"));
+                if starts_node {
+                    Ok(())
+                } else {
+                    Err(format!("`{name}`, and nobody can tell what that ends"))
+                }
+            }
         }
     }
 
@@ -317,7 +324,7 @@ impl ProcessSelection<'_> {
         *entry = entry.take().zip(source).map(|(existing, added)| &existing | &added);
     }
 
-    /// Where the pids in these words come from.
+    /// Returns the pipelines that produce the pids in these words; `None` if a source is unknown.
     fn words_source(&self, words: &[Word]) -> PidSource {
         let mut sources = BTreeSet::new();
         for part in words.iter().flat_map(|word| &word.0) {
@@ -369,11 +376,12 @@ impl ProcessSelection<'_> {
         Ok(())
     }
 
+    /// Analyzes an `xargs` in `pipeline`. It may run only `kill` or `echo`.
     fn visit_xargs(&mut self, arguments: &[Word], pipeline: usize) -> Result<(), String> {
         let is_option = |word: &Word| {
             let text = word.literal().unwrap_or_default();
             let is_number = !text.is_empty() && text.chars().all(|c| c.is_ascii_digit());
-            // `-a` reads a file.
+            // `-a` is not accepted, because it makes `xargs` read a file instead of the pipe.
             let is_short = text.starts_with('-') && !text.starts_with("--") && !text.contains('a');
             is_short || is_number || ["{}", "sudo", "--no-run-if-empty"].contains(&&*text)
         };
@@ -528,7 +536,8 @@ impl Pattern {
             );
         }
 
-        // `ps` also shows times and sizes: a number may be in any line.
+        // A pattern without a letter may match a time or size in any line of `ps`. Replace it with
+        // the empty pattern, which matches every process.
         let is_word = |text: &Vec<Option<char>>| text.iter().flatten().any(|c| c.is_alphabetic());
         if !texts.iter().all(is_word) {
             texts = vec![Vec::new()];
@@ -551,6 +560,7 @@ impl Pattern {
 }
 
 /// Parses a pattern into literal alternatives; `None` if it is a more complex regular expression.
+/// Within an alternative, `None` stands for `.`, which matches any character.
 fn parse_alternatives(pattern: &str, syntax: PatternSyntax) -> Option<Vec<Vec<Option<char>>>> {
     let mut texts = vec![Vec::new()];
     let mut letters = pattern.chars();
@@ -567,15 +577,18 @@ fn parse_alternatives(pattern: &str, syntax: PatternSyntax) -> Option<Vec<Vec<Op
             // In a basic expression these are special behind a backslash.
             ('|' | '+' | '?' | '(' | ')' | '{' | '}', PatternSyntax::Basic) => !is_unescaped,
             ('-' | '/' | ']' | '\\' | ' ' | '_', _) => false,
-            // `\b`, `\w`
+            // Any other escape, such as `\b` or `\w`, counts as special.
             _ => !is_unescaped,
         };
 
+        if !is_special {
+            texts.last_mut()?.push(Some(letter));
+            continue;
+        }
         match letter {
-            '|' | '\n' if is_special => texts.push(Vec::new()),
-            '.' if is_special => texts.last_mut()?.push(None),
-            _ if is_special => return None,
-            letter => texts.last_mut()?.push(Some(letter)),
+            '|' | '\n' => texts.push(Vec::new()),
+            '.' => texts.last_mut()?.push(None),
+            _ => return None,
         }
     }
     Some(texts)

@@ -221,10 +221,11 @@ impl RestoreArgs {
         installation: &Installation,
         prompter: &mut impl Prompter,
     ) -> Result<Backup, Error> {
-        // An unreadable ledger vouches for no backup.
+        // If the ledger cannot be read, the backup counts as unknown to it.
         let is_in_ledger =
             ledger::has_taken_backup(&settings.state_dir, &backup.digest).unwrap_or(false);
-        let Some(risk) = (!is_in_ledger).then(|| backup.tamper_risk()).flatten() else {
+        let tamper_risk = if is_in_ledger { None } else { backup.tamper_risk() };
+        let Some(risk) = tamper_risk else {
             return Ok(backup.without_privileges());
         };
 
@@ -331,18 +332,18 @@ fn move_backups(args: &MoveArgs) -> Result<(), CliError> {
 
     let active_service =
         Some(SERVICE).filter(|it| settings.file == Path::new(CONFIG) && it.is_active());
-    let stop_result = active_service.map_or(Ok(()), |service| service.stop());
-    stop_result
-        .map_err(|e| CliError::internal(error_chain(&e)))
+    let stop_and_write_config = || -> Result<(), CliError> {
+        if let Some(service) = active_service {
+            service.stop().map_err(|e| CliError::internal(error_chain(&e)))?;
+        }
         // A rollout may have begun meanwhile: its backup is in the old directory.
-        .and_then(|()| request::ensure_nothing_open(&settings))
-        .and_then(|()| {
-            let mut transaction = FileTransaction::default();
-            transaction.write_secret(&settings.file, &text)?;
-            transaction.commit();
-            Ok(())
-        })
-        .map_err(|failure| restart_after_failure(active_service, failure))?;
+        request::ensure_nothing_open(&settings)?;
+        let mut transaction = FileTransaction::default();
+        transaction.write_secret(&settings.file, &text)?;
+        transaction.commit();
+        Ok(())
+    };
+    stop_and_write_config().map_err(|failure| restart_after_failure(active_service, failure))?;
     if let Some(service) = active_service {
         service.start().map_err(|e| CliError::internal(error_chain(&e)))?;
     }

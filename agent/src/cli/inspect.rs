@@ -73,6 +73,7 @@ fn parse_version(text: &str) -> Result<DdbVersion, BadVersion> {
     grayfin_proto::input::normalize_version(text).parse()
 }
 
+/// Runs `doctor --files`. Exits with 1 for a blocking risk, and 3 for an incomplete assessment.
 fn inspect_files(folder: &Path, args: &DoctorArgs) -> Result<(), CliError> {
     let versions = args.from.as_ref().zip(args.to.as_ref()).map(Into::into);
     let inspection = files::read_for_upgrade(folder, versions)
@@ -107,7 +108,7 @@ fn run_doctor(args: &DoctorArgs) -> Result<(), CliError> {
     let cluster = installation.cluster.clone();
     let prober = crate::terminal::build_prober(&settings, &installation)?;
     let runtime = command_runtime()?;
-    // It can take a minute where there are many chunks.
+    // Announce the probe, because it can take a minute in a cluster with many chunks.
     if !args.json {
         writeln!(io::stderr(), "Probing {cluster}; nothing is changed.")?;
     }

@@ -31,7 +31,8 @@ impl PsIdentity {
         }
     }
 
-    /// Refuses the word that the vendor's stop script kills by (GF0104).
+    /// Fails if this process's line in `ps` has the word that the vendor's stop script searches
+    /// for: the script would kill the host agent too (GF0104).
     pub fn check(&self) -> Result<(), Error> {
         check_forbidden_word(
             "the user name",

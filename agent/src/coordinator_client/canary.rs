@@ -14,7 +14,7 @@ use crate::{
 
 /// Reports are kept, and recomputed after a restart, for this many orders per cluster. The
 /// coordinator has at most a stop and a check outstanding, each perhaps repeated once.
-const OWED_MAX: usize = 4;
+const PENDING_REPORTS_MAX: usize = 4;
 
 /// Executes the canary orders of all installations.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl<C: Canary> CanaryLoop<C> {
         Self { canary, link, started: BTreeMap::new(), inherited }
     }
 
-    /// Runs until the ledger fails.
+    /// Carries out the canary orders in the ledger, until the ledger fails.
     pub async fn run(mut self) -> Result<(), ledger::Error> {
         let mut ledger_changes = self.link.ledger.watch();
         let mut trust = self.link.watch_trust();
@@ -78,7 +78,9 @@ impl<C: Canary> CanaryLoop<C> {
                 CanaryJob::Start(cluster, number, mut order) => {
                     // An order from before a restart may belong to a rollout that is long over, so
                     // it deletes nothing.
-                    if self.inherited.get(&cluster).is_some_and(|last| number <= *last) {
+                    let predates_restart =
+                        self.inherited.get(&cluster).is_some_and(|last| number <= *last);
+                    if predates_restart {
                         order.reset = false;
                     } else {
                         self.canary.prune(&cluster, &order.rollout);
@@ -118,10 +120,12 @@ impl<C: Canary> CanaryLoop<C> {
         }
     }
 
+    /// Picks the next job. For each cluster, pending reports (`canary_owed`) come before starting a
+    /// writer. Writers that no longer have an order are stopped last.
     fn next_job(&self) -> Option<CanaryJob> {
         self.link.ledger.state(|state| {
             for (cluster, record) in &state.clusters {
-                if record.canary_owed.len() > OWED_MAX
+                if record.canary_owed.len() > PENDING_REPORTS_MAX
                     && let Some((number, _)) = record.canary_owed.first_key_value()
                 {
                     return Some(CanaryJob::Forget(cluster.clone(), *number));

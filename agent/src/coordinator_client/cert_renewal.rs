@@ -18,10 +18,10 @@ use super::Link;
 use crate::{files::PathExt, threads::run_blocking};
 
 /// The interval between expiry checks. Months are left when renewal is due.
-const LOOK_EVERY: Duration = Duration::from_hours(1);
+const CHECK_INTERVAL: Duration = Duration::from_hours(1);
 
 /// The timeout for the coordinator's response.
-const ANSWER_MAX: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Renews the certificate whenever less than a third of its lifetime is left. Runs forever.
 pub(super) async fn renewal_loop(link: Arc<Link>) {
@@ -43,14 +43,14 @@ pub(super) async fn renewal_loop(link: Arc<Link>) {
                 }
             }
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
 async fn renew(tls: &certificate_files::TlsFiles, channel: Channel) -> Result<u64, String> {
     let mut client = HostAgentLinkClient::new(channel);
     let call = client.renew_certificate(Request::new(Empty {}));
-    let response = tokio::time::timeout(ANSWER_MAX, call).await;
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, call).await;
     let response = response.map_err(|_| "no answer in time".to_owned())?;
     let certificate = response.map_err(|status| status.message().to_owned())?.into_inner();
     let validity = run_blocking(|| tls.install_renewed(&certificate.pem))

@@ -21,6 +21,8 @@ pub(super) struct CredentialLoader {
 }
 
 impl CredentialLoader {
+    /// Reads the TLS files. If the disk does not answer in time, returns the last loaded connector,
+    /// and leaves the read running for the next call.
     pub(super) async fn load(&mut self, link: &Arc<Link>) -> Result<Connector, String> {
         let task_link = Arc::clone(link);
         let task = self.load_task.get_or_insert_with(|| {

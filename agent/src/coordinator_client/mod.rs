@@ -87,10 +87,10 @@ const REVOKED: &str = "revoked-certificates";
 const TOLD_MAX: usize = 32;
 
 /// The queue capacity for transient reports; more are dropped.
-const PASSING_MAX: usize = 256;
+const REPORT_QUEUE_MAX: usize = 256;
 
 /// The queue capacity for probe results.
-const LOOKS_MAX: usize = 64;
+const PROBE_QUEUE_MAX: usize = 64;
 
 /// The certificates that coordinators have revoked, as far as this host knows.
 pub(crate) fn revocation_file(state_dir: &Path) -> RevocationFile {
@@ -157,7 +157,7 @@ pub struct LinkLoop {
 }
 
 impl Link {
-    /// Nothing happens before [`LinkLoop::run`].
+    /// Creates the link and its loop. Nothing connects before [`LinkLoop::run`] is called.
     pub fn new(
         settings: Arc<AgentConfig>,
         ledger: Arc<Ledger>,
@@ -165,15 +165,17 @@ impl Link {
         boot_id: String,
         traffic: Arc<TrafficHooks>,
     ) -> (Arc<Self>, LinkLoop) {
-        let (transient_reports, transient_queue) = mpsc::channel(PASSING_MAX);
-        let (canary, canary_queue) = mpsc::channel(PASSING_MAX);
-        let (probe_results, probe_queue) = mpsc::channel(LOOKS_MAX);
+        let (transient_reports, transient_queue) = mpsc::channel(REPORT_QUEUE_MAX);
+        let (canary, canary_queue) = mpsc::channel(REPORT_QUEUE_MAX);
+        let (probe_results, probe_queue) = mpsc::channel(PROBE_QUEUE_MAX);
         let trust = if ledger.stale_reason().is_some() {
             LedgerTrust::StaleLedger
         } else {
             LedgerTrust::Unknown
         };
 
+        // Ids start at a random number, which is halved to leave room for counting up.
+        let (random_bits, _) = uuid::Uuid::new_v4().as_u64_pair();
         let link = Arc::new(Self {
             revoked: revocation_file(&settings.state_dir),
             settings,
@@ -184,7 +186,7 @@ impl Link {
             trust: watch::Sender::new(trust),
             readmission_request: watch::Sender::new(None),
             permit_requests: Mutex::default(),
-            id_counter: AtomicU64::new(uuid::Uuid::new_v4().as_u64_pair().0 >> 1),
+            id_counter: AtomicU64::new(random_bits >> 1),
             transient_reports,
             canary,
             probe_results,
@@ -391,6 +393,8 @@ impl Dialler {
         }
     }
 
+    /// Chooses the next address and the backoff by how the session with `address` ended. `hops`
+    /// counts consecutive redirects to another leader.
     fn on_session_end(&mut self, address: &str, session_end: SessionEnd) {
         self.refusals =
             if matches!(session_end, SessionEnd::Refused { .. }) { self.refusals + 1 } else { 0 };

@@ -50,7 +50,7 @@ pub(super) fn handle_promise(
         match request.cluster.parse() {
             Ok(cluster) => {
                 let authority = parse_authority(request.authority.as_ref());
-                // None from an older coordinator.
+                // An older coordinator does not name the host that is to be locked.
                 let locked_host = HostId::new(request.held).ok();
                 refuse_if_recoverable(ledger.decide_and_append(
                     |state| match fence::check_promise(
@@ -127,6 +127,8 @@ pub(super) fn handle_order(
     })
 }
 
+/// Checks an order and records it. The outer error is a fatal failure of the ledger; the inner one
+/// only refuses this order.
 fn decide_order(
     ledger: &Ledger,
     boot_id: &str,
@@ -256,16 +258,16 @@ fn code_and_why(refusal: Option<&Refusal>) -> (String, String) {
 /// The timeout for one permit request before it is resent, perhaps to another coordinator. The
 /// coordinator confirms its leadership (one round among coordinators) and may wait for a fresh
 /// probe by the observer.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The delay before the next request, after an invalid response or a closed session.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The time allowed for the coordinators to elect a leader, and for the leader to have the package.
-const FETCH_PATIENCE: Duration = Duration::from_secs(20);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The backoff between fetch attempts.
-const FETCH_AGAIN: Duration = Duration::from_secs(1);
+const FETCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Coordination for Link {
     fn request_permit<'a>(
@@ -303,7 +305,7 @@ impl Link {
         nodes: &[NodeAlias],
         deadline: Instant,
     ) -> Result<(), PermitDenied> {
-        // A coordinator that waits for facts is silent too.
+        // The message names two causes: a coordinator that waits for facts does not answer either.
         let why = "no permit came in time: no leading coordinator is reachable, or it lacks fresh \
                    facts of the cluster";
         let timed_out = || PermitDenied { reasons: Vec::new(), why: why.to_owned() };
@@ -324,7 +326,7 @@ impl Link {
             };
             let message = v1::from_host::Message::Go(permit_request);
 
-            let response_deadline = deadline.min(Instant::now() + ANSWER_MAX);
+            let response_deadline = deadline.min(Instant::now() + RESPONSE_TIMEOUT);
             let response = tokio::select! {
                 // The session died: retry on the next one.
                 gone = sessions.wait_for(|now| now.as_ref().map(|s| s.id) != Some(session.id)) => {
@@ -340,12 +342,12 @@ impl Link {
             match response.and_then(|answer| self.evaluate_permit(input, request, answer)) {
                 Some(verdict) => return verdict,
                 None if Instant::now() >= deadline => return Err(timed_out()),
-                None => tokio::time::sleep(ASK_AGAIN).await,
+                None => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
     }
 
-    /// `None` if the response must be ignored.
+    /// Turns the response to a permit request into a verdict; `None` if it must be ignored.
     fn evaluate_permit(
         &self,
         input: &StepInput,
@@ -365,7 +367,8 @@ impl Link {
                 Err(_) => (None, false),
             }
         });
-        if !matches_request || !matches!(authority_check, Ok((_, true))) {
+        let is_authority_accepted = matches!(authority_check, Ok((_, true)));
+        if !matches_request || !is_authority_accepted {
             tracing::warn!(
                 request,
                 "ignored an answer to a permit request: it answers another one, comes from an \
@@ -404,7 +407,7 @@ impl Link {
         };
         let store = FetchedPackages::new(&self.settings.state_dir);
 
-        let deadline = Instant::now() + FETCH_PATIENCE;
+        let deadline = Instant::now() + FETCH_TIMEOUT;
         loop {
             match packages::download(self, &store, &request, target, &|_| true).await {
                 Ok(()) => return Ok(()),
@@ -412,7 +415,7 @@ impl Link {
                     let why = format!("fetch `{}` from the coordinator: {error}", package.file);
                     return Err(StepError::new(error.code, why));
                 }
-                Err(_) => tokio::time::sleep(FETCH_AGAIN).await,
+                Err(_) => tokio::time::sleep(FETCH_RETRY_DELAY).await,
             }
         }
     }

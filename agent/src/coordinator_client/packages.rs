@@ -35,14 +35,14 @@ use crate::{
 const PIECE_MAX: Duration = Duration::from_secs(30);
 
 /// The minimum backoff before a piece that did not arrive is requested again.
-const AGAIN_MIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(50);
 
 /// The interval between scans of the directories: a file may have been removed, or disk space
 /// freed.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The minimum interval between progress reports.
-const SAY_EVERY: Duration = Duration::from_millis(500);
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The packages on offer, and the state of their downloads.
 #[derive(Debug, Default)]
@@ -93,10 +93,11 @@ pub(super) async fn follow_offers(link: Arc<Link>) {
             }
         };
         tracing::debug!(why = status.message(), "packages are not followed");
-        tokio::time::sleep(legacy::packages_backoff(&status).unwrap_or(SAY_EVERY)).await;
+        tokio::time::sleep(legacy::packages_backoff(&status).unwrap_or(REPORT_INTERVAL)).await;
     }
 }
 
+/// Receives package offers and sends transfer states until the stream ends. Returns why it ended.
 async fn run_offer_stream(downloads: &Downloads, session: ActiveSession) -> Status {
     let (sender, receiver) = mpsc::channel(1);
     let mut client = PackagesClient::new(session.channel);
@@ -115,9 +116,9 @@ async fn run_offer_stream(downloads: &Downloads, session: ActiveSession) -> Stat
                 Err(status) => return status,
             },
             changed = transfers.changed() => {
-                // The sender lives as long as the link.
+                // `changed` is never an error, because the sender lives as long as the link.
                 drop(changed);
-                tokio::time::sleep(SAY_EVERY).await;
+                tokio::time::sleep(REPORT_INTERVAL).await;
                 let now = transfers.borrow_and_update().clone();
                 if sender.send(documents::to_document(&now)).await.is_err() {
                     return Status::unavailable("the coordinator does not listen any more");
@@ -139,8 +140,8 @@ pub(super) async fn download_loop(link: Arc<Link>) {
                 sync_package(&link, &store, offer).await;
             }
         }
-        // Its sender lives as long as the link.
-        drop(timeout(LOOK_EVERY, offers.changed()).await);
+        // Wait for new offers or the next periodic check. The channel stays open with the link.
+        drop(timeout(POLL_INTERVAL, offers.changed()).await);
     }
 }
 
@@ -295,7 +296,7 @@ async fn fetch_piece(
 
     if piece.data.is_empty() {
         let retry_delay = Duration::from_millis(piece.again_ms.into());
-        tokio::time::sleep(retry_delay.clamp(AGAIN_MIN, PIECE_MAX)).await;
+        tokio::time::sleep(retry_delay.clamp(RETRY_DELAY_MIN, PIECE_MAX)).await;
     }
     Ok(piece.data)
 }

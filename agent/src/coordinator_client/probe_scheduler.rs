@@ -33,7 +33,7 @@ use crate::{
 
 /// The timeout of a quick probe. A slower result is useless: by default, facts older than 15 s are
 /// ignored.
-const LOOK_MAX: Duration = Duration::from_secs(30);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The subject of a probe. One probe of each kind runs per cluster at a time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -158,9 +158,10 @@ impl<L: FactSource> ProbeScheduler<L> {
         let scheduler = Arc::clone(self);
         tokio::spawn(async move {
             let _guard = ProbeSlotGuard { scheduler: &scheduler, slot: &slot };
+            let (cluster, _) = &slot;
             let mut next_kind = Some(kind);
             while let Some(kind) = next_kind.take() {
-                scheduler.run_probe(&slot.0, kind).await;
+                scheduler.run_probe(cluster, kind).await;
                 let mut slots = scheduler.slots.lock();
                 next_kind = slots.get_mut(&slot).and_then(Option::take);
                 if next_kind.is_none() {
@@ -183,12 +184,14 @@ impl<L: FactSource> ProbeScheduler<L> {
         self.session.load(Ordering::SeqCst) == session
     }
 
+    /// Runs one probe and queues its result for the coordinator. The result carries the time of the
+    /// request that it answers (`asked_ms`); a host probe repeats that of the last package probe.
     async fn run_probe(self: &Arc<Self>, cluster: &ClusterId, kind: ProbeKind) {
         let probe_number = self.count.fetch_add(1, Ordering::Relaxed).saturating_add(1);
         let status = || agent_status(&self.link.ledger, self.link.generation);
         let session = self.session.load(Ordering::SeqCst);
         let asked_ms = self.asked_ms.load(Ordering::SeqCst);
-        // Another coordinator's request time means nothing to this one.
+        // The request time is on the coordinator's clock, so send 0 if the session has changed.
         let request_time =
             |asked_ms| Some(if self.is_current_session(session) { asked_ms } else { 0 });
 
@@ -197,7 +200,7 @@ impl<L: FactSource> ProbeScheduler<L> {
                 self.last_quick.fetch_max(probe_number, Ordering::SeqCst);
                 let full_ms = self.full_ms().get(cluster).copied().unwrap_or_default();
                 let facts = self.fact_source.host_facts(cluster, status(), None);
-                let facts = timeout(LOOK_MAX, self.with_expiry_note(facts)).await;
+                let facts = timeout(PROBE_TIMEOUT, self.with_expiry_note(facts)).await;
                 facts.map(|facts| self.host_result(probe_number, request_time(full_ms), facts))
             }
             ProbeKind::Package { version } => {
@@ -208,9 +211,10 @@ impl<L: FactSource> ProbeScheduler<L> {
                 if self.is_current_session(session) {
                     self.full_ms().insert(cluster.clone(), asked_ms);
                 }
-                // Coordinators keep the most recently started probe, so the requester would have to
-                // wait for the next quick one.
-                if self.last_quick.load(Ordering::SeqCst) > probe_number {
+                // Coordinators keep only the most recently started probe. If a host probe has
+                // overtaken this one, start another now, so that the requester need not wait.
+                let is_overtaken = self.last_quick.load(Ordering::SeqCst) > probe_number;
+                if is_overtaken {
                     self.schedule(cluster, ProbeKind::Host);
                 }
                 Ok(self.host_result(probe_number, request_time(asked_ms), facts))
@@ -218,7 +222,7 @@ impl<L: FactSource> ProbeScheduler<L> {
             ProbeKind::Cluster { chunks, known_scan, list, reads } => {
                 let facts =
                     self.fact_source.cluster_facts(cluster, chunks, list.as_ref(), reads.as_ref());
-                let facts = timeout(LOOK_MAX, facts).await;
+                let facts = timeout(PROBE_TIMEOUT, facts).await;
                 let facts = facts.map(|facts| ClusterFacts {
                     look: probe_number,
                     asked_ms: request_time(asked_ms),

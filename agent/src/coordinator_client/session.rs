@@ -38,7 +38,7 @@ use crate::{
 
 /// The timeout for connecting (2 s at most), the handshake, and the coordinator's durable
 /// enrolment.
-const WELCOME_MAX: Duration = Duration::from_secs(8);
+const WELCOME_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The send timeout. Backpressure for this long means that the coordinator is not reading.
 const SEND_MAX: Duration = Duration::from_secs(10);
@@ -183,6 +183,7 @@ impl<'a, L: FactSource> Session<'a, L> {
         }
     }
 
+    /// Connects to a coordinator and, if it leads, serves it. Returns only why the session ended.
     async fn connect_and_serve(
         &mut self,
         address: &str,
@@ -226,7 +227,7 @@ impl<'a, L: FactSource> Session<'a, L> {
             Ok::<_, Status>((incoming, first))
         };
 
-        let result = timeout(WELCOME_MAX, handshake).await;
+        let result = timeout(WELCOME_TIMEOUT, handshake).await;
         let (mut incoming, first) = result
             .map_err(|_| self.broken("the coordinator did not answer in time"))?
             .map_err(|status| self.classify_connect_error(&status))?;
@@ -239,9 +240,9 @@ impl<'a, L: FactSource> Session<'a, L> {
             return Err(SessionEnd::NotLeader { leader: welcome.leader_address });
         }
         let ping_interval = Duration::from_millis(welcome.ping_after_ms.into()).min(PING_AFTER_MAX);
-        if std::mem::replace(&mut self.queues.ping_after, ping_interval) < ping_interval
-            && !is_locked
-        {
+        let previous_interval = std::mem::replace(&mut self.queues.ping_after, ping_interval);
+        // A connection's ping interval is fixed, so reconnect if the leader asks for a longer one.
+        if previous_interval < ping_interval && !is_locked {
             return Err(SessionEnd::RateLimited);
         }
 
@@ -256,6 +257,7 @@ impl<'a, L: FactSource> Session<'a, L> {
         };
         let address = address.to_owned();
         self.new_leader = Some(NewLeader { address, welcome, channel, temporary: Vec::new() });
+        // A new leader is adopted later, once the ledger has recorded it.
         if !is_new {
             self.adopt_leader(&sender).await?;
         }
@@ -314,8 +316,8 @@ impl<'a, L: FactSource> Session<'a, L> {
         let entry = entry
             .map_err(|refusal| v1::Refusal { code: refusal.code.to_string(), why: refusal.why })?;
 
-        // Check before the welcome's entry extends the ledger, which could hide that it is an old
-        // copy.
+        // Check for a stale ledger now: appending the welcome's entry advances the position, which
+        // could hide that the ledger is an old copy.
         self.stale_ledger = welcome.committed_position > position
             || !welcome.stale_ledger.is_empty()
             || self.link.ledger.stale_reason().is_some();
@@ -407,8 +409,8 @@ impl<'a, L: FactSource> Session<'a, L> {
     }
 
     /// Returns a welcome's recovery act, if its signature is valid. Refuses the coordinator if the
-    /// signer is revoked. Only what this host knew before counts: so one that was offline
-    /// follows an act whose signer was revoked later.
+    /// signer is revoked. Only revocations known before this welcome count, so a host that was
+    /// offline still accepts an act whose signer was revoked afterwards.
     async fn verified_recovery_act(
         &self,
         welcome: &v1::Welcome,
@@ -422,7 +424,7 @@ impl<'a, L: FactSource> Session<'a, L> {
             Some(recovery_act::verify(&link.settings.tls.ca, &revoked, &signed))
         };
 
-        let result = timeout(WELCOME_MAX, tokio::task::spawn_blocking(verify)).await;
+        let result = timeout(WELCOME_TIMEOUT, tokio::task::spawn_blocking(verify)).await;
         match result.ok().and_then(Result::ok).flatten() {
             None => Ok(None),
             Some(Ok((act, signer))) => {
@@ -448,12 +450,13 @@ impl<'a, L: FactSource> Session<'a, L> {
         &mut self,
         mut incoming: Streaming<v1::ToHost>,
         sender: mpsc::Sender<v1::FromHost>,
-        changed: &mut watch::Receiver<u64>,
+        ledger_changes: &mut watch::Receiver<u64>,
         interval_ms: u64,
     ) -> Result<std::convert::Infallible, SessionEnd> {
         let mut probe_timer = interval(Duration::from_millis(interval_ms.max(10)));
         probe_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // Facts that waited for a session would look fresh: their age is measured from receipt.
+        // Discard facts from before this session. They would look fresh, because the coordinator
+        // measures their age from receipt.
         while self.queues.probe_results.try_recv().is_ok() {}
         self.flush_reports(&sender).await?;
 
@@ -467,7 +470,8 @@ impl<'a, L: FactSource> Session<'a, L> {
                     if awaits_echo {
                         return Err(self.broken("the coordinator did not answer in time"));
                     }
-                    let nonce = *self.ping.insert(self.link.next_id());
+                    let nonce = self.link.next_id();
+                    self.ping = Some(nonce);
                     self.send(&sender, from_host::Message::Ping(v1::Ping { nonce })).await?;
                     (ping_due, awaits_echo) = (Instant::now() + KEEPALIVE_TIMEOUT, true);
                 }
@@ -479,7 +483,7 @@ impl<'a, L: FactSource> Session<'a, L> {
                     self.handle_message(&sender, message).await?;
                 }
                 result = self.queues.ledger_queue.next_result() => self.handle_job_result(&sender, result?).await?,
-                changed = changed.changed() => {
+                changed = ledger_changes.changed() => {
                     changed.map_err(|_| self.broken("the ledger is gone"))?;
                     self.end_if_readmitted()?;
                     self.flush_reports(&sender).await?;
@@ -495,7 +499,7 @@ impl<'a, L: FactSource> Session<'a, L> {
                 Some(result) = self.queues.probe_results.recv() => {
                     let message = match result {
                         ProbeResult::Host(mut facts) => {
-                            // Only now: a probe may take a minute.
+                            // Read the clock when sending, because a probe may take a minute.
                             facts.standing.wall_ms = Some(grayfin_proto::clock::wall_ms());
                             self.sent_facts.encode(*facts)
                         }
@@ -613,7 +617,7 @@ impl<'a, L: FactSource> Session<'a, L> {
             {
                 self.link.request_hook(&request);
             }
-            // The coordinator repeats both.
+            // These requests cannot be followed now. The coordinator will send them again.
             to_host::Message::Temporary(_) | to_host::Message::Traffic(_) => {}
             to_host::Message::Committed(committed) => {
                 tracing::debug!(position = committed.position, "reports committed");

@@ -92,7 +92,7 @@ impl Link {
         });
         let cluster = &input.installation.cluster;
         let is_answered = |status: &SettingsStatus| {
-            status.get(cluster).is_some_and(|(steps, _)| *steps >= request_number)
+            status.get(cluster).is_some_and(|(answered, _)| *answered >= request_number)
         };
         let status = updates.wait_for(is_answered).await.map_err(|e| e.to_string())?;
         let problem = status.get(cluster).and_then(|(_, facts)| facts.problem.clone());
@@ -140,14 +140,15 @@ impl ControllerSettings {
         call: impl Future<Output = Result<ApplyOutcome, String>>,
     ) -> Result<bool, String> {
         let is_other = |it: &TemporarySetting| !it.is_same_setting(setting);
-        let was_applied = !self.applied.iter().all(is_other);
+        let was_applied = self.applied.iter().any(|it| it.is_same_setting(setting));
+        // Count the setting as applied beforehand: a call that fails may still have taken effect.
         if !undo && !was_applied {
             self.applied.push(setting);
         }
 
         let outcome = call.await?;
-        if outcome != ApplyOutcome::Done {
-            self.applied.retain(|it| was_applied || is_other(it));
+        if outcome != ApplyOutcome::Done && !was_applied {
+            self.applied.retain(is_other);
         }
         let is_first_refusal = self.deferred.iter().chain(&self.unsupported).all(is_other);
         if !matches!(outcome, ApplyOutcome::NotSent(_)) {
@@ -155,9 +156,11 @@ impl ControllerSettings {
             self.unsupported.retain(is_other);
         }
 
-        let (list, reason) = match outcome {
+        let (refused_settings, reason) = match outcome {
             ApplyOutcome::Done => {
-                self.applied.retain(|it| !undo || is_other(it));
+                if undo {
+                    self.applied.retain(is_other);
+                }
                 return Ok(true);
             }
             ApplyOutcome::OnlyAsLeader(why) if undo && was_applied => {
@@ -174,7 +177,7 @@ impl ControllerSettings {
             ApplyOutcome::OnlyAsLeader(why) => (&mut self.deferred, why),
         };
 
-        list.push(setting);
+        refused_settings.push(setting);
         if is_first_refusal {
             tracing::warn!(%reason, "the DolphinDB controller goes without a temporary setting");
         }
@@ -201,6 +204,7 @@ impl<L: FactSource> SettingsReconciler<L> {
         }
     }
 
+    /// Keeps the local controller's temporary settings as last requested, and publishes the status.
     pub(super) async fn run(mut self) {
         let mut target_updates = self.link.settings_targets.subscribe();
         let mut trust = self.link.watch_trust();
@@ -251,11 +255,19 @@ impl<L: FactSource> SettingsReconciler<L> {
         desired: &TemporarySettings,
         controller: Option<&LocalController>,
     ) -> Result<bool, String> {
-        let Some(controller) = controller.filter(|_| desired.version > 0) else { return Ok(false) };
+        let Some(controller) = controller else { return Ok(false) };
+        let was_ever_requested = desired.version > 0;
+        if !was_ever_requested {
+            return Ok(false);
+        }
         let target = (desired.version, controller.process.clone());
         let undo = desired.lock.is_none();
         if self.last_accepted == target {
-            let Some(settings) = self.controller_settings.as_mut().filter(|_| !undo) else {
+            if undo {
+                return Ok(false);
+            }
+            // This process has handled this version. Retry the settings that only a leader accepts.
+            let Some(settings) = self.controller_settings.as_mut() else {
                 return Ok(false);
             };
             let mut has_applied = false;
@@ -276,8 +288,8 @@ impl<L: FactSource> SettingsReconciler<L> {
         if Instant::now() < calls_expire_at
             && ledger.state(|state| may_have_pending_calls(state, &self.cluster, desired))
         {
-            // Report the wait to the coordinators. No step takes this for its response: 0 stands
-            // for no request.
+            // Report the wait to the coordinators. The request number is 0, so that no waiting step
+            // mistakes this status for its response.
             let why = "its host agent was restarted: for up to 10 s an earlier call can come late";
             self.publish_status(0, desired, Some(controller.clone()), Some(why.to_owned()));
             sleep_until(calls_expire_at).await;
@@ -336,9 +348,10 @@ impl<L: FactSource> SettingsReconciler<L> {
     }
 
     /// Publishes the status, and reports a change to the coordinators immediately.
+    /// `request_number` is the newest request of a step that this status answers.
     fn publish_status(
         &self,
-        steps: u64,
+        request_number: u64,
         desired: &TemporarySettings,
         controller: Option<LocalController>,
         problem: Option<String>,
@@ -365,9 +378,9 @@ impl<L: FactSource> SettingsReconciler<L> {
         };
 
         let has_changed = previous.as_ref() != Some(&facts);
-        self.link
-            .settings_status
-            .send_modify(|status| drop(status.insert(self.cluster.clone(), (steps, facts))));
+        self.link.settings_status.send_modify(|status| {
+            status.insert(self.cluster.clone(), (request_number, facts));
+        });
         if has_changed {
             self.probes.schedule(&self.cluster, ProbeKind::Host);
         }

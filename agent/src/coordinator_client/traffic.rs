@@ -64,6 +64,7 @@ impl Link {
     }
 }
 
+/// Runs the traffic hooks that the coordinator requests, and retries a request that stays pending.
 pub(super) async fn hook_loop(link: Arc<Link>, cluster: ClusterId) {
     let Some(site) = link.hook_site(&cluster) else { return };
     let mut requests = link.hook_requests.subscribe();

@@ -30,9 +30,9 @@ const FOREIGN_BITS: u32 = 0o077;
 const LOGINS_AT_ONCE: u32 = 2;
 /// After this many rejections with an unrecognized message, logins to the account are suspended for
 /// a while. Servers lock an account after five.
-const STRANGE_MAX: u32 = 3;
+const UNRECOGNIZED_REJECTIONS_MAX: u32 = 3;
 /// How long logins are suspended: the server counts wrong passwords for ten minutes.
-const REST: Duration = Duration::from_secs(600);
+const LOGIN_BACKOFF: Duration = Duration::from_secs(600);
 
 /// Why no database login is available.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -198,7 +198,11 @@ impl Credentials {
 
         let mut state = self.state();
         let is_same = state.stamp == Some(stamp);
-        let logins = if is_same && is_settled { return } else { read_logins(&self.file) };
+        // A file that was just written can change again without getting a new timestamp.
+        if is_same && is_settled {
+            return;
+        }
+        let logins = read_logins(&self.file);
         if is_same && logins == state.logins {
             return;
         }
@@ -288,14 +292,15 @@ impl Credentials {
                 refused_accounts.for_each(|it| *it = AccountState::default());
             }
             Err(ddb::Error::Refused { text, endpoint, .. }) => {
-                let suspended_until = is_lockout(text).then(|| Instant::now() + REST);
-                let scope = match &account_state.scope {
-                    _ if is_lockout(text) => RefusalScope::Everywhere,
-                    // A login that was in flight earns no further attempt.
-                    current if account_state.refused.is_some() => current.clone(),
-                    RefusalScope::Limited
-                    | RefusalScope::Unconfirmed(_)
-                    | RefusalScope::Everywhere => RefusalScope::Unconfirmed(endpoint.host.clone()),
+                let suspended_until = is_lockout(text).then(|| Instant::now() + LOGIN_BACKOFF);
+                let scope = if is_lockout(text) {
+                    RefusalScope::Everywhere
+                } else if account_state.refused.is_some() {
+                    // This login was in flight when another was refused. Keep the scope, so that it
+                    // does not allow one more attempt.
+                    account_state.scope.clone()
+                } else {
+                    RefusalScope::Unconfirmed(endpoint.host.clone())
                 };
                 let refused = Some(text.clone());
                 let refusal =
@@ -304,9 +309,9 @@ impl Credentials {
             }
             Err(ddb::Error::Server { tag: None, text, .. }) if !is_transient(text) => {
                 account_state.unrecognized_rejections += 1;
-                if account_state.unrecognized_rejections >= STRANGE_MAX {
+                if account_state.unrecognized_rejections >= UNRECOGNIZED_REJECTIONS_MAX {
                     account_state.unrecognized_rejections = 0;
-                    account_state.suspended_until = Some(Instant::now() + REST);
+                    account_state.suspended_until = Some(Instant::now() + LOGIN_BACKOFF);
                 }
             }
             // The server said nothing about the password.
@@ -458,7 +463,7 @@ pub(super) fn is_transient(text: &str) -> bool {
             .any(|part| lower.contains(part))
 }
 
-/// Reads the file. The error text never holds a line of it.
+/// Reads the credentials file. An error never quotes the file, because it holds passwords.
 fn read_logins(file: &Path) -> Result<BTreeMap<Account, ddb::Login>, String> {
     let path = file.display();
     let metadata =
@@ -489,20 +494,17 @@ fn read_logins(file: &Path) -> Result<BTreeMap<Account, ddb::Login>, String> {
 /// Says what is wrong with a line of the file, without a character of its value.
 fn explain_bad_line(line: &str) -> &'static str {
     let pair = line.split_once(['=', '＝']).map(|(key, value)| (key.trim(), value.trim()));
-    match pair {
-        Some(("user" | "password", value))
-            if !value.starts_with(['"', '\'']) || !line.contains('=') =>
-        {
-            "put the value in straight quotes, as in `password = '…'`"
+    if let Some(("user" | "password", value)) = pair {
+        let has_ascii_punctuation = value.starts_with(['"', '\'']) && line.contains('=');
+        if !has_ascii_punctuation {
+            return "put the value in straight quotes, as in `password = '…'`";
         }
-        Some(("user" | "password", value))
-            if value.starts_with('"')
-                && (value.contains('\\') || value.matches('"').count() != 2) =>
-        {
-            "put the value in single quotes: between double ones `\\` and `\"` have a meaning"
+        let needs_escaping = value.contains('\\') || value.matches('"').count() != 2;
+        if value.starts_with('"') && needs_escaping {
+            return "put the value in single quotes: between double ones `\\` and `\"` have a meaning";
         }
-        Some(_) | None => "expected `[probe]` and `[operate]` with `user` and `password`",
     }
+    "expected `[probe]` and `[operate]` with `user` and `password`"
 }
 
 #[cfg(test)]

@@ -316,7 +316,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
             };
             self.reader.read_exact(bytes).await?;
 
-            let chunks = bytes.as_chunks_mut::<N>().0;
+            let (chunks, _) = bytes.as_chunks_mut::<N>();
             if !self.is_little_endian {
                 chunks.iter_mut().for_each(|chunk| chunk.reverse());
             }
@@ -368,7 +368,8 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         Ok(texts)
     }
 
-    /// Reads a SYMBOL vector with its base.
+    /// Reads a SYMBOL vector: a list of strings (the base), then one index into it per row. A base
+    /// of size 0 refers to an earlier base with the same id.
     async fn read_symbols(&mut self, rows: usize) -> Result<Vector, DecodeError> {
         let id = self.read_i32().await?;
         let size = self.read_count("symbols").await?;
@@ -377,8 +378,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
             Some(base) => base,
             None => {
                 let base = Arc::new(self.read_strings(size).await?);
-                // A table has at most a few bases; the map cannot grow without strings or type
-                // headers arriving.
+                // Charge for the map entry, so that even empty bases use up the reply's budget.
                 self.charge(64)?;
                 self.symbol_bases.insert(id, Arc::clone(&base));
                 base
@@ -445,6 +445,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     /// Skips a matrix after its type header.
     async fn skip_matrix(&mut self, depth: usize) -> Result<Value, DecodeError> {
         let labels = self.read_bytes(1).await?.first().copied().unwrap_or(0);
+        // The two low bits say whether row labels and column labels follow.
         for bit in [1, 2] {
             if labels & bit != 0 {
                 self.read_nested_vector(depth).await?;
@@ -452,7 +453,8 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         }
 
         let (code, form) = self.read_type_header().await?;
-        if form != 3 && form != 1 {
+        let is_vector_or_matrix = form == 1 || form == 3;
+        if !is_vector_or_matrix {
             return malformed(format!("form {form} inside a matrix"));
         }
         let rows = self.read_count("rows").await?;
@@ -483,6 +485,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
             return malformed(format!("{width} columns"));
         }
 
+        // Skip the table's name.
         self.read_string().await?;
         let names = self.read_strings(width).await?;
         self.symbol_bases.clear();

@@ -178,7 +178,7 @@ impl Connection {
         match (connection.read_reply(&limits, true).await, login) {
             (Ok(value), login) => {
                 let is_refused = value.boolean() == Some(false);
-                if let (true, Some(login)) = (is_refused, login) {
+                if is_refused && let Some(login) = login {
                     return Err(connection.login_error(login, "the node answered `false`"));
                 }
                 connection.usable = true;
@@ -320,6 +320,8 @@ impl Connection {
         write.await.map_err(|error| self.io_error(CallStage::Write, error))
     }
 
+    /// Reads a reply: a header (session id, object count, byte order), a status line, and at most
+    /// one object.
     async fn read_reply(
         &mut self,
         limits: &ReplyLimits,

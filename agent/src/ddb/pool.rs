@@ -181,11 +181,12 @@ impl PooledConnection<'_> {
         response: Result<Value, Error>,
     ) -> Result<Value, Error> {
         let credentials = &self.pool.credentials;
+        let (_, account) = self.key;
         match &response {
             Ok(_) => {
-                functions
-                    .iter()
-                    .for_each(|name| credentials.record_privilege(name, self.key.1, None));
+                for name in functions {
+                    credentials.record_privilege(name, account, None);
+                }
             }
             Err(error) => {
                 let text = error.server_text().unwrap_or_default();
@@ -194,7 +195,7 @@ impl PooledConnection<'_> {
                     .find(|name| text.contains(**name))
                     .or_else(|| functions.first());
                 if let Some(name) = denied_function {
-                    credentials.record_privilege(name, self.key.1, Some(error));
+                    credentials.record_privilege(name, account, Some(error));
                 }
             }
         }
@@ -272,34 +273,35 @@ impl Pool {
         account: Account,
         deadline: Duration,
     ) -> Result<PooledConnection<'_>, QueryError> {
-        let key = (endpoint(spec), account);
+        let endpoint = endpoint(spec);
         let tls = self.tls_for(spec);
 
         let (connection, generation) = if account == Account::Guest {
-            let connection = Connection::open(&key.0, None, tls, deadline).await?;
+            let connection = Connection::open(&endpoint, None, tls, deadline).await?;
             (connection, self.credentials.generation())
         } else {
             let attempt = self.credentials.begin_login(account).await?;
-            let connection = Connection::open(&key.0, Some(&attempt.login), tls, deadline).await;
+            let connection = Connection::open(&endpoint, Some(&attempt.login), tls, deadline).await;
             let outcome = connection.as_ref().map(|_| ());
             self.credentials.record_login(account, attempt.generation, outcome);
             (connection?, attempt.generation)
         };
-        Ok(self.lease(key, generation, connection, false))
+        Ok(self.lease((endpoint, account), generation, connection, false))
     }
 
     fn tls_for(&self, spec: &NodeSpec) -> Option<&Tls> {
         self.tls.as_ref().filter(|tls| !tls.controllers_only || spec.role == NodeRole::Controller)
     }
 
-    /// Tries a refused login on the first of these nodes that is on another host, and answers.
+    /// Repeats a refused login on the first responsive node of another host, to learn whether the
+    /// login is refused everywhere.
     pub(crate) async fn confirm_refusal(&self, nodes: &[NodeSpec], deadline: Duration) {
         let Some(attempt) = self.credentials.begin_second_login() else { return };
 
         let mut is_refused = None;
         for spec in nodes.iter().filter(|it| it.address != attempt.refused_by) {
             let (endpoint, tls) = (endpoint(spec), self.tls_for(spec));
-            // A node that hangs might count the attempt later.
+            // Connect without a login first: a node that hangs might count a failed login later.
             if Connection::open(&endpoint, None, tls, deadline).await.is_err() {
                 continue;
             }
@@ -309,7 +311,7 @@ impl Pool {
                     is_refused = Some(outcome.is_err());
                     break;
                 }
-                // It may have been counted, so only one more node is asked.
+                // An unclear failure may count towards a lockout, so stop after the second one.
                 Err(_) if is_refused.is_some() => break,
                 Err(_) => is_refused = Some(false),
             }
@@ -354,7 +356,8 @@ impl Pool {
             .map(|(_, response)| response)
     }
 
-    /// The same, with the account that got the response: a guest may be told less.
+    /// Calls a read-only function, as a guest if the login fails. Also returns the account that was
+    /// used, because a guest may be told less.
     pub async fn query_as_anybody(
         &self,
         spec: &NodeSpec,

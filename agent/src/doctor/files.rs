@@ -98,7 +98,8 @@ pub fn read(folder: &Path) -> Result<DirInspection, Error> {
     read_for_upgrade(folder, None)
 }
 
-/// The same, with the assessment of an upgrade between two versions.
+/// Inspects DolphinDB's configuration files and plugins in a directory. With `versions` (from, to),
+/// it also assesses that upgrade.
 pub fn read_for_upgrade(
     folder: &Path,
     versions: Option<[&DdbVersion; 2]>,
@@ -327,7 +328,7 @@ fn collect_remarks(
     let has_node_list = matches!(config.nodes, Observed::Known(Some(_)));
     let topology = topology_remark(nodes, files, has_node_list);
 
-    // Beside a single controller, the rest of the layout does not matter.
+    // A single controller prevents a rolling upgrade anyway, so other layout risks are left out.
     let risks = assess::layout(config, nodes).risks().into_iter();
     let risks = risks.filter(|_| single_controller_warning(nodes).is_none());
     let layout = risks.map(|it| [it.what, it.effect, it.remedy].join("; "));

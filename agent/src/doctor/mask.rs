@@ -70,7 +70,7 @@ pub fn redact(
     register_names(&mut masks, report, users, hostname);
 
     let mut scrubbed = report.clone();
-    // Meaningless to the recipient.
+    // The boot ID means nothing to the recipient.
     scrubbed.host.boot_id.clear();
     scrubbed.masked = true;
     // A handler's error may quote the site's data.
@@ -119,6 +119,7 @@ fn register_names(masks: &mut Masks, report: &DoctorReport, users: &[String], ho
     }
 }
 
+/// Redacts all strings in a JSON value. A field's name selects the rule for its content.
 fn redact_value(value: &mut Value, rule: MaskRule, masks: &mut Masks) {
     match value {
         Value::String(text) => match rule {
@@ -133,8 +134,8 @@ fn redact_value(value: &mut Value, rule: MaskRule, masks: &mut Masks) {
                     KNOWN => rule,
                     UNKNOWN => MaskRule::Words,
                     COLUMN => MaskRule::Names,
-                    // A failed call has one word here, a gap in the list of memory objects a
-                    // sentence.
+                    // `why` is either a fixed keyword (of a failed call) or a sentence (about
+                    // unlisted memory objects). Only the sentence needs redacting.
                     "why" if value.as_str().is_some_and(|text| text.contains(' ')) => {
                         MaskRule::Words
                     }
@@ -240,11 +241,9 @@ impl Masks {
     /// Reads the name or word at the start of a text. Returns its length and its replacement.
     fn redact_next(&mut self, text: &str, strict: bool) -> (usize, String) {
         let is_name_char = |c: char| c.is_alphanumeric() || INSIDE.contains(&c);
-        let end = text.char_indices().take(NAME_MAX).find(|(_, c)| !is_name_char(*c));
-        let end = end.map_or_else(
-            || text.char_indices().nth(NAME_MAX).map_or(text.len(), |(index, _)| index),
-            |(index, _)| index,
-        );
+        let delimiter = text.char_indices().take(NAME_MAX).find(|(_, c)| !is_name_char(*c));
+        let first_after_name = delimiter.or_else(|| text.char_indices().nth(NAME_MAX));
+        let end = first_after_name.map_or(text.len(), |(index, _)| index);
 
         // Match the longest prefix: `db1.example` before `db1`.
         let mut name = text.split_at(end).0;

@@ -195,7 +195,7 @@ const WIDTHS: [usize; 4] = [2, 26, 21, 23];
 /// Where the details of a row begin.
 const INDENT: &str = "        ";
 /// The width of the details.
-const DETAIL: usize = 72;
+const DETAIL_WIDTH: usize = 72;
 
 /// The evaluation of a report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -249,7 +249,8 @@ impl Findings {
         }
 
         writeln!(out)?;
-        if self.well {
+        let has_passed = self.well;
+        if has_passed {
             return writeln!(out, "A rollout can rely on all of this.");
         }
 
@@ -262,9 +263,8 @@ impl Findings {
                 ("do", row.remedy.as_ref()),
             ];
             for (label, text) in details {
-                for (index, line) in
-                    text.map(|text| wrap_text(text, DETAIL)).into_iter().flatten().enumerate()
-                {
+                let Some(text) = text else { continue };
+                for (index, line) in wrap_text(text, DETAIL_WIDTH).into_iter().enumerate() {
                     let prefix =
                         if index == 0 { format!("  {label:4}  ") } else { INDENT.to_owned() };
                     writeln!(out, "{prefix}{line}")?;
@@ -317,7 +317,8 @@ fn print_table<const N: usize>(
     let widths: [usize; N] = std::array::from_fn(column_width);
 
     for row in &wrapped_rows {
-        for line_index in 0..row.iter().map(Vec::len).max().unwrap_or(0) {
+        let row_height = row.iter().map(Vec::len).max().unwrap_or(0);
+        for line_index in 0..row_height {
             let cell = |(cell, width): (&Vec<String>, usize)| {
                 let text = cell.get(line_index).map_or("", String::as_str);
                 format!("{text:width$}")

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The remedy for an unexpected response from DolphinDB.
-const SEND: &str =
+const SEND_REPORT_REMEDY: &str =
     "write a report with `grayfin-agent doctor --report FILE` and send it to the makers of Grayfin";
 
 /// The section of the doctor's table that a row belongs to.
@@ -107,7 +107,7 @@ fn unknown_fact_remedy(report: &DoctorReport) -> &'static str {
         })
     };
     if report.tried.iter().any(has_unknown_shape) {
-        SEND
+        SEND_REPORT_REMEDY
     } else {
         "fix what it names, and run this again"
     }
@@ -167,25 +167,31 @@ fn host_rows(report: &DoctorReport) -> Vec<Row> {
     rows.push(packages_row(host));
     rows.extend(host.workload.iter().flat_map(workload_rows));
 
+    rows.extend(problem_rows(report));
+    rows
+}
+
+/// One failed row for each problem of the host, then one passed row for each note.
+fn problem_rows(report: &DoctorReport) -> Vec<Row> {
+    let host = &report.host;
     let is_denied = |result: &ApiCheckResult| {
         matches!(result.outcome, ApiCheckOutcome::Failed { why: ApiCheckFailure::Right, .. })
     };
     let denied_functions: BTreeSet<&str> =
         report.tried.iter().filter(|it| is_denied(it)).map(|it| it.function.as_str()).collect();
-    // The row for the denied function already reports this.
+    // A denied function already has a row, so its missing right needs no second one.
     let is_reported =
         |it: &Problem| it.code == Code::RightMissing && denied_functions.contains(&*it.subject);
-    rows.extend(host.problems.iter().filter(|it| !is_reported(it)).map(|problem| {
+    let mut rows = Vec::new();
+    for problem in host.problems.iter().filter(|it| !is_reported(it)) {
         let row =
             Row::passed(RowCategory::Host, &problem.subject, "nothing to fix", &problem.detail);
         let remedy = format!("fix it; `grayfin help {}` says how", problem.code);
-        row.with_failure(problem.code.title(), remedy)
-    }));
-
-    let note = |note: &Problem| {
-        Row::passed(RowCategory::Host, &note.subject, "worth knowing", &note.detail)
-    };
-    rows.extend(host.notes.iter().map(note));
+        rows.push(row.with_failure(problem.code.title(), remedy));
+    }
+    for note in &host.notes {
+        rows.push(Row::passed(RowCategory::Host, &note.subject, "worth knowing", &note.detail));
+    }
     rows
 }
 
@@ -246,13 +252,14 @@ fn process_rows(host: &HostFacts) -> Vec<Row> {
         };
         match &node.process {
             ProcessState::Running(_) => {}
-            ProcessState::Absent => rows.push(
-                row(["it does not run", &node.last_words].join("; ").trim_end_matches("; "))
-                    .with_failure(
-                        "Grayfin cannot check a node that is down",
-                        "start it, and check again",
-                    ),
-            ),
+            ProcessState::Absent => {
+                let last_log_line = node.last_words.as_str();
+                let actual = ["it does not run", last_log_line].join("; ");
+                rows.push(row(actual.trim_end_matches("; ")).with_failure(
+                    "Grayfin cannot check a node that is down",
+                    "start it, and check again",
+                ));
+            }
             ProcessState::Unknown(why) => rows.push(row(why).with_failure(
                 "Grayfin does not stop a process that it cannot identify",
                 "run this as root, as the host agent does",
@@ -294,8 +301,8 @@ fn start_marker_row(node: &NodeFacts) -> Option<Row> {
         None => row("left out at its logLevel, not needed"),
         Some(Observed::Known(true)) => row("found"),
         Some(_) if node.ready == Observed::Known(true) => row("not found, not needed"),
-        Some(Observed::Known(false)) => row("not there").with_failure(effect, SEND),
-        Some(Observed::Unknown(why)) => row(why).with_failure(effect, SEND),
+        Some(Observed::Known(false)) => row("not there").with_failure(effect, SEND_REPORT_REMEDY),
+        Some(Observed::Unknown(why)) => row(why).with_failure(effect, SEND_REPORT_REMEDY),
     })
 }
 
@@ -483,17 +490,19 @@ fn node_rows(nodes: &Observed<Vec<ClusterNode>>) -> Vec<Row> {
     })];
 
     let specs: Vec<_> = nodes.known().into_iter().flatten().map(|node| node.spec.clone()).collect();
-    rows.extend(single_controller_warning(&specs).map(|_| {
-        Row::passed(RowCategory::Cluster, "controllers", "three or more", "one").with_failure(
+    if single_controller_warning(&specs).is_some() {
+        let row = Row::passed(RowCategory::Cluster, "controllers", "three or more", "one");
+        rows.push(row.with_failure(
             "the cluster stands still while it is down",
             "upgrade this cluster by hand, or give it high availability",
-        )
-    }));
+        ));
+    }
 
     let unhealthy_nodes = nodes.known().into_iter().flatten().filter(|node| !is_healthy(node));
     rows.extend(unhealthy_nodes.map(|node| {
         let why = node.answers.why_unknown().or_else(|| node.version.why_unknown());
-        let actual = match (node.up, why) {
+        let is_up_for_leader = node.up;
+        let actual = match (is_up_for_leader, why) {
             (_, Some(why)) => why.to_owned(),
             (false, None) => "the leading controller counts it as down".to_owned(),
             (true, None) => "it says that it is not ready".to_owned(),
@@ -523,7 +532,7 @@ const NAMED_MAX: usize = 4;
 /// The row of the fact shows whether the fallback works.
 const FALLBACK: &str = "not readable, a fallback is used";
 /// The remedy for a failed login.
-const CREDENTIALS: &str = "correct the file that `credentials_file` names, and check again";
+const LOGIN_REMEDY: &str = "correct the file that `credentials_file` names, and check again";
 
 /// Whether a rollout can rely on what a row checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -559,9 +568,11 @@ fn call_rows(report: &DoctorReport) -> Vec<Row> {
             }
         }
 
-        // Orca's filters are not tried: a rollout continues whatever they return.
+        // Optional functions, such as Orca's filters, get no "not asked" row: a rollout
+        // continues whatever they return.
         let is_optional = function.may_miss && function.has_fallback;
-        if groups.is_empty() && !function.needs.is_empty() && !is_optional {
+        let lacks_prerequisite = groups.is_empty() && !function.needs.is_empty();
+        if lacks_prerequisite && !is_optional {
             let actual = format!("not asked: that needs {}", function.needs);
             rows.push(Row::passed(
                 RowCategory::Call,
@@ -580,7 +591,7 @@ fn call_rows(report: &DoctorReport) -> Vec<Row> {
             "a login that works",
             text,
         );
-        row.with_failure("nothing can be asked with it, and no host goes down", CREDENTIALS)
+        row.with_failure("nothing can be asked with it, and no host goes down", LOGIN_REMEDY)
     }));
 
     rows.extend(report.tried.iter().filter(|result| !is_in_catalogue(result)).map(|result| {
@@ -636,6 +647,8 @@ fn function_label(function: &Function) -> String {
     }
 }
 
+/// Decides whether a rollout can work with the outcome of one call. An advisory function always
+/// passes; `function.without` describes the effect of not having its answer.
 fn evaluate_call(
     function: &Function,
     outcome: &ApiCheckOutcome,
@@ -649,14 +662,16 @@ fn evaluate_call(
                 Ok(()) => RowVerdict::Good(""),
                 Err(_) if function.is_advisory => RowVerdict::Good(function.without),
                 Err(_) if function.has_fallback => RowVerdict::Good(FALLBACK),
-                Err(mismatch) => failure(format!("{mismatch}, but {schema}"), SEND),
+                Err(mismatch) => failure(format!("{mismatch}, but {schema}"), SEND_REPORT_REMEDY),
             };
         }
         ApiCheckOutcome::Failed { why, text } => (*why, text.clone()),
     };
 
+    if function.is_advisory {
+        return RowVerdict::Good(function.without);
+    }
     match why {
-        _ if function.is_advisory => RowVerdict::Good(function.without),
         ApiCheckFailure::Absent if version.is_some_and(|version| !function.exists_in(version)) => {
             RowVerdict::Good("not in this version yet")
         }
@@ -666,7 +681,9 @@ fn evaluate_call(
         ApiCheckFailure::Absent | ApiCheckFailure::Error if function.has_fallback => {
             RowVerdict::Good(FALLBACK)
         }
-        ApiCheckFailure::Absent => failure("this version does not have it".to_owned(), SEND),
+        ApiCheckFailure::Absent => {
+            failure("this version does not have it".to_owned(), SEND_REPORT_REMEDY)
+        }
         ApiCheckFailure::StreamingOff => RowVerdict::Good("streaming is off"),
         ApiCheckFailure::Right => {
             let account = function.account;
@@ -676,11 +693,11 @@ fn evaluate_call(
             );
             RowVerdict::Bad { came: text, remedy }
         }
-        ApiCheckFailure::Login => failure(text, CREDENTIALS),
+        ApiCheckFailure::Login => failure(text, LOGIN_REMEDY),
         ApiCheckFailure::Silent => failure(
             text,
             "see whether the node runs and can be reached from this host, and check again",
         ),
-        ApiCheckFailure::Error => failure(text, SEND),
+        ApiCheckFailure::Error => failure(text, SEND_REPORT_REMEDY),
     }
 }

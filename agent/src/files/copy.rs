@@ -23,15 +23,15 @@ use crate::files::{
 pub(super) const ONE_BY_ONE_MAX: usize = 512;
 
 /// The number of concurrent fsyncs.
-const FLUSHED_AT_ONCE: usize = 16;
+const FSYNC_WORKERS: usize = 16;
 
 /// For smaller files a copy is as fast as a reflink.
-const SHARED_MIN: u64 = 64 << 10;
+const REFLINK_BYTES_MIN: u64 = 64 << 10;
 
 /// `stat` counts blocks of this size, whatever the file system's own are.
 const STAT_BLOCK: u64 = 512;
 
-/// Fsyncs files and directories, whoever wrote them.
+/// Fsyncs files and directories. If there are many, syncs their whole file systems instead.
 pub fn sync_paths(
     disk: &dyn Disk,
     files: &[PathBuf],
@@ -58,13 +58,13 @@ pub(super) fn sync_each_path(
     files: &[PathBuf],
     folders: &BTreeSet<PathBuf>,
 ) -> Result<(), Error> {
-    parallel_for_each(files, FLUSHED_AT_ONCE, |_, path| {
+    parallel_for_each(files, FSYNC_WORKERS, |_, path| {
         let file = disk.open_read(path).map_err(Error::with_context("open", path))?;
         disk.sync_file(&file, path).map_err(Error::with_context("make durable", path))
     })?;
 
     let folders: Vec<&PathBuf> = folders.iter().collect();
-    parallel_for_each(&folders, FLUSHED_AT_ONCE, |_, path| {
+    parallel_for_each(&folders, FSYNC_WORKERS, |_, path| {
         disk.sync_dir(path).map_err(Error::with_context("make durable", path))
     })
 }
@@ -121,11 +121,12 @@ impl<'a> Copier<'a> {
             self.transfer(&mut WorkerBuffer::default(), (&source, from), (&target, to), &metadata)?;
         self.apply_attributes(&target, to, attributes)?;
         self.disk.sync_file(&target, to).map_err(Error::with_context("make durable", to))?;
-        Ok(digests.finish().0)
+        let (sha256, _blake3) = digests.finish();
+        Ok(sha256)
     }
 
     /// Reads a walked file and returns whether it matches its copy. Fails if the file was replaced
-    /// since the walk. Size and mtime are trusted only if they differ.
+    /// since the walk. Equal size and mtime are not enough: the content is hashed too.
     pub(super) fn matches_copy(
         &self,
         buffer: &mut WorkerBuffer,
@@ -148,6 +149,7 @@ impl<'a> Copier<'a> {
         Ok(size == copy.size && blake3 == copy.quick)
     }
 
+    /// Opens a walked file. Fails if the file was replaced or written since the walk.
     fn open_unchanged(
         &self,
         buffer: &mut WorkerBuffer,
@@ -215,10 +217,12 @@ impl<'a> Copier<'a> {
         metadata: &Metadata,
     ) -> Result<Digests, Error> {
         let size = metadata.len();
-        let is_reflinked = buffer.can_reflink
-            && size >= SHARED_MIN
+        let should_try_reflink = buffer.can_reflink && size >= REFLINK_BYTES_MIN;
+        let is_reflinked = should_try_reflink
             && self.disk.reflink(source, target, to).map_err(Error::with_context("write", to))?;
-        buffer.can_reflink &= is_reflinked || size < SHARED_MIN;
+        if should_try_reflink && !is_reflinked {
+            buffer.can_reflink = false;
+        }
 
         let has_holes = metadata.blocks().saturating_mul(STAT_BLOCK) < size;
         let mut digests = Digests::default();
@@ -267,6 +271,7 @@ impl<'a> Copier<'a> {
         Ok(digests)
     }
 
+    /// Hashes a hole of a sparse file as `length` zeros, without reading or writing.
     fn skip_hole(
         &self,
         digests: &mut Digests,

@@ -83,7 +83,7 @@ pub(super) fn open(path: &Path) -> io::Result<OwnedFd> {
     }
 }
 
-/// Opens a file to read it.
+/// Opens a file for reading. Follows only the symlinks that `resolve_path` considers safe.
 pub(crate) fn open_file(path: &Path) -> io::Result<File> {
     assert_can_block();
     // Without NONBLOCK, a FIFO put in the file's place would block the open.
@@ -128,6 +128,8 @@ impl FollowedLink {
     }
 }
 
+/// Opens a path one component at a time, and returns an `O_PATH` handle. A symlink that belongs
+/// to neither root nor this user must pass `FollowedLink::is_safe` once its target is resolved.
 fn resolve_path(path: &Path, purpose: OpenPurpose) -> io::Result<OwnedFd> {
     let open_base = |path: &Path| {
         let base = if path.is_absolute() { "/" } else { "." };
@@ -142,8 +144,9 @@ fn resolve_path(path: &Path, purpose: OpenPurpose) -> io::Result<OwnedFd> {
     while let Some(name) = remaining.pop_front() {
         if !pending_links.is_empty() {
             let folder = rustix::fs::fstat(&current)?;
+            let is_world_searchable = folder.st_mode & 0o001 != 0;
             for link in &mut pending_links {
-                link.can_traverse &= folder.st_mode & 0o001 != 0 || folder.st_uid == link.owner;
+                link.can_traverse &= is_world_searchable || folder.st_uid == link.owner;
             }
         }
 
@@ -154,7 +157,8 @@ fn resolve_path(path: &Path, purpose: OpenPurpose) -> io::Result<OwnedFd> {
             if link_count > LINKS_MAX {
                 return Err(Errno::LOOP.into());
             }
-            if stat.st_uid != 0 && stat.st_uid != euid {
+            let is_owner_trusted = stat.st_uid == 0 || stat.st_uid == euid;
+            if !is_owner_trusted {
                 let components_after = remaining.len();
                 let owner = stat.st_uid;
                 pending_links.push(FollowedLink { components_after, owner, can_traverse: true });
@@ -171,6 +175,7 @@ fn resolve_path(path: &Path, purpose: OpenPurpose) -> io::Result<OwnedFd> {
             current = next;
         }
 
+        // Check each link whose target is now fully resolved.
         while let Some(link) = pending_links.pop_if(|link| link.components_after == remaining.len())
         {
             let target_stat = rustix::fs::fstat(&current)?;
@@ -390,6 +395,7 @@ pub(super) fn walk_live(
     walk_with(root, skip, &|error| error.kind() == io::ErrorKind::NotFound)
 }
 
+/// Lists a tree, parents before their children, without following symlinks.
 fn walk_with(
     root: &Path,
     skip: &dyn Fn(&Path) -> bool,

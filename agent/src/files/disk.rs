@@ -40,6 +40,8 @@ pub fn find_shortages(
     Ok(compute_shortages(&resolved, floor_bytes))
 }
 
+/// Returns the volumes that lack space for their requirements plus a reserve of `floor_bytes`.
+///
 /// A directory with a quota appears as a smaller volume on the same device. What is written there
 /// also uses space on the larger volume.
 pub(super) fn compute_shortages(
@@ -405,6 +407,7 @@ pub enum NewEntry<'a> {
     Link(&'a Path),
 }
 
+/// Creates an entry with its attributes in a private directory, then renames it to `path`.
 fn create_staged(
     entry: NewEntry<'_>,
     path: &Path,

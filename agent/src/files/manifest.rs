@@ -283,6 +283,7 @@ impl<'a> CompareOptions<'a> {
         Ok(comparison)
     }
 
+    /// Returns how the tree differs from one entry, if it does, and the number of bytes hashed.
     fn compare_entry(
         &self,
         buffer: &mut WorkerBuffer,
@@ -299,6 +300,7 @@ impl<'a> CompareOptions<'a> {
         Ok((mismatch.map(|what| Difference { path, what }), bytes))
     }
 
+    /// Describes the first mismatch between a path and its entry. Also returns the bytes hashed.
     fn compare_path(
         &self,
         buffer: &mut WorkerBuffer,
@@ -333,7 +335,9 @@ impl<'a> CompareOptions<'a> {
             }
             FileKind::File { sha256, .. } => {
                 let file = open_for_verify(self.disk, buffer, path, from_disk);
-                let blake3 = self.quick.and_then(|blake3| blake3.get(sha256));
+                // Prefer the faster BLAKE3 if that digest of the content is known.
+                let blake3 = self.quick.and_then(|by_sha256| by_sha256.get(sha256));
+                let expected_digest = blake3.unwrap_or(sha256);
                 let hash = if blake3.is_some() { blake3_open_file } else { sha256_open_file };
                 let hash_result = file.and_then(|file| {
                     hash(self.disk, (&file, path), &mut buffer.buffer, self.control)
@@ -341,7 +345,7 @@ impl<'a> CompareOptions<'a> {
                 match hash_result {
                     Ok((digest, length)) => {
                         bytes = length;
-                        (&digest != blake3.unwrap_or(sha256))
+                        (&digest != expected_digest)
                             .then(|| "has another content (SHA-256 differs)".to_owned())
                     }
                     Err(Error::Stopped) => return Err(Error::Stopped),
@@ -349,7 +353,8 @@ impl<'a> CompareOptions<'a> {
                 }
             }
         };
-        if mismatch.is_some() || !self.attributes || entry.kind == FileKind::Special {
+        let should_compare_attributes = self.attributes && entry.kind != FileKind::Special;
+        if mismatch.is_some() || !should_compare_attributes {
             return Ok((mismatch, bytes));
         }
 
@@ -383,7 +388,7 @@ fn open_for_verify(
         buffer.source_dir(path).map_err(Error::with_context("open the directory of", path))?;
     let file = disk.open_read_in(folder, path).map_err(Error::with_context("open", path))?;
     if from_disk {
-        // Only advisory: a failure makes the verification weaker, not wrong.
+        // Evict the file from the page cache. If that fails, the cached content is verified.
         rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap_or_default();
     }
     Ok(file)

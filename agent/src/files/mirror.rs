@@ -96,12 +96,14 @@ struct Mirror<'a> {
     dirty_dirs: BTreeSet<PathBuf>,
 }
 
-/// Makes each destination match its source, and verifies it: every source file is read, whatever
-/// its size and times are. A copy with the same hash stays; the others are recreated and read back.
-/// Symlinks are copied as symlinks; sockets, pipes and devices are only recorded. Files written
-/// meanwhile are copied again, so that all copies are of one point in time; fails if that does not
-/// converge. The caller removes what was copied by then. `report_total` receives the number of
-/// bytes that will be read if no copy has to be recreated.
+/// Makes each destination a verified copy of its source. After a failure the caller cleans up.
+///
+/// Every source file is read. An existing copy with the same hash stays; the others are recreated
+/// and read back. Symlinks are copied as symlinks; sockets, pipes and devices are only recorded.
+///
+/// If a source changes meanwhile, another round follows, up to `ROUNDS_MAX`, so that all copies
+/// show one point in time. `report_total` receives the number of bytes that will be read if no
+/// copy has to be recreated.
 pub fn mirror(
     copier: &Copier<'_>,
     trees: &[Tree<'_>],
@@ -119,7 +121,7 @@ pub fn mirror(
         };
         let mut pass = Mirror::prepare(copier, trees, &cached_copy)?;
         if round == 1 {
-            // What is copied is read back.
+            // A file without a copy counts twice: it is copied, and then read back.
             let bytes_to_read = |job: &FileJob| {
                 pass.size(job).saturating_mul(if job.copy.is_some() { 1 } else { 2 })
             };
@@ -276,6 +278,7 @@ impl<'a> Mirror<'a> {
         let mut change_error = None;
         for (index, job) in std::mem::take(&mut self.files).into_iter().enumerate() {
             let content = match results.remove(&index) {
+                // The existing copy is up to date.
                 None => {
                     self.files.push(job);
                     continue;
@@ -309,8 +312,10 @@ impl<'a> Mirror<'a> {
         let Some(source) = self.source(job) else { return Ok(None) };
         if let Some(copy) = &job.copy {
             let previous = source_cache.get(job.tree).and_then(|tree| tree.get(&source.relative));
-            let is_read = previous.is_some_and(|(stamp, _)| *stamp == source.stamp());
-            if is_read || self.copier.matches_copy(buffer, &job.from, &source.metadata, copy)? {
+            let is_already_verified = previous.is_some_and(|(stamp, _)| *stamp == source.stamp());
+            if is_already_verified
+                || self.copier.matches_copy(buffer, &job.from, &source.metadata, copy)?
+            {
                 return Ok(None);
             }
             self.copier
@@ -355,6 +360,7 @@ impl<'a> Mirror<'a> {
         })
     }
 
+    /// Reads each new copy back, and checks its size and its BLAKE3 digest (`quick`).
     fn verify_copies(&self) -> Result<(), Error> {
         let copier = self.copier;
         let files = self.new_files().collect::<Vec<_>>();
@@ -436,7 +442,7 @@ fn prune_destination(
                 return Some(DestinationState::Folder);
             }
             let are_files = source.metadata.is_file() && copy.metadata.is_file();
-            are_files.then(|| cached_copy(source, &copy.metadata)).flatten()
+            if are_files { cached_copy(source, &copy.metadata) } else { None }
         });
         if let Some(state) = reusable {
             if let Some(destination) = source_index.and_then(|index| destinations.get_mut(index)) {
@@ -587,7 +593,7 @@ pub fn precopy_trees(
 
     let total_bytes =
         |jobs: &[PrecopyJob]| jobs.iter().map(|job| job.source.metadata.len()).sum::<u64>();
-    // Copied and read back.
+    // Each byte counts twice: it is copied, and then read back.
     report_total(total_bytes(&files).saturating_mul(2));
 
     let mut precopies = Vec::new();
@@ -628,6 +634,7 @@ fn batch_len(jobs: &[PrecopyJob]) -> usize {
     jobs.iter().take(ONE_BY_ONE_MAX).take_while(fits).count()
 }
 
+/// Copies files, fsyncs the copies and reads them back. Returns the copies that are intact.
 fn copy_batch(copier: &Copier<'_>, jobs: &[PrecopyJob]) -> Result<Vec<Precopy>, Error> {
     let disk = copier.disk;
     let copies = Mutex::new(Vec::new());
@@ -661,8 +668,8 @@ fn copy_batch(copier: &Copier<'_>, jobs: &[PrecopyJob]) -> Result<Vec<Precopy>, 
         |buffer, _, (job, content)| {
             let (blake3, size) = rehash_blake3(disk, buffer, &job.to, copier.control, from_disk)?;
             if (size, &blake3) != (content.size, &content.quick) {
-                // The copy is a reflink, and its source was written before it was read. It is not
-                // recorded, so it is recreated later.
+                // This happens if the source is written between the reflink and the hashing.
+                // The copy is not recorded, so it is recreated later.
                 return Ok(());
             }
 

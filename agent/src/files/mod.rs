@@ -303,8 +303,8 @@ impl IoControl {
             on_progress(bytes_done);
         }
 
-        if let Some(throttle) =
-            self.throttle.as_ref().filter(|throttle| bytes_done > throttle.burst_bytes)
+        if let Some(throttle) = &self.throttle
+            && bytes_done > throttle.burst_bytes
         {
             let mut wait = throttle.reserve(bytes);
             while !wait.is_zero() {

@@ -33,6 +33,8 @@ pub fn find_untrusted_dir(folder: &Path) -> io::Result<Option<PathBuf>> {
     find_untrusted_for(existing_dir, effective_owner(existing_dir, &metadata))
 }
 
+/// Finds a part of the path, or of a symlink's target on it, that a user other than root and
+/// `trusted_uid` can change.
 fn find_untrusted_for(path: &Path, trusted_uid: u32) -> io::Result<Option<PathBuf>> {
     // Fails on symlink loops.
     path.realpath()?;
@@ -43,18 +45,20 @@ fn find_untrusted_for(path: &Path, trusted_uid: u32) -> io::Result<Option<PathBu
         for ancestor in current.ancestors() {
             let metadata = ancestor.lstat()?;
             // In a sticky directory users cannot replace each other's entries.
-            let is_shared = metadata.mode() & SHARED != 0
-                && !(metadata.is_dir() && metadata.mode() & 0o1000 != 0);
-            let is_ours = [0, trusted_uid].contains(&metadata.uid());
-            if !is_ours || is_shared && !metadata.is_symlink() {
+            let is_sticky_dir = metadata.is_dir() && metadata.mode() & 0o1000 != 0;
+            let is_writable_by_others =
+                metadata.mode() & SHARED != 0 && !is_sticky_dir && !metadata.is_symlink();
+            let is_owner_trusted = [0, trusted_uid].contains(&metadata.uid());
+            if !is_owner_trusted || is_writable_by_others {
                 return Ok(Some(ancestor.to_path_buf()));
             }
 
             if metadata.is_symlink() {
                 let mut resolved_path = ancestor.with_file_name(ancestor.link_target()?);
                 resolved_path.extend(current.strip_prefix(ancestor).unwrap_or(ancestor));
-                pending_paths
-                    .extend(visited.insert(resolved_path.clone()).then_some(resolved_path));
+                if visited.insert(resolved_path.clone()) {
+                    pending_paths.push(resolved_path);
+                }
             }
         }
     }
@@ -91,9 +95,9 @@ pub fn read_owned_file(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>
 
     let file = RealDisk.open_read(path)?;
     let file_metadata = file.metadata()?;
-    if !file_metadata.is_file()
-        || (file_metadata.dev(), file_metadata.ino()) != (path_metadata.dev(), path_metadata.ino())
-    {
+    let is_same_inode =
+        (file_metadata.dev(), file_metadata.ino()) == (path_metadata.dev(), path_metadata.ino());
+    if !file_metadata.is_file() || !is_same_inode {
         return Err(io::Error::other("it is no file, or was replaced just now"));
     }
 

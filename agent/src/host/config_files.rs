@@ -164,17 +164,19 @@ impl DdbConfig {
             parse_sites(&paths.ddb_agent, &agent_cfg, &mut agent_errors);
         let ddb_agent = ddb_agent.or(listed_agent);
 
-        // If the file's own site was parsed, other bad lines do not affect which nodes are local.
+        // `unclear` is the first error that leaves open which nodes are local. An error in
+        // `controller.cfg` or `agent.cfg` does so only if that node's address was not parsed.
         let unclear = nodes_errors
             .first()
             .or_else(|| controller_errors.first().filter(|_| controller.is_none()))
             .or_else(|| agent_errors.first().filter(|_| ddb_agent.is_none()))
             .cloned();
         let mut problems = [nodes_errors, controller_errors, agent_errors, cluster_errors].concat();
-        // Only a controller reads these two.
-        let required_files =
-            [&paths.nodes, &paths.cluster].into_iter().filter(|_| controller.is_some());
-        problems.extend(required_files.filter_map(|path| saved_as_txt(path)));
+        // Only a controller reads `cluster.nodes` and `cluster.cfg`.
+        if controller.is_some() {
+            problems.extend(saved_as_txt(&paths.nodes));
+            problems.extend(saved_as_txt(&paths.cluster));
+        }
 
         let mut config = Self {
             nodes,
@@ -200,9 +202,9 @@ impl DdbConfig {
             Observed::Known(Some(nodes)) => nodes.nodes.clone(),
             Observed::Known(None) | Observed::Unknown(_) => Vec::new(),
         };
-        let is_in_sites =
+        let agent_knows_local_controller =
             self.controller.as_ref().is_some_and(|it| self.known_controllers.contains(it));
-        if specs.is_empty() && is_in_sites {
+        if specs.is_empty() && agent_knows_local_controller {
             specs.extend(
                 self.known_controllers.iter().map(|site| site.to_spec(NodeRole::Controller)),
             );
@@ -426,6 +428,7 @@ impl ConfiguredNodes {
         Self::from_lines(source, lines.iter().map(String::as_str))
     }
 
+    /// Parses `cluster.nodes`. The digest ignores comments, spacing and the order of the lines.
     fn parse_lines<'a>(
         file: &str,
         lines: impl Iterator<Item = &'a str>,
@@ -443,9 +446,12 @@ impl ConfiguredNodes {
             }
 
             let fields: Vec<&str> = line.split(',').map(str::trim).collect();
-            let is_header = std::mem::take(&mut is_first)
+            let is_header = is_first
                 && fields.first().is_some_and(|field| field.eq_ignore_ascii_case("localSite"));
-            if fields.iter().skip(1).any(|field| field.matches(':').count() >= 2) {
+            is_first = false;
+            let has_second_site =
+                fields.iter().skip(1).any(|field| field.matches(':').count() >= 2);
+            if has_second_site {
                 bad_lines.push(BadLine::new(
                     file,
                     index + 1,
@@ -519,8 +525,9 @@ fn ignore_examples(config: &mut DdbConfig, paths: &ConfigPaths) {
     let is_list_real = match &config.nodes {
         Observed::Known(Some(nodes)) => {
             let has_real_node = nodes.nodes.iter().any(|node| !is_example_address(&node.address));
-            // The examples have no bad line, and a bad line might name a real node.
-            (has_real_node || nodes.digest.known().is_some()).then_some(has_real_node)
+            // A bad line might name a real node, so a list with one is never taken for an example.
+            let is_fully_parsed = nodes.digest.known().is_some();
+            (has_real_node || is_fully_parsed).then_some(has_real_node)
         }
         Observed::Known(None) | Observed::Unknown(_) => None,
     };
@@ -528,8 +535,8 @@ fn ignore_examples(config: &mut DdbConfig, paths: &ConfigPaths) {
     let is_agent_real = config.ddb_agent.iter().chain(&config.known_controllers).any(is_real);
     let is_controller_real = config.controller.as_ref().is_some_and(is_real);
     let is_single_machine = is_list_real != Some(true) && !is_agent_real && !is_controller_real;
-    // Its own `agent.cfg` may give the machine's address, and name the controller as the examples
-    // do.
+    // A real `agent.cfg` may name the controller by its example address. The example files are
+    // then in use.
     let uses_example_controller = is_agent_real
         && config
             .controller
@@ -570,8 +577,8 @@ pub struct NodeAddress {
 }
 
 impl NodeAddress {
-    /// Parses `host:port:alias`; more parts after them are ignored. So is the node's role where a
-    /// site has copied its whole line of `cluster.nodes`:
+    /// Parses `host:port:alias`, and ignores further parts. Also ignores a trailing role, which is
+    /// there if somebody has copied a whole line of `cluster.nodes`:
     /// `localSite=10.0.0.1:8901:agent1,agent`.
     pub fn parse(text: &str) -> Result<Self, String> {
         let site_and_role = text.rsplit_once(',').filter(|(_, role)| parse_role(role).is_some());
@@ -697,8 +704,9 @@ fn quote_unless_secret(text: &str) -> String {
 
 /// Strips a comment and trims the rest.
 ///
-/// `//` or `#` starts a comment at the start of a line or after whitespace. After a number or a
-/// site it also does without whitespace; elsewhere it belongs to the value: `file:///disk1`, `/disk1//data`.
+/// `//` or `#` starts a comment at the start of a line or after whitespace. It also starts one
+/// directly after a number or a `host:port:alias`. Elsewhere it belongs to the value:
+/// `file:///disk1`, `/disk1//data`.
 fn strip_comment(line: &str) -> &str {
     let line = line.trim();
     let starts_comment = |index: usize| {
@@ -757,9 +765,11 @@ pub(crate) fn is_local_address(address: &str) -> Option<bool> {
 }
 
 impl DdbConfig {
-    /// Trusts the processes that were seen. Ignores a file whose node was not seen, if its address
-    /// is another machine's and the other file belongs to this one. In doubt the file counts:
-    /// nodes of this host that are currently down still belong to it.
+    /// Prefers the addresses of observed processes to those in the files, and ignores a
+    /// `controller.cfg` or `agent.cfg` that was copied from another machine.
+    ///
+    /// A file counts as copied if its node was not seen, its address is not local, and the other
+    /// file belongs to this machine. In doubt the file is kept, because its node may just be down.
     pub(crate) fn reconcile_with_processes(
         &mut self,
         paths: &ConfigPaths,

@@ -40,7 +40,8 @@ struct NodeHistory {
 pub(crate) struct ExitWatcher(Mutex<HashMap<NodeAlias, NodeHistory>>);
 
 impl ExitWatcher {
-    /// Blocks when the process has changed.
+    /// Records a node's current process. If the process has changed, reads the log (blocking) to
+    /// find out whether the previous one was stopped cleanly.
     pub(crate) fn observe(
         &self,
         node: &NodeAlias,
@@ -55,7 +56,9 @@ impl ExitWatcher {
         };
         let key = |it: &ProcessIdentity| (it.pid, it.start_ticks);
         let previous = self.0.lock().get(node).and_then(|it| it.running.clone());
-        if previous.as_ref().map(|it| key(&it.identity)) == process.as_ref().map(key) {
+        let is_unchanged =
+            previous.as_ref().map(|it| key(&it.identity)) == process.as_ref().map(key);
+        if is_unchanged {
             if let Some(running) = self.0.lock().get_mut(node).and_then(|it| it.running.as_mut()) {
                 running.has_answered |= is_answering;
             }
@@ -81,6 +84,7 @@ impl ExitWatcher {
     }
 }
 
+/// Whether the process has logged a shutdown that was not the end of a failed start.
 /// `None` if the log cannot be read.
 fn was_stopped_cleanly(log: &Path, process: &RunningProcess) -> Option<bool> {
     let end = LogPosition::end_of(log).ok()??;
@@ -90,13 +94,11 @@ fn was_stopped_cleanly(log: &Path, process: &RunningProcess) -> Option<bool> {
     file.seek(SeekFrom::Start(read_offset)).ok()?;
     file.take(SEARCH_BYTES).read_to_end(&mut bytes).ok()?;
 
-    // After a rotation, all of the file is newer.
+    // Split the text where the log ended when the process was first seen. After a rotation, the
+    // whole file is newer than that.
     let initial_end = process.log_end?;
-    let process_offset = if end.file == initial_end.file && end.bytes >= initial_end.bytes {
-        initial_end.bytes
-    } else {
-        0
-    };
+    let was_rotated = end.file != initial_end.file || end.bytes < initial_end.bytes;
+    let process_offset = if was_rotated { 0 } else { initial_end.bytes };
     let (older, newer) =
         bytes.split_at_checked(process_offset.saturating_sub(read_offset).try_into().ok()?)?;
     let [older, newer] = [older, newer].map(String::from_utf8_lossy);

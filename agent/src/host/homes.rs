@@ -22,13 +22,14 @@ pub(crate) fn resolve_home(reported_node: NodeSource, process_home: Option<PathB
     }
 
     let alias = reported_node.spec.alias.as_str();
-    let parent = reported_node
-        .home
-        .parent()
-        .filter(|_| reported_node.home.ends_with(alias))
-        .map(Path::to_owned);
-    let candidates =
-        [parent, Some(reported_node.home.join(alias)), process_home].into_iter().flatten();
+    let reported_home = &reported_node.home;
+    let without_alias = if reported_home.ends_with(alias) {
+        reported_home.parent().map(Path::to_owned)
+    } else {
+        None
+    };
+    let with_alias = Some(reported_home.join(alias));
+    let candidates = [without_alias, with_alias, process_home].into_iter().flatten();
     let resolved_node = candidates.map(|home| with_home(&reported_node, home)).find(has_metadata);
     resolved_node.unwrap_or(reported_node)
 }

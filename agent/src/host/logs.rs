@@ -45,7 +45,7 @@ const SECRETS: [&str; 8] =
     ["password", "passwd", "pwd", "secret", "accesskey", "passphrase", "credential", "privatekey"];
 /// Phrases after such a word that show that no secret follows: they explain why an account cannot
 /// start a node.
-const SPOKEN_OF: [&str; 6] =
+const HARMLESS_PHRASES: [&str; 6] =
     ["has expired", "expired", "is expired", "immediately", "must be changed", "is locked"];
 /// The arguments of these functions may be secrets.
 const CALLS: [&str; 4] = ["login(", "createuser(", "connect(", "xdb("];
@@ -73,15 +73,19 @@ pub fn last_error(log: &Path, since_ms: Option<i64>) -> Option<LogLine> {
     let since_ms = since_ms.map(|time_ms| to_log_time(log, time_ms));
     let since_ms = since_ms.or_else(|| Some(last_timestamp(&lines)? - NEAR_END_MS));
 
-    let line = match lines.split_last()? {
-        (last, earlier_lines) if is_shutdown(last) => {
-            let end_ms = last_timestamp(&lines);
-            if !is_since(end_ms, since_ms) {
-                return None;
-            }
-            find_start_error(earlier_lines, since_ms).unwrap_or(last)
+    let (last, earlier_lines) = lines.split_last()?;
+    let line = if is_shutdown(last) {
+        let end_ms = last_timestamp(&lines);
+        if !is_since(end_ms, since_ms) {
+            return None;
         }
-        _ => find_last_error(&lines).filter(|(time_ms, _)| is_since(*time_ms, since_ms))?.1,
+        find_start_error(earlier_lines, since_ms).unwrap_or(last)
+    } else {
+        let (time_ms, error_line) = find_last_error(&lines)?;
+        if !is_since(time_ms, since_ms) {
+            return None;
+        }
+        error_line
     };
     Some(quote_line(log, line))
 }
@@ -209,12 +213,12 @@ fn quote_line(log: &Path, line: &str) -> LogLine {
 /// Truncates a line where a secret may begin. The rest may be useful, but the end of a secret
 /// cannot be detected.
 pub fn redact_secrets(line: &str) -> String {
-    // The same length in bytes as the line.
+    // ASCII lowercasing keeps all byte offsets, so they are valid in `line` too.
     let lower = line.to_ascii_lowercase();
     let keywords = SECRETS.iter().chain(&CALLS);
     let may_precede_secret = |end: &usize| {
         let rest = lower.get(*end..).unwrap_or_default().trim_start();
-        !SPOKEN_OF.iter().any(|phrase| rest.starts_with(phrase))
+        !HARMLESS_PHRASES.iter().any(|phrase| rest.starts_with(phrase))
     };
     let keyword_ends = keywords.filter_map(|keyword| {
         lower
@@ -229,11 +233,9 @@ pub fn redact_secrets(line: &str) -> String {
         rest.split([' ', '/']).next().is_some_and(|host| host.contains('@'))
     });
 
-    match keyword_ends
-        .chain(scheme_end.map(|index| index + 3))
-        .min()
-        .and_then(|index| line.get(..index))
-    {
+    let credentials_start = scheme_end.map(|index| index + 3);
+    let secret_start = keyword_ends.chain(credentials_start).min();
+    match secret_start.and_then(|index| line.get(..index)) {
         Some(prefix) if prefix.len() < line.len() => format!("{prefix} (the rest is hidden)"),
         Some(_) | None => line.to_owned(),
     }
@@ -252,7 +254,7 @@ pub fn redact_secrets(line: &str) -> String {
 // timestamp.
 
 /// The most bytes read in one scan, to keep probes cheap; the next scan continues.
-const LOOK_BYTES: u64 = 64 << 20;
+const SCAN_BYTES_MAX: u64 = 64 << 20;
 /// Slack between the kernel's tick count and the log's wall clock.
 const TICK_SLACK_MS: i64 = 1000;
 /// A process that has run this long has finished starting, even if the log of its start was removed
@@ -337,6 +339,7 @@ impl LogFollower {
             .is_some_and(|(_, cursor)| cursor.has_marker && cursor.is_for_process(process))
     }
 
+    /// Whether a process has logged the marker of a complete start. A long uptime counts as yes.
     /// `started_ms` is when the process started, in milliseconds since 1970.
     fn scan_at(
         &self,
@@ -402,7 +405,7 @@ pub fn is_logging_elsewhere(log: &Path, process: &ProcessIdentity) -> bool {
     match mtime_ms(log) {
         None => !log.exists(),
         Some(written_ms) if written_ms + TICK_SLACK_MS < started => true,
-        // The previous process may have written until the very end.
+        // A last write around the start may be the previous process's, so check the open files.
         Some(written_ms) => {
             written_ms <= started + TICK_SLACK_MS && !has_file_open(process.pid, log)
         }
@@ -459,7 +462,7 @@ fn read_since(
     Ok(String::from_utf8_lossy(&partial_line).into_owned())
 }
 
-/// Reads the new part of the log.
+/// Searches the log for the start marker of a process, continuing from the `previous` cursor.
 fn advance_cursor(
     previous: Option<LogCursor>,
     process: &ProcessIdentity,
@@ -478,13 +481,13 @@ fn advance_cursor(
     let mut file = open_file(log)?;
     let mut cursor = match previous {
         Some(cursor) if is_same_process(&cursor) && is_same_file(&cursor) => cursor,
-        // Rotated under the same process: the new file begins with its lines, and the end of the
-        // old one may not have been read yet.
+        // The log was rotated. Read the new file from its start, and search the archives too,
+        // because the end of the old file may not have been read yet.
         Some(cursor) if is_same_process(&cursor) => LogCursor {
             position: LogPosition { file: end.file, bytes: 0 },
             partial_line: Vec::new(),
             has_marker: cursor.has_marker
-                || search_archives(log, started_ms, LOOK_BYTES)?.has_marker,
+                || search_archives(log, started_ms, SCAN_BYTES_MAX)?.has_marker,
             ..cursor
         },
         // A new process, and the log was followed before it started: all new lines may be its own.
@@ -492,7 +495,7 @@ fn advance_cursor(
             new_cursor(process, LogPosition { file: end.file, bytes: cursor.position.bytes }, true)
         }
         Some(_) | None => {
-            let archive_scan = search_archives(log, started_ms, LOOK_BYTES)?;
+            let archive_scan = search_archives(log, started_ms, SCAN_BYTES_MAX)?;
             let (from, reaches_back) = find_start_offset(&mut file, end.bytes, started_ms)?;
             let position = LogPosition { file: end.file, bytes: from };
             let covers_start = archive_scan.covers_start || reaches_back;
@@ -508,7 +511,7 @@ fn advance_cursor(
     }
 
     let from = cursor.position.bytes;
-    let to = end.bytes.min(from.saturating_add(LOOK_BYTES));
+    let to = end.bytes.min(from.saturating_add(SCAN_BYTES_MAX));
     let mut partial_line = std::mem::take(&mut cursor.partial_line);
     read_lines(&mut file, from, to, &mut partial_line, &mut |line| {
         cursor.has_marker = if was_caught_up {
@@ -557,7 +560,7 @@ const DATE: usize = 10;
 /// Time zones differ by a multiple of this.
 const QUARTER_MS: i64 = 15 * 60 * 1000;
 /// The largest difference between two time zones.
-const ZONES_MS: i64 = 26 * 60 * 60 * 1000;
+const TIME_ZONE_SLACK_MS: i64 = 26 * 60 * 60 * 1000;
 /// The longest delay between a line's timestamp and its write to the file.
 const WRITTEN_MS: i64 = 10_000;
 
@@ -584,7 +587,9 @@ fn zone_offset_ms(written_ms: i64, last_ms: i64) -> i64 {
     // The file system's clock may be a few milliseconds behind.
     let difference_ms = written_ms.saturating_sub(last_ms).saturating_add(TICK_SLACK_MS);
     let offset_ms = difference_ms.div_euclid(QUARTER_MS).saturating_mul(QUARTER_MS);
-    if difference_ms - offset_ms <= WRITTEN_MS && (-ZONES_MS..=ZONES_MS).contains(&offset_ms) {
+    if difference_ms - offset_ms <= WRITTEN_MS
+        && (-TIME_ZONE_SLACK_MS..=TIME_ZONE_SLACK_MS).contains(&offset_ms)
+    {
         offset_ms
     } else {
         0
@@ -648,9 +653,10 @@ fn find_start_offset(
             &mut partial_line,
             &mut |line| {
                 // A partial first line has no timestamp of its own.
-                if std::mem::replace(&mut is_whole_line, true) {
+                if is_whole_line {
                     timestamp = parse_timestamp_ms(line);
                 }
+                is_whole_line = true;
                 timestamp.is_some()
             },
         )?;
@@ -703,6 +709,7 @@ fn search_archives(log: &Path, started_ms: i64, bytes_max: u64) -> std::io::Resu
     Ok(scan)
 }
 
+/// Lists the rotated logs that may have been written since `started_ms`, oldest first.
 fn list_archives(log: &Path, started_ms: i64) -> std::io::Result<Vec<PathBuf>> {
     let (Some(folder), Some(name)) = (log.parent(), log.file_name().and_then(|n| n.to_str()))
     else {
@@ -718,13 +725,14 @@ fn list_archives(log: &Path, started_ms: i64) -> std::io::Result<Vec<PathBuf>> {
         let mtime = entry.metadata().and_then(|m| m.modified()).ok();
         let mtime = mtime.and_then(|time| jiff::Timestamp::try_from(time).ok());
         // The start is in the log's clock, perhaps in another time zone.
-        let is_recent = mtime.is_some_and(|time| time.as_millisecond() + ZONES_MS >= started_ms);
+        let is_recent =
+            mtime.is_some_and(|time| time.as_millisecond() + TIME_ZONE_SLACK_MS >= started_ms);
         if is_archive && is_recent {
             archives.push(entry.path());
         }
     }
 
-    // Date and number: names are in the order of time.
+    // The names begin with a date and a number, so they sort chronologically.
     archives.sort();
     Ok(archives)
 }

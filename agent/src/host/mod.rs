@@ -65,7 +65,7 @@ impl NodeProcess {
     pub(crate) fn from_process(process: InstallationProcess) -> Self {
         let work_dir = PathBuf::from(&process.identity.working_directory);
         let path_argument = |option: &str| process.argument(option).map(|text| work_dir.join(text));
-        // Anybody may start a process that names a file of root's.
+        // Any user can name root's files in arguments, so accept only files the process may read.
         let may_read = readable_by(process.identity.pid);
         let is_readable = |file: &PathBuf| may_read(file);
         let file_argument = |option: &str| path_argument(option).filter(is_readable);
@@ -83,7 +83,10 @@ impl NodeProcess {
 
         let home = path_argument("-home");
         let alias_from_home = || {
-            let name = home.as_ref().filter(|_| is_worker)?.file_name()?.to_str()?;
+            if !is_worker {
+                return None;
+            }
+            let name = home.as_ref()?.file_name()?.to_str()?;
             NodeAlias::new(name).ok()
         };
         let alias = site.as_ref().map(|site| site.alias.clone()).or_else(alias_from_home);

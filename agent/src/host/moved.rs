@@ -16,7 +16,8 @@ use crate::{
     process::{self, installation::InstallationProcess},
 };
 
-/// The directory of each of the `absent_nodes` nodes that listens all the same.
+/// Finds those of `absent_nodes` that run from outside the installation, with the directory of
+/// each one's executable.
 pub(crate) fn find(
     installation: &Installation,
     absent_nodes: &[NodeSpec],
@@ -27,7 +28,8 @@ pub(crate) fn find(
         let dir = executable.parent()?;
         let is_server =
             executable.ends_with(&installation.executable) || dir.join(INIT_SCRIPT).is_file();
-        if !is_server || server_dir.as_ref().is_some_and(|it| dir.starts_with(it)) {
+        let is_in_installation = server_dir.as_ref().is_some_and(|it| dir.starts_with(it));
+        if !is_server || is_in_installation {
             return None;
         }
 
@@ -40,13 +42,16 @@ pub(crate) fn find(
                 && node.site.as_ref().is_none_or(|it| it.address == spec.address)
                 && listening_ports(pid).contains(&spec.port)
         };
-        let is_moved = absent_nodes.iter().any(is_node);
-        Some((node.alias.filter(|_| is_moved)?, dir.to_owned()))
+        if !absent_nodes.iter().any(is_node) {
+            return None;
+        }
+        Some((node.alias?, dir.to_owned()))
     };
 
     process::pids().into_iter().flatten().filter_map(locate).collect()
 }
 
+/// One problem for each directory from which moved nodes run.
 pub(crate) fn problems(
     installation: &Installation,
     moved_nodes: &BTreeMap<NodeAlias, PathBuf>,

@@ -53,19 +53,16 @@ fn active_package_manager(root: &Path) -> Option<String> {
     // Queries the lock holder without taking the lock. A holder without a process here belongs to
     // another container.
     let lock_holders = LOCKS.iter().filter_map(|lock| {
-        let lock_status =
-            fcntl_getlk(File::open(root.join(lock)).ok()?, &Flock::from(FlockType::WriteLock));
-        Some(lock_status.ok()??.pid?.as_raw_nonzero().to_string())
+        let file = File::open(root.join(lock)).ok()?;
+        let held_lock = fcntl_getlk(file, &Flock::from(FlockType::WriteLock)).ok()??;
+        Some(held_lock.pid?.as_raw_nonzero().to_string())
     });
     let recorded_pids = PID_FILES.iter().filter_map(|file| read_pid_file(&root.join(file)));
 
     let process_name = |pid: &str| {
-        Some(
-            fs::read_to_string(format!("/proc/{}/comm", pid.trim().parse::<u32>().ok()?))
-                .ok()?
-                .trim()
-                .to_owned(),
-        )
+        let comm_path = format!("/proc/{}/comm", pid.trim().parse::<u32>().ok()?);
+        let name = fs::read_to_string(comm_path).ok()?;
+        Some(name.trim().to_owned())
     };
     let describe = |pid: String| {
         Some(format!("`{}` (process {}) changes its software", process_name(&pid)?, pid.trim()))

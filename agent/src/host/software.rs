@@ -46,6 +46,7 @@ pub(crate) struct InstalledFiles {
 }
 
 impl InstalledFiles {
+    /// Lists the shared libraries and the executable, even if the interlock has moved it to `HELD`.
     pub(crate) fn list(installation: &Installation) -> Self {
         let server_dir = &installation.server_dir;
         let executable = &installation.executable;
@@ -75,9 +76,9 @@ impl InstalledFiles {
         self.files.get(name)
     }
 
-    /// The names of the files that a process has loaded, each with whether it still has that
-    /// content. One that cannot be compared has not. Empty if the process has exited. Reads
-    /// only files that were replaced.
+    /// For each file that a process has loaded, whether the installed file has the same content.
+    /// A file that cannot be compared counts as different. Empty if the process has exited.
+    /// Reads only files that were replaced.
     pub(crate) fn compare(&self, process: &ProcessIdentity) -> BTreeMap<String, bool> {
         let running_executable = proc_path(process.pid, "exe");
         let is_same = self.get(&self.executable).is_some_and(|(path, id)| {
@@ -124,8 +125,8 @@ impl InstalledFiles {
         changed_ms.ok() > started_ms(process)
     }
 
-    /// The installed libraries that the loaded files name: as their dependency, or as their own
-    /// name.
+    /// The installed libraries whose names appear in the ELF string table of a loaded file: as a
+    /// dependency, or as that file's own name.
     fn linked_names(&self, process: &ProcessIdentity, mappings: &Mappings) -> BTreeSet<String> {
         let libraries = mappings.keys().filter(|it| may_be_own(it)).cloned();
         let files = libraries.chain([proc_path(process.pid, "exe")]);
@@ -142,9 +143,9 @@ impl InstalledFiles {
         linked_names
     }
 
-    /// Compares a linked library that is not mapped under its name with the mapped files that no
-    /// name accounts for, such as `libx_old.so` or `.nfs0001`. `None` if it was loaded from
-    /// elsewhere.
+    /// Whether the process has mapped the content of the library `name` under another file name,
+    /// such as `libx_old.so` or `.nfs0001`. `None` if the library was loaded from elsewhere, or no
+    /// mapped file is a candidate.
     fn compare_renamed(
         &self,
         name: &str,
@@ -152,11 +153,10 @@ impl InstalledFiles {
         mappings: &Mappings,
         linked_names: &BTreeSet<String>,
     ) -> Option<bool> {
-        if mappings
-            .keys()
-            .filter_map(|it| it.file_name())
-            .any(|it| it.to_string_lossy().starts_with(name))
-        {
+        let mut mapped_names = mappings.keys().filter_map(|it| it.file_name());
+        let is_loaded_from_elsewhere =
+            mapped_names.any(|it| it.to_string_lossy().starts_with(name));
+        if is_loaded_from_elsewhere {
             return None;
         }
 
@@ -209,6 +209,7 @@ fn is_same_library(pid: u32, mappings: &[MemoryMap], path: &Path) -> io::Result<
     is_same_file(&mapped, path).or_else(|_| is_same_in_memory(pid, mappings, path))
 }
 
+/// Compares the header and code segments in a process's memory with a file.
 fn is_same_in_memory(pid: u32, mappings: &[MemoryMap], path: &Path) -> io::Result<bool> {
     let memory = File::open(proc_path(pid, "mem"))?;
     let file = File::open(path)?;
@@ -216,11 +217,9 @@ fn is_same_in_memory(pid: u32, mappings: &[MemoryMap], path: &Path) -> io::Resul
     for mapping in
         mappings.iter().filter(|it| it.offset == 0 || it.perms.contains(MMPermissions::EXECUTE))
     {
-        let length =
-            (mapping.address.1 - mapping.address.0).min(size.saturating_sub(mapping.offset));
-        if length == 0
-            || !is_same_range((&memory, mapping.address.0), (&file, mapping.offset), length)?
-        {
+        let (start, end) = mapping.address;
+        let length = (end - start).min(size.saturating_sub(mapping.offset));
+        if length == 0 || !is_same_range((&memory, start), (&file, mapping.offset), length)? {
             return Ok(false);
         }
     }

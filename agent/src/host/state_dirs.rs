@@ -186,9 +186,11 @@ pub(crate) fn state_locations(node: &NodeSource) -> BTreeMap<String, PathBuf> {
     let mut locations: BTreeMap<_, _> =
         parts.iter().map(|part| (part.id.clone(), part.path())).collect();
     if node.spec.role == NodeRole::DataNode {
-        let with_id = |kind: &'static str| move |(index, path)| (format!("{kind}{index}"), path);
-        locations.extend(volumes(node).into_iter().enumerate().map(with_id("volume")));
-        locations.extend(cold_volumes(node).into_iter().enumerate().map(with_id("coldVolume")));
+        for (kind, paths) in [("volume", volumes(node)), ("coldVolume", cold_volumes(node))] {
+            for (index, path) in paths.into_iter().enumerate() {
+                locations.insert(format!("{kind}{index}"), path);
+            }
+        }
     }
     locations
 }
@@ -327,7 +329,8 @@ fn add_state_dirs(node: &NodeSource, specs: &[StateDirSpec], parts: &mut Vec<Bac
             dirs.extend(defaults.iter().map(|default| node.home.join(default)));
         }
 
-        // A site may have named the node's home itself, or one above: that is not state as a whole.
+        // A setting may name the node's home or an ancestor, which holds much else. From such a
+        // directory, take only the top-level files and the subdirectory with the default name.
         let shared_dirs: Vec<PathBuf> =
             dirs.iter().filter(|dir| node.home.starts_with(dir)).cloned().collect();
         let name = defaults.first().and_then(|default| Path::new(default).file_name());
@@ -547,7 +550,7 @@ impl BackupSource {
 
         match &self.scope {
             Scope::Whole => Box::new(|_| false),
-            // Only the caller sees the disk; entries under a skipped directory are skipped with it.
+            // Excluding a subdirectory is enough: the caller does not descend into it.
             Scope::FilesOnly => Box::new(move |relative| {
                 let file = path.join(relative);
                 is_log(relative) || is_core_dump(&file) || file.is_directory()
@@ -698,6 +701,12 @@ pub fn select_parts(installation: &InstallationSource, nodes: &[NodeSource]) -> 
     }
     add_software_parts(installation, nodes, &mut parts);
 
+    deduplicate_parts(parts)
+}
+
+/// Merges parts with the same path and scope. Then drops each part that another one subsumes,
+/// unless it is required.
+fn deduplicate_parts(parts: Vec<BackupSource>) -> Vec<BackupSource> {
     // Nodes may share a directory (keys of controller and agent, several volumes on one path).
     let mut unique_parts: Vec<BackupSource> = Vec::new();
     for part in parts {
@@ -729,7 +738,7 @@ pub fn find_parts(installation: &InstallationSource, nodes: &[NodeSource]) -> Ve
     let mut parts: Vec<BackupSource> =
         select_parts(installation, nodes).into_iter().map(BackupSource::resolve_symlink).collect();
 
-    // A node may reach its directories by a different path than the one to the software.
+    // Keep the nodes' directories out of the software parts, even if symlinks lead to them.
     let node_dirs = nodes.iter().flat_map(|node| {
         let configured = configured_dirs(node).map(|(_, folder)| folder);
         volumes(node).into_iter().chain([node.home.clone()]).chain(configured)
@@ -748,6 +757,7 @@ fn dfs_meta_dir(installation: &InstallationSource) -> PathBuf {
     installation.work_dir.join("dfsMeta")
 }
 
+/// Adds the parts that belong to no node: configuration, scripts, units and the software itself.
 fn add_software_parts(
     installation: &InstallationSource,
     nodes: &[NodeSource],

@@ -53,7 +53,7 @@ where
         let result = run_with_deadline(ledger, &ctx, canceller, is_aborted, call).await;
         let pending_io = ctx.io_tracker().oldest_pending();
         if result.is_some() {
-            // Blocking work started by a dropped future notices soon.
+            // The call has returned. Give blocking work that it left behind some time to end.
             timeout(GRACE, ctx.wait_for_blocking()).await.ok();
         }
         drop(io_guard);
@@ -68,7 +68,8 @@ where
     }
 }
 
-/// Returns `None` if the call was abandoned.
+/// Runs a call, and cancels it at its deadline or on an abort. If the call still runs `GRACE`
+/// later, abandons it and returns `None`.
 async fn run_with_deadline<T: Send + 'static>(
     ledger: &Ledger,
     ctx: &Context,
@@ -85,8 +86,8 @@ async fn run_with_deadline<T: Send + 'static>(
 
     let mut abandon_at = ctx.deadline() + GRACE;
     let join_result = loop {
-        // An undo is not aborted.
-        if !ctx.is_undo() && ledger.state(&is_aborted) && canceller.reason().is_none() {
+        let should_abort = !ctx.is_undo() && ledger.state(&is_aborted);
+        if should_abort && canceller.reason().is_none() {
             canceller.cancel(CancelReason::Aborted);
             abandon_at = abandon_at.min(Instant::now() + GRACE);
         }
@@ -110,6 +111,7 @@ async fn run_with_deadline<T: Send + 'static>(
     }
 }
 
+/// Keeps reporting the oldest file access while it has been pending for `HANG_THRESHOLD` or more.
 async fn report_hung_io(ctx: &Context) -> std::convert::Infallible {
     let mut pause = HANG_THRESHOLD;
     loop {

@@ -89,6 +89,7 @@ impl<E: Executor> Runner<E> {
             }
         }
 
+        // Decide again, because the ledger may have changed. The flag says "entry appended".
         let result = self.shared.ledger.decide_and_append(|state| {
             match self.evaluate_readmission_in(state, &request) {
                 ReadmissionVerdict::Record(body) => (Some(*body), true),

@@ -207,6 +207,7 @@ impl<E: Executor> Runner<E> {
         self.mutexes.get(cluster).map(Arc::clone).unwrap_or_default()
     }
 
+    /// Runs the actions of the open lock one by one, and waits for a change when there is none.
     async fn run_sequence(self) -> Result<(), FatalError> {
         let mut ledger_changes = self.shared.ledger.watch();
         let mut current_ctx: Option<Context> = None;
@@ -228,7 +229,8 @@ impl<E: Executor> Runner<E> {
                 staging::remove_work_dir(closed_ctx.work_dir());
             }
             let Some(lock_ctx) = self.ensure_context(&mut current_ctx)? else {
-                if !std::mem::replace(&mut has_swept, true) {
+                if !has_swept {
+                    has_swept = true;
                     // An earlier process may have exited just after closing a lock.
                     staging::sweep_work_dirs(&self.shared.settings, &self.shared.ledger);
                 }
@@ -371,6 +373,7 @@ impl<E: Executor> Runner<E> {
         }
     }
 
+    /// Executes a step unless it is already done, and then verifies it.
     async fn run_step(
         &self,
         lock_ctx: &Context,

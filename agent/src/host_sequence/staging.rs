@@ -83,6 +83,7 @@ impl<E: Executor> StagingLoop<E> {
         Some((current, action))
     }
 
+    /// Appends a staging event. Returns `false` if the ledger's state does not allow the event.
     fn append_event(
         &self,
         staging: &state::Staging,
@@ -102,6 +103,7 @@ impl<E: Executor> StagingLoop<E> {
         }
     }
 
+    /// Runs one attempt of the step `stage`. A newer staging of the cluster aborts the attempt.
     async fn stage(
         &self,
         current: &state::Staging,

@@ -15,7 +15,8 @@ pub(super) fn shares_controller(controllers: &BTreeSet<String>, cluster: &KnownC
         .any(|theirs| controllers.iter().any(|ours| is_same_controller(ours, theirs)))
 }
 
-/// Refuses the name of another cluster. Controllers that are unknown on either side prove nothing.
+/// Fails if `name` belongs to a known cluster that shares no controller with this host's cluster.
+/// Passes if the controllers of either side are unknown.
 pub(super) fn ensure_same_cluster(
     name: &ClusterId,
     controllers: &BTreeSet<String>,

@@ -125,7 +125,7 @@ pub fn discover(machine: &Machine, server_dirs: &[PathBuf]) -> Discovery {
         .into_iter()
         .map(|(folder, running)| inspect_installation(&folder, &running, &units));
     let mut installations: Vec<DiscoveredInstallation> = installations.collect();
-    // Running ones are the site's; others may be old copies.
+    // List running installations first: the others may be old copies.
     installations.sort_by_key(|it| (it.running.is_empty(), it.server_dir.clone()));
 
     notes.sort();
@@ -133,6 +133,7 @@ pub fn discover(machine: &Machine, server_dirs: &[PathBuf]) -> Discovery {
     Discovery { installations, notes }
 }
 
+/// Describes the installation in `folder` from its processes, configuration files and units.
 fn inspect_installation(
     folder: &Path,
     processes: &[Process],
@@ -167,14 +168,13 @@ fn inspect_installation(
     let start_command_for = |role, key: &str, script: &str| {
         let script_command = find_start_command(role, script, &work_dir);
         let has_start_method = start_units.contains_key(key) || work_dir.join(script).is_file();
-        script_command.or_else(|| {
-            let process = find_by_role(role).filter(|_| !has_start_method)?;
-            start_command::reconstruct_command(
-                &process.arguments,
-                &folder.join(&process.executable),
-                &work_dir,
-            )
-        })
+        if script_command.is_some() || has_start_method {
+            return script_command;
+        }
+        // No script or unit starts this node, so derive a command from its running process.
+        let process = find_by_role(role)?;
+        let program = folder.join(&process.executable);
+        start_command::reconstruct_command(&process.arguments, &program, &work_dir)
     };
 
     let mut notes: Vec<String> = config.problems.iter().map(ToString::to_string).collect();
@@ -362,7 +362,7 @@ fn read_process(
     let mode = process.argument("-mode").map(str::to_owned);
     let node = NodeProcess::from_process(process);
 
-    // An earlier host agent process may have started it: that unit is not DolphinDB's.
+    // A node that a host agent started runs in the host agent's unit, which is not DolphinDB's.
     let mut unit = read_service_unit(proc_dir);
     if unit == OWN_UNIT || unit == caller.unit {
         unit.clear();
@@ -379,7 +379,7 @@ fn read_process(
         is_replaced.then(|| format!("process {pid} runs an executable that was replaced since"));
     let server_dir = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
     let executable = name.to_string_lossy().into_owned();
-    // It has exited meanwhile.
+    // If the UID cannot be read, the process has exited meanwhile.
     let Some(uid) = read_uid(proc_dir) else { return Ok(None) };
     Ok(Some(Process { server_dir, executable, work_dir, node, arguments, unit, uid, note }))
 }
@@ -448,7 +448,8 @@ fn find_start_units(
 ) -> BTreeMap<String, String> {
     let folder = server_dir.display().to_string();
     let roles = [(NodeRole::Controller, "controller"), (NodeRole::DdbAgent, "ddb_agent")];
-    let unit_for_role = |(role, key): (NodeRole, &str)| {
+    let mut start_units = BTreeMap::new();
+    for (role, key) in roles {
         let process = running.iter().find(|it| it.role == Some(role));
         let is_start_unit = |unit: &&Unit| {
             let names_folder = unit.text.contains(&folder);
@@ -462,12 +463,11 @@ fn find_start_units(
             }
         };
 
-        let unit = units.iter().find(is_start_unit)?;
+        let Some(unit) = units.iter().find(is_start_unit) else { continue };
         let name = process.map_or(&unit.name, |process| &process.unit);
-        Some((key.to_owned(), name.clone()))
-    };
-
-    roles.into_iter().filter_map(unit_for_role).collect()
+        start_units.insert(key.to_owned(), name.clone());
+    }
+    start_units
 }
 
 /// Whether a file defines a unit. `ddb@.service` also defines `ddb@trade.service`.

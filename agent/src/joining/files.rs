@@ -88,6 +88,7 @@ impl FileTransaction {
         self.write(file, text, 0o644)
     }
 
+    /// Writes a file durably and keeps its owner. Remembers the original, so it can be restored.
     fn write(&mut self, file: &Path, text: &str, mode: u32) -> Result<(), CliError> {
         let folder = file.parent().unwrap_or_else(|| Path::new("/"));
         let usage_error = |e: crate::files::Error| CliError::usage(None, error_chain(&e));
@@ -96,8 +97,10 @@ impl FileTransaction {
         }
 
         let old_metadata = fs::metadata(file).ok();
-        if self.files.iter().all(|(path, _)| path != file) {
-            self.files.push((file.to_owned(), fs::read(file).ok().zip(old_metadata.clone())));
+        let is_first_write = self.files.iter().all(|(path, _)| path != file);
+        if is_first_write {
+            let original = fs::read(file).ok().zip(old_metadata.clone());
+            self.files.push((file.to_owned(), original));
         }
 
         write_durably(&RealDisk, file, text.as_bytes(), mode).map_err(usage_error)?;
@@ -174,10 +177,11 @@ pub(super) fn render_config(
         );
         push_setting("credentials_file", path(&dirs.credentials_file(cluster)));
 
-        // Running every node as root is deliberate; without this setting its scripts would be
-        // refused.
-        if !installation.running.is_empty() && installation.running.iter().all(|node| node.uid == 0)
-        {
+        // If all nodes run as root, take that as intended. Without `user = "root"` the host agent
+        // would refuse to run the installation's scripts.
+        let runs_as_root = !installation.running.is_empty()
+            && installation.running.iter().all(|node| node.uid == 0);
+        if runs_as_root {
             push_setting("user", Value::from("root"));
         }
         for (key, command) in [
@@ -202,7 +206,8 @@ pub(super) fn render_config(
     text
 }
 
-/// Where backups go: our volume or the installation's, whichever has more free space.
+/// Chooses the backup directory: `--backup-dir` if given, or else one on the host agent's or the
+/// installation's volume, whichever has more free space.
 fn choose_backup_dir(
     dirs: &AgentDirs,
     installation_count: usize,

@@ -90,7 +90,9 @@ pub(crate) fn run(args: &LeaveArgs) -> Result<(), CliError> {
         let inactive_service = SERVICE
             .if_supported()
             .filter(|it| active_service.is_none() && it.unit_file().is_some());
-        inactive_service.map_or(Ok(()), |service| service.stop()).map_err(service_error)?;
+        if let Some(service) = inactive_service {
+            service.stop().map_err(service_error)?;
+        }
         SERVICE.remove().map_err(service_error)?;
     }
 
@@ -98,7 +100,7 @@ pub(crate) fn run(args: &LeaveArgs) -> Result<(), CliError> {
     let leftovers = remove_files(&settings)?;
     print(|out| {
         writeln!(out, "`{}` has left. DolphinDB is as it was, and continues.", settings.host)?;
-        // A clone leaves alone, and its original stays.
+        // With `--alone` this may be a cloned machine whose original stays joined, so do not warn.
         if !args.alone {
             writeln!(
                 out,
@@ -130,7 +132,7 @@ fn notify_coordinators(settings: &AgentConfig) -> Result<(), CliError> {
     let response = runtime.block_on(client.leave(&leader));
     let response = response.map_err(|error| unreachable(error.why))?;
 
-    // The host never connected, or was removed by hand.
+    // `NoSuchObject` counts as success: the host never connected, or was removed by hand.
     let code = Code::from_text(&response.code);
     if response.accepted || code == Some(Code::NoSuchObject) {
         return Ok(());
@@ -164,7 +166,7 @@ fn remove_files(settings: &AgentConfig) -> Result<Vec<PathBuf>, CliError> {
         remove_tree(&RealDisk, file).map_err(file_error)?;
     }
 
-    // Only directories that are empty now; the others hold somebody's files.
+    // `remove_dir` removes only empty directories, so other people's files stay.
     let folders = secrets.iter().filter_map(|file| file.parent());
     let packages = settings.installations.iter().map(|it| it.package_dir.as_path());
     let backups = settings.installations.iter().map(|it| it.backup_dir.as_path());
@@ -197,7 +199,7 @@ fn print_leftovers(
     alone: bool,
 ) -> io::Result<()> {
     if alone {
-        // A cloned host also leaves alone, and then this command would remove the original.
+        // Cloned machines use `--alone` too. For them, `host remove` would remove the original.
         writeln!(
             out,
             "The coordinators do not know: `grayfin host remove {0}`. Do not type that if this \

@@ -132,11 +132,13 @@ struct JoinPlan {
 /// Joins, or reports the status of a host that has already joined.
 pub(crate) fn run(args: &JoinArgs) -> Result<(), CliError> {
     let usage_error = |e: Error| CliError::usage(Some(e.code()), error_chain(&e));
-    // The long-running process has other arguments.
+    // Check how the host agent will appear in `ps`. It will not have this command's arguments.
     PsIdentity { arguments: Vec::new(), ..PsIdentity::current() }.check().map_err(usage_error)?;
     let coordinator = args.coordinator.as_deref().map(parse_address).transpose()?;
     let token_file = args.token_file.as_deref();
-    token_file.and_then(Path::to_str).map_or(Ok(()), ensure_no_token)?;
+    if let Some(file_name) = token_file.and_then(Path::to_str) {
+        ensure_no_token(file_name)?;
+    }
 
     let dirs = AgentDirs::resolve(args.dir.as_deref())?;
     if dirs.config.exists() && !args.replace {
@@ -166,7 +168,7 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), CliError> {
         return request::renew_certificate(&dirs, &client, args.same_cluster, &mut prompter);
     }
 
-    // Before any prompt.
+    // Check the token first, so that nobody answers the following prompts in vain.
     let token_info = client.check_token_and_wait(args.host.as_ref(), &mut prompter)?;
     if args.host.is_none() && !token_info.host.is_empty() {
         prompter
@@ -373,7 +375,7 @@ fn refusal_error(code: &str, why: String) -> CliError {
 }
 
 /// A host agent that was just started is connected within a second or two.
-const CONNECTED_WITHIN: Duration = Duration::from_secs(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The timeout for probing what the nodes need to restart: it may have to wait for a hung volume.
 const LOOKED_WITHIN: Duration = Duration::from_secs(30);
@@ -411,14 +413,14 @@ fn start_service(
         CliError { exit: 1, code: None, message }
     })?;
 
-    let deadline = Instant::now() + CONNECTED_WITHIN;
+    let deadline = Instant::now() + CONNECT_TIMEOUT;
     loop {
         let membership = query_membership(settings, runtime);
-        let is_refused = matches!(membership, Membership::Refused(_)) && membership != previous;
+        let is_new_refusal = matches!(membership, Membership::Refused(_)) && membership != previous;
         let why = match membership {
             Membership::Connected => return Ok(()),
             Membership::Refused(_) | Membership::Away(_)
-                if !is_refused && Instant::now() < deadline =>
+                if !is_new_refusal && Instant::now() < deadline =>
             {
                 runtime.block_on(async { tokio::time::sleep(PAUSE).await });
                 continue;

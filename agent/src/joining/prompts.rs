@@ -82,19 +82,23 @@ pub(super) fn select_installations(
     }
 
     let is_single = installations.len() == 1;
-    let with_cluster = |installation: DiscoveredInstallation| {
+    let mut selected = Vec::new();
+    for discovered in installations {
         let cluster = resolve_cluster_name(
-            &installation,
+            &discovered,
             is_single,
             selection.clusters,
             known_clusters,
             prompter,
         )?;
-        Ok(SelectedInstallation { discovered: installation, cluster })
-    };
-    let installations =
-        installations.into_iter().map(with_cluster).collect::<Result<Vec<_>, CliError>>()?;
+        selected.push(SelectedInstallation { discovered, cluster });
+    }
+    ensure_distinct_clusters(&selected)?;
+    Ok(selected)
+}
 
+/// Fails if two installations belong to the same cluster.
+fn ensure_distinct_clusters(installations: &[SelectedInstallation]) -> Result<(), CliError> {
     for (index, installation) in installations.iter().enumerate() {
         if let Some(other) =
             installations.iter().skip(index + 1).find(|it| it.cluster == installation.cluster)
@@ -109,7 +113,7 @@ pub(super) fn select_installations(
             return Err(CliError::usage(Some(Code::SharedHost), message));
         }
     }
-    Ok(installations)
+    Ok(())
 }
 
 /// Prompts for an installation when none is running: DolphinDB may be down just now, or was never
@@ -155,7 +159,8 @@ fn canonical_or_given(folder: &Path) -> PathBuf {
     folder.realpath().unwrap_or_else(|_| folder.to_owned())
 }
 
-/// Determines the name of an installation's cluster.
+/// Determines the name of an installation's cluster: from `--cluster`, from hosts that have joined,
+/// or else by a prompt or default. `is_single` means that only one installation joins.
 fn resolve_cluster_name(
     installation: &DiscoveredInstallation,
     is_single: bool,
@@ -165,7 +170,7 @@ fn resolve_cluster_name(
 ) -> Result<ClusterId, CliError> {
     let parse =
         |name: &str| ClusterId::new(name.trim()).map_err(|e| CliError::usage(None, e.to_string()));
-    // Another host of the cluster has joined: it has the same controllers.
+    // If another host of this cluster has joined, a known cluster shares a controller with it.
     let controllers = installation.controller_sites();
     let joined_cluster = known_clusters.iter().find(|it| shares_controller(&controllers, it));
 
@@ -207,10 +212,10 @@ fn resolve_cluster_name(
     let is_taken =
         |name: &str| known_clusters.iter().any(|it| it.name == name && !it.controllers.is_empty());
     if !prompter.is_interactive() {
-        // The first cluster of a site needs no name. A second one must not be mistaken for it, nor
-        // one that was named together with a different directory.
+        // Use the default name only if it cannot be meant for another cluster, known or local.
         let are_all_identified = known_clusters.iter().all(|it| !it.controllers.is_empty());
-        if is_single && cluster_args.is_empty() && are_all_identified && !is_taken(&default_name) {
+        let is_default_free = are_all_identified && !is_taken(&default_name);
+        if is_single && cluster_args.is_empty() && is_default_free {
             prompter.print(&format!(
                 "The cluster is called `{default_name}`: `--cluster` gives another name."
             ));

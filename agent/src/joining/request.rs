@@ -50,7 +50,7 @@ use crate::{
 const MACHINE_IDS: [&str; 2] = ["/etc/machine-id", "/var/lib/dbus/machine-id"];
 
 /// A host agent that was just started probes its host immediately.
-const SEEN_WITHIN: Duration = Duration::from_secs(8);
+const CLUSTER_REPORT_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The interval between retries.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -72,14 +72,13 @@ impl JoinClient<'_> {
     }
 
     /// Checks the token, and waits for hosts that have just joined to report their cluster's
-    /// DolphinDB controllers, which takes seconds. The next host recognizes its cluster by
-    /// those.
+    /// DolphinDB controllers, which takes seconds. This host recognizes its cluster by them.
     pub(super) fn check_token_and_wait(
         &self,
         host: Option<&HostId>,
         prompter: &mut impl Prompter,
     ) -> Result<JoinAnswer, CliError> {
-        let deadline = Instant::now() + SEEN_WITHIN;
+        let deadline = Instant::now() + CLUSTER_REPORT_TIMEOUT;
         let mut has_announced = false;
         loop {
             let response = self.check_token(host)?;
@@ -88,7 +87,8 @@ impl JoinClient<'_> {
                 return Ok(response);
             }
 
-            if !std::mem::replace(&mut has_announced, true) {
+            if !has_announced {
+                has_announced = true;
                 prompter.print(
                     "Waiting a few seconds for other hosts to say which cluster they are part of.",
                 );
@@ -241,8 +241,8 @@ pub(super) fn renew_certificate(
     let addresses = nodes.map(|node| node.address).collect();
 
     let reservation = reserve_space(&settings)?;
-    // Stop first, because a token works once: a certificate that could not be used after all would
-    // be lost.
+    // Stop the service before joining. A token works only once, so a stop that failed afterwards
+    // would waste it.
     let stop_result = active_service.map_or(Ok(()), |service| service.stop());
     let response = stop_result
         .map_err(|e| CliError::internal(error_chain(&e)))

@@ -37,10 +37,10 @@ const LENGTH: usize = 512;
 
 /// The timeout for one access to a backup directory. A network volume may hang for hours, and a
 /// host that is down must not wait for it.
-const PATIENCE: Duration = Duration::from_secs(5);
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The backoff for a directory that timed out. Otherwise each ledger entry would wait for it.
-const REST: Duration = Duration::from_secs(600);
+const BACKOFF: Duration = Duration::from_secs(600);
 
 /// The furthest position that a ledger has reached. It exposes a ledger that was restored from an
 /// older copy (S8).
@@ -131,7 +131,7 @@ impl HighWaterMarks {
             let mut mark_file = MarkFile::new(path.clone());
             let read_path = path.clone();
             let read_result =
-                mark_file.hang_guard.with_timeout(PATIENCE, move || read_mark(&read_path));
+                mark_file.hang_guard.with_timeout(IO_TIMEOUT, move || read_mark(&read_path));
             mark_file.is_unread = read_result.is_none();
             if mark_file.is_unread {
                 tracing::warn!(file = %path.display(), "its directory does not answer: no mark is compared");
@@ -172,7 +172,8 @@ impl HighWaterMarks {
         if matches!(body, EntryBody::Readmitted { readmit, .. } if readmit.is_proven()) {
             self.lost = None;
         }
-        if self.lost.is_some() {
+        let is_ledger_stale = self.lost.is_some();
+        if is_ledger_stale {
             return;
         }
 
@@ -181,7 +182,7 @@ impl HighWaterMarks {
         let generation = self.generation;
         let text = encode_mark(&HighWaterMark { ledger, position, chain, generation });
         for mark_file in &mut self.files {
-            // A mark that was not updated only detects less, which is no reason to stop.
+            // A failed write is not fatal: it only weakens the detection of a stale ledger.
             match mark_file.write(&text, needs_sync(body)) {
                 Ok(()) => {}
                 // The directory is created by the first staging.
@@ -195,6 +196,8 @@ impl HighWaterMarks {
 }
 
 impl MarkFile {
+    /// Writes the mark with a timeout. Does nothing if the old mark could not be read in time, or
+    /// during the backoff after a write that timed out.
     fn write(&mut self, text: &[u8], sync: bool) -> io::Result<()> {
         if self.is_unread || self.backoff_until.is_some_and(|until| Instant::now() < until) {
             return Ok(());
@@ -204,9 +207,9 @@ impl MarkFile {
         let file = self.file.take();
         let text = text.to_vec();
         let outcome =
-            self.hang_guard.with_timeout(PATIENCE, move || write_mark(&path, file, &text, sync));
+            self.hang_guard.with_timeout(IO_TIMEOUT, move || write_mark(&path, file, &text, sync));
         let Some((file, result)) = outcome else {
-            self.backoff_until = Some(Instant::now() + REST);
+            self.backoff_until = Some(Instant::now() + BACKOFF);
             return Err(io::Error::new(ErrorKind::TimedOut, "its directory does not answer"));
         };
         (self.file, self.backoff_until) = (file, None);
@@ -403,7 +406,7 @@ mod tests {
         assert!(!path.exists());
         place.is_unread = false;
         // One that was slow is only given a rest.
-        place.backoff_until = Some(Instant::now() + REST);
+        place.backoff_until = Some(Instant::now() + BACKOFF);
         place.write(b"x", true).unwrap();
         assert!(!path.exists());
         place.backoff_until = Some(Instant::now());

@@ -92,7 +92,7 @@ impl Log {
         let io_error = |what| move |source| Error::Io { what, file: file.to_owned(), source };
         let bytes = storage.read().map_err(io_error("read"))?;
         if is_all_zero(&bytes) {
-            // New, or its creator died before the first entry: nothing was acknowledged.
+            // The file is new, or its creator died before the first entry, so nothing is lost.
             storage.truncate(0).map_err(io_error("truncate"))?;
             storage.write_at(0, &file_header(FORMAT)).map_err(io_error("write"))?;
             storage.sync().map_err(io_error("sync"))?;
@@ -166,8 +166,9 @@ impl Log {
             .ok_or_else(|| Error::TooLong { file: self.file.clone(), max: PAYLOAD_MAX })?;
         let bytes = [file_header(FORMAT_COMPACTED), record].concat();
         // If the checkpoint does not round-trip, as with an open lock, the entries stay in place.
-        if !scan(&self.file, &bytes).is_ok_and(|records| records.contents.checkpoint == checkpoint)
-        {
+        let is_lossless =
+            scan(&self.file, &bytes).is_ok_and(|records| records.contents.checkpoint == checkpoint);
+        if !is_lossless {
             return Err(
                 self.io_error("compact", io::Error::other("the checkpoint would lose something"))
             );
@@ -327,6 +328,8 @@ struct RecordHeader {
     position: u32,
 }
 
+/// Parses and verifies a ledger file. A partly written last record sets `is_torn`; any other
+/// damage is an error.
 fn scan(file: &Path, bytes: &[u8]) -> Result<ScanResult, Error> {
     let damaged = |offset: usize, entry: usize, why: &str| Error::Damaged {
         file: file.to_owned(),
@@ -416,7 +419,7 @@ fn read_checkpoint(file: &Path, bytes: &[u8]) -> Result<ScanResult, Option<Error
 
     let end = (2 * ALIGN + header.length).next_multiple_of(ALIGN);
     let contents = Contents { checkpoint, entries: Vec::new() };
-    // The file was durable before it was renamed, and needs no second write.
+    // With `last_offset: end`, `open` does not rewrite the checkpoint, which is already durable.
     Ok(ScanResult { contents, chain, first_offset: end, last_offset: end, end, is_torn: false })
 }
 

@@ -246,10 +246,9 @@ impl Ledger {
             recent: VecDeque::new(),
             evicted_through: 0,
         };
-        opened_log
-            .contents
-            .reports(host, &opened_log.log.chain)
-            .for_each(|it| durable.cache_report(it));
+        for report in opened_log.contents.reports(host, &opened_log.log.chain) {
+            durable.cache_report(report);
+        }
         Ok(Self {
             position: watch::Sender::new(state.position),
             writer: Mutex::new(Writer {
@@ -339,9 +338,14 @@ impl Ledger {
 
         let entry = LedgerEntry { at_ms: clock::wall_ms(), body };
         writer.state.apply(&entry)?;
-        // Copying the state before each write instead would make long journals slow.
-        let position = append_with_fail_points(&mut writer.log, &entry)
-            .inspect_err(|_| writer.state = self.state(State::clone))?;
+        let position = match append_with_fail_points(&mut writer.log, &entry) {
+            Ok(position) => position,
+            Err(error) => {
+                // Revert to the durable state. Cloning it before every write would be too slow.
+                writer.state = self.state(State::clone);
+                return Err(error);
+            }
+        };
         let chain = writer.log.chain.at(position);
         writer.marks.advance(self.id.as_str(), position, &chain, &entry.body);
 
@@ -356,7 +360,7 @@ impl Ledger {
         self.position.send_replace(position);
 
         if writer.state.lock.is_none() && writer.log.needs_compaction() {
-            // The entry is durable either way, and a long ledger works as well.
+            // A failed compaction is only logged, because the entry is already durable.
             match writer.compact(&self.host) {
                 Ok(()) => tracing::info!(position, "compacted the ledger"),
                 Err(error) => {

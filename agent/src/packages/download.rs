@@ -77,7 +77,7 @@ impl PartialDownload {
         let file = match existing_file {
             Some(file) => file,
             None => {
-                // Whatever has this name now is not ours.
+                // There is no download of ours to resume. Remove anything else that has its name.
                 match RealDisk.remove_file(&path) {
                     Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(write_error(e)),
                     Ok(()) | Err(_) => {}

@@ -76,7 +76,8 @@ impl Checksum {
 pub struct ChecksumCache(Mutex<BTreeMap<PathBuf, (FileStamp, Checksum)>>);
 
 impl ChecksumCache {
-    /// `None` unless the path is a regular file.
+    /// Returns a file's checksum, cached while the file is unchanged. `None` unless the path is a
+    /// regular file.
     fn get(&self, path: &Path) -> Result<Option<Checksum>, files::Error> {
         let stamp = match path.lstat() {
             Ok(metadata) if metadata.is_file() => FileStamp::from_metadata(&metadata),
@@ -170,7 +171,8 @@ pub struct EditScan<'a> {
 }
 
 impl EditScan<'_> {
-    /// A missing or damaged package of `base` only means that less is known.
+    /// Finds locally edited files by comparing the installation with the packages of `base` and
+    /// `target`. Without a readable package of `base`, only the calendars are compared.
     pub fn run(
         &self,
         base: Option<&DdbVersion>,
@@ -222,12 +224,16 @@ impl EditScan<'_> {
         new_package: &PackageIndex,
     ) -> Option<EditKind> {
         let (in_old, in_new) = (old_package.checksum(path), new_package.checksum(path));
-        // Data from another package is an edit: the site may have taken its calendar from there.
+        // A file that matches a third package may be left over from an earlier upgrade. A data file
+        // of the old package counts as edited even then: the site may have copied a calendar.
         let may_be_leftover = in_old.is_none() || FileClass::of(path) == FileClass::Software;
-        if in_old == Some(on_disk) || may_be_leftover && self.is_from_other_package(path, on_disk) {
+        let is_unedited = in_old == Some(on_disk)
+            || (may_be_leftover && self.is_from_other_package(path, on_disk));
+        if is_unedited {
             return None;
         }
-        // No file of a plugin is retired.
+        // A plugin's file stays in place if the new package lacks it. Separately installed plugins
+        // are judged by the check `plugins`.
         if path.starts_with(PLUGINS)
             && (in_new.is_none() || self.is_installed_plugin(path, on_disk, old_package))
         {

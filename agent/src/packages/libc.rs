@@ -30,7 +30,7 @@ pub(super) const PLACES: [&str; 4] = [
 ];
 
 /// The text in the library that precedes its minor version.
-const SAYS: &[u8] = b"release version 2.";
+const VERSION_MARKER: &[u8] = b"release version 2.";
 
 /// An upper bound on the digits of the minor version.
 const DIGITS_MAX: usize = 8;
@@ -41,6 +41,8 @@ pub fn libc_incompatibility(staged: &StagedPackage) -> Option<String> {
     newer_libc_needed(loaded_files(staged, Path::new(TOP), BINARY))
 }
 
+/// Names the file that needs the newest glibc, if this machine's is older. Each of `files` is a
+/// path with its ELF dynamic string table.
 fn newer_libc_needed(files: Vec<(PathBuf, Vec<u8>)>) -> Option<String> {
     let installed_minor =
         PLACES.iter().find_map(|path| read_minor_version(File::open(path).ok()?))?;
@@ -65,7 +67,7 @@ pub fn unloadable_library(staged: &StagedPackage, server_dir: &Path) -> Option<S
         let file = staged.root.join(&path);
         let why = match (open_file(&file), file.link_target()) {
             (Ok(mut file), _) => why_unloadable(&mut file, machine)?,
-            // The installation may have what the package lacks.
+            // A dangling link is a fault only if the installation lacks its target too.
             (Err(_), Ok(target)) if !server_dir.join(&target).is_regular_file() => {
                 format!("it is a link to `{}`, which is missing", target.display())
             }
@@ -84,6 +86,7 @@ pub fn unloadable_plugins(staged: &StagedPackage) -> Vec<(String, String)> {
 
     let describe_damage = |(path, _): &(PathBuf, Vec<u8>)| {
         let mut file = open_file(&staged.root.join(path)).ok()?;
+        // Skip files without an ELF header.
         read_machine(&mut file)?;
         Some(format!("`{}`: {}", path.display(), why_unloadable(&mut file, machine?)?))
     };
@@ -104,6 +107,7 @@ pub fn unloadable_plugins(staged: &StagedPackage) -> Vec<(String, String)> {
         .collect()
 }
 
+/// Says why a library cannot be loaded on the ELF machine type `machine`; `None` if it looks fine.
 fn why_unloadable(file: &mut File, machine: u16) -> Option<String> {
     match read_machine(file) {
         Some(actual) if actual != machine => Some("it is for another processor".to_owned()),
@@ -149,14 +153,16 @@ pub(super) fn read_minor_version(mut library: impl Read) -> Option<u32> {
     let mut window = Vec::new();
     loop {
         let count = library.by_ref().take(BLOCK as u64).read_to_end(&mut window).ok()?;
-        let marker_index = memchr::memmem::find(&window, SAYS);
-        let rest = marker_index.and_then(|index| window.get(index + SAYS.len()..));
+        let marker_index = memchr::memmem::find(&window, VERSION_MARKER);
+        let rest = marker_index.and_then(|index| window.get(index + VERSION_MARKER.len()..));
         match rest {
             Some(rest) if count == 0 || rest.len() >= DIGITS_MAX => return leading_number(rest),
             None if count == 0 => return None,
             // The text or the number may continue in the next block.
             Some(_) | None => {
-                drop(window.drain(..window.len().saturating_sub(SAYS.len() + DIGITS_MAX)));
+                drop(
+                    window.drain(..window.len().saturating_sub(VERSION_MARKER.len() + DIGITS_MAX)),
+                );
             }
         }
     }

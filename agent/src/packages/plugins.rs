@@ -82,9 +82,9 @@ impl StagedPackage {
             .collect();
         outdated_dirs.retain(|folder| {
             let bundled_releases = releases(self.root.join(TOP).join(folder));
-            !bundled_releases.is_empty()
-                && !bundled_releases.contains(&target)
-                && releases(server_dir.join(folder)).contains(&target)
+            let is_for_other_release =
+                !bundled_releases.is_empty() && !bundled_releases.contains(&target);
+            is_for_other_release && releases(server_dir.join(folder)).contains(&target)
         });
         self.skip(&outdated_dirs)
     }

@@ -23,8 +23,8 @@ const LEVEL: i64 = 1;
 const ZIP32_BYTES_MAX: u64 = 3 << 30;
 
 impl StagedPackage {
-    /// Writes its entries into a zip that must not exist yet. The zip is not made durable: each run
-    /// of the script gets a new one.
+    /// Writes the staged package into a zip that must not exist yet. The zip is not fsynced,
+    /// because each run of the upgrade script gets a new one.
     pub fn repack(
         &self,
         disk: &dyn Disk,

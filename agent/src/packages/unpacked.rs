@@ -64,13 +64,8 @@ fn unpack(
     let archive_entries: Vec<ArchiveEntry> =
         sources.iter().flat_map(|(_, entries)| entries).cloned().collect();
     let mtime_ns = crate::files::mtime_nanos(&metadata);
-    let attributes = |mode| Attributes {
-        mode,
-        uid: options.owner.0,
-        gid: options.owner.1,
-        mtime_ns,
-        ..Attributes::default()
-    };
+    let (uid, gid) = options.owner;
+    let attributes = |mode| Attributes { mode, uid, gid, mtime_ns, ..Attributes::default() };
 
     let server_dir = target.join(TOP);
     let mut entries = Vec::new();
@@ -187,7 +182,7 @@ fn dirs_with_modes(entries: &[ArchiveEntry]) -> Vec<(PathBuf, u32)> {
         let mode = modes.get(folder).copied().unwrap_or(FOLDER_MODE);
         // Windows tools give a directory the mode of a file: add execute permission wherever there
         // is read permission.
-        mode | 0o700 | (mode & 0o044) >> 2
+        mode | 0o700 | ((mode & 0o044) >> 2)
     };
     dirs.into_iter().map(|folder| (folder.clone(), mode(&folder))).collect()
 }
@@ -325,8 +320,8 @@ impl StagedPackage {
         }
         match read_manifest::<StagedHeader, TreeEntry>(disk, &path) {
             Ok((header, mut entries, _)) => {
-                // Around an installation its owner can write the manifest, and root applies its
-                // attributes to files: allow no more than a package may have.
+                // The installation's owner can write this manifest, and root applies its
+                // attributes. So drop special mode bits, such as setuid, and extended attributes.
                 for entry in &mut entries {
                     entry.attributes.mode &= 0o777;
                     entry.attributes.xattrs.clear();
@@ -343,7 +338,7 @@ impl StagedPackage {
                 }))
             }
             Err(ManifestError::Files(e)) => Err(e.into()),
-            // Written last and durably: if it is damaged, so may be the rest. Unpack again.
+            // If the manifest is damaged, the files may be too, so they must be unpacked again.
             Err(ManifestError::Damaged { .. }) => Ok(None),
         }
     }
@@ -362,13 +357,12 @@ impl StagedPackage {
         remove_tree(options.disk, &partial)?;
         remove_tree(options.disk, root)?;
 
-        let (StagedHeader { sha256, version, quick, plugin_dirs }, entries) =
-            Self::unpack_with_manifest(options, package, sha256, version, &partial).inspect_err(
-                |_| {
-                    // The most common cause is lack of disk space: free it immediately.
-                    drop(remove_tree(options.disk, &partial));
-                },
-            )?;
+        let result = Self::unpack_with_manifest(options, package, sha256, version, &partial);
+        if result.is_err() {
+            // The most common cause is lack of disk space: free it immediately.
+            drop(remove_tree(options.disk, &partial));
+        }
+        let (StagedHeader { sha256, version, quick, plugin_dirs }, entries) = result?;
         rename_durably(options.disk, &partial, root)?;
         Ok(Self { root: root.to_path_buf(), version, sha256, entries, quick, plugin_dirs })
     }

@@ -173,18 +173,19 @@ struct ApiChecker<'a> {
 }
 
 impl ApiChecker<'_> {
+    /// Tries each read-only function that applies to this node, until the node stops responding.
     async fn check_all(&self, is_leader: bool) -> Vec<ApiCheckResult> {
         let mut results = Vec::new();
         for function in catalogue::functions().filter(|function| function.changes.is_none()) {
             let Some(trial_arguments) = function.trial else { continue };
-            if !function.on.includes(self.spec.role)
-                || (function.on == CallTarget::Leader && !is_leader)
-            {
+            let needs_leader = function.on == CallTarget::Leader;
+            let applies_here = function.on.includes(self.spec.role) && (is_leader || !needs_leader);
+            if !applies_here {
                 continue;
             }
 
             let response = self.query(function, &trial_arguments()).await;
-            // A follower that accepts no login gets only guest calls, in a rollout too.
+            // A follower's redirect is no failure: a rollout makes only guest calls on such a node.
             if !is_leader && response.as_ref().is_err_and(is_redirect) {
                 continue;
             }
@@ -198,13 +199,13 @@ impl ApiChecker<'_> {
             }
         }
 
-        let is_responsive = !results.iter().any(|result| result.outcome.is_unresponsive());
-        if self.spec.role == NodeRole::DataNode && is_responsive {
+        if results.iter().any(|result| result.outcome.is_unresponsive()) {
+            return results;
+        }
+        if self.spec.role == NodeRole::DataNode {
             results.extend(self.check_script(&catalogue::count_own_chunks()).await);
         }
-        for function in
-            [&GET_STREAMING_LEADER, &GET_HA_MVCC_LEADER].into_iter().filter(|_| is_responsive)
-        {
+        for function in [&GET_STREAMING_LEADER, &GET_HA_MVCC_LEADER] {
             let groups = self
                 .groups
                 .iter()
@@ -259,15 +260,12 @@ impl ApiChecker<'_> {
         }
 
         let script = if function.name == catalogue::GET_RECENT_SLAVE_REPLICATION_INFO.name {
-            response
-                .table()
-                .filter(|standbys| standbys.rows > 0)
-                .map(|_| catalogue::newest_replication_task())
+            let has_standby = response.table().is_some_and(|standbys| standbys.rows > 0);
+            has_standby.then(catalogue::newest_replication_task)
         } else if function.name == GET_STREAM_TABLES.name {
-            let persisted_tables =
-                response.table().map(|tables| memory::loaded_stream_tables(tables).1);
-            let safe_name = persisted_tables
-                .and_then(|names| names.into_iter().find(|name| memory::is_script_safe(name)));
+            let Some(tables) = response.table() else { return Vec::new() };
+            let (_, persisted_tables) = memory::loaded_stream_tables(tables);
+            let safe_name = persisted_tables.into_iter().find(|name| memory::is_script_safe(name));
             safe_name.map(|name| catalogue::table_raft_groups(&[&name]))
         } else if function.name == GET_CLUSTER_DFS_DATABASES.name {
             let paths = response.vector().map(Vector::to_strings).unwrap_or_default();
@@ -344,7 +342,7 @@ impl Prober {
             };
         };
 
-        // One refusal is enough: DolphinDB locks an account after five.
+        // Try the login alone first: DolphinDB locks an account after five failed logins.
         let mut login_result =
             inner.pool.query_as(&controller, Account::Operate, &VERSION, &[], &options).await;
         if login_result.as_ref().is_err_and(is_redirect)
@@ -364,6 +362,7 @@ impl Prober {
         }
 
         targets.extend(local_nodes.iter().find(has_role(NodeRole::DataNode)).cloned());
+        // The results are not needed: the calls record missing rights in `credentials`.
         self.check_api(&targets, None, &[]).await;
         let file = &inner.installation.credentials_file;
         let mut problems = node::missing_rights(&inner.pool, &controller, &options, file).await;

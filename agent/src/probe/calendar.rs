@@ -18,8 +18,8 @@ use crate::{
 const NODES_MAX: usize = 3;
 
 impl Prober {
-    /// Queries the first data node that responds, this host's own first. No upgrade depends on the
-    /// result.
+    /// Gets a market's trading days from the first data node that responds, trying local nodes
+    /// first. No upgrade depends on the result.
     pub async fn trading_days(&self, market: &str) -> Observed<BTreeSet<String>> {
         self.0.pool.credentials().refresh();
         let local = self.0.probe_local().await;
@@ -49,7 +49,7 @@ impl Prober {
 
             last_error = describe_error(&error);
             if error.call_error().is_some_and(Error::is_permission_denied) {
-                // Reported as a problem of this host, the missing right would block upgrades.
+                // Clear the recorded denial: as a problem of this host it would block upgrades.
                 let credentials = self.0.pool.credentials();
                 credentials.record_privilege(GET_MARKET_CALENDAR.name, Account::Probe, None);
             }

@@ -74,6 +74,8 @@ impl Prober {
         self.with_progress(facts).await
     }
 
+    /// Finds the leading controller and collects the facts of the whole cluster. `scan_wait` limits
+    /// the wait for a chunk scan; `cfg_age` is the maximum age of a cached `cluster.cfg`.
     pub(super) async fn probe_cluster(
         &self,
         with_chunks: bool,
@@ -114,7 +116,7 @@ impl Prober {
             _ => self.0.scanner.cached_facts(),
         };
 
-        // A caller that is about to stop a node has time only for the essentials.
+        // A caller that is about to stop a node passes a zero `cfg_age`, and has no time to wait.
         let may_wait = !cfg_age.is_zero();
         let uses = self.features_in_use(&view.raft_groups, &view.replicates, may_wait).await;
         let apply_floor =
@@ -122,7 +124,7 @@ impl Prober {
         ClusterFacts {
             cluster: self.0.installation.cluster.clone(),
             seen_from: self.0.host.clone(),
-            // The link adds these two.
+            // The link to the coordinator fills in the probe number (`look`) and `asked_ms`.
             look: 0,
             asked_ms: None,
             leader,
@@ -174,7 +176,8 @@ impl Prober {
         probes.await
     }
 
-    /// Scans the chunks, unless the leader must be spared.
+    /// Starts a chunk scan if one may begin, waits up to `wait`, and returns the latest result.
+    /// The scan is skipped if the leader is short of memory.
     async fn scan_chunks(
         &self,
         leader: &NodeAlias,
@@ -361,14 +364,14 @@ async fn query_perf(
     };
 
     let table = response.table().ok_or("`getClusterPerf` answered no table")?;
-    // A row that cannot be read is a new kind of node, or a configured one that then counts as
-    // down.
+    // Skip unreadable rows. Such a row is either a new kind of node, or a configured node that
+    // then counts as down.
     let parse_row =
         |row| parse_perf_row(table, row, specs).inspect_err(|why| tracing::debug!(why)).ok();
     Ok(Some((0..table.rows).filter_map(parse_row).collect()))
 }
 
-/// If the row's `mode` is unknown, the node's role comes from the configuration.
+/// Parses a row of `getClusterPerf`. If its `mode` is unknown, the role comes from `specs`.
 pub(super) fn parse_perf_row(
     table: &Table,
     row: usize,
@@ -421,6 +424,7 @@ async fn query_setting(
     parse_setting(response.map_err(QueryError::Call), key, file, default)
 }
 
+/// Parses a numeric setting. A null response means `default`, unless `file` sets the key.
 fn parse_setting(
     response: Result<Value, QueryError>,
     key: &str,
@@ -478,8 +482,8 @@ async fn query_zones(
     let mut zones = Vec::new();
     for (name, data_nodes) in members {
         let key = if name.is_empty() { FACTOR.to_owned() } else { format!("{name}.{FACTOR}") };
-        // The manual does not say whether a zone's own key can be queried; this host's controller
-        // has the same value.
+        // The manual does not say whether a zone's key can be queried, so fall back to this host's
+        // `controller.cfg`, which has the same value.
         let factor = match query_setting(lease, call, &key, file, 0).await {
             Observed::Known(0) => {
                 Err(format!("`{key}` is not set, though data nodes are in that zone"))
@@ -533,11 +537,10 @@ impl Prober {
         let nodes = self.topology(&local).await.nodes;
         let configured = &local.configured;
         let cfg = self.config_from_nodes(&nodes, &configured.cluster_cfg).await;
-        // A host without a controller has no such file, or the package's example.
-        Ok((
-            cfg.map_err(|fallback_error| format!("{why}; {fallback_error}"))?,
-            configured.controller.is_some(),
-        ))
+        let cfg = cfg.map_err(|fallback_error| format!("{why}; {fallback_error}"))?;
+        // A host without a controller has no `cluster.cfg`, or only the package's example.
+        let is_complete = configured.controller.is_some();
+        Ok((cfg, is_complete))
     }
 }
 
@@ -738,10 +741,11 @@ impl Prober {
         let digest = live_nodes.as_ref().ok().and_then(|nodes| nodes.digest.known().cloned());
         let cache_key = (spec.alias.clone(), digest);
         let cfg = self.cached_cluster_cfg(&mut lease, &call, cache_key, cfg_age).await;
-        let complete_cfg = cfg.as_ref().map_err(Clone::clone).and_then(|(cfg, is_complete)| {
-            let why = || format!("`{LOAD_CLUSTER_NODES_CONFIGS}` has no readable answer");
-            is_complete.then_some(cfg).ok_or_else(why)
-        });
+        let complete_cfg = match &cfg {
+            Ok((cfg, is_complete)) if *is_complete => Ok(cfg),
+            Ok(_) => Err(format!("`{LOAD_CLUSTER_NODES_CONFIGS}` has no readable answer")),
+            Err(why) => Err(why.clone()),
+        };
         let settings = complete_cfg.clone().map(|cfg| environment::cluster_settings(cfg, specs));
         let replicates = to_observed(complete_cfg.map(features::has_cluster_replication));
 
@@ -845,8 +849,8 @@ fn merge_node_lists(view: &LeaderView) -> Observed<Vec<(NodeSpec, Option<bool>)>
 
     let is_up = |spec: &NodeSpec| {
         let row = rows.iter().find(|row| row.spec.alias == spec.alias).map(|row| row.up);
-        // Only controllers may be left out by old versions; a node that is not in the table is
-        // not up.
+        // A node without a row counts as down. Its state is unknown instead if there is no table,
+        // or if it is a controller, because old versions leave controllers out.
         if spec.role == NodeRole::Controller || view.lacks_table {
             row
         } else {

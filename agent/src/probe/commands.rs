@@ -83,7 +83,7 @@ impl Prober {
             forms.reverse();
         }
 
-        let mut first_refusal = Ok(());
+        let mut first_refusal = None;
         for (by_site, names) in forms {
             let Some(names) = names else { continue };
             match self
@@ -95,12 +95,12 @@ impl Prober {
                     return Ok(());
                 }
                 Err(refusal @ CommandError::Refused { .. }) => {
-                    first_refusal = first_refusal.and(Err(refusal));
+                    first_refusal.get_or_insert(refusal);
                 }
                 Err(error) => return Err(error),
             }
         }
-        first_refusal
+        first_refusal.map_or(Ok(()), Err)
     }
 
     /// Flushes a node's caches to disk, to shorten its stop and its next start. Returns the
@@ -149,7 +149,7 @@ impl Prober {
 
         let ids = response.table().and_then(|table| table.column("id"));
         let id_at =
-            |row| ids.and_then(|ids| ids.integer(row)).and_then(|id_at| i32::try_from(id_at).ok());
+            |row| ids.and_then(|ids| ids.integer(row)).and_then(|id| i32::try_from(id).ok());
         (0..ids.map_or(0, Vector::len)).filter_map(id_at).collect()
     }
 

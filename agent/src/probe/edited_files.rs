@@ -21,7 +21,8 @@ pub(super) struct EditProbe {
 }
 
 impl EditProbe {
-    /// Blocks; the first time for as long as it takes to read the software.
+    /// Scans for locally edited files, and stores the result. Blocks; the first call is slow,
+    /// because no checksum is cached yet.
     pub(super) fn refresh(
         &self,
         installation: &Installation,

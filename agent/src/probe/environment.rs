@@ -31,7 +31,7 @@ pub(super) const TEXT_MAX: u64 = 1 << 20;
 const FILES_MIN: u64 = 5_000;
 /// Timeout for probing a volume. Facts age by that much, and no host is stopped on facts that are
 /// 15 s old.
-const SILENT: Duration = Duration::from_secs(5);
+const VOLUME_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of verifying a package, or an error code and message.
 type PackageVerification = Result<Inspection, (Code, String)>;
@@ -58,7 +58,8 @@ impl Volumes {
         let mut problems = Vec::new();
         for ((path, purpose), hang_guard) in directories.into_iter().zip(&self.0) {
             let directory = path.to_path_buf();
-            let result = hang_guard.with_timeout(SILENT, move || probe_volume(&directory, purpose));
+            let result =
+                hang_guard.with_timeout(VOLUME_TIMEOUT, move || probe_volume(&directory, purpose));
             let (volume, volume_problems) = result.unwrap_or_else(|| {
                 let unresponsive = Problem {
                     code: Code::FactUnknown,
@@ -83,12 +84,12 @@ fn probe_volume(path: &Path, purpose: VolumePurpose) -> (Option<VolumeFacts>, Ve
     // A directory that is yet to be created is on the volume of its nearest existing ancestor.
     let existing = path.ancestors().find(|path| path.exists()).unwrap_or(path);
 
-    // Packages are only read.
-    if purpose != VolumePurpose::Package && is_read_only(existing) {
+    let must_be_writable = purpose != VolumePurpose::Package;
+    if must_be_writable && is_read_only(existing) {
         let detail = format!("it is read-only: there is no disk space for {purpose}");
         problems.push(problem(Code::DiskTooSmall, detail));
     }
-    if purpose != VolumePurpose::Package && has_few_inodes(existing) {
+    if must_be_writable && has_few_inodes(existing) {
         let detail = format!(
             "fewer than {FILES_MIN} more files fit on its volume (`df -i`): too few for {purpose}"
         );
@@ -298,7 +299,7 @@ pub(super) fn list_plugins(
             Ok(installed) => installed.into_iter().map(Plugin::into_pair),
             Err(why) => return Observed::Unknown(why),
         };
-        // A package replaces only the plugins in its own directory.
+        // Label plugins outside the default directory, because a package does not replace them.
         let is_elsewhere = folder != default_folder;
         plugins.extend(folder_plugins.map(|(name, version)| match is_elsewhere {
             true => (format!("{name} in {}", folder.display()), version),

@@ -46,7 +46,7 @@ const AT_ONCE: usize = 100;
 /// How long a probe waits for the first refresh. It does not wait for later ones.
 const FIRST_WAIT: Duration = Duration::from_millis(700);
 /// How long a caller that needs a fresh result waits.
-const NOW_WAIT: Duration = Duration::from_secs(5);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 /// DolphinDB's own name for the engine of databases that do not name one.
 pub(crate) const OLAP: &str = "OLAP";
 
@@ -141,14 +141,14 @@ impl Prober {
     pub(crate) async fn current_engines(&self) -> Observed<BTreeSet<String>> {
         let is_listed_since =
             |state: &UsageState, since| state.listed_at.is_some_and(|at| at >= since);
-        self.await_usage(true, NOW_WAIT, is_listed_since).await;
+        self.await_usage(true, REFRESH_TIMEOUT, is_listed_since).await;
         let state = self.0.usage.lock();
         let is_fresh = state.listed_at.is_some_and(|at| at.elapsed() < GOOD_FOR);
         if is_fresh { Observed::Known(state.engines()) } else { state.unknown() }
     }
 
     /// Starts a background refresh if `refresh` is set. Waits up to `wait` for a running one to
-    /// finish, or for `is_enough` to hold.
+    /// finish, or for `is_enough` to hold for the cached state and the time of this call.
     async fn await_usage(
         &self,
         refresh: bool,
@@ -170,7 +170,8 @@ impl Prober {
         }
 
         let wait_for_update = async {
-            while cache.refresh_slot.available_permits() == 0 && !is_enough(&cache.lock(), now) {
+            let is_refreshing = || cache.refresh_slot.available_permits() == 0;
+            while is_refreshing() && !is_enough(&cache.lock(), now) {
                 if updates.changed().await.is_err() {
                     return;
                 }
@@ -218,13 +219,18 @@ impl Prober {
             (RaftGroupKind::Streaming, features::STREAMS_HA),
             (RaftGroupKind::Mvcc, features::MVCC_HA),
         ];
-        let kinds_in_use =
-            kinds.iter().filter(|(kind, _)| groups.iter().any(|group| group.kind == *kind));
-        uses.features.extend(kinds_in_use.map(|(_, feature)| (*feature).to_owned()));
-        uses.features.extend(replicates.then(|| features::REPLICATION.to_owned()));
+        for (kind, feature) in kinds {
+            if groups.iter().any(|group| group.kind == kind) {
+                uses.features.insert(feature.to_owned());
+            }
+        }
+        if replicates {
+            uses.features.insert(features::REPLICATION.to_owned());
+        }
         Observed::Known(uses)
     }
 
+    /// Refreshes the databases from the first data node that can list them, and then the streams.
     async fn refresh_usage(&self) {
         let nodes = self.nodes().await;
         let with_role = |role| nodes.iter().filter(move |node| node.role == role);
@@ -244,7 +250,7 @@ impl Prober {
 
         if error.is_none() {
             self.0.usage.lock().listed_at = Some(Instant::now());
-            // A writer needs no more than this.
+            // Wake `current_engines`, which waits only for the databases.
             self.0.usage.updates.send_modify(|count| *count += 1);
             let workers = with_role(NodeRole::DataNode)
                 .chain(with_role(NodeRole::ComputeNode))
@@ -353,7 +359,10 @@ impl Prober {
 
         // If one node has streams, the others do not matter.
         let any_has_streams = state.streams.values().any(|has| *has);
-        error.filter(|_| !any_has_streams).map_or(Ok(()), Err)
+        if any_has_streams {
+            return Ok(());
+        }
+        error.map_or(Ok(()), Err)
     }
 }
 
@@ -371,7 +380,7 @@ pub(super) fn is_script_safe(path: &str) -> bool {
 }
 
 /// Queries the engines of databases. If the batch fails, each is queried separately, so that the
-/// error names the database. It may have been dropped meanwhile, and then the next list lacks it.
+/// error names the database. If that database was just dropped, the next refresh omits it.
 async fn query_engines(
     pool: &Pool,
     node: &NodeSpec,

@@ -210,7 +210,7 @@ impl Prober {
         let facts = HostFacts {
             cluster: self.0.installation.cluster.clone(),
             host: self.0.host.clone(),
-            // The link adds these three.
+            // The link to the coordinator fills in the next three. `look` is the probe number.
             boot_id: String::new(),
             look: 0,
             asked_ms: None,
@@ -245,7 +245,7 @@ impl Prober {
             notes: file_facts.notes,
             other_tools: file_facts.other_tools,
             login_failure,
-            // The link adds this, too.
+            // The link also fills in the temporary settings.
             temporary: None,
             traffic: None,
             workload: None,
@@ -253,7 +253,8 @@ impl Prober {
 
         let workload = self.probe_workload(&facts, is_full).await;
         if workload.jobs.iter().any(|job| job.is_minute_ending(wall_ms())) {
-            // From here on the job holds its host as a batch job, so the list must show it.
+            // After its scheduled minute, a job delays the stop only if it is listed as a running
+            // batch job. Clear the cache, so that the next probe lists it.
             self.0.host_cache.state().memory = None;
         }
         HostFacts { workload: Some(workload), ..facts }
@@ -273,7 +274,8 @@ impl Prober {
         }
     }
 
-    /// Settings are cached for the life of a process. But `addVolumes` changes where its data lie.
+    /// Refreshes the cached `volumes` setting of the running data nodes. Settings are cached for
+    /// the life of a process, but `addVolumes` changes this one at runtime.
     async fn refresh_volumes(&self, local: &LocalFacts, topology: &Topology) {
         const KEY: &str = "volumes";
         let data_nodes = topology.local_nodes.iter().filter(|spec| spec.role == NodeRole::DataNode);
@@ -292,7 +294,8 @@ impl Prober {
         .await;
     }
 
-    /// Probes every local node that has a process.
+    /// Probes every local node that has a process. An unreadable version or readiness is derived
+    /// from the node's executable or log.
     async fn probe_local_nodes(
         &self,
         local: &LocalFacts,
@@ -316,7 +319,8 @@ impl Prober {
         let inner = Arc::clone(&self.0);
         let local = local.clone();
 
-        let is_complete = |it: &NodeResponse| it.version.known().zip(it.ready.known()).is_some();
+        let is_complete =
+            |it: &NodeResponse| it.version.known().is_some() && it.ready.known().is_some();
         if responses.iter().all(|response| !response.answered || is_complete(response)) {
             return responses;
         }
@@ -354,6 +358,8 @@ impl Prober {
         probes.await
     }
 
+    /// Returns the cached settings if the node's latest process reported them. Otherwise queries
+    /// the node, and falls back to the configuration files.
     async fn probe_node_settings(
         &self,
         spec: &NodeSpec,
@@ -366,8 +372,9 @@ impl Prober {
         let is_current = |cached_process: &Option<ProcessIdentity>| {
             identity.is_none() || *cached_process == identity
         };
-        if let Some((_, cached)) =
-            cached.filter(|(cached_process, cached)| cached.running && is_current(cached_process))
+        if let Some((cached_process, cached)) = cached
+            && cached.running
+            && is_current(&cached_process)
         {
             return cached;
         }
@@ -454,9 +461,11 @@ impl Prober {
     ) -> Vec<Problem> {
         let generation = self.0.pool.credentials().generation();
         let cached = self.0.host_cache.state().rights.clone();
-        let cached =
-            cached.filter(|(cached_generation, _)| !full && *cached_generation == generation);
-        if let Some((_, problems)) = cached.filter(|(_, problems)| !node::has_unknown(problems)) {
+        if let Some((cached_generation, problems)) = cached
+            && !full
+            && cached_generation == generation
+            && !node::has_unknown(&problems)
+        {
             return problems;
         }
 
@@ -500,6 +509,7 @@ impl Prober {
         let responses = responses.to_vec();
         let settings = settings.to_vec();
         let depth = depth.clone();
+        // Only one cheap probe reads the files at a time.
         let guard = match depth {
             ProbeDepth::Cheap => Some(Arc::clone(&inner.host_cache.reads).lock_owned().await),
             ProbeDepth::Full { .. } => None,
@@ -543,6 +553,8 @@ impl Prober {
 }
 
 impl Inner {
+    /// Reads logs, volumes, packages, backup parts and plugins. Only a full probe checks what
+    /// blocks the nodes' next start; a cheap probe reports the cached findings.
     fn probe_files_blocking(
         &self,
         local: &LocalFacts,
@@ -604,8 +616,9 @@ impl Inner {
             let mut notes = checks::find_warnings(&self.installation, &sources, &next_start.nodes);
             notes.extend(possible_blockers);
             notes.extend(next_start.dependent_units.iter().cloned());
-            let exposed = || environment::exposed_backups(&self.installation);
-            notes.extend(can_read_backups.then(exposed).flatten());
+            if can_read_backups {
+                notes.extend(environment::exposed_backups(&self.installation));
+            }
             self.host_cache.state().next_start = (blockers, notes);
 
             let processes = local.processes.all.iter().flatten().cloned();
@@ -795,8 +808,8 @@ impl Prober {
         nodes
     }
 
-    /// A definition that systemd does not return in time is unknown, and nothing is compared with
-    /// it.
+    /// Returns the definition of a node's systemd unit, or `None` if the node has no unit. The
+    /// definition is empty if systemd does not return it in time.
     async fn unit_definition(
         &self,
         role: NodeRole,
@@ -807,13 +820,13 @@ impl Prober {
         let timeout = self.0.options.probe;
         let name = match configured {
             Some(unit) => unit.to_owned(),
-            // These live in the unit of their DolphinDB agent.
+            // Data and compute nodes run in the unit of their DolphinDB agent.
             None if matches!(role, NodeRole::DataNode | NodeRole::ComputeNode) => return None,
             None => {
                 let lookup = tokio::time::timeout(timeout, systemctl.find_unit(&process.identity));
                 match lookup.await {
                     Ok(Ok(unit)) => unit?,
-                    // It may have a unit, so what its script would do proves nothing.
+                    // The node may have a unit, so do not assume that a script starts it.
                     Ok(Err(_)) | Err(_) => return Some(UnitDefinition::default()),
                 }
             }

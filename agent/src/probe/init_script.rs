@@ -27,7 +27,7 @@ const BYTES_MAX: u64 = 8 << 20;
 const SHOWN_MAX: usize = 3;
 /// Calls that sites add and no vendor script has. Without the original to compare with, they
 /// identify a site's own lines.
-const SITES: [&str; 2] = ["loadPlugin(", "loadModule("];
+const SITE_ONLY_CALLS: [&str; 2] = ["loadPlugin(", "loadModule("];
 
 /// Reports the files that nodes run instead of the package's script. They are not upgraded, and
 /// from 3.00.0 on a node does not start with another version's. A file in the home or work
@@ -132,9 +132,10 @@ fn added_lines<'a>(
         old.iter().chain(&new).flat_map(|text| text.lines()).map(str::trim).collect();
     let is_site_line = |line: &str| {
         let is_code = !line.is_empty() && !line.starts_with("//");
-        is_code
-            && !vendor_lines.contains(line)
-            && (old.is_some() || SITES.iter().any(|it| line.contains(it)))
+        // Without the old script to compare with, only calls that sites typically add count.
+        let is_recognizable =
+            old.is_some() || SITE_ONLY_CALLS.iter().any(|call| line.contains(call));
+        is_code && !vendor_lines.contains(line) && is_recognizable
     };
     let lines = current.lines().map(str::trim).enumerate().map(|(index, line)| (index + 1, line));
     lines.filter(|(_, line)| is_site_line(line)).collect()
@@ -156,7 +157,8 @@ pub(crate) struct StartupScripts {
 }
 
 impl StartupScripts {
-    /// Reads the scripts. Blocks for a few small files.
+    /// Reads the nodes' startup scripts and the scripts that those include.
+    /// Blocks for a few small files.
     pub(crate) fn read(installation: &Installation, nodes: &[NodeSettings]) -> Self {
         // A relative name is searched in the home directory, the work directory and next to the
         // executable; only the first match is run.
@@ -166,7 +168,7 @@ impl StartupScripts {
             paths.find(|path| path.is_file())
         };
 
-        // Each with the home directory of the node that runs it.
+        // The scripts still to read, each with the home directory of the node that runs it.
         let mut files: Vec<(Option<&Path>, PathBuf)> = Vec::new();
         let mut preload: Vec<String> = Vec::new();
         if nodes.is_empty() {
@@ -179,7 +181,7 @@ impl StartupScripts {
                 let name = node.get(key).unwrap_or_else(|| format!("{key}.dos"));
                 files.extend(find_script(home, &name).map(|file| (home, file)));
             }
-            // The script next to the executable is replaced, and additions to it are lost.
+            // Only a custom `init` script counts: the upgrade replaces the default one.
             files.extend(custom_init_file(installation, node).map(|file| (home, file)));
             let modules = node.get("preloadModules").unwrap_or_default();
             preload.extend(modules.split(',').map(|module| module.trim().to_ascii_lowercase()));
@@ -188,7 +190,7 @@ impl StartupScripts {
         let mut texts: BTreeMap<PathBuf, String> = BTreeMap::new();
         let mut visited = BTreeSet::new();
         while let Some((home, file)) = files.pop() {
-            // Nodes share most of them, and two may run each other.
+            // Nodes share most scripts, and two scripts may include each other.
             if !visited.insert((home, file.clone())) {
                 continue;
             }

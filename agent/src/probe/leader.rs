@@ -16,7 +16,8 @@ use crate::{
 const PERF_IS_SAFE_SINCE: [u16; 4] = [3, 0, 3, 3];
 
 impl Prober {
-    /// Queries a controller for the leader's alias.
+    /// Queries a controller for the leader's alias. If the response is unreadable, falls back to
+    /// the controller's table of nodes, and then to the target of a redirect.
     pub(super) async fn query_leader_alias(&self, spec: &NodeSpec) -> Result<NodeAlias, String> {
         let why = match self.call_guest_function(spec, &GET_ACTIVE_MASTER).await {
             Ok(response) if response.is_null() => return Err("it knows no leader".to_owned()),
@@ -56,6 +57,7 @@ impl Prober {
         let names = table.column("name")?;
         let leader_flags = table.column("isLeader")?;
         let mut leaders = (0..table.rows).filter(|row| leader_flags.boolean(*row) == Some(true));
+        // Exactly one row must be marked as the leader.
         let (Some(row), None) = (leaders.next(), leaders.next()) else { return None };
         parse_alias(names.str(row)?)
     }

@@ -28,9 +28,9 @@ use crate::{
 const SERVER_FILE: &str = "licenseServer.lic";
 /// No further node is queried after this time. Each one that hangs costs a timeout, and delays the
 /// whole probe.
-const ASKED_MAX: Duration = Duration::from_secs(5);
+const PROBE_TIME_LIMIT: Duration = Duration::from_secs(5);
 /// Connect timeout for a licence server.
-const SERVER_MAX: Duration = Duration::from_secs(2);
+const SERVER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A licence's limit keys, and their descriptions. Zero or less means unlimited.
 const LIMITS: [(&str, &str); 3] = [
     ("maxNodes", "nodes"),
@@ -99,6 +99,7 @@ impl Prober {
         };
         running.sort_by_key(|spec| (spec.role == NodeRole::DdbAgent, is_silent(spec)));
 
+        // Returns a node's settings only if the node uses a licence server.
         let server_settings = |spec: &NodeSpec| {
             let (_, settings) = settings.get(spec.alias.as_str())?;
             let value = settings.get("useLicenseServer")?.to_ascii_lowercase();
@@ -107,7 +108,7 @@ impl Prober {
         let file = self.0.installation.licence_path();
         let why = "no node of this host runs that could tell it";
         let mut licence = Licence { facts: Observed::Unknown(why.to_owned()), problems: vec![] };
-        let deadline = Instant::now() + ASKED_MAX;
+        let deadline = Instant::now() + PROBE_TIME_LIMIT;
         for spec in running {
             if Instant::now() >= deadline {
                 break;
@@ -115,11 +116,8 @@ impl Prober {
 
             let call = CallOptions::urgent(self.0.options.probe);
             let server = server_settings(spec);
-            let required_file = Some(file.as_path()).filter(|_| server.is_none());
-            let existing_file = match required_file {
-                Some(file) if file_exists(file.to_owned()).await => Some(file),
-                Some(_) | None => None,
-            };
+            let uses_file = server.is_none() && file_exists(file.clone()).await;
+            let existing_file = uses_file.then_some(file.as_path());
             let response = match query_licence(&self.0.pool, spec, existing_file, &call).await {
                 Ok(response) => response,
                 Err(why) => {
@@ -198,11 +196,12 @@ async fn check_licence_server(
 
     if let Some(site) = settings.get("licenseServerSite") {
         let address = site.splitn(3, ':').take(2).collect::<Vec<_>>().join(":");
-        let connection = tokio::time::timeout(SERVER_MAX, dial::connect(&address)).await;
+        let connection =
+            tokio::time::timeout(SERVER_CONNECT_TIMEOUT, dial::connect(&address)).await;
         let why = match connection {
             Ok(Ok(_)) => return None,
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no answer in {} s", SERVER_MAX.as_secs()),
+            Err(_) => format!("no answer in {} s", SERVER_CONNECT_TIMEOUT.as_secs()),
         };
         let detail = format!(
             "the licence server does not answer ({why}), and `{alias}` asks it at every start. \
@@ -265,7 +264,7 @@ async fn query_licence(
         Some(file) => {
             match pool.query(spec, &LICENSE_OF, &[Value::text(file.as_str())], call).await {
                 Ok(response) => Some(response),
-                // A version that takes no file.
+                // In this DolphinDB version, the function takes no file argument.
                 Err(QueryError::Call(error)) if is_argument_error(&error) => None,
                 Err(QueryError::Call(error)) if error.is_server() => {
                     return Err(format!(
@@ -290,6 +289,7 @@ async fn query_licence(
 
 /// Extracts the licence facts that a rollout needs.
 fn parse_licence(licence: &Dictionary) -> LicenceFacts {
+    // The expiry is either a day number or a formatted date.
     let expires = licence.get_text("expiration");
     let expires =
         expires.and_then(|text| text.parse().map_or_else(|_| parse_date(&text), date_from_days));

@@ -42,10 +42,10 @@ impl Prober {
                 Ok(groups) => {
                     has_response = true;
                     for (key, value) in groups {
-                        if !pairs
+                        let is_listed = pairs
                             .iter()
-                            .any(|(name, existing)| name.ends_with(key) && *existing == value)
-                        {
+                            .any(|(name, existing)| name.ends_with(key) && *existing == value);
+                        if !is_listed {
                             pairs.push((format!("{}.{key}", spec.alias), value));
                         }
                     }
@@ -56,8 +56,8 @@ impl Prober {
 
             silent_hosts.insert(spec.address.clone());
             // One host may be down or starting: the other members name its groups.
-            let is_unavailable = |it: &Error| !it.is_unreadable();
-            if silent_hosts.len() > 1 || !error.call_error().is_some_and(is_unavailable) {
+            let is_transient = error.call_error().is_some_and(|it: &Error| !it.is_unreadable());
+            if silent_hosts.len() > 1 || !is_transient {
                 return Err(format!("`{}`: {}", spec.alias, error.describe()));
             }
         }

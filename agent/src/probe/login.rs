@@ -9,12 +9,12 @@ impl Prober {
     pub(crate) async fn login_failure(&self) -> Option<String> {
         if self.0.pool.credentials().has_refusal() {
             let prober = self.clone();
-            // The one attempt must not be lost with a cancelled probe.
+            // The login is retried only once. A separate task survives a cancelled probe.
             let confirmation = tokio::spawn(async move {
                 let _guard = prober.0.login_lock.lock().await;
                 let mut nodes = prober.nodes().await;
                 nodes.retain(|it| it.role != NodeRole::DdbAgent);
-                // A follower may accept no logins at all.
+                // Controllers come last, because a follower may accept no logins at all.
                 nodes.sort_by_key(|it| it.role == NodeRole::Controller);
                 prober.0.pool.confirm_refusal(&nodes, prober.0.options.probe).await;
             });

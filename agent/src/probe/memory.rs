@@ -81,7 +81,7 @@ pub(super) async fn list_objects(
 }
 
 impl ObjectCollector<'_> {
-    /// Ends at the first query that gets no reply.
+    /// Queries each kind of object in turn. Fails at the first query that gets no reply.
     async fn query_all(&mut self) -> Result<(), String> {
         let (pool, spec, call) = (self.pool, self.spec, self.call);
         let shared = match pool.query(spec, &OBJS, &[Value::bool(true)], call).await {
@@ -117,7 +117,8 @@ impl ObjectCollector<'_> {
         result: Result<(), String>,
         started_at: &mut Instant,
     ) -> Result<(), String> {
-        let is_late = std::mem::replace(started_at, Instant::now()).elapsed() >= self.call.deadline;
+        let query_start = std::mem::replace(started_at, Instant::now());
+        let is_late = query_start.elapsed() >= self.call.deadline;
         match result {
             Err(why) if is_late => return Err(why),
             Err(why) => kinds.iter().for_each(|kind| self.add_gap(kind, why.clone())),
@@ -135,7 +136,8 @@ impl ObjectCollector<'_> {
         self.pool.query(self.spec, function, arguments, self.call).await
     }
 
-    /// Either of the two responses lists some tables if the other is unreadable.
+    /// Records shared tables, shared dictionaries and stream tables. `shared` is the response of
+    /// `objs`. Stream tables are found if either `objs` or `getStreamTables` is readable.
     async fn query_tables(&mut self, shared: Result<&Table, String>) -> Result<(), String> {
         let (streams, persisted) = match self.ask(&GET_STREAM_TABLES, &[Value::int(0)]).await {
             Ok(value) => loaded_stream_tables(as_table(&GET_STREAM_TABLES, &value)?),
@@ -302,7 +304,7 @@ async fn running_jobs(
         .await
         .map_err(describe)?;
     let jobs = as_table(&GET_RECENT_JOBS, &jobs)?;
-    // An older one may still run.
+    // A list that reaches the limit may lack an older job that still runs.
     if i32::try_from(jobs.rows).is_ok_and(|rows| rows < JOBS_MAX) {
         return Ok(unfinished_jobs(spec, jobs));
     }
@@ -377,7 +379,7 @@ pub(super) fn is_script_safe(name: &str) -> bool {
 }
 
 /// The tables among `names` that a Raft group replicates, and that therefore survive a restart. If
-/// the node cannot tell, they must be provided for.
+/// the node cannot tell, a table counts as not replicated.
 async fn raft_backed_tables(
     pool: &Pool,
     spec: &NodeSpec,
@@ -596,8 +598,9 @@ impl Prober {
         }
 
         let cached = self.0.host_cache.state().published.clone();
-        if let Some((_, subscriptions)) =
-            cached.filter(|(cached_processes, _)| !full && *cached_processes == processes)
+        if let Some((cached_processes, subscriptions)) = cached
+            && !full
+            && cached_processes == processes
         {
             merged.objects.extend(subscriptions);
             return merged;
@@ -678,7 +681,7 @@ impl Prober {
                     .map(|it| parse_subscribers(spec, it))
                     .unwrap_or_default())
             }
-            // It publishes nothing either.
+            // A node that does not publish has no subscribers.
             Err(error) if is_publishing_off(&self.0.pool, spec, &call, &error).await => {
                 Ok(Vec::new())
             }
@@ -712,9 +715,12 @@ fn match_subscribers(nodes: &[NodeSpec], rows: Vec<SubscriberRow>) -> Vec<(usize
     };
     let is_same_node = |node: &NodeSpec, subscriber: &str| {
         let node_address = format!("{}:{}", node.address, node.port);
-        node_address == subscriber
-            || (subscriber.rsplit_once(':').is_some_and(|(_, port)| port == node.port.to_string())
-                && !resolve(&node_address).is_disjoint(&resolve(subscriber)))
+        if node_address == subscriber {
+            return true;
+        }
+        let has_same_port =
+            subscriber.rsplit_once(':').is_some_and(|(_, port)| port == node.port.to_string());
+        has_same_port && !resolve(&node_address).is_disjoint(&resolve(subscriber))
     };
     let with_node_index = |row: SubscriberRow| {
         let index = nodes.iter().position(|node| is_same_node(node, &row.subscriber))?;

@@ -429,8 +429,8 @@ impl Prober {
         Err(why)
     }
 
-    /// Uses a pooled connection: with `enableAuditLog` on, each new one adds three lines to the
-    /// audit log.
+    /// Queries a controller for the cluster's nodes. Uses a pooled connection: with
+    /// `enableAuditLog` on, each new one adds three lines to the audit log.
     async fn query_node_list(&self, controller: &NodeSpec) -> Result<ConfiguredNodes, String> {
         let pool = &self.0.pool;
         let call = CallOptions::urgent(self.0.options.probe);
@@ -438,10 +438,11 @@ impl Prober {
             Ok(response) => return cluster::parse_nodes(&response),
             Err(error) => error,
         };
-        // Only the leader may be asked for the table: older versions hang if several controllers
-        // are.
-        if !error.is_unreadable() || self.query_leader_alias(controller).await? != controller.alias
-        {
+        // Fall back to `getClusterPerf`, but only on the leader: older versions hang if it is
+        // called on several controllers.
+        let can_fall_back =
+            error.is_unreadable() && self.query_leader_alias(controller).await? == controller.alias;
+        if !can_fall_back {
             return Err(error.describe());
         }
 
@@ -493,6 +494,8 @@ impl Inner {
         run_blocking(move || inner.probe_local_blocking()).await
     }
 
+    /// Finds this host's DolphinDB processes, and reads the configuration files unless the cached
+    /// copy is still current. Remembers each node's start time and log file.
     fn probe_local_blocking(&self) -> LocalFacts {
         self.pool.credentials().refresh();
         let mut processes = Processes::probe(&self.installation);

@@ -157,7 +157,7 @@ impl Prober {
             first_error.get_or_insert(why);
         }
 
-        // An old version has none of them: official clients take that for ready too.
+        // An old version has none of the functions. It counts as ready, as in official clients.
         first_error.map_or(Observed::Known(true), Observed::Unknown)
     }
 
@@ -237,9 +237,11 @@ fn parse_version(response: &str) -> Option<DdbVersion> {
         let word = word.trim_start_matches(['v', 'V']).trim_end_matches('.');
         let (major, rest) = word.split_once('.')?;
         let (minor, rest) = rest.split_once('.')?;
-        // Dates have four digits in front.
-        let text = Some(format!("{major}.{minor:0>2}.{rest}")).filter(|_| major.len() == 1)?;
-        text.parse::<DdbVersion>().ok()
+        // A major version has one digit. This rules out dates such as 2024.01.31.
+        if major.len() != 1 {
+            return None;
+        }
+        format!("{major}.{minor:0>2}.{rest}").parse::<DdbVersion>().ok()
     };
 
     let versions: BTreeSet<DdbVersion> = words.iter().filter_map(as_version).collect();
@@ -275,8 +277,8 @@ impl NodeSettings {
         process: Option<&NodeProcess>,
         call: &CallOptions,
     ) -> Result<Self, String> {
-        // A following controller may refuse logins for good. Other nodes take one later, and then
-        // tell more.
+        // A follower controller may never accept a login, so a guest's view has to do. Other nodes
+        // accept a login eventually, and then report more settings than to a guest.
         let is_controller = spec.role == NodeRole::Controller;
         let account = GET_CONFIG.account_on(spec.role);
         let response = match is_controller {
@@ -304,7 +306,7 @@ impl NodeSettings {
         }
 
         // DolphinDB's agents are queried without a login, and a guest may not be allowed to call
-        // this.
+        // `getHomeDir`.
         let home = match GET_HOME_DIR.on.includes(spec.role) {
             true => pool.query_as(spec, account, &GET_HOME_DIR, &[], call).await.ok(),
             false => None,

@@ -191,7 +191,7 @@ pub trait NodeControl: Send + Sync + 'static {
 /// How long to wait for transactions that were pending when a node was told to flush. The engines
 /// flush automatically every 30 and 60 s; what is left after that only makes the stop and the next
 /// start longer.
-const FLUSH_MAX: Duration = Duration::from_secs(75);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(75);
 /// That wait may take at most the step's remaining time divided by this.
 const FLUSH_SHARE: u32 = 4;
 
@@ -258,6 +258,7 @@ impl ProbedNodes {
         Ok(nodes)
     }
 
+    /// Checks, from this host's own view of the cluster, that its nodes can safely stop.
     async fn evaluate_guard(
         &self,
         ctx: &Context,
@@ -319,7 +320,7 @@ impl ProbedNodes {
         ctx: &Context,
         nodes: &[NodeSpec],
     ) -> Result<StepSummary, StepError> {
-        let deadline = Instant::now() + FLUSH_MAX.min(ctx.remaining() / FLUSH_SHARE);
+        let deadline = Instant::now() + FLUSH_TIMEOUT.min(ctx.remaining() / FLUSH_SHARE);
         let mut summaries = Vec::new();
         for node in nodes {
             let summary = match node.role {
@@ -341,7 +342,8 @@ impl ProbedNodes {
         Ok(text.into())
     }
 
-    /// The same for one data node. A missing response is no reason not to stop it.
+    /// Flushes one data node, and waits until `deadline` for its pending transactions. The inner
+    /// result is a summary, or why a query failed. A failed query does not prevent the stop.
     async fn flush_data_node(
         &self,
         ctx: &Context,
@@ -416,6 +418,8 @@ impl ProbedNodes {
         Ok(settings.into_iter().map(|settings| settings.source).collect())
     }
 
+    /// Queries a node, and searches its log for the start marker. `marks` holds the log positions
+    /// from which to search, or is null if none were recorded.
     async fn inspect_node(&self, node: &LocalNode, marks: &Value) -> NodeSelfReport {
         let mut response = self.0.probe_node(&node.spec).await;
         let inner = Arc::clone(&self.0.0);

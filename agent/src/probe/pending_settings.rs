@@ -86,8 +86,8 @@ impl Prober {
         self.pending_settings(&local, &settings).await
     }
 
-    /// What would give a node another identity; in a restart, also an executable of another
-    /// version.
+    /// Reports pending settings that would change a node's identity. In a rolling restart, also
+    /// reports nodes whose settings could not be compared, and an executable of another version.
     pub(super) async fn identity_changes(&self, plan: &Plan, next: &NextConfig) -> Vec<Problem> {
         let to_problem = |setting: &PendingSetting| Problem {
             code: Code::NodeWouldChange,
@@ -127,7 +127,8 @@ impl Prober {
     }
 }
 
-/// Compares node by node: one that cannot be compared hides nothing of the others.
+/// Compares each node's running settings with the configuration of its next start. A node that
+/// cannot be compared is listed in `uncompared`. `live` is the live `cluster.cfg`.
 fn compare_all(
     installation: &Installation,
     running: &[(NodeSettings, ProcessIdentity)],
@@ -135,12 +136,13 @@ fn compare_all(
 ) -> NextConfig {
     let mut pending = Vec::new();
     let mut config = NextConfig::default();
-    for (NodeSettings { source, running }, identity) in running {
+    for (NodeSettings { source, running: is_reported }, identity) in running {
         let alias = &source.spec.alias;
         let role = source.spec.role;
         // A DolphinDB agent is queried as a guest, who may be told next to nothing. It keeps no
         // data.
-        if role == NodeRole::DdbAgent && !(*running && source.config.contains_key("localSite")) {
+        let reports_all_settings = *is_reported && source.config.contains_key("localSite");
+        if role == NodeRole::DdbAgent && !reports_all_settings {
             continue;
         }
 
@@ -158,7 +160,7 @@ fn compare_all(
         }
 
         let lines =
-            if *running { lines } else { Err("it does not report its settings".to_owned()) };
+            if *is_reported { lines } else { Err("it does not report its settings".to_owned()) };
         match (lines, file) {
             (Ok(lines), Some(file)) => {
                 pending.extend(compare_file(source, identity, &file, &lines));
@@ -175,8 +177,8 @@ fn compare_all(
     NextConfig { pending: Observed::Known(pending), ..config }
 }
 
-/// A node may report the default of its present version, so only its configuration tells what the
-/// next one will have.
+/// Reports whether Orca is on now, and what is configured for the next start. The running value may
+/// only be the default of the present version, so it says nothing about the next version.
 fn orca_setting(
     source: &NodeSource,
     identity: &ProcessIdentity,
@@ -191,7 +193,7 @@ fn orca_setting(
             .map(|(_, value)| is_on(value))
     };
 
-    // The command line of another node is made anew at each start.
+    // A node without its own `file` gets a new command line at each start, so ignore its arguments.
     let arguments = file.and_then(|_| process::arguments(identity.pid).ok()).unwrap_or_default();
     let argument = option_value(&arguments, &["-", ENABLE_ORCA].concat()).map(is_on);
     let place = file.and_then(Path::file_name).map(|it| it.to_string_lossy().into_owned());
@@ -213,7 +215,7 @@ fn compare_file(
     let file_name = file.file_name().unwrap_or_default().to_string_lossy();
     let arguments = process::arguments(identity.pid).unwrap_or_default();
     let mut settings = compare(source, lines, &file_name, &arguments);
-    // Of an unchanged file's two lines, the node will take the same one again.
+    // If a key is repeated in an unchanged file, the node will pick the same line as last time.
     if changed_since(file, identity) == Some(false) {
         for setting in settings.iter_mut().filter(|it| it.caveat == Some(SettingCaveat::Repeated)) {
             setting.changes_identity = false;

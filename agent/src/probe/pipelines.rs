@@ -36,7 +36,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The same for a cluster that has shown no graph.
 const UNUSED_INTERVAL: Duration = Duration::from_secs(10);
 /// The timeout of one attempt at a sample. The other facts of the cluster wait for it.
-const SAMPLE_MAX: Duration = Duration::from_secs(3);
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// No further node is asked after this time. One timeout leaves room for a second attempt.
 const ATTEMPTS_DEADLINE: Duration = Duration::from_secs(4);
 /// Progress that was seen before so long a gap between samples does not count.
@@ -101,28 +101,30 @@ impl PipelineProbe {
         )
     }
 
-    /// `None` if a row cannot be read.
+    /// Rates each standby cluster by its progress towards `newest`, the master's newest task id.
+    /// Returns `None` if a row cannot be read.
     fn judge_standbys(&mut self, standbys: &Table, newest: i64) -> Option<Vec<Pipeline>> {
         let mut last_tasks: BTreeMap<String, i64> = BTreeMap::new();
         for row in 0..standbys.rows {
-            // The connected controller changes with each election over there.
+            // Name a standby by all its controllers: the connected one changes with each election.
             let controllers = text(standbys, "allControllersInRaft", row)
                 .or_else(|| text(standbys, "connectedController", row))?;
-            let name =
-                Vec::from_iter(controllers.split(',').map(str::trim).collect::<BTreeSet<_>>())
-                    .join(",");
+            let sorted: BTreeSet<&str> = controllers.split(',').map(str::trim).collect();
+            let name = Vec::from_iter(sorted).join(",");
             let last_task = integer(standbys, "lastFinishedTaskId", row)?;
             last_tasks.entry(name).and_modify(|it| *it = last_task.max(*it)).or_insert(last_task);
         }
 
-        let judge = |(name, last_task): (String, i64)| {
-            let health = self.record(&name, last_task, newest.saturating_sub(last_task.max(0)));
-            Pipeline::new(PipelineId::ToStandby(name), health)
-        };
-        Some(last_tasks.into_iter().map(judge).collect())
+        let mut pipelines = Vec::new();
+        for (name, last_task) in last_tasks {
+            let backlog = newest.saturating_sub(last_task.max(0));
+            let health = self.record(&name, last_task, backlog);
+            pipelines.push(Pipeline::new(PipelineId::ToStandby(name), health));
+        }
+        Some(pipelines)
     }
 
-    /// The worst queue counts.
+    /// Rates a standby's replication by its worst queue. Returns `None` if a row cannot be read.
     fn judge_queues(&mut self, queues: &Table) -> Option<Vec<Pipeline>> {
         let mut worst = PipelineHealth::Healthy;
         for row in 0..queues.rows {
@@ -181,6 +183,8 @@ fn task_nodes(tasks: &str) -> BTreeSet<String> {
 }
 
 impl Prober {
+    /// Samples replication and stream graphs, or reuses a recent sample. Progress tracking starts
+    /// over when a node goes up or down, or the last sample has expired.
     pub(super) async fn probe_pipelines(&self, facts: &ClusterFacts) -> PipelineFacts {
         let Observed::Known(nodes) = &facts.nodes else { return PipelineFacts::default() };
         let mut probe = self.0.pipelines.lock().await;
@@ -210,13 +214,20 @@ impl Prober {
         function: &Function,
         arguments: &[Value],
     ) -> Result<Table, String> {
-        match self.0.pool.query(node, function, arguments, &CallOptions::normal(SAMPLE_MAX)).await {
+        match self
+            .0
+            .pool
+            .query(node, function, arguments, &CallOptions::normal(SAMPLE_TIMEOUT))
+            .await
+        {
             Ok(Value::Table(table)) => Ok(table),
             Ok(_) => Err(unreadable(function)),
             Err(error) => Err(error.describe()),
         }
     }
 
+    /// Asks the controllers in turn, the leader first, for the health of replication. Returns
+    /// `None` if the cluster does not replicate, or its leader is unknown.
     async fn sample_replication(
         &self,
         probe: &mut PipelineProbe,
@@ -232,9 +243,9 @@ impl Prober {
 
         let leader = facts.leader.known()?;
         let is_candidate = |node: &&ClusterNode| {
-            node.spec.alias == *leader
-                || node.spec.role == NodeRole::Controller
-                    && probe.up_nodes.contains(&node.spec.alias)
+            let is_running_controller =
+                node.spec.role == NodeRole::Controller && probe.up_nodes.contains(&node.spec.alias);
+            node.spec.alias == *leader || is_running_controller
         };
         let mut controllers = Vec::from_iter(nodes.iter().filter(is_candidate));
         controllers.sort_by_key(|it| it.spec.alias != *leader);
@@ -242,15 +253,17 @@ impl Prober {
         let deadline = Instant::now() + ATTEMPTS_DEADLINE;
         let mut first_error = None;
         for ClusterNode { spec, version, .. } in controllers {
-            let result = match version.known() {
-                Some(version) if !function.exists_in(version) => {
-                    Err(format!("{version} has no `{function}`"))
-                }
-                _ if is_mode("master") => self.sample_master(probe, spec).await,
-                _ => self.sample_standby(probe, spec).await,
+            let result = if let Some(version) = version.known()
+                && !function.exists_in(version)
+            {
+                Err(format!("{version} has no `{function}`"))
+            } else if is_mode("master") {
+                self.sample_master(probe, spec).await
+            } else {
+                self.sample_standby(probe, spec).await
             };
             match result {
-                // A follower that lists nothing may know nothing.
+                // An empty list from a follower proves nothing, so ask the next controller.
                 Ok(pipelines) if spec.alias != *leader && pipelines.is_empty() => {}
                 Ok(pipelines) if pipelines.is_empty() && !is_mode("master") => {
                     let idle = Pipeline::new(PipelineId::FromMaster, PipelineHealth::Healthy);
@@ -291,18 +304,20 @@ impl Prober {
         }
 
         let script = catalogue::newest_replication_task();
-        let call = CallOptions::normal(SAMPLE_MAX);
+        let call = CallOptions::normal(SAMPLE_TIMEOUT);
         let response =
             self.0.pool.run_script(controller, &script, &call).await.map_err(|e| e.describe())?;
         let column = response
             .table()
             .and_then(|it| it.column("newest"))
             .ok_or_else(|| unreadable(&GET_MASTER_REPLICATION_STATUS))?;
-        // It is null before the first task.
+        // The newest task id is null before the first task.
         let pipelines = probe.judge_standbys(&standbys, column.integer(0).unwrap_or(0));
         pipelines.ok_or_else(|| unreadable(&GET_RECENT_SLAVE_REPLICATION_INFO))
     }
 
+    /// Asks running nodes in turn for the stream graphs; nodes whose query failed come last.
+    /// Returns `None` if no node can list graphs, or the cluster does not seem to use Orca.
     async fn sample_graphs(
         &self,
         probe: &mut PipelineProbe,
@@ -319,7 +334,7 @@ impl Prober {
         let oldest = candidates.iter().filter_map(|it| it.version.known()).min()?;
 
         let is_expected = probe.has_seen_graphs || has_setting(facts, ENABLE_ORCA, "true");
-        // A site that may not use Orca gets no call while a node is down.
+        // Unless Orca is known to be in use, send no query while a node is down.
         if !is_expected && probe.up_nodes.len() < nodes.len() {
             let may_be_on =
                 is_orca_on_by_default(oldest) && !has_setting(facts, ENABLE_ORCA, "false");
@@ -342,7 +357,7 @@ impl Prober {
                 continue;
             }
 
-            let result = tokio::time::timeout(SAMPLE_MAX, self.query_graphs(probe, node)).await;
+            let result = tokio::time::timeout(SAMPLE_TIMEOUT, self.query_graphs(probe, node)).await;
             match result.unwrap_or_else(|_| Err(format!("`{}` did not answer in time", node.alias)))
             {
                 Ok(graphs) => return Some(Observed::Known(graphs)),
@@ -350,10 +365,11 @@ impl Prober {
             }
             probe.failures.insert(node.alias.clone(), Instant::now());
         }
-        // A server on which Orca is off refuses the call.
+        // A server on which Orca is off refuses the call, so errors count only if Orca is in use.
         first_error.filter(|_| is_expected || probe.has_seen_graphs).map(Observed::Unknown)
     }
 
+    /// Lists the stream graphs with their health, and whether a restart would lose their state.
     async fn query_graphs(
         &self,
         probe: &mut PipelineProbe,
@@ -377,12 +393,13 @@ impl Prober {
                 }
 
                 let key = format!("{name} {:?} {:?}", cell("id"), cell("checkpointConfig"));
-                // The graphs' health must be reported in time, however many there are.
+                // Durability queries get only part of the time limit, so that the health of all
+                // graphs is still reported in time.
                 let cached = probe.durability.get(&key).copied();
                 let is_due = match cached {
                     Some(Durability::Safe | Durability::Volatile) => false,
-                    Some(Durability::Unsaved) => started_at.elapsed() < SAMPLE_MAX / 3,
-                    None => started_at.elapsed() < SAMPLE_MAX * 2 / 3,
+                    Some(Durability::Unsaved) => started_at.elapsed() < SAMPLE_TIMEOUT / 3,
+                    None => started_at.elapsed() < SAMPLE_TIMEOUT * 2 / 3,
                 };
                 let durability =
                     if is_due { self.query_durability(node, &name).await } else { cached };
@@ -400,10 +417,10 @@ impl Prober {
         Ok(graphs)
     }
 
-    /// `None` if that cannot be read.
+    /// Queries whether a graph's state survives a restart. Returns `None` if a query fails.
     async fn query_durability(&self, node: &NodeSpec, name: &str) -> Option<Durability> {
         let arguments = [Value::text(name)];
-        let call = CallOptions::normal(SAMPLE_MAX);
+        let call = CallOptions::normal(SAMPLE_TIMEOUT);
         let settings =
             self.0.pool.query(node, &GET_ORCA_CHECKPOINT_CONFIG, &arguments, &call).await.ok()?;
         let has_checkpoints = settings.dictionary()?.value("enable")?.boolean()?;

@@ -38,7 +38,8 @@ impl Prober {
         running
     }
 
-    /// Drops the error, because its excerpt may quote a script.
+    /// Lists a node's running queries, without batch jobs. Returns `None` instead of an error,
+    /// because the error's text may quote a user's script.
     async fn console_jobs(&self, spec: &NodeSpec) -> Option<Vec<RunningQuery>> {
         let call = CallOptions::urgent(self.0.options.probe);
         let response = self.0.pool.query(spec, &GET_CONSOLE_JOBS, &[], &call).await.ok()?;

@@ -32,13 +32,13 @@ use crate::{
 const TABLES_MAX: usize = 2_000;
 /// A write reaches the other members within milliseconds, so lagging ones are queried again after
 /// these delays.
-const PAUSES: [Duration; 3] =
+const RETRY_PAUSES: [Duration; 3] =
     [Duration::from_millis(50), Duration::from_millis(150), Duration::from_millis(300)];
 /// A member that had caught up counts as lagging again if it has not reached its target by the next
 /// probe, 5 s later. This also detects a member that was offline between two probes.
 const LAG_MAX: Duration = Duration::from_secs(4);
 /// The tracked state is discarded after a gap this long between two probes.
-const FORGET: Duration = Duration::from_secs(30);
+const TRACKER_EXPIRY: Duration = Duration::from_secs(30);
 
 /// The reason why MVCC groups are not compared.
 const MVCC_TELLS_NOTHING: &str = "DolphinDB does not tell how far members of MVCC groups are";
@@ -98,7 +98,7 @@ impl CatchUpTracker {
         leader_indexes: &LastIndexes,
         now: Instant,
     ) {
-        if self.probed_at.is_none_or(|probed_at| now.duration_since(probed_at) > FORGET) {
+        if self.probed_at.is_none_or(|probed_at| now.duration_since(probed_at) > TRACKER_EXPIRY) {
             self.members.clear();
         }
         self.probed_at = Some(now);
@@ -142,7 +142,8 @@ impl CatchUpTracker {
         let needs = *needs;
         let lagging =
             LaggingMember { node: alias.clone(), has: indexes.get(&table).copied(), table, needs };
-        Some((lagging, self.probed_at == Some(*since)))
+        let is_target_from_this_round = self.probed_at == Some(*since);
+        Some((lagging, is_target_from_this_round))
     }
 }
 
@@ -170,7 +171,8 @@ impl Prober {
         ClusterFacts { group_progress: Some(progress), ..facts }
     }
 
-    /// Queries every member of every group for its leader.
+    /// Queries every member of every group for its leader; the one named most often counts. Members
+    /// that are silent or know no leader are listed in `apart`.
     async fn query_group_leaders(
         &self,
         groups: &[RaftGroup],
@@ -185,7 +187,8 @@ impl Prober {
         };
         let responses = self.fan_out(members.collect(), query).await;
 
-        let progress_of = |(index, group): (usize, &RaftGroup)| {
+        let mut progress = Vec::new();
+        for (index, group) in groups.iter().enumerate() {
             let responses: Vec<_> =
                 responses.iter().filter(|(group_index, ..)| *group_index == index).collect();
             let mut votes: BTreeMap<&NodeAlias, usize> = BTreeMap::new();
@@ -205,7 +208,7 @@ impl Prober {
                 .iter()
                 .filter(|(.., vote)| matches!(vote, Ok(None) | Err(IndexQueryError::Silent)));
 
-            GroupProgress {
+            progress.push(GroupProgress {
                 kind: group.kind.clone(),
                 id: group.id.clone(),
                 behind: match &refusal {
@@ -220,9 +223,9 @@ impl Prober {
                     (None, Some(why)) => Observed::Unknown(why),
                     (leader, _) => Observed::Known(leader),
                 },
-            }
-        };
-        groups.iter().enumerate().map(progress_of).collect()
+            });
+        }
+        progress
     }
 
     /// Queries a member for its group's leader; `None` while there is no leader.
@@ -233,8 +236,11 @@ impl Prober {
     ) -> Result<Option<NodeAlias>, IndexQueryError> {
         let refused = |why: String| IndexQueryError::Refused(why);
         let id: i32 = group.id.parse().map_err(|_| refused(format!("`{}` is no id", group.id)))?;
-        let functions: [&Function; 2] = [&GET_HA_MVCC_LEADER, &GET_STREAMING_LEADER];
-        let function = functions[usize::from(group.kind != RaftGroupKind::Mvcc)];
+        let function: &Function = if group.kind == RaftGroupKind::Mvcc {
+            &GET_HA_MVCC_LEADER
+        } else {
+            &GET_STREAMING_LEADER
+        };
         let call = CallOptions::urgent(self.0.options.probe);
         let response = match self.0.pool.query(spec, function, &[Value::int(id)], &call).await {
             Err(QueryError::Call(error)) if error.is_leaderless() => return Ok(None),
@@ -300,7 +306,8 @@ impl Prober {
             pending.extend(members);
         }
 
-        for pause in PAUSES.iter().map(Some).chain([None]) {
+        // Query the followers that still lag again after each pause. The last round has no pause.
+        for pause in RETRY_PAUSES.iter().map(Some).chain([None]) {
             let specs = pending.iter().filter_map(|alias| responsive.get(alias));
             let specs = specs.map(|spec| (*spec).clone()).collect();
             let query = |prober: Self, spec: NodeSpec| async move {
@@ -344,7 +351,9 @@ impl Prober {
                 Ok(indexes) => {
                     if let Some((lagging, should_retry)) = tracker.check_lag(&alias, indexes, now) {
                         behind.push(lagging);
-                        to_retry.extend(should_retry.then_some(alias));
+                        if should_retry {
+                            to_retry.push(alias);
+                        }
                     }
                 }
                 Err(IndexQueryError::Silent) if progress.apart.contains(&alias) => {}
@@ -401,6 +410,7 @@ impl Prober {
         Ok(names)
     }
 
+    /// Runs `script` on batches of table names, and returns the integer that it yields per table.
     async fn query_per_table(
         &self,
         spec: &NodeSpec,

@@ -21,6 +21,7 @@ impl Prober {
         !controllers.is_empty()
     }
 
+    /// Queries a controller's `datanodeRestartInterval`, in seconds.
     async fn confirmed_interval_s(&self, controller: &NodeSpec) -> Option<i64> {
         let pool = &self.0.pool;
         let call = CallOptions::urgent(self.0.options.probe);
@@ -32,7 +33,8 @@ impl Prober {
                 let response = pool.query(controller, &GET_CONFIG, &[], &call).await.ok()?;
                 let config = response.dictionary()?;
                 let is_key = |index: &usize| config.keys.text_at(*index).as_deref() == Some(KEY);
-                config.values.text_at((0..config.keys.len()).find(is_key)?)?.parse().ok()
+                let index = (0..config.keys.len()).find(is_key)?;
+                config.values.text_at(index)?.parse().ok()
             }
             Err(_) => None,
         }

@@ -83,12 +83,10 @@ fn parse_job(
     };
 
     let frequency = table.column("frequency")?;
-    // A CHAR arrives as its code.
+    // The frequency is a letter for daily, weekly or monthly. A CHAR arrives as its ASCII code.
     let code = frequency.integer(row).and_then(|code| u8::try_from(code).ok());
-    let (weekdays, month_days) = match code
-        .or_else(|| frequency.str(row)?.bytes().find(u8::is_ascii_alphabetic))?
-        .to_ascii_uppercase()
-    {
+    let letter = code.or_else(|| frequency.str(row)?.bytes().find(u8::is_ascii_alphabetic))?;
+    let (weekdays, month_days) = match letter.to_ascii_uppercase() {
         b'D' => (BTreeSet::new(), BTreeSet::new()),
         b'W' => (days(0..=6)?, BTreeSet::new()),
         b'M' => (BTreeSet::new(), days(1..=31)?),

@@ -82,14 +82,16 @@ impl Prober {
     ) -> ClusterFacts {
         {
             let mut probes = self.0.read_probes.lock();
+            // Discard probes that have expired or belong to another request.
             probes.take_if(|it| Some(&it.request) != request || it.requested_at.elapsed() > EXPIRY);
-            // Before the other calls: a node that has just answered one is awake, and would hide
-            // its stalls.
+            // Start the reads before any other call: a node that has just answered a call is
+            // awake, so a read at that moment would miss its stalls.
             probes.iter_mut().for_each(|probes| self.start_due_reads(probes, false));
         }
 
         let facts = self.cluster_facts(with_chunks, baseline).await;
         if request.is_some_and(|it| it.rollout.is_some()) {
+            // Called for its side effect: it retries a refused login on another host.
             self.login_failure().await;
         }
         let reads = match request {
@@ -111,6 +113,8 @@ impl Prober {
         fresh.map(|(_, nodes)| nodes.clone()).unwrap_or_default()
     }
 
+    /// Starts test reads on newly seen nodes, and returns every node's results. For a plan, waits
+    /// for all running reads; in a rollout, waits only briefly for those of the new nodes.
     async fn collect_reads(&self, request: &ReadProbe, facts: &ClusterFacts) -> ReadFacts {
         let is_for_plan = request.rollout.is_none();
         let completions: Vec<watch::Receiver<()>> = {
@@ -153,6 +157,8 @@ impl Prober {
         reads
     }
 
+    /// Spawns a test read on each node that has had none. Unless `only_new` is set, also repeats
+    /// the reads that are due.
     fn start_due_reads(&self, probes: &mut ReadProbes, only_new: bool) {
         let is_due = |last: &ProbeTask| {
             !only_new && last.task.is_finished() && last.started_at.elapsed() >= INTERVAL
@@ -195,7 +201,8 @@ impl Prober {
         }
     }
 
-    /// Both calls wait in the node's queue like a client's.
+    /// Times a ping and a query of the canary's table on one node. Both calls wait in the node's
+    /// queue like a client's.
     async fn read_through(
         &self,
         spec: &NodeSpec,
@@ -228,7 +235,8 @@ impl Prober {
         })
     }
 
-    /// Asks first, because a query of a missing table puts an error into the node's log.
+    /// Returns the canary's database and table. Checks that the table exists, because a query of a
+    /// missing table puts an error into the node's log.
     async fn find_canary_table(
         &self,
         spec: &NodeSpec,
@@ -258,6 +266,7 @@ impl Prober {
 }
 
 impl ReadProbes {
+    /// Keeps one probe for each data or compute node that is up.
     /// A node that was down, or has another version, begins without results.
     fn sync_nodes(&mut self, nodes: &[ClusterNode]) {
         let up = up_nodes(nodes);

@@ -74,6 +74,7 @@ impl Inner {
         };
 
         let replaced = self.replaced_files(local);
+        // Yields each running node's version, and whether it runs the files that are now on disk.
         let running_versions = || {
             local_nodes.iter().zip(responses).filter_map(|(spec, response)| {
                 let process = &local.processes.for_node(spec)?.identity;
@@ -87,7 +88,8 @@ impl Inner {
         } else if let Some(recorded) = self.version_of_file(id)
             && running_versions().any(|(version, _)| *version == recorded)
         {
-            // A library was replaced. That must not be forgotten when the nodes are down.
+            // The executable is unchanged, so a library was replaced. Store an id that matches no
+            // file, so that the version stays unknown when the nodes are down.
             self.store_version(FileId::default(), recorded);
         }
 

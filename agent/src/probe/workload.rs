@@ -56,13 +56,15 @@ impl NodeWorkload {
         }
     }
 
+    /// Updates the health of the subscriptions in `topics` from a node's `subWorkers` table.
     fn record_sample(&mut self, node: &NodeAlias, workers: &Table, topics: &BTreeSet<String>) {
         let mut previous = std::mem::take(&mut self.subscriptions);
         let rows = || (0..workers.rows).filter_map(|row| parse_row(workers, row));
-        // Also the subscriptions that are not judged keep a worker busy.
+        // Count all rows: subscriptions outside `topics` keep a worker busy too.
         let mut handled_by_worker: BTreeMap<i64, u64> = BTreeMap::new();
         for WorkerRow { worker, counters, .. } in rows() {
-            if let Some(total) = worker.map(|id| handled_by_worker.entry(id).or_default()) {
+            if let Some(id) = worker {
+                let total = handled_by_worker.entry(id).or_default();
                 *total = total.wrapping_add(counters.processed).wrapping_add(counters.failed);
             }
         }
@@ -110,7 +112,7 @@ struct WorkerRow<'a> {
     error: &'a str,
 }
 
-/// Before its first message a subscription may have nulls.
+/// Parses a row of `subWorkers`. A counter may be null before the first message, and is then 0.
 fn parse_row(workers: &Table, row: usize) -> Option<WorkerRow<'_>> {
     let count = |name| {
         let column = workers.column(name)?;
@@ -129,7 +131,7 @@ fn parse_row(workers: &Table, row: usize) -> Option<WorkerRow<'_>> {
         worker_handled: 0,
         queue_depth: count("queueDepth")?,
         queue_limit: count("queueDepthLimit").filter(|limit| *limit > 0),
-        // Without it, a queue may just be waiting for its batch.
+        // If the batch size is unknown, assume that any queue may be waiting for a full batch.
         batch_size: count("batchSize").unwrap_or(u64::MAX),
         throttle_ms: count("throttle").unwrap_or(0),
     };
@@ -151,6 +153,8 @@ fn topics_of(facts: &HostFacts, node: &NodeAlias) -> BTreeSet<String> {
 }
 
 impl Prober {
+    /// Reports the local nodes' subscriptions and scheduled jobs, and refreshes those that are due.
+    /// Sends no query while the host is locked and one of these nodes is not ready.
     pub(super) async fn probe_workload(&self, facts: &HostFacts, full: bool) -> WorkloadFacts {
         let members = || facts.nodes.iter().filter(|node| node.spec.role != NodeRole::DdbAgent);
         let is_up = |node: &NodeFacts| node.ready == Observed::Known(true);
@@ -167,12 +171,14 @@ impl Prober {
                 let workload = workloads
                     .entry(alias.clone())
                     .or_insert_with(|| NodeWorkload::new(node.process.clone()));
-                let topics = Some(topics_of(facts, alias))
-                    .filter(|it| !it.is_empty() && take_turn(&mut workload.next_sample, INTERVAL));
+                let topics = topics_of(facts, alias);
+                let is_sample_due =
+                    !topics.is_empty() && take_turn(&mut workload.next_sample, INTERVAL);
+                let are_jobs_due = take_turn(&mut workload.next_job_query, SLOW) || full;
                 due_queries.push((
                     node.spec.clone(),
-                    topics,
-                    take_turn(&mut workload.next_job_query, SLOW) || full,
+                    is_sample_due.then_some(topics),
+                    are_jobs_due,
                 ));
             }
         }
@@ -201,16 +207,13 @@ impl Prober {
 
         let mut workloads = self.0.workloads.lock();
         let Some(workload) = workloads.get_mut(&spec.alias) else { return };
-        match workers {
-            Some(workers) => workload.record_sample(&spec.alias, workers, topics),
-            // A node that never tells would log each refusal.
-            None if response.as_ref().is_err_and(|error| {
-                error.call_error().is_some_and(crate::ddb::Error::is_streaming_off)
-            }) =>
-            {
-                workload.next_sample = Instant::now() + SLOW;
-            }
-            None => {}
+        if let Some(workers) = workers {
+            workload.record_sample(&spec.alias, workers, topics);
+        } else if let Err(error) = &response
+            && error.call_error().is_some_and(crate::ddb::Error::is_streaming_off)
+        {
+            // The node logs each refused query, so ask less often.
+            workload.next_sample = Instant::now() + SLOW;
         }
     }
 
@@ -225,10 +228,10 @@ impl Prober {
             result
                 .subscriptions
                 .extend(sample.into_iter().flatten().map(|(_, (_, status))| status.clone()));
-            if topics_of(facts, alias)
+            let has_unread_topic = topics_of(facts, alias)
                 .iter()
-                .any(|topic| sample.is_none_or(|it| !it.contains_key(topic)))
-            {
+                .any(|topic| sample.is_none_or(|it| !it.contains_key(topic)));
+            if has_unread_topic {
                 result.unread_subscriptions.insert(alias.clone());
             }
 

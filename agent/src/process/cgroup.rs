@@ -49,9 +49,9 @@ pub(super) fn is_user_slice(line: &str) -> bool {
     line.splitn(3, ':').nth(2).is_some_and(|path| path.starts_with("/user.slice/"))
 }
 
-/// The `cgroup.procs` files to write a pid to, to join the cgroups of a `/proc/PID/cgroup` text.
-/// Only cgroups that exist, outlive a login and their node, and do not already contain this
-/// process.
+/// Returns the `cgroup.procs` file of each cgroup in a `/proc/PID/cgroup` text. Writing a pid there
+/// joins the cgroup. Skips cgroups that are gone or already contain this process, and user slices
+/// and node scopes, which end with their login or node.
 pub(super) fn procs_files(text: &str) -> Vec<PathBuf> {
     let current = read_cgroups(std::process::id()).unwrap_or_default();
     let mounts = read_mounts();

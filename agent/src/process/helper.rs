@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// How many characters from the end of a program's output are reported.
-const SAID_MAX: usize = 300;
+const TAIL_CHARS: usize = 300;
 /// The variable that marks everything a helper starts.
 const MARK: &str = "GRAYFIN_HELPER";
 
@@ -35,7 +35,7 @@ const TAIL_BYTES_MAX: usize = 48 << 10;
 
 /// How long killed processes may take to be gone: they only have to be scheduled once, unless the
 /// kernel holds them in a disk's queue.
-const EMPTY_LIMIT: Duration = Duration::from_secs(10);
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Identifies the helpers of one host agent for one installation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -120,6 +120,8 @@ impl Helper {
         outcome
     }
 
+    /// Runs the request under a supervisor process. The supervisor's stdout carries the program's
+    /// output, and its stderr the program's exit status.
     async fn supervise(
         &self,
         request: &LaunchRequest,
@@ -175,7 +177,7 @@ impl Helper {
             }
             Err(_) => {
                 // The caller's sweep kills the supervisor if it does not exit on its own.
-                drop(tokio::time::timeout(EMPTY_LIMIT, child.wait()).await);
+                drop(tokio::time::timeout(SWEEP_TIMEOUT, child.wait()).await);
                 let limit_ms = millis(timeout);
                 let output = one_line_tail(&captured_output.text());
                 Err(Error::Timeout { program: name.clone(), limit_ms, output })
@@ -186,7 +188,7 @@ impl Helper {
     /// Kills every process that helpers of this scope have left, in this or an earlier run of the
     /// host agent. `program` names the program in the error. Returns how many were killed.
     pub async fn sweep(&self, program: &str) -> Result<usize, Error> {
-        let deadline = Instant::now() + EMPTY_LIMIT;
+        let deadline = Instant::now() + SWEEP_TIMEOUT;
         let mut kill_count = 0;
         loop {
             let leftovers = self.leftover_processes();
@@ -273,6 +275,7 @@ fn strip_control_chars(text: &str) -> String {
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
         if c == '\u{1b}' {
+            // Skip an ANSI sequence: escape, `[`, parameters and a final letter.
             if chars.next_if_eq(&'[').is_some() {
                 while chars.next_if(|c| !c.is_ascii_alphabetic()).is_some() {}
                 chars.next();
@@ -287,7 +290,7 @@ fn strip_control_chars(text: &str) -> String {
 /// The end of a program's output, on one line.
 fn one_line_tail(text: &str) -> String {
     let count = text.chars().count();
-    let end: String = text.chars().skip(count.saturating_sub(SAID_MAX)).collect();
+    let end: String = text.chars().skip(count.saturating_sub(TAIL_CHARS)).collect();
     if end.trim().is_empty() {
         "nothing".to_owned()
     } else {

@@ -69,7 +69,8 @@ pub fn server_processes(
     Ok(processes)
 }
 
-/// The same with terminals: everything that a site's stop script may kill.
+/// Lists all processes of an installation, oldest first. Includes interactive terminals, because a
+/// site's stop script may kill them too.
 pub fn all_processes(
     server_dir: &Path,
     executable: &str,

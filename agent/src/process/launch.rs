@@ -55,7 +55,7 @@ pub fn exited_with_error(output: &Path) -> bool {
 }
 
 /// The size limit of a launch request: the kernel limits an environment to 2 MiB.
-const ORDER_BYTES_MAX: usize = 4 << 20;
+const REQUEST_BYTES_MAX: usize = 4 << 20;
 
 /// What is run, and as whom.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -280,6 +280,7 @@ pub fn entry() -> Option<ExitCode> {
     })
 }
 
+/// The launcher process: reads a request from stdin, and runs its program in a new session.
 fn launch() -> io::Result<ExitCode> {
     let line = read_line()?;
     let request: LaunchRequest = serde_json::from_slice(&line)?;
@@ -296,7 +297,7 @@ fn launch() -> io::Result<ExitCode> {
                 input.write_all(&line)?;
             }
 
-            // The host agent reads no more than this.
+            // The host agent waits only for the pid, so an early exit is reported in a file.
             writeln!(io::stdout(), "{}", child.id())?;
             if let Some(status) = wait_for_exit(&mut child)? {
                 fs::write(exit_status_file(&output), format_status(status))?;
@@ -331,7 +332,7 @@ fn supervise(line: &[u8], input: &str, patience: Duration) -> io::Result<ExitCod
         exec_stage_command().stderr(io::stdout().as_fd().try_clone_to_owned()?).spawn()?;
     let mut pipe = child.stdin.take();
     if let Some(pipe) = &mut pipe {
-        // It may exit without reading.
+        // Ignore write errors: the program may exit without reading its input.
         drop(pipe.write_all(line).and_then(|()| pipe.write_all(input.as_bytes())));
     }
 
@@ -503,7 +504,7 @@ fn read_line() -> io::Result<Vec<u8>> {
     let mut input = fs::File::from(io::stdin().as_fd().try_clone_to_owned()?);
     let mut line = Vec::new();
     let mut byte = [0];
-    while line.len() < ORDER_BYTES_MAX {
+    while line.len() < REQUEST_BYTES_MAX {
         if input.read(&mut byte)? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }

@@ -173,6 +173,8 @@ pub(crate) fn open_files_limit(pid: u32) -> Option<(Option<u64>, Option<u64>)> {
     parse_limits(line).pop().map(|(_, soft, hard)| (soft, hard))
 }
 
+/// Parses `/proc/PID/limits` into name, soft limit and hard limit, where `None` is unlimited. Skips
+/// limits with unknown names.
 fn parse_limits(text: &str) -> Vec<(String, Option<u64>, Option<u64>)> {
     let parse_value = |word: &str| -> Option<Option<u64>> {
         if word == "unlimited" { Some(None) } else { word.parse().ok().map(Some) }

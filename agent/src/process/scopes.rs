@@ -22,11 +22,11 @@ use crate::process::{
 };
 
 /// The targets that stop after the nodes, in addition to every mount.
-const OUTLASTS: [&str; 4] =
+const UNITS_STOPPED_LATER: [&str; 4] =
     ["network.target", "network-online.target", "local-fs.target", "remote-fs.target"];
 
 /// Timeout for systemd to move the processes.
-const MOVED_MAX: Duration = Duration::from_secs(20);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Creates scopes. Each one is stopped before those of earlier calls of [`Self::assign`].
 #[derive(Debug)]
@@ -60,9 +60,9 @@ impl Scopes {
             let Ok(groups) = process::read_cgroups(node.pid) else { continue };
             let group = process::systemd_cgroup(&groups).unwrap_or_default();
             // A data node starts in the scope of its DolphinDB agent.
-            if process::service_name(&groups) != Some(&self.service)
-                && !group.contains(SCOPE_PREFIX)
-            {
+            let is_in_grayfin_cgroup = process::service_name(&groups) == Some(&self.service)
+                || group.contains(SCOPE_PREFIX);
+            if !is_in_grayfin_cgroup {
                 continue;
             }
 
@@ -70,7 +70,7 @@ impl Scopes {
             pids.retain(|pid| !self.pids.contains(pid));
             if !group.ends_with(&name) {
                 self.create(&name, spec, &pids, &earlier_scopes).await?;
-                // With cgroup v1, systemd also moves it out of the site's own cgroups.
+                // With cgroup v1, systemd also moves the node out of the site's cgroups. Undo that.
                 for file in process::procs_files(&groups) {
                     pids.iter().for_each(|pid| drop(fs::write(&file, pid.to_string())));
                 }
@@ -81,6 +81,8 @@ impl Scopes {
         Ok(())
     }
 
+    /// Creates the systemd scope `name`, and waits until `pids` are in it. Fails unless a shutdown
+    /// would stop the scope before it unmounts the file systems.
     async fn create(
         &self,
         name: &str,
@@ -90,8 +92,8 @@ impl Scopes {
     ) -> Result<(), Error> {
         let mounts = self.systemctl.call(&["show", "--property=Id", "--", "*.mount"]).await?;
         write_drop_in(Path::new(RUNS), name, spec, &mounts)?;
-        // Systemd caches its unit directories, and rescans them only when it searches for a unit
-        // file.
+        // Ask for a unit that does not exist. The search makes systemd rescan its cached unit
+        // directories, and find the new drop-in.
         self.systemctl.call(&["show", "--property=Id", "--", "grayfin-none.service"]).await?;
 
         let query = ["show", "--property=TasksMax,OOMPolicy", "--", "grayfin-none.scope"];
@@ -102,7 +104,7 @@ impl Scopes {
             .call(&arguments.iter().map(String::as_str).collect::<Vec<_>>())
             .await?;
 
-        let deadline = Instant::now() + MOVED_MAX;
+        let deadline = Instant::now() + MOVE_TIMEOUT;
         let is_in_scope =
             |pid: &u32| process::read_cgroups(*pid).ok().is_none_or(|groups| groups.contains(name));
         while !pids.iter().all(is_in_scope) {
@@ -112,8 +114,8 @@ impl Scopes {
             sleep(Duration::from_millis(20)).await;
         }
 
-        if !self.systemctl.call(&["show", "--property=After", "--", name]).await?.contains(".mount")
-        {
+        let ordering = self.systemctl.call(&["show", "--property=After", "--", name]).await?;
+        if !ordering.contains(".mount") {
             return Err(Error::Unknown(format!("`{name}` is not stopped before the mounts")));
         }
         Ok(())
@@ -127,9 +129,9 @@ fn process_tree(pid: u32) -> Vec<u32> {
     with_descendants(&stats, vec![pid])
 }
 
-/// Writes whatever may contain `dolphindb` into a drop-in of the scope, and removes the drop-in of
-/// the node's previous process. The scope is stopped before every mount: only the node knows all
-/// its directories.
+/// Writes the scope's description and mount ordering into a drop-in, and removes the drop-in of the
+/// node's previous process. These values may contain `dolphindb`, and so stay off the command line.
+/// The scope is stopped before every mount, because only the node knows all its directories.
 fn write_drop_in(units: &Path, name: &str, spec: &NodeSpec, mounts: &str) -> Result<(), Error> {
     let prefix = format!("{SCOPE_PREFIX}{}-", spec.port);
     for entry in fs::read_dir(units).into_iter().flatten().flatten() {
@@ -158,7 +160,7 @@ fn start_scope_args(
 ) -> Vec<String> {
     let pids: Vec<String> = pids.iter().map(u32::to_string).collect();
     let after: Vec<&str> =
-        OUTLASTS.into_iter().chain(earlier_scopes.iter().map(String::as_str)).collect();
+        UNITS_STOPPED_LATER.into_iter().chain(earlier_scopes.iter().map(String::as_str)).collect();
     let mut properties = vec![
         format!("PIDs au {} {}", pids.len(), pids.join(" ")),
         format!("After as {} {}", after.len(), after.join(" ")),

@@ -42,11 +42,11 @@ const WRAPPERS: [&str; 10] =
 
 /// The properties queried to follow stop dependencies; from the third on, they list the units that
 /// stop with this one.
-const TIES: &str = "--property=Id,ActiveState,RequiredBy,RequiredByOverridable,RequisiteOf,\
+const DEPS_QUERY: &str = "--property=Id,ActiveState,RequiredBy,RequiredByOverridable,RequisiteOf,\
                     BoundBy,ConsistsOf,PropagatesStopTo";
 
 /// Maximum number of units followed.
-const TIED_MAX: usize = 256;
+const FOLLOWED_UNITS_MAX: usize = 256;
 
 /// Reads a list of units. Newer versions put a name with an escape in quotes, and escape it once
 /// more.
@@ -175,8 +175,8 @@ impl Systemctl {
             return Ok(None);
         }
         let unit = self.show(name).await?;
-        // Others only happen to be its ancestors: `cron.service`, `user@0.service`, or the
-        // DolphinDB agent's unit for a data node.
+        // A unit with another main process only happens to contain the node: `cron.service`,
+        // `user@0.service`, or the DolphinDB agent's unit for a data node.
         Ok(launchers.contains(&unit.main_pid).then_some(unit.name))
     }
 
@@ -268,7 +268,8 @@ impl Systemctl {
             .collect())
     }
 
-    /// Keeps anybody from starting a unit, across reboots. `before` is its earlier state.
+    /// Masks a unit, so that nobody can start it, even after a reboot. A unit that cannot be masked
+    /// is disabled if possible, or else left as it is. `before` is its earlier state.
     pub async fn mask(&self, before: &UnitState) -> Result<InhibitMethod, Error> {
         if before.load == "masked" {
             return Ok(InhibitMethod::WasMasked);
@@ -287,8 +288,8 @@ impl Systemctl {
             self.apply_verb("disable", unit, |state| state.file == "disabled").await?;
             return Ok(InhibitMethod::Disabled);
         }
-        // Harmless, and needs the same permission as stopping: once the nodes are down it is too
-        // late to find that missing.
+        // Test our permission before any node is down: `reset-failed` is harmless, and needs the
+        // same permission as `stop`.
         self.call(&["reset-failed", "--", unit]).await.map(|_| InhibitMethod::Left)
     }
 
@@ -302,8 +303,8 @@ impl Systemctl {
             && !is_linked_unit(site_dir, unit))
     }
 
-    /// Applies a verb to a unit. A failure counts only if the unit is not as `is_reached`
-    /// afterwards.
+    /// Runs `systemctl VERB UNIT`. A failed command still counts as a success if the unit's state
+    /// satisfies `is_reached` afterwards.
     async fn apply_verb(
         &self,
         verb: &str,
@@ -349,8 +350,11 @@ impl Systemctl {
         let mut dependents = Vec::new();
         let mut root_ids = Vec::new();
         let mut index = 0;
-        while let Some(unit) = queue.get(index).filter(|_| index < TIED_MAX).cloned() {
-            let text = self.call(&["show", TIES, "--", &unit]).await?;
+        // Search breadth first. The queue begins with `units`, the roots.
+        while index < FOLLOWED_UNITS_MAX
+            && let Some(unit) = queue.get(index).cloned()
+        {
+            let text = self.call(&["show", DEPS_QUERY, "--", &unit]).await?;
             let mut lines = text.lines().filter_map(|line| line.split_once('='));
             let is_active = lines.clone().any(|line| line == ("ActiveState", "active"));
             if index < units.len() {
@@ -362,7 +366,9 @@ impl Systemctl {
                 dependents.push(unit);
             }
 
-            let is_dependency = |key: &str| TIES.split(',').skip(2).any(|property| property == key);
+            // After `Id` and `ActiveState`, each queried property lists dependent units.
+            let is_dependency =
+                |key: &str| DEPS_QUERY.split(',').skip(2).any(|property| property == key);
             for dependent in lines
                 .by_ref()
                 .filter(|(key, _)| is_dependency(key))
@@ -429,7 +435,7 @@ impl Systemctl {
 }
 
 /// The property for environment files: in systemd 219, and in later versions.
-const WITH_VARIABLES: [&str; 2] = ["EnvironmentFile", "EnvironmentFiles"];
+const ENV_FILE_PROPERTIES: [&str; 2] = ["EnvironmentFile", "EnvironmentFiles"];
 
 /// The properties that are queried for a unit's definition.
 const PROPERTIES: &str = "--property=LoadState,FragmentPath,DropInPaths,EnvironmentFiles,\
@@ -505,6 +511,7 @@ impl Systemctl {
     }
 }
 
+/// Parses the `Name=value` lines of `systemctl show`.
 fn parse_definition(text: &str) -> UnitDefinition {
     let values = |name: &'static str| {
         text.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix('='))
@@ -519,11 +526,13 @@ fn parse_definition(text: &str) -> UnitDefinition {
         let words = values(name).flat_map(str::split_ascii_whitespace);
         words.filter(|word| word.starts_with('/')).map(PathBuf::from)
     };
+    // The value looks like `{ path=… ; argv[]=COMMAND ARGUMENTS ; … }`.
     let command = value("ExecStart").and_then(|text| text.split_once("argv[]="));
     let command = command.map(|(_, rest)| rest.split(" ;").next().unwrap_or(rest));
+    // An environment with quotes or escapes cannot be split at spaces, so it is ignored.
     let environment = value("Environment").filter(|text| !text.contains(['"', '\'', '\\']));
     let variables = environment.into_iter().flat_map(str::split_ascii_whitespace);
-    let environment_files: Vec<PathBuf> = WITH_VARIABLES.into_iter().flat_map(paths).collect();
+    let environment_files: Vec<PathBuf> = ENV_FILE_PROPERTIES.into_iter().flat_map(paths).collect();
     let unit_files = ["FragmentPath", "DropInPaths"].into_iter().flat_map(paths);
 
     UnitDefinition {

@@ -26,7 +26,7 @@ pub(crate) fn parse_script(text: &str) -> Script {
     let commands = parser.script.commands.iter();
     embedded_scripts
         .extend(commands.filter_map(|command| Some((command.line, command.inline_script()?))));
-    // One level only: no text is parsed more than twice.
+    // Also parse here-documents and inline scripts, but not the scripts nested in those.
     for (line, text) in embedded_scripts {
         let mut inner = ShellParser::new(&text, line);
         inner.pipelines = parser.pipelines;
@@ -235,6 +235,8 @@ impl ShellParser {
         }
     }
 
+    /// Ends the current word. It becomes the target of a pending redirection, the name in
+    /// `function NAME`, or the next word of the command.
     fn end_word(&mut self) {
         let frame = self.current_frame();
         let Some(mut word) = frame.word.take() else { return };
@@ -284,7 +286,7 @@ impl ShellParser {
         let pipeline = frame.pipeline;
 
         let mut words = std::mem::take(&mut frame.words);
-        // Redirections alone do what they do after `true`.
+        // A command with only redirections, such as `> file`, is the same as `true > file`.
         if words.is_empty() {
             words.push(Word(vec![WordPart::Text("true".to_owned())]));
         }
@@ -353,6 +355,7 @@ impl ShellParser {
             '\\' => self.parse_escape(),
             '\'' => self.parse_single_quoted(),
             '"' => {
+                // Begin a word now, so that `""` yields an empty one.
                 self.current_word();
                 self.current_frame().is_quoted = true;
             }
@@ -372,6 +375,7 @@ impl ShellParser {
             '|' => {
                 let is_or = self.consume_if('|');
                 if !is_or {
+                    // `|&` is a pipe too.
                     self.consume_if('&');
                 }
                 self.end_command(!is_or);
@@ -505,13 +509,13 @@ impl ShellParser {
         self.mark_unsupported("a quote or bracket that does not end");
     }
 
-    /// A character inside an arithmetic expansion.
+    /// Parses a character inside `((…))`. `depth` counts the open parentheses, and begins at 2.
     fn parse_arithmetic(&mut self, letter: char, depth: usize) {
         match letter {
             '(' => self.current_frame().nesting = Nesting::Sum(depth + 1),
             ')' if depth > 1 => {
                 self.current_frame().nesting = Nesting::Sum(depth - 1);
-                // Otherwise these are commands in two pairs of parentheses.
+                // Without a closing `))`, the text was nested subshells instead of arithmetic.
                 if depth == 2 && self.peek() != Some(')') {
                     self.mark_unsupported("a sum that does not end with `))`");
                 }
@@ -523,7 +527,8 @@ impl ShellParser {
         }
     }
 
-    /// A redirection and its target are not arguments.
+    /// Parses what follows `<` or `>`: a process substitution, or a redirection operator. After an
+    /// operator, the next word is its target instead of an argument.
     fn parse_redirection(&mut self, sign: char) {
         if self.peek() == Some('(') {
             self.next_char();
@@ -543,6 +548,7 @@ impl ShellParser {
 
         let mut target = RedirectTarget::File;
         if sign == '<' && self.consume_if('<') {
+            // `<<<` begins a here-string, `<<` a here-document, and `<<-` one that strips tabs.
             target = match self.consume_if('<') {
                 true => RedirectTarget::Text,
                 false => RedirectTarget::Document(self.consume_if('-')),
@@ -554,6 +560,7 @@ impl ShellParser {
         self.current_frame().target = Some(target);
     }
 
+    /// Parses `(`, which begins an array, a function definition, arithmetic or a subshell.
     fn parse_open_paren(&mut self) {
         let is_list = |word: &Word| matches!(word.0.as_slice(), [WordPart::Text(name)] if name.ends_with('='));
         if self.current_frame().word.as_ref().is_some_and(is_list) {
@@ -570,7 +577,7 @@ impl ShellParser {
                 self.script.functions.push(name);
             }
         } else if self.consume_if('(') {
-            // `((count += 1))` runs nothing: its word gets this prefix.
+            // `((count += 1))` runs no program. The prefix `SUM` marks its word as arithmetic.
             SUM.chars().for_each(|letter| self.push_char(letter));
             self.push_frame(Nesting::Sum(2));
         } else {
@@ -589,7 +596,8 @@ impl ShellParser {
         } else if frame.nesting == Nesting::Brackets {
             self.pop_frame();
         } else {
-            // `start | restart)`: a `case` pattern.
+            // This ends a `case` pattern such as `start | restart)`. Its alternatives were parsed
+            // as a pipeline of commands, so remove them.
             frame.words.clear();
             frame.word = None;
             frame.connector = Connector::Pattern;

@@ -24,14 +24,14 @@ pub(super) struct BackupStep;
 
 impl HostStep for BackupStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
-        let this = host.clone();
+        let host = host.clone();
         ctx.run_blocking(move |ctx| {
             ensure_nothing_runs(ctx)?;
-            // Also after a host agent restart that followed a hang on this volume.
+            // The host agent may have restarted after a hang on the backup volume, so probe it.
             ensure_volume_responsive(ctx)?;
             let interlock = installation_interlock(ctx);
             Ok(match interlock.state() {
-                InterlockState::On if has_backup(&this, ctx)? => Precheck::AlreadyDone,
+                InterlockState::On if has_backup(&host, ctx)? => Precheck::AlreadyDone,
                 InterlockState::On | InterlockState::Off => Precheck::Ready,
                 InterlockState::Both => Precheck::Refused(interlock.duplicate_executable_error()),
                 InterlockState::Neither => Precheck::Refused(interlock.missing_executable_error()),
@@ -41,16 +41,16 @@ impl HostStep for BackupStep {
     }
 
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        let this = host.clone();
+        let owned_host = host.clone();
         let parts = ctx.run_blocking(move |ctx| {
-            engage_interlock(&this, ctx)?;
+            engage_interlock(&owned_host, ctx)?;
             backup_sources(ctx)
         });
         back_up_parts(host, ctx, parts.await?, &PROOF).await
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        let this = host.clone();
+        let host = host.clone();
         ctx.run_blocking(move |ctx| {
             ensure_nothing_runs(ctx)?;
             if installation_interlock(ctx).state() != InterlockState::On {
@@ -64,8 +64,8 @@ impl HostStep for BackupStep {
                 StepError::new(Code::BackupIncomplete, message)
             };
             let BackupProof { name, digest, .. } = backup_proof(ctx)?.ok_or_else(missing_error)?;
-            let store = BackupStore { disk: &*this.disk, folder: &ctx.installation().backup_dir };
-            // Its manifest names everything in it, and was written after all of that was verified.
+            let store = BackupStore { disk: &*host.disk, folder: &ctx.installation().backup_dir };
+            // Checking the manifest is enough: it was written after every file was verified.
             let has_manifest = store.has_manifest(&name, &digest, &cancellable_control(ctx));
             if !has_manifest.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))? {
                 return Err(missing_error());
@@ -79,7 +79,7 @@ impl HostStep for BackupStep {
         release_for_undo(host, ctx).await?;
         fail_point("step.backup.unlocked");
 
-        let this = host.clone();
+        let host = host.clone();
         ctx.run_blocking(move |ctx| {
             let names: Vec<String> = ctx.read_journal(Step::Backup, &NAME)?;
             if !names.is_empty()
@@ -92,8 +92,8 @@ impl HostStep for BackupStep {
             for name in names {
                 let partial = partial_name(&ctx.input().host, &name);
                 let partial = ctx.installation().backup_dir.join(partial);
-                // A fault of that volume may be why the backup failed: the nodes start without it.
-                if let Err(error) = remove_tree(&*this.disk, &partial) {
+                // Only warn: a faulty backup volume must not keep the nodes from starting.
+                if let Err(error) = remove_tree(&*host.disk, &partial) {
                     let error = error_chain(&error);
                     tracing::warn!(error, "an unfinished backup stays until the next tidying up");
                 }

@@ -23,14 +23,16 @@ pub(super) struct GuardStep;
 impl HostStep for GuardStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
         ensure_not_newer(host, ctx).await?;
-        let this = host.clone();
+        let host = host.clone();
         let is_forward_only = is_forward_only(ctx).await?;
+        // Yields `None` if an earlier attempt left the host down, and nothing runs on it.
         let precheck = ctx.run_blocking(move |ctx| {
             if ctx.nodes_left_down().is_some() && installation_processes(ctx)?.is_empty() {
                 return Ok(None);
             }
             match installation_interlock(ctx).state() {
-                // The steps that would stop it are done already; the undo verifies what runs.
+                // Nodes run again although the stop and the backup are done. Fail, so that the undo
+                // verifies what runs.
                 InterlockState::Off if ctx.nodes_left_down().is_some() && is_backed_up(ctx)? => {
                     let message = "somebody has started nodes of this host in the middle of an \
                                    upgrade. Grayfin first starts all of them with the old \
@@ -40,7 +42,7 @@ impl HostStep for GuardStep {
                 // Nothing is stopped before the package is there (S5). `stage`, which the runner
                 // verifies first, checks that it is still intact.
                 InterlockState::Off
-                    if !ctx.plan().kind().is_restart() && this.open_staged(ctx)?.is_none() =>
+                    if !ctx.plan().kind().is_restart() && host.open_staged(ctx)?.is_none() =>
                 {
                     let message = "somebody has removed the unpacked package from this host: \
                                    retry unpacks it again";
@@ -78,8 +80,8 @@ impl HostStep for GuardStep {
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         // If there is a backup, it was verified when the nodes were stopped, perhaps days ago. Once
         // the new version has started, nothing else has the old metadata (S6).
-        let this = host.clone();
-        ctx.run_blocking(move |ctx| ensure_backup_exists(&this, ctx)).await?;
+        let owned_host = host.clone();
+        ctx.run_blocking(move |ctx| ensure_backup_exists(&owned_host, ctx)).await?;
         let nodes = host.local_nodes(ctx, |_| true).await?;
         let running = nodes.iter().filter(|node| node.process.is_some()).count();
         Ok(format!("{running} of {} nodes run here", nodes.len()).into())

@@ -69,7 +69,8 @@ impl HostStep for JoinStep {
     }
 
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        // First, so that the version is not blamed if such a node never becomes ready.
+        // Check this first: a node under the wrong account may never become ready, and the new
+        // version must not be blamed for that.
         ensure_same_accounts(host, ctx).await?;
         let mut poller = host.log_poller(ctx).await?;
         let mut progress = StartProgress::new(ctx, ctx.remaining());
@@ -96,9 +97,13 @@ impl HostStep for JoinStep {
                         }
                     }
                     Some(why) => {
-                        may_lack_login &= probe.answered && probe.ready != Observed::Known(false);
-                        unreadable_count +=
-                            usize::from(probe.answered && probe.version.known().is_none());
+                        // A failed login cannot explain a node that is silent or reports not ready.
+                        if !probe.answered || probe.ready == Observed::Known(false) {
+                            may_lack_login = false;
+                        }
+                        if probe.answered && probe.version.known().is_none() {
+                            unreadable_count += 1;
+                        }
                         waiting.push((node, why));
                     }
                 }
@@ -107,11 +112,12 @@ impl HostStep for JoinStep {
                 break;
             }
 
+            // Give up early if all remaining nodes keep answering without a readable version.
             let is_stuck =
                 unreadable_count == waiting.len() && !ctx.is_vouched(VouchedFact::Version);
-            unreadable_since = unreadable_since.or_else(|| Some(ctx.now())).filter(|_| is_stuck);
-            if unreadable_since.is_some_and(|since| ctx.now() >= since + UNREADABLE_VERSION_TIMEOUT)
-            {
+            let since = unreadable_since.unwrap_or_else(|| ctx.now());
+            unreadable_since = is_stuck.then_some(since);
+            if is_stuck && ctx.now() >= since + UNREADABLE_VERSION_TIMEOUT {
                 return Err(StepError::new(
                     Code::JoinFailed,
                     describe_waiting(host, ctx, &waiting).await,
@@ -134,7 +140,7 @@ impl HostStep for JoinStep {
         }
 
         ensure_same_nodes(host, ctx).await?;
-        // Both may start something that recreates shared tables and subscriptions.
+        // Units and hooks may recreate shared tables and subscriptions, so check for losses last.
         let dependent_units = start_dependent_units(ctx).await?;
         let in_service = put_into_service(host, ctx).await?;
         let missing = ensure_nothing_lost(host, ctx).await?;
@@ -302,10 +308,11 @@ async fn wait_for_objects(
             let script_ran = script_runs;
             script_runs = is_script_running(host, ctx, &mut progress).await?;
             let has_time = ctx.remaining() > TELLS_MEMORY * 2;
-            if !(has_time && (script_ran || script_runs)) {
+            let may_still_appear = script_ran || script_runs;
+            if !has_time || !may_still_appear {
                 return Ok((inventory?, script_runs));
             }
-            // Its last objects, and the next script, may appear a moment after it ends.
+            // A script's last objects, or the next script, may appear a moment after it ends.
             deadline = next_deadline();
         }
 

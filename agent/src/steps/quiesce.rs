@@ -69,9 +69,10 @@ impl HostStep for QuiesceStep {
         Ok(Precheck::Ready)
     }
 
-    /// The vendor stops data nodes before their DolphinDB agent. They are signalled in that order,
-    /// and exit together, if no controller restarts them. Otherwise the agent is stopped first,
-    /// unless that would kill them too.
+    /// Drains the host, then stops its workers (data and compute nodes) and DolphinDB agents:
+    /// - If the agent's exit could kill the workers, the workers stop first.
+    /// - If no controller restarts workers, all exit together, signalled in the vendor's order.
+    /// - Otherwise the agent stops first, so that it cannot restart the workers.
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         if ctx.captured(&DOWN)?.is_none() {
             // A node may have exited since the guard's probe: the host agent may have been down
@@ -148,7 +149,7 @@ impl HostStep for QuiesceStep {
     /// Starts everything that went down here, and lets systemd start units again.
     async fn undo(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         let summary = restart_nodes(host, ctx).await?;
-        // The nodes first: this may take a while.
+        // Removing the pre-copy may take a while, so it comes after the nodes' start.
         remove_precopy(host, ctx).await;
         let scopes = move_into_scopes(host, ctx).await;
         let summary = join_summaries([summary.0, scopes, start_dependent_units(ctx).await?]);
@@ -338,6 +339,7 @@ async fn settle_node_units(
     stop_units(ctx, |unit| units.contains(&unit)).await
 }
 
+/// Starts the nodes with the old version. Nodes that were still exiting start in a second round.
 async fn restart_nodes(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
     unmask_units(ctx).await?;
     if is_untouched(host, ctx).await? {
@@ -345,8 +347,8 @@ async fn restart_nodes(host: &HostSteps, ctx: &Context) -> Result<StepSummary, S
     }
 
     release_for_undo(host, ctx).await?;
-    // If `stop` was undone before, these run already. If it never began, they may be down for
-    // another reason.
+    // The undo of `stop` may have started controllers and DolphinDB agents already. If `stop` never
+    // began, they may still be down for another reason.
     start_controlling_nodes(host, ctx).await?;
     start_worker_nodes(host, ctx).await?;
     if wait_for_signalled(host, ctx, |_| true, UndoWait::All).await? {
@@ -386,11 +388,9 @@ async fn wait_until_ready(host: &HostSteps, ctx: &Context) -> Result<(), StepErr
         let mut loading = Vec::new();
         let running = host.running_nodes(ctx, is_worker_role).await?.into_iter();
         for node in running.filter(|node| !has_failed(ctx, &node.spec.alias)) {
-            match ctx
-                .with_deadline(host.nodes(ctx).probe_node(ctx, &node, &Value::Null))
-                .await?
-                .ready
-            {
+            let report =
+                ctx.with_deadline(host.nodes(ctx).probe_node(ctx, &node, &Value::Null)).await?;
+            match report.ready {
                 Observed::Known(true) => {}
                 Observed::Unknown(_) if ctx.is_vouched(VouchedFact::Readiness) => {}
                 Observed::Known(false) => loading.push(format!("`{}` loads", node.spec.alias)),
@@ -409,6 +409,7 @@ async fn wait_until_ready(host: &HostSteps, ctx: &Context) -> Result<(), StepErr
     }
 }
 
+/// Records the original state of the nodes' systemd units once, then masks the units.
 async fn mask_units(ctx: &Context) -> Result<(), StepError> {
     let to_step_error = |e: crate::process::Error| process_error(&e, "keep a systemd unit down");
     let systemctl = installation_systemctl(ctx);

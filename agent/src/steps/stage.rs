@@ -57,20 +57,20 @@ impl HostStep for StageStep {
             return Ok(Precheck::AlreadyDone);
         }
 
-        let this = host.clone();
+        let host = host.clone();
         let is_staged = ctx
             .run_blocking(move |ctx| {
-                let Some(staged) = this.open_staged(ctx)? else { return Ok(false) };
-                let Ok(comparison) = staged.verify(&*this.disk, &cancellable_control(ctx)) else {
+                let Some(staged) = host.open_staged(ctx)? else { return Ok(false) };
+                let Ok(comparison) = staged.verify(&*host.disk, &cancellable_control(ctx)) else {
                     return Ok(false);
                 };
 
                 // An earlier run of the host agent may have staged it and exited before the rename
                 // was durable.
                 let dir = stage_dir(ctx);
-                sync_rename(&*this.disk, &dir, &dir)
+                sync_rename(&*host.disk, &dir, &dir)
                     .map_err(|e| file_error(ctx, Code::PackageCorrupt, &e))?;
-                cache_verification(&this, ctx, comparison.files);
+                cache_verification(&host, ctx, comparison.files);
                 Ok(true)
             })
             .await?;
@@ -83,17 +83,17 @@ impl HostStep for StageStep {
             return Ok(StepSummary::default());
         }
         let package = ensure_package(host, ctx).await?;
-        let this = host.clone();
+        let owned_host = host.clone();
         let (file, unpacked_bytes) = ctx
             .run_blocking(move |ctx| {
-                let unpacked_bytes = inspect_package(&this, ctx, &package)?.unpacked_bytes;
+                let unpacked_bytes = inspect_package(&owned_host, ctx, &package)?.unpacked_bytes;
                 Ok((package, unpacked_bytes))
             })
             .await?;
 
         check_disk_space(host, ctx, Some(unpacked_bytes)).await?;
-        let this = host.clone();
-        ctx.run_blocking(move |ctx| unpack_package(&this, ctx, &file, unpacked_bytes)).await?;
+        let host = host.clone();
+        ctx.run_blocking(move |ctx| unpack_package(&host, ctx, &file, unpacked_bytes)).await?;
         Ok(format!("{} unpacked", format_bytes(unpacked_bytes)).into())
     }
 
@@ -102,19 +102,19 @@ impl HostStep for StageStep {
             return Ok(check_disk_space(host, ctx, None).await?.into());
         }
 
-        let this = host.clone();
+        let owned_host = host.clone();
         let site_paths = find_site_paths(host, ctx).await?;
         let (summary, unloadable) = ctx
             .run_blocking(move |ctx| {
-                let Some(mut staged) = this.open_staged(ctx)? else {
+                let Some(mut staged) = owned_host.open_staged(ctx)? else {
                     let message = "the package is not unpacked, or not the plan's";
                     return Err(StepError::new(Code::PackageMissing, message));
                 };
-                let files = match take_cached_verification(&this, ctx) {
+                let files = match take_cached_verification(&owned_host, ctx) {
                     Some(files) => files,
                     None => {
                         let control = reporting_control(ctx, ctx.plan().package.bytes);
-                        let comparison = staged.verify(&*this.disk, &control);
+                        let comparison = staged.verify(&*owned_host.disk, &control);
                         comparison.map_err(|e| package_error(ctx, &e))?.files
                     }
                 };
@@ -129,7 +129,9 @@ impl HostStep for StageStep {
                 let untouched_paths = [site_paths, kept_files].concat();
 
                 let mut change = match ctx.mode() {
-                    UpgradeMode::Native => dry_run_native(&this, ctx, &staged, &untouched_paths)?,
+                    UpgradeMode::Native => {
+                        dry_run_native(&owned_host, ctx, &staged, &untouched_paths)?
+                    }
                     UpgradeMode::Script => dry_run_script(ctx)?,
                 };
                 for plugin in &outdated_plugins {
@@ -185,12 +187,12 @@ async fn check_disk_space(
     unpacked_bytes: Option<u64>,
 ) -> Result<String, StepError> {
     let parts = select_parts(host, ctx).await?;
-    let this = host.clone();
+    let host = host.clone();
     ctx.run_blocking(move |ctx| {
         ensure_volume_responsive(ctx)?;
         let installation = ctx.installation();
         // A host that an earlier attempt left down may already have a backup, which is reused.
-        let backup = if has_backup(&this, ctx)? { None } else { Some(backup_bytes(&parts)?) };
+        let backup = if has_backup(&host, ctx)? { None } else { Some(backup_bytes(&parts)?) };
 
         let mut requirements =
             vec![space_requirement(&ctx.input().state_dir, "ledger", LEDGER_BYTES)];
@@ -205,14 +207,15 @@ async fn check_disk_space(
             ));
         }
         if ctx.mode() == UpgradeMode::Script {
-            // The script's copy of the package, what it unpacks, and what it copies.
+            // The script needs room for a copy of the package, the unpacked tree and a copy of that
+            // tree. A tree of unknown size is estimated at three times the package.
             let package_bytes = ctx.plan().package.bytes;
             let tree_bytes = unpacked_bytes.unwrap_or_else(|| package_bytes.saturating_mul(3));
             let bytes = package_bytes.saturating_add(tree_bytes.saturating_mul(2));
             requirements.push(space_requirement(&installation.server_dir, "upgrade script", bytes));
         }
 
-        ensure_space(&this, ctx, &requirements)?;
+        ensure_space(&host, ctx, &requirements)?;
         Ok(backup.map_or_else(
             || "the backup is there".to_owned(),
             |backup| format!("disk space for a backup of {}", format_bytes(backup)),
@@ -223,10 +226,10 @@ async fn check_disk_space(
 
 /// Removes unpacked packages, old trees and old backups once the host is up.
 pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-    let this = host.clone();
+    let host = host.clone();
     ctx.run_blocking(move |ctx| {
         let installation = ctx.installation();
-        let disk = &*this.disk;
+        let disk = &*host.disk;
         let to_step_error = |e: files::Error| file_error(ctx, Code::UndoFailed, &e);
         let server_dir = &installation.server_dir;
         let cluster = installation.cluster.as_str();
@@ -241,7 +244,8 @@ pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<StepSumm
             }
         }
 
-        let removed = if ctx.token().0 == 0 { Vec::new() } else { prune_backups(&this, ctx)? };
+        let has_lock = ctx.token().0 != 0;
+        let removed = if has_lock { prune_backups(&host, ctx)? } else { Vec::new() };
         Ok(join_summaries(removed.iter().map(|name| format!("removed the old backup `{name}`"))))
     })
     .await
@@ -322,8 +326,8 @@ fn ensure_replaceable(installation: &Installation) -> Result<(), StepError> {
     let is_locked = |path: &PathBuf| {
         let open_dir =
             || rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
-        // The database's account may have linked the executable's name to a device, for which an
-        // ioctl means something else.
+        // Query the flags only of a regular file or directory. The database's account may have
+        // linked the executable's name to a device, for which the ioctl means something else.
         let handle =
             if path == server_dir { open_dir().ok().map(File::from) } else { open_file(path).ok() };
         let file_or_dir = handle.filter(|file| {

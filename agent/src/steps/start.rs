@@ -50,6 +50,7 @@ impl HostStep for StartStep {
         }
 
         let mut result = start_all(host, ctx).await;
+        // If a node runs under the wrong account, report that as the cause of the failure.
         if result.is_err()
             && let Err(cause) = ensure_same_accounts(host, ctx).await
             && cause.code == Code::WrongAccount
@@ -103,17 +104,17 @@ impl HostStep for StartStep {
         }
         ensure_no_data_node_ran(host, ctx).await?;
 
-        let this = host.clone();
+        let host = host.clone();
         ctx.run_blocking(move |ctx| {
             let result =
-                engage_interlock(&this, ctx).and_then(|()| ensure_metadata_unchanged(&this, ctx));
+                engage_interlock(&host, ctx).and_then(|()| ensure_metadata_unchanged(&host, ctx));
             let Err(mut error) = result else {
                 return Ok("the executable is held, and the metadata equal the backup".into());
             };
 
             let interlock = installation_interlock(ctx);
             if interlock.state() == InterlockState::On
-                && let Err(release_error) = interlock.turn_off(&*this.disk)
+                && let Err(release_error) = interlock.turn_off(&*host.disk)
             {
                 error.message.push_str(&format!("; {}", release_error.message));
             }
@@ -213,7 +214,8 @@ pub(super) fn add_accepted_down_hint(ctx: &Context, mut error: StepError) -> Ste
     error
 }
 
-/// Something else may have started a data node: one of the site's units, or a colleague.
+/// Fails if the log of a data or compute node has grown since it was marked. One of the site's
+/// units, or a person, may have started the node.
 async fn ensure_no_data_node_ran(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let marks = log_marks(ctx)?;
     let mut nodes_that_logged = Vec::new();

@@ -92,10 +92,11 @@ impl HostStep for StopStep {
     }
 }
 
-/// Stops controllers one at a time. A DolphinDB agent that runs again, or still (an older host
-/// agent stopped it in this step), is stopped with the first one. Data nodes that came back are
-/// stopped first, with their own permit and guard: the host agent may have been down since, and
-/// chunks may depend on them by now.
+/// Stops the running nodes in this order, each batch with its own permit and guard:
+/// 1. Data and compute nodes that came back. Chunks may depend on them by now.
+/// 2. The first controller and any DolphinDB agent. An agent may have come back, or an older host
+///    agent may have left it for this step.
+/// 3. The other controllers, one at a time.
 async fn stop_by_signal(
     host: &HostSteps,
     ctx: &Context,

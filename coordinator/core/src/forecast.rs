@@ -83,13 +83,15 @@ impl<'a> Forecast<'a> {
         Estimate { ms: total_ms.saturating_sub(elapsed_ms), basis: descriptions.join("; ") }
     }
 
+    /// Estimates a host's duration from the best source available: the mean of other hosts, this
+    /// host in an earlier rollout, or the size of its backup.
     fn estimate_host(&self, host: &HostPlan) -> (u64, EstimateSource) {
         if let Some((mean, count)) = self.mean {
             return (mean, EstimateSource::Others(count));
         }
 
         let previous = self.earlier.iter().find_map(|rollout| {
-            // An abort cuts the soak short, and may follow a long wait.
+            // Ignore a run that an abort cut short: it lacks its soak, and may include a long wait.
             let run = rollout
                 .host(&host.host)
                 .filter(|run| run.soaked || rollout.state != RolloutState::Aborted)?;

@@ -46,7 +46,8 @@ pub fn offers_for(state: &State, view: &View, host: &HostId) -> Vec<PackageOffer
         }
     }
 
-    // Hosts fetch them in this order, and a repair must not wait for the installed version's.
+    // Hosts fetch packages in this order. Those of the installed version go last, so that they do
+    // not delay a repair.
     offers.sort_by_cached_key(|offer| {
         let installed = view.facts(host, &offer.cluster).and_then(|it| it.value.installed.known());
         installed
@@ -64,8 +65,9 @@ pub fn package_lines(state: &State, view: &View) -> Vec<PackageLine> {
             rollback_target(state, &cluster).map(|version| (cluster, version))
         }));
 
-    let line = |(file, package): (&String, &PackageRecord)| {
-        let (_, version) = parse_added_name(file)?;
+    let mut lines = Vec::new();
+    for (file, package) in &state.packages {
+        let Some((_, version)) = parse_added_name(file) else { continue };
         let hosts = state.hosts.values().filter(|enrolment| enrolment.gone.is_none());
         let copies = hosts.flat_map(|enrolment| {
             enrolment.clusters.iter().map(|cluster| HostCopy {
@@ -76,7 +78,7 @@ pub fn package_lines(state: &State, view: &View) -> Vec<PackageLine> {
             })
         });
 
-        Some(PackageLine {
+        lines.push(PackageLine {
             file: file.clone(),
             unused: is_unused(state, view, file, &version),
             rollback_for: rollback_targets
@@ -91,10 +93,9 @@ pub fn package_lines(state: &State, view: &View) -> Vec<PackageLine> {
             at_ms: package.at_ms,
             coordinators: Vec::new(),
             hosts: copies.collect(),
-        })
-    };
-
-    state.packages.iter().filter_map(line).collect()
+        });
+    }
+    lines
 }
 
 /// The version that a cluster could be rolled back to, now or once its running upgrade has reached
@@ -113,19 +114,22 @@ fn is_for_version(file: &str, file_version: &DdbVersion, version: &DdbVersion) -
         || parse_name(file).is_none() && version.release() == file_version.release()
 }
 
+/// Whether every host runs a newer version than the package's, and no rollback needs the package.
 /// A host of unknown version may need any package.
 fn is_unused(state: &State, view: &View, file: &str, version: &DdbVersion) -> bool {
-    let serves = |it: &DdbVersion| is_for_version(file, version, it);
+    let is_package_for = |it: &DdbVersion| is_for_version(file, version, it);
     let runs_newer = |host: &HostId, cluster: &ClusterId| {
         view.facts(host, cluster).is_some_and(|observed| {
             let mut versions = observed.value.running_versions();
             versions.extend(observed.value.installed.known());
             !versions.is_empty()
-                && versions.into_iter().all(|it| it.numbers() > version.numbers() && !serves(it))
+                && versions
+                    .into_iter()
+                    .all(|it| it.numbers() > version.numbers() && !is_package_for(it))
         })
     };
     let is_unused_in = |cluster: &ClusterId| {
-        state.upgrade_record(cluster).is_none_or(|record| !serves(&record.previous))
+        state.upgrade_record(cluster).is_none_or(|record| !is_package_for(&record.previous))
             && state.hosts_of(cluster).all(|it| runs_newer(&it.host, cluster))
     };
 

@@ -21,24 +21,22 @@ use crate::auth;
 
 const DOMAIN: &str = "grayfin";
 
-/// Rewrites a status of the handlers, which have code and leader in its metadata.
+/// Converts an internal status for the public API: the error code and the leader's address move
+/// from its metadata into a standard `ErrorInfo`.
 pub(super) fn public_status(status: Status) -> Status {
     if !status.details().is_empty() || status.code() == tonic::Code::Ok {
         return status;
     }
 
     let entry = |key| status.metadata().get(key).and_then(|it| it.to_str().ok());
-    // Stock clients retry `UNAVAILABLE`, and go to another address for it.
+    // Standard gRPC clients retry at another address after `UNAVAILABLE`.
     let kind = if auth::has_code(&status, Code::NotLeader) {
         tonic::Code::Unavailable
     } else {
         status.code()
     };
-    let reason = entry(auth::CODE).unwrap_or(if kind == tonic::Code::Unavailable {
-        "UNAVAILABLE"
-    } else {
-        "UNKNOWN"
-    });
+    let default_reason = if kind == tonic::Code::Unavailable { "UNAVAILABLE" } else { "UNKNOWN" };
+    let reason = entry(auth::CODE).unwrap_or(default_reason);
     let metadata: HashMap<String, String> = entry(auth::LEADER)
         .map(|leader| ("leader".to_owned(), leader.to_owned()))
         .into_iter()

@@ -150,7 +150,8 @@ fn set_upgrade(request: &mut PlanRequest, upgrade: v1::Upgrade) -> Result<(), St
 fn canary_spec(spec: v1::CanarySpec) -> Result<CanarySpec, Status> {
     let v1::CanarySpec { disabled, rows_per_second, database, table } = spec;
     let has_no_table = database.is_empty() && table.is_empty();
-    if disabled && !(has_no_table && rows_per_second == 0) {
+    let has_other_fields = !has_no_table || rows_per_second != 0;
+    if disabled && has_other_fields {
         return Err(invalid("spec.canary", "`disabled` goes with no other field"));
     }
 

@@ -128,7 +128,7 @@ pub(super) fn host(line: HostLine) -> v1::Host {
     }
 }
 
-/// [`HostLine::nodes`] has them as text.
+/// Converts an entry of [`HostLine::nodes`], which has the role, state and version as text.
 fn node((alias, role, state, version): (String, String, String, String)) -> v1::Node {
     let roles = [
         (NodeRole::Controller, v1::NodeRole::Controller),

@@ -58,13 +58,14 @@ impl LimitedBody {
                 continue;
             }
 
+            // A gRPC message header is a compression flag and a four-byte big-endian length.
             self.head.extend_from_slice(part);
             let &[_, a, b, c, d] = self.head.as_slice() else { continue };
             self.head.clear();
             self.remaining =
                 usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
 
-            // No more data is polled before the last message was read.
+            // Free the previous message's slot: tonic reads that message before it polls again.
             self.slot = None;
             if self.remaining > LARGE {
                 self.slot = self.large.try_acquire(&self.who, AT_ONCE);
@@ -99,8 +100,8 @@ impl HttpBody for LimitedBody {
                     format!("`{}` sends {AT_ONCE} large messages already: try again", self.who);
                 return Poll::Ready(Some(Err(Status::unavailable(why))));
             }
-            // Tonic reserves capacity for a whole message after what it already has of it, and
-            // keeps that buffer for the whole session.
+            // Pass the header on alone. Tonic reserves room for a whole message in addition to the
+            // bytes that it already has, and keeps that buffer for the whole session.
             if is_message_start && data.len() > SHORT {
                 self.pending = data.split_off(HEAD);
             }

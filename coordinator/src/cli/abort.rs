@@ -34,7 +34,8 @@ pub(super) async fn report_outcome(
     Ok(Exit::Done)
 }
 
-/// Waits while the rollout is ending and `is_patient`, for `limit` at most.
+/// Polls while the rollout is ending and `is_patient` returns true, for `limit` at most. Returns
+/// the last status, or an error if leaving a host down was refused.
 pub(super) async fn wait_for_end(
     client: &Client,
     id: &RolloutId,
@@ -48,7 +49,7 @@ pub(super) async fn wait_for_end(
         status = fetch_rollout(client, Some(id)).await?;
     }
 
-    // An earlier refusal says nothing about a plain abort that is under way.
+    // Report a refused `--leave-down` only if no abort is under way or has succeeded since.
     let is_stuck = !is_pending(&status) && status.state != RolloutState::Aborted;
     for run in status.hosts.iter().filter(|run| is_stuck && run.ended_ms.is_none()) {
         if let Some(LeaveDownStatus::Refused { message }) = &run.leave_down {

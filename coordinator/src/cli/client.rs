@@ -91,10 +91,10 @@ const PATIENCE: Duration = Duration::from_secs(20);
 const GREETING_MAX: Duration = Duration::from_secs(8);
 
 /// The backoff between two rounds over all coordinators.
-const ROUND: Duration = Duration::from_millis(300);
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// After this long, the user is told what the command is waiting for.
-const TOLD_AFTER: Duration = Duration::from_millis(500);
+const WARNING_DELAY: Duration = Duration::from_millis(500);
 
 /// The maximum number of coordinators learned from other coordinators; no group of ours is larger.
 const LEARNED_MAX: usize = 16;
@@ -222,8 +222,8 @@ impl Client {
         let started = Instant::now();
         let deadline = started + PATIENCE.max(limit);
         let mut failures: Vec<(String, NoResponse)> = Vec::new();
-        // In a log, the final error says the same.
-        let mut has_warned = !self.output.is_interactive();
+        // Warn of retries once, and only on a terminal. In a log, the final error is enough.
+        let mut may_warn = self.output.is_interactive();
 
         loop {
             let mut queue = self.candidates();
@@ -245,6 +245,7 @@ impl Client {
                         let failure =
                             NoResponse::transient(&address, &format!("`{address}` does not lead"));
                         failures.push((address, failure));
+                        // Try the named leader next, unless it has already failed in this round.
                         if let Some(leader) = leader
                             && !failures.iter().any(|(tried, _)| *tried == leader)
                         {
@@ -267,25 +268,29 @@ impl Client {
                 return Err(unreachable_error(&failures));
             }
 
-            if !has_warned
+            if may_warn
                 && !self.silent.load(Ordering::Relaxed)
-                && started.elapsed() >= TOLD_AFTER
+                && started.elapsed() >= WARNING_DELAY
             {
-                has_warned = true;
-                let reasons: Vec<&str> =
-                    failures.iter().map(|(_, failure)| failure.why.as_str()).collect();
-                let reasons = reasons.join("; ");
-                let remaining = deadline.saturating_duration_since(Instant::now());
-                let start_hint = local_start_command()
-                    .map(|start| format!(" To start the one here: `{start}`."));
-                let start_hint = start_hint.unwrap_or_default();
-                self.output.print_note(&format!(
-                    "{reasons}. Trying for {} s more.{start_hint}",
-                    remaining.as_secs()
-                ));
+                may_warn = false;
+                self.warn_of_retries(&failures, deadline);
             }
-            sleep(ROUND).await;
+            sleep(RETRY_INTERVAL).await;
         }
+    }
+
+    /// Tells the user why no coordinator has answered, and for how long the client keeps trying.
+    fn warn_of_retries(&self, failures: &[(String, NoResponse)], deadline: Instant) {
+        let reasons: Vec<&str> = failures.iter().map(|(_, failure)| failure.why.as_str()).collect();
+        let reasons = reasons.join("; ");
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let start_hint =
+            local_start_command().map(|start| format!(" To start the one here: `{start}`."));
+        let start_hint = start_hint.unwrap_or_default();
+        self.output.print_note(&format!(
+            "{reasons}. Trying for {} s more.{start_hint}",
+            remaining.as_secs()
+        ));
     }
 
     /// Calls the leader and parses the document that comes back.

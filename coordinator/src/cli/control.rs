@@ -42,7 +42,7 @@ pub(super) async fn request_control(
         .map_err(|error| error.hint(hint))
 }
 
-/// The same, and prints the outcome.
+/// Sends a control request, and prints the outcome. A refusal is an error.
 pub(crate) async fn send_control(
     client: &Client,
     request: ControlRequest,
@@ -53,9 +53,8 @@ pub(crate) async fn send_control(
     let id = &request.rollout;
     let (_, action_name) = action_names(request.action());
     let mut document = json!({ "id": id, "action": action_name, "accepted": true });
-    if let (ControlAction::Abort | ControlAction::LeaveDown, Ok(id)) =
-        (request.action(), id.parse())
-    {
+    let is_abort = matches!(request.action(), ControlAction::Abort | ControlAction::LeaveDown);
+    if is_abort && let Ok(id) = id.parse() {
         return abort::report_outcome(client, &id, &document, output).await;
     }
 

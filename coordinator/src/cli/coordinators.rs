@@ -115,7 +115,7 @@ pub(crate) async fn run(
     request.reason.clone_from(&args.reason);
     change_group(client, &request).await?;
 
-    let group = query_group(client).await?.0;
+    let (group, _) = query_group(client).await?;
     output.print_view(&group_json(&group, &[]), |width| render_list(&group, &[], width))?;
     Ok(Exit::Done)
 }
@@ -137,7 +137,7 @@ pub(crate) async fn change_group(
 /// `coordinator repair`. Diverged coordinators forward the request, so it reaches one that has the
 /// restored state.
 async fn repair(client: &Client, output: Output) -> Result<Exit, Error> {
-    let before = query_group(client).await?.0;
+    let (before, _) = query_group(client).await?;
     let diverged: Vec<_> = before.coordinators.iter().filter(|it| it.diverged).collect();
     if diverged.is_empty() {
         output.print_note("No coordinator that answers needs a repair.");
@@ -228,22 +228,8 @@ async fn query_group(
         match tokio::time::timeout(READ_MAX, operator.coordinators(Empty {})).await {
             Ok(Ok(answer)) => {
                 let answer = answer.into_inner();
-                let rank = |answer: &CoordinatorsAnswer| {
-                    let is_sound = answer
-                        .coordinators
-                        .iter()
-                        .all(|it| it.id != answer.answering || !it.diverged);
-                    // A diverged leader of an older build reports that it is healthy.
-                    (
-                        is_sound,
-                        has_diverged(answer),
-                        answer.confirmed,
-                        answer.leader != 0,
-                        answer.term,
-                    )
-                };
                 client.learn_addresses(answer.coordinators.iter().map(|it| it.address.clone()));
-                if best.as_ref().is_none_or(|best| rank(&answer) > rank(best)) {
+                if best.as_ref().is_none_or(|best| authority(&answer) > authority(best)) {
                     best = Some(answer);
                 }
             }
@@ -252,10 +238,25 @@ async fn query_group(
         }
     }
 
-    best.map(|best| (best, silent.clone())).ok_or_else(|| {
-        let error = Error::refused(Code::Unreachable, "no coordinator answers").hint(start_hint());
-        silent.iter().fold(error, |error, (address, why)| error.cause(prefix_address(address, why)))
-    })
+    if let Some(best) = best {
+        return Ok((best, silent));
+    }
+    let mut error = Error::refused(Code::Unreachable, "no coordinator answers").hint(start_hint());
+    for (address, why) in &silent {
+        error = error.cause(prefix_address(address, why));
+    }
+    Err(error)
+}
+
+/// Ranks a coordinator's answer: the greater the key, the more the answer is trusted.
+fn authority(answer: &CoordinatorsAnswer) -> (bool, bool, bool, bool, u64) {
+    let is_sender_sound =
+        answer.coordinators.iter().all(|it| it.id != answer.answering || !it.diverged);
+    // A diverged leader of an older build reports that it is healthy, so prefer an answer that
+    // knows of a divergence.
+    let knows_divergence = has_diverged(answer);
+    let knows_leader = answer.leader != 0;
+    (is_sender_sound, knows_divergence, answer.confirmed, knows_leader, answer.term)
 }
 
 fn group_json(answer: &CoordinatorsAnswer, silent: &[(String, String)]) -> serde_json::Value {

@@ -212,8 +212,9 @@ async fn start(
     };
 
     if !start_args.yes {
-        // A user who can be prompted need not know the option.
-        let has_consent = std::mem::replace(&mut request.terms.accept_proof, true);
+        // Plan as if `--accept-proof` were given. If it was not, the user is asked below.
+        let has_consent = request.terms.accept_proof;
+        request.terms.accept_proof = true;
         let plan = fetch_plan(client, &request, output).await?;
         let text = fleet_view::render_plan(&plan, &TimeZone::system(), output.width());
         output.print_note(&text.render(false));
@@ -225,7 +226,7 @@ async fn start(
             return Ok(Exit::Done);
         }
 
-        // Prompt now, rather than when the first of these clusters is due.
+        // Ask now, rather than when the first cluster that relies on the proof is due.
         if let Some(cluster) = plan.proven_on.as_ref().filter(|_| !has_consent)
             && !output.confirm_start(&proof_prompt(cluster.as_str()))?
         {
@@ -363,7 +364,7 @@ fn describe_action(action: CampaignAction, cluster: &str) -> (&'static str, Stri
 }
 
 /// The polling interval when there is no terminal.
-const AGAIN: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Watches until the fleet rollout ends or halts.
 async fn watch(
@@ -371,7 +372,7 @@ async fn watch(
     id: Option<&FleetRolloutId>,
     output: Output,
 ) -> Result<Exit, Error> {
-    // Pin the one that is newest now: another may start when it has ended.
+    // Without an ID, stay with the fleet rollout that is newest now, even if another starts later.
     let id = match id {
         Some(id) => id.clone(),
         None => fetch_status(client, None).await?.id,
@@ -474,13 +475,14 @@ impl FleetWatchState {
                 }
                 // Retry: the watch does not end just because no coordinator responds.
                 Err(error) if error.is_transient() => {
-                    if !std::mem::replace(&mut self.has_reported_silence, true) {
+                    if !self.has_reported_silence {
+                        self.has_reported_silence = true;
                         output.print_note(SILENCE);
                     }
                 }
                 Err(error) => return Err(error),
             }
-            sleep(AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -305,9 +305,9 @@ fn render_prediction<'a>(
         return;
     }
 
-    let sum =
-        |part: fn(&(u64, u64)) -> u64| durations.iter().map(part).fold(0, u64::saturating_add);
-    let (took_ms, predicted_ms) = (sum(|it| it.0), sum(|it| it.1));
+    let took_ms = durations.iter().map(|(took, _)| *took).fold(0, u64::saturating_add);
+    let predicted_ms =
+        durations.iter().map(|(_, predicted)| *predicted).fold(0, u64::saturating_add);
     let text = format!(
         "Hosts took {} together; {} was predicted.",
         format_duration(took_ms),
@@ -437,7 +437,8 @@ impl<'a> StatusRow<'a> {
     }
 }
 
-/// Merges similar groups; those that need somebody come first.
+/// Limits each kind of group to `rows_each` rows, by merging the rest into its last row. A kind is
+/// a state, and whether somebody must act. Groups for which somebody must act come first.
 fn merge_groups<'a>(
     mut groups: Vec<ClusterGroup<'a, StatusRow<'a>>>,
     rows_each: usize,
@@ -449,7 +450,7 @@ fn merge_groups<'a>(
         let is_same_kind = |other: &ClusterGroup<'_, StatusRow<'_>>| kind(other) == kind(&group);
         let rows = merged.iter().filter(|other| is_same_kind(other)).count();
         match merged.iter_mut().rfind(|other| is_same_kind(other)) {
-            // These clusters share a row only for lack of space.
+            // These clusters share a row only for lack of space, so no text fits them all.
             Some(last) if rows >= rows_each => {
                 last.clusters.extend(group.clusters);
                 (last.key.text, last.key.remedy) = ("", "");

@@ -181,6 +181,7 @@ fn find_text(topic: &str, language: Language) -> Option<String> {
             (code.map(error_pages::chinese).or_else(|| find_page(CHINESE, name)), CHINESE)
         }
     };
+    // An untranslated page yields `None`, so that the caller falls back to the English one.
     if page.is_some() || english_page().is_some() {
         return page.map(str::to_owned);
     }

@@ -59,7 +59,8 @@ pub(crate) async fn run(
 
             let mut tokens = Vec::new();
             for name in names {
-                tokens.push((create_token(client, &name, *coordinator, valid.ms).await?, name));
+                let token = create_token(client, &name, *coordinator, valid.ms).await?;
+                tokens.push((token, name));
             }
 
             let document: Vec<Value> =

@@ -167,7 +167,7 @@ pub(crate) async fn declare_dead(
     DeclareDeadArgs { host, token, confirmation }: &DeclareDeadArgs,
     output: Output,
 ) -> Result<Exit, Error> {
-    // The coordinator also knows the hosts that were removed.
+    // A removed host is not listed and cannot be shown, but it can still be declared dead.
     if show::fetch_hosts(client).await?.iter().any(|line| line.host == *host) {
         show_host(client, host, output).await?;
     }
@@ -229,8 +229,9 @@ pub(crate) async fn acknowledge(
     let HostInCluster { cluster, host } = &args.place;
     let lines = show::fetch_hosts(client).await?;
     for failure in lines.iter().filter(|it| it.host == *host).flat_map(|it| &it.failures) {
-        let is_named = cluster.as_ref().is_none_or(|it| *it == failure.cluster);
-        if is_named && (failure.holds_host || args.clear_version) {
+        let is_in_cluster = cluster.as_ref().is_none_or(|it| *it == failure.cluster);
+        let will_be_cleared = failure.holds_host || args.clear_version;
+        if is_in_cluster && will_be_cleared {
             output.print_note(&failure.text);
         }
     }

@@ -184,7 +184,8 @@ fn improve_clap_error(mut error: clap::Error, args: &[OsString]) -> clap::Error 
         error.insert(ContextKind::ValidSubcommand, ContextValue::Strings(verbs));
     }
 
-    // A reason in Chinese legitimately has such characters.
+    // Point out lookalikes of ASCII characters only in arguments that are otherwise ASCII. A reason
+    // in Chinese has such characters legitimately.
     let arguments = args.iter().filter_map(|arg| arg.to_str());
     let lookalike_tip = arguments
         .filter(|arg| grayfin_types::text::replace_lookalikes(arg).is_ascii())
@@ -286,8 +287,8 @@ fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
                 client.refresh_revocations().await;
                 Ok(exit)
             });
-            // A silent DNS server blocks a thread for half a minute. The command does not wait for
-            // it.
+            // Do not wait for the runtime's threads: a silent DNS server can block one for half a
+            // minute.
             runtime.shutdown_background();
             result
         }
@@ -504,18 +505,16 @@ enum Command {
 fn join_canary(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut joined: Vec<OsString> = Vec::new();
     for arg in args {
-        let table_follows = joined.last().is_some_and(|last| {
-            last == "--canary=table"
-                || (last == "table"
-                    && joined.len() >= 2
-                    && joined.get(joined.len() - 2).is_some_and(|before| before == "--canary"))
-        });
-        match (table_follows, joined.last_mut()) {
-            (true, Some(last)) => {
-                last.push(":");
-                last.push(arg);
-            }
-            (true, None) | (false, _) => joined.push(arg),
+        let is_table_name = match joined.as_slice() {
+            [.., option, value] if option == "--canary" && value == "table" => true,
+            [.., option] => option == "--canary=table",
+            [] => false,
+        };
+        if is_table_name && let Some(last) = joined.last_mut() {
+            last.push(":");
+            last.push(arg);
+        } else {
+            joined.push(arg);
         }
     }
     joined

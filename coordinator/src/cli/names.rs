@@ -39,11 +39,12 @@ pub(crate) fn read_document<T: DeserializeOwned>(
     documents::read(type_name, document).map_err(|e| Error::from_chain(Exit::Internal, &e))
 }
 
-/// `field` is the one that the value stands in.
+/// Registers the names in a JSON value, so that they are not translated. `field` is the key under
+/// which the value is stored.
 fn keep_names_in(value: &Value, field: &str) {
     let holds_names = NAME_FIELDS.contains(&field);
     match value {
-        // Events that nobody caused are by `coordinator`.
+        // `"by": "coordinator"` marks an event that no person caused, and is not a name.
         Value::String(name) if holds_names && (field, name.as_str()) != ("by", "coordinator") => {
             keep_names([name.as_str()]);
         }
@@ -62,9 +63,9 @@ fn keep_names_in(value: &Value, field: &str) {
             }
         }
         Value::Object(fields) => {
-            keep_names(
-                fields.keys().map(String::as_str).filter(|_| holds_names && field.ends_with('s')),
-            );
+            // An object under a plural key, such as `hosts`, is a map from names to values.
+            let is_keyed_by_name = holds_names && field.ends_with('s');
+            keep_names(fields.keys().map(String::as_str).filter(|_| is_keyed_by_name));
             fields.iter().for_each(|(field, value)| keep_names_in(value, field));
         }
         Value::String(_) | Value::Null | Value::Bool(_) | Value::Number(_) => {}

@@ -15,7 +15,7 @@ use crate::cli::{
 use crate::legacy::text::is_command_notifier;
 
 /// The longest timeout that can be configured, plus a few seconds.
-const TEST_MAX: Duration = Duration::from_secs(310);
+const TEST_TIMEOUT: Duration = Duration::from_secs(310);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NotifyCommand {
@@ -26,15 +26,14 @@ pub(crate) enum NotifyCommand {
 /// Has each coordinator send a test notification.
 pub(crate) async fn test(client: &Client, output: Output) -> Result<Exit, Error> {
     let group = client
-        .call(READ_MAX, async |channel| operator_client(channel).coordinators(Empty {}).await);
-    client.learn_addresses(
-        group.await?.coordinators.into_iter().map(|coordinator| coordinator.address),
-    );
+        .call(READ_MAX, async |channel| operator_client(channel).coordinators(Empty {}).await)
+        .await?;
+    client.learn_addresses(group.coordinators.into_iter().map(|coordinator| coordinator.address));
 
     let mut results: Vec<(String, Result<NoticesTried, String>)> = Vec::new();
     for address in client.candidates() {
         let mut notices = NoticesClient::new(client.channel(&address)?);
-        let answer = match tokio::time::timeout(TEST_MAX, notices.test(Empty {})).await {
+        let answer = match tokio::time::timeout(TEST_TIMEOUT, notices.test(Empty {})).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
             Ok(Err(status)) => Err(status_chain(&status)),
             Err(_) => Err("no answer in time".to_owned()),
@@ -67,19 +66,23 @@ fn failure_hints(results: &[(String, Result<NoticesTried, String>)]) -> Vec<&'st
         channels.any(|way| !way.problem.is_empty() && is_command_notifier(&way.way) == is_command)
     };
 
+    let has_command_failed = has_failed(true);
+    let has_other_channel_failed = has_failed(false);
+
+    // `ways` are a coordinator's notification channels.
     let hints = [
         (
             answers().any(|it| it.ways.is_empty()),
             "each coordinator needs `[notify]` in its coordinator.toml: `grayfin help notify.md`",
         ),
         (
-            has_failed(true),
+            has_command_failed,
             "a command that works when you type it may fail here: the coordinator's service can \
              gain no rights and writes only to its own directories, so `mail`, `sendmail` and \
              `sudo` do not work. `[notify.mail]` does: `grayfin help notify.md`",
         ),
         (
-            has_failed(false),
+            has_other_channel_failed,
             "`grayfin help notify.md` has the keys of each channel, and `proxy` for machines \
              without internet access",
         ),

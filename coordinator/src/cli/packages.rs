@@ -40,10 +40,10 @@ use crate::cli::{
 };
 
 /// The coordinator re-reads the whole package, from a shared disk.
-const ADD_MAX: Duration = Duration::from_mins(10);
+const ADD_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The poll interval for transfer progress.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The command exits once no transfer has progressed for this long. One chunk may take half a
 /// minute.
@@ -51,7 +51,7 @@ const STALLED_AFTER: Duration = Duration::from_mins(2);
 
 /// A host agent that has not requested a package this long after the last transfer progress never
 /// will.
-const ASKED_WITHIN: Duration = Duration::from_secs(20);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PackageCommand {
@@ -118,7 +118,8 @@ async fn add(
         files.iter().map(|file| Upload::open(file, output)).collect::<Result<_, _>>()?;
     for upload in &uploads {
         let file = &upload.package.file;
-        if upload.send(client, output).await? {
+        let was_already_added = upload.send(client, output).await?;
+        if was_already_added {
             output.print_note(&format!("{file} was added before"));
         } else {
             request_change(client, upload.package.clone(), "", true).await?;
@@ -141,12 +142,12 @@ async fn add(
 }
 
 /// Waits until every coordinator has the packages: the one that received them may fail a moment
-/// later. With `hosts`, also waits for every connected host that needs them. Returns early if
-/// transfers are stuck or stalled.
+/// later. With `include_hosts`, also waits for every connected host that needs them. Returns early
+/// if transfers are stuck or stalled.
 async fn wait_for_copies(
     client: &Client,
     names: &[&str],
-    hosts: bool,
+    include_hosts: bool,
     output: Output,
 ) -> Result<Vec<PackageLine>, Error> {
     let mut progress = ProgressLine::new("", "", 0, output);
@@ -156,13 +157,13 @@ async fn wait_for_copies(
         let mut lines = fetch_list(client).await?;
         // Packages are fetched sequentially, so progress on any other package counts too.
         let current: Vec<u64> =
-            lines.iter().flat_map(|line| transferred_bytes(line, hosts)).collect();
+            lines.iter().flat_map(|line| transferred_bytes(line, include_hosts)).collect();
         if current != previous {
             (previous, last_change) = (current, Instant::now());
         }
 
         lines.retain(|line| names.contains(&line.file.as_str()));
-        let Some(message) = pending_message(&lines, hosts, last_change.elapsed()) else {
+        let Some(message) = pending_message(&lines, include_hosts, last_change.elapsed()) else {
             return Ok(lines);
         };
         if last_change.elapsed() >= STALLED_AFTER {
@@ -176,7 +177,7 @@ async fn wait_for_copies(
         }
 
         progress.set_message(&message);
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -193,8 +194,12 @@ fn transferred_bytes(line: &PackageLine, hosts: bool) -> impl Iterator<Item = u6
     line.coordinators.iter().map(|copy| copy.bytes.unwrap_or_default()).chain(at_hosts)
 }
 
-/// Describes the pending transfers, if any. `still` is the time since the last progress.
-fn pending_message(lines: &[PackageLine], hosts: bool, still: Duration) -> Option<String> {
+/// Describes the pending transfers, if any. `idle_time` is the time since the last progress.
+fn pending_message(
+    lines: &[PackageLine],
+    include_hosts: bool,
+    idle_time: Duration,
+) -> Option<String> {
     let is_replicating = |line: &PackageLine| {
         let mut copies = line.coordinators.iter().filter(|copy| copy.why.is_empty());
         copies.any(|copy| copy.bytes.is_some_and(|bytes| bytes < line.bytes))
@@ -203,10 +208,13 @@ fn pending_message(lines: &[PackageLine], hosts: bool, still: Duration) -> Optio
         return Some("the other coordinators fetch it".to_owned());
     }
 
-    let copies = || lines.iter().flat_map(|line| &line.hosts).filter(move |_| hosts);
+    if !include_hosts {
+        return None;
+    }
+    let copies = || lines.iter().flat_map(|line| &line.hosts);
     let is_awaited = |host: &&HostCopy| match host.arrival {
         TransferState::InTransit { .. } => host.connected,
-        TransferState::Unknown => host.connected && still < ASKED_WITHIN,
+        TransferState::Unknown => host.connected && idle_time < FIRST_REQUEST_TIMEOUT,
         TransferState::Present
         | TransferState::Stuck { .. }
         | TransferState::OtherPlatform
@@ -227,6 +235,7 @@ const fn is_settled(arrival: &TransferState) -> bool {
     )
 }
 
+/// Removes packages, each given by file name or by version. Warns if a rollback needs one.
 async fn remove(
     client: &Client,
     packages: &[String],
@@ -287,7 +296,7 @@ async fn request_change(
     reason: &str,
     add: bool,
 ) -> Result<(), Error> {
-    let (verb, limit) = if add { ("added", ADD_MAX) } else { ("removed", READ_MAX * 2) };
+    let (verb, limit) = if add { ("added", ADD_TIMEOUT) } else { ("removed", READ_MAX * 2) };
     let message = format!("`{}` was not {verb}", package.file);
     let request = PackageWish {
         request_id: new_request_id(),
@@ -319,10 +328,10 @@ const ROUNDS_MAX: u32 = 5;
 const TAIL: u64 = 22 + 65_535;
 
 /// The hint after a lost connection.
-const GOES_ON: &str = "run the same command again; it continues where it stopped";
+const RESUME_HINT: &str = "run the same command again; it continues where it stopped";
 
 /// The interval between progress lines when stderr is not a terminal.
-const SAY_EVERY: Duration = Duration::from_secs(10);
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A package file to upload.
 #[derive(Debug)]
@@ -390,23 +399,26 @@ impl Upload {
                 client.call(PIECE_MAX, async |channel| self.query_offset(channel).await).await;
             let (channel, received) = result.map_err(|error| {
                 let is_interrupted = error.code == Some(Code::Unreachable) && offset > 0;
-                if is_interrupted { error.hint(GOES_ON) } else { error }
+                if is_interrupted { error.hint(RESUME_HINT) } else { error }
             })?;
             if received.bytes >= total {
                 return Ok(received.added);
             }
 
-            let (reached, why) = self.send_chunks(channel, received.bytes, &mut progress).await?;
+            let (reached, failure) =
+                self.send_chunks(channel, received.bytes, &mut progress).await?;
             // After a failover, the new leader may have fewer bytes than the previous one.
             stalled_rounds = if reached > received.bytes { 0 } else { stalled_rounds + 1 };
             offset = reached;
-            if let Some(why) = why.filter(|_| stalled_rounds >= ROUNDS_MAX) {
+            if let Some(why) = failure
+                && stalled_rounds >= ROUNDS_MAX
+            {
                 let text = format!(
                     "the upload stopped at {} of {}",
                     format_bytes(offset),
                     format_bytes(total)
                 );
-                return Err(Error::refused(Code::Unreachable, text).cause(why).hint(GOES_ON));
+                return Err(Error::refused(Code::Unreachable, text).cause(why).hint(RESUME_HINT));
             }
         }
     }
@@ -491,6 +503,7 @@ fn parse_package_name(path: &Path) -> Result<(Platform, DdbVersion), Error> {
             ));
     };
 
+    // A repeated download may have a counter, such as `_1`, that parses as a build variant.
     let is_counter = |part: &&str| part.starts_with(|first: char| first.is_ascii_digit());
     if let Some(counter) = version.variant().split('_').find(is_counter) {
         return Err(Error::usage(format!(
@@ -575,7 +588,7 @@ impl ProgressLine {
     /// Reports that `done` bytes are complete.
     pub(crate) fn set_position(&mut self, done: u64) {
         let from = *self.first_position.get_or_insert(done);
-        let interval = if self.is_terminal { Duration::from_millis(200) } else { SAY_EVERY };
+        let interval = if self.is_terminal { Duration::from_millis(200) } else { REPORT_INTERVAL };
         if self.quiet || self.last_printed.elapsed() < interval {
             return;
         }
@@ -598,7 +611,7 @@ impl ProgressLine {
 
     /// Shows a message in place of the byte count.
     pub(crate) fn set_message(&mut self, text: &str) {
-        let interval = if self.is_terminal { Duration::ZERO } else { SAY_EVERY };
+        let interval = if self.is_terminal { Duration::ZERO } else { REPORT_INTERVAL };
         if !self.quiet && self.last_printed.elapsed() >= interval {
             self.last_printed = Instant::now();
             self.print(text);
@@ -747,10 +760,10 @@ mod tests {
         assert!(waits(copy(Some(5), ""), &[], now));
         assert!(!waits(copy(Some(5), "no room"), &[], now));
         assert!(!waits(copy(None, "it does not answer"), &[], now));
-        assert!(waits(whole(), &[(true, coming.clone())], ASKED_WITHIN));
+        assert!(waits(whole(), &[(true, coming.clone())], FIRST_REQUEST_TIMEOUT));
         assert!(!waits(whole(), &[(false, coming.clone())], now));
         assert!(waits(whole(), &[(true, TransferState::Unknown)], now));
-        assert!(!waits(whole(), &[(true, TransferState::Unknown)], ASKED_WITHIN));
+        assert!(!waits(whole(), &[(true, TransferState::Unknown)], FIRST_REQUEST_TIMEOUT));
         assert!(!waits(
             whole(),
             &[(true, TransferState::Stuck { why: "no room".to_owned() })],

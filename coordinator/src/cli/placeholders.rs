@@ -22,7 +22,8 @@ fn split(arg: &OsString) -> Option<(&str, &'static str)> {
     (placeholder != "FILE" || !Path::new(placeholder).exists()).then_some((prefix, placeholder))
 }
 
-/// Replaces the placeholders among the arguments. Those of a turn's command are not ours.
+/// Replaces placeholders, such as `REASON`, among the arguments. Arguments after `--` belong to
+/// the command of a turn, and stay as they are.
 pub(super) fn resolve(
     mut args: Vec<OsString>,
     definition: fn() -> clap::Command,
@@ -32,10 +33,13 @@ pub(super) fn resolve(
         return Ok(args);
     }
 
-    // The real parse would refuse some placeholders.
-    let matches =
-        definition().ignore_errors(true).try_get_matches_from(&args).ok().filter(|_| !output.json);
-    matches.and_then(|it| LanguageOption::from_arg_matches(&it).ok()).inspect(|it| it.apply());
+    // Set the language for the prompts. Parse leniently: some placeholders are invalid values.
+    if let Ok(matches) = definition().ignore_errors(true).try_get_matches_from(&args)
+        && !output.json
+        && let Ok(language) = LanguageOption::from_arg_matches(&matches)
+    {
+        language.apply();
+    }
 
     let can_ask = output.is_interactive()
         && !output.json
@@ -53,6 +57,8 @@ pub(super) fn resolve(
     Ok(args)
 }
 
+/// Prompts for the real value of a placeholder. If no prompt is possible, `FIXED_VERSION` and
+/// `YOUR_REASON` are errors, and any other placeholder is taken literally.
 fn value_of(placeholder: &str, can_ask: bool, output: Output) -> Result<String, Error> {
     if can_ask {
         let question =

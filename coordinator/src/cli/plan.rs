@@ -120,8 +120,9 @@ pub(crate) async fn start(
 
     let mut plan_hash = String::new();
     if !start_args.yes {
-        // An interactive user is prompted instead of having to know the option.
-        let has_consent = std::mem::replace(&mut request.accept_proof, true);
+        // Plan as if `--accept-proof` were given. If it was not, the user is asked below.
+        let has_consent = request.accept_proof;
+        request.accept_proof = true;
         let answer = fetch_plan(client, &request, output).await?;
         let preflight = status_view::preflight_result(&answer);
         if preflight.outcome == PreflightOutcome::NothingToDo {
@@ -133,8 +134,10 @@ pub(crate) async fn start(
         };
 
         output.print_note(&draw_plan_response(&answer, false, output.width()).render(false));
-        let proof = plan.compatibility.evidence.as_ref().filter(|it| it.first && !has_consent);
-        if let Some(proof) = proof
+        // A proof needs consent the first time that somebody relies on it.
+        if let Some(proof) = &plan.compatibility.evidence
+            && proof.first
+            && !has_consent
             && !output.confirm_start(&proof_prompt(&proof.source))?
         {
             return Ok(Exit::Refused);
@@ -178,7 +181,7 @@ pub(crate) async fn start(
     Ok(Exit::Done)
 }
 
-/// With `--yes` nobody has seen the plan.
+/// Prints the important notes and warnings of the checks, because `--yes` does not show the plan.
 fn print_unseen_findings(findings: &[Finding], output: Output) {
     for finding in findings {
         match (&finding.gate, &finding.note, finding.decision.reasons().first()) {
@@ -206,7 +209,8 @@ fn print_unseen_findings(findings: &[Finding], output: Output) {
 /// An older `--not-before` is probably mistyped.
 const PAST_MAX_MS: u64 = 3_600_000;
 
-/// A script may pass the start of a ticket's window, so it is only warned.
+/// Refuses a `--not-before` time that is long past. A script only gets a warning, because it may
+/// pass the start time of a change ticket.
 fn check_start_time(request: &PlanRequest, output: Output) -> Result<(), Error> {
     let past_ms = request
         .schedule
@@ -244,7 +248,8 @@ pub(super) fn ensure_cluster_named(name: &str, cluster: &ClusterId) -> Result<()
     Ok(())
 }
 
-/// The prompt names the upgrade: the plan may have scrolled away, and `--quiet` hides it.
+/// Builds the question asked before a start. It summarizes the rollout, because the plan may have
+/// scrolled away, or be hidden by `--quiet`.
 fn start_prompt(plan: &Plan) -> String {
     let host_count = plan.hosts.iter().filter(|host| !host.already_done).count();
     let hosts = pluralize(host_count, "host");
@@ -393,9 +398,8 @@ pub(crate) fn not_started_error(request: &PlanRequest, findings: &[Finding]) -> 
 pub(crate) fn draw_plan(answer: &PlanResponse, verbose: bool, width: usize) -> Text {
     let preflight = status_view::preflight_result(answer);
     let mut out = Text::default();
-    if let Some(plan) =
-        answer.plan.as_ref().filter(|_| preflight.outcome != PreflightOutcome::NothingToDo)
-    {
+    let has_work = preflight.outcome != PreflightOutcome::NothingToDo;
+    if has_work && let Some(plan) = &answer.plan {
         draw_order(&mut out, plan, &preflight, width);
         out.blank_line();
         draw_settings(&mut out, plan, verbose, width);
@@ -417,7 +421,7 @@ pub(crate) fn draw_plan(answer: &PlanResponse, verbose: bool, width: usize) -> T
     }
 
     let has_open_checks = preflight.checks.iter().any(|check| check.result != CheckResult::Pass);
-    if has_open_checks && preflight.outcome != PreflightOutcome::NothingToDo {
+    if has_open_checks && has_work {
         status_view::draw_blockers(&mut out, &preflight.checks, width);
     }
     out.paragraph(status_view::outcome_tone(preflight.outcome), "", &preflight.text, width);
@@ -453,6 +457,8 @@ fn draw_order(out: &mut Text, plan: &Plan, preflight: &Preflight, width: usize) 
     out.blank_line();
     let head = ["", "HOST", "TIME", "CONTROLLERS", "DATA NODES", "COPIES"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];
+    // In a long table, consecutive hosts with equal cells share a row. Each group holds the number
+    // of its first host, the cells, and the hosts.
     let mut groups: Vec<(usize, [String; 4], Vec<&HostPlan>)> = Vec::new();
     for (index, host) in pending.iter().enumerate() {
         let ms = preflight.hosts.iter().find(|time| time.host == host.host).map(|time| time.ms);
@@ -571,7 +577,7 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
         line("recovery", describe_recovery(plan.policy.recovery));
     }
     let script_hosts = script_mode_hosts(plan);
-    if verbose && !plan.kind().is_restart() || !script_hosts.is_empty() {
+    if (verbose && !plan.kind().is_restart()) || !script_hosts.is_empty() {
         line("replaced by", &describe_mode(plan, &script_hosts));
     }
     let sigkill = describe_sigkill(plan);
@@ -586,6 +592,7 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
         line("accepted loss", loss);
     }
 
+    // An in-memory object is `provided_for` if it is expected back after a restart.
     let memory = plan.hosts.iter().filter(|it| !it.already_done).flat_map(|host| &host.memory);
     let mut at_risk = Vec::from_iter(memory.filter(|it| !it.provided_for).map(|it| it.loss_name()));
     at_risk.retain(|name| !plan.accepted_losses.contains(name));

@@ -251,21 +251,19 @@ async fn control_rollout(
     let id = match &args.id {
         Some(id) => id.clone(),
         None => {
-            let status = fetch_running_rollout(client, action_names(action).0).await?;
+            let (verb, _) = action_names(action);
+            let status = fetch_running_rollout(client, verb).await?;
             let RolloutStatus { cluster, by, .. } = &status;
             output.print_note(&format!(
                 "The rollout of {}, started by {by}:",
                 crate::event_text::rollout_title(&status)
             ));
 
-            // An abort cannot be undone. Scripts are not prompted.
+            // An abort cannot be undone, so ask before aborting somebody else's rollout.
+            let is_abort = matches!(action, ControlAction::Abort | ControlAction::LeaveDown);
             let can_ask = output.terminal && output.is_interactive();
             let question = format!("Abort the rollout of {cluster}, which {by} has started?");
-            if matches!(action, ControlAction::Abort | ControlAction::LeaveDown)
-                && can_ask
-                && !client.is_named(by)
-                && !output.confirm(&question)?
-            {
+            if is_abort && can_ask && !client.is_named(by) && !output.confirm(&question)? {
                 output.print_note("Nothing was changed.");
                 return Ok(Exit::Refused);
             }

@@ -161,12 +161,12 @@ pub(crate) async fn fetch_hosts(client: &Client) -> Result<Vec<HostLine>, Error>
         .await
 }
 
-/// Returns the named cluster, or the only one. `again` formats the command to suggest if there are
-/// several.
+/// Returns the named cluster, or the only one. `command_for` formats the command to suggest if
+/// there are several.
 pub(crate) async fn resolve_cluster(
     client: &Client,
     explicit: Option<&ClusterId>,
-    again: impl Fn(&ClusterId) -> String,
+    command_for: impl Fn(&ClusterId) -> String,
 ) -> Result<ClusterId, Error> {
     if let Some(cluster) = explicit {
         return Ok(cluster.clone());
@@ -186,7 +186,7 @@ pub(crate) async fn resolve_cluster(
 
     let names: Vec<&str> = clusters.iter().map(ClusterId::as_str).collect();
     Err(Error::usage(format!("which cluster? Name one of {}", names.join(", ")))
-        .hint(format!("`{}`", again(first))))
+        .hint(format!("`{}`", command_for(first))))
 }
 
 /// Returns the locks of all clusters.
@@ -217,10 +217,14 @@ pub(crate) async fn locks(
     }
     output.print_view(&locks, |width| draw_locks(&locks, width))?;
 
+    // Warn about turns that a host still holds, but for which the coordinators have no lock.
     for line in fetch_hosts(client).await? {
         let is_shown = locks.iter().any(|lock| line.clusters.contains(&lock.cluster));
         let is_known = locks.iter().any(|lock| lock.host.as_ref() == Some(&line.host));
-        if let Some((problem, remedy)) = forgotten_turn(&line).filter(|_| is_shown && !is_known) {
+        if let Some((problem, remedy)) = forgotten_turn(&line)
+            && is_shown
+            && !is_known
+        {
             output.print_warning(&format!("{problem}; {remedy}"));
         }
     }
@@ -275,18 +279,18 @@ pub(crate) fn draw_list(
         // A successful rollout skipped only hosts that already ran the new version.
         let has_succeeded = status.state == RolloutState::Succeeded;
         let is_done = |host: &&HostStatus| {
-            host.phase == HostPhase::Done || has_succeeded && host.phase == HostPhase::Skipped
+            host.phase == HostPhase::Done || (has_succeeded && host.phase == HostPhase::Skipped)
         };
         let done_count = status.hosts.iter().filter(is_done).count();
         let until_ms = status.situation.as_ref().map_or(now_ms, |it| it.at_ms);
         let elapsed_ms = status.ended_ms.unwrap_or(until_ms).saturating_sub(status.started_ms);
 
-        let mut state = match status.data_loss {
-            Some(_) => format!("{}, rows lost", status.state),
-            None if status.unverified_rows.is_some() => {
-                format!("{}, rows unverified", status.state)
-            }
-            None => status.state.to_string(),
+        let mut state = if status.data_loss.is_some() {
+            format!("{}, rows lost", status.state)
+        } else if status.unverified_rows.is_some() {
+            format!("{}, rows unverified", status.state)
+        } else {
+            status.state.to_string()
         };
         if done_count < status.hosts.len() {
             state = format!("{state} ({done_count} of {})", status.hosts.len());
@@ -433,7 +437,7 @@ pub(crate) fn draw_locks(locks: &[LockStatus], width: usize) -> Text {
 }
 
 /// Three missed probes, at the host agent's default interval of 5 s.
-const OLD_MS: u64 = 15_000;
+const STALE_FACTS_MS: u64 = 15_000;
 
 /// The maximum number of hosts listed by name for one problem.
 const NAMES_MAX: usize = 4;
@@ -519,8 +523,11 @@ fn draw_disconnected(out: &mut Text, hosts: &[HostLine], width: usize) {
 
 fn draw_host_notes(out: &mut Text, host: &HostLine, width: usize) {
     let name = host.host.as_str();
-    let is_unknown = host.problems.iter().any(|problem| problem.code == Code::LockOpen);
-    if let Some(token) = host.open_lock.filter(|_| !is_unknown) {
+    let is_lock_listed_as_problem =
+        host.problems.iter().any(|problem| problem.code == Code::LockOpen);
+    if let Some(token) = host.open_lock
+        && !is_lock_listed_as_problem
+    {
         let text = match &host.lent_to {
             Some(tool) => {
                 format!("is lent to `{tool}`, fencing token {token}; that command may still run")
@@ -533,7 +540,9 @@ fn draw_host_notes(out: &mut Text, host: &HostLine, width: usize) {
         out.named_paragraph(Tone::Plain, name, &text, width);
     }
 
-    if let Some(age_ms) = host.facts_age_ms.filter(|age_ms| host.connected && *age_ms > OLD_MS) {
+    if let Some(age_ms) =
+        host.facts_age_ms.filter(|age_ms| host.connected && *age_ms > STALE_FACTS_MS)
+    {
         out.line(Tone::Wait, format!("{name}: last seen {} ago", format_duration(age_ms)));
     }
     for problem in &host.problems {

@@ -33,7 +33,7 @@ pub(super) const STALE: &str = "This may be old: the leading coordinator does no
 const STEP_WIDTH: usize = 30;
 
 /// After a wait this long, the view also shows how it clears.
-const LONG_MS: u64 = 120_000;
+const LONG_WAIT_MS: u64 = 120_000;
 
 /// Width and level of detail of the status screen.
 #[derive(Debug, Clone, Copy)]
@@ -70,7 +70,7 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
     let elapsed =
         format_duration(status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms));
     let remaining_ms =
-        view.left.as_ref().map(|remaining_ms| remaining_ms.ms.saturating_sub(layout.later_ms));
+        view.left.as_ref().map(|estimate| estimate.ms.saturating_sub(layout.later_ms));
     let remaining =
         remaining_ms.map_or_else(String::new, |ms| format!(", about {} left", format_estimate(ms)));
     let id = &status.id;
@@ -101,8 +101,9 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
 
     out.blank_line();
     draw_host_table(&mut out, view, now_ms, layout);
-    // On a small terminal this goes before any host does.
-    if layout.hosts_max == usize::MAX {
+    // A small terminal drops the comparison before it drops any host.
+    let has_unlimited_rows = layout.hosts_max == usize::MAX;
+    if has_unlimited_rows {
         draw_comparison(&mut out, view, layout.width);
     }
 
@@ -122,14 +123,12 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
     draw_waits(
         &mut out,
         &waits,
-        StatusLayout { full: layout.full || waited_ms >= LONG_MS, ..layout },
+        StatusLayout { full: layout.full || waited_ms >= LONG_WAIT_MS, ..layout },
     );
     draw_failed_notifications(&mut out, view, layout.width);
 
-    if !is_halted
-        && (layout.full
-            || !matches!(view.standing, RolloutHealth::Working | RolloutHealth::Waiting))
-    {
+    let is_in_progress = matches!(view.standing, RolloutHealth::Working | RolloutHealth::Waiting);
+    if !is_halted && (layout.full || !is_in_progress) {
         draw_advice(&mut out, view, status.ways_out.as_ref(), layout);
     }
     if status.situation.is_none() {
@@ -236,7 +235,7 @@ pub(super) fn draw_comparison(out: &mut Text, view: &StatusView, width: usize) {
     let mut rows = vec![TableRow::new(Tone::Title, head)];
     for row in &comparison.rows {
         let [query_before, query_now, ping_before, ping_now] = row.times();
-        // The last row stands for all old nodes; the others are names.
+        // The row without a result summarizes the old nodes. Translate its label, but no node name.
         let node = if row.result.is_empty() {
             grayfin_language::translate(&row.node)
         } else {

@@ -11,13 +11,13 @@ use jiff::tz::TimeZone;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 /// The minimum readable width of a text column.
-const ROOM_MIN: usize = 20;
+const TEXT_WIDTH_MIN: usize = 20;
 
 /// The indent of a text that does not fit after its label.
 const INDENT: usize = 4;
 
 /// Stands for the omitted part of a text.
-const GAP: &str = " […]";
+const OMISSION_MARK: &str = " […]";
 
 /// Headers of columns that hold only names, commands or operators' reasons, which are never
 /// translated.
@@ -85,6 +85,18 @@ pub(crate) struct Text {
     lines: Vec<(Tone, String)>,
 }
 
+/// Returns the width of each column's widest cell. Cells that span columns do not count.
+fn column_widths(rows: &[TableRow]) -> Vec<usize> {
+    let columns = rows.iter().map(|row| row.cells.len()).max().unwrap_or(0);
+    let cell_width = |row: &TableRow, column: usize| {
+        let is_spanning = row.cells.len() < columns && column + 1 == row.cells.len();
+        if is_spanning { 0 } else { row.cells.get(column).map_or(0, |cell| cell.width()) }
+    };
+    (0..columns)
+        .map(|column| rows.iter().map(|row| cell_width(row, column)).max().unwrap_or(0))
+        .collect()
+}
+
 impl Text {
     /// Adds a line.
     pub(crate) fn line(&mut self, tone: Tone, text: impl AsRef<str>) {
@@ -119,11 +131,11 @@ impl Text {
     ) {
         let mut lines = wrap(text, width);
         if lines.len() > lines_max {
-            lines = wrap(text, width.saturating_sub(GAP.width()));
+            lines = wrap(text, width.saturating_sub(OMISSION_MARK.width()));
             let tail = lines.split_off(lines.len().saturating_sub(lines_max / 2));
             lines.truncate(lines_max.div_ceil(2));
             if let Some(last) = lines.last_mut() {
-                last.push_str(GAP);
+                last.push_str(OMISSION_MARK);
             }
             lines.extend(tail);
         }
@@ -181,19 +193,7 @@ impl Text {
     /// The last cell of a short row spans the missing columns.
     pub(crate) fn table(&mut self, rows: &[TableRow], flex: usize, width: usize) {
         let rows = &translate_rows(rows);
-        let columns = rows.iter().map(|row| row.cells.len()).max().unwrap_or(0);
-        let is_spanning = |row: &TableRow, column: usize| {
-            row.cells.len() < columns && column + 1 == row.cells.len()
-        };
-        let cell_width = |row: &TableRow, column: usize| {
-            row.cells
-                .get(column)
-                .filter(|_| !is_spanning(row, column))
-                .map_or(0, |cell| cell.width())
-        };
-        let mut widths: Vec<usize> = (0..columns)
-            .map(|column| rows.iter().map(|row| cell_width(row, column)).max().unwrap_or(0))
-            .collect();
+        let mut widths = column_widths(rows);
 
         let fixed_width: usize = widths
             .iter()
@@ -207,10 +207,10 @@ impl Text {
         // A name is never wrapped.
         let can_wrap = |cell: &String| cell.contains([' ', '，', '：', '；']);
         let is_text = rows.iter().any(|row| row.cells.get(flex).is_some_and(can_wrap));
-        let fits_beside =
-            flex_width >= if is_text { natural_width.min(ROOM_MIN) } else { natural_width };
+        let needed_width = if is_text { natural_width.min(TEXT_WIDTH_MIN) } else { natural_width };
+        let fits_beside = flex_width >= needed_width;
         let fits_below =
-            is_text && natural_width > ROOM_MIN && fixed_width <= width.saturating_add(2);
+            is_text && natural_width > TEXT_WIDTH_MIN && fixed_width <= width.saturating_add(2);
         if !fits_beside && !fits_below {
             self.push_as_list(rows, width);
             return;

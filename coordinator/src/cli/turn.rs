@@ -39,7 +39,7 @@ use crate::cli::{
 use crate::legacy::coordinators::can_keep_turn;
 
 /// The poll interval while waiting for the host to be lent. Each poll renews the request.
-const ASK_AGAIN: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Between two checks that the host is still lent, while the command runs.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
@@ -49,13 +49,13 @@ const RENEWS_WITHIN: Duration = Duration::from_secs(5);
 
 /// The maximum backoff between requests for a turn: each one triggers a full inspection of the
 /// cluster.
-const REQUEST_AGAIN_MAX: Duration = Duration::from_secs(30);
+const REQUEST_BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// How long to wait for an abandoned turn to end, or to be lent after all.
-const GIVE_UP_MAX: Duration = Duration::from_secs(60);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long to wait for the coordinators after the command, which may have rebooted them.
-const GIVE_BACK_MAX: Duration = Duration::from_mins(15);
+const REPORT_EXIT_TIMEOUT: Duration = Duration::from_mins(15);
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct TurnArgs {
@@ -135,6 +135,7 @@ pub(crate) async fn run(client: &Client, args: &TurnArgs, output: Output) -> Res
         return Ok(Exit::Interrupted);
     };
 
+    // `Ok(false)` means that a signal ended the wait.
     let lent = tokio::select! {
         biased;
         _ = signals.next() => Ok(false),
@@ -152,6 +153,7 @@ pub(crate) async fn run(client: &Client, args: &TurnArgs, output: Output) -> Res
         Err(error) => Err(error),
     };
 
+    // The command never ran, so release the turn.
     tokio::select! {
         released = release_turn(client, &id) => if let Err(error) = released {
             output::print_error(&error.hint(end_turn_hint(&turn.host)), output.json);
@@ -193,7 +195,7 @@ async fn retry_until<T>(
     loop {
         match call().await {
             Err(error) if error.is_transient() && Instant::now() < deadline => {
-                sleep(ASK_AGAIN).await;
+                sleep(POLL_INTERVAL).await;
             }
             result => return result,
         }
@@ -238,7 +240,7 @@ impl TurnContext<'_> {
                 return Err(Error { exit: Exit::Waiting, ..error });
             }
             tokio::select! {
-                () = sleep(backoff.advance(REQUEST_AGAIN_MAX).min(remaining)) => {}
+                () = sleep(backoff.advance(REQUEST_BACKOFF_MAX).min(remaining)) => {}
                 _ = signals.next() => return Ok(None),
             }
         }
@@ -300,7 +302,7 @@ impl TurnContext<'_> {
             if Instant::now() >= self.deadline {
                 return Err(Error { exit: Exit::Waiting, ..error });
             }
-            sleep(ASK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -323,7 +325,7 @@ impl TurnContext<'_> {
         }
 
         if self.turn.reboots {
-            // Not earlier: a reboot while the turn was awaited proves nothing.
+            // Read the boot ID only now, so that an earlier reboot is not taken for the command's.
             let mut hosts = show::fetch_hosts(self.client).await?.into_iter();
             self.boot_id = hosts.find(|it| it.host == self.turn.host).and_then(|it| it.boot_id);
             if self.boot_id.is_none() {
@@ -334,7 +336,8 @@ impl TurnContext<'_> {
         let explanation = show::fetch_explanation(self.client, Some(id)).await?;
         let failures = gates::failures(&explanation.gates);
         let is_taken = explanation.waiting.iter().any(|why| why.code == Code::TurnTaken);
-        Ok(Some(failures).filter(|failures| !failures.is_empty() || !is_taken))
+        let may_run = failures.is_empty() && is_taken;
+        Ok(if may_run { None } else { Some(failures) })
     }
 
     async fn renew(&self, id: &RolloutId) -> Result<RolloutStatus, Error> {
@@ -361,7 +364,7 @@ impl TurnContext<'_> {
             Error::from_chain(Exit::Internal, &e).hint(end_turn_hint(&self.turn.host))
         })?;
 
-        // A caller that checks only the exit code must not mistake these cases for success.
+        // Never exit with 0 if the turn was lost, or the command may not have completed.
         let failure_exit = Exit::OfCommand(code.max(1));
         if !exit.proves_completion() && !is_lost.get() {
             return Err(Error { exit: failure_exit, ..self.in_doubt_error(exit) });
@@ -387,12 +390,13 @@ impl TurnContext<'_> {
     /// it half-way may do more harm.
     async fn check_held(&self, id: &RolloutId, is_lost: &Cell<bool>) -> Result<(), Error> {
         let is_held = match self.renew(id).await {
-            Ok(status) => status.stale || is_lent(&status) && !status.state.is_final(),
+            Ok(status) => status.stale || (is_lent(&status) && !status.state.is_final()),
             // The coordinators' state was restored from before the turn.
             Err(error) if error.code == Some(Code::NoSuchObject) => false,
             Err(error) => return Err(error),
         };
-        if !is_held && !is_lost.replace(true) {
+        if !is_held && !is_lost.get() {
+            is_lost.set(true);
             let MaintenanceTurn { host, tool, .. } = self.turn;
             let message = format!("`{tool}` has LOST the turn of {host}: another host may go down");
             let error = Error::refused(Code::TurnLost, message)
@@ -402,8 +406,9 @@ impl TurnContext<'_> {
         Ok(())
     }
 
+    /// Reports the command's exit to the coordinators, with retries, and prints what happens next.
     async fn finish_turn(&self, id: &RolloutId, is_lost: &Cell<bool>, code: u8) {
-        let deadline = Instant::now() + GIVE_BACK_MAX;
+        let deadline = Instant::now() + REPORT_EXIT_TIMEOUT;
         let check_result = match self.check_held(id, is_lost).await {
             Err(error) if error.is_transient() => {
                 self.output.print_note(
@@ -505,13 +510,13 @@ fn has_had_turn(status: &RolloutStatus) -> bool {
     })
 }
 
-/// Returns a lent host, or withdraws the request if it is not lent yet. A turn that has halted
-/// after its command resumes.
+/// Gives a lent host back, or withdraws the request if the host is not lent yet. Resumes a turn
+/// that has halted after its command.
 async fn release_turn(client: &Client, id: &RolloutId) -> Result<(), Error> {
-    let deadline = Instant::now() + GIVE_UP_MAX;
+    let deadline = Instant::now() + RELEASE_TIMEOUT;
     loop {
         let status = show::fetch_rollout(client, Some(id)).await?;
-        if is_lent(&status) || status.state == RolloutState::Halted && has_had_turn(&status) {
+        if is_lent(&status) || (status.state == RolloutState::Halted && has_had_turn(&status)) {
             return send_action(client, id, ControlAction::GiveBack).await;
         }
         if !status.stale && (status.state.is_final() || has_had_turn(&status)) {
@@ -524,7 +529,7 @@ async fn release_turn(client: &Client, id: &RolloutId) -> Result<(), Error> {
         if Instant::now() >= deadline {
             return Err(Error::from_reasons("the turn is not over yet", &status.waiting));
         }
-        sleep(ASK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -548,8 +553,8 @@ fn ending_message(host: &HostId, id: &RolloutId) -> String {
     format!("The turn of {host} ends when the cluster is healthy: `grayfin rollout watch {id}`.")
 }
 
-/// Whether a turn's client renews it from now on. One that has just exited has a recent renewal
-/// too.
+/// Whether a `grayfin turn` still renews the turn. Waits for a new renewal, because a client that
+/// has just exited has a recent one too. `silent_ms` is the time since the last renewal.
 async fn is_renewed(
     client: &Client,
     id: &RolloutId,
@@ -562,10 +567,10 @@ async fn is_renewed(
         if silence < waited {
             return Ok(true);
         }
-        sleep(ASK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
         // Before the request, so that a slow response is not taken for a renewal.
         waited = started_at.elapsed();
-        // Its own status would count as a renewal of an older client.
+        // List all rollouts: fetching this one's status would count as an older client's renewal.
         let rollouts = show::fetch_rollouts(client).await?;
         silent_ms = rollouts.iter().find(|it| it.id == *id).and_then(|it| it.silent_ms);
     }
@@ -589,7 +594,7 @@ fn print_memory(response: &PlanResponse, host: &HostId, output: Output) {
     graphs.filter_map(|it| it.note.as_deref()).for_each(|note| output.print_warning(note));
 }
 
-/// `--end`.
+/// Ends a host's turn (`--end`). Without `force`, refuses while its `grayfin turn` still runs.
 async fn end_turn(
     client: &Client,
     host: &HostId,

@@ -419,7 +419,7 @@ const NEXT_DRAWING: Duration = Duration::from_secs(1);
 const HOSTS_AT_END: usize = 10;
 
 /// A failover takes a few seconds. The user is warned after this long without a response.
-const SILENT: Duration = Duration::from_secs(5);
+const STALE_AFTER: Duration = Duration::from_secs(5);
 
 /// A status that the live view can draw.
 pub(crate) trait WatchTarget {
@@ -507,7 +507,7 @@ fn draw_with_footer<S: WatchTarget>(target: &S, size: TerminalSize, age: Duratio
     }
 
     let mut footer = Text::default();
-    if age >= SILENT {
+    if age >= STALE_AFTER {
         footer.paragraph(Tone::Wait, "", SILENCE, size.columns.saturating_sub(1).min(WIDTH));
     }
     footer.line(Tone::Faint, format!("CTRL-C ends this view, not the {}.", S::NAME));
@@ -743,7 +743,8 @@ mod tests {
 
     #[test]
     fn a_silent_coordinator_is_named_and_nobody_fears_for_the_host() {
-        let lines = drawn(&running(), TerminalSize { rows: 24, columns: 80 }, SILENT).join("\n");
+        let lines =
+            drawn(&running(), TerminalSize { rows: 24, columns: 80 }, STALE_AFTER).join("\n");
         assert!(lines.contains("No coordinator answers. A host that is being"), "{lines}");
     }
 }

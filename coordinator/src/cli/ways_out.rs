@@ -18,7 +18,9 @@ fn draw_goals(out: &mut Text, ways: &WaysOut, width: usize, draw_way: impl Fn(&m
             &item.text(|way| way.title.clone()),
             width,
         );
-        item.way.into_iter().for_each(|way| draw_way(out, way));
+        if let Ok(way) = item.way {
+            draw_way(out, way);
+        }
     }
 
     for way in ways.other_ways() {
@@ -48,11 +50,10 @@ pub(super) fn draw_menu(ways: &WaysOut, width: usize) -> Text {
     out.blank_line();
     draw_goals(&mut out, ways, width, |out, way| {
         out.paragraph_of_names(Tone::Faint, "   ", &format!("--way {}", way.kind.name()), width);
-        let package = way
-            .steps
-            .contains(&WayStep::AddPackage)
-            .then(|| "it needs `grayfin package add FILE` first".to_owned());
-        for lack in package.into_iter().chain(way.describe_lack()) {
+        if way.steps.contains(&WayStep::AddPackage) {
+            out.paragraph(Tone::Wait, "   ", "it needs `grayfin package add FILE` first", width);
+        }
+        if let Some(lack) = way.describe_lack() {
             out.paragraph(Tone::Wait, "   ", &lack, width);
         }
     });

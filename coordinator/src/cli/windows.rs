@@ -476,7 +476,8 @@ pub(crate) fn draw_windows(
             tone,
             [line.cluster.as_str(), &describe_window(line, now_ms, zone)],
         ));
-        if let [_] = lines {
+        let is_only_cluster = lines.len() == 1;
+        if is_only_cluster {
             // The current window is in the first row.
             let next = line.window.next.iter().skip(usize::from(line.window.open));
             rows.extend(

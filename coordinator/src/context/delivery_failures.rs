@@ -32,8 +32,9 @@ impl DeliveryFailures {
         let mut failures = self.lock();
         match result {
             Ok(()) => {
-                let by_notifier = failures.get_mut(rollout);
-                by_notifier.and_then(|by_notifier| by_notifier.remove(notifier));
+                if let Some(by_notifier) = failures.get_mut(rollout) {
+                    by_notifier.remove(notifier);
+                }
             }
             Err(failure) => {
                 let by_notifier = failures.entry(rollout.clone()).or_default();

@@ -34,7 +34,7 @@ struct Feed {
     rollout: RolloutId,
     buffer: Mutex<EventBuffer>,
     /// Counts updates; its receivers are the subscribers.
-    last_seq: watch::Sender<u64>,
+    wakeups: watch::Sender<u64>,
 }
 
 /// The newest events of a rollout, without gaps.
@@ -53,7 +53,7 @@ struct EventBuffer {
 #[derive(Debug)]
 pub(crate) struct EventSubscriber {
     feed: Arc<Feed>,
-    last_seq: watch::Receiver<u64>,
+    wakeups: watch::Receiver<u64>,
 }
 
 impl Feeds {
@@ -75,7 +75,7 @@ impl Feeds {
         let feed = Arc::new(Feed {
             rollout: rollout.clone(),
             buffer: Mutex::new(EventBuffer::new(next)),
-            last_seq: watch::channel(0).0,
+            wakeups: watch::channel(0).0,
         });
 
         feeds.insert(rollout.clone(), Arc::clone(&feed));
@@ -87,7 +87,7 @@ impl Feeds {
     /// Removes a feed that has no subscribers. Returns false if it still has some.
     fn remove_if_unused(&self, feed: &Feed) -> bool {
         let mut feeds = self.lock();
-        let is_unused = feed.last_seq.receiver_count() == 0;
+        let is_unused = feed.wakeups.receiver_count() == 0;
         if is_unused {
             feeds.remove(&feed.rollout);
         }
@@ -105,12 +105,12 @@ async fn run_feed(ctx: Arc<CoordinatorContext>, feed: Arc<Feed>) {
     loop {
         changes.borrow_and_update();
         if feed.read_new(ctx.store.as_ref()) {
-            feed.last_seq.send_modify(|count| *count = count.wrapping_add(1));
+            feed.wakeups.send_modify(|count| *count = count.wrapping_add(1));
         }
         tokio::select! {
-            // The sender is part of the store, which is shared.
+            // This cannot fail: `ctx` keeps the store, and so the sender, alive.
             _ = changes.changed() => {}
-            () = feed.last_seq.closed() => {
+            () = feed.wakeups.closed() => {
                 if ctx.feeds.remove_if_unused(&feed) {
                     return;
                 }
@@ -121,7 +121,7 @@ async fn run_feed(ctx: Arc<CoordinatorContext>, feed: Arc<Feed>) {
 
 impl Feed {
     fn subscribe(self: &Arc<Self>) -> EventSubscriber {
-        EventSubscriber { feed: Arc::clone(self), last_seq: self.last_seq.subscribe() }
+        EventSubscriber { feed: Arc::clone(self), wakeups: self.wakeups.subscribe() }
     }
 
     fn lock(&self) -> MutexGuard<'_, EventBuffer> {
@@ -131,11 +131,12 @@ impl Feed {
     /// Reads and encodes new events. Returns whether subscribers must be woken.
     fn read_new(&self, store: &dyn Store) -> bool {
         let state = store.state();
-        let newest = state.rollouts.get(&self.rollout).map(|newest| newest.last_seq);
+        let newest = state.rollouts.get(&self.rollout).map(|record| record.last_seq);
         drop(state);
         let mut next = self.lock().next;
-        // Subscribers of an evicted rollout are woken too, so that they end.
-        if newest.is_some_and(|last| last < next) {
+        // An evicted rollout never counts as up to date, so that its subscribers wake and end.
+        let is_up_to_date = newest.is_some_and(|last| last < next);
+        if is_up_to_date {
             return false;
         }
 
@@ -197,13 +198,13 @@ impl EventBuffer {
 impl EventSubscriber {
     /// Marks all updates so far as seen.
     pub(crate) fn mark_seen(&mut self) {
-        self.last_seq.borrow_and_update();
+        self.wakeups.borrow_and_update();
     }
 
     /// Waits for an update that has not been seen.
     pub(crate) async fn changed(&mut self) {
         // The sender is part of the feed, so it cannot be gone.
-        drop(self.last_seq.changed().await);
+        drop(self.wakeups.changed().await);
     }
 
     /// Returns events from a sequence number on, in order; empty if there are none yet.

@@ -33,14 +33,14 @@ const RESEND_AFTER: Duration = Duration::from_secs(5);
 
 /// A refused promise request is retried after this; the usual cause is a lock that is about to be
 /// closed.
-const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+const RESEND_REFUSED_AFTER: Duration = Duration::from_secs(1);
 
 /// The reconnect budget per host agent when all reconnect together. A handshake, an enrolment and a
 /// first probe take about half of it on one processor.
-const BACK_EACH: Duration = Duration::from_millis(1);
+const RECONNECT_TIME_PER_HOST: Duration = Duration::from_millis(1);
 
 /// The longest window over which reconnects are spread: no rollout should wait longer for them.
-const BACK_MAX: Duration = Duration::from_secs(15);
+const RECONNECT_WINDOW_MAX: Duration = Duration::from_secs(15);
 
 /// The number of host agents that makes a large fleet. Answering a ping from each every two seconds
 /// would dominate an idle coordinator's work, so they ping after [`SELDOM`]: they detect a hung
@@ -49,7 +49,7 @@ pub(crate) const LARGE_FLEET: usize = 500;
 const SELDOM: Duration = Duration::from_secs(12);
 
 /// The minimum gap between expedited probes: probing a host costs its nodes some 10 ms.
-const HURRY_GAP: Duration = Duration::from_millis(50);
+const EXPEDITE_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 /// The sender of a session's stream. Messages are boxed because even an empty channel allocates 32
 /// slots.
@@ -239,8 +239,10 @@ impl AgentSessions {
         let expedited = inner.take_expedited(now);
         let Inner { agent_sessions, pending_hosts, to_expedite: deferred, expedited_at, .. } =
             &mut *inner;
-        let mut next_probe_at =
-            deferred.iter().filter_map(|it| Some(*expedited_at.get(it)? + HURRY_GAP)).min();
+        let mut next_probe_at = deferred
+            .iter()
+            .filter_map(|it| Some(*expedited_at.get(it)? + EXPEDITE_INTERVAL_MIN))
+            .min();
 
         // Visit only hosts with something to send: thousands of others are idle.
         let mut hosts: BTreeSet<HostId> = by_host.keys().map(|host| (*host).clone()).collect();
@@ -259,6 +261,7 @@ impl AgentSessions {
                 link.queue_probes(&requests.probes, now, intervals, &expedited, &mut messages);
             next_probe_at = next_probe_at.into_iter().chain(due_at).min();
             let clusters = state.hosts.get(host).map(|enrolment| &enrolment.clusters);
+            // In an expedited cluster, also probe the hosts for which no probe is desired.
             let unprobed = clusters.into_iter().flatten().filter(|cluster| {
                 expedited.contains(*cluster)
                     && requests.probes.iter().all(|probe| &probe.cluster != *cluster)
@@ -280,8 +283,11 @@ impl AgentSessions {
                 failpoint::hit_fail_point(&["send", "close", "before"]);
             }
 
-            if !messages.into_iter().all(|m| link.out.try_send(Ok(to_host(m))).is_ok()) {
-                stuck_hosts.push(host.clone());
+            for message in messages {
+                if link.out.try_send(Ok(to_host(message))).is_err() {
+                    stuck_hosts.push(host.clone());
+                    break;
+                }
             }
             if !link.sent.is_empty() {
                 pending_hosts.insert(host.clone());
@@ -343,7 +349,9 @@ impl Inner {
         let ready = self
             .to_expedite
             .extract_if(.., |cluster| {
-                expedited_at.get(cluster).is_none_or(|at| now.duration_since(*at) >= HURRY_GAP)
+                expedited_at
+                    .get(cluster)
+                    .is_none_or(|at| now.duration_since(*at) >= EXPEDITE_INTERVAL_MIN)
             })
             .collect::<BTreeSet<_>>();
         expedited_at.extend(ready.iter().map(|cluster| (cluster.clone(), now)));
@@ -354,7 +362,9 @@ impl Inner {
 /// Returns the window over which this many host agents should reconnect after all lose their
 /// sessions together: a coordinator accepts a few thousand per second.
 pub(crate) fn reconnect_window(hosts: usize) -> Duration {
-    BACK_EACH.saturating_mul(u32::try_from(hosts).unwrap_or(u32::MAX)).min(BACK_MAX)
+    RECONNECT_TIME_PER_HOST
+        .saturating_mul(u32::try_from(hosts).unwrap_or(u32::MAX))
+        .min(RECONNECT_WINDOW_MAX)
 }
 
 /// Returns the idle time after which this many host agents should ping a coordinator; zero for the
@@ -389,6 +399,8 @@ impl Link {
         drop(self.end.send(why));
     }
 
+    /// Queues the probes that are due, changed or expedited, and forgets those no longer desired.
+    /// Returns the earliest time at which a cluster's pace makes one of the others due.
     fn queue_probes(
         &mut self,
         probes: &[&ProbeDemand],
@@ -425,6 +437,7 @@ impl Link {
         next_probe_at
     }
 
+    /// Queues the promise requests that are new or due again, and forgets those no longer pending.
     fn queue_promises(
         &mut self,
         promises: &[&PendingPromise],
@@ -436,7 +449,8 @@ impl Link {
         let mut live_keys = BTreeSet::new();
         for promise in promises {
             let key = ResendKey::Promise(promise.cluster.clone(), promise.token);
-            let delay = if was_refused(state, promise) { ASK_AGAIN_AFTER } else { RESEND_AFTER };
+            let delay =
+                if was_refused(state, promise) { RESEND_REFUSED_AFTER } else { RESEND_AFTER };
             if self.mark_if_due(&key, now, delay) {
                 out.push(promise_request(promise, authority));
             }
@@ -446,6 +460,7 @@ impl Link {
             .retain(|key, _| !matches!(key, ResendKey::Promise(..)) || live_keys.contains(key));
     }
 
+    /// Queues the temporary settings that are new or due again, and forgets those no longer desired.
     fn queue_settings(
         &mut self,
         temporary: &[&DesiredSettings],
@@ -465,6 +480,7 @@ impl Link {
             .retain(|key, _| !matches!(key, ResendKey::Temporary(..)) || live_keys.contains(key));
     }
 
+    /// Queues the hook requests that are new or due again, and forgets those no longer pending.
     fn queue_hooks(
         &mut self,
         hooks: &[&PendingHook],

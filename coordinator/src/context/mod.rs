@@ -30,7 +30,7 @@ use crate::{
 
 /// A host agent that has lost its session finds the new leader within this time, after its
 /// reconnect delay.
-const FINDS_WITHIN: Duration = Duration::from_secs(5);
+const LEADER_DISCOVERY_TIME: Duration = Duration::from_secs(5);
 
 /// Configuration, store, view and sessions: the state that all services of a coordinator share.
 #[derive(Debug)]
@@ -118,7 +118,7 @@ impl CoordinatorContext {
         }
 
         let hosts = state.hosts.len();
-        let grace_ms = millis(ping_after(hosts) + reconnect_window(hosts) + FINDS_WITHIN);
+        let grace_ms = millis(ping_after(hosts) + reconnect_window(hosts) + LEADER_DISCOVERY_TIME);
         let remaining_ms = self.view.read(|view| {
             let leading_since_ms = view.fleet.since_ms.unwrap_or_else(monotonic_ms);
             let remaining_ms = (leading_since_ms + grace_ms).saturating_sub(monotonic_ms());

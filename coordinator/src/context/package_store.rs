@@ -27,11 +27,11 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::config::{self, Config};
 
 /// An upload that has been idle for this long is discarded.
-const GIVEN_UP_AFTER: Duration = Duration::from_hours(7 * 24);
+const PARTIAL_FILE_AGE_MAX: Duration = Duration::from_hours(7 * 24);
 
 /// The minimum age before a file that matches no known package is removed: a coordinator that has
 /// just started may not know the newest packages yet.
-const STRAY_AFTER: Duration = Duration::from_hours(24);
+const STRAY_FILE_AGE_MAX: Duration = Duration::from_hours(24);
 
 /// The suffix of a partially transferred package.
 const PART: &str = ".part";
@@ -305,10 +305,10 @@ impl PackageStore {
             let modified = entry.metadata().and_then(|metadata| metadata.modified());
             let age = modified.ok().and_then(|at| at.elapsed().ok()).unwrap_or_default();
             // A partial upload may be resumed.
-            let age_max = if name.ends_with(PART) { GIVEN_UP_AFTER } else { STRAY_AFTER };
-            if !is_package_file(&name, current)
-                && (is_package_file(&name, previous) || age > age_max)
-            {
+            let age_max =
+                if name.ends_with(PART) { PARTIAL_FILE_AGE_MAX } else { STRAY_FILE_AGE_MAX };
+            let is_removed_or_abandoned = is_package_file(&name, previous) || age > age_max;
+            if !is_package_file(&name, current) && is_removed_or_abandoned {
                 match fs::remove_file(entry.path()) {
                     Ok(()) => removed.push(name),
                     Err(error) => tracing::warn!(file = name, %error, "remove an old package"),
@@ -417,14 +417,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// The maximum bytes in flight to all hosts together. On a slow link, more would delay the pings
 /// queued behind them, and the host agents would lose their connections.
-const UNDER_WAY: usize = 2 << 20;
+const IN_FLIGHT_BYTES_MAX: usize = 2 << 20;
 
 /// Smaller chunks are not worth their overhead.
 const PIECE_MIN: usize = 32 << 10;
 
 /// Returns the chunk size when this many hosts may fetch concurrently.
 pub(crate) fn chunk_size_for(hosts: usize) -> usize {
-    (UNDER_WAY / hosts.max(1)).clamp(PIECE_MIN, PIECE)
+    (IN_FLIGHT_BYTES_MAX / hosts.max(1)).clamp(PIECE_MIN, PIECE)
 }
 
 /// A caller that would wait longer must retry instead: an open call costs both sides more than a

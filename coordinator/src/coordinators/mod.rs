@@ -64,16 +64,12 @@ pub(crate) async fn describe_group(ctx: &CoordinatorContext) -> CoordinatorsAnsw
         let probe = probes.iter().find(|it| it.id == member.id);
         let error = probe.and_then(|probe| probe.silent.clone());
         let peer = probe.and_then(|probe| probe.who.as_ref());
-        let (group, incarnation, diverged) = match peer {
-            _ if member.id == ctx.store.id() => {
-                (state.group.clone(), state.incarnation.0, ctx.store.is_diverged())
-            }
-            Some(peer) => (
-                peer.group.clone(),
-                peer.incarnation.unwrap_or(0),
-                is_diverged(&state, &member, peer),
-            ),
-            None => (String::new(), 0, false),
+        let (group, incarnation, diverged) = if member.id == ctx.store.id() {
+            (state.group.clone(), state.incarnation.0, ctx.store.is_diverged())
+        } else if let Some(peer) = peer {
+            (peer.group.clone(), peer.incarnation.unwrap_or(0), is_diverged(&state, &member, peer))
+        } else {
+            (String::new(), 0, false)
         };
         CoordinatorLine {
             group,
@@ -91,7 +87,7 @@ pub(crate) async fn describe_group(ctx: &CoordinatorContext) -> CoordinatorsAnsw
 
     // A diverged coordinator starts no election, so it remembers its last leader forever.
     let is_defunct =
-        |line: &CoordinatorLine| line.diverged || !line.reached && ctx.store.is_diverged();
+        |line: &CoordinatorLine| line.diverged || (!line.reached && ctx.store.is_diverged());
     let leader = leadership.leader.map(|(id, _)| id);
     let leader =
         leader.filter(|id| !coordinators.iter().any(|line| line.id == *id && is_defunct(line)));
@@ -185,7 +181,7 @@ pub(crate) async fn change_group(
         let why = format!("an address has {ADDRESS_MAX} bytes at most");
         return Err(auth::bad_request(&why));
     }
-    // Before a repair, there may be no possible leader.
+    // A repair needs no leader, because the group may be unable to elect one until it is repaired.
     if request.action() != CoordinatorsAction::Repair {
         require_leader(ctx).await?;
     }
@@ -210,7 +206,8 @@ pub(crate) async fn change_group(
     }
 }
 
-/// Learner first, then voter: a new member that is still empty must not count towards the quorum.
+/// Adds a coordinator to the group, or updates its address. It joins as a learner before it becomes
+/// a voter, so that it does not count towards the quorum while it is still empty.
 async fn add_member(
     ctx: &CoordinatorContext,
     request: CoordinatorsRequest,
@@ -246,6 +243,8 @@ async fn add_member(
     Ok(())
 }
 
+/// Checks that the peer at the requested address may be added. It must be in no group yet, or be
+/// a member with the same state directory (`instance`) as before.
 fn check_new_member(
     ctx: &CoordinatorContext,
     request: &CoordinatorsRequest,
@@ -305,7 +304,8 @@ async fn repair_diverged(
         );
         // Continue after a failure: a repaired member may make a leader possible, which the next
         // one needs.
-        outcome = outcome.and(ctx.store.change_membership(MembershipChange::Repair(id)).await);
+        let result = ctx.store.change_membership(MembershipChange::Repair(id)).await;
+        outcome = outcome.and(result);
     }
     outcome
 }
@@ -337,7 +337,9 @@ async fn remove_member(
         let probes = probe_members(&ctx.config.tls, ctx.store.as_ref(), &other_voters).await;
         let unreachable: Vec<u64> =
             probes.iter().filter(|it| it.silent.is_some()).map(|it| it.id).collect();
-        if other_voters.len() - unreachable.len() < other_voters.len() / 2 + 1 {
+        let reachable = other_voters.len() - unreachable.len();
+        let quorum = other_voters.len() / 2 + 1;
+        if reachable < quorum {
             return Err(StoreRefusal::Group(format!(
                 "the group would lose its majority: of the {} that stay, coordinators \
                  {unreachable:?} do not answer",
@@ -370,7 +372,9 @@ async fn transfer_leadership(
         return Err(StoreRefusal::Group(auth::describe_divergence(*id)));
     }
     // The others elect a leader while this one stays silent, though it still votes.
-    if voters.len() < 2 || reachable < voters.len() / 2 + 1 || reachable < 2 {
+    let quorum = voters.len() / 2 + 1;
+    let has_successor = voters.len() >= 2 && reachable >= 2;
+    if !has_successor || reachable < quorum {
         return Err(StoreRefusal::Group(format!(
             "nobody could take over: {reachable} of {} coordinators answer",
             voters.len()
@@ -422,7 +426,8 @@ async fn revoke_certificate(
     }
 
     record_change(ctx, request, GroupAction::Revoke, operator).await?;
-    // Some of these hosts are read-only because of what the certificate's holder reported.
+    // Make read-only host agents reconnect: some may be read-only only because of what the
+    // certificate's holder reported.
     let state = ctx.store.state();
     for host in state.hosts.values().filter(|it| it.stale_ledger.is_some()) {
         ctx.agent_sessions.disconnect(
@@ -479,7 +484,7 @@ async fn record_change(
 }
 
 /// The timeout for a live peer's response, which needs no disk I/O.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether a member of the coordinator group responded.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -529,12 +534,12 @@ async fn call_introduce(
     let channel = channel.map_err(|e| Status::unavailable(e.to_string()))?;
 
     let mut request = Request::new(Empty {});
-    request.set_timeout(ANSWER_MAX);
+    request.set_timeout(RESPONSE_TIMEOUT);
     let call = async move { GroupClient::new(channel).introduce(request).await };
-    match tokio::time::timeout(ANSWER_MAX, call).await {
+    match tokio::time::timeout(RESPONSE_TIMEOUT, call).await {
         Ok(result) => result.map(tonic::Response::into_inner),
         Err(_) => {
-            let why = format!("no answer within {} s", ANSWER_MAX.as_secs());
+            let why = format!("no answer within {} s", RESPONSE_TIMEOUT.as_secs());
             Err(Status::deadline_exceeded(why))
         }
     }

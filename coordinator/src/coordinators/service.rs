@@ -33,7 +33,7 @@ use crate::{
 const SNAPSHOT_MAX: usize = 1 << 30;
 
 /// The wait for a membership change to propagate within this coordinator, which takes milliseconds.
-const SETTLES_IN: Duration = Duration::from_secs(2);
+const MEMBERSHIP_SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// The `Group` service of this coordinator.
 #[derive(Clone)]
@@ -74,8 +74,9 @@ impl GroupService {
         let mut claims = self.claimed_by.subscribe();
         loop {
             let claim = claims.wait_for(Option::is_some).await.map_or(None, |claim| *claim);
-            // This coordinator may have just added the caller.
-            tokio::time::sleep(SETTLES_IN).await;
+            // `claim` is an unknown coordinator that has called this one as a member of its group.
+            // Wait before judging, because this coordinator may have just added it.
+            tokio::time::sleep(MEMBERSHIP_SETTLE_TIME).await;
             if let Some(id) = claim
                 && !self.store.members().iter().any(|member| member.id == id)
             {
@@ -100,19 +101,18 @@ impl GroupService {
 
         let probes = probe_members(&self.tls, &self.store, &self.store.members()).await;
         let mut peers = probes.into_iter().filter_map(|probe| probe.who);
-        if peers.any(|peer| {
-            peer.incarnation.map_or_else(
-                || is_restored_group(&peer.group, &state.group),
-                |it| is_restored(Incarnation(it)),
-            )
-        }) && let Err(error) = self.store.record_restored_peer().await
-        {
+        let has_restored_peer = peers.any(|peer| match peer.incarnation {
+            Some(incarnation) => is_restored(Incarnation(incarnation)),
+            None => is_restored_group(&peer.group, &state.group),
+        });
+        if has_restored_peer && let Err(error) = self.store.record_restored_peer().await {
             tracing::error!(error = error_chain(&error), "record that the state is diverged");
         }
     }
 
-    /// A member that descends from a restore neither follows nor votes for one that does not,
-    /// regardless of the majority: that one's snapshot would destroy the only complete state.
+    /// Refuses a caller that lacks this coordinator's restored state, regardless of the majority:
+    /// the caller's snapshot would destroy the only complete state. Also records when the caller
+    /// has a restored state.
     async fn check_incarnation(&self, caller: u64, message: &Sealed) -> Result<(), Status> {
         let Some(remote) = message.incarnation.map(Incarnation) else { return Ok(()) };
         let local = self.store.state().incarnation;
@@ -327,11 +327,11 @@ impl Group for GroupService {
 }
 
 /// The timeout for one member's response, which comes from memory.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a verdict is cached. A caller that was really added is known here soon after its first
 /// message.
-const HOLDS_FOR: Duration = Duration::from_secs(10);
+const VERDICT_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The maximum number of cached verdicts; further unknown peers are refused until some expire.
 const KEPT: usize = 64;
@@ -371,8 +371,9 @@ impl UnknownPeers {
     ) -> Result<(), Status> {
         let key = (caller, instance.to_owned());
         let mut verdicts = self.lock();
-        verdicts
-            .retain(|_, (verdict, at)| *verdict == PeerVerdict::Asking || at.elapsed() < HOLDS_FOR);
+        verdicts.retain(|_, (verdict, at)| {
+            *verdict == PeerVerdict::Asking || at.elapsed() < VERDICT_LIFETIME
+        });
 
         match verdicts.get(&key) {
             Some((PeerVerdict::Welcome, _)) => return Ok(()),
@@ -410,8 +411,9 @@ impl PeerLookup {
     /// Asks all members concurrently. One that knows the peer is enough. If none responds, the peer
     /// is accepted: it may be the one that keeps the group alive.
     async fn query_members(self, peer: &(u64, String)) -> PeerVerdict {
+        let (peer_id, _) = peer;
         let mut tasks = JoinSet::new();
-        for member in self.others.into_iter().filter(|member| member.id != peer.0) {
+        for member in self.others.into_iter().filter(|member| member.id != *peer_id) {
             let files = self.files.clone();
             let revoked = Arc::clone(&self.revoked);
             let (id, instance) = peer.clone();
@@ -421,7 +423,7 @@ impl PeerLookup {
                 let call = async move {
                     GroupClient::new(channel).knows(Request::new(introduction)).await
                 };
-                let response = tokio::time::timeout(ANSWER_MAX, call).await.ok()?.ok()?;
+                let response = tokio::time::timeout(RESPONSE_TIMEOUT, call).await.ok()?.ok()?;
                 Some(response.into_inner().member)
             });
         }
@@ -453,7 +455,7 @@ pub async fn wait_until_removed(
         tokio::time::sleep(ASK_EVERY).await;
         let leadership = store.leadership().borrow().clone();
         let is_follower = leadership.leader.as_ref().is_some_and(|(id, _)| *id != store.id());
-        if is_follower || leadership.leads && store.ensure_linearizable().await.is_ok() {
+        if is_follower || (leadership.leads && store.ensure_linearizable().await.is_ok()) {
             continue;
         }
 

@@ -21,6 +21,8 @@ const RANGE: &str = "it gives a range of days: write each day in a line of its o
 const RANGE_SEPARATORS: [&str; 10] = ["-", "–", "—", "－", "~", "～", "至", "到", "..", " to "];
 const YEAR_DIGITS: usize = 4;
 
+/// Parses a CSV-like list of days of one kind. Fails on ranges of days, and if a title, the header
+/// or a cell says that days are of the other kind.
 pub(super) fn parse(text: &str, kind: DayKind) -> Result<BTreeSet<Date>, LineError> {
     let mut rows = read_rows(text)?;
     let mut headings = Vec::from_iter(rows.drain(..count_headings(&rows)));
@@ -28,7 +30,8 @@ pub(super) fn parse(text: &str, kind: DayKind) -> Result<BTreeSet<Date>, LineErr
     let column = date_column(&header, &rows, kind).map_err(|why| (header_line, why))?;
 
     let mut titles = headings.iter().filter_map(|(line, fields)| Some((*line, fields.first()?)));
-    if header.get(column).and_then(|it| labels::header_kind(it)).is_none()
+    let header_names_kind = header.get(column).and_then(|it| labels::header_kind(it)).is_some();
+    if !header_names_kind
         && let Some((line, title)) =
             titles.find(|(_, it)| labels::title_kind(it).is_some_and(|it| it != kind))
     {
@@ -46,9 +49,9 @@ pub(super) fn parse(text: &str, kind: DayKind) -> Result<BTreeSet<Date>, LineErr
 
     let parse_row = |(line, fields): &(usize, Vec<String>)| {
         let is_titled = |column: usize| header.get(column).is_some_and(|title| !title.is_empty());
-        let date_columns =
-            Vec::from_iter((0..).zip(fields).filter(|(_, it)| is_date(it)).map(|it| it.0));
-        if date_columns.len() > 1 && !date_columns.into_iter().skip(1).all(is_titled) {
+        let date_cells = fields.iter().enumerate().filter(|(_, it)| is_date(it));
+        let has_untitled_extra_date = date_cells.skip(1).any(|(column, _)| !is_titled(column));
+        if has_untitled_extra_date {
             return Err((*line, "it has several dates: write one in each line".to_owned()));
         }
         parse_date(fields.get(column).map_or("", String::as_str)).map_err(|why| (*line, why))
@@ -74,10 +77,11 @@ fn is_range(field: &str) -> bool {
 fn count_headings(rows: &Rows) -> usize {
     // A title may begin with its year, and with no more of a date.
     let is_label = |field: &String| {
-        !field.starts_with(char::is_numeric)
-            || field.chars().filter(|it| it.is_numeric()).count() <= YEAR_DIGITS
-                && field.chars().take(YEAR_DIGITS).all(char::is_numeric)
-                && field.contains(char::is_alphabetic)
+        let digit_count = field.chars().filter(|it| it.is_numeric()).count();
+        let is_title_with_year = digit_count <= YEAR_DIGITS
+            && field.chars().take(YEAR_DIGITS).all(char::is_numeric)
+            && field.contains(char::is_alphabetic);
+        !field.starts_with(char::is_numeric) || is_title_with_year
     };
     let candidates = rows.iter().take(rows.len().saturating_sub(1));
     let labels = Vec::from_iter(
@@ -92,11 +96,12 @@ fn count_headings(rows: &Rows) -> usize {
     header.map_or_else(|| labels.len().min(1), |index| index + 1)
 }
 
-/// The first column of dates; among holidays, rather the one that is titled so.
+/// Picks the column to read: the first one with dates. In a list of holidays, a date column whose
+/// header names holidays takes precedence.
 fn date_column(header: &[String], rows: &Rows, kind: DayKind) -> Result<usize, String> {
     let cells = rows.iter().flat_map(|(_, fields)| fields.iter().enumerate());
     let columns: BTreeSet<usize> =
-        cells.filter(|(_, it)| is_date(it) || is_range(it)).map(|it| it.0).collect();
+        cells.filter(|(_, it)| is_date(it) || is_range(it)).map(|(column, _)| column).collect();
     let title = |column: &usize| header.get(*column).map_or("", String::as_str);
     let first = columns.first().copied().unwrap_or(0);
 
@@ -143,6 +148,7 @@ fn describe_mark(value: &str, expected: DayKind) -> String {
 
 type Rows = Vec<(usize, Vec<String>)>;
 
+/// Splits each line into fields. Skips comments, empty lines and Excel's `sep=` line.
 fn read_rows(text: &str) -> Result<Rows, LineError> {
     let mut rows = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {

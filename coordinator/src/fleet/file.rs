@@ -242,23 +242,19 @@ pub fn parse_with_warnings(file: &Path, text: &str) -> Result<(FleetConfig, Vec<
         .into_iter()
         .map(|(name, cluster)| (name, to_cluster_settings(cluster)))
         .collect();
-    let strategies = raw.strategy.into_iter().map(|(name, strategy)| {
-        let waves = strategy.waves.into_iter().enumerate();
-        (
-            name,
-            Strategy {
-                waves: waves.map(|(index, wave)| to_wave(index, wave, &clusters)).collect(),
-            },
-        )
-    });
-    let strategies = strategies.collect();
+    let mut strategies = BTreeMap::new();
+    for (name, strategy) in raw.strategy {
+        let raw_waves = strategy.waves.into_iter().enumerate();
+        let waves = raw_waves.map(|(index, wave)| to_wave(index, wave, &clusters)).collect();
+        strategies.insert(name, Strategy { waves });
+    }
 
     let settings = FleetConfig { clusters, strategies, calendars };
     validate(&settings).map_err(|error| locate_error(file, text, error))?;
     Ok((settings, warnings))
 }
 
-/// What only the file's own spelling shows, each with its key.
+/// Finds likely mistakes that only the raw file shows. Returns pairs of TOML key and warning.
 fn find_warnings(raw: &RawFleet) -> Vec<(String, String)> {
     let mut warnings = Vec::new();
     for (name, cluster) in &raw.cluster {
@@ -362,20 +358,23 @@ fn read_calendar(file: &Path, text: &str, raw: RawCalendar) -> Result<Calendar, 
         })?);
     }
 
+    // Given holidays, the trading days are all other weekdays of the same years.
     let mut years = BTreeSet::new();
-    if kind == DayKind::Closed {
+    let trading_days: BTreeSet<Date> = if kind == DayKind::Closed {
         years = days.iter().map(|day| day.year()).collect();
         let weekdays = years.iter().flat_map(|year| weekdays_of(*year));
-        days = weekdays.filter(|day| !days.contains(day)).collect();
-    }
-    if days.is_empty() {
+        weekdays.filter(|day| !days.contains(day)).collect()
+    } else {
+        days
+    };
+    if trading_days.is_empty() {
         let why = "a calendar needs some trading days: give it `trading_days`, `file`, `holidays` \
                    or `holidays_file`"
             .to_owned();
         return Err(Error::Value { file: file.to_owned(), field: "calendar".to_owned(), why });
     }
 
-    let trading_days = days.iter().map(ToString::to_string).collect();
+    let trading_days = trading_days.iter().map(ToString::to_string).collect();
     Ok(Calendar { trading_days, years, mostly_closed: raw.mostly_closed })
 }
 

@@ -235,7 +235,7 @@ impl Fleet for FleetService {
         let operator = auth::require_operator(&request)?;
         let message = request.into_inner();
 
-        // An older command line passes on what was typed.
+        // Normalize the selector here too: an older client sends it as it was typed.
         let select = grayfin_proto::input::parse_selector(&message.select)
             .map_err(|why| bad_request(&why))?;
         let state = self.ctx.store.state();
@@ -243,6 +243,7 @@ impl Fleet for FleetService {
         let select = grayfin_proto::input::respell(&select, clusters.map(|it| &it.labels));
         drop(state);
 
+        // `end` is the ID of the freeze to end, or 0 to add a freeze.
         let action = if message.end == 0 {
             FleetAction::Freeze { from_ms: message.from_ms, until_ms: message.until_ms, select }
         } else {
@@ -378,7 +379,7 @@ impl Fleet for FleetService {
 }
 
 /// A fleet rollout takes hours, and each of its clusters some minutes.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Each plan makes every host agent of a cluster hash its package and measure its backup.
 const OWN_PLANS_AT_ONCE: usize = 4;
@@ -389,7 +390,7 @@ pub(crate) async fn run(ctx: &Arc<CoordinatorContext>) {
     let mut in_flight: HashMap<Id, ClusterId> = HashMap::new();
     loop {
         tokio::select! {
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             Some(done) = plans.join_next_with_id() => {
                 let id = done.map_or_else(|error| error.id(), |(id, ())| id);
                 in_flight.remove(&id);
@@ -416,8 +417,11 @@ pub(crate) async fn run(ctx: &Arc<CoordinatorContext>) {
 
         for pending in decision.pending_plans {
             let cluster = pending.request.cluster.clone();
-            if plans.len() >= OWN_PLANS_AT_ONCE || in_flight.values().any(|other| other == &cluster)
-            {
+            if plans.len() >= OWN_PLANS_AT_ONCE {
+                continue;
+            }
+            let is_being_planned = in_flight.values().any(|other| other == &cluster);
+            if is_being_planned {
                 continue;
             }
 
@@ -467,8 +471,8 @@ async fn check_and_start(
     };
     let begin =
         FleetCmd::Begin { fleet_rollout: fleet_rollout.clone(), start: Box::new(start), hosts_ms };
-    // An ignored command came too late. The same cause also keeps the cluster from being requested
-    // again.
+    // Record a refusal as the outcome of the check. An ignored command needs no record: it came too
+    // late, and the cluster is not requested again.
     if let grayfin_coordinator_core::Response::Refused { code, why } = propose(ctx, begin).await? {
         let remedy = if code == Code::PackageDiffers {
             "give its hosts the package with which the fleet rollout began, and it is retried \

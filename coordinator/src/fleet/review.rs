@@ -208,7 +208,8 @@ impl Reviewer<'_> {
         }
     }
 
-    /// A misspelt name leaves the real cluster without its windows, partner or wave.
+    /// Warns about named clusters of which no host has joined. A misspelt name leaves the real
+    /// cluster without its windows, partner or wave.
     fn check_names(&mut self) {
         let waves = self.new.strategies.values().flat_map(|it| &it.waves);
         let names: BTreeSet<&ClusterId> =
@@ -302,8 +303,8 @@ fn missing_years(name: &str, calendar: &Calendar) -> Vec<String> {
     pairs.filter(|(from, to)| *to - *from > 1).map(warning).collect()
 }
 
-/// They come from a mistyped year, or from trading days that were given as holidays. Those of years
-/// long past do no harm.
+/// Warns about long gaps between trading days, except in years long past. Such a gap suggests a
+/// mistyped year, or trading days that were given as holidays.
 fn long_closures(name: &str, calendar: &Calendar) -> Vec<String> {
     if calendar.mostly_closed {
         return Vec::new();
@@ -312,6 +313,7 @@ fn long_closures(name: &str, calendar: &Calendar) -> Vec<String> {
     let mut days: BTreeSet<Date> =
         calendar.trading_days.iter().filter_map(|day| day.parse().ok()).collect();
     let years = &calendar.years;
+    // Add the first and last day of each run of covered years, to find gaps at its edges too.
     let period_starts =
         years.iter().filter(|it| !years.contains(&(*it - 1))).map(|it| Date::new(*it, 1, 1));
     let period_ends =

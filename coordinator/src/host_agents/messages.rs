@@ -116,10 +116,9 @@ impl Peer {
         if hello.clusters.len() > CLUSTERS_MAX {
             return Err(Error::Malformed(format!("more than {CLUSTERS_MAX} clusters")));
         }
-        if let Some(other) = hello
-            .clusters
-            .iter()
-            .find(|it| !allowed_clusters.is_empty() && !allowed_clusters.contains(it))
+        // A certificate that names no cluster is not restricted here.
+        if !allowed_clusters.is_empty()
+            && let Some(other) = hello.clusters.iter().find(|it| !allowed_clusters.contains(it))
         {
             return Err(Error::Identity(format!(
                 "the certificate of `{host}` is for {}, but its host agent has an installation of \
@@ -263,7 +262,9 @@ impl Peer {
         let parse_state = |state| documents::read("SequenceState", Some(state)).map_err(malformed);
         let mut state: Option<SequenceState> =
             answer.state.as_ref().map(parse_state).transpose()?;
-        state.iter_mut().filter_map(SequenceState::message_mut).for_each(truncate_in_place);
+        if let Some(message) = state.as_mut().and_then(SequenceState::message_mut) {
+            truncate_in_place(message);
+        }
         Ok(Cmd::OrderAnswered(OrderAnswered {
             host: self.host.clone(),
             cluster: self.resolve_cluster(&answer.cluster)?,
@@ -374,10 +375,10 @@ const BATCH_MAX: usize = 256;
 
 /// How long a permit request waits for missing facts (after a failover, during an election): less
 /// than the 10 s after which the host agent retries.
-const PERMIT_WAITS_MAX: Duration = Duration::from_secs(8);
+const PERMIT_WAIT_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Missing facts are requested again after this.
-const PERMIT_AGAIN: Duration = Duration::from_millis(250);
+const PERMIT_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A message of a host agent that must be committed in order.
 #[derive(Debug)]
@@ -404,11 +405,11 @@ pub(crate) async fn commit_in_order(
             match update {
                 AgentUpdate::Command(command) => batch.push(*command),
                 AgentUpdate::Permit(request) => {
-                    let result = match committer.commit(&mut batch).await {
-                        Ok(()) => committer.answer_permit(request).await,
-                        error => error,
-                    };
-                    if let Err(status) = result {
+                    // Commit the earlier updates first, so that the decision sees them.
+                    if let Err(status) = committer.commit(&mut batch).await {
+                        return status;
+                    }
+                    if let Err(status) = committer.answer_permit(request).await {
                         return status;
                     }
                 }
@@ -430,6 +431,7 @@ struct Committer {
 }
 
 impl Committer {
+    /// Commits and empties the batch, then tells the host agent its highest committed position.
     async fn commit(&self, batch: &mut Vec<Cmd>) -> Result<(), Status> {
         if batch.is_empty() {
             return Ok(());
@@ -525,12 +527,14 @@ impl Committer {
             drop(state);
 
             if decision.wait {
-                if started_at.elapsed() > PERMIT_WAITS_MAX {
+                if started_at.elapsed() > PERMIT_WAIT_TIMEOUT {
                     tracing::info!(host = %request.host, reasons = ?decision.reasons, "permit waits");
                     return Ok(None);
                 }
                 self.ctx.agent_sessions.expedite(&request.cluster);
-                tokio::time::timeout(PERMIT_AGAIN, self.wait_for_facts(request)).await.ok();
+                tokio::time::timeout(PERMIT_RETRY_INTERVAL, self.wait_for_facts(request))
+                    .await
+                    .ok();
                 continue;
             }
 
@@ -646,8 +650,8 @@ pub(super) fn reject_forged_tokens(ctx: &CoordinatorContext, hello: &Hello) -> R
     Err(auth::status_with(Code::CoordinatorRefused, tonic::Code::PermissionDenied, &why))
 }
 
-/// The hosts that an agent has promised fencing tokens for are stored permanently, so it may not
-/// invent names without bound.
+/// Refuses a host agent that claims promises for implausibly many hosts. Their names are stored
+/// permanently, so their number must be bounded.
 pub(super) fn reject_forged_hosts(state: &State, hello: &Hello) -> Result<(), Status> {
     let is_new = |promise: &&v1::PromisedFor| {
         let host = HostId::new(promise.host.clone());

@@ -136,13 +136,13 @@ impl HostAgentLink for HostAgentLinkService {
 }
 
 /// The timeout for the hello, which is sent immediately.
-const HELLO_MAX: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A new leader first confirms and records its leadership.
-const DRIVING_MAX: Duration = Duration::from_secs(5);
+const LEADER_READY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A host agent sends facts or a ping at every probe interval, which is a minute at most.
-const SILENT_MAX: Duration = Duration::from_mins(3);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// The capacity of the commit queue. When it is full, backpressure stops reading from the host
 /// agent.
@@ -153,7 +153,7 @@ const COMMIT_QUEUE: usize = 256;
 const SMALL_FACTS: usize = 256 << 10;
 
 /// The timeout for telling a host agent why its session ends.
-const FAREWELL_MAX: Duration = Duration::from_secs(1);
+const FINAL_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs a session to its end.
 async fn run_session(
@@ -182,7 +182,7 @@ async fn run_session(
         tracing::info!(%host, ?code, reason, "host agent's session ended");
     }
     // The other end may already be gone, which is a normal way for a session to end.
-    drop(tokio::time::timeout(FAREWELL_MAX, out.send(Err(status))).await);
+    drop(tokio::time::timeout(FINAL_STATUS_TIMEOUT, out.send(Err(status))).await);
 }
 
 /// Performs the handshake: hello, enrolment, welcome. Returns `None` if the host agent was
@@ -193,7 +193,7 @@ async fn accept_session(
     incoming: &mut Streaming<FromHost>,
     out: &Outgoing,
 ) -> Result<Option<AgentSession>, Status> {
-    let first = tokio::time::timeout(HELLO_MAX, incoming.message())
+    let first = tokio::time::timeout(HANDSHAKE_TIMEOUT, incoming.message())
         .await
         .map_err(|_| Status::deadline_exceeded("the host agent sent nothing in time"))??;
     let Some(from_host::Message::Hello(hello)) = first.and_then(|m| m.message) else {
@@ -283,11 +283,14 @@ async fn request_ledger_proof(
     out: &Outgoing,
 ) -> Result<Option<LedgerMark>, Status> {
     let mark = ctx.store.state().hosts.get(&peer.host).and_then(|e| e.mark.clone());
-    let Some(mark) = mark.filter(|_| !hello.ledger_chain.is_empty()) else { return Ok(None) };
+    let Some(mark) = mark else { return Ok(None) };
+    if hello.ledger_chain.is_empty() {
+        return Ok(None);
+    }
 
     let position = mark.position;
     send(out, to_host(to_host::Message::Prove(v1::ProveLedger { position }))).await?;
-    let response = tokio::time::timeout(HELLO_MAX, incoming.message())
+    let response = tokio::time::timeout(HANDSHAKE_TIMEOUT, incoming.message())
         .await
         .map_err(|_| Status::deadline_exceeded("no proof of the ledger came"))??;
     if let Some(from_host::Message::Proof(proof)) = response.and_then(|m| m.message)
@@ -307,7 +310,7 @@ async fn wait_until_driving(ctx: &CoordinatorContext) -> bool {
         let leadership = ctx.leadership();
         !leadership.leads || *term == Some(leadership.term)
     });
-    drop(tokio::time::timeout(DRIVING_MAX, settled).await);
+    drop(tokio::time::timeout(LEADER_READY_TIMEOUT, settled).await);
     ctx.is_driving()
 }
 
@@ -442,7 +445,7 @@ impl AgentSession {
         // is costly.
         let ctx = Arc::clone(&self.ctx);
         let mut stopped = pin!(ctx.stopped());
-        let mut idle_timeout = pin!(tokio::time::sleep(SILENT_MAX));
+        let mut idle_timeout = pin!(tokio::time::sleep(IDLE_TIMEOUT));
 
         let status = loop {
             let message = tokio::select! {
@@ -465,7 +468,7 @@ impl AgentSession {
                 // A newer host agent's message that this build does not know.
                 Ok(Some(FromHost { message: None })) => {}
             }
-            idle_timeout.as_mut().reset(tokio::time::Instant::now() + SILENT_MAX);
+            idle_timeout.as_mut().reset(tokio::time::Instant::now() + IDLE_TIMEOUT);
         };
 
         self.ctx.agent_sessions.remove(&self.peer.host, self.serial);
@@ -548,7 +551,8 @@ impl AgentSession {
             }
             from_host::Message::Report(report) => {
                 let report = self.peer.parse_report(&report)?;
-                if report.position == 0 && matches!(report.happened, ReportKind::Progress { .. }) {
+                let is_in_ledger = report.position != 0;
+                if !is_in_ledger && matches!(report.happened, ReportKind::Progress { .. }) {
                     ctx.view.update(|view| view.record_progress(report));
                     None
                 } else {
@@ -561,7 +565,8 @@ impl AgentSession {
             }
             from_host::Message::Canary(report) => {
                 let report = self.peer.parse_canary_report(&report)?;
-                if report.order.0 == 0 {
+                let is_unsolicited = report.order.0 == 0;
+                if is_unsolicited {
                     let state = ctx.store.state();
                     let now = monotonic_ms();
                     let CanaryReported { rollout, host, epoch, status, .. } = report;
@@ -592,6 +597,8 @@ impl AgentSession {
         })
     }
 
+    /// Handles a probe result that refers to an earlier probe (`same_as`) instead of repeating its
+    /// facts. Fails if the view does not have those facts.
     fn handle_reprobe(&self, reprobe: &v1::LookedAgain) -> Result<(), Error> {
         let ctx = &self.ctx;
         let host = &self.peer.host;
@@ -608,7 +615,7 @@ impl AgentSession {
             reprobe.apply_to(&mut facts);
             view.ingest_host_facts(&state, facts, monotonic_ms())
         });
-        is_known.then_some(()).ok_or(Error::LookUnknown)
+        if is_known { Ok(()) } else { Err(Error::LookUnknown) }
     }
 
     fn echo_ping(&mut self, ping: &v1::Ping) -> Result<(), Status> {

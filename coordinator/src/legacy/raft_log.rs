@@ -57,9 +57,11 @@ impl LogStore {
     pub(super) fn roll_back_interrupted_install(&self) -> Result<(), Error> {
         let applied = self.machine.applied();
         let LogState { last_purged_log_id, last_log_id } = self.log_state()?;
-        let Some(last) = last_log_id.filter(|_| last_purged_log_id > applied) else {
+        let has_gap = last_purged_log_id > applied;
+        if !has_gap {
             return Ok(());
-        };
+        }
+        let Some(last) = last_log_id else { return Ok(()) };
 
         let saved = self.file.save_copy()?;
         self.mark.record_truncation(applied.map_or(0, |id| id.index + 1))?;

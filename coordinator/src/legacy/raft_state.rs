@@ -78,7 +78,8 @@ impl StateMachine {
         let [from, end] =
             [meta.last_log_id, live.applied].map(|id| id.map_or(0, |id| id.index + 1));
         let entries = log.entries(&(from..end), usize::MAX)?;
-        if !entries.iter().map(|entry| entry.log_id.index).eq(from..end) {
+        let has_all_entries = entries.iter().map(|entry| entry.log_id.index).eq(from..end);
+        if !has_all_entries {
             return Err(Error::Unusable(
                 "the restored coordinator is too far behind it: continue with that one alone, as \
                  `grayfin help GF0609` says",

@@ -45,8 +45,8 @@ async fn delivery_loop(ctx: &CoordinatorContext) {
     loop {
         tokio::time::sleep(TICK).await;
         if !ctx.is_driving() {
-            // The new leader sends them anyway, but a running command of the site is not killed for
-            // that.
+            // The new leader sends the pending notifications. A notification command that is
+            // already running here is left to finish.
             outbox.abandon();
             waits = WaitTracker::default();
             continue;

@@ -91,6 +91,7 @@ impl Delivery {
         Self { state: DeliveryState::Due(now), attempts: 0, backoff: BACKOFF, reached: Vec::new() }
     }
 
+    /// Records the result of an attempt on the channel named `way`, and schedules any retry.
     fn record(
         &mut self,
         notice: &str,
@@ -108,7 +109,7 @@ impl Delivery {
         let code = Code::NoticeFailed;
         tracing::warn!(%code, notice, way, attempt = self.attempts + 1, why, "a notification could not be sent");
         match retry {
-            // The whole channel waits, and this is no failed attempt.
+            // The outbox delays the whole channel, so this attempt does not count as failed.
             Retry::After(_) => self.state = DeliveryState::Due(now),
             Retry::Backoff if self.attempts + 1 < ATTEMPTS_MAX => {
                 self.attempts += 1;
@@ -159,7 +160,8 @@ impl Outbox {
 
         self.entries.retain(|id, (notice, deliveries)| {
             let is_pending = pending.iter().any(|it| &it.id == id);
-            // That of a fleet rollout is withdrawn when its wait ends.
+            // Log only a rollout's lost notification. A fleet rollout withdraws its notification on
+// purpose when its wait ends.
             if !is_pending && !is_finished(deliveries) && notice.rollout.is_some() {
                 tracing::error!(code = %Code::NoticeFailed, notice = id, "a notification was dropped: too many are queued");
             }
@@ -183,6 +185,8 @@ impl Outbox {
             .collect()
     }
 
+    /// Records the result of a finished task in every delivery that it carried. Delays the channel
+    /// if the service has asked for that.
     fn record(
         &mut self,
         ctx: &DeliveryContext<'_>,
@@ -192,9 +196,10 @@ impl Outbox {
         let (task, result) = &joined.unwrap_or_else(|e| (e.id(), Err(e.to_string().into())));
         for (notice, deliveries) in self.entries.values_mut() {
             let by_channel = deliveries.iter_mut().zip(&ctx.settings.ways).enumerate();
-            for (index, (delivery, channel)) in
-                by_channel.filter(|(_, (it, _))| it.state == DeliveryState::InFlight(*task))
-            {
+            for (index, (delivery, channel)) in by_channel {
+                if delivery.state != DeliveryState::InFlight(*task) {
+                    continue;
+                }
                 ctx.unsent.record(notice, &channel.name(), result);
                 delivery.record(&notice.id, &channel.name(), result, now);
                 if let Err(DeliveryError { retry: Retry::After(delay), .. }) = result {
@@ -205,6 +210,8 @@ impl Outbox {
         }
     }
 
+    /// Starts the deliveries that are due on a channel. A rate-limited channel sends only one
+    /// message per interval.
     fn start_due(
         &mut self,
         ctx: &DeliveryContext<'_>,
@@ -213,13 +220,16 @@ impl Outbox {
         now: Instant,
     ) {
         let due_message = |notice: &Notice| {
-            let delivery = self.entries.get(&notice.id)?.1.get(index)?;
+            let (_, deliveries) = self.entries.get(&notice.id)?;
+            let delivery = deliveries.get(index)?;
             let is_due = matches!(delivery.state, DeliveryState::Due(at) if at <= now);
             is_due.then(|| ((ctx.message)(notice), delivery.reached.clone()))
         };
         let mut batch: Vec<(Message, Vec<String>)> =
             pending.iter().filter_map(due_message).collect();
-        if let Some(interval) = channel.interval().filter(|_| !batch.is_empty()) {
+        if let Some(interval) = channel.interval()
+            && !batch.is_empty()
+        {
             batch = next_message(batch).into_iter().collect();
             self.free_at.insert(index, now + interval);
         }
@@ -243,8 +253,8 @@ impl Outbox {
     }
 }
 
-/// Picks the most urgent message, and the oldest among equals. If that is a success, others join
-/// it.
+/// Picks the most urgent message, and the oldest among equals. If it reports a success, merges
+/// further messages into it. Each message is paired with the recipients already reached.
 fn next_message(mut due: Vec<(Message, Vec<String>)>) -> Option<(Message, Vec<String>)> {
     due.sort_by_key(|(message, _)| Priority::of(message));
     let mut due = due.into_iter();
@@ -253,11 +263,15 @@ fn next_message(mut due: Vec<(Message, Vec<String>)>) -> Option<(Message, Vec<St
         let mut bytes = first.notice.text.len();
         let others =
             due.filter(|(_, recipients)| *recipients == reached).map(|(message, _)| message.notice);
-        let fitting = others.take_while(|notice| {
+        let mut merged = Vec::new();
+        for notice in others.take(MERGED_MAX - 1) {
             bytes += notice.text.len();
-            bytes <= MERGED_BYTES_MAX
-        });
-        first.merged = fitting.take(MERGED_MAX - 1).collect();
+            if bytes > MERGED_BYTES_MAX {
+                break;
+            }
+            merged.push(notice);
+        }
+        first.merged = merged;
     }
     Some((first, reached))
 }

@@ -73,10 +73,8 @@ impl ChatService {
         for mention in mentions {
             let is_plain =
                 mention.bytes().all(|it| it.is_ascii_alphanumeric() || b"+-_.@".contains(&it));
-            if !is_plain
-                || mention.starts_with('@')
-                || !(1..=MENTION_BYTES_MAX).contains(&mention.len())
-            {
+            let has_valid_length = (1..=MENTION_BYTES_MAX).contains(&mention.len());
+            if !is_plain || mention.starts_with('@') || !has_valid_length {
                 return Err(format!(
                     "`{mention}` is no user ID and no mobile number, and not `all`"
                 ));
@@ -103,7 +101,7 @@ impl ChatService {
             Self::DingTalk => {
                 let user_ids: Vec<&&str> =
                     users.iter().filter(|user| **user != EVERYBODY).collect();
-                // DingTalk wants them in the text too.
+                // DingTalk needs the mentions in the text too.
                 let tags: String = mentions
                     .iter()
                     .filter(|user| *user != EVERYBODY)

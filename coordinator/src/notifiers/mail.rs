@@ -29,7 +29,7 @@ use crate::notifiers::{
 /// On this port, servers expect TLS from the first byte.
 const IMPLICIT_TLS_PORT: u16 = 465;
 
-const QUIT_MAX: Duration = Duration::from_secs(1);
+const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How the connection to the mail server is encrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -111,8 +111,8 @@ impl Mail {
         format!("{}:{}", self.host, self.port)
     }
 
-    /// Sends one mail to all recipients but those `reached` before. One that is refused does not
-    /// stop the others.
+    /// Sends one mail to all recipients but those `reached` before. If the server refuses one
+    /// recipient, the others still get the mail.
     pub(super) async fn send(
         &self,
         message: &Message,
@@ -144,7 +144,7 @@ impl Mail {
             server.message(&email.formatted()).await.map_err(smtp_error)?;
         }
         // The mail is sent, so a server that hangs now must not fail the attempt.
-        drop(tokio::time::timeout(QUIT_MAX, server.quit()).await);
+        drop(tokio::time::timeout(QUIT_TIMEOUT, server.quit()).await);
 
         if refused.is_empty() {
             return Ok(());
@@ -154,7 +154,8 @@ impl Mail {
     }
 
     fn compose(&self, message: &Message) -> Result<lettre::Message, String> {
-        // A repeated mail has the same id, so that it is shown once. A merged one is another mail.
+        // A retry reuses the message id, so that mail clients show the mail once. A mail that
+        // merges several notifications has other content, so it gets another id.
         let id = match message.merged.last() {
             Some(last) => format!("{}.{}", message.notice.id, last.id),
             None => message.notice.id.clone(),
@@ -182,7 +183,7 @@ impl Mail {
         let mut server = Box::pin(server).await.map_err(smtp_error)?;
 
         if self.security == SmtpSecurity::StartTls {
-            // It fails if the server does not offer it.
+            // A server without STARTTLS causes an error: there is no fallback to plain text.
             server.starttls(self.tls_parameters().await?, &client_id).await.map_err(smtp_error)?;
         }
 
@@ -205,7 +206,8 @@ impl Mail {
     }
 }
 
-/// Keeps the server's reply apart from the reason: it may echo what it was sent.
+/// Converts an SMTP error. The server's reply is kept apart from the reason, because the reply may
+/// echo what was sent to the server.
 fn smtp_error(error: smtp::Error) -> DeliveryError {
     let reply = error.to_string();
     let why = match error.status().map(u16::from) {
@@ -219,7 +221,7 @@ fn smtp_error(error: smtp::Error) -> DeliveryError {
         }
         Some(535) => format!("it refused the login (535): {LOGIN_HINT}"),
         Some(code) => format!("it refused with {code}"),
-        // Its text is lost, and with it the code.
+        // The SMTP library discards a reply that is not UTF-8, including its status code.
         None if reply.contains("valid UTF-8") => {
             format!("its answer is not in UTF-8, which is mostly a refused login: {LOGIN_HINT}")
         }
@@ -234,8 +236,8 @@ fn smtp_error(error: smtp::Error) -> DeliveryError {
 const LOGIN_HINT: &str = "check `user` and `password_file`; QQ Mail and 163 Mail want the \
                           authorisation code (授权码), not the password";
 
-/// If the server took the mail for others, a permanent refusal is about the address, and a retry
-/// would not help.
+/// Builds the error for refused recipients. If the server accepted other recipients, a permanent
+/// refusal is caused by the address, and a retry would not help.
 fn recipients_error(
     refused: &[(&Address, smtp::Error)],
     is_partly_delivered: bool,

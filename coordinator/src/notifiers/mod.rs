@@ -189,8 +189,10 @@ async fn load_root_certificates(ca: Option<&Path>) -> Result<Vec<CertificateDer<
     };
     // A system's trust store may hold old certificates that cannot be parsed.
     certificates.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
+    if !certificates.is_empty() {
+        return Ok(certificates);
+    }
     match ca {
-        _ if !certificates.is_empty() => Ok(certificates),
         Some(file) => Err(format!("no certificate in `{}` can be used", file.display())),
         None => Err("this machine has no list of trusted authorities: set `ca`".to_owned()),
     }
@@ -247,25 +249,29 @@ impl Message {
         let topic =
             notice.cluster.as_ref().map_or_else(|| translate("fleet rollout"), ToString::to_string);
 
-        match (notice.event, notice.state) {
-            (NoticeKind::Test, _) => translate("Grayfin: a test"),
-            _ if !self.merged.is_empty() => {
-                translate(&format!("Grayfin: {} rollouts have succeeded", self.merged.len() + 1))
-            }
-            _ if is_pause(notice) => format!("{urgent}Grayfin: {topic} {}", translate("paused")),
-            (NoticeKind::Resolved, _) => {
-                format!("{urgent}Grayfin: {topic} {}", translate("alarm has ended"))
-            }
-            _ if notice.code.is_some_and(is_alarm) => {
-                format!("{urgent}Grayfin: {topic} {}", translate("needs you"))
-            }
-            (NoticeKind::Waiting, _) | (_, None) => {
-                format!("{urgent}Grayfin: {topic} {}", translate("waits"))
-            }
-            (NoticeKind::Halted | NoticeKind::Ended, Some(state)) => {
-                format!("{urgent}Grayfin: {topic} {}", translate(&state.to_string()))
-            }
+        if matches!(notice.event, NoticeKind::Test) {
+            return translate("Grayfin: a test");
         }
+        if !self.merged.is_empty() {
+            return translate(&format!(
+                "Grayfin: {} rollouts have succeeded",
+                self.merged.len() + 1
+            ));
+        }
+
+        let has_halted_or_ended = matches!(notice.event, NoticeKind::Halted | NoticeKind::Ended);
+        let outcome = if is_pause(notice) {
+            translate("paused")
+        } else if matches!(notice.event, NoticeKind::Resolved) {
+            translate("alarm has ended")
+        } else if notice.code.is_some_and(is_alarm) {
+            translate("needs you")
+        } else if has_halted_or_ended && let Some(state) = notice.state {
+            translate(&state.to_string())
+        } else {
+            translate("waits")
+        };
+        format!("{urgent}Grayfin: {topic} {}", outcome.as_str())
     }
 
     /// The human-readable text: what happened, whether the database is serving, whether it can
@@ -274,6 +280,7 @@ impl Message {
         let Self { notice, outlook, ways_out, page, language, merged } = self;
         let clusters = self.notices().filter_map(|it| Some(it.cluster.as_ref()?.as_str()));
         let hosts = self.notices().filter_map(|it| Some(it.host.as_ref()?.as_str()));
+        // Cluster and host names must not be translated.
         language.with_language(|| grayfin_language::keep_names(clusters.chain(hosts)));
         if !merged.is_empty() {
             let texts = self.notices().map(|it| language.translate(&it.text).into_owned());
@@ -285,13 +292,16 @@ impl Message {
             "" => String::new(),
             _ => format!("{label}{text}"),
         };
-        let explain = notice.rollout.as_ref().filter(|_| code.is_some() || outlook.urgent);
+        let needs_explanation = code.is_some() || outlook.urgent;
+        let rollout_to_explain = notice.rollout.as_ref().filter(|_| needs_explanation);
         let lines = [
             format!("{}{}", notice.text, code.unwrap_or_default()),
             outlook.serves.clone(),
             outlook.urgency.clone(),
             labelled("To do: ", &notice.remedy),
-            explain.map(|id| format!("More: `grayfin explain {id}`")).unwrap_or_default(),
+            rollout_to_explain
+                .map(|id| format!("More: `grayfin explain {id}`"))
+                .unwrap_or_default(),
         ];
         let mut body = lines.map(|line| language.translate(&line).into_owned()).to_vec();
 
@@ -444,12 +454,13 @@ impl RawNotifyConfig {
             (ChatService::Feishu, self.feishu),
             (ChatService::Slack, self.slack),
         ] {
-            notifiers.extend(
-                chat.map(|raw| raw.validate(service, base)).transpose()?.map(Notifier::Chat),
-            );
+            if let Some(chat) = chat {
+                notifiers.push(Notifier::Chat(chat.validate(service, base)?));
+            }
         }
-        notifiers
-            .extend(self.mail.map(|mail| mail.validate(base)).transpose()?.map(Notifier::Mail));
+        if let Some(mail) = self.mail {
+            notifiers.push(Notifier::Mail(mail.validate(base)?));
+        }
 
         if notifiers.is_empty() {
             let why = "needs a `command` or a `url`, or a table `dingtalk`, `wecom`, `feishu`, \

@@ -30,7 +30,7 @@ use tokio_rustls::TlsConnector;
 use crate::notifiers::{load_root_certificates, read_secret, tls_hint};
 
 /// The maximum size of a response body.
-const ANSWER_MAX: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// A webhook URL. Its path and query may hold a secret, and are never shown.
 #[derive(Clone)]
@@ -48,8 +48,8 @@ impl fmt::Debug for WebhookUrl {
 }
 
 impl WebhookUrl {
-    /// Validates a URL. The error does not echo it; `login` is the key that takes a password
-    /// instead.
+    /// Validates a URL. Errors never quote the URL, which may contain a secret. `login` is the
+    /// configuration key to suggest if the URL contains a password.
     pub(super) fn new(url: &str, login: &str) -> Result<Self, String> {
         let uri: Uri = url.parse().map_err(|_| "is not a URL".to_owned())?;
         let secure = match uri.scheme_str() {
@@ -147,7 +147,7 @@ impl Webhook {
         let retry_after = response.headers().get(RETRY_AFTER);
         let retry_after =
             retry_after.and_then(|it| parse_retry_after(it.to_str().ok()?, system_ms()));
-        let body = Limited::new(response.into_body(), ANSWER_MAX).collect().await;
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
         Ok(WebhookResponse {
             status,
             retry_after,
@@ -204,6 +204,7 @@ impl Webhook {
         }
 
         let mut request = Request::post(&target);
+        // Plain HTTP uses no tunnel, so the proxy needs its login and the absolute URL here.
         if self.proxy.is_some() && !self.address.secure {
             request =
                 self.add_proxy_auth(request.uri(format!("http://{authority}{target}"))).await?;
@@ -219,7 +220,7 @@ impl Webhook {
             .header(USER_AGENT, concat!("grayfin/", env!("CARGO_PKG_VERSION")))
             .header(CONNECTION, "close")
             .body(document)
-            // The error could show a header.
+            // The original error is dropped, because it could reveal a secret header.
             .map_err(|_| "the token has characters that a header cannot have".to_owned())
     }
 }

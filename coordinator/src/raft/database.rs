@@ -34,13 +34,13 @@ const SEAL_VERSION: u8 = 1;
 const SEAL_HEAD: usize = 5;
 
 /// How long to wait while an external `sqlite3` locks the file.
-const BUSY_MAX: Duration = Duration::from_secs(5);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long to wait for another coordinator's lock. If that process was killed, the kernel releases
 /// the lock a moment later, when its last thread has exited.
-const LOCK_PATIENCE: Duration = Duration::from_secs(3);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay between attempts to take the lock.
-const LOCK_PAUSE: Duration = Duration::from_millis(50);
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// All pages are copied in one step. The coordinator keeps writing meanwhile; an incremental copy
 /// would restart with each command, and never finish under load.
@@ -94,7 +94,7 @@ impl SqliteFile {
         let path = dir.join(FILE_NAME);
         let is_new = !path.exists();
         let writer = Connection::open(&path).map_err(|e| map_sql_error(&path, e))?;
-        writer.busy_timeout(BUSY_MAX).map_err(|e| map_sql_error(&path, e))?;
+        writer.busy_timeout(BUSY_TIMEOUT).map_err(|e| map_sql_error(&path, e))?;
         if !is_new {
             check_integrity(&writer, &path)?;
         }
@@ -108,7 +108,7 @@ impl SqliteFile {
             OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX,
         )
         .map_err(|e| map_sql_error(&path, e))?;
-        reader.busy_timeout(BUSY_MAX).map_err(|e| map_sql_error(&path, e))?;
+        reader.busy_timeout(BUSY_TIMEOUT).map_err(|e| map_sql_error(&path, e))?;
 
         Ok(Self {
             path,
@@ -332,12 +332,12 @@ fn lock_dir(dir: &Path) -> Result<fs::File, Error> {
         .open(dir.join("coordinator.lock"))
         .map_err(folder_error)?;
 
-    let deadline = Instant::now() + LOCK_PATIENCE;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(lock),
             Err(rustix::io::Errno::WOULDBLOCK) if Instant::now() < deadline => {
-                std::thread::sleep(LOCK_PAUSE);
+                std::thread::sleep(LOCK_RETRY_DELAY);
             }
             Err(rustix::io::Errno::WOULDBLOCK) => {
                 return Err(Error::Busy { folder: dir.to_owned() });

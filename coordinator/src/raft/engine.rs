@@ -41,16 +41,16 @@ const SNAPSHOT_EVERY: u64 = 5_000;
 const KEPT_AFTER_SNAPSHOT: u64 = 1_000;
 
 /// The timeout for confirming leadership: a heartbeat round trip to a quorum.
-const CONFIRM_MAX: Duration = Duration::from_secs(2);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The delay between attempts to confirm leadership.
-const CONFIRM_AGAIN: Duration = Duration::from_millis(50);
+const CONFIRM_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// How long a group of one may take to elect itself at the start; it needs 3 to 95 ms.
-const FORM_MAX: Duration = Duration::from_secs(10);
+const SELF_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long an election may take beyond its timers, when this coordinator steps down.
-const ASIDE_MIN: Duration = Duration::from_secs(1);
+const STEP_DOWN_MARGIN: Duration = Duration::from_secs(1);
 
 /// The timeout for the state machine to apply a committed entry.
 const APPLY_MAX: Duration = Duration::from_secs(5);
@@ -172,7 +172,8 @@ impl ReplicatedStore {
             network,
             leadership,
             stepping_down,
-            step_down_max: ASIDE_MIN + Duration::from_millis(options.timing.election_max_ms) * 4,
+            step_down_max: STEP_DOWN_MARGIN
+                + Duration::from_millis(options.timing.election_max_ms) * 4,
             incoming_snapshots,
             lag_max: Duration::from_millis(options.timing.election_min_ms),
             repair_lock: Arc::default(),
@@ -181,8 +182,8 @@ impl ReplicatedStore {
         Ok(store)
     }
 
-    /// A group of one elects itself before serving, so that its first caller is not turned away. In
-    /// a larger group the others may be down, so it serves what it has.
+    /// In a group of one, waits until this coordinator leads, so that its first caller is not
+    /// turned away. In a larger group it returns at once, because the others may be down.
     async fn await_self_election(&self) -> Result<(), Error> {
         let voters = self
             .raft
@@ -197,7 +198,7 @@ impl ReplicatedStore {
 
         let mut leadership = self.leadership.clone();
         let elected = leadership.wait_for(|l| l.leads || l.fatal.is_some());
-        match tokio::time::timeout(FORM_MAX, elected).await {
+        match tokio::time::timeout(SELF_ELECTION_TIMEOUT, elected).await {
             Ok(Ok(current)) => match &current.fatal {
                 Some(why) => Err(Error::Engine(why.clone())),
                 None => Ok(()),
@@ -273,7 +274,7 @@ impl ReplicatedStore {
     }
 
     async fn purge_first_entry(&self) -> Result<(), String> {
-        let wait = || self.raft.wait(Some(LEARN_MAX));
+        let wait = || self.raft.wait(Some(CATCH_UP_TIMEOUT));
         if self.raft.metrics().borrow().purged.is_some() || self.machine.applied().is_none() {
             return Ok(());
         }
@@ -295,21 +296,21 @@ impl Store for ReplicatedStore {
     }
 
     async fn ensure_linearizable(&self) -> Result<(), StoreRefusal> {
-        // Contacting the followers would reset their election timers.
+        // A leader that steps down must not contact followers: that resets their election timers.
         self.ensure_active()?;
         let confirmation = async {
             loop {
                 match self.raft.ensure_linearizable().await {
                     // On a busy machine a response can be late: retry.
                     Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => {
-                        tokio::time::sleep(CONFIRM_AGAIN).await;
+                        tokio::time::sleep(CONFIRM_RETRY_DELAY).await;
                     }
                     other => return other,
                 }
             }
         };
 
-        match tokio::time::timeout(CONFIRM_MAX, confirmation).await {
+        match tokio::time::timeout(CONFIRM_TIMEOUT, confirmation).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward)))) => {
                 Err(not_leader_refusal(forward))
@@ -419,7 +420,9 @@ fn track_leadership(
         loop {
             let current = {
                 let health = *health.borrow_and_update();
-                if !std::mem::replace(&mut was_diverged, health.diverged) && health.diverged {
+                let has_just_diverged = health.diverged && !was_diverged;
+                was_diverged = health.diverged;
+                if has_just_diverged {
                     tracing::error!(code = %Code::StateDiverged, "this coordinator lacks the state that was restored before it was added, and does not lead: `grayfin coordinator status` names the repair");
                 }
 
@@ -428,24 +431,23 @@ fn track_leadership(
                 let latest = metrics.borrow_and_update();
                 let is_alone = latest.membership_config.membership().voter_ids().eq([id]);
                 raft.runtime_config().heartbeat(!is_passive);
-                raft.runtime_config()
-                    .elect(!is_passive && !is_receiving && can_start_election(health, is_alone));
+                let may_elect =
+                    !is_passive && !is_receiving && can_start_election(health, is_alone);
+                raft.runtime_config().elect(may_elect);
 
                 let address = |leader: u64| {
                     let node = latest.membership_config.membership().get_node(&leader);
                     node.map_or_else(String::new, |node| node.address.clone())
                 };
                 let fatal = latest.running_state.as_ref().err().map(ToString::to_string);
+                let is_elected =
+                    latest.state == ServerState::Leader && latest.current_leader == Some(id);
+                // A passive coordinator never names itself as the leader.
+                let leader = latest.current_leader.filter(|leader| !is_passive || *leader != id);
                 Leadership {
-                    leads: fatal.is_none()
-                        && !is_passive
-                        && latest.state == ServerState::Leader
-                        && latest.current_leader == Some(id),
+                    leads: fatal.is_none() && !is_passive && is_elected,
                     term: Term(latest.current_term),
-                    leader: latest
-                        .current_leader
-                        .filter(|leader| !is_passive || *leader != id)
-                        .map(|leader| (leader, address(leader))),
+                    leader: leader.map(|leader| (leader, address(leader))),
                     fatal,
                 }
             };
@@ -483,7 +485,7 @@ fn track_leadership(
 
 /// A new member must catch up within this time. Otherwise it stays a learner, and replication
 /// continues.
-const LEARN_MAX: Duration = Duration::from_mins(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Quorums of both the old and the new membership must agree within this time.
 const CHANGE_MAX: Duration = Duration::from_secs(10);
@@ -520,9 +522,9 @@ impl ReplicatedStore {
                 self.change_members(ChangeMembers::SetNodes(nodes)).await
             }
             MembershipChange::Drop(id) => {
-                let voter = self.newest_membership().await?.voter_ids().any(|voter| voter == id);
+                let is_voter = self.newest_membership().await?.voter_ids().any(|voter| voter == id);
                 let ids = BTreeSet::from([id]);
-                self.change_members(if voter {
+                self.change_members(if is_voter {
                     ChangeMembers::RemoveVoters(ids)
                 } else {
                     ChangeMembers::RemoveNodes(ids)
@@ -532,7 +534,7 @@ impl ReplicatedStore {
             MembershipChange::StepAside => self.step_down().await,
             MembershipChange::Repair(id) => {
                 let store = self.clone();
-                // A separate task: on a slow link it takes longer than the caller waits.
+                // The repair has its own task, because on a slow link it outlasts the caller.
                 let result = tokio::spawn(async move { store.repair_member(id).await }).await;
                 result.map_err(|error| StoreRefusal::Stopped(error.to_string()))?
             }
@@ -551,12 +553,14 @@ impl ReplicatedStore {
                 let committed = self.raft.with_raft_state(|state| state.committed).await;
                 let committed =
                     committed.map_err(|fatal| StoreRefusal::Stopped(fatal.to_string()))?;
+                // The learner's last replicated entry. The outer `None` means: not the leader.
                 let matched = |m: &RaftMetrics<u64, NodeInfo>| {
                     m.replication.as_ref().map(|progress| progress.get(&id).copied().flatten())
                 };
                 let result =
                     metrics.wait_for(|m| matched(m).is_none_or(|log_id| log_id >= committed)).await;
-                if !result.is_ok_and(|m| matched(&m).is_some()) {
+                let is_still_leader = result.is_ok_and(|m| matched(&m).is_some());
+                if !is_still_leader {
                     return Err(StoreRefusal::NotLeader { leader: None });
                 }
                 if started_at.elapsed() <= self.lag_max {
@@ -565,15 +569,16 @@ impl ReplicatedStore {
             }
         };
 
-        tokio::time::timeout(LEARN_MAX, rounds).await.unwrap_or_else(|_| {
+        tokio::time::timeout(CATCH_UP_TIMEOUT, rounds).await.unwrap_or_else(|_| {
             Err(StoreRefusal::Group(format!(
                 "coordinator {id} has not caught up within {} s, so it has no vote yet. It \
                  continues copying the state: type the command again",
-                LEARN_MAX.as_secs()
+                CATCH_UP_TIMEOUT.as_secs()
             )))
         })
     }
 
+    /// Sends this coordinator's state to member `id` as a repair. One repair runs at a time.
     async fn repair_member(&self, id: u64) -> Result<(), StoreRefusal> {
         let _guard = self.repair_lock.lock().await;
         let member = self.node_info(id).await?;

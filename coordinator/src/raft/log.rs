@@ -156,6 +156,7 @@ impl LogStore {
             .map(|entry| entry.map(|entry| entry.log_id))
     }
 
+    /// Appends consecutive entries, and returns the last index of the log.
     fn store_entries(
         &self,
         connection: &Connection,
@@ -169,7 +170,7 @@ impl LogStore {
 
         for entry in entries {
             let index = entry.log_id.index;
-            // Otherwise a gap is only noticed at the next start, which cannot read the store then.
+            // Refuse a gap now. Once stored, it would make the log unreadable at the next start.
             let expected = previous.map_or(0, |previous| previous + 1);
             if index != expected {
                 return Err(Error::Gap { wanted: expected, found: index });
@@ -207,6 +208,7 @@ fn verify(file: &SqliteFile) -> Result<(u64, u64), Error> {
     })
 }
 
+/// Decodes a row of the log. The outer error comes from SQLite, the inner one from the content.
 fn decode_entry(
     file: &SqliteFile,
     row: &rusqlite::Row<'_>,

@@ -102,8 +102,8 @@ impl Network {
         Self { files, instance, machine, channels: Arc::default() }
     }
 
-    /// The connection to an address. A certificate file that cannot be read at the moment must not
-    /// bring the coordinator down.
+    /// Returns the cached connection to an address, or a new one if it is missing or too old. An
+    /// unreadable certificate file gives `unavailable`, so that the coordinator keeps running.
     fn connection(&self, address: &str) -> Result<CachedChannel, Status> {
         let mut channels = self.channels.lock();
         let existing = channels.by_address.get(address);
@@ -282,6 +282,8 @@ impl RaftNetwork<TypeConfig> for Peer {
 
         let vote = rpc.vote;
         let previous = rpc.prev_log_id;
+        // openraft cancels and retries a slow call. The transfer therefore runs in its own task,
+        // and a retry from the same log position waits for that task instead of sending again.
         let in_flight = match self.in_flight.take() {
             Some(pending) if (pending.vote, pending.previous) == (vote, previous) => {
                 // openraft sends no heartbeat meanwhile, and the member would start an election.
@@ -335,7 +337,8 @@ impl RaftNetwork<TypeConfig> for Peer {
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             called = cached.client.snapshot(request) => {
-                // Never `Network`: that would build and send the next snapshot immediately.
+                // `Unreachable` makes openraft back off. After a `Network` error, it would build
+                // and send the next snapshot immediately.
                 let answer = called.map_err(|s| unreachable(&s))?;
                 let outcome: Result<SnapshotResponse<u64>, Fatal<u64>> =
                     decode_message(answer.get_ref()).map_err(|s| unreachable(&s))?;

@@ -148,6 +148,7 @@ pub fn backup(state_dir: &Path, target: &Path) -> Result<BackupSummary, Error> {
     fs::DirBuilder::new().mode(0o700).create(&scratch).map_err(folder_error)?;
 
     let copy = scratch.join(FILE_NAME);
+    // The closure catches errors, so that the scratch directory is removed in every case.
     let result = (|| {
         let store = open_copy(state_dir, &scratch)?;
         if store.is_diverged() {
@@ -196,7 +197,7 @@ impl PendingRestore {
         let folder_error = |source| Error::Folder { folder: state_dir.to_owned(), source };
         ensure_no_state(state_dir).map_err(folder_error)?;
         let scratch = state_dir.join("restore.part");
-        // What an interrupted restore has left.
+        // An interrupted restore may have left this directory behind.
         ignore_missing(fs::remove_dir_all(&scratch)).map_err(folder_error)?;
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&scratch).map_err(folder_error)?;
         let pending = Self { state_dir: state_dir.to_owned(), scratch };
@@ -218,7 +219,7 @@ impl PendingRestore {
     pub fn commit(self) -> Result<(), Error> {
         let state_dir = &self.state_dir;
         let folder_error = |source| Error::Folder { folder: state_dir.clone(), source };
-        // One file, with whatever is still in the copy's write-ahead log.
+        // Merge the copy and its write-ahead log into one file.
         let from = self.scratch.join(FILE_NAME);
         let merged = self.scratch.join("whole.db");
         let source = Connection::open(&from).map_err(|source| Error::Sql { file: from, source })?;

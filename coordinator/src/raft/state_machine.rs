@@ -309,17 +309,20 @@ impl StateMachine {
                     .map_err(|e| self.file.sql_error(e))?;
                 let event = self.decode_event(&rollout, &body)?;
 
-                let (seq, hash) = previous
+                // Each rollout begins a new hash chain.
+                let (previous_seq, previous_hash) = previous
                     .filter(|e| e.rollout == event.rollout)
                     .map_or((0, String::new()), |e| (e.seq.0, e.hash));
-                apply::verify(seq, hash, std::slice::from_ref(&event), &sha256_hex).map_err(
-                    |e| {
-                        self.file.damaged_error(
-                            format!("the events of rollout `{rollout}`"),
-                            e.to_string(),
-                        )
-                    },
-                )?;
+                apply::verify(
+                    previous_seq,
+                    previous_hash,
+                    std::slice::from_ref(&event),
+                    &sha256_hex,
+                )
+                .map_err(|e| {
+                    self.file
+                        .damaged_error(format!("the events of rollout `{rollout}`"), e.to_string())
+                })?;
                 previous = Some(event);
             }
             Ok(())
@@ -459,6 +462,7 @@ impl StateMachine {
 
         self.file.write(Durability::Deferred, |connection| {
             self.store_effects(connection, &effects)?;
+            // Rewrite the whole state only when the commands since the last write reach its size.
             if live.pending_bytes >= live.stored_bytes.max(REWRITE_MIN) {
                 self.store_state(connection, &mut live)?;
             }
@@ -474,12 +478,12 @@ impl StateMachine {
     fn report_violations(&self, effects: &[Applied]) {
         let violations: Vec<Violation> =
             effects.iter().flat_map(|e| e.violations.iter().cloned()).collect();
-        // Not every test has a rollout that would halt.
+        // Debug builds panic, so that a test notices the violation even without a rollout to halt.
         debug_assert!(violations.is_empty(), "an invariant is broken: {violations:?}");
         if violations.is_empty() {
             return;
         }
-        // Later violations only follow from the first one.
+        // Log only the first violations: later ones are their consequences.
         if self.violations.borrow().is_empty() {
             for Violation { id, detail } in &violations {
                 tracing::error!(id, detail, "an invariant is broken");
@@ -488,6 +492,8 @@ impl StateMachine {
         self.violations.send_replace(violations);
     }
 
+    /// Replaces the state and the events with a received snapshot. A snapshot from before a restore
+    /// is refused. If the snapshot brings a newer restore, the old state is saved first.
     fn install(&self, meta: &SnapshotMeta<u64, NodeInfo>, data: &[u8]) -> Result<(), Error> {
         let (state, events) = decode_snapshot(data)
             .map_err(|detail| self.file.damaged_error("a received snapshot", detail))?;
@@ -578,7 +584,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let file = Arc::clone(&self.file);
         let read = run_blocking(move || {
             file.read(|connection| {
-                // One transaction: a newer snapshot may be stored between the two.
+                // Without a transaction, a newer snapshot could be stored between the two reads.
                 let transaction =
                     connection.unchecked_transaction().map_err(|e| file.sql_error(e))?;
                 Ok(file

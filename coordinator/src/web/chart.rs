@@ -67,7 +67,7 @@ impl Axis {
         html! { rect class=(class) x=(format!("{left:.2}%")) width=(format!("{width:.2}%")) y=(y) height=(height) {} }
     }
 
-    /// Round local times, with their labels.
+    /// Returns the time and label of each tick of the axis. Ticks fall on round local times.
     fn ticks(self, zone: &TimeZone) -> Vec<(u64, String)> {
         let interval_min_ms = (self.until_ms - self.from_ms).div_ceil(TICKS_MAX).max(1);
         let mut intervals = TICK_SECONDS.iter().map(|seconds| seconds * SECOND_MS);
@@ -133,7 +133,7 @@ pub(super) fn rollout_chart(
             svg role="img" aria-label=(translate("Timeline")) height=(bottom + if is_dense { 16 } else { 0 }) {
                 @for (number, (ms, label)) in axis.ticks(zone).into_iter().enumerate() {
                     line.grid x1=(axis.x(ms)) x2=(axis.x(ms)) y1=(AXIS_HEIGHT - 10) y2=(bottom) {}
-                    // At the right edge it would run into the heading of the downtimes.
+                    // A label at the right edge would overlap the heading "Downtime".
                     @if axis.percent(ms) < 88.0 {
                         @for y in [12].into_iter().chain(is_dense.then_some(bottom + 13)) {
                             text.minor[number % 2 == 1] x=(axis.x(ms)) y=(y) text-anchor="middle" { (label) }
@@ -198,15 +198,18 @@ pub(super) fn week_chart(window: &WindowStatus, now_ms: u64, zone: &TimeZone) ->
         Some((u64::try_from(start.timestamp().as_millisecond()).ok()?, start))
     };
     let days: Vec<(u64, Zoned)> = (0..=7).filter_map(midnight).collect();
-    let ([(from_ms, _), .., (until_ms, _)], false) =
-        (&days[..], window.open && window.next.is_empty())
-    else {
+    let is_always_open = window.open && window.next.is_empty();
+    if is_always_open {
+        return html! {};
+    }
+    let [(from_ms, _), .., (until_ms, _)] = &days[..] else {
         return html! {};
     };
 
     let axis = Axis::new(*from_ms, *until_ms);
+    // If the list of windows is full, nothing is known about the time after its last entry.
     let known_ms = window.next.get(WindowStatus::NEXT_MAX - 1).map(|last| last.until_ms);
-    // In hours, so that the page does not change every second.
+    // Round down to the hour, so that the page does not change every second.
     let hour_ms = now_ms - now_ms % (60 * MINUTE_MS);
     html! {
         svg height="28" aria-hidden="true" {

@@ -62,7 +62,8 @@ fn activity_of(event: &Event) -> Option<Activity> {
     (report.happened == ReportKind::Started).then_some(activity)
 }
 
-/// Splits events into runs with one key. An event without a key belongs to the run that it is in.
+/// Groups consecutive events that have the same key. An event without a key takes the key of the
+/// event before it, or `first` if there is none.
 fn split<'a, K: Copy + PartialEq>(
     events: &[&'a Event],
     first: K,
@@ -100,7 +101,8 @@ fn notable_events<'a>(events: &[&'a Event]) -> Vec<&'a Event> {
     attempts.filter_map(|run| run.last().copied()).collect()
 }
 
-/// `is_whole`: the events begin with the rollout's first.
+/// Renders events in collapsible groups, each followed by its notable events. `is_whole` says that
+/// `events` begins with the rollout's first event.
 pub(super) fn folded_events(
     page_ctx: &PageContext<'_>,
     events: &[&Event],
@@ -134,7 +136,7 @@ fn describe_activity(activity: Activity) -> String {
     }
 }
 
-/// The id keeps it open when the live page is updated.
+/// Renders a collapsible group. Its stable HTML id keeps it open when the live page is updated.
 fn fold(
     page_ctx: &PageContext<'_>,
     level: &str,

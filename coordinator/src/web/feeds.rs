@@ -18,12 +18,12 @@ use crate::{
 };
 
 /// Observations that are not written to the replicated state show up within this time.
-const AT_LEAST_EVERY: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// After a rendering, the feed sleeps for this multiple of the time that it took, queueing
-/// included; and at least for `REST_MIN`.
-const RESTS: u32 = 3;
-const REST_MIN: Duration = Duration::from_millis(100);
+/// included; and at least for `PAUSE_MIN`.
+const PAUSE_FACTOR: u32 = 3;
+const PAUSE_MIN: Duration = Duration::from_millis(100);
 
 /// The latest rendering of a page, shared by all of its viewers.
 #[derive(Debug, Default)]
@@ -87,10 +87,12 @@ impl Feeds {
                 });
                 out.send_replace(Some(Arc::new(RenderedPage::from_page(page))));
 
-                sleep((started_at.elapsed() * RESTS).clamp(REST_MIN, AT_LEAST_EVERY * 5)).await;
+                // Pause in proportion to the rendering time, to limit the load of a costly page.
+                sleep((started_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, REFRESH_INTERVAL * 5))
+                    .await;
                 tokio::select! {
                     Ok(()) = changes.changed() => {}
-                    () = sleep_until(started_at + AT_LEAST_EVERY) => {}
+                    () = sleep_until(started_at + REFRESH_INTERVAL) => {}
                 }
             }
         });

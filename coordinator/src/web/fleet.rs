@@ -120,6 +120,7 @@ fn fleet_rollout_section(page_ctx: &PageContext<'_>, status: &FleetRolloutStatus
     }
 }
 
+/// Renders a cluster. `member` is its wave's name and its status, if it is in the fleet rollout.
 fn cluster_row(
     page_ctx: &PageContext<'_>,
     line: &ClusterLine,
@@ -131,7 +132,8 @@ fn cluster_row(
                 span.faint { (wave) ": " }
                 @if let Some(id) = &it.rollout { a href={ "/rollout/" (id) } { (LocalizedText(&it.text)) } } @else { (LocalizedText(&it.text)) }
             }
-            @if it.state != ClusterState::Waiting || it.code != Some(grayfin_types::Code::ApprovalMissing) { (remedy_note(render_remedy(it.who, &it.remedy))) }
+            @let awaits_approval = it.state == ClusterState::Waiting && it.code == Some(grayfin_types::Code::ApprovalMissing);
+            @if !awaits_approval { (remedy_note(render_remedy(it.who, &it.remedy))) }
         }
         (week_chart(&line.window, page_ctx.wall_ms, &page_ctx.zone))
         .faint { (LocalizedText(&format!("Window: {}. ", line.window.text))) (format_labels(line)) }

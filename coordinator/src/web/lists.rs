@@ -94,6 +94,7 @@ impl ClusterOverview {
             };
             overview.up += count_nodes(Some(true));
             overview.down += count_nodes(Some(false));
+            // `unknown` counts hosts, not nodes.
             overview.unknown += count_nodes(None).min(1);
             overview.problems +=
                 facts.value.problems.len() + usize::from(host.stale_ledger.is_some());
@@ -137,6 +138,21 @@ pub(super) fn cluster_link(cluster: &ClusterId) -> Markup {
     html! { a href={ "/cluster/" (cluster) } { b { (cluster) } } }
 }
 
+/// The badge of a cluster: that of its rollout, unless this would hide an outage or a failed host.
+fn overview_label(nodes: &ClusterOverview, rollout: Option<&ClusterSummary>) -> (Tone, String) {
+    if let Some((status, view)) = rollout {
+        let (tone, label) = health_label(status, view);
+        let needs_attention = tone <= Tone::Wait;
+        let hides_outage = nodes.health.level.may_not_serve() && tone != Tone::Bad;
+        let hides_failed_host = nodes.failed_hosts > 0 && !needs_attention;
+        if !hides_outage && !hides_failed_host {
+            return (tone, label);
+        }
+    }
+    let (tone, label) = nodes.tone_and_label();
+    (tone, label.to_owned())
+}
+
 /// All clusters; those that need attention come first.
 pub(super) fn overview_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     let running = rollout_summaries(page_ctx, |status| !status.state.is_final());
@@ -148,15 +164,7 @@ pub(super) fn overview_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     let assess = |line: ClusterLine| {
         let nodes = ClusterOverview::for_cluster(page_ctx, &line.cluster);
         let rollout = by_cluster.get(&line.cluster).copied();
-        // A rollout that goes well must not hide a failed host, nor an outage.
-        let label = rollout.map(|(status, view)| health_label(status, view));
-        let label =
-            label.filter(|(tone, _)| !nodes.health.level.may_not_serve() || *tone == Tone::Bad);
-        let (tone, text) =
-            match label.filter(|(tone, _)| nodes.failed_hosts == 0 || *tone <= Tone::Wait) {
-                Some(label) => label,
-                None => (nodes.tone_and_label().0, nodes.tone_and_label().1.to_owned()),
-            };
+        let (tone, text) = overview_label(&nodes, rollout);
         (tone, text, line, nodes, rollout)
     };
     let mut rows: Vec<_> = fleet::fleet_overview(page_ctx.state, page_ctx.view)
@@ -169,7 +177,7 @@ pub(super) fn overview_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     let summary = html! {
         (loss_alerts(page_ctx, &with_loss))
         .tiles {
-            (tile(Tone::Bad, rows.iter().filter(|it| it.0 <= Tone::Wait).count(), "need attention"))
+            (tile(Tone::Bad, rows.iter().filter(|(tone, ..)| *tone <= Tone::Wait).count(), "need attention"))
             (tile(Tone::Works, running.len(), "under way"))
             (tile(Tone::Plain, rows.len(), "clusters"))
             (tile(Tone::Plain, hosts.len(), "hosts"))
@@ -188,9 +196,9 @@ pub(super) fn overview_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     let empty_text = "No host has joined yet: `grayfin help install.md`.";
     let list = query.render_list(&rows, empty_text, |(tone, label, line, nodes, rollout)| {
         let middle = html! {
-            @if let Some((status, now)) = rollout {
-                p { a href={ "/rollout/" (status.id) } { (translate(&rollout_title(status))) } ": " (LocalizedText(&now.now)) }
-                (host_progress_bar(now))
+            @if let Some((status, situation)) = rollout {
+                p { a href={ "/rollout/" (status.id) } { (translate(&rollout_title(status))) } ": " (LocalizedText(&situation.now)) }
+                (host_progress_bar(situation))
             }
             (nodes.describe()) " " span.faint { (format_labels(line)) }
         };
@@ -313,13 +321,15 @@ fn host_row(
     };
 
     let age_max_ms = page_ctx.ctx.config.policy(cluster).fact_age_max_ms;
-    let status = match line {
-        HostLine { connected: false, .. } => badge(Tone::Wait, "not connected"),
-        _ if line.facts_age_ms.is_none_or(|age_ms| age_ms > age_max_ms) => {
-            badge(Tone::Wait, "no news")
-        }
-        HostLine { open_lock: Some(_), .. } => badge(Tone::Works, "locked"),
-        HostLine { .. } => html! { "Grayfin " (line.agent_version) },
+    let is_stale = line.facts_age_ms.is_none_or(|age_ms| age_ms > age_max_ms);
+    let status = if !line.connected {
+        badge(Tone::Wait, "not connected")
+    } else if is_stale {
+        badge(Tone::Wait, "no news")
+    } else if line.open_lock.is_some() {
+        badge(Tone::Works, "locked")
+    } else {
+        html! { "Grayfin " (line.agent_version) }
     };
     row(html! { b { (line.host) } }, middle, status)
 }

@@ -183,7 +183,8 @@ impl WebService {
             };
             let mut leader = WebClient::new(self.leader_channel(address)?)
                 .max_decoding_message_size(MESSAGE_MAX);
-            // This coordinator's certificate may have been renewed: the next call reloads it.
+            // After an error, forget the channel. The next call then reloads this coordinator's
+            // certificate, which may have been renewed.
             let drop_channel = |_: &Status| *self.0.leader.lock() = None;
             auth::parse_document(
                 "Page",
@@ -219,7 +220,7 @@ impl WebService {
         let ctx = Arc::clone(ctx);
         let web = Arc::clone(&self.0);
         let render = move || {
-            // A copy, so that rendering never blocks a decision.
+            // Copy the view, so that rendering never blocks a decision.
             let (state, view) = (ctx.store.state(), ctx.view.read(View::clone));
             let page_ctx = PageContext {
                 ctx: &ctx,

@@ -188,10 +188,12 @@ pub(super) fn error_page(last: Option<Page>, why: &str) -> Page {
             p { (LocalizedText(why)) } p { (LocalizedText("`grayfin coordinators` shows how they are.")) }
         }
     };
-    page.parts
-        .iter_mut()
-        .filter(|(id, _)| id == TROUBLE)
-        .for_each(|(_, part)| part.clone_from(&text.0));
+    let note = text.into_string();
+    for (id, part) in &mut page.parts {
+        if id == TROUBLE {
+            part.clone_from(&note);
+        }
+    }
     page
 }
 
@@ -236,11 +238,14 @@ pub(super) fn badge(tone: Tone, word: &str) -> Markup {
 
 /// A rollout's status as a colour and a label.
 pub(super) fn health_label(status: &RolloutStatus, situation: &StatusView) -> (Tone, String) {
+    if status.unacknowledged_loss().is_some() {
+        return (Tone::Bad, "rows lost".to_owned());
+    }
+    if situation.health.as_ref().is_some_and(|it| it.alarm) {
+        return (Tone::Bad, "alarm".to_owned());
+    }
+
     match situation.standing {
-        _ if status.unacknowledged_loss().is_some() => (Tone::Bad, "rows lost".to_owned()),
-        _ if situation.health.as_ref().is_some_and(|it| it.alarm) => {
-            (Tone::Bad, "alarm".to_owned())
-        }
         RolloutHealth::Halted => (Tone::Bad, "halted".to_owned()),
         RolloutHealth::NeedsOperator if status.state != RolloutState::Paused => {
             (Tone::Wait, "needs you".to_owned())
@@ -280,8 +285,8 @@ pub(super) fn render_remedy(who: Option<Responsible>, remedy: &str) -> Option<Ma
     Some(html! { b { (translate(&format!("{}: ", who.describe()))) } (LocalizedText(remedy)) })
 }
 
-/// The one command to type, and its goals. The commands for work by hand are folded, with `others`
-/// among them.
+/// Renders the repair command and the menu of its goals. A collapsed section holds the manual
+/// steps and the caller's markup `others`.
 pub(super) fn render_ways_out(ways_out: &WaysOut, others: &Markup) -> Markup {
     html! {
         p.command { code { (repair_command(&ways_out.cluster)) } }

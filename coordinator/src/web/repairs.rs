@@ -21,7 +21,8 @@ pub(super) struct Repairs {
 }
 
 impl Repairs {
-    /// `timeline` gives `None` where the events cannot be read.
+    /// Finds the rollouts that `rollout` repairs, those that repair it, and the outages of hosts
+    /// that were left down. `timeline` gives `None` where the events cannot be read.
     pub(super) fn find(
         state: &State,
         rollout: &Rollout,
@@ -33,15 +34,23 @@ impl Repairs {
             let Some(position) = history.iter().position(|it| it.id == rollout.id) else {
                 continue;
             };
+            // `after` begins with `rollout` itself.
             let (before, after) = history.split_at(position);
-            let is_repair = |it: &&&Rollout| it.plan.failed_hosts.contains(host);
-            repairs
-                .earlier
-                .extend(before.last().filter(|_| is_repair(&&rollout)).map(|it| it.id.clone()));
-            repairs.later.extend(after.get(1).filter(is_repair).map(|it| it.id.clone()));
+            let is_repair = |it: &Rollout| it.plan.failed_hosts.contains(host);
+            if let Some(previous) = before.last()
+                && is_repair(rollout)
+            {
+                repairs.earlier.push(previous.id.clone());
+            }
+            if let Some(next) = after.get(1)
+                && is_repair(next)
+            {
+                repairs.later.push(next.id.clone());
+            }
 
             let has_left_down =
                 |it: &&&Rollout| it.host(host).is_some_and(|run| run.is_left_down());
+            // The outage begins in the rollout at `first`, and ends in `last`, if that exists.
             let first = position - before.iter().rev().take_while(has_left_down).count();
             let last = position + after.iter().take_while(has_left_down).count();
             if first == last {
@@ -53,9 +62,9 @@ impl Repairs {
             };
             let from_ms = outages_at(first).and_then(|it| Some(it.last()?.from_ms));
             let until_ms = outages_at(last).and_then(|it| it.first()?.until_ms);
-            repairs
-                .outages
-                .extend(from_ms.map(|from_ms| (host.clone(), Span { from_ms, until_ms })));
+            if let Some(from_ms) = from_ms {
+                repairs.outages.insert(host.clone(), Span { from_ms, until_ms });
+            }
         }
 
         repairs.earlier.dedup();

@@ -75,13 +75,13 @@ fn render_rollout(page_ctx: &PageContext<'_>, id: &str, is_report: bool) -> Opti
         (events_section(page_ctx, events, is_report))
     };
 
-    // Without its events, a summary would claim that nothing has happened.
+    // A summary needs a readable timeline, or it would claim that nothing has happened.
     let timeline = timeline.as_ref().ok();
-    let summary = timeline.filter(|_| is_report || status.state.is_final());
+    let wants_summary = is_report || status.state.is_final();
     let timeline_of = |other: &Rollout| {
         page_ctx.timelines.get(page_ctx.ctx.store.as_ref(), page_ctx.state, other).ok()
     };
-    let summary = summary.map(|timeline| {
+    let summary = timeline.filter(|_| wants_summary).map(|timeline| {
         let repairs = super::repairs::Repairs::find(page_ctx.state, rollout, timeline_of);
         Summary::new(rollout, &status, timeline, repairs, page_ctx.wall_ms)
     });
@@ -137,13 +137,13 @@ fn headline(
     situation: &StatusView,
 ) -> Markup {
     let (tone, label) = health_label(status, situation);
-    // While a rollout is working, nodes are down and leaders change on purpose.
+    // The impact is shown only for a stalled rollout. A working one stops nodes on purpose.
     let is_stalled =
         matches!(situation.standing, RolloutHealth::Halted | RolloutHealth::NeedsOperator)
             || status.unacknowledged_loss().is_some();
     let outlook = is_stalled
         .then(|| impact::for_rollout(page_ctx.state, page_ctx.view, rollout, page_ctx.now_ms));
-    // The headline of a halt or a pause begins with the word of its badge.
+    // The headline of a halt or a pause already names the state, so it needs no badge.
     let names_state = label == status.state.to_string()
         && matches!(status.state, RolloutState::Halted | RolloutState::Paused);
 
@@ -213,8 +213,8 @@ fn waits_section(
     html! {
         @if has_problem { h2 { (translate("What is wrong")) } } @else if !situation.waits.is_empty() { h2 { (translate("What it waits for")) } }
         @for wait in &situation.waits {
-            @let of_person = if situation.standing == RolloutHealth::Halted || status.unacknowledged_loss().is_some() { Tone::Bad } else { Tone::Wait };
-            @let tone = if wait.who == Responsible::Automatic { Tone::Works } else { of_person };
+            @let attention_tone = if situation.standing == RolloutHealth::Halted || status.unacknowledged_loss().is_some() { Tone::Bad } else { Tone::Wait };
+            @let tone = if wait.who == Responsible::Automatic { Tone::Works } else { attention_tone };
             div class={ "note " (tone) } {
                 p { (LocalizedText(&wait.text)) " " span.faint { "(" (wait.code) ")" } }
                 (progress_bar(wait.progress.as_ref()))
@@ -302,7 +302,7 @@ fn comparison_section(situation: &StatusView) -> Markup {
                     html! {
                         div { (translate("Query")) " " (query_before) " → " (query_now) }
                         div { (translate("Ping")) " " (ping_before) " → " (ping_now) }
-                        @if let Some([before, situation, limit]) = it.memory() { div { (translate("Memory")) " " (before) " → " (situation) span.faint { " / " (limit) } } }
+                        @if let Some([before, now, limit]) = it.memory() { div { (translate("Memory")) " " (before) " → " (now) span.faint { " / " (limit) } } }
                     },
                     html! { span class=[it.failed.then_some("word bad")] { (LocalizedText(&it.result)) } },
                 ))
@@ -336,36 +336,43 @@ fn canary_section(status: &RolloutStatus, situation: &StatusView) -> Markup {
     }
 }
 
-/// The current checks; once the rollout has ended, those before the last host.
+/// The title and findings of the newest recorded checks. Skips site checks, and events in which
+/// nothing was judged.
+fn last_recorded_checks(
+    page_ctx: &PageContext<'_>,
+    events: &[Event],
+) -> Option<(String, Vec<Finding>)> {
+    for event in events.iter().rev() {
+        if event.body.site_check().is_some() || event.body.has_only_unjudged() {
+            continue;
+        }
+        if let EventBody::Gates { host, findings } = &event.body {
+            let time = page_ctx.format_time(event.at_ms, "%H:%M:%S");
+            let title = match host {
+                Some(host) => format!("Checks before {host} was stopped, at {time}"),
+                None => format!("Checks at {time}"),
+            };
+            return Some((title, findings.clone()));
+        }
+    }
+    None
+}
+
+/// Renders the current checks. If there are none or the rollout has ended, renders the last
+/// recorded ones.
 fn checks_section(
     page_ctx: &PageContext<'_>,
     rollout: &Rollout,
     events: &[Event],
     is_report: bool,
 ) -> Markup {
-    let last_recorded = || {
-        let newest_first = events
-            .iter()
-            .rev()
-            .filter(|event| event.body.site_check().is_none() && !event.body.has_only_unjudged());
-        let mut gate_results = newest_first.filter_map(|event| {
-            let EventBody::Gates { host, findings } = &event.body else { return None };
-            let time = page_ctx.format_time(event.at_ms, "%H:%M:%S");
-            let title = match host {
-                Some(host) => format!("Checks before {host} was stopped, at {time}"),
-                None => format!("Checks at {time}"),
-            };
-            Some((title, findings.clone()))
-        });
-        gate_results.next()
-    };
-
     let current =
         explain(page_ctx.state, page_ctx.view, &rollout.id, page_ctx.now_ms).map(|it| it.gates);
     let current =
         current.filter(|findings: &Vec<Finding>| !findings.is_empty() && !rollout.state.is_final());
-    let Some((title, findings)) =
-        current.map(|findings| ("Checks".to_owned(), findings)).or_else(last_recorded)
+    let Some((title, findings)) = current
+        .map(|findings| ("Checks".to_owned(), findings))
+        .or_else(|| last_recorded_checks(page_ctx, events))
     else {
         return html! {};
     };

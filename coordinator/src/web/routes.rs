@@ -141,12 +141,14 @@ impl RouterState {
         language: Language,
     ) -> Result<(Principal, Feed), StatusCode> {
         let principal = self.authenticate(headers).ok_or(StatusCode::FORBIDDEN)?;
-        if !connect_info.try_mark_authenticated(|| {
+        let has_connection_slot = connect_info.try_mark_authenticated(|| {
             self.connections.try_acquire(&principal.name, CONNECTIONS_MAX)
-        }) {
+        });
+        if !has_connection_slot {
             return Err(StatusCode::TOO_MANY_REQUESTS);
         }
 
+        // An overlong address is replaced with that of a page that does not exist.
         let path = if address.len() > ADDRESS_MAX { "/none" } else { address };
         let path = path.to_owned();
         let language = language.code().to_owned();
@@ -250,6 +252,7 @@ async fn show_page(
     (status, language_cookie, Html(rendering.page.to_live_html(&principal.name))).into_response()
 }
 
+/// Streams the changed parts of a page to the browser, as server-sent events.
 async fn stream_events(
     State(site): State<RouterState>,
     Extension(connect_info): Extension<ConnectInfo>,

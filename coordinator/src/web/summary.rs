@@ -151,6 +151,7 @@ impl WaiverKind {
     }
 }
 
+/// Lists the consents of all kinds that operators gave for a rollout.
 fn waivers(rollout: &Rollout, timeline: &Timeline) -> Vec<Waiver> {
     let mut waivers = Vec::new();
     let mut add = |kind, subject: &str, by: &str, reason: &str| {
@@ -159,12 +160,10 @@ fn waivers(rollout: &Rollout, timeline: &Timeline) -> Vec<Waiver> {
     };
 
     let plan = &rollout.plan;
-    if let Some(consent) = rollout.loss.as_ref().and_then(|consent| consent.acknowledged.as_ref()) {
+    if let Some(consent) = rollout.loss.as_ref().and_then(|loss| loss.acknowledged.as_ref()) {
         add(WaiverKind::LostRows, "", &consent.by, &consent.reason);
     }
-    if let Some(consent) =
-        rollout.unverified.as_ref().and_then(|consent| consent.acknowledged.as_ref())
-    {
+    if let Some(consent) = rollout.unverified.as_ref().and_then(|rows| rows.acknowledged.as_ref()) {
         add(WaiverKind::UnverifiedRows, "", &consent.by, &consent.reason);
     }
 
@@ -339,7 +338,7 @@ impl Summary {
         }
     }
 
-    /// The worst comes first.
+    /// Renders a note for each problem and each consent, the most serious first.
     fn render_bad_news(&self, page_ctx: &PageContext<'_>) -> Markup {
         let hosts_where = |predicate: fn(&HostSummary) -> bool| {
             let names: Vec<&str> =

@@ -96,6 +96,7 @@ impl Lane {
         self.outages.last().is_some_and(|it| it.until_ms.is_none())
     }
 
+    /// Updates the host's outages and its clock offset from one report of its host agent.
     fn apply(&mut self, report: &Report, received_ms: u64) {
         let at_ms = report.at_ms;
         let offset_ms = received_ms.cast_signed().saturating_sub(at_ms.cast_signed());
@@ -107,10 +108,12 @@ impl Lane {
                 self.stop_began_ms.get_or_insert(at_ms);
             }
             ReportKind::Finished { .. } if is_step(Step::Stop) && self.stopped != self.nodes => {
-                // The node whose report is lost may have been the first.
+                // The stop of some node was not reported. That node may have stopped first, so the
+                // outage is counted from the time at which stopping began.
                 self.infer_stop();
                 if let (Some(outage), Some(ms)) = (self.outages.last_mut(), self.stop_began_ms) {
-                    (outage.from_ms, self.is_upper_bound) = (outage.from_ms.min(ms), true);
+                    outage.from_ms = outage.from_ms.min(ms);
+                    self.is_upper_bound = true;
                 }
             }
             ReportKind::Finished { .. } if is_step(self.first_stop) => self.infer_stop(),
@@ -118,7 +121,7 @@ impl Lane {
                 self.apply_node_state(alias, state, at_ms);
             }
             ReportKind::State { state: SequenceState::Lent } => {
-                // What the tool does with the host is not reported.
+                // The other tool reports nothing, so a lent host counts as down from now on.
                 self.stop_began_ms = Some(at_ms);
                 self.infer_stop();
             }

@@ -177,8 +177,8 @@ static TEMPLATES: LazyLock<HashMap<String, Vec<Template>>> = LazyLock::new(|| {
     all
 });
 
-/// Returns the templates that parts of a text may have been formatted from; of two that explain
-/// equally much, the first wins.
+/// Returns the templates that parts of a text may have been formatted from, by descending
+/// weight. The parser prefers the earlier of two templates that match equally well.
 pub(crate) fn candidate_templates(text: &str) -> Vec<&'static Template> {
     let lowercase = text.to_ascii_lowercase();
     let mut words: Vec<&str> =
@@ -190,6 +190,7 @@ pub(crate) fn candidate_templates(text: &str) -> Vec<&'static Template> {
     let is_in_text = |literal: &str| lowercase.contains(&literal.to_ascii_lowercase());
     let mut candidates: Vec<&Template> =
         templates.filter(|it| it.literals().all(is_in_text)).collect();
+    // A one-word template must not translate a name that happens to be that word.
     NAMES.with_borrow(|names| {
         candidates.retain(|it| it.only_word.as_ref().is_none_or(|word| !names.contains(word)));
     });

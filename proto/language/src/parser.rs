@@ -74,9 +74,11 @@ impl Parse<'_> {
         }
     }
 
+    /// Concatenates two parses, and adds up their scores.
     fn joined_with(&self, separator: &str, next: &Self) -> Self {
         let mut translation = self.translation.clone();
-        if separator.starts_with("  ") || separator.contains('·') {
+        let is_column_gap = separator.starts_with("  ") || separator.contains('·');
+        if is_column_gap {
             translation.extend([separator, &next.translation]);
         } else {
             append_spaced(&mut translation, separator);
@@ -157,6 +159,8 @@ impl<'a> LineParser<'a> {
         Self { templates, cache: HashMap::new(), tries: 0, depth: 0 }.parse_part(line, true)
     }
 
+    /// Returns the best parse of `text`, and caches it. With `is_sequence`, the text may consist of
+    /// several sentences.
     fn parse_part(&mut self, text: &'a str, is_sequence: bool) -> Rc<Parse<'a>> {
         let text = text.trim_matches(' ');
         if let Some(cached) = self.cache.get(&(text, is_sequence)) {
@@ -179,8 +183,11 @@ impl<'a> LineParser<'a> {
         best
     }
 
-    /// Parses texts with punctuation between them, and at the ends.
+    /// Parses sentences that punctuation or spaces separate, and keeps the best result in `best`.
+    /// A parse's `explained` counts the characters that templates match. Its `foreign` measures the
+    /// prose that stays untranslated.
     fn parse_sequence(&mut self, text: &'a str, best: &mut Parse<'a>) {
+        // Split off a leading or trailing punctuation mark, and parse the remainder.
         let empty = Parse::verbatim("");
         let mut chars = text.chars();
         if let Some(mark) = chars.next().and_then(full_width)
@@ -199,7 +206,8 @@ impl<'a> LineParser<'a> {
 
         best.replace_if_better((*self.parse_part(text, false)).clone());
         if best.foreign == 0 && best.explained == 0 {
-            // `controller, data` may be words, but `db1, backup` are names.
+            // Translate a list only if each item is quoted or translatable, as in
+            // `controller, data`. Otherwise it is a list of names, such as `db1, backup`.
             let mut parts = text.split(", ");
             if !parts.all(|part| is_quote(part) || self.parse_part(part, false).explained > 0) {
                 return;
@@ -211,7 +219,11 @@ impl<'a> LineParser<'a> {
         let is_name = |(before, separator, _): &Conjunction<'_>| {
             matches!(*separator, "：" | " ") && Parse::verbatim(before).is_understood
         };
-        splits.drain(..splits.iter().position(|it| it.1 == "：" && is_name(it)).unwrap_or(0));
+        // Never split inside such a subject.
+        let subject_end = splits
+            .iter()
+            .position(|split @ (_, separator, _)| *separator == "：" && is_name(split));
+        splits.drain(..subject_end.unwrap_or(0));
         for split @ (before, separator, after) in splits.into_iter().rev() {
             self.tries += 1 + text.len() / 50;
             if self.tries >= TRIES_MAX {
@@ -228,7 +240,7 @@ impl<'a> LineParser<'a> {
             }
 
             let mut rest = self.parse_part(after, true);
-            // A few words after foreign text are foreign too.
+            // A short match after untranslated prose is probably a coincidence: ignore it.
             if first.foreign > 0 && rest.explained < WEIGHT_SURE && separator != "；" {
                 rest =
                     Rc::new(Parse { foreign: after.len(), ..Parse::verbatim(after.trim_start()) });
@@ -239,8 +251,8 @@ impl<'a> LineParser<'a> {
                 continue;
             }
 
-            // Appended text is not part of the last placeholder value. After a comma a list may
-            // continue.
+            // In a tie, two sentences beat one whose last placeholder swallows the second. After
+            // a comma, the second must begin like a template: it could be the rest of a list.
             let is_appended = rest.explained > 0
                 && separator != " "
                 && (separator != "，" || self.is_template_start(after));
@@ -261,21 +273,30 @@ impl<'a> LineParser<'a> {
         for (offset, ch) in text.char_indices() {
             let (before, rest) = text.split_at(offset);
             let after = rest.get(ch.len_utf8()..).unwrap_or_default();
-            match ch {
-                '`' => is_quoted = !is_quoted,
-                _ if is_quoted => {}
-                '(' => depth += 1,
-                ')' => depth = depth.saturating_sub(1),
-                _ if depth > 0 || before.is_empty() || before.ends_with(' ') => {}
-                ' ' if after.starts_with([' ', '·']) => {
+            if ch == '`' {
+                is_quoted = !is_quoted;
+                continue;
+            }
+            if is_quoted {
+                continue;
+            }
+
+            let may_split = depth == 0 && !before.is_empty() && !before.ends_with(' ');
+            let precedes_single_space = after.starts_with(' ') && !after.starts_with("  ");
+            if ch == '(' {
+                depth += 1;
+            } else if ch == ')' {
+                depth = depth.saturating_sub(1);
+            } else if may_split {
+                if ch == ' ' && after.starts_with([' ', '·']) {
                     let after = rest.trim_start_matches([' ', '·']);
-                    splits.push((before, rest.split_at(rest.len() - after.len()).0, after));
+                    let (column_gap, _) = rest.split_at(rest.len() - after.len());
+                    splits.push((before, column_gap, after));
+                } else if ch == ' ' && self.is_separating_space(before, after) {
+                    splits.push((before, " ", after));
+                } else if precedes_single_space && let Some(mark) = full_width(ch) {
+                    splits.push((before, mark, after));
                 }
-                ' ' if self.is_separating_space(before, after) => splits.push((before, " ", after)),
-                _ if after.starts_with(' ') && !after.starts_with("  ") => {
-                    splits.extend(full_width(ch).map(|mark| (before, mark, after)));
-                }
-                _ => {}
             }
         }
         splits
@@ -334,8 +355,11 @@ impl<'a> LineParser<'a> {
         captures: &mut Vec<(PlaceholderKind, &'static str, &'a str)>,
         best: &mut Parse<'a>,
     ) {
+        if self.tries >= TRIES_MAX {
+            return;
+        }
+
         match segments {
-            _ if self.tries >= TRIES_MAX => {}
             [] if text.is_empty() => {
                 best.replace_if_better(self.fill_template(template, captures).unwrap_or_default());
             }
@@ -357,11 +381,13 @@ impl<'a> LineParser<'a> {
 
                 self.tries += 1 + text.len() / 50;
                 for (value, rest) in self.value_splits(text, remaining.first()) {
-                    let has_conflict = captures.iter().any(|it| it.1 == name && it.2 != value);
-                    if is_valid_value(*kind, value)
-                        && !(is_first && has_separator(value))
-                        && (*kind == PlaceholderKind::Grammar || !has_conflict)
-                    {
+                    // A repeated placeholder needs the same value each time, unless it is grammar.
+                    let has_conflict = *kind != PlaceholderKind::Grammar
+                        && captures.iter().any(|&(_, other_name, other_value)| {
+                            other_name == name && other_value != value
+                        });
+                    let swallows_earlier_text = || is_first && has_separator(value);
+                    if is_valid_value(*kind, value) && !swallows_earlier_text() && !has_conflict {
                         captures.push((*kind, name, value));
                         self.match_segments(template, remaining, rest, captures, best);
                         captures.pop();
@@ -382,7 +408,8 @@ impl<'a> LineParser<'a> {
         // Between two placeholders there is punctuation, or the second value begins like a
         // template.
         let may_end = |(value, rest): &(&str, &str)| {
-            let is_marked = rest.starts_with(MARKS.map(|it| it.0)) && rest.get(1..2) == Some(" ");
+            let is_marked =
+                rest.starts_with(MARKS.map(|(mark, _)| mark)) && rest.get(1..2) == Some(" ");
             let is_spaced = rest.starts_with(' ') || value.ends_with(' ');
             let is_apart = || {
                 !value.trim().contains(' ')
@@ -393,15 +420,15 @@ impl<'a> LineParser<'a> {
                 || rest.is_empty()
                 || is_marked
                 || value.ends_with(": ")
-                || is_spaced && is_apart()
+                || (is_spaced && is_apart())
         };
 
         match next {
             None => vec![(text, "")],
             Some(TemplateSegment::Literal(literal)) => {
-                splits.filter(|it| it.1.starts_with(literal.as_str())).collect()
+                splits.filter(|(_, rest)| rest.starts_with(literal.as_str())).collect()
             }
-            // The second one is the one that may be empty.
+            // Try the longest value first: of two adjacent placeholders, the second may be empty.
             Some(TemplateSegment::Placeholder(..)) => splits.rev().filter(may_end).collect(),
         }
     }
@@ -415,17 +442,19 @@ impl<'a> LineParser<'a> {
         let mut parse =
             Parse { explained: template.weight, is_understood: true, ..Parse::default() };
         // A plural `s` counts as the template's own text.
-        parse.explained +=
-            captures.iter().filter(|it| it.0 == PlaceholderKind::Grammar && it.2 == "s").count();
+        parse.explained += captures
+            .iter()
+            .filter(|(kind, _, value)| *kind == PlaceholderKind::Grammar && *value == "s")
+            .count();
 
         let mut translations = HashMap::new();
         for (kind, name, value) in
-            captures.iter().copied().filter(|it| it.0 != PlaceholderKind::Grammar)
+            captures.iter().copied().filter(|(kind, ..)| *kind != PlaceholderKind::Grammar)
         {
-            // No name is like `3 hosts`.
+            // An amount such as `3 hosts` cannot be a name, so it is translated as nested text.
             let is_amount = value
                 .split_once(' ')
-                .is_some_and(|it| is_valid_value(PlaceholderKind::Number, it.0));
+                .is_some_and(|(first_word, _)| is_valid_value(PlaceholderKind::Number, first_word));
             if is_fraction(template) && !value.starts_with(|it: char| it.is_ascii_digit()) {
                 return None;
             }
@@ -436,6 +465,8 @@ impl<'a> LineParser<'a> {
             } else {
                 Rc::new(Parse::verbatim(value))
             };
+            // A short template also matches unrelated sentences. It accepts unknown prose as a
+            // value only after a colon or in quotes.
             if !value_parse.is_understood
                 && template.weight < WEIGHT_SURE
                 && !is_delimited(template, name)
@@ -445,7 +476,9 @@ impl<'a> LineParser<'a> {
 
             parse.explained += value_parse.explained;
             parse.foreign += value_parse.foreign;
-            parse.values.extend((!value.is_empty()).then_some((name, value.trim_matches(' '))));
+            if !value.is_empty() {
+                parse.values.push((name, value.trim_matches(' ')));
+            }
             parse.values.extend(&value_parse.values);
             let text = if value_parse.explained == 0 { value } else { &value_parse.translation };
             translations.insert(name, (kind, text.to_owned()));
@@ -455,9 +488,10 @@ impl<'a> LineParser<'a> {
         for segment in &template.chinese {
             let (is_nested, text) = match segment {
                 TemplateSegment::Literal(literal) => (false, literal),
-                TemplateSegment::Placeholder(_, name) => translations
-                    .get(name.as_str())
-                    .map(|it| (it.0 == PlaceholderKind::Nested, &it.1))?,
+                TemplateSegment::Placeholder(_, name) => {
+                    let (kind, translation) = translations.get(name.as_str())?;
+                    (*kind == PlaceholderKind::Nested, translation)
+                }
             };
             if is_nested || follows_nested {
                 append_spaced(&mut parse.translation, text);

@@ -24,9 +24,10 @@ pub fn parse_address(text: &str) -> Result<String, AddressError> {
     }
 
     let invalid = || AddressError(format!("`{text}` is not an address: write it as `db1:7430`"));
-    let (host, port) = if text.parse::<Ipv6Addr>().is_ok() {
+    if text.parse::<Ipv6Addr>().is_ok() {
         return Ok(format!("[{text}]:{PORT}"));
-    } else if text.ends_with(']') {
+    }
+    let (host, port) = if text.ends_with(']') {
         (text, None)
     } else {
         text.rsplit_once(':').map_or((text, None), |(host, port)| (host, Some(port)))

@@ -142,8 +142,8 @@ pub fn wrap(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// Splits text at spaces, except for those between backticks. Backticks in a quotation are not
-/// ours.
+/// Splits text at spaces, except for those between backticks. Backticks inside «…» belong to quoted
+/// text, and do not mark a command.
 fn split_words(text: &str) -> Vec<String> {
     let mut words = vec![String::new()];
     let mut in_command = false;
@@ -152,6 +152,7 @@ fn split_words(text: &str) -> Vec<String> {
     for (offset, letter) in text.char_indices() {
         match letter {
             '«' | '»' if !in_command => in_quotation = letter == '«' && text.contains('»'),
+            // The last backtick cannot open a command, because nothing would close it.
             '`' if !in_quotation => in_command = !in_command && Some(offset) != last_backtick,
             _ => {}
         }
@@ -175,11 +176,14 @@ fn split_at_breaks(word: &str) -> Vec<String> {
     for letter in word.chars() {
         let last = parts.last().map_or("", String::as_str);
         let is_open = is_quoted || last.ends_with(|it| OPENING.contains(it));
-        is_quoted ^= has_paired_backticks && letter == '`';
+        if has_paired_backticks && letter == '`' {
+            is_quoted = !is_quoted;
+        }
         let is_next_to_wide =
             last.chars().next_back().is_none_or(|it| is_wide(it) || is_wide(letter));
+        let may_break = is_next_to_wide && !is_open && !CLOSING.contains(letter);
         match parts.last_mut() {
-            Some(last) if is_open || !is_next_to_wide || CLOSING.contains(letter) => {
+            Some(last) if !may_break => {
                 last.push(letter);
             }
             Some(_) | None => parts.push(letter.to_string()),

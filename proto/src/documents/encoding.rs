@@ -46,7 +46,7 @@ fn detect_and_decode(bytes: &[u8]) -> DecodedText {
 
     match std::str::from_utf8(bytes) {
         Ok(text) => DecodedText { text: text.to_owned(), guessed: false },
-        // A superset of GBK.
+        // Assume GB18030, a superset of the Chinese encoding GBK.
         Err(_) => {
             let (text, _) = GB18030.decode_without_bom_handling(bytes);
             DecodedText { text: text.into_owned(), guessed: true }

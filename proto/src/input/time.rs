@@ -55,7 +55,8 @@ impl FromStr for Duration {
         let invalid = || refuse("write for example `500ms`, `90s`, `2m` or `1h30m`");
         let clean =
             CHINESE_UNITS.iter().fold(fold(text), |text, (unit, short)| text.replace(unit, short));
-        if !clean.is_empty() && clean.bytes().all(|it| it.is_ascii_digit()) {
+        let is_bare_number = !clean.is_empty() && clean.bytes().all(|it| it.is_ascii_digit());
+        if is_bare_number {
             let ms = clean.parse().ok().and_then(|seconds: u64| seconds.checked_mul(1_000));
             return ms.map(|ms| Self { ms, lacks_unit: true }).ok_or_else(invalid);
         }
@@ -204,6 +205,22 @@ pub enum Moment {
     At(Timestamp),
 }
 
+/// Parses an ISO date and time. Without a zone or an offset, the zone of `now` applies.
+fn parse_with_default_zone(text: &str, now: &Zoned) -> Option<Timestamp> {
+    if let Ok(zoned) = text.parse::<Zoned>() {
+        return Some(zoned.timestamp());
+    }
+    if let Ok(timestamp) = text.parse::<Timestamp>() {
+        return Some(timestamp);
+    }
+    // An unknown zone in brackets must not be replaced with the default zone.
+    if text.contains('[') {
+        return None;
+    }
+    let local = text.parse::<DateTime>().ok()?.to_zoned(now.time_zone().clone()).ok()?;
+    Some(local.timestamp())
+}
+
 /// Reads `now`, a date, or a date with a time and perhaps an offset or a zone. Without those, the
 /// zone is that of `now`.
 pub fn parse_moment(text: &str, now: &Zoned) -> Result<Moment, String> {
@@ -216,22 +233,15 @@ pub fn parse_moment(text: &str, now: &Zoned) -> Result<Moment, String> {
     let weekday =
         clean.split_once(' ').and_then(|(first, rest)| Some((weekday_offset(first)?, rest)));
     let clean = weekday.map_or(clean.as_str(), |(_, rest)| rest);
-    let parse_timestamp = |text: &str| {
-        let local = || text.parse::<DateTime>().ok()?.to_zoned(now.time_zone().clone()).ok();
-        let zoned = text.parse::<Zoned>().ok().map(|it| it.timestamp());
-        // A zone that is not known must not be ignored.
-        let unzoned = || {
-            text.parse().ok().or_else(|| Some(local().filter(|_| !text.contains('['))?.timestamp()))
-        };
-        zoned.or_else(unzoned).map(Moment::At)
+    let parse_timestamp = |text: &str| parse_with_default_zone(text, now).map(Moment::At);
+    let contradicts_weekday = |date: Date| {
+        weekday.is_some_and(|(offset, _)| {
+            usize::try_from(date.weekday().to_monday_zero_offset()) != Ok(offset)
+        })
     };
 
     let moment = match split_date(clean).or_else(|| split_printed_date(clean, now.date())) {
-        Some((date, _))
-            if weekday.is_some_and(|(offset, _)| {
-                usize::try_from(date.weekday().to_monday_zero_offset()) != Ok(offset)
-            }) =>
-        {
+        Some((date, _)) if contradicts_weekday(date) => {
             return Err(refuse("that date is another day of the week"));
         }
         Some((date, "")) => Some(Moment::Day(date)),

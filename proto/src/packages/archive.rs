@@ -163,14 +163,19 @@ impl Archive {
         Self::open_below(file, path, Self::find_plugin_root)
     }
 
-    /// The vendor does not document the layout, so the description may be at any depth.
+    /// Finds the directory with the plugin's description file. The vendor does not document the
+    /// layout, so that directory may be at any depth.
     fn find_plugin_root(&mut self, records: &[ZipRecord]) -> Result<PathBuf, String> {
         let mut roots = BTreeSet::new();
         for record in records.iter().filter(|it| !it.is_folder && !it.is_junk()) {
             if can_be_description(&record.path) && record.bytes <= TEXT_BYTES_MAX {
                 let text = self.read_to_vec(&record.to_entry(&record.path)).map_err(|e| e.why())?;
                 let plugin = Plugin::parse(&documents::decode(&text).text);
-                roots.extend(plugin.and_then(|_| record.path.parent()));
+                if plugin.is_some()
+                    && let Some(dir) = record.path.parent()
+                {
+                    roots.insert(dir);
+                }
             }
         }
 
@@ -183,6 +188,7 @@ impl Archive {
         }
     }
 
+    /// Opens a zip, and validates the entries below the directory that `find_root` selects.
     fn open_below(
         file: File,
         path: &Path,
@@ -202,6 +208,8 @@ impl Archive {
             buffer: vec![0; BUFFER_BYTES],
         };
         let root = find_root(&mut archive, &records).map_err(unusable)?;
+        // A zip is plain if every `unzip` extracts it as Grayfin does. Only then are the files
+        // outside the root recorded.
         let is_plain = root == Path::new(TOP)
             && !archive.zip.has_duplicate_names()
             && records.iter().all(|record| record.is_plain(&root));
@@ -480,10 +488,16 @@ fn check_tree(entries: &[ArchiveEntry]) -> Result<(), String> {
     let mut dirs = BTreeSet::new();
     for entry in entries {
         let ancestors = entry.path.ancestors().skip(usize::from(entry.kind != EntryKind::Folder));
-        ancestors.take_while(|dir| dirs.insert(dir.as_os_str())).for_each(drop);
+        for dir in ancestors {
+            let is_new = dirs.insert(dir.as_os_str());
+            if !is_new {
+                break;
+            }
+        }
         if dirs.len() > DIRS_MAX {
             return Err(format!("it has more than {DIRS_MAX} directories"));
         }
+        // Only a directory may be listed twice.
         let earlier = kinds.insert(&entry.path, &entry.kind);
         if earlier.is_some_and(|kind| *kind != EntryKind::Folder || *kind != entry.kind) {
             return Err(format!("it has `{}` twice", entry.path.display()));

@@ -93,7 +93,8 @@ impl Archive {
         Ok(hints.plugins)
     }
 
-    /// The same for a plugin archive.
+    /// Reads every file of a plugin archive, and compares the content with the platform and the
+    /// release in the archive's name. `advance` gets the size of each chunk, and may abort.
     pub fn inspect_plugin<E: From<InvalidPackage>>(
         &mut self,
         name: &PluginArchiveName,
@@ -113,7 +114,8 @@ impl Archive {
                 advance(bytes.len() as u64)
             })?;
 
-            if entry.path.parent() != Some(Path::new("")) {
+            let is_top_level = entry.path.parent() == Some(Path::new(""));
+            if !is_top_level {
                 continue;
             }
             if can_be_description(&entry.path) {
@@ -128,7 +130,8 @@ impl Archive {
         }
 
         let is_named = |it: &&Plugin| it.name.eq_ignore_ascii_case(&name.plugin);
-        // The description of `amdQuote401` says `amdQuote`, and that of `awss3` says `aws`.
+        // Fall back to the first description, because names may differ: the description of
+        // `amdQuote401` says `amdQuote`, and that of `awss3` says `aws`.
         if let Some(plugin) = plugins.iter().find(is_named).or_else(|| plugins.first())
             && plugin.release().is_some_and(|release| release != name.server.release())
         {
@@ -191,13 +194,16 @@ impl PackageHints {
         if release != claimed.release() {
             let texts = self.texts.iter().filter_map(|text| text.parse::<DdbVersion>().ok());
             let binary_releases: BTreeSet<[u16; 3]> = texts.map(|text| text.release()).collect();
-            // A package may bring nothing but a plugin that lags behind.
+            // An older plugin is no contradiction if the binary names the claimed release, and not
+            // the plugin's.
             let is_lagging = release < claimed.release()
                 && binary_releases.contains(&claimed.release())
                 && !binary_releases.contains(&release);
             return (!is_lagging).then(|| format!("its plugin `{}` is for {version}", newest.name));
         }
 
+        // The release matches. The patch is refuted only if all plugins of this release and the
+        // version strings in the binary (`texts`) agree on another patch.
         let current = self.plugins.iter().filter(|plugin| plugin.release() == Some(release));
         let versions: Vec<DdbVersion> =
             current.filter_map(|plugin| plugin.version.as_ref()?.parse().ok()).collect();
@@ -268,7 +274,8 @@ impl VersionScanner {
         }
     }
 
-    /// Examines the text around the dot at `point`; returns where that text ends.
+    /// Records the digits and dots around the dot at `point`, if they form a version. Returns where
+    /// they end. `at_end` says that no more input follows.
     fn scan_around_dot(&mut self, point: usize, at_end: bool) -> usize {
         let is_version_byte = |b: &u8| b.is_ascii_digit() || *b == b'.';
         let (left, right) = self.window.split_at(point);
@@ -280,11 +287,9 @@ impl VersionScanner {
         let is_truncated =
             (begin == 0 && self.has_dropped_bytes) || (end == self.window.len() && !at_end);
 
-        // Dates look like versions, except for their year.
-        let text = self
-            .window
-            .get(begin..end)
-            .filter(|_| !is_truncated && before + after <= TEXT_BYTES_MAX);
+        let is_candidate = !is_truncated && before + after <= TEXT_BYTES_MAX;
+        let text = self.window.get(begin..end).filter(|_| is_candidate);
+        // A date parses as a version too. Requiring a first number below 100 excludes years.
         if let Some(text) = text.and_then(|bytes| std::str::from_utf8(bytes).ok())
             && self.versions.len() < TEXTS_MAX
             && text.parse::<DdbVersion>().is_ok_and(|version| version.release()[0] < 100)

@@ -175,7 +175,7 @@ impl TlsServer {
 }
 
 /// A client that does not finish its handshake in this time is dropped.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Concurrent handshakes, per address and in total. Further ones are dropped; the client may retry.
 /// Each takes a file descriptor, and established connections need theirs.
@@ -306,7 +306,7 @@ impl Connections {
                 let connections = Arc::clone(&connections);
                 tokio::spawn(async move {
                     let handshake = connections.handshake(&acceptors, stream, address, &senders);
-                    let result = tokio::time::timeout(HANDSHAKE_MAX, handshake).await;
+                    let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await;
                     drop((address_slot, global_slot));
                     match result {
                         // A send error means that the server has shut down.
@@ -359,12 +359,14 @@ impl Connections {
         Ok((self.admit_member(stream, address)?, &senders.members))
     }
 
+    /// Accepts a connection, unless its certificate is revoked or a connection limit is reached.
     fn admit_member(
         &self,
         stream: TlsStream<TcpStream>,
         address: IpAddr,
     ) -> io::Result<ClientConnection> {
-        let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let (socket, tls_session) = stream.get_ref();
+        let certificates = tls_session.peer_certificates().unwrap_or_default();
         let der = certificates.first().map(AsRef::as_ref).unwrap_or_default();
         let names = RevocationKeys::from_der(der);
         let who = &names.holder;
@@ -388,7 +390,7 @@ impl Connections {
         })?;
 
         if !der.is_empty()
-            && let Err(error) = enable_tcp_keepalive(stream.get_ref().0)
+            && let Err(error) = enable_tcp_keepalive(socket)
         {
             tracing::debug!(who, %error, "set SO_KEEPALIVE");
         }
@@ -619,7 +621,7 @@ impl RecentRejections {
 }
 
 /// The minimum interval between log lines about the same address.
-const SAID_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Limits the logging of rejections to one line per minute and address. Beyond a number of
 /// addresses, the rest share one.
@@ -633,12 +635,13 @@ impl RejectionLog {
     fn try_log(&self, address: IpAddr, now: Instant) -> Option<u32> {
         let mut entries = self.last_logged.lock();
         // Entries outlive the interval, so that the next line can report the suppressed count.
-        entries.retain(|_, (logged_at, _)| now.duration_since(*logged_at) < SAID_EVERY * 2);
+        entries.retain(|_, (logged_at, _)| now.duration_since(*logged_at) < LOG_INTERVAL * 2);
 
-        let key =
-            Some(address).filter(|key| entries.len() < KEPT || entries.contains_key(&Some(*key)));
+        // When the table is full, all new addresses share the key `None`.
+        let gets_own_entry = entries.len() < KEPT || entries.contains_key(&Some(address));
+        let key = gets_own_entry.then_some(address);
         match entries.get_mut(&key) {
-            Some((logged_at, suppressed)) if now.duration_since(*logged_at) < SAID_EVERY => {
+            Some((logged_at, suppressed)) if now.duration_since(*logged_at) < LOG_INTERVAL => {
                 *suppressed = suppressed.saturating_add(1);
                 None
             }

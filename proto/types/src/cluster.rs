@@ -359,6 +359,8 @@ impl ChunkFacts {
             }
         }
 
+        // Unlisted chunks (`others`) record how many addresses have a replica, not which. Such
+        // a chunk may lose all replicas if at least that many addresses are down.
         if let Some(others) = &self.others {
             let narrowest = others.groups.iter().min_by_key(|group| group.addresses);
             let dead = others.dead_nodes(&is_alive).map(|(_, address)| address);
@@ -381,9 +383,9 @@ impl ChunkFacts {
         factor: u32,
         is_alive: impl Fn(&NodeAlias) -> bool,
     ) -> Result<(u64, &str), &NodeAlias> {
-        let others = self.others.iter();
+        let unlisted = self.others.iter();
         if let Some((node, _)) =
-            others.clone().flat_map(|others| others.dead_nodes(&is_alive)).next()
+            unlisted.clone().flat_map(|chunks| chunks.dead_nodes(&is_alive)).next()
         {
             return Err(node);
         }
@@ -391,18 +393,21 @@ impl ChunkFacts {
         let live_replicas =
             |placement: &Placement| placement.current_on.iter().filter(|n| is_alive(n)).count();
         let listed = self.placements.iter().filter(|p| live_replicas(p) < to_usize(factor));
-        let spread = others.flat_map(|others| &others.groups).filter(|s| s.replicas < factor);
+        let spread = unlisted.flat_map(|chunks| &chunks.groups).filter(|s| s.replicas < factor);
         let short_groups =
             listed.map(Placement::chunk_group).chain(spread.map(Spread::chunk_group));
 
-        let mut tally = (0_u64, "");
+        let mut total = 0_u64;
+        let mut first_example = "";
         for (_, chunks, example) in
             short_groups.filter(|(state, ..)| **state == ChunkState::Complete)
         {
-            let first = if tally.0 == 0 { example } else { tally.1 };
-            tally = (tally.0.saturating_add(chunks), first);
+            if total == 0 {
+                first_example = example;
+            }
+            total = total.saturating_add(chunks);
         }
-        Ok(tally)
+        Ok((total, first_example))
     }
 
     /// For each host, given by its nodes, how many current replicas on live nodes the worst chunk
@@ -437,6 +442,8 @@ impl ChunkFacts {
             }
         }
 
+        // The fewest live replicas among placements that do not include a host. Such a placement
+        // exists wherever the host's count is below the overall count.
         let min_unaffected = |counts: &BTreeMap<usize, usize>| {
             let unaffected = |(live, total): (&usize, &usize)| {
                 (counts.get(live).copied().unwrap_or(0) < *total).then_some(*live)
@@ -484,6 +491,7 @@ impl UnlistedChunks {
         let addresses: BTreeSet<&str> =
             down_nodes.clone().map(|(_, address)| address.as_str()).collect();
         let down_count = down_nodes.count();
+        // Counting by node and counting by address each give a lower bound. The larger one is used.
         let survivors = |group: &Spread| {
             let by_node = to_usize(group.replicas).saturating_sub(down_count);
             by_node.max(to_usize(group.addresses).saturating_sub(addresses.len()))
@@ -629,7 +637,9 @@ impl Outage<'_> {
         self.shortages(requirements, level, &hosts)
     }
 
-    /// The same from [`ClusterFacts::replica_requirements`], and the host of each data node.
+    /// Finds the zones in which this outage leaves too few data nodes for new partitions.
+    /// `requirements` is from [`ClusterFacts::replica_requirements`]. At reliability `level` 1,
+    /// replicas need different hosts, so hosts are counted instead of nodes.
     pub(crate) fn shortages(
         &self,
         requirements: Vec<(String, usize, BTreeSet<&NodeAlias>)>,
@@ -659,10 +669,8 @@ impl Outage<'_> {
             }
         }
 
-        if zone_count > 1 && shortages.len() + unrelated_shortages <= 1 {
-            Vec::new()
-        } else {
-            shortages
-        }
+        // Of several zones, one may have too few data nodes.
+        let is_tolerated = zone_count > 1 && shortages.len() + unrelated_shortages <= 1;
+        if is_tolerated { Vec::new() } else { shortages }
     }
 }

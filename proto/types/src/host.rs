@@ -554,7 +554,8 @@ impl PendingSetting {
         if self.caveat == Some(SettingCaveat::Repeated) {
             return "keep only the line with the running value".to_owned();
         }
-        let Some(running) = self.running.as_ref().filter(|_| self.next.is_none()) else {
+        let reverts_to_default = self.next.is_none();
+        let Some(running) = self.running.as_ref().filter(|_| reverts_to_default) else {
             return "set it to the running value. To move a node or its data, stop and start it \
                     by hand, in a `grayfin turn`"
                 .to_owned();

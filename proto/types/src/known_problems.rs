@@ -117,7 +117,8 @@ pub struct ReleaseNote {
 }
 
 impl ReleaseNote {
-    /// Whether an upgrade path crosses its change. An entry without a change concerns every path.
+    /// Whether an upgrade brings the change that this note describes. A note that names no version
+    /// for a change applies to every upgrade.
     pub fn change_verdict(&self, from: &DdbVersion, to: &DdbVersion) -> VersionVerdict {
         let is_on_path = |version: &DdbVersion| {
             line(version) == line(to)
@@ -263,7 +264,7 @@ impl Condition {
         std::iter::once(&self.key).chain(aliases).map(String::as_str)
     }
 
-    /// For a reader who has to check it.
+    /// Describes the condition in words, so that an operator can check it by hand.
     pub fn describe(&self) -> String {
         let key = &self.key;
         let holds_by_default = self.evaluate(&|_| None) == ConditionResult::Yes;
@@ -318,8 +319,8 @@ impl Condition {
         }
     }
 
-    /// An unset size is the vendor's default, which fits unless the memory is tiny. The manual does
-    /// not define half of an unlimited memory.
+    /// Compares a size setting with the node's memory limit, where 0 means unlimited. An unset size
+    /// never matches, because the vendor's default fits unless the memory is tiny.
     fn evaluate_memory(
         &self,
         value: Option<String>,
@@ -331,8 +332,10 @@ impl Condition {
         };
 
         let memory = get(MEMORY).unwrap_or_else(|| "0".to_owned());
+        if size == 0.0 {
+            return ConditionResult::No;
+        }
         match parse_gigabytes(&memory) {
-            _ if size == 0.0 => ConditionResult::No,
             Some(memory) if memory > 0.0 => {
                 yes_if(self.is == SettingPredicate::AboveHalfOfMemory && size > memory / 2.0)
             }

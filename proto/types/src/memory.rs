@@ -85,7 +85,9 @@ pub fn describe_objects(names: impl IntoIterator<Item: AsRef<str>>) -> String {
             entries.push(format!("`{kind}` on `{nodes}`: {names}"));
         }
     }
-    entries.extend((omitted > 0).then(|| format!("and {omitted} more like this")));
+    if omitted > 0 {
+        entries.push(format!("and {omitted} more like this"));
+    }
     entries.join("; ")
 }
 

@@ -130,6 +130,7 @@ impl ProbeWindow {
         };
         ProbeResults {
             successes: self.samples.len(),
+            // The divisor 2 selects the median.
             latency: latency_at(2),
             lower_quartile: latency_at(4),
             memory: None,

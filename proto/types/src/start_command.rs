@@ -112,7 +112,8 @@ impl PlanRequest {
         }
     }
 
-    /// Consents come last: a command that is cut short loses them before it loses a precaution.
+    /// Formats the request as a `grayfin` command line. Consents come last, so that a truncated
+    /// command loses them before it loses a precaution.
     fn format_command(&self, verbs: &[&str]) -> String {
         let Self {
             cluster: _,
@@ -295,8 +296,8 @@ impl CommandLine {
     }
 }
 
-/// Screens replace control characters, and take backticks and guillemets for their own marks. Bash
-/// reads them escaped.
+/// Quotes a value for Bash. Control characters, backticks and guillemets become `\xNN` escapes,
+/// because Grayfin's screens would replace them or treat them as markup.
 fn quote_value(value: &str) -> String {
     let needs_escape = |letter: char| letter.is_control() || matches!(letter, '`' | '«' | '»');
     if !value.contains(needs_escape) {

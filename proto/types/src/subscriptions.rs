@@ -88,6 +88,7 @@ struct Failures {
 }
 
 impl SubscriptionTracker {
+    /// Records a sample of the counters, and judges the subscription by how they have changed.
     /// `now_ms` is from a monotonic clock.
     pub fn record(&mut self, counters: SubscriptionCounters, now_ms: u64) -> SubscriptionHealth {
         let previous = self.previous.replace(counters);
@@ -108,6 +109,7 @@ impl SubscriptionTracker {
             };
         };
 
+        // Forget the failures after a whole window without a new one.
         self.failures.take_if(|failures| has_passed(failures.last_ms));
         if counters.failed > previous.failed {
             let failures = self.failures.get_or_insert(Failures {
@@ -120,11 +122,10 @@ impl SubscriptionTracker {
         }
 
         let is_full = counters.queue_limit.is_some_and(|limit| counters.queue_depth >= limit);
-        if !has_backlog
-            || counters.processed > previous.processed
+        let has_progressed = counters.processed > previous.processed
             || counters.failed > previous.failed
-            || counters.worker_handled != previous.worker_handled
-        {
+            || counters.worker_handled != previous.worker_handled;
+        if !has_backlog || has_progressed {
             self.stalled_since_ms = None;
         } else if is_full || counters.queue_depth > previous.queue_depth {
             self.stalled_since_ms.get_or_insert(now_ms);

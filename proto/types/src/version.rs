@@ -122,9 +122,10 @@ impl FromStr for DdbVersion {
     fn from_str(text: &str) -> Result<Self, BadVersion> {
         let invalid = || BadVersion(text.chars().take(64).collect());
         let (numbers, variant) = text.split_once('_').unwrap_or((text, ""));
+        let has_dangling_underscore = variant.is_empty() && text.contains('_');
         let is_valid_variant = variant.len() <= 16
             && variant.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
-            && (variant.is_empty() != text.contains('_'));
+            && !has_dangling_underscore;
         if !is_valid_variant {
             return Err(invalid());
         }

@@ -11,17 +11,19 @@ use super::{ActionOutcome, HostLock, NextAction, Phase, StepProgress, failed_sta
 use crate::entries::Event;
 
 impl HostLock {
-    /// Judges the installation by the ledger, so that software which was replaced by hand passes.
+    /// Returns why the host cannot be left down, if there is a reason. Only the ledger is read, not
+    /// the disk, so software that was replaced by hand is no obstacle.
     pub(crate) fn leave_down_obstacle(&self) -> Option<&'static str> {
         let upgrade = self.steps.get(&Step::Upgrade);
+        let is_half_upgraded =
+            !matches!(upgrade, None | Some(StepProgress::Done | StepProgress::Undone));
+        let has_failed =
+            matches!(self.phase, Phase::Ended(SequenceState::Failed { .. }) | Phase::LeavingDown);
         if self.is_turn() {
             Some("a turn ends only when its nodes are up")
-        } else if !matches!(
-            self.phase,
-            Phase::Ended(SequenceState::Failed { .. }) | Phase::LeavingDown
-        ) {
+        } else if !has_failed {
             Some("the host agent is still at work, or the host has not failed")
-        } else if !matches!(upgrade, None | Some(StepProgress::Done | StepProgress::Undone)) {
+        } else if is_half_upgraded {
             Some(
                 "its software may be half replaced: a retry finishes that, and a plain abort \
                  undoes it",
@@ -46,6 +48,8 @@ impl HostLock {
     }
 }
 
+/// Returns the next action for a host that is to be left down: first [`NextAction::Release`], then
+/// the event that records its result.
 pub(super) fn next_action(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction {
     let Some(ActionOutcome::Released(result)) = outcome else { return NextAction::Release };
 

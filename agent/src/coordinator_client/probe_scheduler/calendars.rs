@@ -17,7 +17,7 @@ use crate::{coordinator_client::Link, probe::FactSource};
 const ASK_EVERY: Duration = Duration::from_mins(1);
 
 /// The timeout for the coordinator's response.
-const ANSWER_MAX: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends the requested calendars. Runs forever.
 pub(crate) async fn send_calendars<L: FactSource>(link: Arc<Link>, fact_source: Arc<L>) {
@@ -26,9 +26,10 @@ pub(crate) async fn send_calendars<L: FactSource>(link: Arc<Link>, fact_source: 
         let Ok(session) = sessions.wait_for(Option::is_some).await.map(|it| it.clone()) else {
             return;
         };
-        // A host that is being upgraded has other things to do.
+        // Calendars can wait while this host is locked.
         let is_idle = link.ledger.state(|state| state.open_token().is_none());
-        if let Some(session) = session.filter(|_| is_idle)
+        if is_idle
+            && let Some(session) = session
             && let Err(why) = sync_calendars(&link, fact_source.as_ref(), session.channel).await
         {
             tracing::debug!(why, "no calendar was told");
@@ -37,6 +38,7 @@ pub(crate) async fn send_calendars<L: FactSource>(link: Arc<Link>, fact_source: 
     }
 }
 
+/// Asks the coordinator which trading calendars it wants, then reads and sends them.
 async fn sync_calendars<L: FactSource>(
     link: &Link,
     fact_source: &L,
@@ -63,7 +65,8 @@ pub(super) async fn exchange_calendars(
     calendars: &[CalendarFacts],
 ) -> Result<Vec<CalendarWanted>, String> {
     let mut client = HostAgentLinkClient::new(channel);
-    let response = timeout(ANSWER_MAX, client.calendars(documents::to_document(&calendars))).await;
+    let response =
+        timeout(RESPONSE_TIMEOUT, client.calendars(documents::to_document(&calendars))).await;
     let response = response.map_err(|_| "no answer in time".to_owned())?;
     Ok(response.map_err(|status| status.message().to_owned())?.into_inner().wanted)
 }

@@ -88,6 +88,9 @@ fn not_corrupt_literal(sample: &str) -> &'static str {
 
 /// Normalizes each chunk's replicas to `|version:corrupt|version:corrupt;` and records whether all
 /// are current.
+///
+/// In the script, `held` is that text, `one` is the text of one current replica, and `whole` is 1
+/// if `held` only repeats `one`. `sample` is a `replicas` value that shows the server's format.
 pub fn split_replicas(sample: &str) -> Script {
     let first = sample.split(',').next().unwrap_or_default();
     let extra_fields = first.split(':').count().saturating_sub(3);
@@ -144,6 +147,9 @@ pub fn widest_uneven_chunk() -> Script {
 
 /// Groups the uneven chunks by placement and by which of their first `replicas` replicas are
 /// current, and counts them.
+///
+/// A chunk is uneven if [`split_replicas`] set its `whole` to 0. Each pass of the script takes one
+/// replica off `held`, and sets the column `c1`, `c2`, … to 1 if that replica is current.
 pub fn group_uneven_chunks(replicas: usize, sample: &str) -> Script {
     let groups = ChunkGroups::Uneven { replicas };
     let table = groups.table_name();
@@ -215,7 +221,8 @@ pub fn measure_groups(
     for index in 1..=replicas {
         let current =
             if index <= groups.flag_count() { format!(" * c{index}") } else { String::new() };
-        // 0 for a node that is not in the list.
+        // The column `a{index}` numbers this replica's address from 1. It is 0 if the node is not
+        // in the list, or the replica is not current.
         let address = format!(
             "(find(grayfin_n, regexReplace({rest}, \",.*\", \"\")) + {slots}) / {slots}{current}"
         );

@@ -39,6 +39,7 @@ pub(super) fn layout<'a>(config: &DdbConfig, nodes: &'a [NodeSpec]) -> Layout<'a
     }
 }
 
+/// Assesses an upgrade from this host's files alone, and lists what the files cannot tell.
 pub(super) fn assess(
     config: &DdbConfig,
     plugins: &[Plugin],
@@ -74,8 +75,12 @@ pub(super) fn assess(
     if layout.nodes.is_empty() || layout.replication_factor.is_none() {
         gaps.push("the layout, which needs cluster.nodes and a controller.cfg without zones");
     }
-    gaps.extend((!config.problems.is_empty()).then_some("the lines that could not be read"));
-    gaps.extend(plugins.is_empty().then_some("plugins, because this directory has none"));
+    if !config.problems.is_empty() {
+        gaps.push("the lines that could not be read");
+    }
+    if plugins.is_empty() {
+        gaps.push("plugins, because this directory has none");
+    }
 
     site.plugins = plugins
         .iter()

@@ -37,7 +37,7 @@ impl Drop for InFlightGuard {
 }
 
 /// Work that has not returned after this long counts as hung. Until then other callers wait for it.
-const HANGS: Duration = Duration::from_secs(1);
+const HANG_THRESHOLD: Duration = Duration::from_secs(1);
 
 impl HangGuard {
     /// Like [`with_timeout`], but returns `None` immediately while earlier work hangs.
@@ -50,7 +50,7 @@ impl HangGuard {
         let (busy_since, idle_signal) = &*self.0;
         let mut busy_since = busy_since.lock();
         while let Some(started_at) = *busy_since {
-            let remaining = HANGS.checked_sub(started_at.elapsed())?;
+            let remaining = HANG_THRESHOLD.checked_sub(started_at.elapsed())?;
             idle_signal.wait_for(&mut busy_since, remaining);
         }
         *busy_since = Some(Instant::now());

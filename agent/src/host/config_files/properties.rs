@@ -113,9 +113,10 @@ pub fn effective_settings(lines: &[(String, String)], alias: &str) -> BTreeMap<S
             Some(_) => continue,
             None => (0, full_key.as_str()),
         };
-        let entry = ranked_values.entry(key.to_owned()).or_default();
-        if rank >= entry.0 {
-            *entry = (rank, expand_alias(value, alias));
+        let (best_rank, best_value) = ranked_values.entry(key.to_owned()).or_default();
+        if rank >= *best_rank {
+            *best_rank = rank;
+            *best_value = expand_alias(value, alias);
         }
     }
     ranked_values.into_iter().map(|(key, (_, value))| (key, value)).collect()

@@ -41,6 +41,8 @@ struct SearchRoots<'a> {
     omitted_count: usize,
 }
 
+/// Finds strays: directories that may hold state, but belong to no part of the backup.
+///
 /// Searches the nodes' homes, volumes and working directory, and each directory that their
 /// configuration names. Blocks for a few dozen path lookups.
 pub(super) fn find_strays(
@@ -61,7 +63,7 @@ pub(super) fn find_strays(
         roots.push((alias, node.home.clone()));
     }
     roots.push(("", installation.work_dir.join("log")));
-    // Somebody may have started a node in a directory where other things lie.
+    // Search the working directory only inside the installation: elsewhere it may hold anything.
     if installation.work_dir.starts_with(&installation.server_dir) {
         roots.push(("", installation.work_dir.clone()));
     }
@@ -93,7 +95,9 @@ pub(super) fn find_strays(
         }
     }
 
-    if let Some(last) = search.strays.last_mut().filter(|_| search.omitted_count > 0) {
+    if search.omitted_count > 0
+        && let Some(last) = search.strays.last_mut()
+    {
         last.what.push_str(&format!("; {} more such directories", search.omitted_count));
     }
     search.strays

@@ -80,7 +80,8 @@ struct BaselineResult {
     examples: Vec<DegradedChunk>,
 }
 
-/// Compares the chunks with the baseline, or creates it. Also counts them exactly.
+/// Compares the under-replicated chunks with the baseline file, or creates that file from them.
+/// Overwrites the numbers in `counts` with exact ones.
 pub(super) async fn compare(
     session: &mut ScanSession<'_>,
     replicas: &Replicas<'_>,
@@ -253,7 +254,7 @@ fn recv_page(
         None => return Err(aborted_message()),
     };
     for entry in &entries {
-        if *last_id >= Some(entry.id) {
+        if last_id.is_some_and(|previous_id| previous_id >= entry.id) {
             return Err("the controller did not sort the chunks by their ids".to_owned());
         }
         *last_id = Some(entry.id);
@@ -378,6 +379,7 @@ impl BaselineReader {
         Ok(filled_len)
     }
 
+    /// Reads the next entry into `self.next`: a 16-byte chunk ID and a one-byte replica count.
     fn advance(&mut self) -> Result<(), BaselineError> {
         let mut bytes = [0; ENTRY];
         self.next = match self.fill(&mut bytes)? {
@@ -425,6 +427,7 @@ fn merge_compare(
         }
     }
 
+    // Read the rest, because the digest and the count must cover the whole file.
     while reader.next.is_some() {
         reader.advance()?;
     }

@@ -134,7 +134,8 @@ impl Scanner {
     /// controller as much as a finished one, and would be restarted immediately.
     pub(super) async fn run(&self, permit: OwnedSemaphorePermit, pool: &Pool, input: &ScanInput) {
         let started_at = Instant::now();
-        let facts = match &input.spare {
+        let skip_reason = &input.spare;
+        let facts = match skip_reason {
             Some(why) => Err(why.clone()),
             None => {
                 let previous = previous_unsettled(self.lock_last().facts.as_ref());
@@ -147,8 +148,9 @@ impl Scanner {
             last.duration = started_at.elapsed();
             last.ended_at = Some(Instant::now());
             let scan_ms = millis(last.duration);
-            // 0 means that a scan has no id.
-            let scan = uuid::Uuid::new_v4().as_u64_pair().0 | 1;
+            // The scan's ID is random but never 0, which means "no ID".
+            let (random_bits, _) = uuid::Uuid::new_v4().as_u64_pair();
+            let scan = random_bits | 1;
             last.facts = Some(facts.map(|facts| ChunkFacts { scan_ms, scan, ..facts }));
         }
 
@@ -236,8 +238,8 @@ impl<'a> Placements<'a> {
             let place = text_cell(table, "place", row)?;
             for (replica, alias) in place.split(',').filter(|alias| !alias.is_empty()).enumerate() {
                 let is_current = flag_count == 0
-                    || replica < flag_count
-                        && int_cell::<i64>(table, &format!("c{}", replica + 1), row)? == 1;
+                    || (replica < flag_count
+                        && int_cell::<i64>(table, &format!("c{}", replica + 1), row)? == 1);
                 let list = if is_current { &mut current } else { &mut stale };
                 list.push(self.resolve_alias(alias)?);
             }
@@ -357,7 +359,7 @@ async fn scan(
 ) -> Result<ChunkFacts, String> {
     let mut session = ScanSession::open(pool, input).await?;
     let fast_result = fast_scan(&mut session, input, bounds, previous).await;
-    // What the session holds is freed only with its connection.
+    // The controller frees the session's variables only when the connection closes.
     session.lease.close();
     let reason = match fast_result {
         Err(reason) if !session.is_hopeless => reason,
@@ -373,7 +375,8 @@ async fn scan(
     plain_result
 }
 
-/// Counts on the server.
+/// Lets the controller group and count the chunks by placement (the nodes that store them), so
+/// that few rows are transferred. Checks the counts against a sample.
 async fn fast_scan(
     session: &mut ScanSession<'_>,
     input: &ScanInput,
@@ -388,7 +391,8 @@ async fn fast_scan(
 
     let mut placements = Placements::new(&input.nodes);
     let mut groups = vec![ChunkGroups::Whole];
-    if as_count(&session.query(catalogue::count_uneven_chunks()).await?) <= bounds.uneven {
+    let uneven_count = as_count(&session.query(catalogue::count_uneven_chunks()).await?);
+    if uneven_count <= bounds.uneven {
         placements
             .add_rows(as_table(&session.query(catalogue::uneven_chunks(bounds.uneven)).await?)?)?;
     } else {
@@ -405,7 +409,9 @@ async fn fast_scan(
     }
 
     let mut unlisted = None;
-    let mut list_limit = Some(None);
+    let mut should_list = true;
+    let mut max_addresses = None;
+    // If there are too many placements, list those on the fewest addresses and summarize the rest.
     if placement_count > bounds.places {
         let mut spreads = SpreadGroups::default();
         for groups in &groups {
@@ -415,13 +421,14 @@ async fn fast_scan(
             spreads.add(as_table(&session.query(catalogue::count_measured(*groups)).await?)?)?;
         }
         let widest = spreads.max_listed_width(bounds.places);
-        list_limit = widest.map(Some);
+        should_list = widest.is_some();
+        max_addresses = widest;
         unlisted = spreads.into_unlisted(widest, &input.up);
     }
 
-    if let Some(addresses) = list_limit {
+    if should_list {
         for groups in groups {
-            let rows = session.query(catalogue::list_groups(groups, addresses)).await?;
+            let rows = session.query(catalogue::list_groups(groups, max_addresses)).await?;
             placements.add_groups(as_table(&rows)?, groups.flag_count())?;
         }
     }
@@ -544,7 +551,7 @@ impl SpreadGroups {
         listable.last().map(|(addresses, _)| addresses)
     }
 
-    /// Returns the groups that span more addresses than `widest`.
+    /// Returns the groups that span more addresses than `widest`, or all groups if it is `None`.
     fn into_unlisted(
         self,
         widest: Option<u32>,
@@ -632,8 +639,9 @@ async fn fetch_details(
 
     let response = session.query(catalogue::incomplete_chunks(limit, filter.as_ref())).await?;
     let mut incomplete = replicas.parse_unsettled(&response)?;
-    let mut lists_all_short = true;
+    let mut lists_all_under_replicated = true;
     if incomplete.len() > max {
+        // There are too many. Query the under-replicated and the constructing chunks separately.
         truncated = true;
         incomplete = match &filter {
             Some(filter) => replicas.parse_unsettled(
@@ -641,7 +649,7 @@ async fn fetch_details(
             )?,
             None => Vec::new(),
         };
-        lists_all_short = incomplete.len() <= max;
+        lists_all_under_replicated = incomplete.len() <= max;
         incomplete.truncate(max);
 
         let inspect_limit = limit.saturating_mul(LOOKED_THROUGH);
@@ -670,15 +678,15 @@ async fn fetch_details(
             list: None,
         };
 
-        if let Some(list) = &input.list {
+        if let Some(request) = &input.list {
             let comparison =
-                baseline::compare(session, &replicas, filter, list, &input.lists, &mut summary)
+                baseline::compare(session, &replicas, filter, request, &input.lists, &mut summary)
                     .await;
             summary.list = Some(match comparison {
                 Ok(comparison) => Observed::Known(comparison),
                 Err(why) => Observed::Unknown(why),
             });
-        } else if !lists_all_short {
+        } else if !lists_all_under_replicated {
             let response = session.query(catalogue::count_under_replicated(filter)).await?;
             let counts = as_table(&response)?;
             summary.chunks = int_cell(counts, "chunks", 0)?;

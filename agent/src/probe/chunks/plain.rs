@@ -29,6 +29,7 @@ use crate::{
 /// Rows in one reply: some megabytes.
 const PAGE: usize = if cfg!(test) { 50 } else { 20_000 };
 
+/// Fetches every chunk's row and counts locally: in pages or, if that fails, in a single call.
 pub(super) async fn scan(
     session: &mut ScanSession<'_>,
     input: &ScanInput,
@@ -151,7 +152,8 @@ impl<'a> Tally<'a> {
         } else if self.input.factor.is_some_and(|factor| chunk.replica_count < factor) {
             self.short.chunks += 1;
             self.short.complete += u64::from(is_complete);
-            if let (Some(_), Ok(entries)) = (&self.input.list, &mut self.entries) {
+            let is_baseline_requested = self.input.list.is_some();
+            if is_baseline_requested && let Ok(entries) = &mut self.entries {
                 match BaselineEntry::new(&chunk.id, chunk.replica_count) {
                     Ok(entry) => entries.push(entry),
                     Err(why) => self.entries = Err(why),
@@ -169,6 +171,8 @@ impl<'a> Tally<'a> {
         }
     }
 
+    /// Builds the facts: compares with the baseline if `input.list` requests it, truncates the
+    /// lists, and summarizes the widest placements if there are too many to list.
     async fn finish(mut self, previous: &[UnsettledChunk]) -> ChunkFacts {
         let input = self.input;
         let max = self.bounds.unsettled;
@@ -196,12 +200,15 @@ impl<'a> Tally<'a> {
         let mut others = None;
         if self.placements.groups.len() > self.bounds.places {
             let mut spreads = SpreadGroups::default();
-            for (key, (chunks, example)) in &self.placements.groups {
-                let (addresses, live) = live_width(&key.0, &input.up);
-                spreads.add_group((key.2.clone(), addresses, live), 1, *chunks, example.clone());
+            for ((current, _, state, _), (chunks, example)) in &self.placements.groups {
+                let (addresses, live) = live_width(current, &input.up);
+                spreads.add_group((state.clone(), addresses, live), 1, *chunks, example.clone());
             }
             let widest = spreads.max_listed_width(self.bounds.places);
-            self.placements.groups.retain(|key, _| Some(live_width(&key.0, &input.up).0) <= widest);
+            self.placements.groups.retain(|(current, ..), _| {
+                let (addresses, _) = live_width(current, &input.up);
+                widest.is_some_and(|widest| addresses <= widest)
+            });
             others = spreads.into_unlisted(widest, &input.up);
         }
 

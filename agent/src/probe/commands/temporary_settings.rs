@@ -48,13 +48,15 @@ impl Prober {
             }
         };
 
-        let interval_s = match self.restart_interval(&spec, &local.configured.controller_cfg).await
-        {
-            // Then no change is requested: the interlock alone keeps nodes from starting (S6).
-            (Observed::Known(seconds), false) if seconds > 0 => Observed::Unknown(format!(
-                "it is configured as {seconds} s, and this version cannot change it"
-            )),
-            (interval_s, _) => interval_s,
+        let (interval_s, is_changeable) =
+            self.restart_interval(&spec, &local.configured.controller_cfg).await;
+        let interval_s = match interval_s {
+            // Report a fixed interval as unknown, so that no change is requested. The interlock
+            // alone then keeps nodes from starting (rule S6).
+            Observed::Known(seconds) if seconds > 0 && !is_changeable => Observed::Unknown(
+                format!("it is configured as {seconds} s, and this version cannot change it"),
+            ),
+            Observed::Known(_) | Observed::Unknown(_) => interval_s,
         };
         Ok(Some(LocalController { alias, process: Some(process), interval_s }))
     }
@@ -97,19 +99,17 @@ impl Prober {
         let is_unparsed = server_text.starts_with("Syntax Error");
         // If the controller does not know the function or cannot parse the call, the setting was
         // never changed: there is nothing to restore.
-        if undo
-            && (is_unparsed || error.is_unknown_function() && server_text.contains(command.name))
-        {
+        let is_command_unknown = error.is_unknown_function() && server_text.contains(command.name);
+        if undo && (is_unparsed || is_command_unknown) {
             return Ok(ApplyOutcome::Done);
         }
-        if !(error.is_unknown_function() || is_unparsed) {
+        let is_unsupported = error.is_unknown_function() || is_unparsed;
+        if !is_unsupported {
             return failure(why);
         }
 
-        if setting == TemporarySetting::SuspendedRecovery
-            && !undo
-            && !self.is_recovery_disabled().await
-        {
+        let is_suspending_recovery = setting == TemporarySetting::SuspendedRecovery && !undo;
+        if is_suspending_recovery && !self.is_recovery_disabled().await {
             return Err(format!(
                 "{why}. This version cannot suspend recovery: type `grayfin rollout abort`, then \
                  start again with `--recovery allow`"
@@ -119,7 +119,7 @@ impl Prober {
     }
 
     /// Sends a call with a start deadline, and waits until it has finished or can no longer start.
-    /// After the outer error it was not sent.
+    /// The outer error means that the call was not sent; the inner result is that of the call.
     async fn call_with_deadline(
         &self,
         spec: &NodeSpec,
@@ -138,7 +138,8 @@ impl Prober {
             true => catalogue::call_without_deadline(command, arguments),
         };
         let response = lease.run_script(&script, &CallOptions::normal(timeout)).await;
-        if response.as_ref().is_err_and(|error| !error.is_server()) {
+        let may_still_be_queued = response.as_ref().is_err_and(|error| !error.is_server());
+        if may_still_be_queued {
             tokio::time::sleep_until(expires_at).await;
         }
         Ok(response.map(drop).map_err(QueryError::from))

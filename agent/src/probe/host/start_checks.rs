@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Timeout for `su`, which may query a directory service.
-const LOGIN_MAX: Duration = Duration::from_secs(10);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// A successful `su` is retested after this time, or when one of the files below changes.
 const LOGIN_AGE_MAX: Duration = Duration::from_mins(10);
 /// The files that `su` depends on.
@@ -71,6 +71,8 @@ impl Prober {
         start_checks
     }
 
+    /// Tests that switching to an account works. A success is cached until it expires or the
+    /// system's account files change.
     async fn test_login(&self, login: &LoginSwitch) -> Result<(), String> {
         let mtimes = run_blocking(account_file_mtimes).await;
         let cached = self.0.host_cache.state().logins.get(login).cloned();
@@ -87,7 +89,7 @@ impl Prober {
         let program = Program::new(&login.test_command(), Path::new("/"));
         let program = program.with_env("PATH", &self.0.installation.path);
         let outcome =
-            helper.run(&program, "", LOGIN_MAX).await.map_err(|error| error_chain(&error))?;
+            helper.run(&program, "", LOGIN_TIMEOUT).await.map_err(|error| error_chain(&error))?;
         if !outcome.succeeded() {
             let output = outcome.output_tail();
             return Err(if output.is_empty() { outcome.status } else { output });

@@ -44,11 +44,13 @@ pub(crate) fn read_dynstr(file: &mut (impl Read + Seek)) -> Option<Vec<u8>> {
     let segments = read_segments(file)?;
     let dynamic = segments.iter().find(|segment| segment.kind == DYNAMIC)?;
     let dynamic = read_range(file, dynamic.offset, dynamic.length)?;
+    // Each entry is an 8-byte tag and an 8-byte value.
     let value = |tag: u64| {
         let mut entries = dynamic.chunks_exact(16);
         entries.find(|entry| u64_at(entry, 0) == Some(tag)).and_then(|entry| u64_at(entry, 8))
     };
     let (address, length) = (value(NAMES)?, value(NAMES_LENGTH)?);
+    // Translate the table's virtual address through the loaded segment that contains it.
     let file_offset =
         segments.iter().filter(|segment| segment.kind == LOADED).find_map(|segment| {
             let relative =
@@ -84,6 +86,8 @@ pub(crate) fn leading_number(text: &[u8]) -> Option<u32> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
+/// Reads the program headers of a 64-bit little-endian ELF file. The numbers are the sizes and
+/// field offsets of `Elf64_Ehdr` and `Elf64_Phdr`.
 fn read_segments(file: &mut (impl Read + Seek)) -> Option<Vec<Segment>> {
     let head = read_range(file, 0, 64)?;
     if head.get(..6)? != b"\x7fELF\x02\x01" {

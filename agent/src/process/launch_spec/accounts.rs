@@ -11,7 +11,7 @@ const ACCOUNTS: &str = "/etc/passwd";
 const GROUPS: &str = "/etc/group";
 
 /// Timeout for one lookup: the directory service may be down.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A Unix user, from `/etc/passwd` or a directory service.
 #[derive(Debug)]
@@ -41,10 +41,10 @@ impl Account {
             .or_else(|| find_remote(move || User::from_uid(Uid::from_raw(uid))))
     }
 
-    /// Returns its supplementary groups. Without them a node could lose access to its files, so
-    /// unknown groups are an error. A directory service may add groups to a local account too,
-    /// as at a login. If it does not respond, a local account still gets those in `/etc/group`,
-    /// because its nodes may be down.
+    /// Returns the account's supplementary groups, from the directory service and, for a local
+    /// account, from `/etc/group`. If the service does not respond, that is an error for a remote
+    /// account: a node could lose access to its files. A local account then gets only its local
+    /// groups, so that stopped nodes can still start.
     pub(crate) fn groups(&self) -> Result<Vec<u32>, Error> {
         let name = CString::new(self.name.as_str());
         let gid = Gid::from_raw(self.gid);
@@ -119,5 +119,5 @@ fn lookup_with_timeout<T: Send + 'static>(
 ) -> Option<T> {
     let (sender, receiver) = mpsc::sync_channel(1);
     thread::spawn(move || sender.send(lookup()));
-    receiver.recv_timeout(ANSWER_MAX).ok()?.ok()
+    receiver.recv_timeout(LOOKUP_TIMEOUT).ok()?.ok()
 }

@@ -28,7 +28,7 @@ pub(in crate::steps) async fn select_parts(
     Ok(all_parts(host, ctx).await?.into_iter().filter(|part| part.class <= lowest_class).collect())
 }
 
-/// The same with the parts that are not copied.
+/// Lists all backup parts of this host, including those that the backup does not copy.
 pub(in crate::steps) async fn all_parts(
     host: &HostSteps,
     ctx: &Context,
@@ -55,8 +55,8 @@ pub(in crate::steps) async fn all_parts(
         .await
 }
 
-/// The directories of a node that does not answer are a guess. Those in which it last had its state
-/// take their place.
+/// Replaces the parts of `down_nodes` with those recorded under an earlier lock. A node that is
+/// down cannot report its directories, so its entries in `parts` are only a guess.
 fn inherit_parts(
     ctx: &Context,
     mut parts: Vec<BackupSource>,
@@ -90,7 +90,7 @@ pub(in crate::steps) fn prepare_backup_dir(
 pub(in crate::steps) const COPY_PACE: u64 = 128 << 20;
 
 /// Timeout for a probe of the backup volume.
-const SILENT: Duration = Duration::from_secs(30);
+const VOLUME_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many consecutive probes may time out while nodes are down. A restarting file server is back
 /// by then, and no host stays down for hours because of its backup.
@@ -100,7 +100,7 @@ const SILENT_TIMES: u64 = 4;
 pub(in crate::steps) fn ensure_volume_responsive(ctx: &Context) -> Result<(), StepError> {
     let folder = &ctx.installation().backup_dir;
     let _read_guard = ctx.io_tracker().begin_read(folder);
-    if is_responsive(folder, SILENT) { Ok(()) } else { Err(unresponsive_volume_error(ctx)) }
+    if is_responsive(folder, VOLUME_TIMEOUT) { Ok(()) } else { Err(unresponsive_volume_error(ctx)) }
 }
 
 pub(in crate::steps) fn unresponsive_volume_error(ctx: &Context) -> StepError {
@@ -140,7 +140,7 @@ pub(in crate::steps) async fn wait_until_unresponsive(
 ) {
     let mut missed_probes = 0;
     while missed_probes < SILENT_TIMES {
-        tokio::time::sleep(SILENT).await;
+        tokio::time::sleep(VOLUME_TIMEOUT).await;
         missed_probes = if is_responsive().await { 0 } else { missed_probes + 1 };
     }
 }

@@ -24,7 +24,7 @@ use crate::{
 const LIVE: &str = "the live cluster.cfg";
 
 /// How long a leading controller is waited for.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The settings of each file: key and digest of the value. Values may be secrets.
 pub(in crate::steps) type SettingDigests = BTreeMap<String, BTreeMap<String, String>>;
@@ -46,8 +46,8 @@ pub async fn snapshot_settings(host: &HostSteps, ctx: &Context) -> Result<(), St
         return Ok(());
     }
     if ctx.token() != Token(0) {
-        // The current settings must not pass for the original ones: the guard reports those as
-        // missing.
+        // The host is locked already, so the current settings may not be the original ones. Take no
+        // snapshot; the guard reports that it is missing.
         return Ok(());
     }
     let settings = wait_for_settings(host, ctx).await?;
@@ -58,7 +58,7 @@ pub async fn snapshot_settings(host: &HostSteps, ctx: &Context) -> Result<(), St
 /// Waits for the live settings: the controllers may be electing a leader.
 async fn wait_for_settings(host: &HostSteps, ctx: &Context) -> Result<SettingDigests, StepError> {
     let mut poller = Poller::default();
-    let deadline = ctx.now() + PATIENCE;
+    let deadline = ctx.now() + RETRY_TIMEOUT;
     loop {
         match read_digests(host, ctx).await? {
             (settings, None) => return Ok(settings),
@@ -90,7 +90,8 @@ pub(in crate::steps) async fn ensure_no_drift(
 
     let is_lost = !snapshot.settings.contains_key(LIVE);
     let changes = describe_changes(&snapshot.settings, &current);
-    // A retry continues under the same lock, or under a newer one.
+    // `told` holds the settings that were last reported as an error, and the lock's token then. A
+    // retry accepts them: either under a newer lock, or ordered by an operator under the same one.
     let is_later = |token: Token| token < ctx.token() || ctx.is_ordered();
     let was_reported =
         |(token, reported): &&(Token, SettingDigests)| is_later(*token) && *reported == current;
@@ -99,7 +100,7 @@ pub(in crate::steps) async fn ensure_no_drift(
     }
     if let Some((token, _)) = snapshot.told.as_ref().filter(was_reported) {
         if *token == ctx.token() {
-            // Keeps the change accepted if the host agent restarts under the same lock.
+            // Token 0 precedes every lock, so the change stays accepted if the host agent restarts.
             save_snapshot(ctx, ConfigSnapshot { told: Some((Token(0), current)), ..snapshot })
                 .await?;
         }
@@ -123,7 +124,8 @@ pub(in crate::steps) async fn ensure_no_drift(
     Err(StepError::new(Code::SettingsSaved, text))
 }
 
-/// Also returns why the live settings are unknown, if they are.
+/// Hashes the settings in the running nodes' files and in the live `cluster.cfg`. Also returns why
+/// the live settings are unknown, if they are.
 async fn read_digests(
     host: &HostSteps,
     ctx: &Context,
@@ -132,17 +134,18 @@ async fn read_digests(
     for node in host.local_nodes(ctx, |_| true).await? {
         let Some(process) = &node.process else { continue };
         let file = config_file(ctx.installation(), node.spec.role, process.pid);
-        if let Some((file, pairs)) =
-            file.and_then(|file| Some((file.clone(), read_settings(&file)?)))
+        if let Some(file) = file
+            && let Some(pairs) = read_settings(&file)
         {
             digests.insert(format!("`{}`", file.display()), digest_values(&pairs));
         }
     }
 
     let live = ctx.with_deadline(host.nodes(ctx).live_settings(ctx)).await?;
-    let live_error =
-        live.map(|live| digests.insert(LIVE.to_owned(), digest_values(&live.pairs))).err();
-    Ok((digests, live_error))
+    if let Ok(live) = &live {
+        digests.insert(LIVE.to_owned(), digest_values(&live.pairs));
+    }
+    Ok((digests, live.err()))
 }
 
 async fn save_snapshot(ctx: &Context, snapshot: ConfigSnapshot) -> Result<(), StepError> {

@@ -37,7 +37,7 @@ use crate::{
 };
 
 /// The burst that is copied without rate limiting: two seconds' work for such a disk.
-const UNPACED: u64 = 256 << 20;
+const BURST_BYTES: u64 = 256 << 20;
 
 /// The size limit of a manifest copy stored next to the ledger: half of the disk space reserved
 /// there.
@@ -55,26 +55,27 @@ pub(in crate::steps) async fn precopy(
 ) -> Result<String, StepError> {
     let nodes = host.local_nodes(ctx, |_| true).await?;
     let accepted_down = ctx.plan().down.as_deref().unwrap_or_default();
-    let is_running = |node: &&LocalNode| node.process.is_some();
-    let is_up = |node: &LocalNode| is_running(&node) || accepted_down.contains(&node.spec.alias);
-    if nodes.iter().filter(is_running).count() == 0 || !nodes.iter().all(is_up) {
+    let is_running = |node: &LocalNode| node.process.is_some();
+    let is_unexpectedly_down =
+        |node: &LocalNode| !is_running(node) && !accepted_down.contains(&node.spec.alias);
+    if !nodes.iter().any(is_running) || nodes.iter().any(is_unexpectedly_down) {
         // The downtime has begun already, and what was copied before is still there.
         return Ok(String::new());
     }
 
     let parts = select_parts(host, ctx).await?;
-    let this = host.clone();
+    let owned_host = host.clone();
     let copy_task = ctx.run_blocking(move |ctx| {
         ensure_volume_responsive(ctx)?;
-        prepare_backup_dir(&this, ctx)?;
+        prepare_backup_dir(&owned_host, ctx)?;
 
         let policy = &ctx.plan().policy;
         let timeout = Duration::from_millis(policy.backup_timeout_ms);
         let until = Instant::now() + timeout;
         let (control, expected_bytes) = progress_control(ctx);
         let result = run_precopy(&PrecopyRequest {
-            disk: &*this.disk,
-            control: &control.with_rate_limit(COPY_PACE).with_burst(UNPACED),
+            disk: &*owned_host.disk,
+            control: &control.with_rate_limit(COPY_PACE).with_burst(BURST_BYTES),
             backup_dir: &ctx.installation().backup_dir,
             host: &ctx.input().host,
             cluster: &ctx.installation().cluster,
@@ -86,7 +87,7 @@ pub(in crate::steps) async fn precopy(
         });
         let totals = result.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))?;
 
-        // Copied and read back.
+        // `expected_bytes` counts each byte twice: once copied, and once read back.
         let total = expected_bytes.load(Ordering::Relaxed) / 2;
         if Instant::now() >= until && is_too_slow(totals.bytes, total, timeout) {
             return Err(slow_backup_error(ctx, totals.bytes, total));
@@ -96,18 +97,18 @@ pub(in crate::steps) async fn precopy(
     let totals = copy_task.await?;
     fail_point("step.quiesce.copied");
 
-    // That may have taken an hour, and the guard's probe is as old.
+    // Copying may have taken an hour, so the guard's checks of this host are stale.
     check_host(host, ctx).await?;
     Ok(format!("{} files, {} copied before", totals.files, format_bytes(totals.bytes)))
 }
 
 /// Removes the precopy of a backup that will not be taken.
 pub(in crate::steps) async fn remove_precopy(host: &HostSteps, ctx: &Context) {
-    let this = host.clone();
+    let host = host.clone();
     let removal = ctx.run_blocking(move |ctx| {
         ensure_volume_responsive(ctx)?;
         let owner = (&ctx.input().host, &ctx.installation().cluster);
-        remove_precopies(&*this.disk, &ctx.installation().backup_dir, owner, None)
+        remove_precopies(&*host.disk, &ctx.installation().backup_dir, owner, None)
             .map_err(|e| file_error(ctx, Code::UndoFailed, &e))
     });
     if let Err(error) = removal.await {
@@ -156,17 +157,17 @@ async fn copy_all(
     parts: Vec<BackupSource>,
     key: &Key<BackupProof>,
 ) -> Result<StepSummary, StepError> {
-    let this = host.clone();
+    let owned_host = host.clone();
     let name = ctx.run_blocking(move |ctx| {
-        prepare_backup_dir(&this, ctx)?;
+        prepare_backup_dir(&owned_host, ctx)?;
         backup_name(ctx)
     });
     let name = name.await?;
 
-    let this = host.clone();
+    let host = host.clone();
     let copy_ctx = ctx.clone();
     let copy_task =
-        run_cancellable(move |keepalive| take_backup(&this, &copy_ctx, name, &parts, keepalive));
+        run_cancellable(move |keepalive| take_backup(&host, &copy_ctx, name, &parts, keepalive));
     let backup = copy_task.await?;
 
     let key = key.clone();
@@ -183,7 +184,8 @@ async fn copy_all(
     .await
 }
 
-/// Only reads this host and writes to the backup volume, so it is safe to leave running detached.
+/// Creates the backup, and cancels it when the owner of `keepalive` is dropped. Only reads the
+/// installation, so it is safe to leave running detached.
 fn take_backup(
     host: &HostSteps,
     ctx: &Context,
@@ -229,8 +231,8 @@ fn take_backup(
 fn backup_name(ctx: &Context) -> Result<String, StepError> {
     let folder = &ctx.installation().backup_dir;
     let recorded_names: Vec<String> = ctx.read_journal(ctx.step(), &NAME)?;
-    // One that was completed by an attempt whose proof did not reach the ledger stays as it is;
-    // this attempt takes its own.
+    // Reuse the recorded name only if it is still free. An earlier attempt may have completed that
+    // backup without recording its proof, and that backup is left alone.
     if let Some(name) = recorded_names.last().filter(|name| !folder.join(name).entry_exists()) {
         return Ok(name.clone());
     }
@@ -378,12 +380,12 @@ pub(in crate::steps) async fn back_up_again(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<String, StepError> {
-    let this = host.clone();
+    let owned_host = host.clone();
     let parts = ctx.run_blocking(move |ctx| {
         if ctx.is_backup_suspect() && installation_interlock(ctx).state() == InterlockState::Off {
-            engage_interlock(&this, ctx)?;
+            engage_interlock(&owned_host, ctx)?;
         }
-        changed_metadata(&this, ctx)
+        changed_metadata(&owned_host, ctx)
     });
     let parts = parts.await?;
     if parts.is_empty() {
@@ -407,7 +409,7 @@ pub(in crate::steps) fn changed_metadata(
     }
     let mut parts = backup_sources(ctx)?;
     parts.retain(BackupSource::is_metadata);
-    // Somebody may have moved damaged ones away.
+    // No part is required, because somebody may have moved damaged metadata away.
     parts.iter_mut().for_each(|part| part.required = false);
     Ok(parts)
 }

@@ -45,7 +45,8 @@ fn may_replace(ctx: &Context, path: &str, kind: EditKind) -> bool {
     !kind.needs_choice() || is_named || ctx.plan().edits.is_none()
 }
 
-/// Compares with the same packages as the plan did. If one of them is gone, the plan's list counts.
+/// Finds the installed files that the site has edited, by comparing with the same packages as the
+/// plan did. If one of those packages is gone, uses the plan's list of edits.
 fn scan(
     ctx: &Context,
     site_paths: &[PathBuf],
@@ -65,8 +66,8 @@ fn scan(
     let planned_files = planned.into_iter().flat_map(|it| it.files.clone());
     files.extend(planned_files.filter(|(_, kind)| *kind != EditKind::Superseded));
 
-    // The old package may have arrived since. It then only saves edits: the plan has said that they
-    // are not checked.
+    // The plan lacked the old package, which may have arrived since. Use it only to find more edits
+    // to keep, because the plan has said that edits are not checked.
     if base.is_none()
         && let Ok(edits) = scan.run(ctx.host_plan().from.as_ref(), &ctx.plan().target)
     {
@@ -82,7 +83,8 @@ pub(in crate::steps) fn ensure_edits_named(
     site_paths: &[PathBuf],
 ) -> Result<Vec<PathBuf>, StepError> {
     // On a host without an undo, the operator knows that the software is not the package's.
-    let edits = scan(ctx, site_paths, ctx.plan().lacks_undo(&ctx.input().host))?;
+    let only_keepable = ctx.plan().lacks_undo(&ctx.input().host);
+    let edits = scan(ctx, site_paths, only_keepable)?;
     let (kept_files, replaced_files): (Vec<_>, Vec<_>) =
         edits.into_iter().partition(|(_, kind)| kind.is_kept(choice(ctx)));
     let unnamed = replaced_files.iter().filter(|(path, kind)| !may_replace(ctx, path, *kind));
@@ -100,7 +102,7 @@ pub(in crate::steps) fn ensure_edits_named(
         "the package would replace edits that the plan does not name: {files}. Undo them and \
          retry, or read a new plan: {commands}"
     );
-    // With a newer code, older clients would find the hash of this event wrong.
+    // Use a general error code: older clients would compute a wrong event hash for a new code.
     Err(StepError::new(Code::UpgradeFailed, message))
 }
 
@@ -122,13 +124,14 @@ pub(in crate::steps) fn ensure_init_script_unedited(ctx: &Context) -> Result<(),
     }
 }
 
-/// Writes down what is to be kept. Call it only while no file is replaced. A conflict that nobody
-/// was asked about is kept.
+/// Records the checksums of the edited files that the upgrade keeps. An edit is also kept if the
+/// plan does not allow replacing it. Call this only before any file is replaced.
 pub(in crate::steps) fn record_kept_files(ctx: &Context) -> Result<(), StepError> {
     let mut kept_files = BTreeMap::new();
     for (path, kind) in scan(ctx, &captured_site_paths(ctx)?, true)? {
         let file = installed_path(ctx, &path);
-        if (kind.is_kept(choice(ctx)) || !may_replace(ctx, &path, kind)) && file.is_regular_file() {
+        let must_keep = kind.is_kept(choice(ctx)) || !may_replace(ctx, &path, kind);
+        if must_keep && file.is_regular_file() {
             let checksum =
                 Checksum::of_file(&file).map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))?;
             kept_files.insert(path, checksum);

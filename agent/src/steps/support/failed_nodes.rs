@@ -31,7 +31,7 @@ async fn failed_nodes(host: &HostSteps, ctx: &Context) -> Result<Vec<LocalNode>,
     Ok(nodes)
 }
 
-/// Those that have no process, do not answer, or are still loading.
+/// Lists this host's failed nodes that have no process, do not answer, or are still loading.
 pub(in crate::steps) async fn down_failed_nodes(
     host: &HostSteps,
     ctx: &Context,
@@ -67,7 +67,8 @@ pub(in crate::steps) async fn confirm_down_nodes(
     Ok(down)
 }
 
-/// Returns whether the node is up.
+/// Waits until a failed node answers or its process exits, and returns whether the node is up.
+/// Fails if the node still hangs at `deadline`.
 async fn wait_for_answer(
     host: &HostSteps,
     ctx: &Context,
@@ -84,7 +85,8 @@ async fn wait_for_answer(
         }
 
         ctx.with_deadline(tokio::time::sleep(HUNG_POLL_INTERVAL)).await?;
-        if failed_nodes(host, ctx).await?.iter().all(|it| it.process != node.process) {
+        let has_exited = failed_nodes(host, ctx).await?.iter().all(|it| it.process != node.process);
+        if has_exited {
             return Ok(false);
         }
 
@@ -101,7 +103,8 @@ async fn wait_for_answer(
     }
 }
 
-/// Call before anything is stopped.
+/// Records once which failed nodes are already down, so that an undo does not start them. Call
+/// before anything is stopped.
 pub(in crate::steps) async fn record_down_nodes(
     host: &HostSteps,
     ctx: &Context,
@@ -114,11 +117,14 @@ pub(in crate::steps) async fn record_down_nodes(
 
     let mut down = confirm_down_nodes(host, ctx).await?;
     let nodes = &ctx.host_plan().nodes;
-    if nodes.iter().any(|node| is_worker_role(node.role) && !down.contains(&node.alias)) {
-        // The DolphinDB agent must start those again.
-        down.retain(|alias| {
-            nodes.iter().all(|node| node.alias != *alias || node.role != NodeRole::DdbAgent)
-        });
+    let is_any_worker_up =
+        nodes.iter().any(|node| is_worker_role(node.role) && !down.contains(&node.alias));
+    if is_any_worker_up {
+        // An undo needs the DolphinDB agent to restart that worker, so the agent may not stay down.
+        let is_agent = |alias: &NodeAlias| {
+            nodes.iter().any(|node| node.alias == *alias && node.role == NodeRole::DdbAgent)
+        };
+        down.retain(|alias| !is_agent(alias));
     }
 
     ctx.capture(&DOWN_BEFORE, &down)?;

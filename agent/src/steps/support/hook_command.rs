@@ -69,7 +69,7 @@ impl HookCommand<'_> {
             .with_env("GRAYFIN_OUTCOME", self.outcome))
     }
 
-    /// Runs it to completion, and describes its success.
+    /// Runs the hook to completion. Returns a summary, and the `warning:` lines of its output.
     pub(in crate::steps) async fn run(
         &self,
         helper: &Helper,

@@ -120,9 +120,10 @@ pub(in crate::steps) async fn return_to_service(
     let records: Vec<HookRecord> = ctx.read_journal(Step::Quiesce, &HOOK)?;
     let Some(last) = records.last() else { return Ok(summary) };
     let crate::config::Hooks { after_join, admit, .. } = &ctx.installation().hooks;
-    if last.ended && !(after_join.is_empty() && admit.is_empty()) {
-        // The hook may fail, or the host agent may crash. A retry then takes the host out of
-        // service again.
+    let has_return_hook = !after_join.is_empty() || !admit.is_empty();
+    if last.ended && has_return_hook {
+        // First record that the host is no longer known to be out of service. A retry then takes it
+        // out again, even if a hook below fails or the host agent crashes.
         ctx.append_journal(&HOOK, &HookRecord { ended: false })?;
     }
 

@@ -58,12 +58,12 @@ pub(in crate::steps) trait HostStep {
 
 /// How long it may stay unclear which process is which node. A process that was just forked looks
 /// like its parent, for milliseconds, or for longer if the machine has no free memory.
-const UNCLEAR_MAX: Duration = Duration::from_secs(2);
+const AMBIGUITY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The same once nodes were stopped: giving up could keep the host down. A duplicate process of a
 /// node, started by a site's watchdog, exits on its own; so does a script that is run with the
 /// server's executable.
-const UNCLEAR_DOWN_MAX: Duration = Duration::from_secs(60);
+const AMBIGUITY_TIMEOUT_AFTER_STOP: Duration = Duration::from_secs(60);
 
 /// The real `Executor`. It holds what all steps need: the node clients, the disk and the process
 /// launcher.
@@ -158,7 +158,8 @@ impl HostSteps {
         is_selected: impl Fn(NodeRole) -> bool,
     ) -> Result<Vec<LocalNode>, StepError> {
         let was_stopped = ctx.captured(&DOWN)?.is_some();
-        let deadline = ctx.now() + if was_stopped { UNCLEAR_DOWN_MAX } else { UNCLEAR_MAX };
+        let deadline =
+            ctx.now() + if was_stopped { AMBIGUITY_TIMEOUT_AFTER_STOP } else { AMBIGUITY_TIMEOUT };
         let mut poller = Poller::default();
 
         loop {

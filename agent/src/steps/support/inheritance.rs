@@ -70,13 +70,13 @@ pub(in crate::steps) fn save<T: Serialize>(
         .map_err(|error| file_error(ctx, Code::FactUnknown, &error))
 }
 
-/// Returns the default if no lock has saved a value.
+/// Loads the value last saved for `key`, under this or an earlier lock, or else the default.
 pub(in crate::steps) fn load<T: DeserializeOwned + Default>(
     ctx: &Context,
     key: &Key<T>,
 ) -> Result<T, StepError> {
     let path = path(ctx, key);
-    // The parser's message may quote a secret.
+    // Drop the parser's message, because it may quote a secret.
     let parse = |bytes: Vec<u8>| {
         serde_json::from_slice(&bytes).ok().ok_or_else(|| io::ErrorKind::InvalidData.into())
     };

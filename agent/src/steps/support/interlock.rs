@@ -104,7 +104,7 @@ impl Interlock {
         }
     }
 
-    /// Turns it on. Idempotent.
+    /// Turns the interlock on: moves the executable aside, so that no node can start. Idempotent.
     pub(in crate::steps) fn turn_on(&self, disk: &dyn Disk) -> Result<(), StepError> {
         let to_step_error = |e: FilesError| {
             let code = if e.is_no_space() { Code::DiskTooSmall } else { Code::BackupIncomplete };
@@ -141,6 +141,7 @@ impl Interlock {
         self.release(disk)
     }
 
+    /// Moves the executable back to its place, and removes the directory that held it.
     fn release(&self, disk: &dyn Disk) -> Result<(), StepError> {
         let to_step_error = |e: FilesError| {
             StepError::new(Code::UndoFailed, format!("turn the interlock off: {}", error_chain(&e)))
@@ -166,8 +167,8 @@ impl Interlock {
         Ok(self.read_marker()?.map(|(restore, _)| restore))
     }
 
-    /// The same, and whether our user owns it. The directory is DolphinDB's, whose account could
-    /// write one too.
+    /// Reads the marker of an unfinished restore, and whether our user owns the file. The directory
+    /// belongs to DolphinDB's account, which could forge a marker.
     fn read_marker(&self) -> Result<Option<(RestoreMarker, bool)>, StepError> {
         let path = self.marker_path();
         let read = || -> io::Result<_> {
@@ -189,9 +190,9 @@ impl Interlock {
     /// types that as root, so it contains only names that we can have written.
     pub(in crate::steps) fn ensure_no_partial_restore(&self) -> Result<(), StepError> {
         let Some((restore, is_ours)) = self.read_marker()? else { return Ok(()) };
-        let text = if is_ours
-            && restore.parts.iter().chain([&restore.backup]).all(|name| is_shell_safe(name))
-        {
+        let is_trusted = is_ours
+            && restore.parts.iter().chain([&restore.backup]).all(|name| is_shell_safe(name));
+        let text = if is_trusted {
             let parts: String =
                 restore.parts.iter().map(|part| format!(" --part {part}")).collect();
             format!(
@@ -210,7 +211,7 @@ impl Interlock {
         Err(StepError::new(Code::RestoreUnfinished, text))
     }
 
-    /// Turns it on for a restore, after the marker is durable.
+    /// Writes the restore marker durably, and then turns the interlock on.
     fn begin_restore(&self, disk: &dyn Disk, marker: &RestoreMarker) -> Result<(), StepError> {
         let to_step_error = |e: FilesError| {
             StepError::new(

@@ -30,7 +30,8 @@ struct Launch {
     environment: Vec<(String, String)>,
 }
 
-/// Once per lock.
+/// Records how each node was started, once per lock. A node that is down inherits an earlier record
+/// if there is a usable one, and otherwise gets a guessed account.
 pub(in crate::steps) async fn capture_launch_specs(
     host: &HostSteps,
     ctx: &Context,
@@ -46,15 +47,11 @@ pub(in crate::steps) async fn capture_launch_specs(
     let mut unrecorded_nodes = Vec::new();
     for (index, node) in host.local_nodes(ctx, |_| true).await?.into_iter().enumerate() {
         let configured_unit = ctx.installation().units.unit_for(&node.spec).map(str::to_owned);
-        let launch = match inspect_launch(ctx, &node, &boot).await {
-            // The process of a crash loop may end while it is read, and show an empty environment.
-            _ if has_failed(ctx, &node.spec.alias)
-                && node.process.as_ref().is_none_or(process::has_exited) =>
-            {
-                None
-            }
-            result => result?,
-        };
+        let inspection = inspect_launch(ctx, &node, &boot).await;
+        // The process of a crash loop may end while it is read, and show an empty environment.
+        let is_unreliable = has_failed(ctx, &node.spec.alias)
+            && node.process.as_ref().is_none_or(process::has_exited);
+        let launch = if is_unreliable { None } else { inspection? };
         let launch =
             if launch.is_some() { launch } else { inherit_launch(ctx, &node.spec).await? };
         match launch {
@@ -83,7 +80,8 @@ pub(in crate::steps) async fn capture_launch_specs(
 
     launches.iter().try_for_each(|launch| save_environment(host, ctx, launch))?;
     if inheritance::is_failed_host(ctx) {
-        // A record that was passed over for a wrong `user` serves again once that is corrected.
+        // Keep the unused records too. One that did not match `user` in `agent.toml` is needed once
+        // that setting is corrected.
         let mut unused = inheritance::load(ctx, &LAST_LAUNCHES)?;
         unused.retain(|old| launches.iter().all(|it| it.spec.spec.alias != old.spec.spec.alias));
         launches.append(&mut unused);
@@ -128,7 +126,8 @@ fn inspect_error(error: &process::Error) -> StepError {
     process_error(error, "see how the nodes run")
 }
 
-/// The account and the unit that `agent.toml` names now take precedence.
+/// On a failed host, returns how the node last ran, as recorded under an earlier lock. `agent.toml`
+/// takes precedence: a record of another account is ignored, and a configured unit is used.
 async fn inherit_launch(ctx: &Context, node: &NodeSpec) -> Result<Option<Launch>, StepError> {
     if !inheritance::is_failed_host(ctx) {
         return Ok(None);
@@ -142,10 +141,12 @@ async fn inherit_launch(ctx: &Context, node: &NodeSpec) -> Result<Option<Launch>
         .map(Owner::from_name)
         .transpose()
         .map_err(to_step_error)?;
-    let Some(mut launch) = inheritance::load(ctx, &LAST_LAUNCHES)?.into_iter().find(|record| {
+    let is_usable = |record: &Launch| {
         record.spec.spec.alias == node.alias
             && user.as_ref().is_none_or(|user| user.uid == record.spec.owner.uid)
-    }) else {
+    };
+    let records = inheritance::load(ctx, &LAST_LAUNCHES)?;
+    let Some(mut launch) = records.into_iter().find(is_usable) else {
         return Ok(None);
     };
 

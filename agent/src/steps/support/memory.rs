@@ -42,8 +42,8 @@ const FIRST_EXPECTED: Key<Vec<MemoryObject>> = Key::new("first-expected");
 /// Objects named in a message; the rest are left out.
 const SHOWN_MAX: usize = 5;
 
-/// What the nodes of this host hold only in memory. It has gaps only if an operator accepts that,
-/// and is `None` if then nothing at all can be read.
+/// Lists what this host's nodes hold only in memory. Retries while the list has unexcused gaps, and
+/// finally fails. With a vouch or override, returns a partial list, or `None` if there is no list.
 pub(in crate::steps) async fn memory_objects(
     host: &HostSteps,
     ctx: &Context,
@@ -151,8 +151,9 @@ pub(in crate::steps) async fn wait_for_jobs(
     Ok(format!("waited {waited} for these batch jobs: {}", describe(&awaited_jobs)))
 }
 
-/// Makes the last list before the first stop, and records it for `join`. Does nothing before a
-/// later stop.
+/// Lists the memory-only objects just before the first node stops, and records them for `join`.
+/// Fails if the stop would lose one without consent, other than a batch job. Does nothing before
+/// later stops.
 pub(in crate::steps) async fn judge_before_stop(
     host: &HostSteps,
     ctx: &Context,
@@ -173,6 +174,7 @@ pub(in crate::steps) async fn judge_before_stop(
 
     let objects = inventory.unwrap_or_default().objects;
     if !is_memory_overridden(ctx) {
+        // Only the error matters here: running batch jobs no longer delay the stop.
         jobs_at_risk(ctx, &objects)?;
     }
 

@@ -28,6 +28,7 @@ struct ForeignProcess<'a> {
     parent: u32,
 }
 
+/// Fails if a node runs under another account than before its stop, and says how to repair that.
 pub(in crate::steps) async fn ensure_same_accounts(
     host: &HostSteps,
     ctx: &Context,
@@ -52,8 +53,9 @@ pub(in crate::steps) async fn ensure_same_accounts(
     Err(StepError::new(Code::WrongAccount, message))
 }
 
+/// Returns the node's process if it runs under another account than the recorded one.
 fn find_foreign<'a>(launches: &'a [LaunchSpec], node: &'a LocalNode) -> Option<ForeignProcess<'a>> {
-    // The account of a node that was down is only a guess.
+    // Skip a node that was down when it was recorded: its account is only a guess.
     let launch =
         launches.iter().find(|it| it.spec.alias == node.spec.alias && it.identity.is_some())?;
     let process = node.process.as_ref()?;
@@ -98,7 +100,7 @@ async fn written_paths(ctx: &Context, nodes: &[LocalNode]) -> Result<String, Ste
     let mut paths: BTreeSet<PathBuf> = parts.map(|part| part.path()).collect();
     paths.extend(homes_and_volumes(ctx)?);
     paths.extend(nodes.iter().filter_map(|node| node.log.clone()));
-    // The software keeps its owner.
+    // Omit directories that contain the installation: `chown` must not change the software.
     paths.retain(|path| !ctx.installation().server_dir.starts_with(path));
 
     let paths = ctx

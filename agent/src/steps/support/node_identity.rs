@@ -47,7 +47,7 @@ const KEPT: u64 = 2;
 
 /// The wait for a leader that reports the Raft groups, or for an unmounted volume, is at most the
 /// step's remaining time divided by this.
-const SHARE: u32 = 4;
+const WAIT_TIME_DIVISOR: u32 = 4;
 
 /// Alias, address, home and volumes: they must be the same after a restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,8 +108,8 @@ struct LastIdentities {
     verified: bool,
 }
 
-/// The identities that an earlier lock has recorded, of nodes that cannot show their own: those
-/// that are down, and those of a failed host that were started without the comparison.
+/// Returns the identities recorded under an earlier lock for the nodes that are down. On a failed
+/// host whose nodes were not verified against that record, returns those of all nodes.
 async fn inherit_identities(
     host: &HostSteps,
     ctx: &Context,
@@ -126,10 +126,10 @@ async fn inherit_identities(
 
     let inherit = |identity: NodeIdentity| {
         let node = nodes.iter().find(|node| node.spec.alias == identity.alias)?;
-        // The plan has its address.
+        // The address is not inherited: the plan has the current one.
         let site = format!("{}:{}", node.spec.address, node.spec.port);
-        (inherits_all || node.process.is_none() || down_nodes.contains(&identity.alias))
-            .then_some(NodeIdentity { site, ..identity })
+        let is_down = node.process.is_none() || down_nodes.contains(&identity.alias);
+        (inherits_all || is_down).then_some(NodeIdentity { site, ..identity })
     };
     Ok(last.nodes.into_iter().filter_map(inherit).collect())
 }
@@ -244,12 +244,14 @@ pub(in crate::steps) async fn wait_for_volumes(ctx: &Context) -> Result<(), Step
     let expected = Arc::new((before, parts));
     let token = ctx.token();
 
-    let deadline = ctx.now() + ctx.remaining() / SHARE;
+    let deadline = ctx.now() + ctx.remaining() / WAIT_TIME_DIVISOR;
     let mut poller = Poller::default();
     loop {
         let expected = Arc::clone(&expected);
-        let search =
-            ctx.run_blocking(move |_| Ok(find_missing_dir(&expected.0, &expected.1, token)));
+        let search = ctx.run_blocking(move |_| {
+            let (nodes, parts) = &*expected;
+            Ok(find_missing_dir(nodes, parts, token))
+        });
         let Some(missing_dir) = search.await? else { return Ok(()) };
         if ctx.now() >= deadline {
             let text = describe_missing_dir(&missing_dir, token);
@@ -259,12 +261,13 @@ pub(in crate::steps) async fn wait_for_volumes(ctx: &Context) -> Result<(), Step
     }
 }
 
-/// Fails with everything that is not as it was.
+/// Fails if a node has another address, home, volume or metadata directory than before its stop, or
+/// has lost chunks or a Raft membership. Otherwise records the identities as verified.
 pub(in crate::steps) async fn ensure_same_nodes(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<(), StepError> {
-    // The host agent version that stopped them may have recorded only the paths of their metadata.
+    // If an older host agent stopped the nodes, only their metadata paths may be recorded.
     let before = ctx.captured(&IDENTITIES)?.unwrap_or_default();
     let token = ctx.token();
     let nodes = read_identities(host, ctx).await?;
@@ -274,7 +277,7 @@ pub(in crate::steps) async fn ensure_same_nodes(
 
     let mut losses =
         chunk_losses(&before.chunks, &ctx.with_deadline(host.nodes(ctx).chunk_counts(ctx)).await?);
-    // Other nodes have re-replicated its chunks meanwhile, if recovery was allowed.
+    // With recovery on, fewer chunks are no loss: other nodes have re-replicated them.
     if !losses.is_empty()
         && ctx.plan().policy.recovery == RecoveryPolicy::Allow
         && ctx.with_deadline(host.nodes(ctx).is_recovery_enabled(ctx)).await?
@@ -325,9 +328,8 @@ fn describe_missing_dir(missing_dir: &Path, token: Token) -> String {
     )
 }
 
-/// Returns the findings unless an operator has acknowledged them. Groups and data are changed by
-/// people, perhaps just now: an ordered retry after the report accepts them. `about` is the key
-/// in the step's journal.
+/// Returns the findings unless an operator has acknowledged them, by ordering a retry after exactly
+/// these findings were reported. `about` is the journal key under which they are recorded.
 pub(in crate::steps) fn unacknowledged(
     ctx: &Context,
     about: &Key<Vec<String>>,
@@ -359,9 +361,9 @@ async fn read_identities(host: &HostSteps, ctx: &Context) -> Result<Vec<NodeIden
     ctx.run_blocking(move |_| Ok(sources.iter().map(read_identity).collect())).await
 }
 
-/// The groups were known before, so they must be known again.
+/// Waits until the cluster reports its Raft groups, to compare them with those before the stop.
 async fn wait_for_groups(host: &HostSteps, ctx: &Context) -> Result<Vec<RaftGroup>, StepError> {
-    let deadline = ctx.now() + ctx.remaining() / SHARE;
+    let deadline = ctx.now() + ctx.remaining() / WAIT_TIME_DIVISOR;
     let mut poller = Poller::default();
     loop {
         match ctx.with_deadline(host.nodes(ctx).live_settings(ctx)).await? {
@@ -434,9 +436,9 @@ fn data_loss_remedy(missing_dir: &Path, token: Token) -> String {
     text.to_owned()
 }
 
-/// Finds a data directory whose volume has gone since it was recorded. It is no loss if somebody
-/// has dropped the last database, or moved a controller's damaged metadata away, as the manual
-/// advises: it gets them from the leader.
+/// Finds a chunk or metadata directory whose volume seems to be unmounted. An empty chunk directory
+/// counts only if it is not the recorded one: somebody may have dropped the last database. Metadata
+/// count only if their parent is empty too: the manual advises moving damaged metadata away.
 fn find_missing_dir(
     nodes: &[NodeIdentity],
     parts: &[BackupSource],
@@ -495,23 +497,19 @@ fn identity_changes(
             };
             new.volumes.iter().any(is_same)
         };
-        let lost_volumes = old.volumes.iter().enumerate().filter(|(index, volume)| {
+        for (index, volume) in old.volumes.iter().enumerate() {
             // With its home, a node may have moved its volumes too.
-            let has_moved = || {
-                new.volumes.get(*index).is_some_and(|successor| is_acknowledged(&successor.path))
-            };
-            volume.has_chunks
-                && !is_present(volume)
-                && !is_acknowledged(&volume.path)
-                && !has_moved()
-        });
-        changes.extend(lost_volumes.map(|(_, volume)| {
-            let volume = display(&volume.path);
-            format!(
-                "`{alias}` does not have its chunks in `{volume}` any more: is that volume \
-                 mounted?"
-            )
-        }));
+            let has_moved =
+                || new.volumes.get(index).is_some_and(|successor| is_acknowledged(&successor.path));
+            let is_lost = volume.has_chunks && !is_present(volume);
+            if is_lost && !is_acknowledged(&volume.path) && !has_moved() {
+                let volume = display(&volume.path);
+                changes.push(format!(
+                    "`{alias}` does not have its chunks in `{volume}` any more: is that volume \
+                     mounted?"
+                ));
+            }
+        }
     }
     changes
 }

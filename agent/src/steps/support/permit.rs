@@ -41,8 +41,8 @@ pub(in crate::steps) async fn check_host(host: &HostSteps, ctx: &Context) -> Res
 
 /// Requests a permit to take `nodes` down, and checks from here as if this whole host were down. A
 /// node may be unresponsive for a moment, or a chunk between two versions, so a refusal is retried,
-/// with a new permit, before it counts. So is one that came while the chunks were still being
-/// scanned.
+/// with a new permit, before it counts. The time for retries starts over after waiting for a chunk
+/// scan.
 pub(in crate::steps) async fn acquire_permit(
     host: &HostSteps,
     ctx: &Context,
@@ -61,7 +61,7 @@ pub(in crate::steps) async fn acquire_permit(
         } else if ctx.now() >= deadline {
             return Err(error);
         }
-        // This also ends the step if it has to stop.
+        // `with_deadline` also ends this loop if the step is cancelled or times out.
         ctx.with_deadline(tokio::time::sleep(RETRY_DELAY)).await?;
     }
 }
@@ -83,8 +83,8 @@ async fn try_acquire_permit(
     Ok((renew_if_stale(ctx, nodes, permit, probe_started_at).await?, summary))
 }
 
-/// A node that has exited since the rollout was planned may be unable to start again. No other node
-/// is stopped, unless an operator accepted that it is down.
+/// Fails if a node of this host is down, unless an operator has accepted that. Such a node may be
+/// unable to start again, so no other node may be stopped.
 pub(in crate::steps) async fn ensure_all_running(
     host: &HostSteps,
     ctx: &Context,

@@ -13,6 +13,7 @@ use crate::{
     steps::support::host::HostSteps,
 };
 
+/// Fails if a plugin is in use that would not load after the upgrade.
 /// `unloadable` has the directory of each such plugin, and the cause.
 pub(in crate::steps) async fn ensure_unused(
     host: &HostSteps,
@@ -24,7 +25,8 @@ pub(in crate::steps) async fn ensure_unused(
     }
 
     let dirs_in_use = used_dirs(host, ctx).await?;
-    // Nodes report the name in the description, which several directories may share.
+    // Nodes report a plugin by name, and several directories may fit that name. The name counts
+    // only if no directory that is known to be in use explains it.
     let is_reported = |dir: &str| {
         ctx.host_plan().memory.iter().any(|object| {
             object.kind == ObjectKind::Plugin

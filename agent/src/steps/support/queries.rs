@@ -24,7 +24,7 @@ use crate::{
 const SHORT_QUERY: Duration = Duration::from_secs(1);
 
 /// How long a query is awaited on a node that has stopped listing them.
-const UNREAD_MAX: Duration = Duration::from_secs(10);
+const UNREAD_LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The bounds of the backoff between two lists.
 const POLL_MIN: Duration = Duration::from_millis(10);
@@ -40,7 +40,7 @@ pub(in crate::steps) async fn wait_for_queries(
     let initial = ctx.with_deadline(host.nodes(ctx).running_queries(&nodes)).await?;
     let limit = job_wait_limit(ctx);
     let long_queries =
-        outlasting(host, ctx, &nodes, initial.queries, SHORT_QUERY.min(limit)).await?;
+        wait_until_ended(host, ctx, &nodes, initial.queries, SHORT_QUERY.min(limit)).await?;
 
     let mut summaries = Vec::new();
     if let Some(query) = long_queries.first().filter(|_| limit > SHORT_QUERY) {
@@ -51,7 +51,8 @@ pub(in crate::steps) async fn wait_for_queries(
             &format!("is still running a query of {user}, which gets up to {time}"),
         );
         let users = describe(&long_queries);
-        outlasting(host, ctx, &nodes, long_queries, limit.saturating_sub(SHORT_QUERY)).await?;
+        wait_until_ended(host, ctx, &nodes, long_queries, limit.saturating_sub(SHORT_QUERY))
+            .await?;
         let waited = format_duration(millis(ctx.now().duration_since(started)));
         summaries.push(format!("waited {waited} for the queries of {users}"));
     }
@@ -70,7 +71,7 @@ pub(in crate::steps) async fn describe_cut_off(
 ) -> Result<String, StepError> {
     let nodes = nodes_to_wait_for(host, ctx).await?;
     let running = ctx.with_deadline(host.nodes(ctx).running_queries(&nodes)).await?;
-    let long_queries = outlasting(host, ctx, &nodes, running.queries, SHORT_QUERY).await?;
+    let long_queries = wait_until_ended(host, ctx, &nodes, running.queries, SHORT_QUERY).await?;
     if long_queries.is_empty() {
         return Ok(String::new());
     }
@@ -89,7 +90,7 @@ async fn nodes_to_wait_for(host: &HostSteps, ctx: &Context) -> Result<Vec<NodeSp
 }
 
 /// Waits until these queries have ended, and returns those that still run at the limit.
-async fn outlasting(
+async fn wait_until_ended(
     host: &HostSteps,
     ctx: &Context,
     nodes: &[NodeSpec],
@@ -108,18 +109,19 @@ async fn outlasting(
             last_complete = ctx.now();
         }
 
-        // A busy node may miss a list. That proves no query long: the call that lists them is one
-        // too.
-        let is_excused =
-            limit > SHORT_QUERY && ctx.now().duration_since(last_complete) < UNREAD_MAX;
+        // A busy node may fail to list its queries; assume for a while that they still run. The
+        // first, short wait assumes nothing, because its queries include our own listing call.
+        let keeps_unread =
+            limit > SHORT_QUERY && ctx.now().duration_since(last_complete) < UNREAD_LIST_TIMEOUT;
         queries.retain(|query| {
-            running.queries.contains(query) || is_excused && running.unread.contains(&query.node)
+            running.queries.contains(query)
+                || (keeps_unread && running.unread.contains(&query.node))
         });
     }
     Ok(queries)
 }
 
-/// `ann (node1), bob (node1, 2×)`.
+/// Lists queries by user and node, such as `ann (node1), bob (node1, 2×)`.
 fn describe(queries: &BTreeSet<RunningQuery>) -> String {
     let mut counts: BTreeMap<_, usize> = BTreeMap::new();
     for query in queries {

@@ -22,6 +22,8 @@ use crate::{
     },
 };
 
+/// Prepares the host to be left down: saves what a later `join` must bring back, and unmasks the
+/// systemd units, so that the nodes can be started.
 pub(in crate::steps) async fn release_host(
     host: &HostSteps,
     ctx: &Context,
@@ -34,10 +36,9 @@ pub(in crate::steps) async fn release_host(
     unfinished.memory = expected_objects(ctx)?.into_iter().filter(|it| it.provided_for).collect();
     inheritance::save(host, ctx, &inheritance::UNFINISHED_JOIN, &unfinished)?;
 
-    let steps = host.clone();
-    if let Some(version) =
-        &ctx.run_blocking(move |ctx| Ok(identify_executable(&steps, ctx))).await?
-    {
+    let owned_host = host.clone();
+    let installed = ctx.run_blocking(move |ctx| Ok(identify_executable(&owned_host, ctx))).await?;
+    if let Some(version) = &installed {
         ctx.with_deadline(host.nodes(ctx).assume_version(version)).await?;
     }
     unmask_units(ctx).await

@@ -88,7 +88,8 @@ pub(in crate::steps) async fn ensure_same_software(ctx: &Context) -> Result<(), 
     .await
 }
 
-/// Call before anything is stopped.
+/// Records the digests of the installed files that the nodes have loaded, so that an undo can
+/// verify them. Keeps an earlier record unless the host is up. Call before anything is stopped.
 pub(in crate::steps) async fn capture_software(
     host: &HostSteps,
     ctx: &Context,
@@ -135,8 +136,9 @@ pub(in crate::steps) fn ensure_undo_exists(ctx: &Context) -> Result<(), StepErro
 pub(in crate::steps) fn ensure_unchanged(ctx: &Context) -> Result<(), StepError> {
     ensure_undo_exists(ctx)?;
     let installed = InstalledFiles::list(ctx.installation());
-    for (name, (id, expected)) in last_record(ctx)?.0.unwrap_or_default().files {
-        // A missing file starts nothing, and the start says why.
+    let (record, _key) = last_record(ctx)?;
+    for (name, (id, expected)) in record.unwrap_or_default().files {
+        // Skip a missing file: it cannot start the wrong software, and the start reports it.
         if let Some((path, _)) = installed.get(&name).filter(|(_, current_id)| *current_id != id)
             && digest(ctx, path)? != expected
         {
@@ -151,8 +153,8 @@ pub(in crate::steps) fn ensure_unchanged(ctx: &Context) -> Result<(), StepError>
     Ok(())
 }
 
-/// Call before an undo lets nodes start. It has nothing to start if an operator has brought all of
-/// them up.
+/// Fails, and turns the interlock on, if an undo would start other software than ran before. Passes
+/// if all nodes are up already. Call before an undo lets nodes start.
 pub(in crate::steps) async fn ensure_safe_undo(
     host: &HostSteps,
     ctx: &Context,
@@ -160,10 +162,10 @@ pub(in crate::steps) async fn ensure_safe_undo(
     if ctx.run_blocking(ensure_unchanged).await.is_ok() || is_up(host, ctx).await? {
         return Ok(());
     }
-    let steps = host.clone();
+    let host = host.clone();
     ctx.run_blocking(move |ctx| {
-        // No watchdog and no reboot may start it either.
-        installation_interlock(ctx).turn_on(&*steps.disk)?;
+        // Keep a watchdog or a reboot from starting the changed software.
+        installation_interlock(ctx).turn_on(&*host.disk)?;
         ensure_unchanged(ctx)
     })
     .await
@@ -179,6 +181,7 @@ pub(in crate::steps) async fn is_forward_only(ctx: &Context) -> Result<bool, Ste
     .await
 }
 
+/// Fails if the installed version is newer than both the plan's old version and its target.
 /// Somebody may have started newer files since the lock was granted, as during a halt.
 pub(in crate::steps) async fn ensure_not_newer(
     host: &HostSteps,

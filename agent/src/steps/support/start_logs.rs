@@ -29,7 +29,7 @@ pub(in crate::steps) fn log_marks(ctx: &Context) -> Result<Value, StepError> {
 }
 
 /// Interval between progress reports on a node that is still starting.
-const STILL: Duration = Duration::from_secs(10);
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How many trailing lines of a start command's output are quoted.
 const COMMAND_LINES: usize = 3;
@@ -162,7 +162,7 @@ impl StartProgress {
         ctx: &Context,
         nodes: impl IntoIterator<Item = (&'a LocalNode, &'a str)>,
     ) {
-        if ctx.now().duration_since(self.last_report) < STILL {
+        if ctx.now().duration_since(self.last_report) < REPORT_INTERVAL {
             return;
         }
         self.last_report = ctx.now();

@@ -91,8 +91,8 @@ pub(in crate::steps) async fn wait_for_server_volume(ctx: &Context) -> Result<()
     Ok(())
 }
 
-/// One down action: permit, guard, intent, and immediately the signal. Does nothing if `nodes` is
-/// empty.
+/// Stops the nodes: gets a permit, runs the guard, records the intent, signals them at once, and
+/// waits for their exit. Does nothing if `nodes` is empty.
 pub(in crate::steps) async fn stop_nodes(
     host: &HostSteps,
     ctx: &Context,
@@ -101,8 +101,10 @@ pub(in crate::steps) async fn stop_nodes(
     if nodes.is_empty() {
         return Ok(String::new());
     }
-    // The guard's result may be stale: a host agent that crashed since resumes here.
-    if ctx.captured(&DOWN)?.is_none() {
+    // Check again before the first stop: after a crash, the host agent resumes here, and the
+    // result of step `guard` may be stale.
+    let is_first_stop = ctx.captured(&DOWN)?.is_none();
+    if is_first_stop {
         ensure_restartable(host, ctx).await?;
     }
     record_stop_intent(host, ctx, nodes).await?;
@@ -187,10 +189,10 @@ pub(in crate::steps) fn stop_targets(nodes: &[LocalNode]) -> Vec<StopTarget> {
 const KILL_MARGIN: Duration = Duration::from_secs(30);
 
 /// Interval between progress reports on a process that is still shutting down.
-const STILL: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Divides the timeout for a controller that is known not to exit: it has no data to flush.
-const DEAF_SHARE: u32 = 10;
+const KILLABLE_TIMEOUT_DIVISOR: u32 = 10;
 
 /// A process to signal.
 #[derive(Debug, Clone)]
@@ -223,8 +225,11 @@ pub(in crate::steps) async fn wait_or_kill(
     // Nodes that are known not to exit, and that an operator allowed by name to be killed.
     let may_kill = |target: &StopTarget| ctx.host_plan().may_kill.contains(&target.node);
     let limit = Duration::from_millis(policy.stop_timeout_ms);
-    let limit = if processes.iter().all(may_kill) { limit / DEAF_SHARE } else { limit };
-    let timeout = limit.min(ctx.remaining().saturating_sub(KILL_MARGIN).max(ctx.remaining() / 2));
+    let limit =
+        if processes.iter().all(may_kill) { limit / KILLABLE_TIMEOUT_DIVISOR } else { limit };
+    // Reserve time for SIGKILL, but at most half of the step's remaining time.
+    let available = ctx.remaining().saturating_sub(KILL_MARGIN).max(ctx.remaining() / 2);
+    let timeout = limit.min(available);
 
     let survivors = wait_for_targets(ctx, processes, timeout).await?;
     if survivors.is_empty() {
@@ -274,7 +279,7 @@ async fn wait_for_targets(
     let deadline = started_at + limit;
     let mut running = processes.to_vec();
     loop {
-        let next_report = deadline.min(ctx.now() + STILL);
+        let next_report = deadline.min(ctx.now() + PROGRESS_INTERVAL);
         let mut still_running = Vec::new();
         for target in running {
             let exit =
@@ -365,11 +370,12 @@ pub(in crate::steps) async fn wait_for_signalled(
     let mut targets = Vec::new();
     for node in host.local_nodes(ctx, is_selected).await? {
         let Some(identity) = node.process else { continue };
-        let is_captured = |key: &Key<bool>| ctx.captured(key).map(|value| value.is_some());
-        let was_signalled = is_signalled(ctx, &identity)?;
-        if was_signalled
-            && (scope == UndoWait::All || !is_captured(&process_key(&TIMED_OUT, &identity))?)
-        {
+        if !is_signalled(ctx, &identity)? {
+            continue;
+        }
+        let should_wait =
+            scope == UndoWait::All || ctx.captured(&process_key(&TIMED_OUT, &identity))?.is_none();
+        if should_wait {
             ctx.report_node(&node.spec.alias, "watched: it was told to end");
             targets.push(StopTarget { node: node.spec.alias.clone(), identity });
         }

@@ -44,7 +44,7 @@ pub(in crate::steps) const DEPENDENT_UNITS: Key<Vec<String>> = Key::new("tied-un
 const FAILED_UNITS: Key<Vec<String>> = Key::new(UNITS_DOWN);
 
 /// A broken unit has failed within this time, even if its start succeeded.
-const FAILS_WITHIN: Duration = Duration::from_secs(2);
+const UNIT_SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// Call before anything is stopped.
 pub(in crate::steps) async fn capture_dependent_units(ctx: &Context) -> Result<(), StepError> {
@@ -81,7 +81,7 @@ pub(in crate::steps) async fn start_dependent_units(ctx: &Context) -> Result<Str
                 tracing::warn!(unit, error = error_chain(&error), "it does not start again");
             }
         }
-        tokio::time::sleep(FAILS_WITHIN).await;
+        tokio::time::sleep(UNIT_SETTLE_TIME).await;
     };
     ctx.with_deadline(tokio::time::timeout(ctx.remaining() / 2, start_all)).await?.ok();
 
@@ -89,7 +89,11 @@ pub(in crate::steps) async fn start_dependent_units(ctx: &Context) -> Result<Str
     for unit in dependents {
         let is_active =
             ctx.with_deadline(systemctl.show(&unit)).await?.is_ok_and(|it| it.active == "active");
-        if is_active { &mut up } else { &mut down }.push(unit);
+        if is_active {
+            up.push(unit);
+        } else {
+            down.push(unit);
+        }
     }
     // Best effort: nothing depends on this entry.
     ctx.append_journal(&FAILED_UNITS, &down).ok();
@@ -104,6 +108,7 @@ pub(in crate::steps) async fn start_dependent_units(ctx: &Context) -> Result<Str
 
 /// Moves each node that runs in the host agent's own service into a scope. A reboot then stops them
 /// in the order of steps `quiesce` and `stop`: the DolphinDB agent, its nodes, the controller.
+/// Returns a warning if the move fails, and otherwise an empty string.
 pub(in crate::steps) async fn move_into_scopes(host: &HostSteps, ctx: &Context) -> String {
     let stop_limit = Duration::from_millis(ctx.plan().policy.stop_timeout_ms);
     let Some(mut scopes) = Scopes::new(installation_systemctl(ctx), stop_limit) else {
@@ -125,11 +130,10 @@ pub(in crate::steps) async fn move_into_scopes(host: &HostSteps, ctx: &Context) 
         Ok::<(), StepError>(())
     };
 
-    assign_all.await.err().map_or_else(String::new, |error| {
-        tracing::warn!(%error, "nodes stay in the host agent's service");
-        format!(
-            "stop DolphinDB by hand before a reboot, which would not wait for it: {}",
-            error.message
-        )
-    })
+    let Err(error) = assign_all.await else { return String::new() };
+    tracing::warn!(%error, "nodes stay in the host agent's service");
+    format!(
+        "stop DolphinDB by hand before a reboot, which would not wait for it: {}",
+        error.message
+    )
 }

@@ -195,8 +195,8 @@ impl TrafficHooks {
         !site.has_hooks() || self.slot(site).record().admitted_until == Some(lock)
     }
 
-    /// Called before `before_stop`. No `admit` runs after it, until the host is judged or its stop
-    /// is undone.
+    /// Records that the host is out of traffic, before the hook `before_stop` runs. The hook
+    /// `admit` then does not run until the host is judged or its stop is undone.
     pub(in crate::steps) async fn take_out(
         &self,
         site: HookSite<'_>,
@@ -210,6 +210,7 @@ impl TrafficHooks {
         result.map_err(|e| process_error(&e, "end what earlier helpers left"))?;
 
         let record = slot.record();
+        // Remember whether the host was admitted before this lock: only then may an undo admit it.
         let admitted_until = match record.state {
             TrafficState::Admitted | TrafficState::Admitting => Some(lock),
             TrafficState::Out | TrafficState::Withdrawing | TrafficState::Withdrawn => {
@@ -252,8 +253,8 @@ impl TrafficHooks {
         })
     }
 
-    /// Runs a hook, unless the record has changed since the request was made. The facts have the
-    /// result.
+    /// Runs a hook, unless the record has changed since the request was made. The result is
+    /// stored in the record, and reported with the host's facts.
     pub async fn run(&self, site: HookSite<'_>, request: TrafficRequest) {
         let slot = self.slot(site);
         let _guard = slot.busy.lock().await;
@@ -271,7 +272,10 @@ impl TrafficHooks {
             Err(error) => Some(error.message),
         };
 
-        if let Some(error) = error.as_ref().filter(|_| slot.record().error.is_none()) {
+        // Log only the first of a series of failures.
+        if let Some(error) = &error
+            && slot.record().error.is_none()
+        {
             tracing::warn!(%cluster, hook, "{error}");
         }
         slot.record.send_modify(|record| record.error = error);
@@ -292,7 +296,7 @@ impl TrafficHooks {
             let record = Record { subject: subject.clone(), ..record };
             match hook {
                 TrafficHook::Admit => slot.store(site, record, hook.pending_state())?,
-                // A full disk may be why the host has failed.
+                // Withdraw even if the write fails: a full disk may be why the host has failed.
                 TrafficHook::Withdraw => slot.store_or_remember(site, record, hook.pending_state()),
             }
             self.changes.send_replace(());

@@ -12,6 +12,8 @@ use crate::{
     },
 };
 
+/// Runs a step of a turn. `guard` checks every installation of the host; any other step waits until
+/// all nodes are up.
 pub(in crate::steps) async fn execute_step(
     host: &HostSteps,
     step: Step,

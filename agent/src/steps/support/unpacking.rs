@@ -152,7 +152,8 @@ pub(in crate::steps) fn unpack_package(
     total: u64,
 ) -> Result<StagedPackage, StepError> {
     let Interlock { open, held } = installation_interlock(ctx);
-    // If the host agent exited while swapping executables, the only one may be in the old tree.
+    // The executable is at `held` while the interlock is on, and otherwise at `open`. If the host
+    // agent exited while swapping executables, the only one may be in the old tree.
     let retired = old_tree(ctx).join(&ctx.installation().executable);
     let executable =
         [held, retired].into_iter().find(|path| path.is_regular_file()).unwrap_or(open);

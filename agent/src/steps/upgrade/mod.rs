@@ -62,20 +62,20 @@ pub(super) struct UpgradeStep;
 impl HostStep for UpgradeStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
         wait_for_server_volume(ctx).await?;
-        let steps = host.clone();
+        let host = host.clone();
         ctx.run_blocking(move |ctx| {
             ensure_nothing_runs(ctx)?;
-            // The package is unpacked again in `execute`.
-            if ctx.is_backup_suspect() && steps.open_staged(ctx)?.is_none() {
+            // In a retry after a failed undo, `execute` unpacks a missing package again.
+            if ctx.is_backup_suspect() && host.open_staged(ctx)?.is_none() {
                 return Ok(Precheck::Ready);
             }
 
-            let staged = staged_for_upgrade(&steps, ctx)?;
+            let staged = staged_for_upgrade(&host, ctx)?;
             let is_done = match ctx.mode() {
-                UpgradeMode::Native => is_native_done(&steps, ctx, &staged)?,
-                UpgradeMode::Script => is_script_done(&steps, ctx, &staged)?,
+                UpgradeMode::Native => is_native_done(&host, ctx, &staged)?,
+                UpgradeMode::Script => is_script_done(&host, ctx, &staged)?,
             };
-            let is_done = is_done && changed_metadata(&steps, ctx)?.is_empty();
+            let is_done = is_done && changed_metadata(&host, ctx)?.is_empty();
             Ok(if is_done { Precheck::AlreadyDone } else { Precheck::Ready })
         })
         .await
@@ -93,19 +93,19 @@ impl HostStep for UpgradeStep {
         }
         ensure_staged_for_retry(host, ctx).await?;
 
-        let steps = host.clone();
+        let owned_host = host.clone();
         ctx.run_blocking(move |ctx| {
-            let has_begun = has_operations(&steps, ctx)? || has_script_started(ctx)?;
+            let has_begun = has_operations(&owned_host, ctx)? || has_script_started(ctx)?;
             if has_begun { Ok(()) } else { record_kept_files(ctx) }
         })
         .await?;
 
         let summary = match ctx.mode() {
             UpgradeMode::Native => {
-                let steps = host.clone();
+                let owned_host = host.clone();
                 ctx.run_blocking(move |ctx| {
-                    let staged = staged_for_upgrade(&steps, ctx)?;
-                    run_native(&steps, ctx, &staged)
+                    let staged = staged_for_upgrade(&owned_host, ctx)?;
+                    run_native(&owned_host, ctx, &staged)
                 })
                 .await?
             }
@@ -119,21 +119,21 @@ impl HostStep for UpgradeStep {
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        let steps = host.clone();
+        let host = host.clone();
         ctx.run_blocking(move |ctx| {
             ensure_nothing_runs(ctx)?;
-            let staged = staged_for_upgrade(&steps, ctx)?;
+            let staged = staged_for_upgrade(&host, ctx)?;
             let skipped_paths = match ctx.mode() {
-                UpgradeMode::Native => native_notes(&steps, ctx)?.kept,
+                UpgradeMode::Native => native_notes(&host, ctx)?.kept,
                 UpgradeMode::Script => {
-                    sync_software(&steps, ctx, &staged, Code::UpgradeFailed)?;
+                    sync_software(&host, ctx, &staged, Code::UpgradeFailed)?;
                     Vec::new()
                 }
             };
 
-            match check_installed(&steps, ctx, &staged, &skipped_paths)? {
+            match check_installed(&host, ctx, &staged, &skipped_paths)? {
                 InstallCheck::Matches(summary) => {
-                    Ok(join_summaries([summary, describe_edits(&steps, ctx)?]))
+                    Ok(join_summaries([summary, describe_edits(&host, ctx)?]))
                 }
                 InstallCheck::Differs(why) => {
                     let message = format!("{why}{}", script::output_excerpt(ctx));
@@ -148,23 +148,23 @@ impl HostStep for UpgradeStep {
         wait_for_server_volume(ctx).await?;
         ensure_staged_for_undo(host, ctx).await?;
 
-        let steps = host.clone();
+        let host = host.clone();
         ctx.run_blocking(move |ctx| {
-            if is_old_version_running(&steps, ctx)? {
-                remove_empty_old_tree(&steps, ctx)?;
+            if is_old_version_running(&host, ctx)? {
+                remove_empty_old_tree(&host, ctx)?;
                 return Ok("the old version runs again, and equals the backup".into());
             }
 
             ensure_nothing_runs(ctx)?;
             let summary = match ctx.mode() {
                 UpgradeMode::Native => {
-                    let count = undo_native(&steps, ctx)?;
-                    remove_empty_old_tree(&steps, ctx)?;
+                    let count = undo_native(&host, ctx)?;
+                    remove_empty_old_tree(&host, ctx)?;
                     format!("{count} operations taken back")
                 }
-                UpgradeMode::Script => undo_script(&steps, ctx)?,
+                UpgradeMode::Script => undo_script(&host, ctx)?,
             };
-            verify_rollback(&steps, ctx).map_err(|error| with_start_hint(ctx, error))?;
+            verify_rollback(&host, ctx).map_err(|error| with_start_hint(ctx, error))?;
             Ok(format!("{summary}; software and metadata equal the backup").into())
         })
         .await
@@ -244,7 +244,8 @@ fn check_installed(
         .map(ToString::to_string)
         .collect();
     let mode = executable.stat().map_or(0, |m| m.mode());
-    if mode & 0o100 == 0 {
+    let can_owner_execute = mode & 0o100 != 0;
+    if !can_owner_execute {
         differences.push(format!("{} is not executable", display_path(&executable)));
     }
 
@@ -258,8 +259,8 @@ fn check_installed(
     Ok(InstallCheck::Differs(format!("not as in the package: {}{suffix}", differences.join("; "))))
 }
 
-/// Whether somebody has started the old version, with all of its software in place. That it runs
-/// proves more than its metadata could, which it has changed since; the undo of `quiesce` then
+/// Whether somebody has started the old version, with all of its software in place. The metadata
+/// are not compared, because the running nodes have changed them. Instead, the undo of `quiesce`
 /// queries every node.
 fn is_old_version_running(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     let processes = installation_processes(ctx)?;
@@ -327,12 +328,12 @@ async fn ensure_staged_for_retry(host: &HostSteps, ctx: &Context) -> Result<(), 
     if !ctx.is_backup_suspect() {
         return Ok(());
     }
-    let steps = host.clone();
+    let owned_host = host.clone();
     let is_intact = ctx.run_blocking(move |ctx| {
-        let is_intact = is_stage_intact(&steps, ctx)?;
+        let is_intact = is_stage_intact(&owned_host, ctx)?;
         if !is_intact && ctx.mode() == UpgradeMode::Native {
-            undo_native(&steps, ctx)?;
-            remove_empty_old_tree(&steps, ctx)?;
+            undo_native(&owned_host, ctx)?;
+            remove_empty_old_tree(&owned_host, ctx)?;
         }
         Ok(is_intact)
     });
@@ -342,12 +343,12 @@ async fn ensure_staged_for_retry(host: &HostSteps, ctx: &Context) -> Result<(), 
 /// Only the package shows which files the site's script installed. A rollback needs that, so a
 /// missing package is unpacked again.
 async fn ensure_staged_for_undo(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    let steps = host.clone();
+    let owned_host = host.clone();
     let is_missing = ctx.run_blocking(move |ctx| {
         let is_needed = ctx.mode() == UpgradeMode::Script && has_script_started(ctx)?;
         Ok(is_needed
             && installation_processes(ctx)?.is_empty()
-            && steps.open_staged(ctx)?.is_none())
+            && owned_host.open_staged(ctx)?.is_none())
     });
     if is_missing.await? { unpack_again(host, ctx).await } else { Ok(()) }
 }
@@ -507,8 +508,8 @@ fn load_operations(host: &HostSteps, ctx: &Context) -> Result<Option<OperationLi
     let records: Vec<OperationsRecord> = ctx.read_journal(Step::Upgrade, &JOURNAL)?;
     let Some(record) = records.last().filter(|it| !it.digest.is_empty()) else { return Ok(None) };
     let path = old_tree(ctx).join(OPERATIONS_FILE);
-    // Rolled back and removed, by an undo that failed later on, or by a host agent that exited
-    // before recording it. The comparison with the backup, or with the package, confirms this.
+    // The list may have been rolled back and removed without a ledger entry, if the undo then
+    // failed or the host agent exited. The later comparison of the files confirms the rollback.
     if !path.entry_exists() && !has_retired_files(ctx)? {
         return Ok(None);
     }
@@ -531,7 +532,7 @@ fn load_operations(host: &HostSteps, ctx: &Context) -> Result<Option<OperationLi
     Ok(Some(OperationList { notes: header.notes, operations }))
 }
 
-/// Persists the list, then records it in the ledger. Nothing is moved before that.
+/// Plans the file operations, persists their list, and records it in the ledger. Moves no file yet.
 fn record_operations(
     host: &HostSteps,
     ctx: &Context,

@@ -52,7 +52,7 @@ use crate::{
 const JOURNAL: Key<ScriptRecord> = Key::new("script");
 
 /// Time reserved from the step's timeout for verification and cleanup after the script.
-const MARGIN: Duration = Duration::from_secs(20);
+const CLEANUP_MARGIN: Duration = Duration::from_secs(20);
 
 /// How long processes that the script leaves running may take to exit. Some scripts start the
 /// nodes, which then flush their data.
@@ -84,14 +84,17 @@ pub(super) fn is_script_done(
 }
 
 pub(super) async fn run_script(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-    let steps = host.clone();
-    let program = ctx.run_blocking(move |ctx| prepare_script(&steps, ctx)).await?;
+    let owned_host = host.clone();
+    let program = ctx.run_blocking(move |ctx| prepare_script(&owned_host, ctx)).await?;
     let answers = format!("y\n2\n{}\n", ctx.plan().target);
     // The policy's timeout applies to the script alone; the step's is longer, for the work around
     // it.
     let policy_timeout = Duration::from_millis(ctx.plan().policy.upgrade_timeout_ms);
-    let timeout =
-        ctx.remaining().saturating_sub(MARGIN).min(policy_timeout).max(Duration::from_secs(1));
+    let timeout = ctx
+        .remaining()
+        .saturating_sub(CLEANUP_MARGIN)
+        .min(policy_timeout)
+        .max(Duration::from_secs(1));
 
     let mut helper = host.helper(ctx);
     helper.patience = LEFTOVER_EXIT_TIMEOUT;
@@ -106,13 +109,13 @@ pub(super) async fn run_script(host: &HostSteps, ctx: &Context) -> Result<StepSu
         return Err(StepError::new(Code::ScriptFailed, message));
     }
 
-    let steps = host.clone();
+    let owned_host = host.clone();
     ctx.run_blocking(move |ctx| {
         // Best effort: only used for the error message of `verify`.
         drop(write_durably(&RealDisk, &script_log_file(ctx), output.as_bytes(), 0o600));
-        restore_package(&steps, ctx).map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))?;
-        adopt_executable(&steps, ctx, &output)?;
-        restore_kept_files(&steps, ctx)
+        restore_package(&owned_host, ctx).map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))?;
+        adopt_executable(&owned_host, ctx, &output)?;
+        restore_kept_files(&owned_host, ctx)
     })
     .await?;
     Ok("the upgrade script ended well".into())
@@ -201,9 +204,9 @@ fn write_script_package(
     skipped.extend(staged.skip(&captured_site_paths(ctx)?));
 
     // A package that can no longer be opened is copied, so that the checksum reports what is wrong.
-    if !skipped.is_empty()
-        || packages::has_vendor_layout(disk, source).is_ok_and(|is_vendor_layout| !is_vendor_layout)
-    {
+    let needs_repack =
+        !skipped.is_empty() || matches!(packages::has_vendor_layout(disk, source), Ok(false));
+    if needs_repack {
         return staged.repack(disk, &control, target, attributes).map_err(to_step_error);
     }
 
@@ -231,8 +234,8 @@ fn adopt_executable(host: &HostSteps, ctx: &Context, output: &str) -> Result<(),
         .map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))
 }
 
-/// First moves the new executable away from where it could be started. It gets its executable bit
-/// only behind the interlock.
+/// Moves the old executable from `interlock.held` to `old_dir`, and puts the new one in its place.
+/// The new one leaves `interlock.open`, where it could be started, before it is made executable.
 fn swap_executables(
     host: &HostSteps,
     interlock: &Interlock,
@@ -380,9 +383,9 @@ fn restore_software(
             let target = root.join(&relative);
             // If a link had replaced a directory, the comparison followed the link.
             let is_in_recreated_dir = recreated_dirs.iter().any(|dir| target.starts_with(dir));
-            if relative.as_os_str().is_empty()
-                || !is_in_recreated_dir && !differing.contains(&target)
-            {
+            let is_root = relative.as_os_str().is_empty();
+            let needs_restore = !is_root && (is_in_recreated_dir || differing.contains(&target));
+            if !needs_restore {
                 continue;
             }
 

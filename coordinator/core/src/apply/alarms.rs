@@ -21,7 +21,8 @@ pub(crate) fn mute_command(state: &State, cluster: &ClusterId, host: &HostId) ->
     format!("grayfin host mute {target} --reason REASON")
 }
 
-/// The text of a notification, with the reason that it is about. `None` if the site knows enough.
+/// Returns the notification text for a changed alarm, with the reason that it names. Returns `None`
+/// if the change needs no notification.
 fn describe_change<'a>(
     cluster: &ClusterId,
     old: Option<&Alarm>,
@@ -31,7 +32,7 @@ fn describe_change<'a>(
     let is_known = |why: &Reason| {
         old.iter().flat_map(|it| &it.reasons).any(|it| it.subject_key() == why.subject_key())
     };
-    // An outage comes first.
+    // In an outage, name the first reason. Otherwise prefer one that the old alarm did not have.
     let reason = new.reasons.iter().min_by_key(|why| !new.is_outage && is_known(why))?;
     let subject = &reason.subject;
     let evidence = truncate_foreign(&reason.evidence);

@@ -72,8 +72,8 @@ pub(crate) fn cluster_skew(state: &State, view: &View, cluster: &ClusterId) -> O
     describe_all(skews(state, view, cluster).into_iter().filter(|it| is_large(*it)).collect())
 }
 
-/// Returns a reason if, for most hosts that report their time, `is_open` is not what it is at the
-/// coordinator's time.
+/// Returns a reason if most hosts' clocks disagree with the coordinator's on whether a host may be
+/// stopped now. `is_open` answers that for a given time. Only hosts that report their time count.
 pub(crate) fn disagreement(
     state: &State,
     view: &View,
@@ -105,8 +105,8 @@ pub(crate) fn disagreement(
 }
 
 impl Applier<'_> {
-    /// Moves the times of all that is still running along with the clock. If the jump is unknown,
-    /// the hosts that are being upgraded are only left out of forecasts.
+    /// Shifts the timestamps of unfinished rollouts after the wall clock has jumped. If the size of
+    /// the jump is unknown, nothing is shifted, and hosts in progress are left out of forecasts.
     pub(crate) fn follow_clock(&mut self, jump_ms: Option<i64>) -> Response {
         let now_ms = self.at_ms;
         let shift_ms = jump_ms.unwrap_or(0);
@@ -117,7 +117,7 @@ impl Applier<'_> {
                 *at_ms = at_ms.saturating_add_signed(shift_ms);
             }
         };
-        // A start itself stays, because it orders the rollouts.
+        // Rollouts are sorted by start time, so that time stays and `jumped_ms` records the jump.
         let jump_since = |started_ms| if is_old(started_ms) { shift_ms } else { 0 };
 
         let unfinished_ids: Vec<_> =
@@ -128,8 +128,8 @@ impl Applier<'_> {
             rollout.waiting_since_ms.iter_mut().chain(&mut rollout.halted_ms).for_each(shift);
             self.state.notices.waits.get_mut(&id).into_iter().for_each(shift);
             for run in &mut rollout.hosts {
-                run.unmeasured |=
-                    jump_ms.is_none() && run.started_ms.is_some() && run.ended_ms.is_none();
+                let is_in_progress = run.started_ms.is_some() && run.ended_ms.is_none();
+                run.unmeasured |= jump_ms.is_none() && is_in_progress;
                 run.started_ms.iter_mut().chain(&mut run.ended_ms).for_each(shift);
             }
         }
@@ -140,6 +140,7 @@ impl Applier<'_> {
             shift(&mut fleet.stage_ms);
             for member in fleet.members.values_mut() {
                 member.started_ms.iter_mut().chain(&mut member.ended_ms).for_each(shift);
+                // The time of the next check follows only a backward jump.
                 member.again_ms = member.again_ms.saturating_add_signed(shift_ms.min(0));
             }
         }

@@ -62,8 +62,7 @@ pub(crate) fn returned_clusters(state: &State, view: &View) -> Vec<Cmd> {
         .collect()
 }
 
-/// Says what a known host's clusters lose if it joins with these names in place of its earlier
-/// ones.
+/// Warns of the limits and the history that are lost if a known host joins under new cluster names.
 pub fn rename_warnings(
     state: &State,
     host: &HostId,
@@ -102,7 +101,7 @@ pub fn rename_warnings(
     warnings
 }
 
-/// What holds the rollouts of `old` back, and not those of `new`.
+/// Lists the maintenance windows, freezes and partners that `old` has and `new` lacks.
 fn lost_limits(state: &State, old: &ClusterId, new: &ClusterId, wall_ms: u64) -> Vec<String> {
     let fleet = &state.fleet;
     let windows = |cluster| {
@@ -130,7 +129,9 @@ fn lost_limits(state: &State, old: &ClusterId, new: &ClusterId, wall_ms: u64) ->
     let partners = join_names(
         fleet.partners(old).filter(|partner| fleet.partners(new).all(|it| it != *partner)),
     );
-    losses.extend((!partners.is_empty()).then(|| format!("its partners `{partners}`")));
+    if !partners.is_empty() {
+        losses.push(format!("its partners `{partners}`"));
+    }
     losses
 }
 
@@ -139,19 +140,21 @@ fn lost_history(state: &State, old: &ClusterId) -> Vec<String> {
     let failed_versions = join_names(state.failed_versions(old).iter().map(|it| &it.version));
     let failed_hosts = join_names(state.failed_hosts(old).map(|it| &it.failure.host));
 
-    let losses = [
-        (rollout_count > 0)
-            .then(|| format!("the record of {count}", count = pluralize(rollout_count, "rollout"))),
-        state
-            .upgrade_record(old)
-            .map(|it| format!("its rollback target, {version}", version = it.previous)),
-        (!failed_versions.is_empty())
-            .then(|| format!("the record of its failed versions, `{failed_versions}`")),
-        (!failed_hosts.is_empty())
-            .then(|| format!("the record of its failed hosts, `{failed_hosts}`")),
-        data_loss::blocking_losses(state, old)
-            .next()
-            .map(|_| "the record of its lost rows".to_owned()),
-    ];
-    losses.into_iter().flatten().collect()
+    let mut losses = Vec::new();
+    if rollout_count > 0 {
+        losses.push(format!("the record of {count}", count = pluralize(rollout_count, "rollout")));
+    }
+    if let Some(record) = state.upgrade_record(old) {
+        losses.push(format!("its rollback target, {version}", version = record.previous));
+    }
+    if !failed_versions.is_empty() {
+        losses.push(format!("the record of its failed versions, `{failed_versions}`"));
+    }
+    if !failed_hosts.is_empty() {
+        losses.push(format!("the record of its failed hosts, `{failed_hosts}`"));
+    }
+    if data_loss::blocking_losses(state, old).next().is_some() {
+        losses.push("the record of its lost rows".to_owned());
+    }
+    losses
 }

@@ -107,6 +107,7 @@ impl Applier<'_> {
             ControlAction::Vouch { host, vouches, resume } => {
                 return self.vouch_and_continue(control, host, vouches, *resume);
             }
+            // These actions were handled at the top.
             ControlAction::AttestPoweredOff { .. }
             | ControlAction::Readmit { .. }
             | ControlAction::AcknowledgeHost { .. }
@@ -125,7 +126,8 @@ impl Applier<'_> {
         self.emit_action(&control.rollout, &control.by, body);
     }
 
-    /// The vouches are ordered first, so that the host agent has them before it retries.
+    /// Records the vouches, then retries a halted rollout or, with `resume`, resumes a paused one.
+    /// In this order, the host agent has the vouches before it retries.
     fn vouch_and_continue(
         &mut self,
         control: &Control,
@@ -140,7 +142,9 @@ impl Applier<'_> {
         };
         let state = rollout.state;
         let busy_run = rollout.current_host().filter(|run| operator_actions::is_busy(run));
-        if let Some(run) = busy_run.filter(|_| state == RolloutState::Halted) {
+        if let Some(run) = busy_run
+            && state == RolloutState::Halted
+        {
             return refuse_busy(&run.host);
         }
 
@@ -186,6 +190,7 @@ impl Applier<'_> {
                 Response::Done
             }
             Some(RolloutState::Halted) => match self.locked_host_sequence(id) {
+                // The locked host is up, or no host is locked.
                 Some(Some(SequenceState::Up)) | None => self.retry(id),
                 Some(_) => wrong_state(format!(
                     "say first what becomes of the host that failed: `grayfin explain {id}` names \
@@ -241,7 +246,7 @@ impl Applier<'_> {
         let cluster = rollout.cluster.clone();
         let lock = self.state.locks.get(&cluster).filter(|it| it.stage == LockStage::Held);
         if lock.is_some_and(|lock| lock.restored_since) {
-            // The restore aborted the rollout, so the retry only brings this host up.
+            // A restore of the coordinators' state ends the rollout: only bring this host up.
             return self.begin_abort(id, &ControlAction::Retry);
         }
 
@@ -315,8 +320,8 @@ impl Applier<'_> {
                 | SequenceState::Undone { .. }
                 | SequenceState::Closed,
             ) if !is_host_untrusted => self.order_close(id, &host, CloseAs::Aborted),
-            // An untrusted host agent's last report does not count. The order waits until it may
-            // receive orders again, and its response gives its state then.
+            // The host may be down, so order it up. That includes a host whose agent is untrusted,
+            // whatever it last reported: the order waits until that agent may take orders again.
             None | Some(_) => {
                 let (kind, body) = bring_up_order(run, action);
                 run.on_ordered(failed_step(run.sequence()));
@@ -364,9 +369,11 @@ impl Applier<'_> {
 
         let reason = format!("{} (`{}`)", control.reason, control.by);
         let cluster = rollout.cluster.clone();
-        let read_only_reason = is_untrusted(self.state, &host)
-            .then(|| operator_actions::read_only_reason(self.state, &cluster, &host, true))
-            .flatten();
+        let read_only_reason = if is_untrusted(self.state, &host) {
+            operator_actions::read_only_reason(self.state, &cluster, &host, true)
+        } else {
+            None
+        };
         let rollout = self.state.rollouts.get_mut(id);
         let Some(run) = rollout.and_then(|rollout| rollout.host_mut(&host)) else {
             return Response::refused(
@@ -432,7 +439,8 @@ impl Applier<'_> {
         self.emit(id, "coordinator", EventBody::Skipped { host: host.clone(), reason });
 
         // Skipping a host does not clear a halt with another cause.
-        if is_halted && caused_halt && !has_other_failure && self.state.lock_of(id).is_none() {
+        let was_only_cause = caused_halt && !has_other_failure;
+        if is_halted && was_only_cause && self.state.lock_of(id).is_none() {
             self.continue_rollout(id);
         }
         self.finish_staging_if_done(id);

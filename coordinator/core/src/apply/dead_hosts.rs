@@ -38,6 +38,8 @@ pub fn nodes_of(state: &State, view: &View, host: &HostId) -> NodesByCluster {
     by_cluster.filter(|(_, nodes)| !nodes.is_empty()).collect()
 }
 
+/// Finds a host's nodes in a cluster by its facts, its latest plan and its addresses, without those
+/// that another host claims. `is_known_cluster` says that the host is certainly in the cluster.
 fn nodes_in(
     state: &State,
     view: &View,
@@ -59,6 +61,7 @@ fn nodes_in(
 
     let specs = reported.chain(host_plan.into_iter().flat_map(|it| &it.nodes)).chain(by_address);
     let mut nodes: BTreeSet<NodeAlias> = specs.map(|it| it.alias.clone()).collect();
+    // If every other host has reported, the nodes that nobody claims must be on this host.
     if nodes.is_empty() && is_known_cluster && topology.unheard.iter().all(|it| it == host) {
         nodes = unaccounted_nodes(state, &topology, cluster).unwrap_or_default();
     }
@@ -109,7 +112,8 @@ pub fn review_removal(state: &State, view: &View, host: &HostId) -> Option<Respo
         }
 
         for node in listed_nodes.into_iter().flatten().filter(|it| nodes.contains(&it.spec.alias)) {
-            if node.up || node.answers == Observed::Known(true) {
+            let is_listed_as_up = node.up;
+            if is_listed_as_up || node.answers == Observed::Known(true) {
                 has_running_node = true;
             } else {
                 down_nodes.push(&node.spec.alias);
@@ -129,13 +133,11 @@ pub fn review_removal(state: &State, view: &View, host: &HostId) -> Option<Respo
     } else if has_running_node {
         let failed_cluster =
             enrolment.clusters.iter().find(|it| state.failed_host(it, host).is_some());
-        let remedy = failed_cluster.map_or_else(
-            || {
-                "start each node that is down, or remove it from DolphinDB's configuration"
-                    .to_owned()
-            },
-            |cluster| format!("`{}`", repair_command(cluster)),
-        );
+        let remedy = match failed_cluster {
+            Some(cluster) => format!("`{}`", repair_command(cluster)),
+            None => "start each node that is down, or remove it from DolphinDB's configuration"
+                .to_owned(),
+        };
         format!(
             "DolphinDB lists `{names}` as down, and no rollout could start without this host. \
              First: {remedy}"
@@ -151,8 +153,8 @@ pub fn review_removal(state: &State, view: &View, host: &HostId) -> Option<Respo
     Some(Response::refused(Code::NodeUnclaimed, why))
 }
 
-/// Whether a host with a running node has left, and no host agent is connected. Nobody would read
-/// DolphinDB's list again, so a refusal would never end.
+/// Whether Grayfin is being removed from the cluster: no host agent is connected, and a host with a
+/// running node has left. The list of nodes is then never updated, so it must not block a removal.
 fn is_being_uninstalled<'a>(
     state: &State,
     view: &View,

@@ -48,6 +48,7 @@ pub(crate) fn shown_waits(state: &State, rollout: &Rollout, waits: Vec<Reason>) 
     reasons
 }
 
+/// For an overdue rollout, puts the overdue waits first and makes their remedies say what to check.
 fn with_deadlines(rollout: &Rollout, mut waits: Vec<Reason>) -> Vec<Reason> {
     if !rollout.is_overdue() {
         return waits;
@@ -62,9 +63,9 @@ fn with_deadlines(rollout: &Rollout, mut waits: Vec<Reason>) -> Vec<Reason> {
             why.remedy = format!("`grayfin help {code}` says what to check");
         }
     }
-    if rollout.is_overdue_for(WaitClass::Step)
-        || waits.is_empty() && rollout.is_overdue_for(WaitClass::Other)
-    {
+    let is_stalled = rollout.is_overdue_for(WaitClass::Step)
+        || (waits.is_empty() && rollout.is_overdue_for(WaitClass::Other));
+    if is_stalled {
         waits.push(stall_reason(rollout));
     }
 

@@ -51,6 +51,8 @@ impl Applier<'_> {
         Response::Done
     }
 
+    /// Handles a host agent's hello: creates or updates the host's enrolment, and checks whether
+    /// its ledger is stale.
     pub(crate) fn enrol(&mut self, hello: &Enrol) -> Response {
         let refusal = self.refuse_superseded(hello).or_else(|| self.refuse_enrolment(hello));
         if let Some(refusal) = refusal {
@@ -98,7 +100,7 @@ impl Applier<'_> {
         let Some(enrolment) = self.state.hosts.get_mut(&hello.host) else {
             return Response::ignored("the host is not enrolled");
         };
-        // Take the current ledger's value, not that of an earlier copy.
+        // `own` is the largest token that the ledger accounts for. Take the current ledger's.
         enrolment.own = hello.ledger.as_ref().map_or(enrolment.own, |claims| claims.own);
         enrolment.stale_ledger = detect_stale_ledger(enrolment, hello)
             .or_else(|| unaccounted_token(enrolment, witness.as_ref()));
@@ -193,7 +195,7 @@ impl Applier<'_> {
             return Some(Response::ignored("more was heard of its ledger meanwhile: hello again"));
         }
 
-        // These coordinators may know nothing of a lock that is open there.
+        // The host's ledger may have an open lock that these coordinators do not know.
         let has_open_lock = hello.ledger.as_ref().is_some_and(|claims| claims.open_lock.is_some());
         if enrolment.clusters != hello.clusters && (has_open_lock || self.is_locked(host)) {
             return Some(Response::refused(
@@ -396,10 +398,9 @@ impl Applier<'_> {
         let message = format!("the host agent did not take the order up: {}", answer.why);
         if order.kind == OrderKind::Run {
             let rollout = self.state.rollouts.get(&order.rollout);
-            if rollout
-                .and_then(|r| r.host(&answer.host))
-                .is_some_and(|run| run.sequence().is_some())
-            {
+            let run = rollout.and_then(|r| r.host(&answer.host));
+            let has_reported = run.is_some_and(|run| run.sequence().is_some());
+            if has_reported {
                 // The host agent accepted the order before this state was restored; its reports
                 // give its progress.
                 return;
@@ -418,8 +419,11 @@ impl Applier<'_> {
 
         let is_early_retry = order.kind == OrderKind::Retry && code == Code::WrongState;
         let run = self.run_mut(&order.rollout, &answer.host);
-        if run.is_some_and(|run| !run.on_order_refused(is_early_retry)) {
-            return;
+        if let Some(run) = run {
+            let must_halt = run.on_order_refused(is_early_retry);
+            if !must_halt {
+                return;
+            }
         }
         let why = self.held_host_reason(&order.rollout, &answer.host, code, &message);
         self.halt(&order.rollout, why);
@@ -461,8 +465,11 @@ impl Applier<'_> {
             lock.stage = LockStage::Held;
         }
         let is_busy = answer.code == Some(Code::WrongState);
-        if rollout.host_mut(&answer.host).is_some_and(|run| !run.on_close_refused(is_busy)) {
-            return;
+        if let Some(run) = rollout.host_mut(&answer.host) {
+            let must_halt = run.on_close_refused(is_busy);
+            if !must_halt {
+                return;
+            }
         }
 
         let code = answer.code.unwrap_or(Code::LockOpen);
@@ -490,7 +497,7 @@ impl Applier<'_> {
             OrderKind::CanaryStop
                 if is_writer && matches!(canary.phase, CanaryPhase::Stopping { .. }) =>
             {
-                // Even if the stop is refused: then no writer runs there.
+                // A refused stop counts too: it means that no writer runs on that host.
                 canary.phase = CanaryPhase::Idle;
             }
             OrderKind::CanaryCheck if !answer.accepted && !rollout.state.is_final() => {
@@ -529,7 +536,7 @@ impl Applier<'_> {
         })
     }
 
-    /// Builds the reason for a halt on a held host, with the commands to proceed.
+    /// Builds the reason for a halt on a locked host, with the commands to proceed.
     pub(crate) fn held_host_reason(
         &self,
         id: &RolloutId,

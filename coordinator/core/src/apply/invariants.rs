@@ -182,12 +182,13 @@ fn check_rollouts(state: &State, checker: &mut InvariantChecker) {
 
         let planned_hosts: BTreeSet<&HostId> = rollout.plan.hosts.iter().map(|h| &h.host).collect();
         let expected_runs = if rollout.plan.kind().is_turn() { 1 } else { planned_hosts.len() };
-        checker.expect(
-            "I5",
-            planned_hosts.len() == rollout.plan.hosts.len() && expected_runs == rollout.hosts.len(),
-            || format!("rollout `{}` names a host twice", rollout.id),
-        );
-        checker.expect("I10", busy_clusters.insert(&rollout.cluster), || {
+        let names_each_host_once =
+            planned_hosts.len() == rollout.plan.hosts.len() && expected_runs == rollout.hosts.len();
+        checker.expect("I5", names_each_host_once, || {
+            format!("rollout `{}` names a host twice", rollout.id)
+        });
+        let is_first_in_cluster = busy_clusters.insert(&rollout.cluster);
+        checker.expect("I10", is_first_in_cluster, || {
             format!("`{}` has two unfinished rollouts", rollout.cluster)
         });
 

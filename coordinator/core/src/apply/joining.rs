@@ -19,8 +19,8 @@ use crate::{
 
 /// The message for both an unknown token and a wrong secret, so that the caller cannot tell which
 /// it was.
-const UNKNOWN: &str = "the coordinators do not know this join token: it is wrong, or was revoked; \
-                       `grayfin token create` makes a new one";
+const UNKNOWN_TOKEN: &str = "the coordinators do not know this join token: it is wrong, or was \
+                             revoked; `grayfin token create` makes a new one";
 
 fn join_refusal(why: impl Into<String>) -> Response {
     Response::refused(Code::JoinRefused, why)
@@ -80,10 +80,10 @@ impl Applier<'_> {
 
     fn join(&mut self, join: &Join) -> Response {
         let Some(token) = self.state.joining.tokens.get(&join.token) else {
-            return join_refusal(UNKNOWN);
+            return join_refusal(UNKNOWN_TOKEN);
         };
         if token.secret != join.secret {
-            return join_refusal(UNKNOWN);
+            return join_refusal(UNKNOWN_TOKEN);
         }
         if let Some(usage) = &token.used {
             if self.is_join_retry(token, usage, join) {
@@ -134,7 +134,8 @@ impl Applier<'_> {
                 name.to_string()
             }
             (Joiner::Coordinator(id), TokenScope::Coordinator) => {
-                if !self.state.joining.coordinators.insert(*id) {
+                let is_new_id = self.state.joining.coordinators.insert(*id);
+                if !is_new_id {
                     return Response::ignored("the number was given to another one meanwhile");
                 }
                 TokenUse::coordinator_name(*id)

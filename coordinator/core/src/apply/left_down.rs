@@ -32,8 +32,8 @@ use crate::{
     view::View,
 };
 
-/// Checks a request against the current facts. Recovery resumes when the lock is closed, whatever
-/// room there is.
+/// Checks a request to leave a host down against the current facts. Closing the lock resumes
+/// recovery even if the other hosts lack the disk space, so that risk needs consent.
 pub fn review(
     state: &State,
     view: &View,
@@ -43,7 +43,8 @@ pub fn review(
 ) -> Result<ControlAction, Response> {
     let failed_run = locked_host(state, rollout)
         .filter(|run| matches!(run.sequence(), Some(SequenceState::Failed { .. })));
-    let (Some(host), cluster) = (failed_run.map(|run| &run.host), &rollout.cluster) else {
+    let cluster = &rollout.cluster;
+    let Some(host) = failed_run.map(|run| &run.host) else {
         return Ok(ControlAction::LeaveDown);
     };
     if !view.is_connected(host) || view.facts(host, cluster).is_none() {
@@ -124,7 +125,8 @@ fn refuse_read_only(state: &State, cluster: &ClusterId, host: &HostId) -> Option
 }
 
 impl Applier<'_> {
-    /// Returns `None` if no host is down: then it is a plain abort.
+    /// Aborts a rollout without bringing its failed host up. Returns `None` if no host is down:
+    /// the caller then does a plain abort.
     pub(crate) fn leave_down(&mut self, control: &Control) -> Option<Response> {
         if let Some(refusal) = refuse_without_reason(control) {
             return Some(refusal);
@@ -190,7 +192,8 @@ impl Applier<'_> {
         self.work_answered(order, answer);
     }
 
-    /// Called before a sequence's state is applied.
+    /// Called before a sequence's state is applied. A failure refuses a pending order to leave the
+    /// host down. A lock that closes with the host up clears the left-down mark of an earlier lock.
     pub(crate) fn update_left_down(
         &mut self,
         id: &RolloutId,
@@ -214,7 +217,9 @@ impl Applier<'_> {
         }
         let is_closed_while_up =
             *sequence == SequenceState::Closed && run.sequence() == Some(&SequenceState::Up);
-        if let Some(record) = record.filter(|_| is_closed_while_up) {
+        if let Some(record) = record
+            && is_closed_while_up
+        {
             record.left_down.take_if(|earlier| *earlier < token);
         }
     }
@@ -228,15 +233,15 @@ impl Applier<'_> {
         }
     }
 
-    /// Needs nothing of the rollout: it may be unknown, or that of an older coordinator, which
-    /// recorded no failure.
+    /// Records a host as failed and left down, from its host agent's `mark` alone. The rollout may
+    /// be unknown, or an older coordinator may have run it without recording the failure.
     pub(crate) fn record_left_down(&mut self, host: &HostId, mark: &LeftDown) {
         let SequenceState::Failed { step, code, message, .. } = &mark.failure else { return };
         let is_known = self
             .state
             .failed_host(&mark.cluster, host)
             .is_some_and(|it| it.left_down >= Some(mark.token));
-        // The record ends with the soak, and the mark a moment later, with the close.
+        // A repaired host still reports its mark between the end of its soak and its lock's close.
         let is_repaired = self
             .state
             .active_rollout(&mark.cluster)
@@ -264,11 +269,8 @@ impl Applier<'_> {
             spares_host: false,
         };
 
-        let record = self.insert_failure(
-            &mark.cluster,
-            failure,
-            mark.is_upgrade && is_failed_start(*step, *code),
-        );
+        let blames_version = mark.is_upgrade && is_failed_start(*step, *code);
+        let record = self.insert_failure(&mark.cluster, failure, blames_version);
         record.nodes = mark.nodes.iter().cloned().collect();
         record.left_down = Some(mark.token);
     }
@@ -294,7 +296,7 @@ impl Applier<'_> {
             run.on_left_down(&mark.failure, at_ms);
         }
         if is_in_force {
-            // Coordinators whose state is older than the request do not abort yet.
+            // The rollout is not aborting yet if the state was restored from before the request.
             self.abort(id);
         }
     }

@@ -145,7 +145,8 @@ impl Applier<'_> {
         });
         let ignores_pause =
             rollout.state == RolloutState::Paused && mutant_active("pause-between-hosts");
-        if rollout.state != RolloutState::Running && !ignores_pause || !is_ready {
+        let is_running = rollout.state == RolloutState::Running || ignores_pause;
+        if !is_running || !is_ready {
             return Response::ignored("the rollout or the host is not ready for a lock");
         }
 
@@ -274,11 +275,11 @@ impl Applier<'_> {
         };
         let cluster = rollout.cluster.clone();
         let is_running = rollout.state == RolloutState::Running
-            || rollout.state == RolloutState::Paused && mutant_active("pause-between-hosts");
+            || (rollout.state == RolloutState::Paused && mutant_active("pause-between-hosts"));
         if !is_running {
             return Response::ignored("the rollout does not run");
         }
-        // A problem may have been observed in another cluster since this was decided.
+        // A problem may have been observed in another cluster since the grant was decided.
         if windows::hold_reason(self.state, rollout).is_some() {
             return Response::ignored("its fleet rollout is held");
         }
@@ -354,7 +355,8 @@ impl Applier<'_> {
         let Some(run) = rollout.host_mut(&decision.host) else {
             return deny("the host is not part of the rollout");
         };
-        let is_duplicate = run.last_go.as_ref() == Some(&record);
+        let last_permit = run.last_go.as_ref();
+        let is_duplicate = last_permit == Some(&record);
         let can_wait = |code: Code| windows::is_postponement(code) || verdict(code).is_probe_result;
         run.on_permit_answered(record, decision.reasons.iter().any(|why| can_wait(why.code)));
 
@@ -385,8 +387,8 @@ impl Applier<'_> {
         let is_up = self.state.rollouts.get(id).is_some_and(|rollout| {
             let is_active = matches!(rollout.state, RolloutState::Running | RolloutState::Paused);
             rollout.host(host).is_some_and(|run| {
-                (is_active || is_aborting && run.must_soak())
-                    && run.sequence() == Some(&SequenceState::Up)
+                let may_close = is_active || (is_aborting && run.must_soak());
+                may_close && run.sequence() == Some(&SequenceState::Up)
             })
         });
         if !lock_matches || !is_up {
@@ -434,7 +436,7 @@ impl Applier<'_> {
         if !broken.settled || is_read_only(&self.state.hosts, &broken.host) {
             return Response::ignored("the broken lock's host is not settled");
         }
-        // One order per settlement: the next report of the host settles it again.
+        // Clear the flag so that only one order is sent. The host's next report can set it again.
         broken.settled = false;
         let host = broken.host.clone();
         let cluster = broken.cluster.clone();

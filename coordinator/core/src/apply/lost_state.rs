@@ -210,6 +210,7 @@ impl Applier<'_> {
         let Some(enrolment) = self.state.hosts.get_mut(host) else { return Response::Done };
         let mut orders = BTreeMap::new();
         for (cluster, outbox) in &mut enrolment.outboxes {
+            // Keep only the orders that need no lock, and note the number just before the next one.
             outbox.pending.retain(|order| order.token == Token(0));
             let next =
                 outbox.pending.first().map_or_else(|| outbox.last.next(), |order| order.number);
@@ -251,7 +252,8 @@ impl Applier<'_> {
         if readmission.readmit.is_proven() {
             enrolment.own = enrolment.own.max(readmission.readmit.floor);
         }
-        if !readmission.readmit.forget {
+        let is_ledger_replaced = readmission.readmit.forget;
+        if !is_ledger_replaced {
             return;
         }
 
@@ -290,7 +292,7 @@ impl Applier<'_> {
 // the host dead (S2, S3).
 
 impl Applier<'_> {
-    /// Breaks a lock: the rollout ends, and nothing is closed by it (S3).
+    /// Breaks a lock: the rollout fails, but the lock stays open on its host (S3).
     pub(crate) fn break_lock(
         &mut self,
         id: &RolloutId,
@@ -368,8 +370,8 @@ impl Applier<'_> {
         self.state.broken.push(BrokenLock { token, host, cluster, rollout, settled });
     }
 
-    /// The failed host of a broken lock does nothing without an order. This order lets it undo, or
-    /// come up where rollback is impossible. It takes nothing down.
+    /// Orders the failed host of a broken lock to come up, by an undo where that is possible. The
+    /// order stops no node. Returns `None` if the rollout has no such host.
     pub(crate) fn bring_up_broken(
         &mut self,
         id: &RolloutId,
@@ -416,10 +418,9 @@ impl Applier<'_> {
 
         // A host that was removed has no lock, and nobody asks it for a promise. Only its nodes are
         // left.
-        if self.state.hosts.get(host).is_none()
-            && !nodes.is_empty()
-            && self.state.joining.hosts.contains_key(host)
-        {
+        let was_removed =
+            self.state.hosts.get(host).is_none() && self.state.joining.hosts.contains_key(host);
+        if was_removed && !nodes.is_empty() {
             self.remember_dead_nodes(host, nodes);
             let action = control.action.label().to_owned();
             let reason = control.reason.clone();
@@ -436,8 +437,8 @@ impl Applier<'_> {
         if let Some(declaration) = &enrolment.gone {
             return wrong_state(format!("`{}` declared `{host}` dead already", declaration.by));
         }
-        if let Some(lock) =
-            self.state.lock_in_force(host).filter(|_| !mutant_active("attested-host-not-held"))
+        if let Some(lock) = self.state.lock_in_force(host)
+            && !mutant_active("attested-host-not-held")
         {
             return Response::refused(
                 Code::LockOpen,

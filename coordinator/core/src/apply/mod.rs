@@ -242,7 +242,7 @@ impl<'a> Applier<'a> {
         self.append(rollout, by, String::new(), body);
     }
 
-    /// No event is appended after the final state.
+    /// Appends a numbered, hash-chained event to a rollout's log, unless the rollout has ended.
     fn append(&mut self, id: &RolloutId, by: &str, signed_with: String, body: EventBody) {
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
         if rollout.ended_ms.is_some() {
@@ -452,6 +452,8 @@ pub fn restore(
 }
 
 impl Applier<'_> {
+    /// Adapts a restored state: skips the tokens that may have been allotted since it was saved,
+    /// marks the granted locks as outdated, and aborts all unfinished rollouts.
     fn apply_restore(&mut self, incarnation: Incarnation, why: &str) -> Response {
         self.state.incarnation = incarnation;
         self.state.lease = None;

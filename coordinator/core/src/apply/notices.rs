@@ -16,7 +16,7 @@ use grayfin_types::{
 use crate::{
     apply::Applier,
     state::{
-        FleetRollout, FleetRolloutMember, Rollout, State, WAITING_MAX,
+        FleetRollout, FleetRolloutMember, HostRun, Rollout, State, WAITING_MAX,
         commands::{NoticeAction, Response},
     },
 };
@@ -129,8 +129,8 @@ pub(crate) fn rollout_notice(
 
     Notice {
         form: NOTICE_FORM,
-        // The event log's sequence number is unique and increasing; a wait is notified between two
-        // events.
+        // The sequence number makes the id unique. A wait has no number of its own, so it gets a
+        // suffix.
         id: match event {
             NoticeKind::Waiting => format!("{}-{}-waiting", rollout.id, rollout.last_seq),
             NoticeKind::Halted | NoticeKind::Ended | NoticeKind::Resolved | NoticeKind::Test => {
@@ -198,6 +198,15 @@ pub(crate) fn unjudged_suffix(checks: &BTreeSet<String>) -> String {
     describe_unjudged(checks).map(|text| format!("; {text}")).unwrap_or_default()
 }
 
+/// Finds a failed host of the plan that the rollout has not brought back.
+fn unrepaired_host(rollout: &Rollout) -> Option<&HostId> {
+    rollout
+        .plan
+        .failed_hosts
+        .iter()
+        .find(|host| rollout.upgraded_hosts().all(|run| run.host != **host))
+}
+
 fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) -> String {
     let subject = match (&rollout.plan.turn, rollout.plan.kind()) {
         (Some(turn), _) => format!("In {}, the {turn}", rollout.cluster),
@@ -241,17 +250,11 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
             format!("{subject} needs you now{cause}")
         }
         NoticeKind::Waiting if is_paused(Some(rollout.state), reason.map(|it| it.code)) => {
-            let runs = || {
-                rollout
-                    .hosts
-                    .iter()
-                    .filter(|run| rollout.plan.untouched_hosts().all(|host| *host != run.host))
-            };
-            let ended_count = runs().filter(|run| run.has_ended()).count();
-            format!(
-                "{subject} is paused as requested, after {ended_count} of {} hosts",
-                runs().count()
-            )
+            let is_affected =
+                |run: &&HostRun| rollout.plan.untouched_hosts().all(|host| *host != run.host);
+            let runs: Vec<_> = rollout.hosts.iter().filter(is_affected).collect();
+            let ended_count = runs.iter().filter(|run| run.has_ended()).count();
+            format!("{subject} is paused as requested, after {ended_count} of {} hosts", runs.len())
         }
         NoticeKind::Waiting => format!("{subject} does not continue{cause}"),
         NoticeKind::Ended | NoticeKind::Resolved | NoticeKind::Test => match rollout.state {
@@ -260,10 +263,7 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
             }
             RolloutState::Succeeded
                 if rollout.plan.kind().is_restart()
-                    && let Some(host) =
-                        rollout.plan.failed_hosts.iter().find(|host| {
-                            rollout.upgraded_hosts().all(|run| run.host != **host)
-                        }) =>
+                    && let Some(host) = unrepaired_host(rollout) =>
             {
                 format!("{subject} is done, but the failed host {host} is not repaired yet{suffix}")
             }

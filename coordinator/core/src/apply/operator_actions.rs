@@ -115,10 +115,10 @@ impl RolloutAction {
 pub fn possible_actions(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
     let mut actions = actions_by_state(state, rollout);
     if rollout.current_host().is_some_and(|run| state.is_left_down(&rollout.cluster, &run.host)) {
-        // No other host could follow.
+        // Skipping is useless: no other host can be locked while this one is left down.
         actions.retain(|action| *action != RolloutAction::Skip);
     }
-    // A broken lock may have no other action.
+    // Drop the actions that need an undo, but keep a sole action, such as a broken lock's abort.
     if host_without_undo(rollout).is_some() && actions.len() > 1 {
         actions.retain(|it| !matches!(it, RolloutAction::Abort | RolloutAction::RollbackHost));
         return actions;
@@ -183,7 +183,7 @@ fn actions_by_state(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
         }
         RolloutState::Paused => vec![RolloutAction::Resume, RolloutAction::Abort],
         RolloutState::Aborting => vec![RolloutAction::Watch],
-        // Canary rows that were lost with a dead host are re-read forever.
+        // Offer an abort: canary rows that were lost with a dead host would be re-read forever.
         RolloutState::Verifying => vec![RolloutAction::Watch, RolloutAction::Abort],
         RolloutState::Succeeded | RolloutState::Incomplete | RolloutState::Aborted => Vec::new(),
         RolloutState::Failed => {
@@ -212,11 +212,15 @@ fn halted_actions(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
         .any(|h| !h.has_ended() && matches!(h.staging, StagingProgress::Failed { .. }));
     match rollout.current_host() {
         Some(run) if is_busy(run) => vec![RolloutAction::Watch, RolloutAction::Abort],
+        Some(run) if run.sequence() == Some(&SequenceState::Up) => {
+            vec![RolloutAction::Resume, RolloutAction::Abort]
+        }
+        Some(_) if rollout.plan.kind().is_turn() => {
+            vec![RolloutAction::Retry, RolloutAction::Abort]
+        }
+        // Only a retry brings this host up. The rollout can be aborted afterwards.
+        Some(run) if is_undo_impossible(run) => vec![RolloutAction::Retry],
         Some(run) => match run.sequence() {
-            Some(SequenceState::Up) => vec![RolloutAction::Resume, RolloutAction::Abort],
-            _ if rollout.plan.kind().is_turn() => vec![RolloutAction::Retry, RolloutAction::Abort],
-            // Nothing else brings this host up; an abort then ends the rollout.
-            _ if is_undo_impossible(run) => vec![RolloutAction::Retry],
             Some(SequenceState::Failed { first_start: false, .. }) => {
                 vec![RolloutAction::Retry, RolloutAction::RollbackHost, RolloutAction::Abort]
             }
@@ -233,7 +237,12 @@ fn halted_actions(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
             Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }) => {
                 vec![RolloutAction::Retry, RolloutAction::Skip, RolloutAction::Abort]
             }
-            Some(SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Closed)
+            Some(
+                SequenceState::Up
+                | SequenceState::Running { .. }
+                | SequenceState::Lent
+                | SequenceState::Closed,
+            )
             | None => {
                 vec![RolloutAction::Retry, RolloutAction::Abort]
             }
@@ -456,6 +465,8 @@ pub fn repair_advice(
     advise_nodes(rollout, run, is_down, str::to_owned)
 }
 
+/// Returns advice for each node that is down on a failed or halted host, and then a warning against
+/// restoring the backup's metadata.
 fn advise_nodes(
     rollout: &Rollout,
     run: &HostRun,
@@ -472,8 +483,10 @@ fn advise_nodes(
         .map(|node| format!("{} `{}`: {}", node.role, node.alias, phrase(role_advice(node.role))))
         .collect();
 
-    let backup = run.backup.as_ref().filter(|(name, _)| !name.is_empty() && !lines.is_empty());
-    if let Some((name, _)) = backup {
+    if !lines.is_empty()
+        && let Some((name, _)) = &run.backup
+        && !name.is_empty()
+    {
         lines.push(format!(
             "do not restore the metadata of the backup `{name}` on `{host}`: the cluster has gone \
              on writing, and stale metadata can lose committed data",

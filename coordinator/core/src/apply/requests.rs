@@ -96,9 +96,11 @@ impl Applier<'_> {
         run: impl FnOnce(&mut Self) -> Response,
     ) -> Response {
         if let Some(response) = self.state.requests.get(id) {
+            // A log entry of an earlier release has no digest, so the ID alone identifies a retry.
+            if self.request_digest.is_empty() {
+                return response.clone();
+            }
             match self.state.request_digests.get(id) {
-                // The log of an earlier release is applied as it was then.
-                _ if self.request_digest.is_empty() => return response.clone(),
                 Some(stored_digest) if *stored_digest == self.request_digest => {
                     return response.clone();
                 }

@@ -56,7 +56,9 @@ pub(crate) fn offer(state: &State, rollout: &Rollout) -> Option<RollbackOffer> {
             .installed_version(&host.host)
             .or(host.from.as_ref())
             .filter(|it| is_same_release(it, &record.previous))?;
-        hosts.extend((version.numbers() > record.previous.numbers()).then(|| host.host.clone()));
+        if version.numbers() > record.previous.numbers() {
+            hosts.push(host.host.clone());
+        }
     }
 
     let full_request = PlanRequest { repair: Vec::new(), ..rollout.repeat_request() };
@@ -147,14 +149,15 @@ impl Applier<'_> {
         }
     }
 
-    /// An upgrade that has started nothing leaves the record of the one before it.
+    /// Records an upgrade for a later rollback, once a host has started the new version. Until then
+    /// the record of the previous upgrade stays.
     pub(crate) fn record_upgrade(&mut self, id: &RolloutId, sequence: &SequenceState) {
-        if matches!(sequence, SequenceState::Up | SequenceState::Failed { first_start: true, .. })
-            && let Some(rollout) = self
-                .state
-                .rollouts
-                .get(id)
-                .filter(|it| it.plan.kind().is_upgrade() && it.keeps_verdicts())
+        let has_started =
+            matches!(sequence, SequenceState::Up | SequenceState::Failed { first_start: true, .. });
+        if has_started
+            && let Some(rollout) = self.state.rollouts.get(id)
+            && rollout.plan.kind().is_upgrade()
+            && rollout.keeps_verdicts()
             && let Some(mut record) = UpgradeRecord::after(
                 self.state,
                 self.state.upgrade_record(&rollout.cluster),

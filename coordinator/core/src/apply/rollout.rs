@@ -61,10 +61,8 @@ impl Applier<'_> {
         let planned_hosts: BTreeSet<&HostId> = start.plan.hosts.iter().map(|h| &h.host).collect();
         let enrolled_hosts: BTreeSet<&HostId> =
             self.state.hosts_of(cluster).map(|e| &e.host).collect();
-        if planned_hosts.len() != start.plan.hosts.len()
-            || planned_hosts != enrolled_hosts
-            || planned_hosts.is_empty()
-        {
+        let names_host_twice = planned_hosts.len() != start.plan.hosts.len();
+        if names_host_twice || planned_hosts != enrolled_hosts || planned_hosts.is_empty() {
             return Response::refused(
                 Code::BadRequest,
                 "the cluster's hosts have changed since the plan was made: start the rollout again",
@@ -155,7 +153,8 @@ impl Applier<'_> {
         self.state.rollouts.insert(start.rollout.clone(), rollout);
     }
 
-    /// Hosts that soak first are compared with the baseline of the rollout that upgraded them.
+    /// Returns the baseline probes for the hosts in `plan.soak_first`, from the earlier rollout
+    /// that upgraded or restarted them. Empty if there is none.
     fn inherited_probes(&self, plan: &Plan) -> BTreeMap<NodeAlias, ProbeResults> {
         let nodes =
             || plan.soak_first.iter().filter_map(|host| plan.host(host)).flat_map(|it| &it.nodes);
@@ -221,8 +220,7 @@ impl Applier<'_> {
         run.on_left_out();
         run.soaked = has_soaked;
         if has_soaked && rollout.unsoaked_hosts().next().is_none() {
-            // The old nodes get a new baseline, under another load: an inherited one is no longer
-            // comparable.
+            // Drop the inherited baseline: the load has changed, so the old nodes need a new one.
             rollout.probes_before.clear();
         }
         let body = EventBody::Skipped { host: host.clone(), reason: why.to_owned() };
@@ -278,8 +276,10 @@ impl Applier<'_> {
         run.watched = Some(watched.clone());
         run.exits = run.exits.saturating_add(exits.len() as u64);
         for (node, exit) in exits {
-            let would_hide = clean_exits.contains(node) && rollout.exits.contains_key(node);
-            if !(keeps_crashes && would_hide) {
+            // A clean exit must not overwrite an earlier exit, which may have been a crash.
+            let keeps_earlier_exit =
+                keeps_crashes && clean_exits.contains(node) && rollout.exits.contains_key(node);
+            if !keeps_earlier_exit {
                 rollout.exits.insert(node.clone(), exit.clone());
             }
         }
@@ -366,6 +366,7 @@ impl Applier<'_> {
         Response::Done
     }
 
+    /// Ends a rollout after its final check. `ok` says whether that check has passed.
     pub(crate) fn finish(
         &mut self,
         id: &RolloutId,
@@ -474,10 +475,9 @@ impl Applier<'_> {
         if let Some(rollout) = self.rollout_for_report(report) {
             let by = format!("host {}", report.host);
             let mut event_report = legacy::peers::report_for_event(report);
-            if self
-                .run_mut(&rollout, &report.host)
-                .is_some_and(|run| run.charge_report(&mut event_report))
-            {
+            let run = self.run_mut(&rollout, &report.host);
+            let should_log = run.is_some_and(|run| run.charge_report(&mut event_report));
+            if should_log {
                 self.emit(&rollout, &by, EventBody::Reported { report: event_report });
             }
             self.apply_report(&rollout, report);
@@ -573,6 +573,8 @@ impl Applier<'_> {
         }
     }
 
+    /// Applies the state that a host agent reports for its sequence of steps. This may order the
+    /// lock to close, release it, or halt the rollout.
     pub(crate) fn apply_sequence_state(
         &mut self,
         id: &RolloutId,
@@ -607,7 +609,7 @@ impl Applier<'_> {
             .is_some_and(|lock| lock.stage == LockStage::Closing);
         let Some(run) = rollout.host_mut(host) else { return };
         if is_closing {
-            // The close was ordered on what was known then; the response to it decides.
+            // Only record the state: the response to the close order decides what follows.
             run.record_sequence(state);
             return;
         }

@@ -35,16 +35,23 @@ pub(crate) fn needed_settings(
     }
 
     let suspends = rollout.plan.policy.recovery == RecoveryPolicy::Suspend;
-    // Otherwise a controller restarts stopped nodes in the middle of their host's upgrade. Where
+    // With a restart interval, a controller would restart stopped nodes during their upgrade. Where
     // the interval cannot be read, the interlock alone keeps nodes from starting (S6).
     let interval_s = |host: &Enrolment| {
         let facts = view.facts(&host.host, &rollout.cluster)?;
         facts.value.temporary.as_ref()?.restart_interval_s.known().copied()
     };
     let longest_s = state.hosts_of(&rollout.cluster).filter_map(interval_s).max();
-    let interval = longest_s.filter(|seconds| *seconds > 0);
-    let interval = interval.map(|original_s| TemporarySetting::RestartInterval { original_s });
-    suspends.then_some(TemporarySetting::SuspendedRecovery).into_iter().chain(interval).collect()
+    let mut settings = Vec::new();
+    if suspends {
+        settings.push(TemporarySetting::SuspendedRecovery);
+    }
+    if let Some(original_s) = longest_s
+        && original_s > 0
+    {
+        settings.push(TemporarySetting::RestartInterval { original_s });
+    }
+    settings
 }
 
 /// Returns what a lock lacks before its host may go down; empty if every controller has its
@@ -97,7 +104,8 @@ pub(crate) fn outstanding_settings(
         reasons.push(Reason::new(Code::DebtOpen, cluster.to_string(), evidence, remedy));
     }
 
-    if lock.is_none() && requested.lock.is_none() && requested.changes.is_empty() {
+    let is_all_restored = requested.lock.is_none() && requested.changes.is_empty();
+    if lock.is_none() && is_all_restored {
         let reapplied_on = |host| reapplied_reason(state, view, cluster, host);
         reasons.extend(state.hosts_of(cluster).filter_map(reapplied_on));
     }
@@ -153,6 +161,7 @@ fn reapplied_reason(
     Some(Reason::new(Code::DebtOpen, &subject, evidence, read_only.remedy))
 }
 
+/// Returns a reason if a host has yet to confirm that its controller has the requested settings.
 fn unconfirmed_reason(
     state: &State,
     view: &View,
@@ -283,8 +292,9 @@ impl Applier<'_> {
     ) -> Response {
         let previous = self.state.temporary.get(cluster).cloned().unwrap_or_default();
         let lock = self.state.locks.get(cluster).filter(|lock| requested.lock == Some(lock.token));
-        if requested.version <= previous.asked.version || requested.lock.is_some() != lock.is_some()
-        {
+        let is_outdated = requested.version <= previous.asked.version;
+        let has_lock_changed = requested.lock.is_some() != lock.is_some();
+        if is_outdated || has_lock_changed {
             return Response::ignored("the settings or the lock changed meanwhile");
         }
 
@@ -307,7 +317,9 @@ impl Applier<'_> {
         let suspension = changes
             .iter()
             .find(|setting| setting.is_same_setting(TemporarySetting::SuspendedRecovery));
-        if let Some(effect) = suspension.filter(|_| copies > 0) {
+        if let Some(effect) = suspension
+            && copies > 0
+        {
             let detail = format!(
                 "{copies} copies of chunks to other hosts wait, and begin now. The host is up \
                  again, so DolphinDB may not need them: {CANCEL}"
@@ -355,6 +367,7 @@ impl Applier<'_> {
         state: &str,
         detail: &str,
     ) {
+        // The event log calls a temporary setting a debt, and identifies its kind by a number.
         let debt = match effect {
             TemporarySetting::SuspendedRecovery => 1,
             TemporarySetting::RestartInterval { .. } => 2,

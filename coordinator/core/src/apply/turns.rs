@@ -152,8 +152,8 @@ impl Applier<'_> {
         token: Token,
         state: &SequenceState,
     ) -> bool {
-        // A copy of the coordinators may still ask for promises under the token with which the host
-        // was lent (I12).
+        // Only a granted lock counts (I12). In an old copy of the coordinators' state, the lock of
+        // a lent host may still be waiting for promises.
         let lock = self.state.lock_of(id).filter(|lock| lock.stage != LockStage::Asking);
         let is_locked = lock.is_some_and(|lock| lock.token == token);
         let is_open = is_locked || self.state.broken.iter().any(|broken| broken.token == token);
@@ -165,7 +165,7 @@ impl Applier<'_> {
             return false;
         }
 
-        // The response to an order may overtake the report of the loan.
+        // `Up` or `Failed`, in the response to an order, may arrive before the report `Lent`.
         let follows_loan =
             matches!(state, SequenceState::Lent | SequenceState::Up | SequenceState::Failed { .. });
         if run.awaits_tool() && (run.is_lent() || follows_loan) {
@@ -183,7 +183,7 @@ impl Applier<'_> {
         // `Lent` is an old report, or the order that gave the host back was dropped with a broken
         // lock.
         let needs_join =
-            *state == SequenceState::Lent || is_timeout && !mutant_active("turn-never-times-out");
+            *state == SequenceState::Lent || (is_timeout && !mutant_active("turn-never-times-out"));
         if run.handover() != Some(TurnHandover::Returned) || !needs_join {
             return false;
         }
@@ -303,7 +303,8 @@ pub(crate) fn taken_reasons(view: &View, rollout: &Rollout, now_ms: u64) -> Vec<
         return vec![reason(Code::TurnTaken, evidence, remedy)];
     }
 
-    if run.lent_for_boot.is_some() {
+    let awaits_reboot = run.lent_for_boot.is_some();
+    if awaits_reboot {
         let evidence = match &run.tool_failure {
             Some(failure) => format!(
                 "`{tool}` has failed ({failure}), so the reboot that the turn of {by} waits for \
@@ -323,17 +324,13 @@ pub(crate) fn taken_reasons(view: &View, rollout: &Rollout, now_ms: u64) -> Vec<
     let remedy =
         format!("when nothing of that command runs any more, on any machine: `{end_command}`");
     let mut reasons = Vec::new();
-    // If the client ran on the host, the reboot that ended it will prove so.
+    // A client that ran on the host is silent during a reboot. The new boot ID then ends the turn.
     let may_be_rebooting = turn.boot_id.is_some() && !view.is_connected(host);
     if turn.renews && !may_be_rebooting && silence_ms(view, rollout, now_ms) > RENEWAL_TIMEOUT_MS {
         let mut evidence = format!("`grayfin turn` is gone or cut off, and `{tool}` may still run");
-        if rollout
-            .plan
-            .host_boot_id
-            .as_deref()
-            .zip(view.boot_id(host))
-            .is_some_and(|(old, new)| old != new)
-        {
+        let boot_ids = rollout.plan.host_boot_id.as_deref().zip(view.boot_id(host));
+        let has_rebooted = boot_ids.is_some_and(|(old, new)| old != new);
+        if has_rebooted {
             evidence = format!("{evidence}; the host has rebooted since the turn was requested");
         }
         reasons.push(reason(Code::TurnInDoubt, evidence, remedy.clone()));

@@ -41,9 +41,9 @@ pub(crate) fn fleet_hold_reason(state: &State, fleet_rollout: &FleetRollout) -> 
         let has_ended =
             member.is_none_or(|it| !it.is_in_progress() && it.state != ClusterState::Soaking);
 
-        let remedy = if state.has_failed_hosts(cluster)
-            || halt.is_some_and(|why| verdict(why.code).failure.is_some())
-        {
+        let needs_repair = state.has_failed_hosts(cluster)
+            || halt.is_some_and(|why| verdict(why.code).failure.is_some());
+        let remedy = if needs_repair {
             let repair = repair_command(cluster);
             format!(
                 "`grayfin fleet stop`, then `{repair}`. Only if the version is not at fault: \
@@ -209,14 +209,16 @@ pub(crate) fn closed_reason(
     let now_ms = view.fleet.wall_ms;
     let is_open = |span: Span| span.from_ms <= now_ms && now_ms < span.until_ms;
     let freeze = active_freeze(state, cluster, now_ms);
-    let cause = match freeze {
-        _ if openings.iter().any(|opening| is_open(opening.span)) => format!(
+    let cause = if openings.iter().any(|opening| is_open(opening.span)) {
+        format!(
             "the next host takes about {}, which does not fit into what is left of the \
              maintenance window",
             grayfin_types::text::format_estimate(host_ms)
-        ),
-        Some(freeze) => format!("freeze {} is in force: {}", freeze.id, quoted(&freeze.reason)),
-        None => "no maintenance window is open".to_owned(),
+        )
+    } else if let Some(freeze) = freeze {
+        format!("freeze {} is in force: {}", freeze.id, quoted(&freeze.reason))
+    } else {
+        "no maintenance window is open".to_owned()
     };
 
     if let Some(WindowFit::From(at_ms)) = fit {
@@ -349,14 +351,14 @@ fn market_coverage(fleet: &Fleet, cluster: &ClusterId) -> Option<CalendarCoverag
                 "calendar `{market}` of its DolphinDB ends on {day}, and is not told any more: \
                  {problem}"
             ),
-            remedy: LISTED.to_owned(),
+            remedy: LIST_DAYS_REMEDY.to_owned(),
         },
         (None, problem) => CalendarCoverage {
             text: format!(
                 "its DolphinDB does not tell calendar `{market}`: {}",
                 problem.as_deref().unwrap_or("it has no days")
             ),
-            remedy: LISTED.to_owned(),
+            remedy: LIST_DAYS_REMEDY.to_owned(),
         },
     })
 }
@@ -373,7 +375,8 @@ pub(crate) fn describe_calendar(fleet: &Fleet, cluster: &ClusterId) -> String {
 }
 
 /// The remedy when DolphinDB supplies no calendar.
-const LISTED: &str = "fix that, or list the trading days in a `[calendar]` of the settings";
+const LIST_DAYS_REMEDY: &str =
+    "fix that, or list the trading days in a `[calendar]` of the settings";
 
 /// Describes how far the calendar that a cluster's windows depend on reaches; `None` if they depend
 /// on none.

@@ -20,29 +20,35 @@ use crate::{
     },
 };
 
-/// A failed host, and one that runs the target already, no longer show how they were before.
+/// Returns the workload baselines that a new rollout takes from earlier ones. A host that failed
+/// or was already upgraded or restarted no longer shows its original workload.
 pub(crate) fn inherited(state: &State, plan: &Plan) -> BTreeMap<HostId, HostWorkload> {
     let mut rollouts: Vec<&Rollout> =
         state.rollouts.values().filter(|it| it.cluster == plan.cluster).collect();
     rollouts.sort_by_key(|rollout| std::cmp::Reverse(rollout.started_ms));
 
-    let inherit = |HostPlan { host, already_done, nodes, .. }: &HostPlan| {
-        // A failed publisher's record has the nodes of its subscribers.
+    let mut workloads = BTreeMap::new();
+    if !plan.kind().controls_nodes() {
+        return workloads;
+    }
+    for HostPlan { host, already_done, nodes, .. } in &plan.hosts {
+        // The failure record of a stream publisher also lists its subscribers on other hosts.
         let mut other_failures =
             state.failed_hosts(&plan.cluster).filter(|it| it.failure.host != *host);
         let has_failed = plan.failed_hosts.contains(host)
             || other_failures.any(|it| nodes.iter().any(|node| it.nodes.contains(&node.alias)));
+        let was_restarted = plan.kind().is_restart() && plan.soak_first.contains(host);
+        let was_upgraded =
+            *already_done && plan.kind().replaces_software() && !plan.keeps_version(host);
+
         let mut sources = rollouts.iter().filter(|rollout| {
-            has_failed
-                || plan.kind().is_restart() && plan.soak_first.contains(host)
-                || *already_done
-                    && plan.kind().replaces_software()
-                    && !plan.keeps_version(host)
-                    && rollout.plan.target == plan.target
+            has_failed || was_restarted || (was_upgraded && rollout.plan.target == plan.target)
         });
-        Some((host.clone(), sources.find_map(|it| it.workloads.get(host))?.inherit()))
-    };
-    plan.hosts.iter().filter(|_| plan.kind().controls_nodes()).filter_map(inherit).collect()
+        if let Some(workload) = sources.find_map(|it| it.workloads.get(host)) {
+            workloads.insert(host.clone(), workload.inherit());
+        }
+    }
+    workloads
 }
 
 impl Applier<'_> {

@@ -33,6 +33,8 @@ const RECONNECT_MS: u64 = 60_000;
 const RECOVERY_MS: u64 = 60_000;
 
 impl View {
+    /// Updates the set of unhealthy clusters, and each watched cluster's `Duty`: the timers that
+    /// decide whether it has an alarm.
     pub(super) fn track_alarms(&mut self, state: &State, now_ms: u64) {
         self.first_tick_ms.get_or_insert(now_ms);
         let on_duty = state.clusters_on_duty();
@@ -49,10 +51,10 @@ impl View {
             }
             let has_work = on_duty.contains(cluster);
             let needs_duty = has_work || state.alarms.contains_key(cluster);
-            let Some(mut duty) =
-                self.duties.get(cluster).cloned().or_else(|| needs_duty.then(Duty::default))
-            else {
-                continue;
+            let mut duty = match self.duties.get(cluster) {
+                Some(duty) => duty.clone(),
+                None if needs_duty => Duty::default(),
+                None => continue,
             };
 
             duty.update(
@@ -69,13 +71,14 @@ impl View {
 }
 
 impl Duty {
+    /// Advances the timers, and sets `self.alarm` to the alarm that the cluster should have now.
     fn update(&mut self, review: &LossReview<'_>, has_work: bool) {
         let LossReview { state, view, cluster, health, now_ms } = *review;
         let stored_alarm = state.alarms.get(cluster);
-        // No mute ends the alarm of an outage that can be seen. It ends as usual, after its
-        // recovery.
+        // Muting hosts does not end the alarm of a visible outage. Only its recovery does.
+        let had_outage = stored_alarm.is_some_and(|it| it.is_outage);
         let may_be_outage = health.level == HealthLevel::Outage
-            || health.level == HealthLevel::Degraded && stored_alarm.is_some_and(|it| it.is_outage);
+            || (health.level == HealthLevel::Degraded && had_outage);
         if !has_work && !may_be_outage && review.are_all_given_up() {
             *self = Self::default();
             return;
@@ -114,7 +117,7 @@ impl Duty {
         let is_first = has_trouble_lasted && state.alarm_reasons(cluster).is_empty();
         let mut alarm = Alarm { reasons: Vec::new(), ..stored_alarm.cloned().unwrap_or_default() };
         let is_outage_due = |is_lasting: bool| {
-            alarm.is_outage || has_outage_lasted || is_first || is_lasting && is_critical
+            alarm.is_outage || has_outage_lasted || is_first || (is_lasting && is_critical)
         };
         if let Some(symptom) = health.symptom.as_ref().filter(|it| is_outage_due(it.is_lasting)) {
             let remedy = "call whoever is responsible for DolphinDB now; `grayfin hosts` shows \
@@ -125,6 +128,7 @@ impl Duty {
                 &symptom.evidence,
                 remedy,
             ));
+            // An alarm is blind if it comes from missing facts, and no outage was seen since.
             alarm.is_blind = if alarm.is_outage {
                 alarm.is_blind && !is_outage_seen
             } else {
@@ -135,13 +139,16 @@ impl Duty {
 
         alarm.reasons.extend(unproven.cloned());
         self.add_due_losses(&mut alarm, losses, has_trouble_lasted, is_first, now_ms);
-        alarm.is_outage &= !serves_again || alarm.reasons.is_empty();
+        if serves_again && !alarm.reasons.is_empty() {
+            alarm.is_outage = false;
+        }
 
-        let is_open = !alarm.reasons.is_empty() || stored_alarm.is_some() && !has_recovered;
+        let is_open = !alarm.reasons.is_empty() || (stored_alarm.is_some() && !has_recovered);
         self.alarm = is_open.then_some(alarm);
     }
 
-    /// A host that joins an open alarm has a grace of its own.
+    /// Adds to the alarm the losses that are critical or have lasted, or all if the alarm is new.
+    /// A host that is lost while an alarm is open gets its own grace period.
     fn add_due_losses(
         &mut self,
         alarm: &mut Alarm,
@@ -152,10 +159,14 @@ impl Duty {
     ) {
         self.lost_hosts.retain(|host, _| losses.iter().any(|it| it.host == Some(host)));
         for loss in losses.into_iter().take(REASONS_MAX) {
-            let has_lasted = loss.host.map_or(has_trouble_lasted, |host| {
-                self.lost_hosts.entry(host.clone()).or_default().update(true, now_ms) >= GRACE_MS
-                    || alarm.hosts.contains(host)
-            });
+            let has_lasted = match loss.host {
+                Some(host) => {
+                    let timer = self.lost_hosts.entry(host.clone()).or_default();
+                    let lost_for_ms = timer.update(true, now_ms);
+                    lost_for_ms >= GRACE_MS || alarm.hosts.contains(host)
+                }
+                None => has_trouble_lasted,
+            };
             if has_lasted || is_first || loss.is_critical {
                 alarm.hosts.extend(loss.host.cloned());
                 alarm.reasons.push(loss.reason);
@@ -190,6 +201,8 @@ fn are_alike(first: &Alarm, second: &Alarm) -> bool {
         && first.reasons.iter().zip(&second.reasons).all(is_same)
 }
 
+/// Returns the commands that record changed alarms, and unmute hosts that are healthy or were
+/// locked again.
 pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
     let mut actions = Vec::new();
     for (cluster, duty) in &view.duties {

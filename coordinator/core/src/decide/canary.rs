@@ -44,13 +44,15 @@ fn is_late_answer(state: &State, rollout: &Rollout, report: &CanaryReported) -> 
 }
 
 impl Applier<'_> {
+    /// Starts the canary's writer on a host, or changes the rate of the one that runs there. `idle`
+    /// selects the idle rate, whereas `CanaryPhase::Idle` means that no writer runs.
     pub(crate) fn canary_start(&mut self, id: &RolloutId, host: &HostId, idle: bool) -> Response {
         let is_locked = self.state.lock_in_force(host).is_some();
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
         if idle && rollout.state == RolloutState::Running && rollout.keeps_verdicts() {
-            // It waits for a window, which outdates the last read-back. A resume does the same.
+            // The rollout waits for a window. As after a resume, the rows must be read back again.
             rollout.canary.purpose = ReadBackPurpose::None;
         }
 
@@ -135,6 +137,7 @@ impl Applier<'_> {
         Response::Done
     }
 
+    /// Begins a new round in which every host that has written canary rows reads them back.
     pub(crate) fn canary_check(&mut self, id: &RolloutId, purpose: &ReadBackPurpose) -> Response {
         let is_open = |it: &&mut Rollout| !it.state.is_final() || it.has_unverified_rows();
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(is_open) else {
@@ -160,6 +163,7 @@ impl Applier<'_> {
         Response::Done
     }
 
+    /// Records a canary report: a read-back result, the answer to a stop, or a writer's status.
     pub(crate) fn canary_reported(&mut self, report: &CanaryReported) -> Response {
         let is_accepted = self.state.rollouts.get(&report.rollout).is_some_and(|rollout| {
             rollout.canary.wrote.contains(&report.host)
@@ -206,8 +210,8 @@ impl Applier<'_> {
                 rollout.canary.phase = CanaryPhase::Idle;
             }
         } else if report.order != OrderNumber(0) {
-            // Resent in a new session. A read-back result is the sum of a host's writers, not the
-            // status of one.
+            // The answer was resent in a new session. It may be a read-back result, which sums all
+            // writers of a host and must not be stored as the status of one.
             return Response::ignored("this answer was heard before");
         }
 
@@ -336,8 +340,8 @@ impl RolloutDecider<'_> {
         false
     }
 
-    /// Prefers a host that is done, since the writer need not move again; otherwise the host that
-    /// is upgraded last.
+    /// Chooses the host for the canary's writer. Prefers one that is done, since the writer then
+    /// need not move again, and otherwise the one that is upgraded last.
     fn choose_writer(&self, avoid: Option<&HostId>) -> Option<HostId> {
         let is_eligible = |host: &HostId| {
             Some(host) != avoid

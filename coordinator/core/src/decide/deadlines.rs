@@ -28,11 +28,11 @@ struct Deadlines<'a> {
 }
 
 impl Deadlines<'_> {
-    /// The one table of deadlines. It has no "never".
+    /// Returns how long a wait of this class may last before it is overdue. Each class has a limit.
     fn limit_ms(&self, class: WaitClass) -> u64 {
         let plan = &self.rollout.plan;
         let wait_ms = self.view.limits.wait_ms;
-        // A timeout that halts the rollout says more, and so comes first.
+        // The margin lets a timeout that halts the rollout fire first: its message is more useful.
         let margin_ms = plan.policy.fact_age_max_ms;
         let recovery_ms = plan.policy.recovery_limit_ms().saturating_add(margin_ms);
 
@@ -55,7 +55,7 @@ impl Deadlines<'_> {
         }
     }
 
-    /// An undo may take longer than its step.
+    /// Returns the timeout of the running step, or of its running undo if that is longer.
     fn step_timeout_ms(&self) -> u64 {
         let Some((host, step)) = running_step(self.rollout) else { return 0 };
         let plan = &self.rollout.plan;
@@ -70,11 +70,8 @@ impl Deadlines<'_> {
             .step_timeout_ms(step, false, nodes)
             .max(plan.step_timeout_ms(step, is_undo, nodes));
         // After a crash, the upgrade may repeat the backup.
-        timeout_ms.saturating_add(if step == Step::Upgrade {
-            plan.policy.backup_timeout_ms
-        } else {
-            0
-        })
+        let backup_ms = if step == Step::Upgrade { plan.policy.backup_timeout_ms } else { 0 };
+        timeout_ms.saturating_add(backup_ms)
     }
 
     /// The recovery has used up its time in the rollout that failed, and nothing was restarted
@@ -147,13 +144,18 @@ impl Deadlines<'_> {
         classes
     }
 
+    /// Adds the time since the last tick to the clock of each current wait, marks those that are
+    /// overdue, and drops the clocks of waits that have ended.
     fn advance(&self, timer: &mut WaitTimer, now_ms: u64) {
-        let step_ms = now_ms.saturating_sub(std::mem::replace(&mut timer.tick_ms, now_ms));
+        let step_ms = now_ms.saturating_sub(timer.tick_ms);
+        timer.tick_ms = now_ms;
         let mut running_classes = self.awaited_classes();
-        // Until its time has come, only a person's clock runs.
-        let is_scheduled = running_classes.contains(&WaitClass::Schedule)
-            && self.is_announced_time_ahead()
-            || running_classes.contains(&WaitClass::Holder) && self.is_holder_moving();
+        // While the rollout waits for its announced time, or behind another rollout that makes
+        // progress, only the wait for a person is timed.
+        let awaits_time =
+            running_classes.contains(&WaitClass::Schedule) && self.is_announced_time_ahead();
+        let is_scheduled = awaits_time
+            || (running_classes.contains(&WaitClass::Holder) && self.is_holder_moving());
         running_classes.retain(|class| !is_scheduled || *class == WaitClass::Person);
 
         let WaitClocks { elapsed_ms, overdue, notified, .. } = &mut timer.clocks;
@@ -167,8 +169,8 @@ impl Deadlines<'_> {
             }
         }
 
-        // A cause that stays away has ended. One that comes and goes keeps its clock, also from
-        // window to window.
+        // Drop the clock of a wait that has not been seen for long. An intermittent wait keeps its
+        // clock, even from one maintenance window to the next.
         elapsed_ms.retain(|class, _| {
             let seen_ms = timer.seen_ms.entry(*class).or_insert(now_ms);
             if is_scheduled && *class != WaitClass::Person && !notified.contains(class) {
@@ -201,8 +203,8 @@ impl WaitTimer {
 impl View {
     pub(super) fn track_deadlines(&mut self, state: &State, now_ms: u64) {
         for rollout in state.unfinished_rollouts() {
-            // A resume and a new pause between two ticks leave the milestone, but clear the stored
-            // clocks.
+            // Restart the timer at a new milestone, or if the stored clocks were cleared. A resume
+            // and a new pause between two ticks clear them without changing the milestone.
             let is_stored = rollout.current_clocks().is_some();
             let timer = self.wait_timers.remove(&rollout.id);
             let timer = timer.filter(|timer| {
@@ -232,8 +234,10 @@ pub(super) fn checkpoint(view: &View, rollout: &Rollout) -> Option<Cmd> {
             && elapsed_ms(clocks).abs_diff(stored.map_or(0, elapsed_ms)) >= CHECKPOINT_MS
     };
 
-    let is_due = stored.into_iter().flat_map(|it| &it.overdue).ne(&clocks.overdue)
-        || stored.into_iter().flat_map(|it| &it.notified).ne(&clocks.notified)
+    let has_overdue_changed = stored.into_iter().flat_map(|it| &it.overdue).ne(&clocks.overdue);
+    let has_notified_changed = stored.into_iter().flat_map(|it| &it.notified).ne(&clocks.notified);
+    let is_due = has_overdue_changed
+        || has_notified_changed
         || stored.into_iter().chain([clocks]).flat_map(|it| it.elapsed_ms.keys()).any(has_moved);
     is_due.then(|| {
         Cmd::Notice(NoticeAction::Clocks { rollout: rollout.id.clone(), clocks: clocks.clone() })

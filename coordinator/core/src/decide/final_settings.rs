@@ -27,7 +27,8 @@ pub(super) fn is_probe_due(view: &View, rollout: &Rollout, host: &HostId) -> boo
 }
 
 impl RolloutDecider<'_> {
-    /// `None` while probes are awaited. They decide nothing, so a late one is left out.
+    /// Lists the settings that have not taken effect on the finished hosts; `None` while probes are
+    /// awaited. The list only informs, so a host whose probe takes too long is left out.
     pub(super) fn unapplied_settings(&self, waited_ms: u64) -> Option<Vec<PendingSetting>> {
         let view = self.view;
         let rollout = self.rollout;

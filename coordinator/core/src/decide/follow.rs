@@ -43,6 +43,7 @@ impl<'a> RolloutDecider<'a> {
         exited
     }
 
+    /// Decides what to do, or what to wait for, in the present phase of the current host.
     pub(super) fn follow_host(&mut self, run: &HostRun) {
         let Some(token) = run.token else { return };
         if run.phase() != HostPhase::Granting && self.wait_for_readmission(&run.host) {
@@ -92,7 +93,7 @@ impl<'a> RolloutDecider<'a> {
                     self.wait_for_agent(&run.host, "it has to close its lock");
                 }
             }
-            // A failed host halts its rollout; these phases are never in turn.
+            // A failed host halts its rollout. The current host is never in the other phases.
             HostPhase::Failed
             | HostPhase::Waiting
             | HostPhase::Staged
@@ -189,16 +190,14 @@ impl<'a> RolloutDecider<'a> {
         }
     }
 
-    /// A cluster that does not recover in time needs an operator.
+    /// Halts the rollout if the cluster has not become healthy in time after a host. If the soak
+    /// cannot be skipped, it keeps waiting and names the command that breaks the lock.
     pub(super) fn enforce_recovery_timeout(&mut self, run: &HostRun, soak: &Soak) {
         let limit_ms = self.rollout.plan.policy.recovery_limit_ms();
-        // A soak that has begun in time may end.
+        // The clock stops when the cluster is healthy, so a soak that began in time can finish.
         let is_healthy = self.waiting.iter().all(|why| why.code == Code::Soaking);
-        let elapsed_ms = soak
-            .good_since_ms
-            .filter(|_| is_healthy)
-            .unwrap_or(self.now_ms)
-            .saturating_sub(soak.began_ms);
+        let healthy_since_ms = if is_healthy { soak.good_since_ms } else { None };
+        let elapsed_ms = healthy_since_ms.unwrap_or(self.now_ms).saturating_sub(soak.began_ms);
         if elapsed_ms <= limit_ms {
             return;
         }
@@ -216,7 +215,7 @@ impl<'a> RolloutDecider<'a> {
 
         // An abort records the reason of the halt, so a failure comes before a mere wait.
         let failure = self.waiting.iter().find(|why| verdict(why.code).failure.is_some());
-        // Without a login, nodes only seem to fail. What a scan of the chunks has found is real.
+        // A refused login makes nodes seem to fail, so it outranks any failure but a chunk scan's.
         let is_scanned =
             |why: &&Reason| verdict(why.code).check().is_some_and(gates::Gate::scans_chunks);
         let login_failure = self.waiting.iter().find(|why| why.code == Code::CredentialsRefused);
@@ -226,9 +225,9 @@ impl<'a> RolloutDecider<'a> {
             .or(failure)
             .or_else(|| self.waiting.first())
             .cloned();
-        let why = cause.map_or_else(
-            || soaking_reason(run, "the check does not end".to_owned()),
-            |cause| Reason {
+        let why = match cause {
+            None => soaking_reason(run, "the check does not end".to_owned()),
+            Some(cause) => Reason {
                 evidence: format!(
                     "the cluster has not become healthy in {} after {}: {}",
                     format_duration(limit_ms),
@@ -237,7 +236,7 @@ impl<'a> RolloutDecider<'a> {
                 ),
                 ..cause
             },
-        );
+        };
 
         let why = Reason { remedy: self.timeout_remedy(&why), ..why };
         let rollout = self.rollout.id.clone();
@@ -249,8 +248,8 @@ impl<'a> RolloutDecider<'a> {
             return format!("{}; then `grayfin rollout resume {}`", why.remedy, self.rollout.id);
         }
         let repair = halt_remedy(&self.rollout.cluster);
-        // These need a person before any way out works. Other checks advise a rollout that still
-        // waits.
+        // Only these causes keep their own remedy, because a person must act before any way out
+        // works. The other remedies are meant for a rollout that still waits, not a halted one.
         if !matches!(why.code, Code::NodeDown | Code::CredentialsRefused | Code::AgentMissing) {
             return repair;
         }
@@ -263,7 +262,7 @@ impl<'a> RolloutDecider<'a> {
         format!("{}; {repair}", start_remedy.as_ref().unwrap_or(&why.remedy))
     }
 
-    /// Brings the held host up, stops the canary, reads its rows back, and ends the rollout.
+    /// Brings the locked host up, stops the canary, reads its rows back, and ends the rollout.
     pub(super) fn drive_abort(&mut self, current_run: Option<&HostRun>) {
         if let Some(run) = current_run {
             self.set_canary_rate(false);
@@ -378,7 +377,7 @@ impl View {
         let recovering_run =
             rollout.hosts.iter().find(|h| h.is_current() && h.phase() == HostPhase::Recovering);
         let locked_run = recovering_run.and_then(|run| Some((run, run.token?)));
-        // Its timeout must not run while it waits for a window.
+        // A soak without a lock must not begin, and time out, while the rollout waits for a window.
         let is_due = rollout.state == RolloutState::Running && !is_postponed(&rollout.waiting);
         let unsoaked_run = rollout.unsoaked_hosts().next().filter(|_| is_due);
         let Some((run, token)) = locked_run.or_else(|| Some((unsoaked_run?, Token(0)))) else {
@@ -416,7 +415,8 @@ impl View {
         });
 
         // A leader change or a gap between probes restarts the soak, as a bad sample does.
-        let has_gap = soak.last_look_ms.is_some_and(|last_ms| {
+        let last_probe_ms = soak.last_look_ms;
+        let has_gap = last_probe_ms.is_some_and(|last_ms| {
             now_ms.saturating_sub(last_ms) > rollout.plan.policy.fact_age_max_ms
         });
         if soak.good_since_ms.is_some() && (!is_healthy || has_gap || soak.leader != leader) {
@@ -473,17 +473,15 @@ impl RolloutDecider<'_> {
             .get(&rollout.id)
             .map_or(0, |stage| self.now_ms.saturating_sub(stage.at_ms));
         let is_timed_out = waited_ms > rollout.plan.policy.recover_timeout_ms;
-        // The state of a disconnected host agent's host is unknown, and no other host agent claims
-        // its nodes.
+        // A host that cannot be observed may be fine, so the rollout waits beyond the timeout.
         let is_unobserved = |code: Code| {
             matches!(
                 code,
                 Code::AgentMissing | Code::FactStale | Code::FactUnknown | Code::CredentialsRefused
             )
         };
-        if !blockers.is_empty()
-            && (!is_timed_out || blockers.iter().any(|why| is_unobserved(why.code)))
-        {
+        let may_wait = !is_timed_out || blockers.iter().any(|why| is_unobserved(why.code));
+        if !blockers.is_empty() && may_wait {
             self.waiting.extend(blockers);
             return;
         }

@@ -16,14 +16,14 @@ use crate::{
 };
 
 impl RolloutDecider<'_> {
-    /// They outlast a resume, until the soak has passed.
+    /// Returns a command that records the causes of a halt, if they have changed. A cause stays
+    /// after a resume, until it has ended or the soak has passed.
     pub(super) fn halt_causes_change(&self) -> Option<Cmd> {
         let rollout = self.rollout;
         let previous = rollout.standing_causes();
         let is_halted = rollout.state == RolloutState::Halted;
-        if previous.is_empty() && !is_halted
-            || rollout.state == RolloutState::Aborting
-            || !rollout.keeps_verdicts()
+        let may_have_causes = is_halted || !previous.is_empty();
+        if !may_have_causes || rollout.state == RolloutState::Aborting || !rollout.keeps_verdicts()
         {
             return None;
         }
@@ -31,7 +31,8 @@ impl RolloutDecider<'_> {
         let input = self.gate_input(GatePhase::After, rollout.last_started_host());
         // All checks have passed before a lock is closed, and before the next host is stopped.
         let has_moved_on = rollout.current_host().is_some_and(|run| {
-            run.soaked || matches!(run.phase(), HostPhase::Working { .. }) && run.attempt == 0
+            let is_next_host = matches!(run.phase(), HostPhase::Working { .. }) && run.attempt == 0;
+            run.soaked || is_next_host
         });
         let to_recheck = previous.iter().filter(|_| is_halted || !has_moved_on);
         let mut causes = Vec::from_iter(to_recheck.filter_map(|why| self.recheck(&input, why)));
@@ -56,20 +57,20 @@ impl RolloutDecider<'_> {
         let check = verdict(why.code).check()?;
         let finding = gates::evaluate_gates([check], input).pop()?;
         if self.rollout.has_failed_start() && is_own_halt {
-            // A check that never saw what a host agent reported cannot tell that it is gone. None
-            // sees a failed start.
+            // Only the host agent sees a failed start, so no check can clear this cause. Checks can
+            // only supply newer evidence for it.
             let mut reasons = finding.decision.reasons().iter();
             let observed = reasons.find(|it| it.code == why.code && check != Gate::Versions);
             return Some(observed.unwrap_or(why).clone());
         }
 
         let passes = |gate: Gate| gate.evaluate(input).is_pass();
-        // A node that is down fails no probe.
+        // A probe also passes for a node that is down, so it counts only if the nodes are serving.
         let is_probe = Gate::PROBES.contains(&check) || check == Gate::OldNodesServe;
         let has_ended = finding.outcome(&[]) == CheckResult::Pass
             && (finding.note.is_none() || matches!(check, Gate::NodesUp | Gate::MemoryLoss))
             && passes(Gate::FactsFresh)
-            && (!is_probe || passes(Gate::NodesUp) && passes(Gate::Serves));
+            && (!is_probe || (passes(Gate::NodesUp) && passes(Gate::Serves)));
         (!has_ended).then(|| why.clone())
     }
 
@@ -89,6 +90,7 @@ impl RolloutDecider<'_> {
         })
     }
 
+    /// Returns the failures that the checks find now and that count as causes of the halt.
     fn new_causes(&self, input: &GateInput<'_>) -> Vec<Reason> {
         let rollout = self.rollout;
         let mut findings = gates::evaluate_gates([Gate::Serves, Gate::AcceptsWrites], input);
@@ -96,7 +98,7 @@ impl RolloutDecider<'_> {
         let mut causes = gates::failures(&findings);
         causes.retain(|why| verdict(why.code).fails_clients());
 
-        // The cluster cannot recover before the host is up.
+        // Skip the other checks after a failed start: they cannot pass before the host is up.
         let halt = rollout.pending_failure().filter(|_| !rollout.has_failed_start());
         let Some(halt) = halt.filter(|_| Gate::FactsFresh.evaluate(input).is_pass()) else {
             return causes;
@@ -106,7 +108,7 @@ impl RolloutDecider<'_> {
         // Missing replicas and elections follow from a node that is down, and so does the recovery
         // afterwards.
         let is_node_down = reasons.iter().any(|why| why.code == Code::NodeDown)
-            || halt.code == Code::NodeDown && self.may_still_recover();
+            || (halt.code == Code::NodeDown && self.may_still_recover());
         causes.extend(reasons.into_iter().filter(|why| {
             verdict(why.code).is_pending_at_halt()
                 && !follows_from_exit(rollout, why)

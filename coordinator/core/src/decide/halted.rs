@@ -47,11 +47,10 @@ impl RolloutDecider<'_> {
         for why in
             gates::failures(&findings).into_iter().filter(|it| verdict(it.code).fails_clients())
         {
-            if !self
-                .waiting
-                .iter()
-                .any(|it| verdict(it.code).fails_clients() && it.subject_key() == why.subject_key())
-            {
+            let is_listed = self.waiting.iter().any(|it| {
+                verdict(it.code).fails_clients() && it.subject_key() == why.subject_key()
+            });
+            if !is_listed {
                 self.wait(self.with_halt_remedy(&why));
             }
         }

@@ -9,7 +9,8 @@ use crate::{
 };
 
 impl RolloutDecider<'_> {
-    /// One soak serves all such hosts; `run` is the first of them.
+    /// Soaks the hosts that run the target already but have passed no soak. One soak serves all of
+    /// them; `run` is the first.
     pub(super) fn drive_late_soak(&mut self, run: &HostRun) {
         if self.rollout.baseline.is_none() {
             self.take_baseline();

@@ -298,7 +298,8 @@ impl<'a> RolloutDecider<'a> {
         !self.waiting.is_empty()
     }
 
-    /// A refused login comes first, in place of the missing answers that it causes.
+    /// Puts refused logins first among the waits, in place of the missing answers that they cause.
+    /// A halted rollout keeps its waits, and gets the refused logins after them.
     fn report_login_failures(&mut self) {
         let mut failures = login_failures(&self.gate_input(GatePhase::Grant, None));
         if failures.is_empty() {
@@ -338,7 +339,7 @@ impl<'a> RolloutDecider<'a> {
         }
         self.record_judged_probes();
 
-        // It must come before any command that emits an event.
+        // This command names the last event's number, so it must precede any that emits an event.
         decision.commands.extend(self.halt_causes_change());
         if !self.waiting.is_empty() {
             decision.waiting.insert(self.rollout.id.clone(), self.waiting);
@@ -363,14 +364,12 @@ impl<'a> RolloutDecider<'a> {
             let is_trusted = enrolment.is_some_and(|enrolment| enrolment.stale_ledger.is_none());
             let is_same_cluster =
                 report.cluster.as_ref().is_none_or(|cluster| cluster == &self.rollout.cluster);
-            let is_for_run = run.token == Some(report.token) && run.is_current()
-                || report.token == Token(0)
-                    && is_same_cluster
-                    && run.staging == StagingProgress::Ordered;
-            if is_trusted
-                && is_for_run
-                && report.at_ms >= run.progress_ms.saturating_add(PROGRESS_RECORD_MS)
-            {
+            let is_for_lock = run.token == Some(report.token) && run.is_current();
+            let is_for_staging = report.token == Token(0)
+                && is_same_cluster
+                && run.staging == StagingProgress::Ordered;
+            let is_due = report.at_ms >= run.progress_ms.saturating_add(PROGRESS_RECORD_MS);
+            if is_trusted && (is_for_lock || is_for_staging) && is_due {
                 self.commands.push(Cmd::Reported { report: report.clone() });
             }
         }
@@ -380,6 +379,7 @@ impl<'a> RolloutDecider<'a> {
         }
     }
 
+    /// Returns the canary's live status if it differs enough from the recorded one.
     fn canary_to_record(&self) -> Option<CanaryReported> {
         let live = &self.view.canaries.get(&self.rollout.id)?.value;
         let canary = &self.rollout.canary;
@@ -407,7 +407,7 @@ impl<'a> RolloutDecider<'a> {
             host: live.host.clone(),
             epoch: live.epoch,
             order: grayfin_types::OrderNumber(0),
-            // The next leader only needs to know that this writer reports them.
+            // Drop the figures per node: the next leader only needs to know that they are reported.
             status: CanaryStatus {
                 nodes: live.status.nodes.as_ref().map(|_| BTreeMap::new()),
                 ..live.status.clone()
@@ -541,6 +541,20 @@ fn pending_hooks(state: &State, view: &View, now_ms: u64) -> Vec<PendingHook> {
     candidates.into_iter().filter_map(pending_hook).collect()
 }
 
+fn needs_chunk_scan(rollout: &Rollout) -> bool {
+    match rollout.state {
+        RolloutState::Staging => rollout.baseline.is_none(),
+        RolloutState::Running | RolloutState::Paused | RolloutState::Verifying => true,
+        RolloutState::Aborting => rollout.hosts.iter().any(HostRun::must_soak),
+        RolloutState::Halted => halted::needs_chunks(rollout),
+        RolloutState::Succeeded
+        | RolloutState::Incomplete
+        | RolloutState::Aborted
+        | RolloutState::Failed => false,
+    }
+}
+
+/// Lists what to ask of the host agents now: promises, temporary settings, orders and probes.
 fn desired_requests(state: &State, view: &View) -> DesiredRequests {
     let mut requests = DesiredRequests::default();
     for lock in state.locks.values().filter(|it| it.stage == LockStage::Asking) {
@@ -600,18 +614,7 @@ fn desired_requests(state: &State, view: &View) -> DesiredRequests {
         let needs_chunks = demand.is_some_and(|d| d.package.is_some())
             || view.unhealthy.contains(&cluster)
             || state.failed_hosts(&cluster).flat_map(clearing_checks).any(Gate::scans_chunks)
-            || active.into_iter().chain(state.colocated_turns(&cluster)).any(
-                |rollout| match rollout.state {
-                    RolloutState::Staging => rollout.baseline.is_none(),
-                    RolloutState::Running | RolloutState::Paused | RolloutState::Verifying => true,
-                    RolloutState::Aborting => rollout.hosts.iter().any(HostRun::must_soak),
-                    RolloutState::Halted => halted::needs_chunks(rollout),
-                    RolloutState::Succeeded
-                    | RolloutState::Incomplete
-                    | RolloutState::Aborted
-                    | RolloutState::Failed => false,
-                },
-            );
+            || active.into_iter().chain(state.colocated_turns(&cluster)).any(needs_chunk_scan);
 
         for enrolment in state.hosts_of(&cluster).filter(|e| view.is_connected(&e.host)) {
             let whole_cluster = observer.is_some_and(|o| o.host == enrolment.host);

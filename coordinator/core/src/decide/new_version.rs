@@ -72,7 +72,7 @@ impl RolloutDecider<'_> {
         Reason { remedy, ..why.clone() }
     }
 
-    /// A check that probes the upgraded nodes blocks when one of them keeps failing.
+    /// Returns the reason to halt if the query check, the write check or the site check blocks.
     fn probe_halt_reason(&self) -> Option<Reason> {
         if !matches!(self.rollout.state, RolloutState::Running | RolloutState::Paused) {
             return None;
@@ -105,13 +105,13 @@ impl RolloutDecider<'_> {
         self.waiting.extend(gates::failures::repair::hung_upgraded_nodes(&input));
     }
 
-    /// Called when a soak has passed. It has judged every upgraded host; that of a turn judges
-    /// none.
+    /// After a soak has passed, clears the failures from which upgraded hosts have recovered. The
+    /// soak of a turn clears none.
     pub(super) fn clear_recovered_hosts(&mut self, findings: &[Finding]) {
         let rollout = self.rollout;
         let input = self.gate_input(GatePhase::After, None);
         for run in rollout.upgraded_hosts().filter(|_| rollout.keeps_verdicts()) {
-            // Only a lock ends the mark of a host that is left down.
+            // A host that was left down is cleared only under a later lock. `left_down` is a token.
             let record = self
                 .state
                 .failed_host(&rollout.cluster, &run.host)
@@ -155,13 +155,17 @@ impl RolloutDecider<'_> {
         self.waiting.is_empty()
     }
 
-    /// Keeps the figures on which a host is passed or the rollout is held back: probes end with the
-    /// rollout.
+    /// Stores the probe results when a host passes, or the rollout halts or waits for a probe.
+    /// They could not be shown later otherwise, because probing ends with the rollout.
     pub(super) fn record_judged_probes(&mut self) {
         let is_verdict = |command: &Cmd| {
-            matches!(command, Cmd::Close { .. } | Cmd::Halt { .. })
-                || matches!(command, Cmd::SkipDone { host, .. } if self.rollout.plan.soak_first.contains(host))
-                || matches!(command, Cmd::Waiting { reasons, .. } if reasons.iter().any(|why| verdict(why.code).is_probe_result))
+            if let Cmd::SkipDone { host, .. } = command {
+                self.rollout.plan.soak_first.contains(host)
+            } else if let Cmd::Waiting { reasons, .. } = command {
+                reasons.iter().any(|why| verdict(why.code).is_probe_result)
+            } else {
+                matches!(command, Cmd::Close { .. } | Cmd::Halt { .. })
+            }
         };
         if !self.commands.iter().any(is_verdict) {
             return;

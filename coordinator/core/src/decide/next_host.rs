@@ -23,7 +23,8 @@ use crate::{
 };
 
 impl RolloutDecider<'_> {
-    /// No host is in turn: verifies those that are done already, then chooses one.
+    /// Runs between hosts: verifies those that are done already, chooses the next one, and requests
+    /// its fencing token once the checks pass.
     pub(super) fn advance_to_next_host(&mut self) {
         if self.skip_upgraded_hosts() || !self.verify_earlier_rows() {
             return;
@@ -83,6 +84,7 @@ impl RolloutDecider<'_> {
     }
 
     /// Hosts that were on the target when the rollout was planned are verified and skipped.
+    /// Returns true if there is now a command to apply or a reason to wait.
     fn skip_upgraded_hosts(&mut self) -> bool {
         let rollout = self.rollout;
         for run in &rollout.hosts {
@@ -96,8 +98,8 @@ impl RolloutDecider<'_> {
             let input = self.gate_input(GatePhase::After, Some(&run.host));
             let findings = gates::evaluate_gates([Gate::Versions], &input);
             let blockers = gates::failures(&findings);
-            // A repair has no target for the other hosts. `nodes-up` judges them, and says how to
-            // take them too.
+            // A repair does not require a version of the other hosts. If their nodes are down, the
+            // check `nodes-up` says how to include them in the repair.
             if blockers.is_empty() || rollout.plan.is_repair() {
                 let reason = if rollout.plan.keeps_version(&run.host) {
                     "it stays up".to_owned()
@@ -114,7 +116,8 @@ impl RolloutDecider<'_> {
         !self.commands.is_empty() || !self.waiting.is_empty()
     }
 
-    /// Taken before anything is written, so that it shows the cluster without Grayfin's influence.
+    /// Records which chunks lack replicas already. This happens before the canary writes, so that
+    /// the baseline shows the cluster without Grayfin's influence.
     pub(crate) fn take_baseline(&mut self) {
         let input = self.gate_input(GatePhase::Grant, None);
         // The chunks that an earlier attempt has lost must not count as lacking before.
@@ -163,6 +166,7 @@ impl RolloutDecider<'_> {
                         self.waiting.extend(unsettled);
                         return;
                     }
+                    // With too many chunks for the state, refer to the host agents' lists instead.
                     if exceeds_baseline_max(chunks, *factor, input.policy.baseline_max) {
                         lacking_replicas.clear();
                         match self.view.baseline_lists(self.state, self.rollout) {
@@ -189,8 +193,8 @@ impl RolloutDecider<'_> {
         hosts.filter_map(|host| unfinished_soak(self.state, &self.rollout.cluster, host))
     }
 
-    /// A failed data node hides which chunks lacked replicas before. Without an earlier baseline,
-    /// each needs all.
+    /// Copies an earlier rollout's baseline, because a failure hides which chunks lacked replicas
+    /// before. Without such a baseline, every chunk must have all its replicas.
     fn inherit_baseline(&mut self) {
         let state = self.state;
         let cluster = &self.rollout.cluster;
@@ -239,8 +243,8 @@ impl RolloutDecider<'_> {
             return;
         }
 
-        // A machine may since have come to serve both clusters. Two locks that wait for each other
-        // would deadlock, so the later one yields.
+        // A host may have joined another cluster since the token was allotted, so pending locks
+        // can conflict. The later one yields, to avoid a deadlock.
         let earlier_lock = locks::conflicting_lock(self.state, &self.rollout.cluster, &lock.covers)
             .filter(|other| other.stage == LockStage::Asking && other.token < token);
         if earlier_lock.is_some() {
@@ -270,7 +274,7 @@ impl RolloutDecider<'_> {
         let findings =
             gates::evaluate_before_host(self.state, self.view, self.rollout, host, self.now_ms);
         let blockers = gates::failures(&findings);
-        // Temporary settings must not stay applied for days.
+        // Give the token up before a long wait, or its temporary settings could stay for days.
         if is_postponed(&blockers) || self.is_recovery_deadlocked(token, &blockers) {
             self.commands.push(Cmd::AbandonToken { rollout, token });
             return;
@@ -413,7 +417,7 @@ pub fn choose_next_host(
             reason: urgent_reason(&input, host).to_owned(),
         }));
     }
-    // Even if it has become the leader since: the operator wants no other host to be the first.
+    // The host that the operator chose goes first, even if it has become the leader since.
     if let Some(host) = rollout.plan.schedule.first.as_ref().filter(|host| remaining.contains(host))
     {
         return Ok(Some(HostChoice { host: host.clone(), reason: CHOSEN.to_owned() }));

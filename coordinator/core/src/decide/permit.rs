@@ -96,7 +96,7 @@ pub fn permit(state: &State, view: &View, request: &Request, now_ms: u64) -> Per
                 | Code::DebtOpen
                 | Code::TurnNotRenewed
         );
-        is_unknown || reason.code == Code::WindowClosed && !are_windows_known
+        is_unknown || (reason.code == Code::WindowClosed && !are_windows_known)
     };
     let wait = !reasons.is_empty() && reasons.iter().all(is_transient);
     Permit { allowed: reasons.is_empty(), reasons, wait, record: Some(record) }
@@ -167,7 +167,7 @@ fn evaluate(
     // stopped them.
     let is_disturbed = run.is_none_or(|run| run.is_disturbed());
     let is_first_stop =
-        !is_disturbed || is_untouched && !follows_data_nodes(nodes, &host_nodes, &request.nodes);
+        !is_disturbed || (is_untouched && !follows_data_nodes(nodes, &host_nodes, &request.nodes));
     if is_first_stop {
         input.phase = GatePhase::FirstPermit;
     }
@@ -179,7 +179,8 @@ fn evaluate(
     }
     // Since the grant, a controller may have restarted, or the settings may have been dropped
     // because the host was left alone and is being retried.
-    let lacks_permit = run.is_some_and(|run| run.last_go.as_ref().is_none_or(|last| !last.allowed));
+    let lacks_permit =
+        run.is_some_and(|run| run.last_go.as_ref().is_none_or(|last_permit| !last_permit.allowed));
     if (is_first_stop || lacks_permit) && !mutant_active("settings-before-stop") {
         reasons.extend(missing_protection(state, view, rollout, lock.token, now_ms));
     }

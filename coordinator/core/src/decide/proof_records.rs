@@ -24,7 +24,8 @@ use crate::{
 };
 
 impl Applier<'_> {
-    /// Handles the start of a rollout, which may rely on a proof and may become one.
+    /// Handles the start of a rollout. If it relies on a proof, the consent to that is recorded. If
+    /// it relies on a waiver, it begins a trial: an upgrade that becomes a proof if it goes well.
     pub(crate) fn begin_trial(&mut self, plan: &Plan, rollout: &RolloutId) {
         let clusters = self.state.clusters();
         let proofs = &mut self.state.proofs;
@@ -33,8 +34,8 @@ impl Applier<'_> {
             // The check lets such a rollout start only with an operator's consent.
             for from in plan.hosts.iter().filter_map(|host| host.from.as_ref()) {
                 let pair = VersionPair::new(from, &plan.target);
-                if !proofs.agreed.contains(&pair) && proofs.proven.iter().any(|it| it.pair == pair)
-                {
+                let is_proven = proofs.proven.iter().any(|it| it.pair == pair);
+                if is_proven && !proofs.agreed.contains(&pair) {
                     proofs.agreed.push(pair);
                 }
             }
@@ -86,20 +87,19 @@ impl Applier<'_> {
                 let shortfall = trial
                     .zip(self.state.rollouts.get(id))
                     .and_then(|(trial, rollout)| proofs::proof_shortfall(trial, rollout));
-                match shortfall {
-                    Some(why) if !mutant_active("proof-lacks-nothing") => {
-                        self.void_trial(&cluster, &why);
-                    }
-                    Some(_) | None => {
-                        if let Some(trial) = self.state.proofs.trials.get_mut(&cluster) {
-                            trial.stage = TrialStage::Watched;
-                        }
-                    }
+                if let Some(why) = shortfall
+                    && !mutant_active("proof-lacks-nothing")
+                {
+                    self.void_trial(&cluster, &why);
+                } else if let Some(trial) = self.state.proofs.trials.get_mut(&cluster) {
+                    trial.stage = TrialStage::Watched;
                 }
             }
         }
     }
 
+    /// Updates a trial with an observation. The trial becomes a proof if its processes are still
+    /// the same after the whole observation period.
     pub(crate) fn record_trial_observation(&mut self, observation: &TrialObservation) -> Response {
         let Some(cluster) = self.state.proofs.cluster_of(&observation.rollout).cloned() else {
             return Response::ignored("this rollout proves nothing any more");
@@ -132,6 +132,8 @@ impl Applier<'_> {
         Response::Done
     }
 
+    /// Turns the cluster's trial into a proof. Drops the oldest proofs beyond the limit, and the
+    /// consents that no proof supports any more.
     fn record_proof(&mut self, cluster: &ClusterId) {
         let proofs = &mut self.state.proofs;
         let at_ms = self.at_ms;

@@ -106,6 +106,8 @@ enum WatchedNodes {
     Restarted(String),
 }
 
+/// Compares a trial's recorded processes with the running ones, and returns what to record, if
+/// anything. The time from `since_ms` on is not yet counted as watched.
 fn watched_fact(
     state: &State,
     view: &View,
@@ -122,12 +124,14 @@ fn watched_fact(
             return Some(TrialFact::Void { why: format!("{host} left the cluster") });
         }
         let facts = view.facts(host, cluster);
-        match facts
-            .map_or(WatchedNodes::Unseen, |facts| compare_processes(host, recorded, &facts.value))
-        {
+        let comparison = facts
+            .map_or(WatchedNodes::Unseen, |facts| compare_processes(host, recorded, &facts.value));
+        match comparison {
             WatchedNodes::Same => all_same &= facts.is_some_and(|facts| facts.at_ms > since_ms),
             WatchedNodes::Unseen => all_same = false,
-            WatchedNodes::Rebooted(processes) => drop(rebooted.insert(host.clone(), processes)),
+            WatchedNodes::Rebooted(processes) => {
+                rebooted.insert(host.clone(), processes);
+            }
             WatchedNodes::Restarted(why) => return Some(TrialFact::Void { why }),
         }
     }

@@ -35,10 +35,10 @@ impl RolloutDecider<'_> {
         let lacks_check = |host: &HostId| {
             !canary.checks.contains_key(host) && self.state.hosts.get(host).is_some()
         };
-        if canary.purpose != purpose
+        let needs_new_round = canary.purpose != purpose
             || self.is_round_overdue(self.rollout)
-            || canary.wrote.iter().any(lacks_check)
-        {
+            || canary.wrote.iter().any(lacks_check);
+        if needs_new_round {
             self.commands.push(Cmd::CanaryCheck { rollout, purpose });
             return false;
         }
@@ -47,7 +47,7 @@ impl RolloutDecider<'_> {
             let awaited_hosts = canary
                 .wrote
                 .iter()
-                .filter(|h| canary.checks.get(*h).is_none_or(|c| c.result.is_none()));
+                .filter(|host| canary.checks.get(*host).is_none_or(|check| check.result.is_none()));
             let reasons: Vec<Reason> = awaited_hosts
                 .map(|host| {
                     match canary.checks.get(host).and_then(ReadBackRound::incomplete_result) {
@@ -165,9 +165,9 @@ impl RolloutDecider<'_> {
         is_over
     }
 
-    /// A rollout's first writer drops the table. Returns true once that destroys no evidence: the
-    /// rows of earlier rollouts have been read back, and an operator has acknowledged what was
-    /// lost or stays unreadable.
+    /// Returns true once the canary may start, which drops its table. Before that, the rows of
+    /// earlier rollouts must be read back, and an operator must acknowledge those that are lost or
+    /// unreadable.
     pub(super) fn verify_earlier_rows(&mut self) -> bool {
         let cluster = &self.rollout.cluster;
         let current_canary = &self.rollout.canary;
@@ -188,16 +188,20 @@ impl RolloutDecider<'_> {
             return false;
         }
 
-        // The operator is asked only once this rollout has tried.
-        let is_first_attempt = !canary.is_round_answered()
-            && canary
-                .wrote
-                .iter()
-                .all(|host| self.can_read_back(host) && canary.checks.contains_key(host))
-            && self.view.stages.get(&self.rollout.id).is_some_and(|stage| {
+        // The operator is asked only after this rollout has tried to read the rows back.
+        let can_answer =
+            |host: &HostId| self.can_read_back(host) && canary.checks.contains_key(host);
+        let is_within_timeout = || {
+            self.view.stages.get(&self.rollout.id).is_some_and(|stage| {
                 self.now_ms.saturating_sub(stage.at_ms) <= read_back_timeout_ms(earlier)
             })
-            && !self.rollout.waiting.iter().any(|why| why.code == Code::RowsUnverified);
+        };
+        let has_asked_operator =
+            self.rollout.waiting.iter().any(|why| why.code == Code::RowsUnverified);
+        let is_first_attempt = !canary.is_round_answered()
+            && canary.wrote.iter().all(can_answer)
+            && is_within_timeout()
+            && !has_asked_operator;
         if is_first_attempt {
             let evidence =
                 format!("the canary's rows of rollout {} are read back first", earlier.id);

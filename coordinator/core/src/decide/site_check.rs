@@ -48,25 +48,26 @@ pub fn due(state: &State) -> Vec<CheckInput> {
     state.unfinished_rollouts().filter_map(due_for).collect()
 }
 
-/// What the check is told when a plan tries it; `None` if it would not run before the first host.
+/// The input for the site check in a preflight; `None` if it would not run before the first host.
 pub fn for_preflight(plan: &Plan) -> Option<CheckInput> {
     let pending_hosts: Vec<&HostId> =
         plan.hosts.iter().filter(|it| !it.already_done).map(|it| &it.host).collect();
     let is_repair = plan.soak_first.is_empty()
         && pending_hosts.iter().any(|host| plan.failed_hosts.contains(host));
+    let has_nothing_to_do = pending_hosts.is_empty() && plan.soak_first.is_empty();
     if !plan.site_check
         || plan.is_overridden(CheckName::SiteCheck)
         || is_repair
-        || pending_hosts.is_empty() && plan.soak_first.is_empty()
+        || has_nothing_to_do
     {
         return None;
     }
 
     let (mut new_nodes, mut old_nodes) = (Vec::new(), Vec::new());
     for host in &plan.hosts {
-        if host.already_done && plan.kind().controls_nodes() && !plan.leaves_alone(&host.host)
-            || plan.soak_first.contains(&host.host)
-        {
+        let is_upgraded =
+            host.already_done && plan.kind().controls_nodes() && !plan.leaves_alone(&host.host);
+        if is_upgraded || plan.soak_first.contains(&host.host) {
             new_nodes.extend(host.nodes.clone());
         } else if !plan.failed_hosts.contains(&host.host) {
             old_nodes.extend(host.nodes.clone());
@@ -85,8 +86,8 @@ pub fn for_preflight(plan: &Plan) -> Option<CheckInput> {
     })
 }
 
-/// The finding of such a run, or why it has no result. It refuses no start: the check may pass by
-/// the night.
+/// Converts the site check's result in a preflight, or the reason why there is none, to a finding.
+/// A failure is only a wait: the check may pass by the time a host is to be stopped.
 pub fn preflight_finding(cluster: &ClusterId, result: Result<&CheckResult, &str>) -> Finding {
     let decision = match result.ok().map(gates::new_version::site_check::describe) {
         Some((Some(code), evidence)) => Decision::Wait {
@@ -110,6 +111,7 @@ pub fn preflight_finding(cluster: &ClusterId, result: Result<&CheckResult, &str>
     }
 }
 
+/// The input for the rollout's site check, if that check should run now.
 fn due_for(rollout: &Rollout) -> Option<CheckInput> {
     let moment =
         rollout.check_moment().filter(|_| !rollout.plan.is_overridden(CheckName::SiteCheck))?;
@@ -169,7 +171,8 @@ impl Applier<'_> {
             return Response::ignored("the rollout has ended, or that result is recorded");
         };
         rollout.site_check = Some(result.clone());
-        let host = result.0.host.clone();
+        let (moment, _) = result;
+        let host = moment.host.clone();
         let findings = findings.to_vec();
         self.emit(id, "coordinator", EventBody::Gates { host, findings });
         Response::Done

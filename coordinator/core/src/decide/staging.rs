@@ -152,6 +152,7 @@ impl Applier<'_> {
 // nodes are watched, and only then are the others staged.
 
 impl RolloutDecider<'_> {
+    /// Stages (prepares) the next hosts, once no other is being staged or watched and nodes are up.
     pub(crate) fn decide_staging(&mut self) {
         let rollout = self.rollout;
         let runs_in = |staging: StagingProgress| {
@@ -164,7 +165,8 @@ impl RolloutDecider<'_> {
 
         let in_progress: Vec<&HostRun> = runs_in(StagingProgress::Ordered).collect();
         for run in &in_progress {
-            if !self.wait_if_dead(&run.host) && !self.view.is_connected(&run.host) {
+            let is_dead = self.wait_if_dead(&run.host);
+            if !is_dead && !self.view.is_connected(&run.host) {
                 self.wait_for_agent(&run.host, "its package is to be checked and unpacked");
             }
         }
@@ -201,7 +203,8 @@ impl RolloutDecider<'_> {
         let previous_watch =
             self.rollout.watched.as_ref().filter(|watched| self.is_staged(&watched.host));
         let restarted = self.rollout.watched.as_ref().is_some_and(|watched| watched.restarted);
-        let stages_alone = (previous_watch.is_none() || restarted)
+        let needs_watch = previous_watch.is_none() || restarted;
+        let stages_alone = needs_watch
             && remaining.len() > 1
             && !self.rollout.plan.kind().is_restart()
             && self.rollout.plan.policy.stage_watch_ms > 0
@@ -211,12 +214,8 @@ impl RolloutDecider<'_> {
         let is_worth_watching = |run: &&&HostRun| {
             !self.was_staged_before(&run.host) && !self.has_no_running_nodes(&run.host)
         };
-        let Some(first) = remaining
-            .iter()
-            .find(is_worth_watching)
-            .or_else(|| remaining.first())
-            .filter(|_| stages_alone)
-        else {
+        let host_to_watch = remaining.iter().find(is_worth_watching).or_else(|| remaining.first());
+        let Some(first) = host_to_watch.filter(|_| stages_alone) else {
             let hosts = remaining.iter().map(|run| run.host.clone()).collect();
             self.commands.push(Cmd::Stage { rollout, hosts, watched: None });
             return;
@@ -276,7 +275,7 @@ impl RolloutDecider<'_> {
     /// Fails while the host that was staged alone still has to be watched.
     fn check_watch_elapsed(&self) -> Result<(), Reason> {
         let Some(watched) = &self.rollout.watched else { return Ok(()) };
-        // Its nodes may be down for a moment, even though an operator has skipped the host since.
+        // A host that was skipped after its staging began still counts: its nodes may yet go down.
         let is_skipped = self.rollout.host(&watched.host).is_some_and(|run| {
             run.has_ended()
                 && matches!(run.staging, StagingProgress::Ordered | StagingProgress::Done)
@@ -285,12 +284,13 @@ impl RolloutDecider<'_> {
             return Ok(());
         }
 
-        let mut observed_ms = self.now_ms;
-        if !is_skipped {
+        let observed_ms = if is_skipped {
+            self.now_ms
+        } else {
             self.check_processes_known(watched)?;
             let facts = self.view.facts(&watched.host, &self.rollout.cluster);
-            observed_ms = facts.map_or(0, |it| it.at_ms);
-        }
+            facts.map_or(0, |it| it.at_ms)
+        };
         let needed_ms = self.rollout.plan.policy.stage_watch_ms;
         let since_ms = self.view.staged.get(&self.rollout.id).map_or(self.now_ms, |it| it.at_ms);
         if observed_ms >= since_ms.saturating_add(needed_ms) {
@@ -331,34 +331,27 @@ impl RolloutDecider<'_> {
         let host = &watched.host;
         let id = &self.rollout.id;
         let facts = self.gate_input(GatePhase::Grant, None).host_facts(host);
-        let (Ok(facts), Some(false)) = (facts, self.rollout.host(host).map(HostRun::has_ended))
-        else {
+        let Ok(facts) = facts else { return false };
+        if self.rollout.host(host).is_none_or(HostRun::has_ended) {
             return false;
-        };
+        }
 
         let current = facts.running_processes().nodes;
-        let is_absent = |alias: &NodeAlias| {
+        let mut changes = Vec::new();
+        for (alias, previous) in &watched.processes {
             let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
-            node.is_some_and(|node| node.process == ProcessState::Absent)
-        };
-        let changes: Vec<String> = watched
-            .processes
-            .iter()
-            .filter(|(alias, previous)| {
-                current.get(*alias).map_or_else(|| is_absent(alias), |it| it != *previous)
-            })
-            .map(|(alias, _)| {
-                let change =
-                    if current.contains_key(alias) { "was restarted" } else { "has ended" };
-                let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
-                let log_line =
-                    node.map(|node| &node.last_words).filter(|log_line| !log_line.is_empty());
-                format!(
-                    "`{alias}` {change}{}",
-                    log_line.map(|it| format!(" ({it})")).unwrap_or_default()
-                )
-            })
-            .collect();
+            let is_absent = node.is_some_and(|node| node.process == ProcessState::Absent);
+            let change = match current.get(alias) {
+                Some(process) if process != previous => "was restarted",
+                None if is_absent => "has ended",
+                Some(_) | None => continue,
+            };
+            let log_line = node.map(|node| &node.last_words).filter(|line| !line.is_empty());
+            changes.push(format!(
+                "`{alias}` {change}{}",
+                log_line.map(|it| format!(" ({it})")).unwrap_or_default()
+            ));
+        }
         if changes.is_empty() {
             return false;
         }

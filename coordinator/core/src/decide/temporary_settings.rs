@@ -63,6 +63,8 @@ pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
     clusters.into_iter().filter_map(|cluster| next_command(state, view, cluster, now_ms)).collect()
 }
 
+/// The command that updates a cluster's temporary settings, if one is needed. A request with a
+/// `lock` asks host agents to apply its `changes`; one without asks them to restore these.
 fn next_command(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> Option<Cmd> {
     let requested = state.requested_settings(&cluster);
     let ignores_reports = mutant_active("host-agents-know-settings");
@@ -77,8 +79,10 @@ fn next_command(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> 
     let mut desired = requested.clone();
     merge_changes(&mut desired.changes, reports.iter().flat_map(|it| it.changed.iter().copied()));
     if requested.lock.is_some() && !mutant_active("settings-restored") {
+        // The settings stay applied only while the same lock needs them.
         desired.lock = requested.lock.filter(|token| lock_token == Some(*token));
     } else if desired.changes.is_empty() {
+        // Nothing is left to restore, so the next lock may have its settings.
         desired.lock = lock_token;
     } else if desired == requested
         && check_rule(
@@ -93,11 +97,13 @@ fn next_command(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> 
         && desired.lock.is_some()
     {
         merge_changes(&mut desired.changes, needed_settings(state, view, rollout));
-        desired.lock = desired.lock.filter(|_| !desired.changes.is_empty());
+        if desired.changes.is_empty() {
+            desired.lock = None;
+        }
     }
 
-    // Host agents know of settings that these coordinators never made: the coordinators' state was
-    // restored, or copied.
+    // If the coordinators' state was restored or copied, host agents may report settings that
+    // these coordinators never requested.
     let newest_version = reports.iter().map(|it| it.version).max().unwrap_or_default();
     let has_other_lock =
         |it: &&TemporaryFacts| it.version == requested.version && it.lock != requested.lock;
@@ -132,7 +138,7 @@ fn needs_settings(state: &State, view: &View, lock: &HostLock, now_ms: u64) -> b
                 | SequenceState::Closed
         )
     );
-    // Finding the cause may take until the morning; the host's replicas catch up meanwhile.
+    // A failed host may stay locked for hours. If its nodes run, its replicas should catch up.
     let runs_again = matches!(sequence, Some(SequenceState::Failed { .. }))
         && is_up(view, &rollout.cluster, &lock.host, now_ms);
 

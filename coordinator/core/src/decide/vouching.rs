@@ -81,7 +81,7 @@ pub fn review(
             return Err(bad_request("it needs a reason: `--override CHECK=REASON`".to_owned()));
         }
 
-        // A retried request finds the host at work, and its nodes perhaps down.
+        // When a request is repeated, the nodes may be down already. The recorded answer is reused.
         let earlier_answer =
             || run.vouches.iter().find(|it| it.fact == fact).map(|it| it.answer.clone());
         let mutant_answer = || mutant_active("vouch-needs-unknown").then(String::new);
@@ -171,7 +171,8 @@ impl Applier<'_> {
         let lock =
             self.state.lock_of(id).filter(|it| it.host == *host && it.stage == LockStage::Held);
         let cluster = self.state.rollouts.get(id).map(|rollout| rollout.cluster.clone());
-        if let Some((token, cluster)) = lock.map(|lock| lock.token).zip(cluster)
+        if let Some(token) = lock.map(|lock| lock.token)
+            && let Some(cluster) = cluster
             && let Some(enrolment) = self.state.hosts.get_mut(host)
         {
             enrolment.push_order(

@@ -18,8 +18,9 @@ use crate::{
     state::{commands::Cmd, workload::WorkloadBaseline},
 };
 
-/// What is unread or in doubt stays as it was recorded. So does what fails, if it `is_judged`.
-fn update(
+/// Updates the subscriptions and jobs that must work after the upgrade. Adds healthy subscriptions,
+/// and removes broken ones unless `is_judged` holds. Keeps the jobs of nodes that were not read.
+fn update_baseline(
     baseline: &mut WorkloadBaseline,
     facts: &WorkloadFacts,
     is_judged: impl Fn(&SubscriptionStatus) -> bool,
@@ -65,8 +66,8 @@ impl RolloutDecider<'_> {
         }
     }
 
-    /// Before each host, for all that are left: one host's downtime may disturb the subscriptions
-    /// of the next.
+    /// Records the workload baseline of every host that is not upgraded yet. This is repeated
+    /// before each host, because one host's downtime may disturb the subscriptions of the next.
     pub(super) fn record_workloads(&mut self) {
         let rollout = self.rollout;
         let input = self.gate_input(GatePhase::Grant, None);
@@ -81,8 +82,8 @@ impl RolloutDecider<'_> {
             let Some(facts) = facts.and_then(|it| it.value.workload.as_ref()) else { continue };
             let recorded =
                 rollout.workloads.get(&run.host).map(|it| it.baseline.clone()).unwrap_or_default();
-            // The rollout is to mend what an earlier one has broken.
-            let is_fix = |status: &SubscriptionStatus| {
+            // A subscription that an earlier rollout broke must work again after this one.
+            let is_to_be_fixed = |status: &SubscriptionStatus| {
                 self.state.failed_hosts(&rollout.cluster).any(|record| {
                     record.codes.contains(&Code::SubscriptionFails)
                         && (record.failure.host == run.host || record.nodes.contains(&status.node))
@@ -90,7 +91,9 @@ impl RolloutDecider<'_> {
             };
 
             let mut baseline = recorded.clone();
-            update(&mut baseline, facts, |it| is_fix(it) || has_upgraded_publisher(&input, it));
+            update_baseline(&mut baseline, facts, |it| {
+                is_to_be_fixed(it) || has_upgraded_publisher(&input, it)
+            });
             if baseline != recorded {
                 self.commands.push(Cmd::RecordWorkload {
                     rollout: rollout.id.clone(),

@@ -390,6 +390,7 @@ impl Applier<'_> {
         }
     }
 
+    /// Retries a cluster, with the operator's consent to start the version that has failed.
     fn retry_failed_version(
         &mut self,
         id: &FleetRolloutId,
@@ -487,10 +488,10 @@ impl Applier<'_> {
 }
 
 /// Delay before a cluster with a transient problem is checked again.
-const AGAIN_MS: u64 = 60_000;
+const RECHECK_DELAY_MS: u64 = 60_000;
 
 /// The same delay for a problem that an operator has to fix.
-const BLOCKED_AGAIN_MS: u64 = 300_000;
+const BLOCKED_RECHECK_DELAY_MS: u64 = 300_000;
 
 impl Applier<'_> {
     pub(crate) fn apply_fleet_cmd(&mut self, cmd: &FleetCmd) -> Response {
@@ -526,6 +527,7 @@ impl Applier<'_> {
             .filter(|fleet_rollout| fleet_rollout.ended_ms.is_none())
     }
 
+    /// Stores the preflight outcome of a waiting cluster, and when to check it again.
     fn record_check(
         &mut self,
         id: &FleetRolloutId,
@@ -552,8 +554,8 @@ impl Applier<'_> {
 
         let delay_ms = match (&outcome.reason, outcome.blocked) {
             (None, _) => 0,
-            (Some(_), false) => AGAIN_MS,
-            (Some(_), true) => BLOCKED_AGAIN_MS,
+            (Some(_), false) => RECHECK_DELAY_MS,
+            (Some(_), true) => BLOCKED_RECHECK_DELAY_MS,
         };
         member.again_ms = at_ms.saturating_add(delay_ms);
         if outcome.done {
@@ -623,21 +625,19 @@ impl Applier<'_> {
         let Some(fleet_rollout) = self.active_fleet_rollout_mut(id) else {
             return no_such_fleet_rollout();
         };
-        if fleet_rollout.stage != from || fleet_rollout.paused || fleet_rollout.against.is_some() {
+        let is_stalled = fleet_rollout.paused || fleet_rollout.against.is_some();
+        if fleet_rollout.stage != from || is_stalled {
             return Response::ignored("the fleet rollout is not there any more");
         }
 
         // A cluster that was upgraded after its own wave was over soaks until the end.
-        let has_soaked = |member: &&mut FleetRolloutMember| {
-            member.state == ClusterState::Soaking
-                && (to == FleetRolloutStage::Finished
-                    || from == FleetRolloutStage::Soaking { wave: member.wave })
-        };
-        fleet_rollout
-            .members
-            .values_mut()
-            .filter(has_soaked)
-            .for_each(|it| it.state = ClusterState::Succeeded);
+        for member in fleet_rollout.members.values_mut() {
+            let is_soak_over = to == FleetRolloutStage::Finished
+                || from == FleetRolloutStage::Soaking { wave: member.wave };
+            if member.state == ClusterState::Soaking && is_soak_over {
+                member.state = ClusterState::Succeeded;
+            }
+        }
 
         fleet_rollout.stage = to;
         fleet_rollout.stage_ms = at_ms;
@@ -656,7 +656,7 @@ impl Applier<'_> {
 
         let cluster = rollout.cluster.clone();
         let reason = rollout.halted.clone();
-        let is_spared = reason.as_ref().is_some_and(|why| spares_version(rollout, why));
+        let is_version_blameless = reason.as_ref().is_some_and(|why| spares_version(rollout, why));
         let has_started_new =
             rollout.hosts.iter().any(|run| run.is_current() && may_have_started_new(run));
         let duration_ms = |run: &HostRun| Some(run.ended_ms?.saturating_sub(run.started_ms?));
@@ -695,7 +695,9 @@ impl Applier<'_> {
         };
 
         let has_failed = matches!(to, RolloutState::Halted | RolloutState::Failed);
-        if let Some(reason) = reason.filter(|_| has_failed && !is_spared)
+        if has_failed
+            && !is_version_blameless
+            && let Some(reason) = reason
             && verdict(reason.code).stops_fleet_rollout(has_started_new)
         {
             record_version_failure(fleet_rollout, &cluster, &reason);

@@ -170,9 +170,10 @@ impl<'a> FleetRolloutView<'a> {
         if self.reachability(cluster) != Reachability::Reachable {
             return Some(Blocker::Away);
         }
-        let check_reason =
-            member.found.reason.as_ref().filter(|_| self.wall_ms() < member.again_ms);
-        if let Some(why) = check_reason {
+        // The reason from the last preflight applies until the next preflight is due.
+        if let Some(why) = &member.found.reason
+            && self.wall_ms() < member.again_ms
+        {
             return Some(Blocker::Found(why));
         }
         let is_left_down = self.state.failed_hosts(cluster).any(|it| it.left_down.is_some());
@@ -213,10 +214,14 @@ impl<'a> FleetRolloutView<'a> {
         let view = self.view;
         let host_ms = next_host_ms(member);
         let is_open = next_opening(state, view, cluster, host_ms) == Some(WindowFit::Now);
-        // If the clocks disagree, the cluster's rollout begins: it stops no host, and its wait is
-        // notified.
-        (!is_open && windows::clock_reason(state, view, cluster, host_ms).is_none())
-            .then_some(Blocker::Closed)
+        if is_open {
+            return None;
+        }
+
+        // If the clocks disagree, the rollout may begin anyway. It stops no host, and notifies
+        // operators of why it waits.
+        let clocks_agree = windows::clock_reason(state, view, cluster, host_ms).is_none();
+        clocks_agree.then_some(Blocker::Closed)
     }
 
     /// Renders the result of [`Self::blocker`] as a reason, with the time until which it applies,
@@ -294,6 +299,7 @@ fn disconnected_clusters<'a>(
 
     let mut host_views = view.hosts.iter().peekable();
     for enrolment in state.hosts.values().filter(|it| it.gone.is_none()) {
+        // Skip the views of hosts that sort before this one.
         while host_views.next_if(|(host, _)| **host < enrolment.host).is_some() {}
         let host_view = host_views
             .next_if(|(host, _)| **host == enrolment.host)
@@ -380,6 +386,8 @@ impl<'a> ScheduleForecast<'a> {
         forecast
     }
 
+    /// Predicts when a cluster's rollout begins and ends, by fitting the durations in `hosts` into
+    /// its maintenance windows. It begins after the partners that are already predicted.
     fn predict_cluster(&self, cluster: &ClusterId, hosts: &[u64], from_ms: u64) -> PredictedTimes {
         let partners = self.state.fleet.partners(cluster);
         let partner_ends = partners.filter_map(|it| self.times.get(it)?.ends_ms);
@@ -392,13 +400,13 @@ impl<'a> ScheduleForecast<'a> {
             None => vec![Span { from_ms: 0, until_ms: u64::MAX }],
         };
 
-        // The host that is in turn is finished regardless of the window.
+        // A host that is already in progress is finished regardless of the window.
         let rollout = self.state.active_rollout(cluster);
-        let mut is_in_progress = rollout.is_some_and(|it| it.hosts.iter().any(HostRun::is_current));
+        let is_in_progress = rollout.is_some_and(|it| it.hosts.iter().any(HostRun::is_current));
         let mut begins_ms = None;
         let mut is_split = false;
-        for host_ms in hosts {
-            let fit = if std::mem::take(&mut is_in_progress) {
+        for (index, host_ms) in hosts.iter().enumerate() {
+            let fit = if index == 0 && is_in_progress {
                 WindowFit::Now
             } else {
                 first_fit(spans.iter().copied(), now_ms, with_margin(*host_ms))
@@ -475,22 +483,14 @@ pub fn plan(
             (readiness, text, check_reason)
         };
 
-        let is_blocked = readiness == Readiness::Blocked;
-        let host_admin = (readiness == Readiness::Away).then_some(Responsible::HostAdmin);
+        let who = who_must_act(readiness, reason.as_ref());
         ClusterPlan {
             cluster: cluster.clone(),
             hosts: hosts.len(),
             readiness,
             text,
             code: reason.as_ref().map(|reason| reason.code),
-            // A blocker does not clear automatically, whatever its code means elsewhere.
-            who: reason
-                .as_ref()
-                .map(|reason| reason.code.responsible())
-                .map(|who| {
-                    if who == Responsible::Automatic && is_blocked { Responsible::You } else { who }
-                })
-                .or(host_admin),
+            who,
             remedy: reason.map(|reason| reason.remedy).unwrap_or_default(),
             takes_ms: (!hosts.is_empty()).then_some(takes_ms),
             begins_ms: times.and_then(|times| times.begins_ms),
@@ -557,8 +557,21 @@ pub fn plan(
     }
 }
 
-/// One option for all clusters whose objects the plan lists, and those that have the consent
-/// already.
+/// Who is responsible for a cluster that is not ready.
+fn who_must_act(readiness: Readiness, reason: Option<&Reason>) -> Option<Responsible> {
+    let Some(reason) = reason else {
+        return (readiness == Readiness::Away).then_some(Responsible::HostAdmin);
+    };
+    let who = reason.code.responsible();
+    // A blocker does not clear automatically, whatever its code means elsewhere.
+    if who == Responsible::Automatic && readiness == Readiness::Blocked {
+        return Some(Responsible::You);
+    }
+    Some(who)
+}
+
+/// Suggests one `--expect-back` option for the whole fleet: the digests already given, and those of
+/// the clusters that would lose objects in memory. `None` if none is new, or there is only one.
 fn expect_back_hint(
     terms: &RolloutOptions,
     candidates: &BTreeMap<ClusterId, Candidate>,

@@ -103,8 +103,8 @@ pub fn start_blocker(state: &State, strategy: &Strategy) -> Option<String> {
     unmatched_approval(state, strategy).or_else(|| blocked_wave(state, strategy))
 }
 
-/// A left-down host holds back its partners, and the other clusters of its machine. No later wave
-/// could repair it.
+/// Describes a deadlock between waves, if there is one. A left-down host blocks its cluster's
+/// partners and the other clusters of its machine, so its repair must not come in a later wave.
 fn blocked_wave(state: &State, strategy: &Strategy) -> Option<String> {
     let waves = assign_waves(state, strategy).of;
     waves.iter().find_map(|(cluster, wave)| {
@@ -176,6 +176,7 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> FleetDecision {
     FleetDecision { commands: Vec::new(), pending_plans: fleet_view.pending_plans() }
 }
 
+/// Reduces a cluster's preflight to what a fleet rollout records of it.
 pub fn preflight_outcome(response: &PlanResponse) -> CheckOutcome {
     let Some(preflight) = &response.preflight else { return CheckOutcome::default() };
     let hosts_ms = preflight.hosts.iter().map(|host| host.ms).collect();
@@ -215,7 +216,7 @@ fn await_repair(
     let why = outcome.reason.clone().filter(|why| why.code == Code::HostLeftDown)?;
     let members = &state.fleet.active()?.members;
     let wave = members.get(cluster)?.wave;
-    let is_repaired = |other: &ClusterId| {
+    let will_be_repaired = |other: &ClusterId| {
         members.get(other).is_some_and(|member| {
             other != cluster && member.wave <= wave && !member.has_failed() && !member.is_settled()
         })
@@ -224,7 +225,10 @@ fn await_repair(
     let this_cluster = BTreeSet::from([cluster.clone()]);
     let damaged: Vec<&ClusterId> =
         state.left_down_hosts(&this_cluster).map(|(other, _)| other).collect();
-    let other = damaged.first().filter(|_| damaged.iter().all(|it| is_repaired(it)))?;
+    let other = damaged.first()?;
+    if !damaged.iter().all(|it| will_be_repaired(it)) {
+        return None;
+    }
 
     let evidence = format!("a host of {other} is left down, and is repaired first");
     let reason =
@@ -262,26 +266,24 @@ impl View {
         self.fleet.since_ms.get_or_insert(now_ms);
         let members =
             state.fleet.active().into_iter().flat_map(|fleet_rollout| &fleet_rollout.members);
-        let down: BTreeMap<ClusterId, (NodeAlias, u64)> = members
-            .filter_map(|(cluster, member)| {
-                let nodes = self.down_since_upgrade(state, cluster, member, now_ms);
-                let previous =
-                    self.fleet.down.get(cluster).filter(|(node, _)| nodes.contains(node));
+        let mut down = BTreeMap::new();
+        for (cluster, member) in members {
+            let nodes = self.down_since_upgrade(state, cluster, member, now_ms);
+            if let Some((node, since_ms)) = self.fleet.down.get(cluster)
+                && nodes.contains(node)
+            {
+                down.insert(cluster.clone(), (node.clone(), *since_ms));
+            } else if let Some(node) = nodes.first() {
+                down.insert(cluster.clone(), (node.clone(), now_ms));
+            } else if member.state == ClusterState::Soaking {
                 // After a reboot, somebody may have to start a machine's nodes. The soak waits for
-                // that, but they do not count against the version: their timer
-                // restarts on every call.
-                let down_after_reboot = || {
-                    let is_soaking = member.state == ClusterState::Soaking;
-                    is_soaking
-                        .then(|| self.exited_cluster_nodes(state, cluster, true))?
-                        .into_iter()
-                        .next()
-                };
-                let new_entry =
-                    || Some((nodes.first().cloned().or_else(down_after_reboot)?, now_ms));
-                Some((cluster.clone(), previous.cloned().or_else(new_entry)?))
-            })
-            .collect();
+                // that. They do not count against the version: their timer restarts on every call.
+                let down_after_reboot = self.exited_cluster_nodes(state, cluster, true);
+                if let Some(node) = down_after_reboot.first() {
+                    down.insert(cluster.clone(), (node.clone(), now_ms));
+                }
+            }
+        }
         self.fleet.down = down;
     }
 
@@ -394,7 +396,7 @@ impl FleetRolloutView<'_> {
             let is_unfinished = |(cluster, member): (&ClusterId, &FleetRolloutMember)| {
                 member.state == ClusterState::Waiting
                     || member.is_in_progress()
-                    || member.state == ClusterState::Soaking && !self.has_soaked(cluster, member)
+                    || (member.state == ClusterState::Soaking && !self.has_soaked(cluster, member))
             };
             (!fleet_rollout.members.iter().any(is_unfinished))
                 .then_some(FleetRolloutStage::Finished)
@@ -420,8 +422,8 @@ impl FleetRolloutView<'_> {
                     |it: &ClusterId| fleet_rollout.members.get(it).is_some_and(is_soaking);
                 let is_healthy =
                     !self.view.fleet.down.keys().any(is_cluster_soaking) && self.is_wave_done(wave);
-                // Clusters of the last wave finish their soak, although others may still be
-                // offline.
+                // The last wave's soak ends even if other clusters are unfinished. The stage then
+                // returns to that wave, to wait for them.
                 let next = || stage_after(wave).unwrap_or(FleetRolloutStage::Wave { wave });
                 (has_elapsed && is_healthy && self.is_reachability_known(wave)).then(next)
             }
@@ -477,7 +479,7 @@ impl FleetRolloutView<'_> {
         clusters.all(|(cluster, _)| self.reachability(cluster) != Reachability::Unsure)
     }
 
-    /// Lists the clusters to be planned now.
+    /// Lists the clusters to be planned now: either to start their rollout, or only to check them.
     fn pending_plans(&self) -> Vec<PendingPlan> {
         let fleet_rollout = self.fleet_rollout;
         let waiting =
@@ -495,11 +497,10 @@ impl FleetRolloutView<'_> {
         for (cluster, member) in waiting {
             let start = fleet_rollout.stage != FleetRolloutStage::Checking && !member.found.blocked;
             if start {
-                let slots = free_slots.get_mut(member.wave).filter(|slots| **slots > 0);
+                let Some(slots) = free_slots.get_mut(member.wave) else { continue };
                 let is_partner_starting =
                     || self.state.fleet.partners(cluster).any(|it| starting.contains(it));
-                let Some(slots) = slots.filter(|_| !is_partner_starting()) else { continue };
-                if self.blocker(cluster, member).is_some() {
+                if *slots == 0 || is_partner_starting() || self.blocker(cluster, member).is_some() {
                     continue;
                 }
                 *slots = slots.saturating_sub(1);
@@ -512,7 +513,8 @@ impl FleetRolloutView<'_> {
         plans
     }
 
-    /// A consent to a failed version covers no failure that came after it.
+    /// Builds a cluster's plan request. The fleet rollout's `failed-version` override covers only
+    /// failures from before its start. A later failure needs a consent for this cluster.
     fn plan_request(&self, cluster: &ClusterId, member: &FleetRolloutMember) -> PlanRequest {
         let FleetRollout { terms, target, by, started_ms, .. } = self.fleet_rollout;
         let mut request = terms.plan_request(cluster, target, by);
@@ -557,7 +559,12 @@ fn ensure_can_start(
     // Conditions that need a view were checked earlier; an empty view passes them all.
     let view = View::default();
     let fleet_view = FleetRolloutView::new(state, &view, fleet_rollout, 0);
-    let has_wave_begun = matches!(fleet_rollout.stage, FleetRolloutStage::Wave { wave } | FleetRolloutStage::Soaking { wave } if member.wave <= wave);
+    let has_wave_begun = match fleet_rollout.stage {
+        FleetRolloutStage::Wave { wave } | FleetRolloutStage::Soaking { wave } => {
+            member.wave <= wave
+        }
+        FleetRolloutStage::Checking | FleetRolloutStage::Finished => false,
+    };
 
     if member.state != ClusterState::Waiting {
         return Err("the cluster does not wait any more".to_owned());

@@ -205,7 +205,8 @@ impl FleetRolloutView<'_> {
         let remaining = self.fleet_rollout.members.iter().filter(|(_, it)| !it.is_settled());
         let remaining = remaining.map(|(cluster, member)| {
             let hosts_ms = &member.found.hosts_ms;
-            let hosts_done = self.host_counts(member).0.min(hosts_ms.len());
+            let (upgraded, _) = self.host_counts(member);
+            let hosts_done = upgraded.min(hosts_ms.len());
             (cluster, member.wave, hosts_ms.get(hosts_done..).unwrap_or_default())
         });
 
@@ -230,33 +231,21 @@ impl FleetRolloutView<'_> {
     /// Returns how many hosts run the target, and how many there are.
     fn host_counts(&self, member: &FleetRolloutMember) -> (usize, usize) {
         let rollout = member.rollout.as_ref().and_then(|id| self.state.rollouts.get(id));
-        match rollout {
-            Some(rollout) => {
-                // A later rollout may have replaced the target.
-                let successor = crate::apply::rollback::successor(self.state, rollout);
-                let has_target = |run: &&HostRun| {
-                    successor.map_or_else(
-                        || run.phase() == HostPhase::Done,
-                        |successor| {
-                            run.phase() != HostPhase::Skipped
-                                && successor.installed_version(&run.host)
-                                    == Some(&rollout.plan.target)
-                        },
-                    )
-                };
-                let upgraded = rollout.hosts.iter().filter(has_target).count();
-                (
-                    upgraded,
-                    rollout.hosts.iter().filter(|run| run.phase() != HostPhase::Skipped).count(),
-                )
-            }
-            // It has no rollout, or that has been evicted.
-            None => {
-                let total = member.found.hosts_ms.len();
-                let is_upgraded = member.is_settled() && member.skipped.is_none();
-                (if is_upgraded { total } else { 0 }, total)
-            }
-        }
+        let Some(rollout) = rollout else {
+            // The cluster has had no rollout, or its rollout has been evicted.
+            let total = member.found.hosts_ms.len();
+            let is_upgraded = member.is_settled() && member.skipped.is_none();
+            return (if is_upgraded { total } else { 0 }, total);
+        };
+
+        // A later rollout may have replaced the target.
+        let successor = crate::apply::rollback::successor(self.state, rollout);
+        let has_target = |run: &&HostRun| match successor {
+            Some(successor) => successor.installed_version(&run.host) == Some(&rollout.plan.target),
+            None => run.phase() == HostPhase::Done,
+        };
+        let included_runs = || rollout.hosts.iter().filter(|run| run.phase() != HostPhase::Skipped);
+        (included_runs().filter(has_target).count(), included_runs().count())
     }
 
     fn wave_status(&self, wave: usize) -> WaveStatus {
@@ -320,7 +309,7 @@ impl FleetRolloutView<'_> {
             if rollout.is_some_and(|it| it.is_overdue()) { who.or_operator() } else { who }
         };
 
-        // An abort leaves no other reason.
+        // A cluster that failed without a recorded reason had its rollout aborted.
         let abort_reason = || {
             let text = format!("its rollout was aborted; {}", progress());
             let remedy = if self.state.has_failed_hosts(cluster) {
@@ -339,13 +328,13 @@ impl FleetRolloutView<'_> {
             Reason::new(Code::Aborted, cluster.as_str(), text, remedy)
         };
 
+        let first_wait = || {
+            let rollout = rollout?;
+            shown_waits(self.state, rollout, rollout.waiting.clone()).into_iter().next()
+        };
         let reason = blocker
             .map(|(why, _)| why)
-            .or_else(|| {
-                rollout.and_then(|rollout| {
-                    shown_waits(self.state, rollout, rollout.waiting.clone()).into_iter().next()
-                })
-            })
+            .or_else(first_wait)
             .or_else(|| member.found.reason.clone())
             .or_else(|| (member.state == ClusterState::Failed).then(abort_reason));
 

@@ -180,13 +180,14 @@ pub fn evaluate_gates(
 pub fn evaluate_all(input: &GateInput<'_>) -> Vec<Finding> {
     let mut findings =
         evaluate_gates(Gate::for_phase(input.phase).filter(|it| it.applies(input)), input);
-    // Before the start these two can only tell that they will not pass.
+    // Before the start, a pass of these two checks says nothing about the time when a host stops.
+    // Such a pass is left out, unless the window check has a note.
     findings.retain(|finding| {
         let is_window = finding.gate == Gate::Window;
         input.phase != Start
             || !is_window && finding.gate != Gate::ServingElsewhere
             || !finding.decision.is_pass()
-            || is_window && finding.note.is_some()
+            || (is_window && finding.note.is_some())
     });
 
     for cluster in input.state.colocated_clusters(input.cluster, input.turn) {
@@ -195,8 +196,8 @@ pub fn evaluate_all(input: &GateInput<'_>) -> Vec<Finding> {
     findings
 }
 
-/// The findings against a turn in another cluster on the same host. No down node of that cluster
-/// has been accepted.
+/// Evaluates a turn's checks for another cluster on the same host, and returns those that do not
+/// pass. An override of `nodes-up` does not extend to that cluster.
 fn colocated_cluster_findings(cluster: &ClusterId, input: &GateInput<'_>) -> Vec<Finding> {
     let mut overrides = input.overrides.to_vec();
     overrides.retain(|it| it.gate != Gate::NodesUp);
@@ -227,7 +228,7 @@ fn build_finding(
 ) -> Finding {
     // Once a rollout has begun, the check itself knows which nodes or failures the override covers.
     let is_scoped = input.rollout.is_some_and(|rollout| {
-        gate == Gate::NodesUp && rollout.plan.down.is_some() || gate == Gate::FailedVersion
+        (gate == Gate::NodesUp && rollout.plan.down.is_some()) || gate == Gate::FailedVersion
     });
     // Not overridable: the host agent would still refuse before it stops a node.
     let is_mandatory = decision.reasons().iter().any(|why| why.code == Code::StopScriptTooWide);
@@ -273,9 +274,9 @@ pub fn evaluate_after_host(
     evaluate_all(&GateInput::for_rollout(state, view, rollout, After, Some(host), now_ms))
 }
 
-/// The checks of hosts that soak without a lock: those after a host, and `canary`, which no grant
-/// has checked. If a later host is down and needs its upgrade before the cluster is healthy, the
-/// soak of that host covers the cluster.
+/// Evaluates the checks for hosts that soak without a lock: those of phase `After`, and `canary`,
+/// which otherwise runs before a lock is granted. While a later host awaits its repair, the checks
+/// that need every node are left to that host's soak.
 pub(crate) fn evaluate_late_soak(
     state: &State,
     view: &View,

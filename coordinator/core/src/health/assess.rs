@@ -57,16 +57,17 @@ impl Health<'_> {
 
 pub(super) fn assess(facts: HealthFacts<'_>) -> Health<'_> {
     let leader = leadership(&facts);
+    let missing_leader = || {
+        (leader == Leadership::Missing).then(|| {
+            Symptom::maybe_transient(
+                "quorum",
+                "the DolphinDB controllers have no leader, as during an election",
+            )
+        })
+    };
     let outage = lost_majority(&facts)
         .or_else(|| lost_chunk(&facts))
-        .or_else(|| {
-            (leader == Leadership::Missing).then(|| {
-                Symptom::maybe_transient(
-                    "quorum",
-                    "the DolphinDB controllers have no leader, as during an election",
-                )
-            })
-        })
+        .or_else(missing_leader)
         .or_else(|| failing_everywhere(&facts));
     let blind_spot = blind_spot(&facts, leader);
 
@@ -93,8 +94,8 @@ enum Leadership {
     Unseen,
 }
 
-/// The observer asks all controllers at once. Without one, each host agent tells the vote of its
-/// own.
+/// Whether a majority of the controllers names one leader. The votes come from the observer, or
+/// else from each controller's own host agent.
 fn leadership(facts: &HealthFacts<'_>) -> Leadership {
     let controllers = facts.with_role(NodeRole::Controller);
     let mut votes: BTreeMap<&NodeAlias, BTreeSet<&NodeAlias>> = BTreeMap::new();
@@ -106,11 +107,8 @@ fn leadership(facts: &HealthFacts<'_>) -> Leadership {
         }
     } else {
         for node in controllers.clone().filter(|it| !it.state.is_down()) {
-            match node
-                .local
-                .and_then(|it| it.leader.as_ref())
-                .filter(|_| node.state == NodeState::Up)
-            {
+            let vote = node.local.and_then(|it| it.leader.as_ref());
+            match vote.filter(|_| node.state == NodeState::Up) {
                 Some(Observed::Known(leader)) => {
                     votes.entry(leader).or_default().insert(&node.spec.alias);
                 }
@@ -149,10 +147,9 @@ fn lost_majority(facts: &HealthFacts<'_>) -> Option<Symptom> {
 
     let is_unreached =
         |node: &ObservedNode<'_>| node.state == NodeState::Unseen && !has_voted(node);
-    if lacks_majority(
-        controllers
-            .map(|node| if is_unreached(node) { NodeState::Unresponsive } else { node.state }),
-    ) {
+    let states = controllers
+        .map(|node| if is_unreached(node) { NodeState::Unresponsive } else { node.state });
+    if lacks_majority(states) {
         return Some(Symptom::maybe_transient(
             "quorum",
             "no majority of the DolphinDB controllers answers",
@@ -199,6 +196,7 @@ fn failing_everywhere(facts: &HealthFacts<'_>) -> Option<Symptom> {
     all_fail.then(|| Symptom::maybe_transient(CANARY, "queries fail through every node"))
 }
 
+/// Why it cannot be told whether the database serves, if that is so.
 fn blind_spot(facts: &HealthFacts<'_>, leader: Leadership) -> Option<Symptom> {
     if leader == Leadership::Unseen {
         let is_refused = facts.hosts.values().flatten().any(|it| it.login_failure.is_some());
@@ -211,7 +209,8 @@ fn blind_spot(facts: &HealthFacts<'_>, leader: Leadership) -> Option<Symptom> {
     }
 
     let missing = facts.with_role(NodeRole::DataNode).filter(|it| it.state != NodeState::Up);
-    if BTreeSet::from_iter(missing.clone().map(ObservedNode::machine)).len() < 2 {
+    let affected_machines = BTreeSet::from_iter(missing.clone().map(ObservedNode::machine));
+    if affected_machines.len() < 2 {
         return None;
     }
 
@@ -243,11 +242,11 @@ fn client_failure(facts: &HealthFacts<'_>) -> Option<String> {
         return Some(format!("writes through `{node}` fail"));
     }
 
-    // While nothing probes such a node, its record is the last word.
-    let record = facts
-        .failing_hosts
-        .iter()
-        .find(|it| facts.reads.is_none() && it.nodes.iter().any(is_up))?;
+    if facts.reads.is_some() {
+        return None;
+    }
+    // Without probes, a running node that is recorded as failing its clients still counts as such.
+    let record = facts.failing_hosts.iter().find(|it| it.nodes.iter().any(is_up))?;
     Some(record.describe())
 }
 

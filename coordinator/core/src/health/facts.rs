@@ -99,7 +99,7 @@ impl<'a> HealthFacts<'a> {
             let facts = view.facts(&enrolment.host, cluster).filter(|it| is_fresh(it.at_ms));
             (&enrolment.host, facts.map(|it| &it.value))
         }));
-        // Without a login, nodes only seem to fail.
+        // To a host agent that cannot log in, healthy nodes seem to fail. Ignore its probes.
         let can_log_in = |host: &HostId| {
             hosts.get(host).copied().flatten().is_none_or(|it| it.login_failure.is_none())
         };
@@ -112,7 +112,7 @@ impl<'a> HealthFacts<'a> {
             is_fresh(scan.scanned_ms.saturating_add(scan.facts.staleness_allowance_ms()))
         });
 
-        // A plan's probe may ask for a table that does not exist.
+        // Only a rollout's probes count: a plan's probe may query a table that does not exist.
         let reads =
             observed.and_then(|it| it.reads.as_ref()?.known()).filter(|it| it.rollout.is_some());
         let writes = active.and_then(|rollout| {
@@ -120,7 +120,7 @@ impl<'a> HealthFacts<'a> {
             let is_writing = matches!(rollout.canary.phase, CanaryPhase::Writing { .. })
                 && report.value.epoch == rollout.canary.epoch
                 && report.value.status.state != CanaryState::Failed
-                // At its first error it has not tried the other nodes yet.
+                // Ignore the canary's first error: it has not tried the other nodes yet.
                 && (report.value.status.problem.is_none() || report.value.had_problem);
             (is_writing && view.has_canary_rows(rollout) && can_log_in(&report.value.host))
                 .then_some(&report.value.status)
@@ -151,7 +151,7 @@ impl<'a> HealthFacts<'a> {
             }
             for node in &host.nodes {
                 let state = NodeState::on_host(node, host);
-                // A copied configuration lets a second host claim the node.
+                // With a copied configuration, two hosts claim a node. The one where it is up wins.
                 if self.nodes.get(&node.spec.alias).is_none_or(|it| it.state != NodeState::Up) {
                     let observed = ObservedNode {
                         spec: &node.spec,
@@ -165,7 +165,8 @@ impl<'a> HealthFacts<'a> {
         }
     }
 
-    /// The observer sees a node as clients do, and knows the live configuration.
+    /// Corrects the nodes with the observer's facts. They take precedence, except over a known
+    /// exit: the observer sees a node as clients do, and knows the live configuration.
     fn add_observed_nodes(&mut self) {
         let Some(live_nodes) =
             self.observed.and_then(|it| it.nodes.known()).filter(|it| !it.is_empty())
@@ -187,7 +188,7 @@ impl<'a> HealthFacts<'a> {
         }
     }
 
-    /// Which nodes a silent host has is known from its last report, or from the last plan.
+    /// Adds the nodes of hosts without fresh facts, from their last report and the last plan.
     fn add_silent_hosts(
         &mut self,
         state: &'a State,

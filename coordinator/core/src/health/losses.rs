@@ -44,7 +44,7 @@ impl<'a> LossReview<'a> {
 
         let dead = self.state.dead_nodes(self.cluster);
         let reported_nodes = self.named_nodes();
-        let is_strained = self.state.active_rollout(self.cluster).is_some_and(|rollout| {
+        let is_halted_or_busy = self.state.active_rollout(self.cluster).is_some_and(|rollout| {
             rollout.state == RolloutState::Halted || rollout.current_host().is_some_and(is_busy)
         });
 
@@ -52,7 +52,7 @@ impl<'a> LossReview<'a> {
         for node in missing.iter().filter(|it| !dead.contains(&it.spec.alias)) {
             let reason = self.describe(node);
             let is_same = |other: &Reason| other.subject_key() == reason.subject_key();
-            // A halt or a record that names it later does not end its alarm.
+            // An alarm that is already raised stays, even if a halt or failure names the node.
             let is_alarmed = self.state.alarm_reasons(self.cluster).iter().any(is_same);
             let is_reported = reported_nodes.contains(&node.spec.alias) && !is_alarmed;
             if self.is_expected(node, is_reported) || losses.iter().any(|it| is_same(&it.reason)) {
@@ -61,7 +61,8 @@ impl<'a> LossReview<'a> {
 
             let is_second_host =
                 missing.iter().any(|it| it.state.is_down() && it.machine() != node.machine());
-            let is_critical = node.state == NodeState::Exited && (is_strained || is_second_host);
+            let is_critical =
+                node.state == NodeState::Exited && (is_halted_or_busy || is_second_host);
             losses.push(Loss { host: node.host, reason, is_critical });
         }
         losses
@@ -95,8 +96,10 @@ impl<'a> LossReview<'a> {
         self.state.clusters_of(rollout).any(|it| it == self.cluster).then_some(rollout)
     }
 
+    /// Whether a missing node needs no alarm. `is_reported` says that the operator was told of it.
     fn is_expected(&self, node: &ObservedNode<'_>, is_reported: bool) -> bool {
-        // After a failover, nothing tells which nodes a lent machine has in its other clusters.
+        // After a coordinator failover, a node's host may be unknown. Assume that it is on a
+        // silent machine that is lent for a turn in another cluster, if there is one.
         let lent_host = || {
             self.state
                 .colocated_turns(self.cluster)
@@ -111,9 +114,9 @@ impl<'a> LossReview<'a> {
         let has_fresh_facts = !self.is_silent(node);
         let Some((rollout, run)) = self.lock_holder(host).and_then(|it| Some((it, it.host(host)?)))
         else {
-            let is_broken =
+            let has_broken_lock =
                 self.state.unsettled_broken_lock(self.cluster).is_some_and(|it| it.host == *host);
-            return is_reported || is_broken && has_fresh_facts;
+            return is_reported || (has_broken_lock && has_fresh_facts);
         };
         if rollout.plan.kind().is_turn() {
             return !rollout.is_overdue();
@@ -126,7 +129,7 @@ impl<'a> LossReview<'a> {
         let is_recent = self.view.stages.get(&rollout.id).is_none_or(|stage| {
             self.now_ms.saturating_sub(stage.at_ms) <= rollout.plan.policy.fact_age_max_ms
         });
-        is_reported || has_fresh_facts && (is_recent || run.may_be_down())
+        is_reported || (has_fresh_facts && (is_recent || run.may_be_down()))
     }
 
     /// A crash before the announced shutdown is no part of it.
@@ -143,7 +146,8 @@ impl<'a> LossReview<'a> {
     /// The nodes that a halt, a failure or a consent has told the operator about.
     fn named_nodes(&self) -> BTreeSet<NodeAlias> {
         let rollout = self.state.latest_rollout(self.cluster);
-        // A node that fails during a halt is recorded too, but nobody is told of that.
+        // An active rollout also records failures without telling anyone, as during a halt. So
+        // while there is one, only left-down hosts and a failed start count as told.
         let is_recording =
             |it: &&Rollout| !it.state.is_final() && it.state != RolloutState::Aborting;
         let recording = rollout.filter(is_recording);
@@ -169,17 +173,15 @@ impl<'a> LossReview<'a> {
             may_be_stopped || causes.iter().any(|why| why.is_about(node))
         };
         nodes.extend(self.health.facts.nodes.keys().copied().filter(is_cause).cloned());
-        nodes.extend(
-            GateInput::for_rollout(
-                self.state,
-                self.view,
-                rollout,
-                GatePhase::Permit,
-                None,
-                self.now_ms,
-            )
-            .accepted_down(),
+        let input = GateInput::for_rollout(
+            self.state,
+            self.view,
+            rollout,
+            GatePhase::Permit,
+            None,
+            self.now_ms,
         );
+        nodes.extend(input.accepted_down());
         nodes
     }
 
@@ -243,10 +245,11 @@ pub fn review_mute(
 ) -> Option<Response> {
     let clusters = state.hosts.get(host)?.clusters.iter();
     let mut clusters = clusters.filter(|it| only_cluster.is_none_or(|only| only == *it)).peekable();
-    (clusters.peek().is_some() && clusters.all(|it| is_healthy(state, view, it, host, now_ms)))
-        .then(|| {
-            wrong_state(format!(
-                "{host} raises no alarm, so there is nothing to mute: `grayfin hosts` shows it"
-            ))
-        })
+    let is_healthy_everywhere =
+        clusters.peek().is_some() && clusters.all(|it| is_healthy(state, view, it, host, now_ms));
+    is_healthy_everywhere.then(|| {
+        wrong_state(format!(
+            "{host} raises no alarm, so there is nothing to mute: `grayfin hosts` shows it"
+        ))
+    })
 }

@@ -76,10 +76,8 @@ impl Health<'_> {
             facts.nodes.values().filter(|it| it.state == NodeState::Unseen).map(|it| it.machine());
 
         let mut sentences = vec![self.headline()];
-        if facts.nodes.values().all(|it| it.state == NodeState::Up)
-            && self.symptom.is_none()
-            && self.client_failure.is_none()
-        {
+        let has_no_symptom = self.symptom.is_none() && self.client_failure.is_none();
+        if facts.nodes.values().all(|it| it.state == NodeState::Up) && has_no_symptom {
             sentences.push("Every node is up.".to_owned());
         }
         sentences.extend(list(down).map(|names| format!("Down: {names}.")));
@@ -89,8 +87,7 @@ impl Health<'_> {
             facts.with_role(NodeRole::DataNode).all(|it| it.state == NodeState::Up);
         if self.lacks_copies && has_all_data_nodes {
             sentences.push("Some chunks lack copies, or are being copied.".to_owned());
-        } else if facts.chunks.is_none() && self.symptom.is_none() && self.client_failure.is_none()
-        {
+        } else if facts.chunks.is_none() && has_no_symptom {
             sentences.push("Chunks are not checked.".to_owned());
         }
         sentences.join(" ")

@@ -122,7 +122,7 @@ fn next_action(rollout: &RolloutId, sequence: Option<&SequenceState>) -> String 
     }
 }
 
-/// The same in a restart.
+/// Describes the commands with which an operator continues a halted restart.
 fn next_restart_action(rollout: &RolloutId, sequence: Option<&SequenceState>) -> String {
     match sequence {
         Some(SequenceState::Failed { .. }) => format!(

@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Applier<'_> {
-    /// A later rollout's failure replaced the entry.
+    /// Records a failure the old way: one entry per version, which a later failure replaces.
     ///
     /// Needed up to format 15.
     pub(crate) fn replace_version_failure(&mut self, cluster: &ClusterId, failure: &Failure) {
@@ -24,7 +24,7 @@ impl Applier<'_> {
                 && entry.spares_host <= failure.spares_host
         };
 
-        // Weaker evidence does not excuse a version, nor hide what a host has shown.
+        // A failure that spares its host replaces none that does not. The stronger cause is kept.
         let would_hide = failure.spares_host && earlier.as_ref().is_some_and(|it| !it.spares_host);
         if !would_hide && !versions.iter().any(is_recorded) {
             let cause = earlier.iter().map(|it| it.cause).fold(failure.cause, Ord::max);
@@ -33,8 +33,8 @@ impl Applier<'_> {
             versions.drain(..versions.len().saturating_sub(VERSIONS_MAX));
         }
 
-        if let Some(entry) =
-            versions.iter_mut().find(|it| keeps_codes && it.is_of(&failure.version))
+        if keeps_codes
+            && let Some(entry) = versions.iter_mut().find(|it| it.is_of(&failure.version))
         {
             entry.other_codes.extend(earlier.iter().chain([failure]).flat_map(Failure::codes));
             entry.other_codes.remove(&entry.code);
@@ -77,8 +77,8 @@ impl Applier<'_> {
     }
 }
 
-/// The new entries inherit rollout and cause, so consents cover what they did. A retained rollout
-/// may have their evidence.
+/// Splits a stored failure into one entry per code. Each keeps the rollout and the cause, so that
+/// existing consents still cover it. Its evidence comes from a retained rollout, if there is one.
 fn expand(
     state: &State,
     cluster: &ClusterId,

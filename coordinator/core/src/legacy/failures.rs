@@ -15,12 +15,16 @@ use crate::{
 };
 
 impl Rollout {
-    /// The first cause may have been replaced unchecked, so it stands until its check passes.
+    /// Lists the causes of a halt. A later cause may have replaced the first one without a new
+    /// check, so the first cause counts until its check passes.
     ///
     /// Needed up to format 14.
     pub(crate) fn former_halt_causes(&self) -> Vec<Reason> {
+        if self.state != RolloutState::Halted || !self.keeps_verdicts() {
+            return Vec::new();
+        }
+
         let later_cause = match &self.halt_cause {
-            _ if self.state != RolloutState::Halted || !self.keeps_verdicts() => return Vec::new(),
             Some(HaltCause::Gone) => return Vec::new(),
             Some(HaltCause::Standing(why)) => Some(why),
             None => None,

@@ -36,6 +36,8 @@ impl Rollout {
 }
 
 impl Applier<'_> {
+    /// Queues a notification of the wait that began at `since_ms`, at most once for each wait.
+    ///
     /// Needed up to format 15.
     pub(crate) fn notify_former_wait(&mut self, id: &RolloutId, since_ms: u64) -> Response {
         let rollout = self.state.rollouts.get(id).filter(|rollout| {
@@ -48,7 +50,9 @@ impl Applier<'_> {
         };
 
         let waits = &rollout.waiting;
-        let reason = (rollout.former_alarm().filter(|_| rollout.state == RolloutState::Halted))
+        let halt_alarm = rollout.former_alarm().filter(|_| rollout.state == RolloutState::Halted);
+        // The notification names only the reason that most needs a person.
+        let reason = halt_alarm
             .or_else(|| waits.iter().find(|why| why.code.responsible() != Responsible::Automatic))
             .or_else(|| waits.iter().find(|why| !is_self_resolving(why.code)))
             .or_else(|| waits.first());

@@ -61,7 +61,9 @@ impl DesiredTemporarySettings {
         let mut by_cluster = BTreeMap::<ClusterId, Self>::new();
         for debt in debts {
             let Self { asked: settings, rollout } = by_cluster.entry(debt.cluster).or_default();
-            (settings.version, settings.lock, *rollout) = (2, Some(debt.token), Some(debt.rollout));
+            settings.version = 2;
+            settings.lock = Some(debt.token);
+            *rollout = Some(debt.rollout);
             merge_changes(&mut settings.changes, [debt.effect]);
         }
         Ok(by_cluster)

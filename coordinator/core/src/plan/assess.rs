@@ -21,8 +21,8 @@ use crate::gates::{
     },
 };
 
-/// Below level 4 the vendor does not promise that old and new nodes work together. Below level 5
-/// going back has conditions, which only an outage can meet.
+/// Lists the risks of the lowest compatibility level. Below level 4 the vendor does not promise
+/// that old and new nodes work together. Below level 5, going back needs an outage.
 fn compatibility_risks(input: &GateInput<'_>, versions: &HostsByVersion) -> Vec<Risk> {
     let mut unproven = Vec::new();
     let mut way_back = Vec::new();
@@ -159,6 +159,7 @@ fn restart_risks(input: &GateInput<'_>) -> Vec<Risk> {
     risks
 }
 
+/// Lists the risks of plugins that are unknown or do not match the target version.
 /// Plugins run inside the server, so they must be built for its release.
 fn plugin_risks(input: &GateInput<'_>) -> Vec<Risk> {
     let mut mismatched = Vec::new();

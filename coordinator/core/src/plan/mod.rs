@@ -95,7 +95,8 @@ pub fn build(
     response
 }
 
-/// A fix without a name gets findings, and no plan.
+/// Runs the start checks, and builds the plan and its preflight. For `Target::FixOf` the version
+/// is not known yet, so the response has only the findings that do not depend on it.
 pub(crate) fn build_for(
     state: &State,
     view: &View,
@@ -215,7 +216,7 @@ pub fn resolve_target(
 ) -> Result<DdbVersion, Reason> {
     check_named_hosts(state, request)?;
     if request.kind().is_rollback() {
-        if !matches!((&request.turn, &request.restart, request.target.as_str()), (None, None, "")) {
+        if request.turn.is_some() || request.restart.is_some() || !request.target.is_empty() {
             let evidence = "a rollback has no `target`, `turn` or `restart`";
             return Err(Reason::new(
                 Code::BadRequest,
@@ -262,11 +263,12 @@ fn check_named_hosts(state: &State, request: &PlanRequest) -> Result<(), Reason>
     let is_refused = |host: &&HostId| {
         state.failed_host(cluster, host).is_none() || !request.kind().replaces_software()
     };
-    request.repair.iter().find(is_refused).map_or(Ok(()), |host| {
+    if let Some(host) = request.repair.iter().find(is_refused) {
         let evidence = "only a failed host can be upgraded or rolled back alone";
         let remedy = "leave `--host` out; `grayfin hosts` shows the failed hosts";
-        Err(Reason::new(Code::BadRequest, host.as_str(), evidence, remedy))
-    })
+        return Err(Reason::new(Code::BadRequest, host.as_str(), evidence, remedy));
+    }
+    Ok(())
 }
 
 /// Computes a plan's hash. It excludes the hash itself, the sizes of the backup's parts, and
@@ -297,9 +299,8 @@ fn effective_policy(policy: &Policy, request: &PlanRequest, view: &View) -> Poli
     } else if let Some(recovery) = request.recovery {
         policy.recovery = recovery;
     } else if policy.recovery == RecoveryPolicy::Allow {
-        // In the configuration this is `auto`. Copying
-        // chunks needs `--recovery allow`. Where DolphinDB copies none, there is nothing to
-        // suspend.
+        // A configured `Allow` stands for `auto`: suspend recovery, unless DolphinDB has it off
+        // anyway. Only an explicit `--recovery allow` lets DolphinDB copy chunks.
         let facts = view.clusters.get(&request.cluster).and_then(|cluster| cluster.facts.as_ref());
         let is_recovery_off =
             facts.is_some_and(|it| it.value.recovery_wait_ms == Observed::Known(0));
@@ -312,7 +313,7 @@ fn effective_policy(policy: &Policy, request: &PlanRequest, view: &View) -> Poli
 
 /// Suggests a version: the newest one for which a host has a package.
 fn suggest_version(state: &State, view: &View, request: &PlanRequest) -> String {
-    // The second number has two digits.
+    // A version's second number has two digits, so try `2.00.8` for `2.0.8`.
     let padded = request.target.replacen('.', ".0", 1);
     if padded.parse::<DdbVersion>().is_ok() {
         return format!("did you mean {padded}?");
@@ -404,7 +405,7 @@ fn partition_hosts(
         (Some(turn), _) => turn.host != *host,
         (None, Some(hosts)) => !hosts.is_empty() && !hosts.contains(host),
         (None, None) if !request.repair.is_empty() && !request.repair.contains(host) => true,
-        // It has never finished its `join`, whatever runs there now.
+        // A host that was left down never finished its `join`, whatever version runs there now.
         (None, None) if state.is_left_down(&request.cluster, host) => false,
         (None, None) => {
             view.facts(host, &request.cluster).zip(target).is_some_and(|(observed, target)| {
@@ -454,6 +455,8 @@ struct HostOrder {
     has_leader: bool,
 }
 
+/// Orders the hosts and builds the hashed plan. Returns `None` if there is no host, or if a host's
+/// facts or the package are missing.
 fn assemble_plan(
     input: &GateInput<'_>,
     request: &PlanRequest,
@@ -662,21 +665,23 @@ fn host_plan(
 ) -> Option<HostPlan> {
     let facts = &input.view.facts(host, input.cluster)?.value;
     let has_leader = leader_host == Some(host);
-    let reason = match leader {
-        _ if already_done && (!input.kind.replaces_software() || input.keeps_version(host)) => {
+    let reason = if already_done {
+        if !input.kind.replaces_software() || input.keeps_version(host) {
             "it stays up".to_owned()
+        } else {
+            format!("it is on {} already: verified and skipped", input.target)
         }
-        _ if already_done => format!("it is on {} already: verified and skipped", input.target),
-        _ if !input.accepted_exited_nodes(host).is_empty() => goes_first_reason(input, host),
-        _ if input.kind.controls_nodes() && input.is_failed_host(host) => {
-            next_host::FAILED.to_owned()
-        }
-        _ if input.schedule.first.as_ref() == Some(host) => next_host::CHOSEN.to_owned(),
-        None => "which DolphinDB controller leads is not known now".to_owned(),
-        Some(leader) => {
-            let remaining = if has_leader { 1 } else { input.hosts.len() };
-            next_host::explain_position(has_leader, leader, remaining)
-        }
+    } else if !input.accepted_exited_nodes(host).is_empty() {
+        goes_first_reason(input, host)
+    } else if input.kind.controls_nodes() && input.is_failed_host(host) {
+        next_host::FAILED.to_owned()
+    } else if input.schedule.first.as_ref() == Some(host) {
+        next_host::CHOSEN.to_owned()
+    } else if let Some(leader) = leader {
+        let remaining = if has_leader { 1 } else { input.hosts.len() };
+        next_host::explain_position(has_leader, leader, remaining)
+    } else {
+        "which DolphinDB controller leads is not known now".to_owned()
     };
 
     let backup_dir = facts
@@ -686,7 +691,7 @@ fn host_plan(
         .map_or_else(String::new, |v| v.path.clone());
     let mut backup = facts.backup.clone();
     if input.is_overridden(CheckName::BackupShould) {
-        // Host agents copy none of these.
+        // Host agents do not copy optional parts.
         for part in backup.iter_mut().filter(|it| it.class == BackupClass::Should) {
             part.class = BackupClass::Optional;
         }
@@ -732,7 +737,7 @@ fn remaining_capacity(input: &GateInput<'_>, host: &HostId) -> RemainingCapacity
     let nodes = input.nodes().unwrap_or_default();
     let mut alive = input.live_nodes().unwrap_or_default();
     if !input.is_repair(host) {
-        // They are up again before this host is stopped.
+        // Failed nodes are repaired first, so they are up again before this host is stopped.
         alive.extend(input.failed_nodes());
     }
 
@@ -753,7 +758,7 @@ fn remaining_capacity(input: &GateInput<'_>, host: &HostId) -> RemainingCapacity
         (format!("{} {}", group.kind, group.id), to_u32(margin.stay), to_u32(margin.of))
     });
 
-    // Replicas are counted for all hosts at once.
+    // `assemble_plan` fills in `replicas_min`, for all hosts at once.
     RemainingCapacity {
         controllers,
         controllers_of,

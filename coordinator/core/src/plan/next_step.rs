@@ -15,9 +15,9 @@ use crate::{
     gates::{self, Gate, GateInput},
 };
 
-/// The start command with the missing consents, if `is_ready` finds nothing else against it. An
-/// override or an accepted loss switches a comparison off, so a request that has one gets no
-/// command to paste.
+/// Returns the start command with the missing consents added, if `is_ready` accepts the request
+/// with them. A request with an override or an accepted loss gets no command to paste, because
+/// those switch a check off.
 pub(super) fn start_command(
     request: &PlanRequest,
     response: &PlanResponse,
@@ -61,7 +61,8 @@ pub(super) fn start_command(
             RollbackConsent::template(true).vendor_reference;
         trial.rollback.as_mut()?.vendor_reference = Some(YOUR_REASON.to_owned());
     }
-    (trial != *request && is_ready(&trial)).then(|| completed.start_command() + " --watch")
+    let has_added_consent = trial != *request;
+    (has_added_consent && is_ready(&trial)).then(|| completed.start_command() + " --watch")
 }
 
 /// Says when the first host may stop, by `--not-before`, windows and freezes. `None` if at once.
@@ -87,20 +88,17 @@ pub(super) fn first_stop(
     };
 
     let earliest_ms = not_before.map_or(view.fleet.wall_ms, |it| it.at_ms);
-    let time =
-        match first_fit(openings.iter().map(|it| it.span), earliest_ms, with_margin(first_host.ms))
-        {
-            WindowFit::Now => return not_before.map(|it| describe_start(&it.text)),
-            WindowFit::From(at_ms) => {
-                describe_start(&openings.iter().find(|it| it.span.from_ms == at_ms)?.begins)
-            }
-            WindowFit::Never => "No host may stop in the next two months".to_owned(),
-        };
-    let cause = match state
-        .fleet
-        .freezes_of(cluster)
-        .find(|it| (it.from_ms..it.until_ms).contains(&earliest_ms))
-    {
+    let fit = first_fit(openings.iter().map(|it| it.span), earliest_ms, with_margin(first_host.ms));
+    let time = match fit {
+        WindowFit::Now => return not_before.map(|it| describe_start(&it.text)),
+        WindowFit::From(at_ms) => {
+            describe_start(&openings.iter().find(|it| it.span.from_ms == at_ms)?.begins)
+        }
+        WindowFit::Never => "No host may stop in the next two months".to_owned(),
+    };
+    let freeze =
+        state.fleet.freezes_of(cluster).find(|it| (it.from_ms..it.until_ms).contains(&earliest_ms));
+    let cause = match freeze {
         Some(freeze) => format!("freeze {} is in force: {}", freeze.id, quoted(&freeze.reason)),
         None => "no earlier maintenance window has time for it".to_owned(),
     };

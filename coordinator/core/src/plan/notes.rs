@@ -226,7 +226,8 @@ fn setting_notes(input: &GateInput<'_>) -> Vec<String> {
         count => format!("{}: {change}", pluralize(count, "node")),
     };
     let mut notes: Vec<String> = changes.iter().take(SETTINGS_MAX).map(describe_change).collect();
-    if let omitted @ 1.. = changes.len().saturating_sub(SETTINGS_MAX) {
+    let omitted = changes.len().saturating_sub(SETTINGS_MAX);
+    if omitted > 0 {
         notes.push(format!("{omitted} more settings change"));
     }
     notes.extend(unknown.into_iter().map(|(why, hosts)| {

@@ -53,45 +53,54 @@ fn earlier_plan<'a>(input: &GateInput<'a>, name: &str) -> Option<&'a Plan> {
 
 /// Refuses each `CHECK@ROLLOUT` that would cover more than it did in that rollout.
 pub(super) fn widened(input: &GateInput<'_>, request: &PlanRequest, plan: &Plan) -> Vec<Reason> {
-    let refuse = |(name, _): &(String, String)| {
-        let (check, Some(rollout)) = split_override(name) else { return None };
-        if check == Gate::FailedVersion {
-            let is_same = plan.accepted_failure.as_ref().is_some_and(|id| id.as_str() == rollout);
-            let evidence = format!(
-                "this version has not failed in rollout {rollout}, or has failed again since"
-            );
-            let remedy = "start without overrides, and read what stands against it now";
-            return (!is_same).then(|| Reason::new(Code::BadRequest, name, evidence, remedy));
-        }
+    request
+        .overrides
+        .iter()
+        .filter_map(|(name, _)| refuse_if_widened(input, request, plan, name))
+        .collect()
+}
 
-        let evidence = match earlier_plan(input, name).filter(|_| !request.for_fleet) {
-            None => format!(
-                "rollout {rollout} is unknown, or had no such override for this cluster and \
+/// Refuses the override `name` if it has the form `CHECK@ROLLOUT`, and covers more in `plan` than
+/// it did in that rollout.
+fn refuse_if_widened(
+    input: &GateInput<'_>,
+    request: &PlanRequest,
+    plan: &Plan,
+    name: &str,
+) -> Option<Reason> {
+    let (check, Some(rollout)) = split_override(name) else { return None };
+    if check == Gate::FailedVersion {
+        let is_same = plan.accepted_failure.as_ref().is_some_and(|id| id.as_str() == rollout);
+        let evidence =
+            format!("this version has not failed in rollout {rollout}, or has failed again since");
+        let remedy = "start without overrides, and read what stands against it now";
+        return (!is_same).then(|| Reason::new(Code::BadRequest, name, evidence, remedy));
+    }
+
+    let evidence = match earlier_plan(input, name).filter(|_| !request.for_fleet) {
+        None => format!(
+            "rollout {rollout} is unknown, or had no such override for this cluster and \
                  version"
-            ),
-            Some(earlier) => {
-                let earlier_scope = earlier.override_scope(check.as_str())?;
-                let scope = plan.override_scope(check.as_str())?;
-                let added: Vec<&str> =
-                    scope.difference(&earlier_scope).map(String::as_str).collect();
-                if added.is_empty() {
-                    return None;
-                }
-                format!(
-                    "in rollout {rollout} this override did not cover {}",
-                    quoted(&added.join(", "))
-                )
+        ),
+        Some(earlier) => {
+            let earlier_scope = earlier.override_scope(check.as_str())?;
+            let scope = plan.override_scope(check.as_str())?;
+            let added: Vec<&str> = scope.difference(&earlier_scope).map(String::as_str).collect();
+            if added.is_empty() {
+                return None;
             }
-        };
-
-        let remedy = format!(
-            "only if you accept all that the check finds now, write `--override {check}=REASON` \
-             in its place"
-        );
-        Some(Reason::new(Code::BadRequest, name, evidence, remedy))
+            format!(
+                "in rollout {rollout} this override did not cover {}",
+                quoted(&added.join(", "))
+            )
+        }
     };
 
-    request.overrides.iter().filter_map(refuse).collect()
+    let remedy = format!(
+        "only if you accept all that the check finds now, write `--override {check}=REASON` \
+             in its place"
+    );
+    Some(Reason::new(Code::BadRequest, name, evidence, remedy))
 }
 
 /// The nodes that each override of a probe covers: those that fail now or are in the failure
@@ -100,9 +109,16 @@ pub(super) fn covered_nodes(
     input: &GateInput<'_>,
     request: &PlanRequest,
 ) -> BTreeMap<String, BTreeSet<NodeAlias>> {
-    let coverage = |(name, _): &(String, String)| {
-        let gate =
-            Gate::from_check(&split_override(name).0).filter(|it| Gate::PROBES.contains(it))?;
+    let mut coverage = BTreeMap::new();
+    if request.for_fleet {
+        return coverage;
+    }
+
+    for (name, _) in &request.overrides {
+        let (check, _) = split_override(name);
+        let Some(gate) = Gate::from_check(&check).filter(|it| Gate::PROBES.contains(it)) else {
+            continue;
+        };
         let mut nodes = BTreeSet::new();
         if gate == Gate::Serves {
             nodes.extend(serving::failing_nodes(input).map(|node| node.alias.clone()));
@@ -112,9 +128,11 @@ pub(super) fn covered_nodes(
             None => nodes
                 .extend(input.state.failed_hosts(input.cluster).flat_map(|it| it.nodes.clone())),
         }
-        (!nodes.is_empty()).then(|| (gate.name().to_owned(), nodes))
-    };
-    request.overrides.iter().filter(|_| !request.for_fleet).filter_map(coverage).collect()
+        if !nodes.is_empty() {
+            coverage.insert(gate.name().to_owned(), nodes);
+        }
+    }
+    coverage
 }
 
 /// Says what each override of a probe covers.

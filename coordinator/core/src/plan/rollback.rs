@@ -16,6 +16,7 @@ use crate::{
     state::UpgradeRecord,
 };
 
+/// Makes a plan more cautious if it is a rollback, or follows one that has passed no soak.
 pub(super) fn add_precautions(input: &GateInput<'_>, plan: &mut Plan) {
     if plan.kind().is_rollback() {
         // The vendor's script is made for upgrades.

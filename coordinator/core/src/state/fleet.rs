@@ -386,6 +386,7 @@ impl FleetRollout {
                 FleetRolloutState::Incomplete
             }
         } else if self.against.is_some() {
+            // A cluster has a failure that may come from the new version.
             FleetRolloutState::Halted
         } else if self.paused {
             FleetRolloutState::Paused

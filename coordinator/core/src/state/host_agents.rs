@@ -312,8 +312,8 @@ impl Hosts {
         self.claims.keys().filter(has_hosts).cloned().chain(unindexed).collect()
     }
 
-    /// Returns the hosts that the index names plus the one that may have changed since, in order.
-    /// Without a valid index, returns all hosts.
+    /// Returns the hosts in `index`, sorted, and `dirty_host`, which may have changed since it was
+    /// indexed. If the whole index is stale, returns all hosts.
     fn indexed<'a>(
         &'a self,
         index: Option<&'a BTreeSet<HostId>>,
@@ -328,6 +328,7 @@ impl Hosts {
         });
 
         let from_index = before.chain(dirty).chain(after).filter_map(move |host| self.get(host));
+        // Only one of the two yields hosts. Chaining them gives both cases the same iterator type.
         let full_scan = self.is_index_stale.then(|| self.values()).into_iter().flatten();
         let from_index = (!self.is_index_stale).then_some(from_index).into_iter().flatten();
         from_index.chain(full_scan)
@@ -345,6 +346,7 @@ impl Hosts {
         Self::index_host(&mut self.claims, &mut self.with_orders, enrolment);
     }
 
+    /// Updates both indexes for one host: the hosts of each cluster, and those with pending orders.
     fn index_host(
         claims: &mut BTreeMap<ClusterId, Arc<BTreeSet<HostId>>>,
         with_orders: &mut BTreeSet<HostId>,

@@ -312,8 +312,8 @@ impl HostRun {
         self.last_go = Some(decision);
     }
 
-    /// Its agent reports the state of its sequence. If that was refused or undone, returns the
-    /// action pending for this case.
+    /// Records the sequence state that the host agent reports. If the sequence was refused or
+    /// undone, returns the pending action: to close the lock, or to try the host again.
     pub fn on_reported(&mut self, state: &SequenceState) -> Option<PendingHostAction> {
         self.record_sequence(state);
         match state {
@@ -396,14 +396,13 @@ impl HostRun {
         self.on_ordered(step);
     }
 
-    /// Its agent refuses an order; `early_retry` if that was a retry, and its sequence is not over.
-    /// Returns whether an operator is needed.
+    /// Handles an order that the host agent has refused. `early_retry` means that the order was a
+    /// retry, and the agent's sequence is not over. Returns whether an operator is needed.
     pub const fn on_order_refused(&mut self, early_retry: bool) -> bool {
         let is_working = matches!(self.phase, HostPhase::Working { .. });
-        // The host agent itself had reported that the sequence was over, so the machine has
-        // rebooted since and the agent is working again, or done. It does not matter
-        // whether its reports of that have arrived. A refused sequence may be our own
-        // conclusion, and then no report need follow.
+        // If the agent had reported the end of the sequence, an early retry means that the machine
+        // has rebooted and the agent has resumed its work. Its reports settle the phase. `Refused`
+        // does not count: the coordinator may have concluded it, and then no report need follow.
         let is_agent_reported = !matches!(
             self.sequence,
             None | Some(SequenceState::Refused { .. } | SequenceState::Closed)
@@ -431,8 +430,8 @@ impl HostRun {
         self.close_as = close_as;
     }
 
-    /// Its agent refuses to close the lock; `at_work` if it reports that its sequence is not over.
-    /// Returns whether an operator is needed.
+    /// Handles the host agent's refusal to close the lock. `at_work` means that the agent says its
+    /// sequence is not over. Returns whether an operator is needed.
     pub fn on_close_refused(&mut self, at_work: bool) -> bool {
         if let Some(SequenceState::Running { step }) = self.sequence {
             // The machine rebooted, and its agent brings the host up again. The next outcome
@@ -447,22 +446,26 @@ impl HostRun {
         let is_up = self.sequence == Some(SequenceState::Up);
         self.phase = if is_up { HostPhase::Recovering } else { HostPhase::Failed };
         if was_done && is_up && at_work {
-            // The same case, but not reported yet: everything that is checked after a host starts
-            // over.
+            // The machine rebooted, but the agent's report has not arrived yet. A new attempt
+            // restarts all checks that follow a host.
             self.attempt = self.attempt.saturating_add(1);
             return false;
         }
         true
     }
 
-    /// Its lock is closed. Returns the operator's reason if that skips the host.
+    /// Records that the host's lock is closed. Returns the operator's reason for a skipped host.
     pub fn on_released(&mut self, at_ms: u64) -> Option<String> {
-        let was_up = self.sequence.replace(SequenceState::Closed) == Some(SequenceState::Up);
+        let was_up = self.sequence == Some(SequenceState::Up);
+        self.sequence = Some(SequenceState::Closed);
         self.disturbed = false;
         self.ended_ms = Some(at_ms);
 
         match self.close_as.take() {
-            Some(CloseAs::Done) => (self.phase, self.check_failed) = (HostPhase::Done, false),
+            Some(CloseAs::Done) => {
+                self.phase = HostPhase::Done;
+                self.check_failed = false;
+            }
             Some(CloseAs::Aborted) if was_up => self.phase = HostPhase::Done,
             Some(CloseAs::Aborted) => self.phase = HostPhase::Skipped,
             Some(CloseAs::Skipped { reason }) => {

@@ -308,10 +308,13 @@ impl State {
         }
 
         let is_alive = |host: &HostId| self.hosts.get(host).is_some_and(|it| it.gone.is_none());
-        let newest =
-            rollouts.last().filter(|_| !dead.is_empty()).into_iter().flat_map(|it| &it.plan.hosts);
-        for node in newest.filter(|it| is_alive(&it.host)).flat_map(|it| &it.nodes) {
-            dead.remove(&node.alias);
+        if !dead.is_empty()
+            && let Some(newest) = rollouts.last()
+        {
+            let live_hosts = newest.plan.hosts.iter().filter(|it| is_alive(&it.host));
+            for node in live_hosts.flat_map(|it| &it.nodes) {
+                dead.remove(&node.alias);
+            }
         }
         dead
     }

@@ -354,8 +354,9 @@ impl Rollout {
             .is_some_and(|clocks| clocks.overdue.iter().any(|it| *it != WaitClass::Pause))
     }
 
-    /// What a result of the site check must be about to count now; `None` without a check, while a
-    /// host is down, and before a failed host, on which the check may fail.
+    /// Identifies the current point of the rollout. A site check result counts only for that point.
+    /// Returns `None` if the plan has no site check, while a host is down, and before the repair of
+    /// a failed host, which could make the check fail.
     pub fn check_moment(&self) -> Option<CheckMoment> {
         let finished = self.hosts.iter().filter(|run| run.has_ended()).count();
         let moment = match self.current_host().map(|run| (run, run.phase())) {
@@ -630,12 +631,12 @@ impl CanaryRun {
             let status = live.filter(|_| is_current).unwrap_or(&writer.status);
             add_writer(&mut sum, status, is_current);
         }
-        if self.writers.last().is_none_or(|w| w.epoch != self.epoch)
-            && let Some(status) = live
-        {
+        let is_current_writer_recorded = last_epoch == Some(self.epoch);
+        if !is_current_writer_recorded && let Some(status) = live {
             add_writer(&mut sum, status, true);
         }
 
+        // Until a read-back has answered, the result of its previous round (`before`) counts.
         let mut acknowledged = 0u64;
         for result in self.checks.values().filter_map(|c| c.result.as_ref().or(c.before.as_ref())) {
             acknowledged = acknowledged.saturating_add(result.acknowledged);

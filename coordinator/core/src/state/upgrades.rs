@@ -34,8 +34,8 @@ pub(crate) fn controller_addresses<'a>(
 }
 
 impl UpgradeRecord {
-    /// The record once an upgrade has reached a host. A version that is known to be at fault is
-    /// none to go back to.
+    /// Returns the upgrade record as it is once `plan` has reached a host. A version that is known
+    /// to be at fault is not chosen as the one to roll back to.
     pub(crate) fn after(state: &State, earlier: Option<Self>, plan: &Plan) -> Option<Self> {
         let is_at_fault = |version: &&DdbVersion| {
             state
@@ -53,8 +53,10 @@ impl UpgradeRecord {
 
         let oldest = plan.hosts.iter().filter_map(|host| host.from.as_ref()).filter(is_good).min();
         let newest = plan.target.clone();
-        match earlier.filter(|it| oldest.is_none_or(|oldest| oldest.has_same_numbers(&it.previous)))
-        {
+        // The earlier record continues, unless this upgrade starts from another good version.
+        let continued =
+            earlier.filter(|it| oldest.is_none_or(|oldest| oldest.has_same_numbers(&it.previous)));
+        match continued {
             Some(record) => Some(Self { newest: newest.max(record.newest), ..record }),
             None => Some(Self {
                 previous: oldest?.clone(),

@@ -158,7 +158,8 @@ impl Verdict {
     }
 }
 
-/// Looks a code up in the table.
+/// Classifies an error code: its cause, its check, when it is recorded as a failure, and whether
+/// it stops a fleet rollout.
 #[expect(clippy::too_many_lines, reason = "one table, grouped by cause")]
 pub const fn verdict(code: Code) -> Verdict {
     match code {
@@ -220,8 +221,8 @@ pub const fn verdict(code: Code) -> Verdict {
         | Code::LossUnacknowledged => site(),
         // Nothing of the new version has run yet, but the same package goes to every cluster.
         Code::StagingDisturbed => site().stops_fleet(Always),
-        // Any downtime can stop it. The host still owes its soak after an abort, so the next start
-        // waits for it too.
+        // Any downtime can stop replication. After an abort the host must still pass a soak, so
+        // the next rollout waits for replication too.
         Code::ReplicationStopped => site().stops_fleet(AfterStart),
         Code::ConfigUnreadable
         | Code::NodesDiffer
@@ -263,7 +264,7 @@ pub const fn verdict(code: Code) -> Verdict {
         | Code::NoticeFailed
         | Code::RestoreUnfinished => site().stops_fleet(AfterStart),
 
-        // Grayfin's own.
+        // The cause is in Grayfin itself.
         // A fault in Grayfin would reach every cluster.
         Code::Internal => own().stops_fleet(Always),
         Code::NoPermit

@@ -43,7 +43,7 @@ impl HostWorkload {
         Self { missed: Vec::new(), down_since_ms: None, left_down_since_ms, ..self.clone() }
     }
 
-    /// Follows the host's downtime.
+    /// Tracks the host's downtime from its agent's reports, to count missed runs of scheduled jobs.
     pub(crate) fn record_report(&mut self, report: &Report, nodes: &[NodeSpec]) {
         let runs_jobs = |alias: &NodeAlias| {
             nodes.iter().any(|it| it.alias == *alias && it.role != NodeRole::DdbAgent)
@@ -56,7 +56,7 @@ impl HostWorkload {
             {
                 self.down_since_ms.get_or_insert(report.at_ms);
             }
-            // The report of a node's stop may be lost; this one is durable.
+            // The report of a node's stop may be lost, but that of a finished step is durable.
             ReportKind::Finished { took_ms, .. }
                 if report.step == Step::Quiesce && !report.undo =>
             {
@@ -80,6 +80,7 @@ impl HostWorkload {
         }
     }
 
+    /// Adds the job runs that were due during the downtime, up to `until_ms`, and not counted yet.
     fn count_missed_runs(&mut self, until_ms: u64) {
         for job in &self.baseline.jobs {
             let left_down_ms =

@@ -55,8 +55,10 @@ pub(super) fn build(
 
     let probes = input.as_ref().map(snapshot);
     let is_current = matches!(probes, Some(Ok(_)));
+    if rollout.plan.canary == CanarySpec::Off {
+        return unjudged("the canary is off");
+    }
     let current = match (probes, &rollout.probes_after) {
-        _ if rollout.plan.canary == CanarySpec::Off => return unjudged("the canary is off"),
         (Some(Ok(current)), _) => current,
         (Some(Err(Unjudged::Never(why))), _) => return unjudged(why),
         (_, Some(recorded)) => recorded.clone(),
@@ -66,32 +68,19 @@ pub(super) fn build(
 
     let speeds = judge(&rollout.probes_before, &current, rollout.plan.policy.slow_factor);
     let build_row = |alias: &NodeAlias| {
-        // The figures of an ended rollout are its record.
+        // An ended rollout shows its recorded figures, whatever the node's state is now.
         let node_state =
             health.filter(|_| live.is_some()).map_or(NodeState::Up, |it| it.facts.state_of(alias));
         let results =
             current.upgraded.get(alias).filter(|it| !it.is_empty() && node_state == NodeState::Up);
-        let (failed, result) = match (results, speeds.get(alias)) {
-            _ if rollout.exits.contains_key(alias) => (true, "has exited".to_owned()),
-            _ if node_state.is_down() => (true, "does not answer".to_owned()),
-            _ if node_state == NodeState::Unseen => (false, "not known".to_owned()),
-            (Some(results), _) if !results.serves() => {
-                (results.failing().is_some(), "fails queries".to_owned())
-            }
-            _ if current.refusing_writes.as_ref().is_some_and(|it| it.contains(alias)) => {
-                (true, "refuses writes".to_owned())
-            }
-            _ if current.failing_subscriptions.contains(alias) => {
-                (true, "a subscription fails".to_owned())
-            }
-            (None, _) | (_, None) => (false, "not probed yet".to_owned()),
-            (_, Some(Speed::Slow { .. })) => (true, "much slower".to_owned()),
-            (_, Some(Speed::Suspect)) => (false, "slow so far".to_owned()),
-            (_, Some(Speed::NotJudged(why))) => {
-                (false, format!("answers; latency is {}", not_judged(why)))
-            }
-            (_, Some(Speed::Fine)) if is_current => (false, "passes".to_owned()),
-            (_, Some(Speed::Fine)) => (false, "passed earlier".to_owned()),
+        let (failed, result) = if rollout.exits.contains_key(alias) {
+            (true, "has exited".to_owned())
+        } else if node_state.is_down() {
+            (true, "does not answer".to_owned())
+        } else if node_state == NodeState::Unseen {
+            (false, "not known".to_owned())
+        } else {
+            describe_probes(alias, &current, results, speeds.get(alias).copied(), is_current)
         };
 
         let before = rollout.probes_before.get(alias).and_then(latency_of);
@@ -142,6 +131,40 @@ fn latency_of(results: &ProbeResults) -> Option<Latency> {
     results.serves().then_some(results.latency)
 }
 
+/// Returns whether a node's probes count as failed, and the text for its row. `is_current` is false
+/// if the probes were recorded earlier.
+fn describe_probes(
+    alias: &NodeAlias,
+    probes: &ProbeSnapshot,
+    results: Option<&ProbeResults>,
+    speed: Option<Speed>,
+    is_current: bool,
+) -> (bool, String) {
+    if let Some(results) = results
+        && !results.serves()
+    {
+        return (results.failing().is_some(), "fails queries".to_owned());
+    }
+    if probes.refusing_writes.as_ref().is_some_and(|it| it.contains(alias)) {
+        return (true, "refuses writes".to_owned());
+    }
+    if probes.failing_subscriptions.contains(alias) {
+        return (true, "a subscription fails".to_owned());
+    }
+
+    let (Some(_), Some(speed)) = (results, speed) else {
+        return (false, "not probed yet".to_owned());
+    };
+    match speed {
+        Speed::Slow { .. } => (true, "much slower".to_owned()),
+        Speed::Suspect => (false, "slow so far".to_owned()),
+        Speed::NotJudged(why) => (false, format!("answers; latency is {}", not_judged(why))),
+        Speed::Fine if is_current => (false, "passes".to_owned()),
+        Speed::Fine => (false, "passed earlier".to_owned()),
+    }
+}
+
+/// Builds a row for each node on the old version that answered queries before, and fails them now.
 fn failing_old_rows(
     rollout: &Rollout,
     current: &ProbeSnapshot,

@@ -65,7 +65,7 @@ pub(crate) fn is_rolling_back(
     match sequence {
         Some(SequenceState::Running { step: reached }) => step < *reached,
         Some(SequenceState::Failed { first_start: false, .. }) => {
-            // A retry ends the halt.
+            // A retry would have ended the halt, so work in these states is an undo.
             matches!(state, RolloutState::Halted | RolloutState::Aborting)
         }
         Some(
@@ -190,10 +190,11 @@ pub(super) fn annotate_staging(rollout: &Rollout, lines: &mut [HostSummary]) {
 pub(super) fn annotate_failed_checks(rollout: &Rollout, lines: &mut [HostSummary]) {
     for line in lines.iter_mut().filter(|line| rollout.plan.failed_hosts.contains(&line.host)) {
         let run = rollout.host(&line.host);
-        if run.is_some_and(|run| {
-            run.phase() == HostPhase::Skipped && !run.soaked
-                || run.phase() == HostPhase::Failed && operator_actions::is_on_old_version(run)
-        }) {
+        let was_skipped = run.is_some_and(|run| run.phase() == HostPhase::Skipped && !run.soaked);
+        let has_failed_unchanged = run.is_some_and(|run| {
+            run.phase() == HostPhase::Failed && operator_actions::is_on_old_version(run)
+        });
+        if was_skipped || has_failed_unchanged {
             "not repaired".clone_into(&mut line.step);
         }
     }
@@ -207,8 +208,7 @@ pub(super) fn annotate_failed_checks(rollout: &Rollout, lines: &mut [HostSummary
     }
 }
 
-/// A host that is down does not just wait for its turn, and the last report of a silent one is no
-/// news.
+/// Amends the step text of each host that has a node down, or whose host agent is silent.
 pub(super) fn annotate_down_hosts(
     state: &State,
     rollout: &Rollout,
@@ -218,22 +218,25 @@ pub(super) fn annotate_down_hosts(
     let down_nodes = health.facts.nodes.values().filter(|node| node.state.is_down());
     let down_hosts = std::collections::BTreeSet::from_iter(down_nodes.filter_map(|node| node.host));
 
-    for line in lines.iter_mut().filter(|_| rollout.plan.kind().controls_nodes()) {
+    if !rollout.plan.kind().controls_nodes() {
+        return;
+    }
+    for line in lines {
         let step = &line.step;
-        line.step = match line.group {
-            HostGroup::Pending if state.is_left_down(&rollout.cluster, &line.host) => {
-                let is_up = !down_hosts.contains(&line.host) && !health.facts.is_silent(&line.host);
-                if is_up { "waits for its repair" } else { "down, waits for its repair" }.to_owned()
-            }
-            _ if health.facts.is_silent(&line.host) => {
-                line.progress = None;
-                format!("no news; last seen: {step}")
-            }
-            _ if !down_hosts.contains(&line.host) => continue,
-            HostGroup::Pending => "a node is down; waits for its turn".to_owned(),
-            HostGroup::Done | HostGroup::Skipped => format!("{step}, but a node is down"),
-            HostGroup::InProgress | HostGroup::Failed | HostGroup::Other => continue,
-        };
+        if line.group == HostGroup::Pending && state.is_left_down(&rollout.cluster, &line.host) {
+            let is_up = !down_hosts.contains(&line.host) && !health.facts.is_silent(&line.host);
+            let text = if is_up { "waits for its repair" } else { "down, waits for its repair" };
+            text.clone_into(&mut line.step);
+        } else if health.facts.is_silent(&line.host) {
+            line.progress = None;
+            line.step = format!("no news; last seen: {step}");
+        } else if down_hosts.contains(&line.host) {
+            line.step = match line.group {
+                HostGroup::Pending => "a node is down; waits for its turn".to_owned(),
+                HostGroup::Done | HostGroup::Skipped => format!("{step}, but a node is down"),
+                HostGroup::InProgress | HostGroup::Failed | HostGroup::Other => continue,
+            };
+        }
     }
 }
 
@@ -287,6 +290,7 @@ pub(super) fn enrich(live: &LeadersView<'_>, lines: &mut [HostSummary]) {
 
 /// Adds the host agent's last report on this step.
 fn add_step_progress(live: &LeadersView<'_>, run: &HostRun, step: Step, line: &mut HostSummary) {
+    // Staging needs no lock, so its reports have the fencing token 0.
     let token = if step == Step::Stage { 0 } else { run.token.unwrap_or_default().0 };
     let Some(report) = live.view.transient_reports.get(&run.host) else { return };
     // A machine may be staged for two clusters.
@@ -298,7 +302,7 @@ fn add_step_progress(live: &LeadersView<'_>, run: &HostRun, step: Step, line: &m
 
     let is_undoing = is_rolling_back(run.phase(), run.sequence(), live.rollout.state);
     if is_undoing && !report.undo {
-        // That report is from before the rollback.
+        // The report is from before the undo began.
         return;
     }
 
@@ -350,13 +354,13 @@ fn add_soak_progress(live: &LeadersView<'_>, line: &mut HostSummary) {
 pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Option<Explanation> {
     let rollout = state.rollouts.get(id)?;
     let current_host = rollout.current_host();
-    let next = match current_host {
-        _ if rollout.state.is_final() => None,
-        Some(run) => Some((run.host.clone(), describe_current_host(rollout, run))),
-        None => next_host::choose_next_host(state, view, rollout, now_ms)
-            .ok()
-            .flatten()
-            .map(|choice| (choice.host, choice.reason)),
+    let next = if rollout.state.is_final() {
+        None
+    } else if let Some(run) = current_host {
+        Some((run.host.clone(), describe_current_host(rollout, run)))
+    } else {
+        let choice = next_host::choose_next_host(state, view, rollout, now_ms).ok().flatten();
+        choice.map(|choice| (choice.host, choice.reason))
     };
 
     let mut waiting: Vec<_> = if rollout.state.is_final() {
@@ -368,7 +372,7 @@ pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Optio
     let mut waiting = crate::apply::deadlines::shown_waits(state, rollout, waiting);
     add_obstacles(state, view, rollout, &mut waiting, now_ms);
 
-    // The node states of a host whose agent is silent are unknown.
+    // A node counts as down unless its host agent has reported that it runs.
     let is_down = |host: &HostId, alias: &NodeAlias| {
         let facts = view.facts(host, &rollout.cluster);
         facts.is_none_or(|facts| {
@@ -412,7 +416,7 @@ pub(crate) fn add_obstacles(
 ) {
     let current_host = rollout.current_host();
     if waiting.is_empty() && current_host.is_some_and(HostRun::is_lent) {
-        // A wait is recorded a moment after it has begun.
+        // The turn's wait may not be recorded yet, so derive it from the view.
         waiting.extend(turns::taken_reasons(view, rollout, now_ms));
     }
     if let Some(run) = current_host.filter(|_| waiting.is_empty() && !rollout.state.is_final()) {
@@ -420,7 +424,7 @@ pub(crate) fn add_obstacles(
     }
 
     if let Some(run) = current_host.filter(|_| rollout.state == RolloutState::Halted) {
-        // Whatever the operator does next waits for this.
+        // A read-only host agent or a lost promise holds up the operator's next action.
         waiting.extend(operator_actions::read_only_reason(
             state,
             &rollout.cluster,
@@ -433,12 +437,15 @@ pub(crate) fn add_obstacles(
     }
 
     if rollout.halted.is_some() {
-        waiting.extend(rollout.exits.values().filter(|exit| !is_named(rollout, exit)).cloned());
+        waiting
+            .extend(rollout.exits.values().filter(|exit| !is_halt_cause(rollout, exit)).cloned());
     }
     for why in
         rollout.standing_causes().into_iter().filter(|_| rollout.state == RolloutState::Halted)
     {
-        if !waiting.iter().any(|it| it.code == why.code || it.subject_key() == why.subject_key()) {
+        let is_listed =
+            waiting.iter().any(|it| it.code == why.code || it.subject_key() == why.subject_key());
+        if !is_listed {
             waiting.push(Reason {
                 remedy: grayfin_types::ways_out::halt_remedy(&rollout.cluster),
                 ..why
@@ -455,15 +462,14 @@ pub(crate) fn add_obstacles(
         // Temporary settings are still to be restored after a lock is broken, and eventually for a
         // failed host (S10).
         let temporary = state.temporary.get(&rollout.cluster);
-        let rollout_settings = temporary.filter(|it| it.rollout.as_ref() == Some(&rollout.id));
-        let outstanding = rollout_settings
-            .map(|_| outstanding_settings(state, view, &rollout.cluster, None, now_ms));
-        waiting.extend(outstanding.unwrap_or_default());
+        if temporary.is_some_and(|it| it.rollout.as_ref() == Some(&rollout.id)) {
+            waiting.extend(outstanding_settings(state, view, &rollout.cluster, None, now_ms));
+        }
     }
 }
 
 /// Whether the halt is about this exit.
-fn is_named(rollout: &Rollout, exit: &Reason) -> bool {
+fn is_halt_cause(rollout: &Rollout, exit: &Reason) -> bool {
     let halted = rollout.halted.as_ref();
     halted.is_some_and(|why| {
         why.code == exit.code
@@ -544,12 +550,13 @@ fn current_findings(
         now_ms,
     ));
     if rollout.state == RolloutState::Halted {
-        // Their advice is for a rollout that waits. It would compete with the ways out.
+        // The checks' remedies are for a waiting rollout. After a halt, the ways out replace them.
         findings.reasons_mut().into_iter().for_each(|why| why.remedy.clear());
     }
     findings
 }
 
+/// Answers for `explain` whether the rollout can be rolled back, and how.
 fn describe_rollback(state: &State, rollout: &Rollout, current_host: Option<&HostRun>) -> String {
     if rollout.plan.kind().is_turn() {
         return "not needed: Grayfin changes nothing in a turn".to_owned();
@@ -565,10 +572,11 @@ fn describe_rollback(state: &State, rollout: &Rollout, current_host: Option<&Hos
     }
 
     if let Some(offer) = rollback::describe_offer(state, rollout) {
-        return match current_host.filter(|run| {
+        let needs_own_answer = |run: &&HostRun| {
             !operator_actions::may_have_started_new(run)
                 || operator_actions::is_undo_impossible(run)
-        }) {
+        };
+        return match current_host.filter(needs_own_answer) {
             Some(run) => {
                 let host_text = describe_host_rollback(rollout, run);
                 format!("{host_text}. Hosts that are upgraded already: {offer}")

@@ -41,7 +41,8 @@ pub fn for_rollout(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -
     for_cluster(state, view, &rollout.cluster, Some(rollout), now_ms)
 }
 
-/// The rollout adds its lost rows (S11), and whether Grayfin stops more.
+/// Says whether a cluster serves, and how urgently somebody must act. With a `rollout`, it also
+/// reports lost rows (S11), and whether Grayfin will stop further hosts.
 pub fn for_cluster(
     state: &State,
     view: &View,
@@ -59,11 +60,11 @@ pub fn for_cluster(
     let review = LossReview { state, view, cluster, health: &health, now_ms };
     let has_loss =
         (has_ended || view.duties.contains_key(cluster)) && !review.unexpected_losses().is_empty();
-    if health.level.may_not_serve()
+    let is_urgent = health.level.may_not_serve()
         || health.client_failure.is_some()
         || has_loss
-        || !state.alarm_reasons(cluster).is_empty()
-    {
+        || !state.alarm_reasons(cluster).is_empty();
+    if is_urgent {
         return ImpactSummary::urgent(health.describe(), health.level);
     }
 
@@ -73,10 +74,10 @@ pub fn for_cluster(
     } else {
         ""
     };
-    let urgency = if rollout_state == Some(RolloutState::Succeeded)
+    let is_all_done = rollout_state == Some(RolloutState::Succeeded)
         && !is_degraded
-        && !has_work_left(state, view, cluster)
-    {
+        && !has_work_left(state, view, cluster);
+    let urgency = if is_all_done {
         "Nothing is to be done.".to_owned()
     } else if has_ended || rollout_state == Some(RolloutState::Halted) {
         format!("It can wait until the morning{caution}. Grayfin stops nothing more.")
@@ -131,15 +132,19 @@ pub fn for_fleet(state: &State, view: &View, now_ms: u64) -> ImpactSummary {
             )
         });
 
-    let serves = match &worst {
-        Some((cluster, impact)) if impact.urgent || impact.health != Some(HealthLevel::Serves) => {
-            return ImpactSummary {
-                serves: format!("{}: {}", cluster, impact.serves),
-                ..impact.clone()
-            };
-        }
-        _ if state.unfinished_rollouts().next().is_none() => "No cluster is being upgraded now.",
-        _ => "Each cluster that is being upgraded serves.",
+    if let Some((cluster, impact)) = &worst
+        && (impact.urgent || impact.health != Some(HealthLevel::Serves))
+    {
+        return ImpactSummary {
+            serves: format!("{}: {}", cluster, impact.serves),
+            ..impact.clone()
+        };
+    }
+
+    let serves = if state.unfinished_rollouts().next().is_none() {
+        "No cluster is being upgraded now."
+    } else {
+        "Each cluster that is being upgraded serves."
     };
     let urgency = "It can wait until the morning.".to_owned();
     ImpactSummary {

@@ -21,7 +21,7 @@ use crate::{
     forecast::Forecast,
     gates::{Gate, cluster::open_locks::unknown_lock, software::same_software::describe_drift},
     health,
-    state::{HostRun, LockStage, Rollout},
+    state::{Enrolment, HostRun, LockStage, Rollout},
     status_view::{self, hosts::explain, join_alike},
     view::{
         cluster::{Topology, join_remedy},
@@ -84,7 +84,8 @@ pub fn describe_list(
             situation.hosts.clear();
             situation.comparison = None;
         }
-        (status.situation, status.silent_ms) = (Some(situation), turn_silence_ms(rollout, live));
+        status.situation = Some(situation);
+        status.silent_ms = turn_silence_ms(rollout, live);
     }
     statuses
 }
@@ -204,8 +205,8 @@ fn later_exit(rollout: &Rollout) -> Option<Reason> {
     (exit.evidence != halt.evidence).then(|| Reason { remedy: halt.remedy.clone(), ..exit.clone() })
 }
 
-/// All hosts. The first one of a cluster also lists the cluster's machines on which no host agent
-/// has joined.
+/// Lists all hosts. The first host of a cluster also carries what concerns the whole cluster: its
+/// health, mixed versions, machines without a host agent, and lost rows.
 pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
     let mut lines = enrolled_hosts(state, view, now_ms);
     for cluster in state.clusters() {
@@ -222,7 +223,7 @@ pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
         topology.configured.retain(|alias, _| !dead.contains(alias));
         let observed = view.clusters.get(&cluster).and_then(|it| it.facts.as_ref());
         if let Some(nodes) = observed.and_then(|it| it.value.nodes.known()) {
-            // The files may still name a retired machine.
+            // The configuration files may still name a retired machine.
             let live: BTreeSet<_> = nodes.iter().map(|it| &it.spec.alias).collect();
             topology.configured.retain(|alias, _| live.contains(alias));
         }
@@ -284,90 +285,84 @@ fn to_problem(Reason { code, subject, evidence, remedy, .. }: Reason) -> Problem
 
 /// All hosts, without cluster-wide problems.
 pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
-    state
-        .hosts
-        .values()
-        .map(|enrolment| {
-            let host_view = view.hosts.get(&enrolment.host);
-            let facts: Vec<_> = host_view.map(|it| it.facts.values().collect()).unwrap_or_default();
-            let mut problems: Vec<_> =
-                facts.iter().flat_map(|it| it.value.problems.iter().cloned()).collect();
-            let mut notes = facts.iter().flat_map(|it| &it.value.notes);
-            problems.extend(notes.find(|it| it.code == Code::CertificateEnds).cloned());
+    state.hosts.values().map(|enrolment| host_line(state, view, enrolment, now_ms)).collect()
+}
 
-            let host_problem =
-                |code, detail| Problem { code, subject: enrolment.host.to_string(), detail };
-            let drift = facts.iter().filter_map(|it| describe_drift(&it.value));
-            problems.extend(drift.map(|finding| {
-                host_problem(
-                    Code::ExecutableReplaced,
-                    format!("{finding}; its upgrade would have no undo"),
-                )
-            }));
-            let skew = crate::apply::clocks::host_skew(view, &enrolment.host);
-            problems.extend(skew.map(|it| host_problem(Code::ClockSkew, it)));
-            if let Some(why) = &enrolment.stale_ledger {
-                problems.push(host_problem(Code::StaleLedger, why.clone()));
-            }
+/// Describes one host, with its nodes and its own problems.
+fn host_line(state: &State, view: &View, enrolment: &Enrolment, now_ms: u64) -> HostLine {
+    let host_view = view.hosts.get(&enrolment.host);
+    let facts: Vec<_> = host_view.map(|it| it.facts.values().collect()).unwrap_or_default();
+    let mut problems: Vec<_> =
+        facts.iter().flat_map(|it| it.value.problems.iter().cloned()).collect();
+    let mut notes = facts.iter().flat_map(|it| &it.value.notes);
+    problems.extend(notes.find(|it| it.code == Code::CertificateEnds).cloned());
 
-            let mut clusters = Vec::from_iter(&enrolment.clusters);
-            clusters.sort_by_key(|cluster| {
-                enrolment.gone.is_none() || !dead_hosts::blocks_rollouts(state, cluster)
-            });
-            let dead_reason = clusters
-                .first()
-                .and_then(|it| dead_hosts::dead_host_reason(state, it, &enrolment.host));
-            problems.extend(dead_reason.map(to_problem));
-            let lock = clusters.iter().find_map(|it| unknown_lock(state, view, it, enrolment));
-            problems.extend(lock.map(to_problem));
+    let host_problem = |code, detail| Problem { code, subject: enrolment.host.to_string(), detail };
+    let drift = facts.iter().filter_map(|it| describe_drift(&it.value));
+    problems.extend(drift.map(|finding| {
+        host_problem(Code::ExecutableReplaced, format!("{finding}; its upgrade would have no undo"))
+    }));
+    let skew = crate::apply::clocks::host_skew(view, &enrolment.host);
+    problems.extend(skew.map(|it| host_problem(Code::ClockSkew, it)));
+    if let Some(why) = &enrolment.stale_ledger {
+        problems.push(host_problem(Code::StaleLedger, why.clone()));
+    }
 
-            for cluster in &enrolment.clusters {
-                let record = state.failed_host(cluster, &enrolment.host);
-                problems.extend(
-                    record.map(|it| to_problem(failures::host_reason(state, cluster, &it.failure))),
-                );
-            }
-            for facts in facts.iter().map(|it| &it.value) {
-                let traffic = crate::gates::workload::traffic::Traffic {
-                    state,
-                    view,
-                    cluster: &facts.cluster,
-                    now_ms,
-                };
-                problems.extend(traffic.note(facts).map(to_problem));
-            }
+    // A dead host is reported for one cluster, preferably one whose rollouts are blocked.
+    let mut clusters = Vec::from_iter(&enrolment.clusters);
+    clusters.sort_by_key(|cluster| {
+        enrolment.gone.is_none() || !dead_hosts::blocks_rollouts(state, cluster)
+    });
+    let dead_reason =
+        clusters.first().and_then(|it| dead_hosts::dead_host_reason(state, it, &enrolment.host));
+    problems.extend(dead_reason.map(to_problem));
+    let lock = clusters.iter().find_map(|it| unknown_lock(state, view, it, enrolment));
+    problems.extend(lock.map(to_problem));
 
-            HostLine {
-                failures: enrolment
-                    .clusters
-                    .iter()
-                    .flat_map(|it| failure_lines(state, it, &enrolment.host))
-                    .collect(),
-                host: enrolment.host.clone(),
-                clusters: enrolment.clusters.iter().cloned().collect(),
-                connected: host_view.is_some_and(|it| it.connection.is_some()),
-                agent_version: enrolment.agent_version.clone(),
-                boot_id: view.boot_id(&enrolment.host).map(str::to_owned),
-                facts_age_ms: facts.iter().map(|it| now_ms.saturating_sub(it.at_ms)).max(),
-                nodes: facts
-                    .iter()
-                    .flat_map(|facts| {
-                        let is_fresh =
-                            now_ms.saturating_sub(facts.at_ms) <= view.limits.fact_age_max_ms;
-                        facts.value.nodes.iter().map(move |node| node_line(node, is_fresh))
-                    })
-                    .collect(),
-                open_lock: enrolment
-                    .clusters
-                    .iter()
-                    .find_map(|cluster| view.open_lock(&enrolment.host, cluster)),
-                lent_to: facts.iter().find_map(|it| it.value.standing.lent_to.clone()),
-                problems,
-                ways_out: Vec::new(),
-                health: Vec::new(),
-            }
-        })
-        .collect()
+    for cluster in &enrolment.clusters {
+        let record = state.failed_host(cluster, &enrolment.host);
+        problems.extend(
+            record.map(|it| to_problem(failures::host_reason(state, cluster, &it.failure))),
+        );
+    }
+    for facts in facts.iter().map(|it| &it.value) {
+        let traffic = crate::gates::workload::traffic::Traffic {
+            state,
+            view,
+            cluster: &facts.cluster,
+            now_ms,
+        };
+        problems.extend(traffic.note(facts).map(to_problem));
+    }
+
+    HostLine {
+        failures: enrolment
+            .clusters
+            .iter()
+            .flat_map(|it| failure_lines(state, it, &enrolment.host))
+            .collect(),
+        host: enrolment.host.clone(),
+        clusters: enrolment.clusters.iter().cloned().collect(),
+        connected: host_view.is_some_and(|it| it.connection.is_some()),
+        agent_version: enrolment.agent_version.clone(),
+        boot_id: view.boot_id(&enrolment.host).map(str::to_owned),
+        facts_age_ms: facts.iter().map(|it| now_ms.saturating_sub(it.at_ms)).max(),
+        nodes: facts
+            .iter()
+            .flat_map(|facts| {
+                let is_fresh = now_ms.saturating_sub(facts.at_ms) <= view.limits.fact_age_max_ms;
+                facts.value.nodes.iter().map(move |node| node_line(node, is_fresh))
+            })
+            .collect(),
+        open_lock: enrolment
+            .clusters
+            .iter()
+            .find_map(|cluster| view.open_lock(&enrolment.host, cluster)),
+        lent_to: facts.iter().find_map(|it| it.value.standing.lent_to.clone()),
+        problems,
+        ways_out: Vec::new(),
+        health: Vec::new(),
+    }
 }
 
 /// Returns whether a node has a process, if that is known.
@@ -470,44 +465,35 @@ pub fn preflight_summary(response: &PlanResponse) -> Preflight {
     let waits_for_site_check =
         checks.iter().any(|it| it.name == Gate::SiteCheck.name() && it.result == CheckResult::Wait);
 
-    let (outcome, text) = match &response.plan {
-        Some(plan) if is_done => {
-            let nodes = hosts.map(|host| host.nodes.len()).sum();
-            let text =
-                format!("Nothing to do: all {} run {}", pluralize(nodes, "node"), plan.target);
-            (PreflightOutcome::NothingToDo, text)
-        }
-        _ if response.ready && waits == 0 => {
-            (PreflightOutcome::Ready, "Ready: a rollout can start now".to_owned())
-        }
-        _ if response.ready && waits_for_site_check => {
-            let text = "The site check does not pass. A rollout can start, but stops no host \
+    let (outcome, text) = if is_done && let Some(plan) = &response.plan {
+        let nodes = hosts.map(|host| host.nodes.len()).sum();
+        let text = format!("Nothing to do: all {} run {}", pluralize(nodes, "node"), plan.target);
+        (PreflightOutcome::NothingToDo, text)
+    } else if response.ready && waits == 0 {
+        (PreflightOutcome::Ready, "Ready: a rollout can start now".to_owned())
+    } else if response.ready && waits_for_site_check {
+        let text = "The site check does not pass. A rollout can start, but stops no host \
                         until it does";
-            (PreflightOutcome::Ready, text.to_owned())
-        }
-        _ if response.ready => {
-            let text =
-                "Ready: a rollout can start now; it stops no host until the waiting checks pass";
-            (PreflightOutcome::Ready, text.to_owned())
-        }
-        _ if blocks > 0 => {
-            let verb = if blocks == 1 { "blocks" } else { "block" };
-            (
-                PreflightOutcome::Block,
-                format!("Not ready: {} {verb} the rollout", pluralize(blocks, "check")),
-            )
-        }
-        _ => {
-            let verb = if waits == 1 { "waits" } else { "wait" };
-            let not_overridden = response.findings.iter().filter(|it| it.overridden.is_none());
-            let mut reasons = not_overridden.flat_map(|it| it.decision.reasons());
-            let text = if reasons.all(|why| is_transient(why.code)) {
-                format!("Not yet: {} {verb}, and may pass without help", pluralize(waits, "check"))
-            } else {
-                format!("Not yet: {} {verb}, and may need your help", pluralize(waits, "check"))
-            };
-            (PreflightOutcome::Wait, text)
-        }
+        (PreflightOutcome::Ready, text.to_owned())
+    } else if response.ready {
+        let text = "Ready: a rollout can start now; it stops no host until the waiting checks pass";
+        (PreflightOutcome::Ready, text.to_owned())
+    } else if blocks > 0 {
+        let verb = if blocks == 1 { "blocks" } else { "block" };
+        (
+            PreflightOutcome::Block,
+            format!("Not ready: {} {verb} the rollout", pluralize(blocks, "check")),
+        )
+    } else {
+        let verb = if waits == 1 { "waits" } else { "wait" };
+        let not_overridden = response.findings.iter().filter(|it| it.overridden.is_none());
+        let mut reasons = not_overridden.flat_map(|it| it.decision.reasons());
+        let text = if reasons.all(|why| is_transient(why.code)) {
+            format!("Not yet: {} {verb}, and may pass without help", pluralize(waits, "check"))
+        } else {
+            format!("Not yet: {} {verb}, and may need your help", pluralize(waits, "check"))
+        };
+        (PreflightOutcome::Wait, text)
     };
 
     Preflight {

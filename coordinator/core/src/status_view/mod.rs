@@ -55,7 +55,7 @@ pub fn build(
 ) -> StatusView {
     let mut situation = from_status(status, wall_ms);
     if situation.standing == RolloutHealth::Halted {
-        // An alarm begins a new wait, and no new halt.
+        // Count from the halt itself, because a later alarm resets the start of the wait.
         situation.since_ms = rollout.halted_ms.or(situation.since_ms);
     }
     situation.actions = available_actions(state, rollout, wall_ms);
@@ -105,7 +105,7 @@ pub fn build(
 
     if let Some((since_ms, limit_ms)) = leaders_view.current_step_timing() {
         situation.since_ms = Some(since_ms);
-        // A limit that has passed is none.
+        // A time limit that has already passed is not shown.
         situation.limit_ms =
             limit_ms.filter(|limit_ms| wall_ms.saturating_sub(since_ms) <= *limit_ms);
     } else if let Some(waited_ms) = leaders_view.longest_wait_ms() {
@@ -347,15 +347,14 @@ pub fn describe_canary(canary: &CanaryStatus) -> String {
     };
     let engines: Vec<&str> =
         canary.engines.iter().filter(has_rows).map(|it| it.engine.as_str()).collect();
-    // Where there is nothing but OLAP, nobody has to think of engines.
-    let in_engines = match engines.iter().any(|engine| *engine != "OLAP") {
-        true => format!(" in {}", engines.join(" and ")),
-        false => String::new(),
-    };
+
+    let is_only_olap = engines.iter().all(|engine| *engine == "OLAP");
+    let in_engines =
+        if is_only_olap { String::new() } else { format!(" in {}", engines.join(" and ")) };
 
     let mut text = match (rows_read, canary.acknowledged) {
         (0, 0) => "no row written yet".to_owned(),
-        // They are read back after each host.
+        // Rows are read back only after each host.
         (0, written) => {
             format!("{} rows written{in_engines}, to be read back", format_count(written))
         }
@@ -438,16 +437,16 @@ impl LeadersView<'_> {
         }
 
         let decision = Gate::Canary.evaluate(&self.gate_input());
-        let why = match decision.reasons().first() {
-            // The canary is not moved while the rollout is halted.
-            _ if !matches!(self.rollout.canary.phase, CanaryPhase::Writing { .. }) => {
-                "the canary does not write now"
-            }
-            Some(why) => why.evidence.as_str(),
-            None if !self.state.alarm_reasons(&self.rollout.cluster).is_empty() => {
-                return Some("its writes continue, but those of clients may fail".to_owned());
-            }
-            None => return Some("writes continue".to_owned()),
+        let is_writing = matches!(self.rollout.canary.phase, CanaryPhase::Writing { .. });
+        let why = if !is_writing {
+            // The canary is not moved to another host while the rollout is halted.
+            "the canary does not write now"
+        } else if let Some(why) = decision.reasons().first() {
+            why.evidence.as_str()
+        } else if self.state.alarm_reasons(&self.rollout.cluster).is_empty() {
+            return Some("writes continue".to_owned());
+        } else {
+            return Some("its writes continue, but those of clients may fail".to_owned());
         };
         Some(format!("not known whether writes continue: {why}"))
     }
@@ -468,8 +467,11 @@ impl LeadersView<'_> {
             (soak.soaked_ms().unwrap_or(0), policy.soak_ms)
         } else if reason.code == Code::NotCaughtUp {
             let (times, needed_ms) = gates::settling_times(&self.gate_input()).ok()?;
-            // Otherwise some of them lack more than time.
-            (times.iter().copied().min().filter(|_| times.len() >= alike_count)?, needed_ms)
+            if times.len() < alike_count {
+                // Some of the controllers need more than time to count as caught up.
+                return None;
+            }
+            (times.iter().copied().min()?, needed_ms)
         } else if reason.code == Code::StagingWatched {
             let since_ms = self.view.staged.get(&self.rollout.id)?.at_ms;
             (self.now_ms.saturating_sub(since_ms), policy.stage_watch_ms)
@@ -496,12 +498,10 @@ impl LeadersView<'_> {
 
     /// Returns who can currently clear a reason with this code.
     fn responsible_for(&self, code: Code) -> Responsible {
-        let causes = self
-            .rollout
-            .halted
-            .iter()
-            .flat_map(|halt| self.rollout.standing_causes().into_iter().chain([halt.clone()]));
-        if self.rollout.is_overdue() || causes.map(|why| why.code).any(|it| it == code) {
+        let is_halt_cause = |halt: &Reason| {
+            self.rollout.standing_causes().iter().any(|why| why.code == code) || halt.code == code
+        };
+        if self.rollout.is_overdue() || self.rollout.halted.as_ref().is_some_and(is_halt_cause) {
             return code.responsible().or_operator();
         }
 
@@ -546,9 +546,11 @@ impl LeadersView<'_> {
         }
 
         let since_ms = self.view.turns.get(id)?.since_ms?;
-        // The host's agent reports how long it keeps retrying.
+        // A stuck step shows no limit here: the host agent reports how long it keeps retrying.
         let is_stuck = self.view.problem_of(run, self.now_ms).is_some() || run.must_soak();
-        let limit_ms = if let (HostPhase::Working { step }, false) = (run.phase(), is_stuck) {
+        let limit_ms = if let HostPhase::Working { step } = run.phase()
+            && !is_stuck
+        {
             let node_count = self.rollout.plan.host(&run.host).map_or(0, |host| host.nodes.len());
             let is_undo = is_rolling_back(run.phase(), run.sequence(), self.rollout.state);
             Some(self.rollout.plan.step_timeout_ms(step, is_undo, node_count))
@@ -578,7 +580,7 @@ impl LeadersView<'_> {
                         line.started_ms.map_or(0, |at| self.wall_ms.saturating_sub(at));
                     let left_ms = total_ms.saturating_sub(elapsed_ms);
                     if left_ms == 0 {
-                        // It takes longer than any estimate: nobody knows how long.
+                        // The host has exceeded its estimate, so the remaining time is unknown.
                         return;
                     }
                     passed_ms = elapsed_ms;
@@ -634,7 +636,7 @@ fn group_waits(
         });
     }
 
-    // Somebody who has to act wants to know that first.
+    // Waits that need a person come first.
     waits.sort_by_key(|wait| wait.who == Responsible::Automatic);
     waits
 }
@@ -816,23 +818,26 @@ fn describe_abort(run: &HostRun, rollout: &Rollout) -> String {
     let must_go_forward = operator_actions::may_have_started_new(run)
         || matches!(run.phase(), HostPhase::Working { step } if step.is_past_first_start());
 
-    match run.sequence() {
-        Some(SequenceState::Up) => format!("end the rollout; {host} stays on {target}"),
-        _ if operator_actions::is_undo_impossible(run) => {
-            format!("bring {host} back, if its metadata is as in the backup again")
-        }
-        _ if must_go_forward || lacks_undo && run.may_be_down() => {
-            format!("start {host} with {target}, then end the rollout")
-        }
-        _ if lacks_undo => "end the rollout; it stops no further host".to_owned(),
+    let needs_undo = match run.sequence() {
+        Some(SequenceState::Up) => return format!("end the rollout; {host} stays on {target}"),
         Some(
             SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Failed { .. },
-        ) => {
-            format!("bring {host} back to the old version, then end the rollout")
-        }
+        ) => true,
         Some(
             SequenceState::Refused { .. } | SequenceState::Undone { .. } | SequenceState::Closed,
         )
-        | None => format!("end the rollout; {host} keeps the old version"),
+        | None => false,
+    };
+
+    if operator_actions::is_undo_impossible(run) {
+        format!("bring {host} back, if its metadata is as in the backup again")
+    } else if must_go_forward || (lacks_undo && run.may_be_down()) {
+        format!("start {host} with {target}, then end the rollout")
+    } else if lacks_undo {
+        "end the rollout; it stops no further host".to_owned()
+    } else if needs_undo {
+        format!("bring {host} back to the old version, then end the rollout")
+    } else {
+        format!("end the rollout; {host} keeps the old version")
     }
 }

@@ -30,7 +30,8 @@ pub(super) fn describe_offer(state: &State, rollout: &Rollout) -> Option<String>
     Some(text)
 }
 
-/// The effects that would speak of an upgrade or of the old version.
+/// Describes an action's effect in a rollback, where the usual text would wrongly speak of an
+/// upgrade or of the old version. Returns `None` if the usual text applies.
 pub(super) fn describe_effect(action: RolloutAction, rollout: &Rollout) -> Option<String> {
     if !rollout.plan.kind().is_rollback() {
         return None;

@@ -30,7 +30,8 @@ const GATES: [Gate; 9] = [
     Gate::Partners,
 ];
 
-/// Advises on the failing nodes of one host: the checks do not say whether two can be spared.
+/// After a halt by probes, advises whether to stop the nodes that fail their clients. It covers
+/// only the first such host, because the checks do not say whether two hosts can be spared.
 pub(super) fn for_halt(
     state: &State,
     view: &View,
@@ -60,6 +61,7 @@ pub(super) fn for_halt(
     Some(Reason::new(Code::ClientsAffected, names.join(", "), evidence, remedy))
 }
 
+/// Checks that the cluster can serve without `host`. The error says why it cannot.
 fn ensure_dispensable(
     input: &GateInput<'_>,
     host: &HostId,
@@ -69,7 +71,8 @@ fn ensure_dispensable(
         return Err(format!("{}: {}", why.subject, why.evidence));
     }
 
-    // `serving-elsewhere` passes for any host that serves nobody.
+    // The check `serving-elsewhere` passes for any host that serves nobody, so look for a working
+    // data node on another host here.
     let host_nodes = input.nodes_of(host).map_err(|why| why.evidence)?;
     let can_take_over = |node: &serving::ProbedNode<'_>| {
         node.role == NodeRole::DataNode
@@ -83,6 +86,7 @@ fn ensure_dispensable(
     Err("no data node of another host is known to work".to_owned())
 }
 
+/// Tells the operator how to stop `nodes` by hand, and what the consequences are.
 fn describe_stop(input: &GateInput<'_>, host: &HostId, nodes: &[&NodeSpec]) -> String {
     let sites: Vec<String> =
         nodes.iter().map(|it| format!("\"{}:{}\"", it.address, it.port)).collect();

@@ -91,6 +91,7 @@ impl ClusterView {
         now_ms: u64,
         stuck_after_ms: u64,
     ) -> bool {
+        // `look` numbers the probes of one host agent.
         let is_older = self.facts.as_ref().is_some_and(|stored| {
             stored.value.seen_from == facts.seen_from && stored.value.look > facts.look
         });
@@ -118,9 +119,10 @@ impl ClusterView {
 
         if facts.chunks.known().is_some() {
             let placeholder = Observed::Unknown("the next scan is not there yet".to_owned());
+            let scan = std::mem::replace(&mut facts.chunks, placeholder);
             // Chunks are ignored if they come from a controller that the others do not name as
             // their leader.
-            if let Observed::Known(chunks) = std::mem::replace(&mut facts.chunks, placeholder)
+            if let Observed::Known(chunks) = scan
                 && has_majority_leader(&facts)
             {
                 self.record_scan(&facts.seen_from, chunks, now_ms, stuck_after_ms);
@@ -131,6 +133,8 @@ impl ClusterView {
         true
     }
 
+    /// Stores a chunk scan. A chunk counts as stuck once it has been under construction, with the
+    /// same version, for `stuck_after_ms`.
     fn record_scan(
         &mut self,
         seen_from: &HostId,
@@ -155,7 +159,7 @@ impl ClusterView {
         self.stuck = self
             .constructing
             .iter()
-            // The same scan sent twice has the same time, and so proves nothing.
+            // Use the scan's time, not `now_ms`: a scan that is sent twice must not age a chunk.
             .filter(|(_, (_, since_ms))| scanned_ms.saturating_sub(*since_ms) >= stuck_after_ms)
             .filter(|_| !mutant_active("construction-ends"))
             .map(|(id, _)| id.clone())
@@ -163,7 +167,7 @@ impl ClusterView {
 
         if let Some(comparison) = baseline_comparison(&chunks) {
             let list = (comparison.rollout.clone(), comparison.list.clone());
-            self.lists.retain(|_, (rollout, _)| *rollout == list.0);
+            self.lists.retain(|_, (rollout, _)| *rollout == comparison.rollout);
             self.lists.insert(seen_from.clone(), list);
         }
         let seen_from = seen_from.clone();
@@ -188,8 +192,9 @@ impl ClusterView {
             |host: &HostId| self.lists.get(host).is_some_and(|(id, _)| *id == rollout.id);
         let needs_keepers = self.needs_chunk_list(rollout)
             && eligible.iter().filter(|host| has_list(host)).count() < KEEPERS;
-        let is_keeper =
-            |host: &&HostId| rollout.lists.contains_key(*host) || needs_keepers && !has_list(host);
+        let is_keeper = |host: &&HostId| {
+            rollout.lists.contains_key(*host) || (needs_keepers && !has_list(host))
+        };
         eligible.iter().filter(is_keeper).cloned().collect()
     }
 
@@ -260,6 +265,7 @@ impl View {
 
         let entry = self.clusters.entry(cluster.clone()).or_default();
         let rollout = state.active_rollout(cluster);
+        // Keepers are the hosts that store, or are to store, the list of under-replicated chunks.
         let keepers =
             rollout.map(|rollout| entry.list_keepers(rollout, &eligible)).unwrap_or_default();
         let is_suitable = |host: &HostId| match keepers.as_slice() {

@@ -218,8 +218,8 @@ impl View {
         // Facts of an earlier connection may be those of an earlier host agent process.
         entry.forget_facts();
         for cluster in connection.fences.keys() {
-            // A new process numbers its probes from the beginning, but its next probe is still
-            // newer.
+            // A new agent process numbers its probes (`look`) from the beginning. Reset the stored
+            // number, so that its next probe counts as newer.
             let last = self.clusters.get_mut(cluster).and_then(|it| it.facts.as_mut());
             if let Some(last) = last.filter(|last| last.value.seen_from == *host) {
                 last.value.look = 0;
@@ -252,31 +252,34 @@ impl View {
         };
 
         let cluster = facts.cluster.clone();
+        // `look` numbers the probes of one host agent.
         let is_newer =
             entry.facts.get(&cluster).is_none_or(|stored| stored.value.look <= facts.look);
-        if is_newer {
-            let key = (cluster.clone(), facts.host.clone());
-            match &facts.traffic {
-                Some(traffic) => self.traffic.insert(key, traffic.state),
-                None => self.traffic.remove(&key),
-            };
-            if facts.nodes.iter().all(|node| matches!(node.process, ProcessState::Running(_))) {
-                entry.ran_in.insert(cluster.clone(), facts.boot_id.clone());
-            }
-
-            entry.changed_ms.retain(|(id, alias), _| {
-                *id != cluster || facts.nodes.iter().any(|it| it.spec.alias == *alias)
-            });
-            let previous_nodes =
-                entry.facts.get(&cluster).into_iter().flat_map(|it| &it.value.nodes);
-            for (_, node) in
-                previous_nodes.zip(&facts.nodes).filter(|(old, new)| old.process != new.process)
-            {
-                entry.changed_ms.insert((cluster.clone(), node.spec.alias.clone()), now_ms);
-            }
-            entry.facts.insert(cluster, Arc::new(Timestamped { at_ms: now_ms, value: facts }));
+        if !is_newer {
+            return false;
         }
-        is_newer
+
+        let key = (cluster.clone(), facts.host.clone());
+        match &facts.traffic {
+            Some(traffic) => self.traffic.insert(key, traffic.state),
+            None => self.traffic.remove(&key),
+        };
+        if facts.nodes.iter().all(|node| matches!(node.process, ProcessState::Running(_))) {
+            entry.ran_in.insert(cluster.clone(), facts.boot_id.clone());
+        }
+
+        // Track when each node's process last changed, and forget nodes that no longer exist.
+        entry.changed_ms.retain(|(id, alias), _| {
+            *id != cluster || facts.nodes.iter().any(|it| it.spec.alias == *alias)
+        });
+        let previous_nodes = entry.facts.get(&cluster).into_iter().flat_map(|it| &it.value.nodes);
+        for (_, node) in
+            previous_nodes.zip(&facts.nodes).filter(|(old, new)| old.process != new.process)
+        {
+            entry.changed_ms.insert((cluster.clone(), node.spec.alias.clone()), now_ms);
+        }
+        entry.facts.insert(cluster, Arc::new(Timestamped { at_ms: now_ms, value: facts }));
+        true
     }
 
     /// Removes and returns the facts of a host's probe with this number, to build those of a later
@@ -568,7 +571,7 @@ impl View {
         self.staged.retain(|id, _| is_active(id));
         self.canary_phases.retain(|id, _| is_active(id));
 
-        // A resume needs a new result.
+        // A halt discards the site check's result, so that a resume runs the check again.
         let is_halted = |id: &RolloutId| {
             state.rollouts.get(id).is_some_and(|it| it.state == RolloutState::Halted)
         };
@@ -581,9 +584,11 @@ impl View {
             let id = &rollout.id;
             track_change(&mut self.stages, id, rollout.state, now_ms);
 
+            // `job_wait.value` sums the milliseconds spent waiting for jobs before the next host.
             let job_wait =
                 self.job_waits.entry(id.clone()).or_insert(Timestamped { at_ms: now_ms, value: 0 });
-            let tick_ms = now_ms.saturating_sub(std::mem::replace(&mut job_wait.at_ms, now_ms));
+            let tick_ms = now_ms.saturating_sub(job_wait.at_ms);
+            job_wait.at_ms = now_ms;
             let waits_for =
                 |codes: &[Code]| rollout.waiting.iter().any(|reason| codes.contains(&reason.code));
             if waits_for(&[Code::WindowClosed])
@@ -597,6 +602,7 @@ impl View {
             let phase = rollout.current_host().map(|run| (run.host.clone(), run.phase()));
             let previous = self.turns.get(id);
             if previous.is_none_or(|turn| turn.phase != phase) {
+                // The start of the first phase that this leader sees is unknown.
                 let since_ms = previous.map(|_| now_ms);
                 self.turns.insert(id.clone(), ActiveHost { phase, since_ms });
             }

@@ -67,6 +67,8 @@ pub(super) struct Ending {
 }
 
 impl Ending {
+    /// Simulates an abort of `rollout` on copies of the state and the view, so that the ways out
+    /// can be checked against the result.
     pub(super) fn assume(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -> Self {
         let id = &rollout.id;
         let cluster = &rollout.cluster;
@@ -77,7 +79,8 @@ impl Ending {
 
         let state_after = assume(state, view.fleet.wall_ms, |applier| {
             applier.set_state(id, RolloutState::Aborting);
-            if let Some((run, mark)) = left_down.and_then(|run| Some((run, mark_of(rollout, run)?)))
+            if let Some(run) = left_down
+                && let Some(mark) = mark_of(rollout, run)
             {
                 applier.record_left_down(&run.host, &mark);
             }
@@ -91,7 +94,9 @@ impl Ending {
 
         let mut view = view.for_plan(state, cluster);
         let mut host = locked.and_then(|run| view.hosts.get_mut(&run.host));
-        host.iter_mut().for_each(|it| assume_closed(it));
+        if let Some(host) = &mut host {
+            assume_closed(host);
+        }
         if let Some(facts) = host.and_then(|it| it.facts.get_mut(cluster)) {
             let facts = &mut Arc::make_mut(facts).value;
             if let Some((_, version)) = &restored {
@@ -100,12 +105,12 @@ impl Ending {
             } else if facts.newest_version().is_none()
                 && locked.is_some_and(HostRun::has_started_target)
             {
-                // The host agent identifies an executable that has never answered.
+                // No node has reported a version, but the host agent will identify the executable.
                 facts.installed = Observed::Known(rollout.plan.target_of(&facts.host).clone());
             }
         }
 
-        // The rollout's probes stand in for those of a plan.
+        // Detach the read probes from the aborted rollout, so that a new plan can use them.
         let facts = view.clusters.get_mut(cluster).and_then(|it| it.facts.as_mut());
         if let Some(Observed::Known(reads)) = facts.and_then(|it| it.value.reads.as_mut()) {
             reads.rollout.take_if(|it| it == id);

@@ -19,7 +19,7 @@ use crate::{
 impl Situation<'_> {
     /// Whether a version's check fails now, or did when it was last judged.
     fn is_still_failing(&self, failure: &Failure) -> bool {
-        // Without a rollout, only these are judged anew.
+        // Without a rollout, only the process checks can be judged again. Other causes still count.
         let process_checks = [Gate::NodesUp, Gate::StaysUp, Gate::Versions].map(Some);
         let is_standing = |why: &Reason| !process_checks.contains(&verdict(why.code).check());
         let host_entries = self.host_entries().filter(|it| it.host == failure.host);
@@ -31,8 +31,8 @@ impl Situation<'_> {
         !self.hosts().all(|host| self.is_running(host))
             || !self.has_version(&failure.host, &failure.version)
             || rollout.is_some_and(Rollout::has_open_loss)
-            || !self.has_recovered(failure)
-                && (fails_site_check || causes.any(|why| is_standing(&why)))
+            || (!self.has_recovered(failure)
+                && (fails_site_check || causes.any(|why| is_standing(&why))))
     }
 
     /// What `--clear-version` would clear.
@@ -45,18 +45,21 @@ impl Situation<'_> {
         WayStep::AcknowledgeHost { host: host.clone(), cluster, clears_version }
     }
 
-    /// `None` if it would clear nothing.
+    /// Builds the way out that acknowledges the failed hosts, and their failed versions if those no
+    /// longer fail. Returns `None` if it would clear nothing.
     pub(super) fn acknowledge(&self) -> Option<WayOut> {
-        // Typed again, it must not clear more than the first time.
+        // Skip acknowledged failures: repeating the command must not clear more than its first run.
         let unacknowledged_hosts = self
             .version_failures()
             .filter(|it| !is_acknowledged(self.state, it))
             .map(|it| &it.host);
         let mut hosts = BTreeSet::from_iter(&self.failed_hosts);
         let is_version_only = hosts.is_empty();
-        hosts.extend(unacknowledged_hosts.filter(|_| is_version_only));
+        if is_version_only {
+            hosts.extend(unacknowledged_hosts);
+        }
 
-        // A version is cleared only with its entries of all hosts.
+        // To clear a version, its failures on all hosts must be acknowledged.
         let host_failures =
             Vec::from_iter(hosts.iter().flat_map(|host| self.versions_failed_on(host)));
         let entries = self.state.version_entries(self.cluster).iter();
@@ -85,8 +88,10 @@ impl Situation<'_> {
             (false, false) => format!("clear only {names}, since {versions} was last seen to fail"),
         };
 
-        hosts.extend(version_hosts.into_iter().filter(|_| clears_version));
-        // A repair ends with its last failed host.
+        if clears_version {
+            hosts.extend(version_hosts);
+        }
+        // Failed hosts go last, because acknowledging the last of them ends a repair.
         let mut hosts = Vec::from_iter(hosts);
         hosts.sort_by_key(|host| self.failed_hosts.contains(host));
         let entries = hosts
@@ -101,7 +106,8 @@ impl Situation<'_> {
         Some(WayOut { lacks: hosts.iter().filter_map(blocker).collect(), notes, ..way })
     }
 
-    /// The commands that no way has. They are refused until the rollout has ended.
+    /// Lists the acknowledge commands that no way out contains. There are none during a rollout,
+    /// because they would be refused.
     pub(super) fn clearing_notes(&self, ways_out: &WaysOut) -> Vec<String> {
         let command = |host: &HostId, clears_version| {
             let command = self.acknowledge_step(host, clears_version).command();

@@ -76,17 +76,24 @@ fn repeated_consents(request: &PlanRequest) -> Vec<Risk> {
 }
 
 impl Situation<'_> {
+    /// Lists the ways that reach `goal`. The error says why there is none.
     pub(super) fn ways_to(&self, goal: Goal) -> Ways {
         // Every way but a retry begins with an abort.
         if let Some(why) = self.active.and_then(abort_blocker) {
-            return self.retry().filter(|_| goal == Goal::Continue).map(|way| vec![way]).ok_or(why);
+            return match self.retry() {
+                Some(retry) if goal == Goal::Continue => Ok(vec![retry]),
+                Some(_) | None => Err(why),
+            };
         }
         match goal {
             Goal::Continue => self.ways_to_continue(),
             Goal::GoBack if self.is_only_restart() => Err("a restart replaces no software. Put \
                                                            the old settings back, and continue"
                 .to_owned()),
-            Goal::GoBack => self.undo().map_or_else(|| self.rollback(), Ok).map(|way| vec![way]),
+            Goal::GoBack => match self.undo() {
+                Some(undo) => Ok(vec![undo]),
+                None => Ok(vec![self.rollback()?]),
+            },
             Goal::OtherVersion if self.is_only_restart() => {
                 Err("a restart changes no version. If you want one, add `--to VERSION`".to_owned())
             }
@@ -183,12 +190,9 @@ impl Situation<'_> {
         let retry = self.retry();
         let restart = self.restart();
         let fails_probes = !self.failing_probes().is_empty();
-        let finish = if !self.is_rollback_requested() && (retry.is_none() || self.needs_new_plan())
-        {
-            self.finish()
-        } else {
-            None
-        };
+        let offers_finish =
+            !self.is_rollback_requested() && (retry.is_none() || self.needs_new_plan());
+        let finish = if offers_finish { self.finish() } else { None };
 
         let is_down = |failure: &Failure| {
             self.restored_version(failure).is_none()
@@ -197,18 +201,14 @@ impl Situation<'_> {
         };
         let needs_restart = fails_probes
             || self.host_failures().any(is_down)
-            || retry.is_none() && self.is_rolling_back();
-        // A retry of a repair reaches the failed host by itself.
+            || (retry.is_none() && self.is_rolling_back());
+        // If the host failed in an earlier rollout, a retry of the active one repairs it anyway.
         let is_own_failure =
             |it: &Rollout| self.host_failures().any(|failure| failure.rollout == it.id);
-        let ways = if needs_restart
-            && self.failed_step().is_none()
-            && self.active.is_none_or(is_own_failure)
-        {
-            [restart, retry, finish]
-        } else {
-            [retry, finish, restart]
-        };
+        let prefers_restart =
+            needs_restart && self.failed_step().is_none() && self.active.is_none_or(is_own_failure);
+        let ways =
+            if prefers_restart { [restart, retry, finish] } else { [retry, finish, restart] };
 
         let ways = Vec::from_iter(ways.into_iter().flatten());
         if !ways.is_empty() {
@@ -221,7 +221,8 @@ impl Situation<'_> {
     }
 
     fn retry(&self) -> Option<WayOut> {
-        // Without the canary's table it would halt again at once.
+        // If the canary's table has vanished, the rollout would halt again at once. A retry is then
+        // offered only for a host's failed step.
         let rollout = self.active.filter(|rollout| {
             rollout.state == RolloutState::Halted
                 && (!rollout.canary.table_vanished || self.failed_step().is_some())
@@ -292,18 +293,17 @@ impl Situation<'_> {
         }
     }
 
-    /// A restart makes DolphinDB begin a recovery again. It takes one host, so its overrides reach
-    /// no other.
+    /// Offers to restart a failed host whose recovery has stalled, so that DolphinDB begins the
+    /// recovery again. The restart covers one host, so its overrides affect no other host.
     fn restart_despite_recovery(&self) -> Option<WayOut> {
         let is_stalled = |check: Gate| self.judge.stalled.iter().any(|(it, _)| *it == check);
         if !is_stalled(Gate::ChunksSettled) && !is_stalled(Gate::RecoveryIdle) {
             return None;
         }
         let mut failed = self.state.failed_hosts(self.cluster);
-        let host = &failed
-            .find(|it| clearing_checks(it).any(|check| RECOVERY.contains(&check)))?
-            .failure
-            .host;
+        let record =
+            failed.find(|it| clearing_checks(it).any(|check| RECOVERY.contains(&check)))?;
+        let host = &record.failure.host;
 
         let mut request = self.restart_request(vec![host.clone()]);
         let mut risks = Vec::new();
@@ -351,26 +351,23 @@ impl Situation<'_> {
         ))
     }
 
-    /// What is left of the request. It overrides the checks that still fail.
+    /// Offers a new rollout for the rest of the request, with overrides for the failing checks.
     fn finish(&self) -> Option<WayOut> {
         let failing = self.failing_checks();
-        let (mut title, mut request) = match unrestarted_hosts(self.state, self.cluster) {
-            _ if self.is_only_restart() && !self.failed_hosts.is_empty() && failing.is_empty() => {
-                return None;
-            }
-            hosts if hosts.is_empty() => self.remaining_upgrade()?,
-            mut hosts => {
-                hosts.retain(|host| !self.failed_hosts.contains(host));
-                hosts.splice(..0, self.failed_hosts.clone());
-                let title = format!("restart the remaining hosts, `{}`", join_names(&hosts));
-                (
-                    title,
-                    PlanRequest {
-                        restart: Some(hosts),
-                        ..self.repeat(restart_to_finish(self.state, self.cluster)?)
-                    },
-                )
-            }
+        let mut hosts = unrestarted_hosts(self.state, self.cluster);
+        if self.is_only_restart() && !self.failed_hosts.is_empty() && failing.is_empty() {
+            return None;
+        }
+
+        let (mut title, mut request) = if hosts.is_empty() {
+            self.remaining_upgrade()?
+        } else {
+            // The failed hosts go first.
+            hosts.retain(|host| !self.failed_hosts.contains(host));
+            hosts.splice(..0, self.failed_hosts.clone());
+            let title = format!("restart the remaining hosts, `{}`", join_names(&hosts));
+            let repeated = self.repeat(restart_to_finish(self.state, self.cluster)?);
+            (title, PlanRequest { restart: Some(hosts), ..repeated })
         };
 
         if !failing.is_empty() {
@@ -392,8 +389,10 @@ impl Situation<'_> {
         let latest_causes = self.judge.last.map(Rollout::standing_causes).unwrap_or_default();
         for (check, why) in &failing {
             let consent = Consent::Override(check.name().to_owned());
-            // A repeated override keeps the nodes that it has covered.
-            if latest_causes.contains(why) || risks.iter().all(|it| it.consent != consent) {
+            // An override repeated from an earlier rollout stays limited to the nodes that it
+            // covered there, unless the check has failed again in the last rollout.
+            let is_repeated = risks.iter().any(|it| it.consent == consent);
+            if latest_causes.contains(why) || !is_repeated {
                 request = request.with_override(check.name());
                 risks.push(Risk { consent, text: format!("{}: {}", why.subject, why.evidence) });
             }
@@ -404,6 +403,8 @@ impl Situation<'_> {
         Some(way)
     }
 
+    /// Returns the title and the request that finish the upgrade. If every host has the target
+    /// version already, the request only checks the hosts again.
     fn remaining_upgrade(&self) -> Option<(String, PlanRequest)> {
         let target = self.upgrade_target()?;
         let plain_request =
@@ -411,7 +412,8 @@ impl Situation<'_> {
         if self.hosts_without(&target).is_empty() {
             let can_prove = !provable_entries(self.state, self.cluster, &target).is_empty();
             let owes_soak = self.hosts().any(|it| owes_soak(self.state, self.cluster, it));
-            let is_due = (can_prove || owes_soak || !self.failed_hosts.is_empty())
+            let needs_recheck = can_prove || owes_soak || !self.failed_hosts.is_empty();
+            let is_due = needs_recheck
                 && self.hosts().all(|host| self.needs_no_stop(host, &target))
                 && (self.failing_checks().is_empty()
                     || self.active.is_some()
@@ -442,8 +444,8 @@ impl Situation<'_> {
         request
     }
 
-    /// The abort, where that restores a version. A failed host then needs a soak, and no second
-    /// stop.
+    /// Offers to go back without a rollback, where an undo restores or has restored the old
+    /// version. A failed host then needs only a soak, and no second stop.
     fn undo(&self) -> Option<WayOut> {
         let undone =
             self.host_failures().find_map(|it| Some((&it.host, self.restored_version(it)?)));
@@ -467,7 +469,7 @@ impl Situation<'_> {
                 return Some(self.judge.start(WayKind::Undo, title, soak));
             }
 
-            // The same command would install the version again.
+            // Now the request would stop the host and install the version again, so block the way.
             let mut lacks = self.down_nodes(host);
             let evidence = format!("not every node is seen to run the installed {version}");
             let remedy = "`grayfin hosts` shows its nodes";
@@ -532,7 +534,8 @@ impl Situation<'_> {
         let installed = self.installed();
         let newest = installed.iter().max().ok_or(UNKNOWN_VERSION)?;
         let already_back = || format!("{names} has {newest} already");
-        // An earlier upgrade is not what the operator wants to take back.
+        // If nothing has failed and no host has the target yet, a rollback would take back an
+        // earlier upgrade, which the operator does not mean.
         if self.failed_hosts.is_empty()
             && !self.has_version_problem()
             && self.upgrade_target().as_ref() > Some(newest)
@@ -561,6 +564,7 @@ impl Situation<'_> {
         Ok(self.judge.start(WayKind::Rollback, self.with_precondition(title), request))
     }
 
+    /// Offers an upgrade to a fix and, after a rollback, to the version that was rolled back.
     fn ways_to_other_version(&self) -> Ways {
         let state = self.state;
         let cluster = self.cluster;
@@ -602,7 +606,9 @@ impl Situation<'_> {
         let rolled_back = self.hosts_without(newest);
         if self.is_rollback_requested() && self.failed_hosts.is_empty() && !rolled_back.is_empty() {
             let title = format!("upgrade {} to {newest} again", join_names(rolled_back));
-            ways.insert(self.is_version_suspect().into(), upgrade(WayKind::Forward, title, newest));
+            // This way goes first, or second if the version may be at fault.
+            let position = usize::from(self.is_version_suspect());
+            ways.insert(position, upgrade(WayKind::Forward, title, newest));
         }
         Ok(ways)
     }
@@ -621,6 +627,7 @@ impl Situation<'_> {
         added.chain(present).filter(is_candidate).max()
     }
 
+    /// Offers to abort the rollout and do nothing more. The title says what that leaves behind.
     fn stop(&self) -> Result<WayOut, String> {
         let ending = self.judge.ending.ok_or("no rollout runs, so nothing changes")?;
         let starting_host = self.failed_step().filter(|_| ending.starts_nodes).map(|run| &run.host);
@@ -641,11 +648,12 @@ impl Situation<'_> {
         );
         parts.extend((!down_names.is_empty()).then(|| format!("`{down_names}` will stay down")));
 
-        // Only its host agent can close the lock.
+        // Only the locked host's agent can close the lock, so it must be connected.
         let locked = self.active.and_then(Rollout::current_host).map(|run| &run.host);
         let silent = locked.filter(|host| !self.judge.view.is_connected(host));
 
-        // With its nodes up, what fails is a hook or a unit. That must not keep the rollout alive.
+        // If a step fails although the host's nodes run, the cause is a hook or a systemd unit.
+        // The abort may fail there too, so it falls back to `--leave-down`.
         let stuck = self.failed_step().filter(|run| {
             self.repeats_failed_step()
                 && can_leave_down(run.sequence())

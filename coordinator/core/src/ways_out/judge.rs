@@ -67,6 +67,8 @@ impl Judge<'_> {
         self.judge(WayKind::Fix, title, request, Target::FixOf(newest))
     }
 
+    /// Builds the way out that starts `request`. It plans the request, adds the consents that the
+    /// checks ask for as risks, and lists the remaining obstacles in `lacks`.
     fn judge(
         &self,
         kind: WayKind,
@@ -84,6 +86,7 @@ impl Judge<'_> {
             request = request.with_override(check);
         }
 
+        // One consent can uncover the need for another, so plan again until none is missing.
         let mut findings = self.plan(&request, target);
         for _ in 0..ROUNDS_MAX {
             let needed: Vec<Risk> =
@@ -91,7 +94,9 @@ impl Judge<'_> {
             if needed.is_empty() {
                 break;
             }
-            request = needed.iter().fold(request, |request, risk| give(request, &risk.consent));
+            for risk in &needed {
+                request = with_consent(request, &risk.consent);
+            }
             risks.extend(needed);
             findings = self.plan(&request, target);
         }
@@ -117,7 +122,8 @@ impl Judge<'_> {
 
         let mut obstacles = self.hung_nodes(&request);
         let is_overridden = |check: &Gate| {
-            request.overrides.iter().any(|(name, _)| split_override(name).0 == *check)
+            let mut overrides = request.overrides.iter().map(|(name, _)| split_override(name));
+            overrides.any(|(overridden, _)| overridden == *check)
         };
         obstacles.extend(
             self.stalled
@@ -134,10 +140,10 @@ impl Judge<'_> {
 
         let mut needs_package = matches!(target, Target::FixOf(_));
         for finding in &findings {
-            needs_package |= self.sort_finding(finding, &mut way);
+            needs_package |= self.record_finding(finding, &mut way);
         }
         if !way.lacks.is_empty() {
-            // Once it has exited, its host may go first.
+            // Name the hung nodes of other hosts too: once one exits, its host may go first.
             let others = self.hung_nodes_of_all_hosts().filter(|why| !way.lacks.contains(why));
             way.lacks.extend(Vec::from_iter(others));
         }
@@ -164,7 +170,7 @@ impl Judge<'_> {
     }
 
     fn plan(&self, request: &PlanRequest, target: Target<'_>) -> Vec<Finding> {
-        // The last plan has the cluster's limits, merged with what its own request had allowed.
+        // Reuse the last plan's policy, but not an `--allow-kill` that came from its request.
         let policy = self.last.map_or_else(Policy::default, |last| Policy {
             allow_kill: last.plan.policy.allow_kill && !last.plan.to_request().allow_kill,
             ..last.plan.policy.clone()
@@ -179,7 +185,8 @@ impl Judge<'_> {
             self.now_ms,
         );
 
-        // The placeholder confirms nothing, but the operator will fill it in.
+        // The vendor's reference is still a placeholder, which the check rejects. Drop that reason,
+        // because the operator will fill the reference in.
         let will_confirm =
             request.rollback.as_ref().is_some_and(|it| it.vendor_reference.is_some());
         for finding in findings.iter_mut().filter(|_| will_confirm) {
@@ -192,27 +199,28 @@ impl Judge<'_> {
         findings
     }
 
-    /// Notes a finding that does not pass. Returns whether it asks for a package.
-    fn sort_finding(&self, finding: &Finding, way: &mut WayOut) -> bool {
+    /// Adds a finding that does not pass to `way`. A reason that needs a person becomes an obstacle
+    /// (`lacks`); others mark the way as unchecked. Returns whether a package must be added.
+    fn record_finding(&self, finding: &Finding, way: &mut WayOut) -> bool {
         let is_package = finding.gate == Gate::Package;
+        // If the abort starts nodes first, the finding may no longer hold afterwards.
         let is_in_doubt = self.ending.is_some_and(|it| it.starts_nodes) && !is_package;
 
         let mut needs_package = false;
         for why in finding.decision.reasons() {
+            let is_fact_missing = matches!(why.code, Code::FactUnknown | Code::FactStale);
             let needs_person = matches!(finding.decision, Decision::Block { .. })
-                || !matches!(why.code, Code::FactUnknown | Code::FactStale)
-                    && why.code.responsible() != Responsible::Automatic;
+                || (!is_fact_missing && why.code.responsible() != Responsible::Automatic);
+            let holds_after_abort = !is_in_doubt || OF_REQUEST.contains(&why.code);
             if is_package && why.code == Code::PackageMissing && !self.has_package(way) {
                 needs_package = true;
-            } else if needs_person
-                && (!is_in_doubt || OF_REQUEST.contains(&why.code))
-                && !gates::allows_start(finding)
-            {
+            } else if needs_person && holds_after_abort && !gates::allows_start(finding) {
                 way.lacks.push(why.clone());
             } else {
                 way.unchecked = true;
-                way.package_wait =
-                    way.package_wait.take().or_else(|| is_package.then(|| why.clone()));
+                if is_package && way.package_wait.is_none() {
+                    way.package_wait = Some(why.clone());
+                }
             }
         }
         needs_package
@@ -311,7 +319,8 @@ impl Judge<'_> {
             Vec::new()
         };
 
-        needed.retain(|it| give(request.clone(), &it.consent) != *request);
+        // Drop the consents that the request has already.
+        needed.retain(|it| with_consent(request.clone(), &it.consent) != *request);
         needed
     }
 
@@ -337,14 +346,13 @@ impl Judge<'_> {
 }
 
 /// Adds a consent to a request, with a placeholder for its reason.
-fn give(mut request: PlanRequest, consent: &Consent) -> PlanRequest {
+fn with_consent(mut request: PlanRequest, consent: &Consent) -> PlanRequest {
+    let is_overridden = |check: &str| {
+        let mut overrides = request.overrides.iter().map(|(name, _)| split_override(name));
+        overrides.any(|(overridden, _)| overridden.as_str() == check)
+    };
     match consent {
-        Consent::Override(check)
-            if !request
-                .overrides
-                .iter()
-                .any(|(name, _)| split_override(name).0.as_str() == check) =>
-        {
+        Consent::Override(check) if !is_overridden(check) => {
             return request.with_override(check);
         }
         Consent::Loss(name) if !request.accept_losses.contains(name) => {

@@ -41,12 +41,13 @@ pub fn find(state: &State, view: &View, request: &WaysRequest, now_ms: u64) -> O
     let cluster = &request.cluster;
     let active = state.active_rollout(cluster);
     let is_previewed = |it: &Rollout| request.is_preview && it.state == RolloutState::Paused;
-    if active.is_some_and(|it| !abort::is_decision_due(state, it) && !is_previewed(it))
-        || state.unsettled_broken_lock(cluster).is_some()
-    {
+    let is_progressing =
+        active.is_some_and(|it| !abort::is_decision_due(state, it) && !is_previewed(it));
+    if is_progressing || state.unsettled_broken_lock(cluster).is_some() {
         return None;
     }
 
+    // Most ways begin with an abort, so they are judged on the state after a simulated one.
     let ending = active.map(|rollout| Ending::assume(state, view, rollout, now_ms));
     let (state_after, view_after) =
         ending.as_ref().map_or((state, view), |it| (&it.state, &it.view));
@@ -97,11 +98,14 @@ pub fn find(state: &State, view: &View, request: &WaysRequest, now_ms: u64) -> O
     if request.knows_goals { Some(ways_out) } else { legacy::peers::ways_without_goals(ways_out) }
 }
 
+/// Adds the ways to each goal, best goal first, and recommends that goal if it is safe.
 fn answer_goals(situation: &Situation<'_>, ways_out: &mut WaysOut) {
     for goal in Goal::ALL {
         match situation.ways_to(goal) {
             Ok(ways) => ways_out.ways.extend(ways),
-            Err(why) => drop(ways_out.unavailable.insert(goal, why)),
+            Err(why) => {
+                ways_out.unavailable.insert(goal, why);
+            }
         }
     }
 
@@ -113,8 +117,8 @@ fn answer_goals(situation: &Situation<'_>, ways_out: &mut WaysOut) {
     ways_out.ways.sort_by_key(|way| order.iter().position(|goal| way.goal == Some(*goal)));
 
     let [best, ..] = order;
-    // To continue a rollback is to risk more hosts, and to upgrade instead is not what was asked
-    // for.
+    // A rollback gets no recommendation: continuing risks more hosts, and the operator has not
+    // asked for an upgrade.
     let is_rolling_back = best == Goal::Continue && situation.is_rolling_back();
     let is_safe =
         ways_out.ways.first().is_some_and(|way| way.goal == Some(best) && !risks_data(way));
@@ -122,7 +126,7 @@ fn answer_goals(situation: &Situation<'_>, ways_out: &mut WaysOut) {
         && situation.active.and_then(Rollout::host_lacking_objects).is_some();
     // A wait that is merely overdue may still end, and a stalled one has no safe way.
     let is_waiting = !situation.judge.stalled.is_empty()
-        || situation.failed_hosts.is_empty() && situation.active.is_some_and(Rollout::is_overdue);
+        || (situation.failed_hosts.is_empty() && situation.active.is_some_and(Rollout::is_overdue));
     ways_out.recommended =
         (is_safe && !is_rolling_back && !gives_up_objects && !is_waiting).then_some(best);
 }

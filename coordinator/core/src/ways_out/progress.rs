@@ -55,14 +55,14 @@ impl Situation<'_> {
             })
     }
 
-    /// With a sentence that says it.
+    /// Returns what has become of the operator's request, and a sentence that describes it.
     pub(super) fn outcome(&self) -> (Outcome, String) {
         let is_restart_left = !unrestarted_hosts(self.state, self.cluster).is_empty();
-        if self.active.is_some()
+        let has_work_left = self.active.is_some()
             || !self.failed_hosts.is_empty()
             || self.has_version_problem()
-            || is_restart_unfinished(self.state, self.cluster)
-        {
+            || is_restart_unfinished(self.state, self.cluster);
+        if has_work_left {
             return (Outcome::Open, self.describe_remaining(is_restart_left));
         }
 

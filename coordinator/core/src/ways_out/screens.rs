@@ -30,13 +30,17 @@ pub fn for_cluster(
     cluster: &ClusterId,
     now_ms: u64,
 ) -> Option<WaysOut> {
-    // This runs for every cluster of a fleet.
+    // This runs for every cluster of a fleet, so skip the costly search for settled clusters.
+    let has_only_successes =
+        || rollouts_of(state, cluster).all(|it| it.state == RolloutState::Succeeded);
+    let is_every_host_done = || {
+        unrestarted_hosts(state, cluster).is_empty()
+            && !state.hosts_of(cluster).any(|it| owes_soak(state, cluster, &it.host))
+    };
     let is_settled = state.active_rollout(cluster).is_none()
         && !state.failures.contains_key(cluster)
         && mixed_versions(state, view, cluster).is_none()
-        && (rollouts_of(state, cluster).all(|it| it.state == RolloutState::Succeeded)
-            || unrestarted_hosts(state, cluster).is_empty()
-                && !state.hosts_of(cluster).any(|it| owes_soak(state, cluster, &it.host)));
+        && (has_only_successes() || is_every_host_done());
     if is_settled {
         return None;
     }
@@ -76,18 +80,17 @@ pub fn add_to_explanation(state: &State, view: &View, explanation: &mut Explanat
         align_advice(rollout, ways_out, situation);
         let rollback =
             ways_out.ways.iter().find(|way| way.kind == WayKind::Rollback && way.lacks.is_empty());
-        explanation.waiting.extend(
-            rollback
-                .filter(|_| ways_out.rollout.is_some() && !ways_out.failed_hosts.is_empty())
-                .map(|way| {
-                    Reason::new(
-                        Code::RollbackOffered,
-                        ways_out.cluster.as_str(),
-                        &way.title,
-                        way.describe(),
-                    )
-                }),
-        );
+        if let Some(way) = rollback
+            && ways_out.rollout.is_some()
+            && !ways_out.failed_hosts.is_empty()
+        {
+            explanation.waiting.push(Reason::new(
+                Code::RollbackOffered,
+                ways_out.cluster.as_str(),
+                &way.title,
+                way.describe(),
+            ));
+        }
         explanation.commands = situation.actions.iter().map(|it| it.command.clone()).collect();
     }
 }
@@ -106,7 +109,9 @@ fn align_advice(rollout: &Rollout, ways_out: &WaysOut, situation: &mut StatusVie
             command: command.clone(),
             effect: effect.clone(),
         };
-        situation.actions.retain(|_| rollout.has_open_loss());
+        if !rollout.has_open_loss() {
+            situation.actions.clear();
+        }
         situation
             .actions
             .extend(starts.filter_map(|way| Some(action(way.commands.last()?, &way.title))));
@@ -114,14 +119,16 @@ fn align_advice(rollout: &Rollout, ways_out: &WaysOut, situation: &mut StatusVie
         situation.actions.clear();
     } else if let Some(abort) = &ways_out.abort {
         if rollout.halted.as_ref().is_some_and(|why| why.code == Code::HookFailed) {
-            // Its nodes are up.
+            // Only a hook has failed and the host's nodes are up, so do not offer to leave it down.
             situation
                 .actions
                 .retain(|it| it.command != RolloutAction::LeaveDown.command(&rollout.id));
         }
-        // It gains the consent for the disks.
+        // Use the abort command of the ways out, which may add `--accept-disk-risk`.
         let abort_action = situation.actions.iter_mut().rfind(|it| abort.starts_with(&it.command));
-        abort_action.into_iter().for_each(|it| it.command.clone_from(abort));
+        if let Some(action) = abort_action {
+            action.command.clone_from(abort);
+        }
     }
 }
 

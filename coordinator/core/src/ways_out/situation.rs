@@ -191,8 +191,8 @@ impl<'a> Situation<'a> {
         self.judge.last.iter().chain(&self.requested).any(|it| it.plan.kind().is_rollback())
     }
 
-    /// The precautions of the cluster's last rollout, without its consents, for the failed hosts if
-    /// there are any.
+    /// Builds the request on which the ways out are based. It has the options of the cluster's last
+    /// rollout, but not its consents. If hosts have failed, it covers only those.
     pub(super) fn base_request(&self) -> PlanRequest {
         let default_request = || PlanRequest {
             canary: RolloutOptions::default().canary,
@@ -205,7 +205,8 @@ impl<'a> Situation<'a> {
             .map_or_else(default_request, Rollout::repeat_request)
             .for_fixed_version();
 
-        // What the canary has found, only the canary can clear.
+        // Only the canary can clear a failure that it has found. So if it is off, use the canary
+        // of the rollout that failed.
         let mut failures = self.host_entries().chain(self.version_failures());
         let failed_in = failures.find_map(|it| self.state.rollouts.get(&it.rollout));
         if let Some(rollout) = failed_in.filter(|_| request.canary == CanarySpec::Off) {

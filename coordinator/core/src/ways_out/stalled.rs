@@ -16,7 +16,8 @@ pub(super) const RECOVERY: [Gate; 3] =
 /// The checks that let a rollout start, and then hold even a failed host back.
 const GROUPS: [&[Gate]; 3] = [&RECOVERY, &[Gate::GroupsCaughtUp], &[Gate::ControllersCaughtUp]];
 
-/// `state` and `last` are as after the abort of `active`.
+/// Lists the checks that still do not pass, in each of the `GROUPS` in which a check has failed a
+/// host or is overdue. `state` and `last` are as they would be after the abort of `active`.
 pub(super) fn stalled_checks(
     state: &State,
     view: &View,
@@ -34,8 +35,9 @@ pub(super) fn stalled_checks(
 
     let hosts = Vec::from_iter(failed_hosts().map(|it| it.failure.host.clone()));
     let input = GateInput::for_rollout(state, view, last, GatePhase::Grant, None, now_ms);
-    // The repair of a node that is down waits for none of them.
-    if !(GateInput { rollout: None, hosts: &hosts, ..input }).unstable_nodes().is_empty() {
+    // The repair of a node that is down waits for none of these checks.
+    let repair_input = GateInput { rollout: None, hosts: &hosts, ..input };
+    if !repair_input.unstable_nodes().is_empty() {
         return Vec::new();
     }
 

@@ -187,6 +187,8 @@ pub(crate) fn load_tls_files(
     files.ok_or_else(|| not_set_up(&missing))
 }
 
+/// Takes each TLS file from the arguments, or else from `stored`. For a file that is in neither,
+/// adds the name of its environment variable to `missing`, and returns `None`.
 pub(super) fn resolve_files(
     common: &ConnectionArgs,
     stored: Option<&certificate_files::TlsFiles>,
@@ -201,7 +203,7 @@ pub(super) fn resolve_files(
     };
 
     let ca = resolve(&common.ca, stored.map(|it| &it.ca), "GRAYFIN_CA");
-    // Overriding only one of them would mix two identities.
+    // The stored certificate and key are used only together, so as not to mix two identities.
     let stored_identity = stored.filter(|_| common.cert.is_none() && common.key.is_none());
     let cert = resolve(&common.cert, stored_identity.map(|it| &it.cert), "GRAYFIN_CERT");
     let key = resolve(&common.key, stored_identity.map(|it| &it.key), "GRAYFIN_KEY");
@@ -226,10 +228,10 @@ pub(super) fn not_set_up(missing: &[&str]) -> Error {
 // fool it either.
 
 /// The cache goes stale after this long.
-const GOOD_FOR: Duration = Duration::from_secs(86_400);
+const REVOCATIONS_MAX_AGE: Duration = Duration::from_secs(86_400);
 
 /// The timeout for refreshing the cache, which happens after the command's work is done.
-const ASK_MAX: Duration = Duration::from_secs(1);
+const REVOCATIONS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Finds the revocation cache of the group with this CA; `None` for an account without a home.
 pub(super) fn load_revocations(ca: &Path) -> Option<RevocationFile> {
@@ -253,7 +255,7 @@ fn own_home() -> Option<PathBuf> {
 /// Refreshes the cache once a day. A failure is retried after the next command.
 pub(super) async fn refresh_revocations(client: &Client, revoked: &RevocationFile) {
     let modified = fs::metadata(revoked.file()).and_then(|it| it.modified());
-    if modified.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < GOOD_FOR)) {
+    if modified.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < REVOCATIONS_MAX_AGE)) {
         return;
     }
 
@@ -262,8 +264,8 @@ pub(super) async fn refresh_revocations(client: &Client, revoked: &RevocationFil
     else {
         return;
     };
-    // An older coordinator does not support this call.
-    if let Ok(Ok(answer)) = timeout(ASK_MAX, operator.revoked(Empty {})).await {
+    // Errors are ignored, because an older coordinator does not support this call.
+    if let Ok(Ok(answer)) = timeout(REVOCATIONS_TIMEOUT, operator.revoked(Empty {})).await {
         drop(store_revocations(revoked, &answer.into_inner().revoked));
     }
 }

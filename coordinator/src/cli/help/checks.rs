@@ -6,7 +6,8 @@ use grayfin_types::Code;
 
 use super::error_pages;
 
-/// `help check NAME` also reaches those that share their name with a command or a page.
+/// Builds the help page of a check. The topic may have the prefix `check-`, from `help check NAME`,
+/// which reaches a check that shares its name with a command or a page.
 pub(super) fn page(topic: &str, language: Language) -> Option<String> {
     let check = Gate::from_name(topic.strip_prefix("check-").unwrap_or(topic))?;
     let name = check.name();

@@ -57,6 +57,7 @@ pub(in crate::cli) fn overview(root: &Command) -> StyledStr {
             name.split(' ').try_fold(root, |parent, word| parent.find_subcommand(word))?;
         Some(Command::new(name).about(command.get_about()?.clone()))
     };
+    // Clap has only one heading for subcommands, so render each group as a command of its own.
     let groups = COMMAND_GROUPS.map(|(heading, names)| {
         let mut group = Command::new("")
             .disable_help_flag(true)

@@ -76,9 +76,9 @@ impl MarkdownRenderer {
         }
 
         let cells: Vec<String> = line.split('|').map(|cell| strip_markup(cell.trim())).collect();
-        let tone =
-            if matches!(self.block, MarkdownBlock::Rows(_)) { Tone::Plain } else { Tone::Title };
-        if tone == Tone::Title {
+        let is_header = !matches!(self.block, MarkdownBlock::Rows(_));
+        let tone = if is_header { Tone::Title } else { Tone::Plain };
+        if is_header {
             self.flush_block();
             self.block = MarkdownBlock::Rows(Vec::new());
         }
@@ -133,27 +133,31 @@ fn strip_markup(text: &str) -> String {
             continue;
         };
 
-        let file = target.rsplit('/').next().unwrap_or(target);
-        match file.split_once(".md") {
-            _ if target.starts_with("http") => out.push_str(&format!("{name} ({target})")),
-            Some((page, _)) => {
-                let suffix = if page.starts_with("GF") { "" } else { ".md" };
-                let command = format!("`grayfin help {page}{suffix}`");
-                // A word of the sentence stays, even if the page has its name.
-                let is_file_name =
-                    name.strip_suffix(".md") == Some(page) || name == page && suffix.is_empty();
-                out.push_str(&if is_file_name { command } else { format!("{name} ({command})") });
-            }
-            None => out.push_str(name),
-        }
+        out.push_str(&render_link(name, target));
         rest = after;
     }
     out.push_str(rest);
 
-    // Asterisks are literal only in code.
+    // Remove asterisks, except in code. The parts with an odd index are between backticks.
     let parts = out.split('`').enumerate();
     let parts: Vec<String> = parts
         .map(|(index, part)| if index % 2 == 0 { part.replace('*', "") } else { part.to_owned() })
         .collect();
     parts.join("`")
+}
+
+/// Renders the link `[name](target)` for a terminal.
+fn render_link(name: &str, target: &str) -> String {
+    if target.starts_with("http") {
+        return format!("{name} ({target})");
+    }
+    let file = target.rsplit('/').next().unwrap_or(target);
+    let Some((page, _)) = file.split_once(".md") else { return name.to_owned() };
+
+    let is_error_page = page.starts_with("GF");
+    let suffix = if is_error_page { "" } else { ".md" };
+    let command = format!("`grayfin help {page}{suffix}`");
+    // The command replaces a file name or an error code. Other text is part of the sentence.
+    let is_file_name = name.strip_suffix(".md") == Some(page) || (name == page && is_error_page);
+    if is_file_name { command } else { format!("{name} ({command})") }
 }

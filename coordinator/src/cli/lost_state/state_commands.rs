@@ -179,13 +179,16 @@ fn confirm(args: &RecoveryArgs, word: &str, warning: &str, output: Output) -> Re
     if !output.is_interactive() {
         return Err(Error::no_terminal("add `--yes` to do it without a question"));
     }
-    if grayfin_proto::input::fold(&output.prompt(&format!("Type `{word}` to do this: "))?) == word {
+    let typed = output.prompt(&format!("Type `{word}` to do this: "))?;
+    if grayfin_proto::input::fold(&typed) == word {
         Ok(())
     } else {
         Err(Error::unconfirmed("nothing was changed"))
     }
 }
 
+/// Makes this coordinator the only member of a new incarnation of its group. Returns the record of
+/// the recovery, which is signed with the operator's key, and the signer's name.
 fn raise_incarnation(
     config: &Config,
     state_dir: &Path,

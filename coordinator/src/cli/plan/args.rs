@@ -313,7 +313,7 @@ pub(super) fn build_request(args: &PlanArgs, cluster: ClusterId) -> PlanRequest 
         allow_kill,
     } = options;
 
-    // `start` has the operator confirm the name before it sends this.
+    // `confirm` is filled in here: `plan::start` has the operator confirm the cluster's name.
     let rollback = args.rollback.then(|| RollbackConsent {
         reason: args.rollback_reason.clone(),
         confirm: cluster.to_string(),

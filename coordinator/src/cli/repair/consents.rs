@@ -95,15 +95,18 @@ impl ConsentArgs {
         ];
         let is_used = |consent: &Consent| {
             way.risks.iter().any(|it| it.consent == *consent)
-                || *consent == Consent::Vendor && way.kind == WayKind::Rollback
+                || (*consent == Consent::Vendor && way.kind == WayKind::Rollback)
         };
         let unused = consents.iter().filter(|it| self.has(it) && !is_used(it));
 
-        let mut plan_flags = self.plan_flags();
+        // Only a way that starts a rollout uses plan flags. It uses `--edited-files` only if that
+        // rollout replaces software.
+        let mut unused_plan_flags = self.plan_flags();
         if let Some(WayStep::Start(request)) = way.steps.last() {
-            plan_flags.retain(|it| *it == "--edited-files" && !request.kind().replaces_software());
+            unused_plan_flags
+                .retain(|it| *it == "--edited-files" && !request.kind().replaces_software());
         }
-        unused.map(Consent::flag).chain(plan_flags.into_iter().map(str::to_owned)).collect()
+        unused.map(Consent::flag).chain(unused_plan_flags.into_iter().map(str::to_owned)).collect()
     }
 
     fn has(&self, consent: &Consent) -> bool {
@@ -176,13 +179,15 @@ impl<'a> Consents<'a> {
         Ok(())
     }
 
-    /// Succeeds once every risk of the way is accepted. It asks again only for a risk, or a failure
-    /// to clear, that is new. Returns whether it has waited for an answer.
+    /// Obtains consent to every risk of the way, by prompt or from flags. A later call asks again
+    /// only if the way has a new risk or note. Returns whether the operator was prompted.
     pub(super) fn obtain(&mut self, cluster: &ClusterId, way: &WayOut) -> Result<bool, Error> {
         if self.accepted.is_none() {
             self.check_unused_flags(way)?;
         }
-        if way.notes.iter().any(|it| !self.printed_notes.contains(it)) {
+        let has_new_note = way.notes.iter().any(|it| !self.printed_notes.contains(it));
+        if has_new_note {
+            // Earlier consent does not cover what the note says.
             self.withdraw();
         }
         for note in way.notes.iter().chain(&way.edits_note) {
@@ -244,15 +249,22 @@ impl<'a> Consents<'a> {
         answer.ok_or_else(|| Error::unconfirmed("nothing was started"))
     }
 
+    /// Checks that flags give all the consent that the way needs. The error lists the missing ones.
     fn check_flags(&self, cluster: &ClusterId, way: &WayOut, risks: &[&Risk]) -> Result<(), Error> {
         let unaccepted: Vec<&&Risk> =
             risks.iter().filter(|it| !self.args.has(&it.consent)).collect();
         let mut flags: Vec<String> = unaccepted.iter().map(|it| it.consent.flag()).collect();
         flags.dedup();
         let is_unconfirmed = way.kind == WayKind::Rollback && self.args.confirm.is_none();
-        flags.extend(is_unconfirmed.then(|| format!("--confirm {cluster}")));
-        flags.extend(self.reason.trim().is_empty().then(|| "--reason REASON".to_owned()));
-        flags.extend((!self.args.yes).then(|| "--yes".to_owned()));
+        if is_unconfirmed {
+            flags.push(format!("--confirm {cluster}"));
+        }
+        if self.reason.trim().is_empty() {
+            flags.push("--reason REASON".to_owned());
+        }
+        if !self.args.yes {
+            flags.push("--yes".to_owned());
+        }
         if flags.is_empty() {
             return Ok(());
         }

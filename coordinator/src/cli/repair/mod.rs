@@ -40,10 +40,10 @@ use crate::legacy::coordinators::{explain_missing_call, request_without_goals};
 const WAIT_MAX: Duration = Duration::from_mins(5);
 
 /// An abort may have to start nodes, and to read rows back.
-const ABORT_MAX: Duration = Duration::from_mins(30);
+const ABORT_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// A host agent that is connected confirms an acknowledgement at once.
-const CONFIRMATION_MAX: Duration = Duration::from_secs(20);
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -87,14 +87,13 @@ pub(crate) async fn run(client: &Client, args: &RepairArgs, output: Output) -> R
     };
     let mut repair =
         Repair { client, output, request, consents: Consents::new(&args.consents, output) };
-    let Some(id) =
-        repair.begin(args.way.or_else(|| args.to.as_ref().map(|_| WayKind::Fix))).await?
-    else {
+    let chosen = if args.to.is_some() { Some(WayKind::Fix) } else { args.way };
+    let Some(id) = repair.begin(chosen).await? else {
         return repair.print_remaining_work(args.way).await;
     };
 
     let exit = watch::run(client, Some(&id), args.verbose.then_some(1), true, output).await?;
-    // The last screen of the watch has what is left to do.
+    // Print the outcome only if the repair is over: the watch has shown any remaining work.
     if exit == Exit::Done {
         repair.request.probe = None;
         if let Some(ways_out) = repair.fetch_ways().await?.filter(|it| it.outcome != Outcome::Open)
@@ -143,7 +142,8 @@ struct Repair<'a> {
 }
 
 impl Repair<'_> {
-    /// Returns the rollout to watch, if there is one.
+    /// Attaches to a rollout that is under way, or else chooses a way out and takes it. Returns the
+    /// rollout to watch, if there is one.
     async fn begin(&mut self, chosen: Option<WayKind>) -> Result<Option<RolloutId>, Error> {
         if let Some(status) = self.unfinished_rollout().await? {
             if status.state == RolloutState::Aborting {
@@ -159,6 +159,7 @@ impl Repair<'_> {
         let Some(ways_out) = self.fetch_ways().await?.filter(|it| !it.ways.is_empty()) else {
             return Ok(None);
         };
+        // `probe` holds the chosen way: the coordinator probes the cluster and package for it.
         self.request.probe = match chosen {
             Some(kind) => self.is_due(&ways_out, kind)?.then_some(kind),
             None if ways_out.is_repair() => Some(
@@ -170,8 +171,8 @@ impl Repair<'_> {
         if self.request.probe.is_some() { self.take_way(&ways_out).await } else { Ok(None) }
     }
 
-    /// Whether a `--way` has anything to do. A script's fix or rollback is for failed hosts, and
-    /// reaches no others.
+    /// Whether a `--way` has anything to do. Without failed hosts, a fix or rollback would affect
+    /// the whole cluster, which is allowed only if the operator can be prompted.
     fn is_due(&self, ways_out: &WaysOut, kind: WayKind) -> Result<bool, Error> {
         let is_too_wide = matches!(kind, WayKind::Fix | WayKind::Forward | WayKind::Rollback)
             && ways_out.failed_hosts.is_empty()
@@ -188,6 +189,8 @@ impl Repair<'_> {
         }
     }
 
+    /// Reports a rollout that is already under way, and returns its ID for watching. Fails if the
+    /// chosen way cannot have started that rollout.
     async fn reattach(
         &self,
         status: RolloutStatus,
@@ -237,16 +240,17 @@ impl Repair<'_> {
         Some(item.text(WayOut::describe))
     }
 
-    /// Takes the first step of the chosen way, until a rollout runs or nothing is left.
+    /// Carries out the chosen way (`request.probe`). Each round fetches the way anew and takes its
+    /// first remaining step, until a rollout runs or no step is left.
     async fn take_way(&mut self, initial: &WaysOut) -> Result<Option<RolloutId>, Error> {
         self.output.print_note("Checking the cluster and its packages. This can take a minute.");
         let mut deadline = Instant::now() + WAIT_MAX;
         let mut last_sent = None;
-        // Without failed hosts, a way of the same name takes the whole cluster.
+        // A way chosen for failed hosts must end with them, or it would take the whole cluster.
         let takes_cluster =
             initial.failed_hosts.is_empty() || self.request.probe == Some(WayKind::Finish);
         let starts_no_rollout = matches!(self.request.probe, Some(WayKind::Retry | WayKind::Stop));
-        let mut is_over = false;
+        let mut has_taken_last_step = false;
         let mut may_clear_version = true;
         // What the operator saw at the last question, until a step is taken.
         let mut last_shown = self.consents.can_ask().then(|| initial.clone());
@@ -260,12 +264,12 @@ impl Repair<'_> {
             let is_open = |ways_out: &WaysOut| {
                 takes_cluster
                     || !ways_out.failed_hosts.is_empty()
-                    || ways_out.is_repair() && starts_no_rollout
+                    || (ways_out.is_repair() && starts_no_rollout)
             };
             let Some(current) = current.filter(is_open) else { return Ok(None) };
 
-            // The acknowledgement stands, even if the host agent of a left-down host is lost before
-            // it confirms.
+            // An acknowledged host may stay failed until its host agent confirms. Wait for that,
+            // instead of acknowledging again.
             if let Some(WayStep::AcknowledgeHost { host, .. }) = &last_sent
                 && current.failed_hosts.contains(host)
             {
@@ -280,11 +284,11 @@ impl Repair<'_> {
                 sleep(POLL_INTERVAL).await;
                 continue;
             }
-            if is_over {
+            if has_taken_last_step {
                 return Ok(None);
             }
 
-            let way = self.judged_way(initial, &current)?;
+            let way = self.require_chosen_way(initial, &current)?;
             if let Some(why) = &way.package_wait {
                 if Instant::now() > deadline {
                     let error =
@@ -295,7 +299,8 @@ impl Repair<'_> {
                 continue;
             }
 
-            if self.consents.obtain(&current.cluster, way)? {
+            let has_prompted = self.consents.obtain(&current.cluster, way)?;
+            if has_prompted {
                 last_shown = Some(current);
                 deadline = Instant::now() + WAIT_MAX;
                 continue;
@@ -304,8 +309,8 @@ impl Repair<'_> {
 
             let Some(step) = way.steps.first() else { return Ok(None) };
             last_sent = Some(step.clone());
-            is_over = way.steps.len() == 1 && !matches!(step, WayStep::Start(_));
-            // It never clears more than the operator was told.
+            has_taken_last_step = way.steps.len() == 1 && !matches!(step, WayStep::Start(_));
+            // Clear a failed version only if the way has announced that in every round.
             may_clear_version &= way
                 .steps
                 .iter()
@@ -328,14 +333,15 @@ impl Repair<'_> {
                     }
                     result => return result.map(Some),
                 },
-                WayStep::AcknowledgeHost { .. } => deadline = Instant::now() + CONFIRMATION_MAX,
+                WayStep::AcknowledgeHost { .. } => deadline = Instant::now() + CONFIRMATION_TIMEOUT,
                 WayStep::AcknowledgeLoss { .. } => {}
                 WayStep::AddPackage => return Ok(None),
             }
         }
     }
 
-    /// An answer counts only for the situation in which its question was asked.
+    /// Fails if the rollout or the remaining hosts have changed since the operator was asked.
+    /// Withdraws the consent if the title of the chosen way has changed.
     fn ensure_unchanged(
         &mut self,
         previous: &WaysOut,
@@ -359,9 +365,9 @@ impl Repair<'_> {
         Ok(())
     }
 
-    /// The chosen way as it is now, unless it cannot be taken. It stays with the version that the
-    /// operator has seen.
-    fn judged_way<'a>(
+    /// Finds the chosen way (`request.probe`) in `current`, and fails if it cannot be taken. Pins
+    /// the version of a fix, so that later rounds use the one that the operator has seen.
+    fn require_chosen_way<'a>(
         &mut self,
         initial: &WaysOut,
         current: &'a WaysOut,
@@ -408,7 +414,7 @@ impl Repair<'_> {
         Ok(way)
     }
 
-    /// `None` if the operator chooses nothing.
+    /// Shows the menu of ways, and prompts for one. `None` if the operator chooses nothing.
     fn choose(&self, options: &WaysOut) -> Result<Option<WayKind>, Error> {
         let text = ways_out::draw_menu(options, self.output.width());
         if !self.consents.can_ask() {
@@ -434,10 +440,11 @@ impl Repair<'_> {
             let numbered =
                 options.menu().find(|item| answer == item.number.to_string()).map(|item| item.way);
             let name = answer.trim_start_matches("--way").trim();
-            prompt = match numbered
-                .or_else(|| options.ways.iter().find(|way| name == way.kind.name()).map(Ok))
-            {
-                // The number stands for the goal, and a retry takes no new options.
+            let selected = numbered
+                .or_else(|| options.ways.iter().find(|way| name == way.kind.name()).map(Ok));
+            prompt = match selected {
+                // A number selects a goal. A retry cannot take plan flags, so use another way to
+                // that goal.
                 Some(Ok(way))
                     if way.kind == WayKind::Retry
                         && numbered.is_some()
@@ -509,7 +516,7 @@ impl Repair<'_> {
         self.output.print_note(&format!(
             "Ending rollout {id}. If this is interrupted, type the same command again."
         ));
-        let status = abort::wait_for_end(self.client, id, ABORT_MAX, |_| true).await?;
+        let status = abort::wait_for_end(self.client, id, ABORT_TIMEOUT, |_| true).await?;
         if status.state.is_final() {
             return Ok(());
         }
@@ -558,7 +565,8 @@ impl Repair<'_> {
             .await
     }
 
-    /// For a repair that has no rollout to watch.
+    /// Prints what is left to do, for a repair that has no rollout to watch. Fails if the cluster
+    /// is unknown, or a rollout still occupies it.
     async fn print_remaining_work(&mut self, chosen: Option<WayKind>) -> Result<Exit, Error> {
         let cluster = self.request.cluster.clone();
         let hosts = show::fetch_hosts(self.client).await?;

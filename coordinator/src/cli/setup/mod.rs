@@ -43,10 +43,10 @@ use crate::{
 pub(crate) use paths::print_dependents;
 
 /// A freshly started coordinator responds within a second or two.
-const STARTS_WITHIN: Duration = Duration::from_secs(20);
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The first join token is valid for an hour.
-const VALID_MS: u64 = 60 * 60 * 1_000;
+const TOKEN_VALIDITY_MS: u64 = 60 * 60 * 1_000;
 
 #[derive(Debug, Args)]
 pub(crate) struct SetupArgs {
@@ -181,7 +181,9 @@ fn join_group(
 ) -> Result<SetupResult, Error> {
     let peer = parse_join_address(peer)?;
     let token_file = args.token_file.as_deref();
-    token_file.and_then(Path::to_str).map_or(Ok(()), ensure_no_token)?;
+    if let Some(path) = token_file.and_then(Path::to_str) {
+        ensure_no_token(path)?;
+    }
     let token = command_line::read_token(token_file).map_err(|e| Error::usage(e.to_string()))?;
 
     let runtime = build_runtime()?;
@@ -296,7 +298,8 @@ fn store_credentials(
     let write_error = |e: io::Error| {
         Error::from_chain(Exit::Refused, &e).cause(format!("write into `{}`", folder.display()))
     };
-    if let Some(moved_to) = ClientConfig::set_aside(&folder, credentials.0).map_err(write_error)? {
+    let (ca, ..) = credentials;
+    if let Some(moved_to) = ClientConfig::set_aside(&folder, ca).map_err(write_error)? {
         output.print_note(&format!(
             "Your credentials for the other coordinators are now in `{}`. To use it in a shell: \
              `{}`",
@@ -360,7 +363,8 @@ fn finish(
             return add_to_group(&client, paths, setup, output).await;
         }
 
-        let token = crate::cli::joining::create_token(&client, "", false, VALID_MS).await?;
+        let token =
+            crate::cli::joining::create_token(&client, "", false, TOKEN_VALIDITY_MS).await?;
         let document = json!({
             "config": paths.config, "address": address, "id": setup.id, "started": true,
             "token": token.token, "until_ms": token.until_ms,
@@ -390,7 +394,7 @@ fn next_step(args: &SetupArgs, setup: &SetupResult) -> String {
 
 /// Waits until the new coordinator responds at its advertised address.
 async fn wait_until_reachable(client: &Client, address: &str, log: &str) -> Result<(), Error> {
-    let deadline = tokio::time::Instant::now() + STARTS_WITHIN;
+    let deadline = tokio::time::Instant::now() + START_TIMEOUT;
     let why = loop {
         match client.handshake(address).await {
             Ok(_) => return Ok(()),
@@ -472,7 +476,8 @@ fn report_existing(paths: &SetupPaths, args: &SetupArgs, output: Output) -> Resu
     };
 
     let join_hint = pending_join_hint(&config, greeting.as_ref());
-    if let Some(access) = access.clone().filter(|_| join_hint.is_some() && args.join.is_some()) {
+    let must_finish_join = join_hint.is_some() && args.join.is_some();
+    if must_finish_join && let Some(access) = access.clone() {
         // The first run was interrupted, or the other coordinators could not reach this machine
         // then.
         let client = Client::from_config(access.clone(), output)?;
@@ -557,7 +562,9 @@ fn pending_join_hint(
 
 /// Describes a requested option that was not applied because a coordinator already exists.
 fn ignored_option_note(args: &SetupArgs, config: &Config, answers: bool) -> Option<String> {
-    if let Some(others) = args.join.as_ref().filter(|_| !config.join) {
+    if let Some(others) = &args.join
+        && !config.join
+    {
         return Some(format!(
             "It did not join the coordinators at {others}: it is a group of its own. `grayfin \
              help coordinators.md` says more."
@@ -591,7 +598,7 @@ fn try_handshake(
 }
 
 /// Adds the coordinator's address to credentials that lack it, if none of their addresses responds:
-/// `advertise` was changed.
+/// `advertise` was changed. Returns the credentials, and whether they were updated.
 fn update_addresses(
     paths: &SetupPaths,
     access: ClientConfig,
@@ -666,8 +673,10 @@ fn ensure_credentials(
         result.unwrap_or(false)
     };
 
+    let needs_reissue =
+        |access: &ClientConfig| can_issue && (!is_valid(access) || is_revoked(access));
     let addresses = match stored {
-        Some(ours) if is_ours(&ours) && (!can_issue || is_valid(&ours) && !is_revoked(&ours)) => {
+        Some(ours) if is_ours(&ours) && !needs_reissue(&ours) => {
             return Ok(CallerCredentials::Kept(ours));
         }
         // A renewed certificate keeps the known coordinator addresses.

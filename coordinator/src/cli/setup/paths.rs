@@ -30,7 +30,7 @@ use crate::{
 const FORBIDDEN: &str = "dolphindb";
 
 /// Directories hidden from the service (`ProtectHome=`).
-const HIDDEN: [&str; 3] = ["/home", "/root", "/run/user"];
+const DIRS_HIDDEN_FROM_SERVICE: [&str; 3] = ["/home", "/root", "/run/user"];
 
 /// The paths of a coordinator's configuration, CA and data.
 #[derive(Debug, Clone)]
@@ -255,8 +255,8 @@ pub(super) fn service_executable(paths: &SetupPaths) -> Result<PathBuf, Error> {
         .hint("move `grayfin` to another directory, such as /usr/local/bin"));
     }
 
-    let is_hidden =
-        paths.service.is_some() && HIDDEN.iter().any(|folder| program.starts_with(folder));
+    let is_hidden = paths.service.is_some()
+        && DIRS_HIDDEN_FROM_SERVICE.iter().any(|folder| program.starts_with(folder));
     if is_hidden {
         return Err(Error::usage(format!(
             "a service cannot start `{path_text}`: it cannot see that directory"
@@ -276,14 +276,14 @@ const ROUTES: &str = "/proc/net/route";
 const NAME: &str = "/proc/sys/kernel/hostname";
 
 /// Determines the address to advertise: the given one, or one chosen at a prompt. A trial setup
-/// (`tries`) need not be reachable from other servers.
+/// need not be reachable from other servers.
 pub(super) fn choose_address(
     explicit: Option<&str>,
-    tries: bool,
+    is_trial: bool,
     output: Output,
 ) -> Result<String, Error> {
     let validate = |text: &str| {
-        if !tries {
+        if !is_trial {
             reject_localhost(text)?;
         }
         validate_address(text)
@@ -295,7 +295,7 @@ pub(super) fn choose_address(
 
     let ip = client::host_of(&address).parse::<IpAddr>().ok();
     let loopbacks = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
-    if !tries && ip.is_some_and(|it| loopbacks.contains(&it)) {
+    if !is_trial && ip.is_some_and(|it| loopbacks.contains(&it)) {
         output.print_note(&format!(
             "Only this machine can reach {address}; no other server can join."
         ));
@@ -309,7 +309,7 @@ fn prompt_for_address(validate: impl Fn(&str) -> Result<String, Error>) -> Resul
         return Err(missing_address_error(&candidates));
     }
 
-    // A machine without a network has none.
+    // A machine without a network has no candidate address.
     let first = candidates.first().map(String::as_str).unwrap_or_default();
     loop {
         let answer = command_line::prompt_with_default(&address_prompt(&candidates), first);

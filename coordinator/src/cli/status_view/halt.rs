@@ -62,7 +62,8 @@ pub(super) struct HaltScreen<'a> {
 }
 
 impl HaltScreen<'_> {
-    /// A narrower terminal gets the same detail, in more rows.
+    /// Draws the screen with the most detail that fits in `ROWS_MAX` rows at the standard width,
+    /// not counting the host table. A narrower terminal gets the same detail, in more rows.
     pub(super) fn draw(&self, layout: StatusLayout) -> Text {
         let causes = self.causes();
         let fits = |detail: &Detail| {
@@ -125,12 +126,21 @@ impl HaltScreen<'_> {
     ) {
         let id = self.id;
         let width = layout.width;
-        let mut slots = 0..detail.items_max;
-        let visible: Vec<_> =
-            causes.iter().filter(|(wait, _)| is_urgent(wait) || slots.next().is_some()).collect();
+        // Show every urgent cause, and up to `items_max` others.
+        let mut visible = Vec::new();
+        let mut free_slots = detail.items_max;
+        for (wait, cause) in causes {
+            if is_urgent(wait) {
+                visible.push((wait, cause));
+            } else if free_slots > 0 {
+                free_slots -= 1;
+                visible.push((wait, cause));
+            }
+        }
         let mut view = self.view.clone();
         view.unsent.truncate(detail.items_max);
-        let omitted = causes.len() - visible.len() + self.view.unsent.len() - view.unsent.len();
+        let omitted_notifications = self.view.unsent.len() - view.unsent.len();
+        let omitted = causes.len() - visible.len() + omitted_notifications;
 
         let lines_max = detail.cause_lines_max.saturating_mul(WIDTH).div_ceil(width.max(1));
         for (wait, cause) in &visible {
@@ -144,7 +154,9 @@ impl HaltScreen<'_> {
 
         out.blank_line();
         // The canary avoids a node that fails its clients, so its line would only mislead.
-        if self.view.waits.iter().all(|it| it.code != Code::ClientsAffected) {
+        let are_clients_affected =
+            self.view.waits.iter().any(|it| it.code == Code::ClientsAffected);
+        if !are_clients_affected {
             out.paragraph(Tone::Plain, "canary: ", &self.view.canary, width);
         }
         draw_traffic(out, &view, width);

@@ -43,7 +43,9 @@ impl Screen {
 
     fn draw(&mut self, text: &Text, size: TerminalSize, columns: usize, colour: bool) -> String {
         let mut out = String::new();
-        if self.columns > size.columns || self.wrapped_at.is_some_and(|it| it != size.columns) {
+        let is_rewrapped =
+            self.columns > size.columns || self.wrapped_at.is_some_and(|it| it != size.columns);
+        if is_rewrapped {
             // The terminal changed its width and rewrapped the block to an unknown number of lines:
             // scroll everything out of view.
             let lines = "\n".repeat(size.rows);

@@ -95,8 +95,8 @@ impl Process {
         Ok((if signalled { ToolExit::Signalled } else { ToolExit::Code(code) }, code))
     }
 
-    /// Errors are ignored: a process may have just exited, or run as another user. The turn stays
-    /// taken in any case.
+    /// Forwards a signal to the command and its descendants. Errors are ignored: a process may have
+    /// just exited, or run as another user. The turn stays taken in any case.
     fn forward(&self, signal: Signal) {
         let Some(pid) = self.child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())) else {
             return;
@@ -106,8 +106,8 @@ impl Process {
             return;
         };
 
-        // The terminal has sent these to the whole foreground group, and a second Ctrl-C means more
-        // to many tools.
+        // The terminal has already sent keyboard signals to the whole foreground group. Many tools
+        // take a second Ctrl-C as a forced stop.
         let is_from_keyboard = [Signal::INT, Signal::QUIT].contains(&signal);
         if is_from_keyboard && tcgetpgrp(terminal) == Ok(getpgrp()) {
             return;

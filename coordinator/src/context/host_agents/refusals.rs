@@ -137,7 +137,7 @@ impl Refusals {
 
         for (host, code, detail) in refusals {
             let existing = lines.iter_mut().find(|line| line.host == host);
-            // It has connected since.
+            // A refusal is outdated once the host agent has connected.
             if existing.as_ref().is_some_and(|line| line.connected) {
                 continue;
             }
@@ -230,6 +230,7 @@ fn describe_tls_rejection(
         Some(Identity::Coordinator(_) | Identity::Operator(_) | Identity::Viewer(_)) => {
             return None;
         }
+        // Report an anonymous client only if it keeps refusing this coordinator's certificate.
         None if client.reason != RejectionReason::RefusesUs || client.times < TRIES_MIN => {
             return None;
         }
@@ -237,13 +238,14 @@ fn describe_tls_rejection(
             .or_else(|| HostId::new(address.replace(':', "-")).ok())?,
     };
 
-    // The name is unverified: anybody can create a certificate with it.
     let reason = &client.reason;
-    let remedy =
-        match state.hosts.get(&host).filter(|_| matches!(reason, RejectionReason::Expired(_))) {
-            Some(enrolment) => renew_certificate_remedy(&host, enrolment.generation.0),
-            None => certificate_remedy(&host, config),
-        };
+    let is_expired = matches!(reason, RejectionReason::Expired(_));
+    let remedy = if is_expired && let Some(enrolment) = state.hosts.get(&host) {
+        renew_certificate_remedy(&host, enrolment.generation.0)
+    } else {
+        certificate_remedy(&host, config)
+    };
+    // The name is unverified: anybody can create a certificate with it.
     let summary = if client.who.is_some() {
         format!("somebody at {address} calls itself {host}, but {reason}")
     } else {

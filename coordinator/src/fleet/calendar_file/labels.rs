@@ -120,8 +120,8 @@ pub(super) fn title_kind(title: &str) -> Option<DayKind> {
         .filter(|it| *it == DayKind::Closed || words.has(TRADING_DAYS) && !words.has("日历"))
 }
 
-/// What each value of a column says about its day. `rows` counts also those that leave it empty,
-/// and `expected` is what the file is given as.
+/// Returns the kind of day that each value of a column indicates, if any. `values` are the
+/// non-empty cells, `rows` counts all rows, and `expected` is the kind that the file should list.
 pub(super) fn column_kinds(
     title: &str,
     values: &[&str],
@@ -135,7 +135,7 @@ pub(super) fn column_kinds(
     let has_only_flags =
         values.iter().all(|value| parse_flag(value).is_some() || header_kind(value).is_some());
     let is_mixed = flags.contains(&true) && flags.contains(&false);
-    // A single note may name a festival on which the market trades.
+    // Festivals mean closed days only if every row names one: the market trades on some festivals.
     let lists_festivals = values.len() == rows
         && !header.has(ELSEWHERE)
         && values.iter().all(|value| Words::new(value).is_festival());
@@ -145,8 +145,10 @@ pub(super) fn column_kinds(
         match (parse_flag(value), column_kind) {
             (Some(flag), Some(column_kind)) => Some(column_kind.if_flag(flag)),
             // Exchanges publish calendars with every day, and a flag for those that trade.
-            (Some(flag), None) => (has_only_flags && (is_mixed || expected == DayKind::Trading))
-                .then(|| DayKind::Trading.if_flag(flag)),
+            (Some(flag), None) => {
+                let is_trading_flag = has_only_flags && (is_mixed || expected == DayKind::Trading);
+                is_trading_flag.then(|| DayKind::Trading.if_flag(flag))
+            }
             (None, _) if is_one_of(BLANK, value) => None,
             (None, _) => words.kind().or_else(|| {
                 let names_holiday = column_kind == Some(DayKind::Closed) && !words.has(ELSEWHERE);

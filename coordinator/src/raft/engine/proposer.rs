@@ -32,7 +32,7 @@ pub(crate) struct Proposer {
 }
 
 impl Proposer {
-    /// Starts the task.
+    /// Starts the task that writes queued proposals to the Raft log in batches.
     pub(crate) fn start(raft: Raft) -> Self {
         let (queue, mut receiver) = mpsc::channel::<QueuedProposal>(QUEUE);
         tokio::spawn(async move {
@@ -64,12 +64,17 @@ impl Proposer {
 /// Takes the commands for one entry. Many queue up when host agents reconnect after a while and
 /// send their reports.
 pub(super) fn take_batch(proposals: &mut Vec<QueuedProposal>) -> (Vec<StampedCmd>, Vec<Responder>) {
-    let mut count = 0;
-    let fitting = proposals.iter().take_while(|(commands, _)| {
-        count += commands.len();
-        count <= BATCH_MAX
-    });
-    let batch_len = fitting.count().max(1);
+    let mut command_count = 0;
+    let mut fitting_proposals: usize = 0;
+    for (commands, _) in &*proposals {
+        command_count += commands.len();
+        if command_count > BATCH_MAX {
+            break;
+        }
+        fitting_proposals += 1;
+    }
+    // An oversized proposal forms a batch of its own.
+    let batch_len = fitting_proposals.max(1);
 
     let mut commands = Vec::new();
     let mut responders = Vec::new();

@@ -67,8 +67,8 @@ pub(crate) fn remove_mark(dir: &Path) -> Result<(), Error> {
 }
 
 impl OpenMarker {
-    /// Opens the mark and compares it with what the database holds: the term of its vote, and the
-    /// index after its last entry.
+    /// Opens the mark, a file that records how far the log was written. Fails if the database is
+    /// behind it. `term` is the term of the database's vote, `end` the index after its last entry.
     pub(crate) fn open(dir: &Path, instance: &str, term: u64, end: u64) -> Result<Self, Error> {
         let path = dir.join(MARK_NAME);
         let folder_error = |source| Error::Folder { folder: dir.to_owned(), source };
@@ -156,6 +156,7 @@ pub(super) fn decode_mark(bytes: &[u8], instance: u32) -> Result<DurableLogState
         return Ok(DurableLogState::default());
     }
 
+    // Byte offsets: the magic is at 0, the instance at 8, the term at 12 and the end at 20.
     let read_u64 = |offset: usize| -> Option<u64> {
         Some(u64::from_le_bytes(bytes.get(offset..offset.checked_add(8)?)?.try_into().ok()?))
     };
@@ -175,6 +176,7 @@ pub(super) fn decode_mark(bytes: &[u8], instance: u32) -> Result<DurableLogState
     Err("its checksum does not match")
 }
 
+/// Fails if the database lacks log entries or a vote that the mark records as written.
 fn check_against_mark(
     dir: &Path,
     recorded: DurableLogState,

@@ -104,6 +104,8 @@ pub fn compatibility_between(from: &DdbVersion, to: &DdbVersion) -> Compatibilit
     Compatibility { evidence, ..published }
 }
 
+/// The vendor's level for a path: the lowest level of its steps. A step without a known level makes
+/// the result unknown, unless another step has level 1.
 fn published_compatibility(from: &DdbVersion, to: &DdbVersion) -> Compatibility {
     if from.release() == to.release() {
         let patch = from.patch() != to.patch();

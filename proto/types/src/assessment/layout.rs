@@ -63,7 +63,8 @@ impl Layout<'_> {
         );
 
         // A cluster without high availability does not list its controller.
-        if controllers.len() <= 1 && !self.nodes.is_empty() || self.is_single_node {
+        let has_one_controller = controllers.len() <= 1 && !self.nodes.is_empty();
+        if has_one_controller || self.is_single_node {
             let what = "this site has one controller, or is a single node".to_owned();
             return Some(Risk { what, ..risk });
         }

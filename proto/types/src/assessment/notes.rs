@@ -153,7 +153,7 @@ pub fn assess(
         }
 
         let is_unclear = affected.iter().all(|(verdict, ..)| *verdict == VersionVerdict::Unclear);
-        // What no page confirms for these versions holds no rollout back.
+        // A fault that the vendor does not confirm for these versions must not block a rollout.
         let known_severity = match entry.severity {
             Severity::Blocks if is_unclear => Severity::Risk,
             Severity::Blocks | Severity::Unknown | Severity::Risk | Severity::Note => {
@@ -161,20 +161,17 @@ pub fn assess(
             }
         };
 
-        let mut only_if = Vec::new();
-        let (severity, mut evidence) = match settings.match_note(entry) {
+        let is_downgraded = known_severity != entry.severity;
+        let (severity, mut evidence, only_if) = match settings.match_note(entry) {
             ConditionMatch::No => continue,
-            ConditionMatch::Unreported if known_severity != entry.severity => continue,
+            ConditionMatch::Unreported if is_downgraded => continue,
             ConditionMatch::Unreported => {
                 unassessed.push(entry);
                 continue;
             }
-            ConditionMatch::OnlyIf(conditions) => {
-                only_if = conditions;
-                (known_severity, Vec::new())
-            }
-            ConditionMatch::Yes(evidence) => (known_severity, evidence),
-            ConditionMatch::Unknown(evidence) => (Severity::Unknown, evidence),
+            ConditionMatch::OnlyIf(conditions) => (known_severity, Vec::new(), conditions),
+            ConditionMatch::Yes(evidence) => (known_severity, evidence, Vec::new()),
+            ConditionMatch::Unknown(evidence) => (Severity::Unknown, evidence, Vec::new()),
         };
         if evidence.is_empty() {
             evidence = affected

@@ -80,16 +80,18 @@ pub fn assess(
     }
     risks.sort_by_key(|it| (it.severity, !it.only_if.is_empty()));
 
+    let may_need_kill = can_roll && stop_faults(&risks).any(|it| !it.only_if.is_empty());
     let is_open = |it: &Risk| it.severity <= Severity::Unknown && !it.is_blocking();
     Ok(OfflineAssessment {
         from: vec![from.clone()],
         to: to.clone(),
         can_roll,
         waivers: if can_roll { waivers(&compatibility, &risks) } else { Vec::new() },
-        possible_waivers: Vec::from_iter(
-            (can_roll && stop_faults(&risks).any(|it| !it.only_if.is_empty()))
-                .then(|| KILL_CONTROLLERS.to_owned()),
-        ),
+        possible_waivers: if may_need_kill {
+            vec![KILL_CONTROLLERS.to_owned()]
+        } else {
+            Vec::new()
+        },
         has_rollback: can_roll && is_same_release(from, to),
         complete: !risks.iter().any(is_open),
         last_read: last_read(to),

@@ -49,7 +49,8 @@ fn rollback_conditions(level: Option<u8>) -> Option<String> {
     ))
 }
 
-/// `is_proven` is whether another cluster of the site has done it.
+/// The risk that no rolling upgrade is promised for these versions. `is_proven` says that another
+/// cluster of the site has completed the same upgrade.
 pub fn no_rolling_promised(level: Option<u8>, is_proven: bool) -> Option<Risk> {
     let conditions = rollback_conditions(level)?;
     let what = if level.is_some() {
@@ -82,8 +83,8 @@ pub fn way_back_needs_outage(level: Option<u8>) -> Option<Risk> {
     )
 }
 
-/// An unread release is unknown. An unread patch is only noted: each new one would hold scripts
-/// back.
+/// The risk that Grayfin lacks the target's release notes. If only a patch's notes are missing, the
+/// severity is `Note`: otherwise every new patch would stop users' scripts.
 pub fn unread_notes(to: &DdbVersion) -> Option<Risk> {
     let extent = match last_read(to) {
         Some(last) if to.numbers() <= last.numbers() => return None,

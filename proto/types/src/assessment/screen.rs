@@ -28,7 +28,7 @@ pub fn upgrade_path(from: &[DdbVersion], to: &DdbVersion) -> String {
     format!("{from} to {to}")
 }
 
-/// All between the heading and the conclusion.
+/// The lines of an assessment between its heading and its conclusion.
 pub fn details(
     compatibility: &Compatibility,
     last_read: Option<&DdbVersion>,

@@ -127,6 +127,8 @@ impl<'a> ClusterNodeSettings<'a> {
         let mut open_conditions = Vec::new();
         for condition in &entry.when {
             let (matching, uncertain) = self.evaluate_condition(condition);
+            // Nodes whose settings were not read could still refute "unset everywhere", or meet a
+            // condition that no other node meets.
             let needs_more_nodes = if condition.is == SettingPredicate::UnsetEverywhere {
                 matching.len() == self.readers(condition).count()
             } else {
@@ -168,7 +170,8 @@ impl<'a> ClusterNodeSettings<'a> {
                 |key: &str| self.effective_value(node, key).map(|setting| setting.value.clone());
             match condition.evaluate(&get_setting) {
                 ConditionResult::No if condition.is == SettingPredicate::UnsetEverywhere => {
-                    return Default::default();
+                    // One node that has the setting refutes this condition for all nodes.
+                    return (Vec::new(), Vec::new());
                 }
                 ConditionResult::No => {}
                 ConditionResult::Yes => matching.push(self.evidence(node, condition)),

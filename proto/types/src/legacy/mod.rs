@@ -149,8 +149,8 @@ impl Reason {
 }
 
 impl Finding {
-    /// Why a check that holds nothing back has not passed either. Only its note tells: with a new
-    /// field, older clients would find the hash of its event wrong.
+    /// Why this check was not judged, or `None` if it was. The answer is read from the note,
+    /// because a new field would make older clients compute a wrong hash for the event.
     ///
     /// Needed up to format 16.
     pub fn why_unjudged<'a>(&'a self, siblings: &'a [Self]) -> Option<&'a str> {

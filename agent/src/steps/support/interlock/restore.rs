@@ -71,11 +71,11 @@ pub fn restore_in_place(
             |previous| previous.held_before,
         ),
     };
-    if interrupted
-        .is_some_and(|previous| previous.parts.iter().any(|part| !marker.parts.contains(part)))
-    {
+    let omits_interrupted_part = interrupted
+        .is_some_and(|previous| previous.parts.iter().any(|part| !marker.parts.contains(part)));
+    if omits_interrupted_part {
         ctx.discard(&copies)?;
-        // Its error names the parts and the command.
+        // This call fails, and names the command that completes the interrupted restore.
         return interlock.ensure_no_partial_restore().map(|()| Vec::new());
     }
 

@@ -129,6 +129,7 @@ pub(in crate::steps) fn apply(
     each: &mut dyn FnMut(usize) -> bool,
 ) -> Result<(), OperationError> {
     let mut index = 0;
+    // The first pass creates directories and retires old files. The second places the new files.
     for is_placing in [false, true] {
         let mut dirty_dirs = DirtyDirs::default();
         let wave = operations.iter().filter(|o| matches!(o, Operation::Place { .. }) == is_placing);
@@ -145,6 +146,7 @@ pub(in crate::steps) fn apply(
     Ok(())
 }
 
+/// Applies one operation. If an earlier run has applied it, only marks its directories for syncing.
 fn apply_one(
     disk: &dyn Disk,
     paths: &UpgradePaths,
@@ -213,6 +215,7 @@ pub(in crate::steps) fn roll_back(
     operations: &[Operation],
 ) -> Result<(), OperationError> {
     let never_placed = unretired_paths(paths, operations)?;
+    // The first pass takes the new files out. The second undoes the other operations.
     for is_placing in [true, false] {
         let mut dirty_dirs = DirtyDirs::default();
         for operation in operations.iter().rev() {
@@ -248,6 +251,7 @@ fn unretired_paths<'a>(
     Ok(unretired)
 }
 
+/// Undoes one operation. If there is nothing to undo, only marks its directories for syncing.
 fn undo_one(
     disk: &dyn Disk,
     paths: &UpgradePaths,

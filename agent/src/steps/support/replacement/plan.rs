@@ -176,6 +176,8 @@ impl DiffInput<'_> {
         Some(path.to_path_buf())
     }
 
+    /// Adds the operations that install one package entry, unless it is installed already. A file
+    /// that replaces another takes over its attributes, except for the modification time.
     fn plan_entry(
         &self,
         path: &Path,
@@ -211,7 +213,8 @@ impl DiffInput<'_> {
                 }
 
                 if *path == *self.paths.executable {
-                    attributes.mode |= 0o111 & (attributes.mode >> 2 | 0o100);
+                    // The owner, and everybody who may read the file, may execute it.
+                    attributes.mode |= 0o111 & ((attributes.mode >> 2) | 0o100);
                 }
                 diff.operations.push(Operation::Place {
                     path: encode_path(path),
@@ -244,6 +247,7 @@ impl DiffInput<'_> {
         metadata: &Metadata,
         sha256: &String,
     ) -> Result<bool, FilesError> {
+        // Compare by the faster BLAKE3 if that digest of the same content is known.
         let blake3 = self.quick.get(sha256);
         let expected = blake3.unwrap_or(sha256);
         let stamp = FileStamp::from_metadata(metadata);
@@ -280,7 +284,7 @@ impl DiffInput<'_> {
                 || path.parent().is_some_and(|folder| !package_paths.contains(folder))
         };
 
-        // It may be a link to another disk.
+        // The server directory may be a link to another disk.
         let server = self
             .paths
             .server
@@ -289,7 +293,9 @@ impl DiffInput<'_> {
         for entry in crate::files::walk(&server, &is_skipped)? {
             let path = entry.relative;
             let is_site_dir = entry.metadata.is_dir() && !package_paths.contains(&*path);
-            if !(entry.metadata.is_file() || is_site_dir) || new_names.contains(&path) {
+            let is_leftover =
+                (entry.metadata.is_file() || is_site_dir) && !new_names.contains(&path);
+            if !is_leftover {
                 continue;
             }
 
@@ -325,14 +331,20 @@ impl DiffInput<'_> {
                 .link_target()
                 .is_ok_and(|target| is_contained_link(path, &target));
 
-        Ok(match () {
-            () if is_vendors_link => None,
-            () if metadata.file_type().is_symlink() => Some("a link"),
-            () if self.is_other_volume(path, &metadata)? => Some("a mount"),
-            () if is_dir && !wants_dir => Some("a directory"),
-            () if !is_dir && wants_dir => Some("a file in place of a directory"),
-            () if !is_dir && !metadata.is_file() => Some("no regular file"),
-            () => None,
+        Ok(if is_vendors_link {
+            None
+        } else if metadata.file_type().is_symlink() {
+            Some("a link")
+        } else if self.is_other_volume(path, &metadata)? {
+            Some("a mount")
+        } else if is_dir && !wants_dir {
+            Some("a directory")
+        } else if !is_dir && wants_dir {
+            Some("a file in place of a directory")
+        } else if !is_dir && !metadata.is_file() {
+            Some("no regular file")
+        } else {
+            None
         })
     }
 
@@ -409,7 +421,7 @@ pub(in crate::steps) fn expected_entries(
         .filter_map(|entry| {
             let relative = entry.relative_path()?;
             let path = relative.strip_prefix(TOP).ok()?.to_path_buf();
-            let is_excluded = NEVER.iter().any(|is_excluded| path.starts_with(is_excluded));
+            let is_excluded = NEVER.iter().any(|excluded| path.starts_with(excluded));
             if is_excluded || skipped_paths.contains(&encode_path(&path)) {
                 return None;
             }

@@ -35,10 +35,10 @@ use crate::{
 /// How long a node's process may take to appear after its start command has exited without an
 /// error. The vendor's scripts return immediately and the process is their child; others delegate
 /// the start. A second start meanwhile could bring up two nodes on the same files.
-const APPEAR: Duration = Duration::from_secs(30);
+const PROCESS_APPEAR_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Interval between probes of whether a node's port is free.
-const PORT_PAUSE: Duration = Duration::from_secs(1);
+const PORT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How the wait for a starting node ended.
 enum WaitOutcome {
@@ -101,7 +101,7 @@ pub(super) async fn start_with_retries(
     let mut attempt = 1_u32;
 
     loop {
-        // Checked before the process: a command that has just exited has spawned it by then.
+        // Check the start command first: if it has just exited, the node's process exists by now.
         let pending = pending_start(ctx, spec, command.as_ref()).await?;
         let mut launch_error = None;
         if find_node_process(host, ctx, &spec.spec).await?.is_none() && pending.is_none() {
@@ -145,7 +145,10 @@ pub(super) async fn start_with_retries(
 
         let port_owner = find_port_owner(ctx, &spec.spec).await?;
         let remaining = schedule.remaining(ctx, port_owner.is_some());
-        let why = port_owner.iter().fold(why, |why, owner| format!("{why}; {owner}"));
+        let why = match &port_owner {
+            Some(owner) => format!("{why}; {owner}"),
+            None => why,
+        };
         if remaining.is_zero() && attempt >= min_attempts {
             let text = format!("`{alias}` did not start in {attempt} attempts; the last: {why}");
             return Err(StepError::new(start_failure_code(port_owner.is_some()), text));
@@ -167,7 +170,7 @@ async fn wait_before_retry(
     let deadline = ctx.now() + pause;
     while ctx.now() < deadline {
         let remaining = deadline.duration_since(ctx.now());
-        ctx.with_deadline(tokio::time::sleep(remaining.min(PORT_PAUSE))).await?;
+        ctx.with_deadline(tokio::time::sleep(remaining.min(PORT_POLL_INTERVAL))).await?;
         if is_port_taken && find_port_owner(ctx, &spec.spec).await?.is_none() {
             break;
         }
@@ -175,6 +178,7 @@ async fn wait_before_retry(
     Ok(())
 }
 
+/// Polls a starting node until it responds, its start fails, or `limit` has passed.
 async fn wait_until_responsive(
     host: &HostSteps,
     ctx: &Context,
@@ -204,10 +208,12 @@ async fn wait_until_responsive(
                 last_process = Some(process.clone());
                 let report =
                     ctx.with_deadline(host.nodes(ctx).probe_node(ctx, &node, marks)).await?;
-                // Step `join` evaluates the responses, and waits for data nodes.
+                // Only a controller must finish starting here. Step `join` waits for the rest.
                 let is_up = spec.spec.role != NodeRole::Controller || has_started(&report);
+                if report.answered && is_up {
+                    return Ok(WaitOutcome::Answers);
+                }
                 match &report.version {
-                    _ if report.answered && is_up => return Ok(WaitOutcome::Answers),
                     Observed::Unknown(text) if !report.answered => why.clone_from(text),
                     Observed::Known(_) | Observed::Unknown(_) => {
                         "it is not ready yet".clone_into(&mut why);
@@ -228,10 +234,13 @@ async fn wait_until_responsive(
                         "its start command ended with an error".to_owned(),
                     ));
                 }
-                None if last_pending_at.elapsed() > APPEAR || has_failed(ctx, &node) => {
+                None if last_pending_at.elapsed() > PROCESS_APPEAR_TIMEOUT
+                    || has_failed(ctx, &node) =>
+                {
                     return Ok(WaitOutcome::Died("no process of it appeared".to_owned()));
                 }
-                None if !std::mem::replace(&mut is_reported, true) => {
+                None if !is_reported => {
+                    is_reported = true;
                     // Something else may still start the node. But its log may already show why
                     // that will fail.
                     let excerpt = log_excerpt(host, ctx, &spec.spec).await;

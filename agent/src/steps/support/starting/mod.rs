@@ -61,23 +61,23 @@ pub(in crate::steps) fn environment_file(ctx: &Context, alias: &NodeAlias) -> Pa
 
 /// Interval between requests to the leader to start nodes that have not appeared, if it may have
 /// accepted the first. The DolphinDB agent has to connect first, which takes a heartbeat or two.
-const ASK_AGAIN: Duration = Duration::from_secs(3);
+const REQUEST_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Minimum retry interval if the request was rejected, because there is no leader or the agent is
 /// not connected yet. A node that was started despite the rejection has a process by then.
-const NOT_TAKEN_AGAIN: Duration = Duration::from_millis(20);
+const REJECTED_DELAY_MIN: Duration = Duration::from_millis(20);
 
-/// Above the minimum, the interval is the elapsed time divided by this, up to [`ASK_AGAIN`]. It is
-/// a quarter of that once a node of this host has written to its log, as when it has found the
-/// leader.
-const NOT_TAKEN_PART: u32 = 8;
+/// Above the minimum, the interval is elapsed time divided by this, up to [`REQUEST_INTERVAL`].
+/// It is a quarter of that once a node of this host has written to its log, as when it has found
+/// the leader.
+const REJECTED_DELAY_DIVISOR: u32 = 8;
 
 /// A node that has been alive this long has bound its port, though it may load for long before it
 /// responds. A node whose port is in use exits almost immediately.
-const SETTLED: Duration = Duration::from_secs(5);
+const STABLE_UPTIME: Duration = Duration::from_secs(5);
 
 /// How long data nodes stay down while their controller's temporary settings cannot be reapplied.
-const SET_AGAIN_MAX: Duration = Duration::from_secs(30);
+const REAPPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Whether a node runs the currently installed executable.
 pub(in crate::steps) fn runs_installed_executable(ctx: &Context, node: &LocalNode) -> bool {
@@ -119,8 +119,8 @@ pub(in crate::steps) async fn start_controlling_nodes(
         return start_agents.await;
     };
     reapply_settings(ctx, &controller.spec.alias).await?;
-    // Once a controller responds, the metadata have changed anyway. Writing the intent here spares
-    // the data nodes, which come next, the wait for it.
+    // A controller that responds has changed the metadata already, so the intent to start the data
+    // nodes can be written now. They then need not wait for that write.
     let (intent_result, start_result) = tokio::join!(record_start_intent(ctx), start_agents);
     intent_result.and(start_result)
 }
@@ -129,7 +129,7 @@ pub(in crate::steps) async fn start_controlling_nodes(
 /// keep it from starting nodes. They are reapplied before anything else on the host runs. If that
 /// fails, the data nodes are delayed only for a limited time: they matter more.
 async fn reapply_settings(ctx: &Context, alias: &NodeAlias) -> Result<(), StepError> {
-    let deadline = ctx.now() + SET_AGAIN_MAX.min(ctx.remaining() / 4);
+    let deadline = ctx.now() + REAPPLY_TIMEOUT.min(ctx.remaining() / 4);
     let mut poller = Poller::default();
     loop {
         let why = match ctx.with_deadline(timeout_at(deadline, ctx.reapply_settings())).await? {
@@ -200,9 +200,9 @@ pub(in crate::steps) async fn start_worker_nodes(
     // Concurrently: each may load for minutes.
     let mut tasks = JoinSet::new();
     for launch in by_unit {
-        let (steps, ctx, launch, marks) =
+        let (host, ctx, launch, marks) =
             (host.clone(), ctx.clone(), launch.clone(), log_marks(ctx)?);
-        let start = async move { start_with_retries(&steps, &ctx, &launch, &marks).await };
+        let start = async move { start_with_retries(&host, &ctx, &launch, &marks).await };
         tasks.spawn(allow_blocking(start.in_current_span()));
     }
 
@@ -236,6 +236,7 @@ pub(in crate::steps) async fn blame_login(
     failure.map_or(error, |why| StepError::new(Code::CredentialsRefused, why))
 }
 
+/// Asks the leading controller to start the nodes, and repeats the request until all of them run.
 /// `accepted` counts the requests that the leader has accepted.
 async fn start_through_leader(
     host: &HostSteps,
@@ -247,9 +248,10 @@ async fn start_through_leader(
     let deadline = ctx.now() + limit;
     let mut progress = StartProgress::new(ctx, limit);
     let mut requested_at: Option<Instant> = None;
-    let mut delay = ASK_AGAIN;
-    let mut delay_after_log = ASK_AGAIN;
-    let mut backoff = ASK_AGAIN;
+    // The wait before the next request. It becomes `delay_after_log` once a node writes to its log.
+    let mut delay = REQUEST_INTERVAL;
+    let mut delay_after_log = REQUEST_INTERVAL;
+    let mut backoff = REQUEST_INTERVAL;
     let min_attempts = ctx.plan().policy.start_attempts.max(1);
     let mut schedule = RetrySchedule::new(ctx, limit);
     let mut why = String::new();
@@ -260,12 +262,16 @@ async fn start_through_leader(
         let (mut missing, mut running) = (Vec::new(), Vec::new());
         for spec in specs {
             let node = local_node(host, ctx, spec).await?;
-            if live_process(&node)?.is_none() { &mut missing } else { &mut running }.push(node);
+            if live_process(&node)?.is_none() {
+                missing.push(node);
+            } else {
+                running.push(node);
+            }
         }
 
         if missing.is_empty() {
             let since = *up_since.get_or_insert_with(|| ctx.now());
-            if are_all_responsive(host, ctx, &running).await? || since.elapsed() >= SETTLED {
+            if are_all_responsive(host, ctx, &running).await? || since.elapsed() >= STABLE_UPTIME {
                 specs.iter().for_each(|spec| ctx.report_node(&spec.alias, node_state::STARTED));
                 return Ok(());
             }
@@ -295,7 +301,7 @@ async fn start_through_leader(
                     remaining,
                 );
             }
-            backoff = schedule.next_delay().max(ASK_AGAIN);
+            backoff = schedule.next_delay().max(REQUEST_INTERVAL);
         }
 
         if is_due {
@@ -307,36 +313,33 @@ async fn start_through_leader(
             }
 
             let to_start: Vec<NodeSpec> = missing.iter().map(|node| node.spec.clone()).collect();
-            (why, delay, delay_after_log) = match ctx
-                .with_deadline(host.nodes(ctx).request_start(ctx, &to_start))
-                .await?
-            {
+            match ctx.with_deadline(host.nodes(ctx).request_start(ctx, &to_start)).await? {
                 StartRequestOutcome::Accepted => {
                     *accepted += 1;
-                    ("; the leading controller accepted the request".to_owned(), backoff, backoff)
+                    "; the leading controller accepted the request".clone_into(&mut why);
+                    delay = backoff;
+                    delay_after_log = backoff;
                 }
                 StartRequestOutcome::Rejected(text) => {
-                    let pause = (progress.started_at.elapsed() / NOT_TAKEN_PART).min(ASK_AGAIN);
-                    let [delay, delay_after_log] =
-                        [pause, pause / 4].map(|it| it.max(NOT_TAKEN_AGAIN));
-                    (
-                        format!("; the leading controller refused the request: {text}"),
-                        delay,
-                        delay_after_log,
-                    )
+                    let pause = (progress.started_at.elapsed() / REJECTED_DELAY_DIVISOR)
+                        .min(REQUEST_INTERVAL);
+                    why = format!("; the leading controller refused the request: {text}");
+                    delay = pause.max(REJECTED_DELAY_MIN);
+                    delay_after_log = (pause / 4).max(REJECTED_DELAY_MIN);
                 }
-                StartRequestOutcome::Unknown(text) => (
-                    format!("; the leading controller did not answer the request: {text}"),
-                    ASK_AGAIN,
-                    ASK_AGAIN,
-                ),
-            };
+                StartRequestOutcome::Unknown(text) => {
+                    why = format!("; the leading controller did not answer the request: {text}");
+                    delay = REQUEST_INTERVAL;
+                    delay_after_log = REQUEST_INTERVAL;
+                }
+            }
             requested_at = Some(ctx.now());
             poller.reset();
         }
 
         progress.report_if_due(ctx, missing.iter().map(|node| (node, "it has no process yet")));
-        if poller.pause(ctx).await? {
+        let was_log_written = poller.pause(ctx).await?;
+        if was_log_written {
             delay = delay_after_log;
         }
     }
@@ -406,8 +409,7 @@ pub(in crate::steps) async fn wait_for_old_version(
 ) -> Result<StepSummary, StepError> {
     let mut poller = host.log_poller(ctx).await?;
     let mut progress = StartProgress::new(ctx, ctx.remaining());
-    // With replaced files, the undo has got here only because an operator has brought every node
-    // up.
+    // If the files were replaced, an undo gets this far only after an operator started every node.
     let is_started_by_hand = ctx.run_blocking(ensure_unchanged).await.is_err();
 
     loop {
@@ -425,15 +427,15 @@ pub(in crate::steps) async fn wait_for_old_version(
             let report =
                 ctx.with_deadline(host.nodes(ctx).probe_node(ctx, &node, &Value::Null)).await?;
             let alias = &node.spec.alias;
+            if let Observed::Known(version) = &report.version
+                && let Some(old_version) = &ctx.host_plan().from
+                && !is_version_match(version, old_version)
+                && !is_started_by_hand
+            {
+                let text = format!("`{alias}` answers with {version} after the undo");
+                return Err(StepError::new(Code::UndoFailed, text));
+            }
             match (&report.version, &report.ready) {
-                (Observed::Known(version), _)
-                    if ctx.host_plan().from.as_ref().is_some_and(|from| {
-                        !is_version_match(version, from) && !is_started_by_hand
-                    }) =>
-                {
-                    let text = format!("`{alias}` answers with {version} after the undo");
-                    return Err(StepError::new(Code::UndoFailed, text));
-                }
                 (Observed::Known(_), Observed::Known(true)) => {}
                 (Observed::Known(_), Observed::Known(false)) => {
                     waiting.push((node, "it is not ready".to_owned()));

@@ -67,27 +67,27 @@ impl Applier<'_> {
         Response::Done
     }
 
-    /// Called when a rollout succeeds.
+    /// Clears the failures of a version once a successful upgrade has proven it in the cluster.
     pub(super) fn clear_proven_version(&mut self, id: &RolloutId) {
-        let is_proven = |rollout: &&Rollout| {
-            let mut failed_hosts = self.state.failed_hosts(&rollout.cluster);
-            rollout.has_proven_version
-                && !failed_hosts.any(|host| host.failure.is_of(&rollout.plan.target))
-        };
-        if let Some(rollout) = self
-            .state
-            .rollouts
-            .get(id)
-            .filter(|it| it.plan.kind().is_upgrade() && !it.plan.is_repair())
-            .filter(|it| is_proven(it) || !self.is_after_format_14())
-            && let Some(failures) = self.state.failures.get_mut(&rollout.cluster)
-        {
+        let Some(rollout) = self.state.rollouts.get(id) else { return };
+        if !rollout.plan.kind().is_upgrade() || rollout.plan.is_repair() {
+            return;
+        }
+
+        let is_proven = rollout.has_proven_version
+            && !self
+                .state
+                .failed_hosts(&rollout.cluster)
+                .any(|host| host.failure.is_of(&rollout.plan.target));
+        let may_clear = is_proven || !self.is_after_format_14();
+        if may_clear && let Some(failures) = self.state.failures.get_mut(&rollout.cluster) {
             failures.versions.retain(|failure| !failure.is_of(&rollout.plan.target));
             self.drop_empty_failures();
         }
     }
 
-    /// Clears a host in one cluster, or in all of its machine.
+    /// Acknowledges a host's failure in `only_cluster`, or in all of its clusters. A host that was
+    /// left down keeps its record for now, and its host agent gets an `Acknowledge` order.
     pub(crate) fn acknowledge_host(
         &mut self,
         control: &Control,
@@ -111,7 +111,7 @@ impl Applier<'_> {
                 |cluster| format!("`{host}` is not a failed host of `{cluster}`"),
             ));
         }
-        // Its abort would record the failure again.
+        // An unfinished rollout would record the failure again if it were aborted.
         if let Some(Rollout { id, .. }) =
             self.state.unfinished_rollouts().find(|it| rollouts.contains(&it.id))
         {

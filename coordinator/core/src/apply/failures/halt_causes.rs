@@ -38,7 +38,8 @@ pub(crate) fn follows_from_exit(rollout: &Rollout, why: &Reason) -> bool {
 }
 
 impl Applier<'_> {
-    /// Called when a rollout has halted, with its causes and its waits from before.
+    /// Stores why a rollout has halted: the earlier `causes`, the present failure, and the symptoms
+    /// of upgraded nodes among the `waits` from before the halt.
     pub(crate) fn collect_halt_causes(
         &mut self,
         id: &RolloutId,
@@ -51,7 +52,7 @@ impl Applier<'_> {
 
         let probe_failure = rollout.halted.as_ref().filter(|_| rollout.is_halted_by_probes());
         let main_cause = rollout.pending_failure().or(probe_failure).cloned();
-        // The waits of a host at work are about its steps.
+        // Only upgraded nodes count: waits are normal on a host whose steps still run.
         let is_about_upgraded_node =
             |why: &Reason| rollout.upgraded_nodes().any(|it| why.is_about(&it.alias));
         let symptoms = waits
@@ -75,7 +76,8 @@ impl Applier<'_> {
         Response::Done
     }
 
-    /// Called before a rollout changes its state.
+    /// Updates the halt causes before a rollout changes its state. If the rollout is aborted or
+    /// fails, they are recorded as failures.
     pub(super) fn update_halt_causes(&mut self, id: &RolloutId, new_state: RolloutState) {
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
         let mut causes = rollout.standing_causes();
@@ -89,7 +91,7 @@ impl Applier<'_> {
             };
             symptoms.filter(is_about_node).for_each(|why| add_cause(&mut causes, why.clone()));
         } else if !is_given_up && is_halted && rollout.has_failed_start() {
-            // The step is its own check, and runs again.
+            // The start is retried, and fails again if the cause remains.
             causes.clear();
         }
 

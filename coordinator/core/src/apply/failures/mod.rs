@@ -113,7 +113,8 @@ pub fn mixed_versions(state: &State, view: &View, cluster: &ClusterId) -> Option
         return None;
     }
 
-    let remedy = finish_upgrade_remedy(state, view, cluster, hosts_by_version.last_key_value()?.0);
+    let (newest, _) = hosts_by_version.last_key_value()?;
+    let remedy = finish_upgrade_remedy(state, view, cluster, newest);
     let groups = hosts_by_version
         .into_iter()
         .map(|(version, hosts)| format!("{version} ({})", Vec::from_iter(hosts).join(", ")));
@@ -122,7 +123,7 @@ pub fn mixed_versions(state: &State, view: &View, cluster: &ClusterId) -> Option
     Some(Reason::new(Code::UpgradeUnfinished, cluster.as_str(), evidence, remedy))
 }
 
-/// Says how a cluster comes to one version, of which `newest` is on some hosts.
+/// Says how to bring a cluster with mixed versions to one version. `newest` is the highest of them.
 pub(crate) fn finish_upgrade_remedy(
     state: &State,
     view: &View,
@@ -138,11 +139,11 @@ pub(crate) fn finish_upgrade_remedy(
         .values()
         .filter(|it| it.cluster == *cluster && it.plan.kind().replaces_software() && it.has_begun())
         .max_by_key(|it| it.started_ms);
-    if let Some(rollout) = latest.filter(|rollout| {
-        rollout.plan.kind().is_rollback()
-            && rollout.state != RolloutState::Succeeded
-            && !rollback::has_failed(state, rollout)
-    }) {
+    if let Some(rollout) = latest
+        && rollout.plan.kind().is_rollback()
+        && rollout.state != RolloutState::Succeeded
+        && !rollback::has_failed(state, rollout)
+    {
         let command = accept_lost_undos(state, view, rollout.repeat_request()).start_command();
         return format!("finish the rollback first: `{command}`");
     }
@@ -165,7 +166,8 @@ pub(crate) fn accept_lost_undos(
 ) -> PlanRequest {
     for host in state.hosts_of(&request.cluster).map(|it| &it.host) {
         let name = undo_loss_name(host);
-        if (request.repair.is_empty() || request.repair.contains(host))
+        let is_in_request = request.repair.is_empty() || request.repair.contains(host);
+        if is_in_request
             && view.facts(host, &request.cluster).is_some_and(|it| it.value.has_software_drift())
             && !request.accept_losses.contains(&name)
         {

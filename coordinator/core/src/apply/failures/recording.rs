@@ -37,10 +37,8 @@ fn find_subject<'a>(
     if why.code == Code::SiteCheckFailed {
         let started_runs = rollout.upgraded_hosts().filter(|run| run.started_ms.is_some());
         let last_run: Option<&HostRun> = started_runs.max_by_key(|run| run.token);
-        return Some((
-            last_run.map(|run| &run.host).or_else(|| rollout.plan.soak_first.first())?,
-            None,
-        ));
+        let host = last_run.map(|run| &run.host).or_else(|| rollout.plan.soak_first.first())?;
+        return Some((host, None));
     }
     rollout.plan.hosts.iter().find_map(|host| {
         let node = host.nodes.iter().find(|node| why.is_about(&node.alias))?;
@@ -134,8 +132,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Records a reason that may name no node: then it counts against the host that was started
-    /// last.
+    /// Records an unresolved reason as a failure. If the reason names no node, it counts against
+    /// the host that was started last.
     pub(crate) fn record_standing(&mut self, id: &RolloutId, why: &Reason) {
         let rollout = self.state.rollouts.get(id).filter(|_| self.knows_causes());
         let Some((rollout, last_host)) = rollout.and_then(|it| Some((it, it.last_started_host()?)))
@@ -180,7 +178,7 @@ impl Applier<'_> {
         self.record_failure(id, host, Some(node.clone()), why, Circumstance::CleanExit);
     }
 
-    /// A start counts even if it was undone.
+    /// Records a failure if `sequence` shows a failed start, even one that was undone.
     pub(crate) fn record_failed_start(
         &mut self,
         id: &RolloutId,
@@ -217,6 +215,7 @@ impl Applier<'_> {
         }
     }
 
+    /// Records a failure against the host, against the version, or against both.
     fn record_failure(
         &mut self,
         id: &RolloutId,
@@ -236,10 +235,11 @@ impl Applier<'_> {
         let is_foreign = |node: &NodeAlias| {
             host_plan.iter().flat_map(|it| &it.nodes).all(|it| it.alias != *node)
         };
-        // Somebody may have dropped the canary's table.
+        // Lost rows prove nothing if somebody may have dropped the canary's table.
+        let may_be_dropped_table = why.code == Code::CanaryLoss && rollout.canary.table_vanished;
         let is_doubtful = node.as_ref().is_some_and(is_foreign)
             || circumstance == Circumstance::CleanExit
-            || why.code == Code::CanaryLoss && rollout.canary.table_vanished;
+            || may_be_dropped_table;
         let failure = Failure {
             rollout: id.clone(),
             host: host.clone(),
@@ -254,25 +254,26 @@ impl Applier<'_> {
         };
 
         let tries_version = rollout.plan.kind().is_upgrade()
-            || self.is_after_format_15()
-                && restarts_failed_upgrade(self.state, &rollout.plan, &failure);
-        let is_blamed = tries_version
+            || (self.is_after_format_15()
+                && restarts_failed_upgrade(self.state, &rollout.plan, &failure));
+        let blames_version = tries_version
             && !spares_version(rollout, why)
             && !(self.is_after_format_14() && only_checks_undo(self.state, &rollout.plan));
         if failure.spares_host {
-            if is_blamed {
+            if blames_version {
                 self.insert_version_failure(&rollout.cluster.clone(), &failure);
             }
             return;
         }
 
-        // The nodes that come after the one that did not start were never tried.
+        // A failed start counts for all nodes of the host, because the later ones were never tried.
         let unstarted = host_plan
             .filter(|_| circumstance == Circumstance::FailedStart)
             .into_iter()
             .flat_map(|it| &it.nodes);
         let nodes: Vec<NodeAlias> = unstarted.map(|it| it.alias.clone()).chain(node).collect();
 
+        // If in-memory objects were lost, record those that should have survived the restart.
         let lacks_memory = verdict(why.code).failure.is_some_and(|it| it.check == Gate::MemoryLoss);
         let mut memory =
             host_plan.filter(|_| lacks_memory).map(|it| it.memory.clone()).unwrap_or_default();
@@ -286,7 +287,7 @@ impl Applier<'_> {
                 && !rollout.host(host).is_some_and(is_excused)
         });
 
-        let record = self.insert_failure(&rollout.cluster.clone(), failure, is_blamed);
+        let record = self.insert_failure(&rollout.cluster.clone(), failure, blames_version);
         record.nodes.extend(nodes);
         memory.retain(|it| !record.memory.contains(it));
         record.memory.extend(memory);

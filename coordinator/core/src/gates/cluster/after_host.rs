@@ -67,8 +67,8 @@ pub(in crate::gates) fn controllers_caught_up(input: &GateInput<'_>) -> GateResu
     let votes = input.view.clusters.get(input.cluster).map_or(&empty, |c| &c.votes);
 
     let mut exempt = input.state.dead_nodes(input.cluster);
-    // A controller that runs counts for the quorum, so it must have caught up, unless its own host
-    // is next.
+    // Unstable controllers are exempt after a host. Otherwise they are exempt only if they are down
+    // or on the next host, because a running controller counts for the quorum.
     let alive = input.live_nodes()?;
     let host_nodes = input.host().map(|host| input.nodes_of(host)).transpose()?.unwrap_or_default();
     exempt.extend(input.unstable_nodes().into_iter().filter(|node| {
@@ -144,6 +144,7 @@ pub(in crate::gates) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
         verdict.wait(Reason::new(Code::ChunksRecovering, chunk.path.clone(), evidence, remedy));
     }
     if recovering.is_empty() {
+        // The list above may be incomplete, so consult the counts too.
         for (_, count, example) in
             chunks.chunk_groups().filter(|(state, ..)| **state == ChunkState::Recovering)
         {
@@ -215,6 +216,7 @@ pub(in crate::gates) fn versions(input: &GateInput<'_>) -> GateResult {
     }))
 }
 
+/// Adds a wait for each node of the host that does not run, lacks the target, or is not ready.
 fn check_host_versions(
     input: &GateInput<'_>,
     host: &HostId,

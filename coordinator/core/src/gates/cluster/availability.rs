@@ -61,6 +61,7 @@ pub(in crate::gates) fn controller_quorum(input: &GateInput<'_>) -> GateResult {
             controllers.len()
         );
 
+        // Even with every controller up, the other hosts would have too few.
         let is_structural =
             controllers.iter().filter(|c| !host_nodes.contains(*c)).count() < needed;
         let remedy = if is_structural {
@@ -126,7 +127,8 @@ pub(in crate::gates) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
         let group =
             groups.iter().find(|group| (&group.kind, &group.id) == (&progress.kind, &progress.id));
         let members = group.map_or(&[][..], |group| &group.members);
-        if members.iter().filter(|member| alive.contains(*member)).count() <= members.len() / 2 {
+        let live_count = members.iter().filter(|member| alive.contains(*member)).count();
+        if live_count <= members.len() / 2 {
             // Without a quorum it can have no leader; the majority check reports that.
             continue;
         }
@@ -143,11 +145,8 @@ pub(in crate::gates) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
             continue;
         }
 
-        for member in progress
-            .apart
-            .iter()
-            .filter(|member| alive.contains(*member) && !leaving.contains(*member))
-        {
+        let not_following = progress.apart.iter();
+        for member in not_following.filter(|it| alive.contains(*it) && !leaving.contains(*it)) {
             wait(format!("`{member}` runs, and does not say that it follows the group's leader"));
         }
         for LaggingMember { node, table, has, needs } in
@@ -166,8 +165,8 @@ pub(in crate::gates) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
 }
 
 /// Every chunk keeps a current, uncorrupted replica on a live node of another host. A host on which
-/// nothing runs takes no replica away: it may even have the missing one, which only its upgrade may
-/// bring back. A rollback could damage it.
+/// nothing runs is exempt: stopping it loses nothing, and its upgrade may bring a missing replica
+/// back. It is not exempt in a rollback, which could damage that replica.
 pub(in crate::gates) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
     let chunks = input.chunks()?;
     let alive = input.live_nodes()?;
@@ -180,7 +179,7 @@ pub(in crate::gates) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
     }
 
     let mut verdict = GateVerdict::default();
-    // A failure record excuses no last copy.
+    // A host under repair may hold a last copy, so it is exempt only if `nodes-up` is overridden.
     let needs_consent =
         |host: &HostId| input.is_repair(host) && !input.is_overridden(Gate::NodesUp);
     let may_lose_replicas = |(host, host_nodes): &(&HostId, BTreeSet<NodeAlias>)| {
@@ -193,8 +192,8 @@ pub(in crate::gates) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
 
     let (hosts, nodes): (Vec<&HostId>, Vec<BTreeSet<NodeAlias>>) =
         outage_hosts(input, &mut verdict).into_iter().filter(may_lose_replicas).unzip();
-    for (host, loss) in hosts.into_iter().zip(chunks.replica_losses(|n| alive.contains(n), &nodes))
-    {
+    let losses = chunks.replica_losses(|node| alive.contains(node), &nodes);
+    for (host, loss) in hosts.into_iter().zip(losses) {
         let mut remedy = "copy a replica to another host (`copyReplicas`), or start the data \
                           nodes that are down; this has no override"
             .to_owned();

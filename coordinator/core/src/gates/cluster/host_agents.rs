@@ -150,6 +150,7 @@ pub(in crate::gates) fn facts_fresh(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
+/// Every node of the cluster belongs to exactly one host agent.
 pub(in crate::gates) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
     if let Some(verdict) = moved_nodes(input) {
         return Ok(verdict);
@@ -170,17 +171,19 @@ pub(in crate::gates) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
     // alive, the host is not dead.
     let dead = input.state.dead_nodes(input.cluster);
     topology.configured.retain(|alias, _| !dead.contains(alias));
-    // The process of a crash loop may be gone by the time its host agent looks.
+    // Failed nodes do not count as live: in a crash loop, the host agent may see no process.
     let unclaimed =
         topology.ownership_problems(&live.difference(&input.failed_nodes()).cloned().collect());
     // Do not advise joining a server again if its host agent is merely disconnected.
-    if let Some(unreported_host) = topology.unheard.first().filter(|_| !unclaimed.is_empty()) {
+    if !unclaimed.is_empty()
+        && let Some(unreported_host) = topology.unheard.first()
+    {
         input.host_facts(unreported_host)?;
     }
 
     let mut verdict = GateVerdict::default();
     if !unclaimed.is_empty() && !needed_edits(input).is_empty() {
-        // Host agents find their nodes by these files.
+        // Host agents find their nodes in `cluster.nodes`, so report the outdated files instead.
         return config_equal(input);
     }
 
@@ -250,11 +253,12 @@ pub(crate) fn host_findings(input: &GateInput<'_>) -> Vec<(HostId, Problem)> {
         let problems = problems.filter(|it| parse_name(&it.subject).is_none()).cloned();
         let is_for_upgrades = |code| matches!(code, Code::InitScriptChanged | Code::UpgradeFailed);
         let problems = problems.filter(|it| !input.kind.is_restart() || !is_for_upgrades(it.code));
-        // `config-equal` has the lines of the nodes that no file names.
+        // `config-equal` reports nodes that are unclaimed because `cluster.nodes` lacks them.
         let lacks_lines =
             || edits.iter().any(|(facts, it)| facts.host == *host && !it.add.is_empty());
         let problems = problems.filter(|it| it.code != Code::NodeUnclaimed || !lacks_lines());
-        // Without the override, staging looks again: the system may have been updated.
+        // An earlier staging problem is listed only so that an override covers it. Without an
+        // override, staging checks again, because the system may have been updated.
         let from_staging =
             staging_problem(input, host).filter(|_| is_host_checks_overridden(input));
         findings.extend(problems.chain(from_staging).map(|problem| (host.clone(), problem)));
@@ -266,8 +270,10 @@ pub(crate) fn host_findings(input: &GateInput<'_>) -> Vec<(HostId, Problem)> {
 fn staging_problem(input: &GateInput<'_>, host: &HostId) -> Option<Problem> {
     let is_same_upgrade =
         |it: &&Rollout| it.cluster == *input.cluster && it.plan.target == *input.target;
-    let is_due = input.hosts.contains(host);
-    input.state.rollouts.values().filter(is_same_upgrade).filter(|_| is_due).find_map(|rollout| {
+    if !input.hosts.contains(host) {
+        return None;
+    }
+    input.state.rollouts.values().filter(is_same_upgrade).find_map(|rollout| {
         let StagingProgress::Failed { code: Code::MayNotRestart, message } =
             &rollout.host(host)?.staging
         else {
@@ -285,7 +291,8 @@ pub(in crate::gates) fn other_tools(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     for host in input.state.hosts_of(input.cluster).map(|it| &it.host) {
         let has_turn = input.turn.is_some_and(|turn| turn.host == *host);
-        if has_turn != (input.phase == GatePhase::After) {
+        let is_relevant = if input.phase == GatePhase::After { has_turn } else { !has_turn };
+        if !is_relevant {
             continue;
         }
         // Other checks report missing facts.
@@ -390,9 +397,8 @@ pub(in crate::gates) fn nodes_up(input: &GateInput<'_>) -> GateResult {
 
         let mut remedy =
             if isolated { unreachable_node_remedy(&alias) } else { start_node_remedy(&alias) };
-        let owner = owners.get(&alias);
-        if let Some((host, hint)) =
-            owner.and_then(|host| Some((host, upgrade_next_hint(input, host)?)))
+        if let Some(host) = owners.get(&alias)
+            && let Some(hint) = upgrade_next_hint(input, host)
         {
             remedy = format!("{remedy}; {hint}");
             if input.has_exited_data_nodes(host) && *has_copies_down {
@@ -407,8 +413,8 @@ pub(in crate::gates) fn nodes_up(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// Without a leading controller nobody lists the nodes. The host agents still see which controllers
-/// have no process.
+/// Blocks a start for each controller whose host agent sees no process. This is the fallback for
+/// when no leading controller lists the nodes.
 fn stopped_controllers(input: &GateInput<'_>) -> Option<GateVerdict> {
     if input.phase != GatePhase::Start {
         return None;
@@ -454,18 +460,21 @@ pub(crate) fn nodes_down(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason>
     for node in input.nodes()? {
         let alias = &node.spec.alias;
         let role = node.spec.role;
-        match &node.answers {
-            _ if node.up && mutant_active("node-answers-itself") => {}
-            Observed::Known(true) if !node.up => isolated.push(DownNode {
+        let leader_sees_node = node.up;
+        if leader_sees_node && mutant_active("node-answers-itself") {
+            continue;
+        }
+        match (leader_sees_node, &node.answers) {
+            (false, Observed::Known(true)) => isolated.push(DownNode {
                 alias: alias.clone(),
                 role,
                 evidence: "runs and answers, but the leading controller does not see it".to_owned(),
                 isolated: true,
             }),
-            _ if !node.up => report(alias, role, "is down, says the leading controller".to_owned()),
-            Observed::Known(true) => {}
-            Observed::Known(false) => report(alias, role, "does not answer".to_owned()),
-            Observed::Unknown(why) => report(alias, role, format!("may not answer: {why}")),
+            (false, _) => report(alias, role, "is down, says the leading controller".to_owned()),
+            (true, Observed::Known(true)) => {}
+            (true, Observed::Known(false)) => report(alias, role, "does not answer".to_owned()),
+            (true, Observed::Unknown(why)) => report(alias, role, format!("may not answer: {why}")),
         }
     }
 

@@ -28,8 +28,9 @@ const fn identity(spec: &NodeSpec) -> (&NodeAlias, NodeRole, u16) {
     (&spec.alias, spec.role, spec.port)
 }
 
-/// The hosts whose files differ. Empty where `config-equal` does not run, so other checks may leave
-/// these nodes to it.
+/// Lists the hosts whose `cluster.nodes` differs from the live list of nodes, with the edits that
+/// each needs. Other checks leave these to `config-equal`, so the list is empty in the phases in
+/// which that check does not run.
 pub(in crate::gates) fn needed_edits<'a>(input: &GateInput<'a>) -> Vec<(&'a HostFacts, Edits<'a>)> {
     let (GatePhase::Start | GatePhase::Grant, Ok(nodes)) = (input.phase, input.nodes()) else {
         return Vec::new();
@@ -46,9 +47,10 @@ pub(in crate::gates) fn needed_edits<'a>(input: &GateInput<'a>) -> Vec<(&'a Host
     let edits_for = |facts: &'a HostFacts| {
         let mut listed = Vec::from_iter(facts.nodes.iter().map(|it| &it.spec));
         let mut add: BTreeSet<&NodeSpec> = if reads_cluster_nodes(facts) {
+            // Suggest no edits for a file that could not be read.
             facts.nodes_digest.known()?;
             listed.extend(&facts.configured);
-            // A file may name no controllers. Its host agent then adds only its own.
+            // If the file names no controllers, `configured` has at most the host's own one.
             let names_controllers =
                 facts.configured.iter().filter(|it| it.role == NodeRole::Controller).count() > 1;
             specs()
@@ -72,12 +74,14 @@ pub(in crate::gates) fn needed_edits<'a>(input: &GateInput<'a>) -> Vec<(&'a Host
         let in_file: BTreeSet<_> = listed.iter().copied().map(identity).collect();
         add.retain(|it| !in_file.contains(&identity(it)));
         let remove = listed.into_iter().filter(|it| !live.contains(&identity(it))).collect();
-        Some((facts, Edits { add, remove })).filter(|(_, edits)| *edits != Edits::default())
+        let edits = Edits { add, remove };
+        (edits != Edits::default()).then_some((facts, edits))
     };
 
     hosts.into_iter().filter_map(edits_for).collect()
 }
 
+/// Tells the operator how to correct each `cluster.nodes`. Hosts with the same edits are grouped.
 fn edits_reason(input: &GateInput<'_>) -> Option<Reason> {
     let mut groups: BTreeMap<Edits<'_>, BTreeMap<&str, Vec<&HostId>>> = BTreeMap::new();
     for (facts, edits) in needed_edits(input) {
@@ -142,6 +146,7 @@ fn two_clusters_reason(input: &GateInput<'_>) -> Option<Reason> {
     })
 }
 
+/// Each `cluster.nodes` matches the live list of nodes, and has the same digest as the first one.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of all checks")]
 pub(in crate::gates) fn config_equal(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();

@@ -11,6 +11,7 @@ use crate::{
     view::View,
 };
 
+/// No other lock is open, and no other host is left down, in any cluster that the hosts serve.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of all checks")]
 pub(in crate::gates) fn locks_closed(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
@@ -36,7 +37,7 @@ pub(in crate::gates) fn locks_closed(input: &GateInput<'_>) -> GateResult {
             }
 
             match unknown_lock(input.state, input.view, cluster, enrolment) {
-                // A readmission closes it.
+                // The pending readmission will close the lock.
                 Some(why) if enrolment.readmission.is_some() => verdict.wait(why),
                 Some(why) => verdict.block_at_start(input, why),
                 None => {
@@ -122,7 +123,9 @@ pub(crate) fn unknown_lock(
     let standing = view.facts(host, cluster).map(|it| &it.value.standing);
     // The close is reported immediately, but the facts show it only after the next probe.
     let is_outdated = standing.is_none_or(|it| it.ledger_position < enrolment.ledger_position);
-    if token == enrolment.allotted && is_outdated && enrolment.stale_ledger.is_none() {
+    let was_just_closed =
+        token == enrolment.allotted && is_outdated && enrolment.stale_ledger.is_none();
+    if was_just_closed {
         return None;
     }
 

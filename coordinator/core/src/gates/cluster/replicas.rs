@@ -45,8 +45,9 @@ pub(in crate::gates) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
     let short_chunks = under_replicated(chunks, factor);
     let mut verdict = GateVerdict::default();
 
-    // There is no baseline for the other clusters of a host in turn: there, each chunk needs all of
-    // its replicas.
+    // The baseline names the chunks that lacked replicas before the rollout. It is stored in the
+    // rollout, or in lists on the hosts. A host's other clusters have an empty baseline: there,
+    // each chunk needs all of its replicas.
     let recorded = match input.rollout {
         Some(rollout) if rollout.cluster != *input.cluster => Some((None, &[][..])),
         Some(rollout) => {
@@ -79,7 +80,7 @@ pub(in crate::gates) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
         verdict.add_omitted(
             usize::try_from(comparison.fewer).unwrap_or(usize::MAX).saturating_sub(example_count),
         );
-        // Each of them has what it needs, or is named above.
+        // Each under-replicated chunk is either within the baseline, or was reported above.
         chunks.short.as_ref().map_or(0, |short| short.complete)
     } else {
         for chunk in short_chunks.iter().filter(|c| !is_within_baseline(c)) {
@@ -233,7 +234,9 @@ fn baseline_comparison<'a>(
     }
 
     let list_hosts = rollout.lists.keys();
-    if list_hosts.clone().any(|host| input.view.is_connected(host) && !input.hosts.contains(host)) {
+    let can_any_scan =
+        list_hosts.clone().any(|host| input.view.is_connected(host) && !input.hosts.contains(host));
+    if can_any_scan {
         return Err(input.unknown_fact(fact, "the next scan is not there yet"));
     }
 

@@ -38,9 +38,9 @@ pub(crate) fn running_version(
     let listing =
         hosts_by_version.iter().map(|(version, hosts)| format!("{version} ({})", hosts.join(", ")));
     let listing = listing.collect::<Vec<_>>().join("; ");
-    match (hosts_by_version.pop_last(), hosts_by_version.is_empty() || !named_hosts.is_empty()) {
-        (Some((version, _)), true) => Ok(version),
-        (Some((newest, _)), false) => {
+    let is_ambiguous = named_hosts.is_empty() && hosts_by_version.len() > 1;
+    match hosts_by_version.pop_last() {
+        Some((newest, _)) if is_ambiguous => {
             let evidence = format!("its hosts run different versions: {listing}");
             let finish = finish_upgrade_remedy(state, view, cluster, &newest);
             let remedy = format!(
@@ -49,7 +49,8 @@ pub(crate) fn running_version(
             );
             Err(Reason::new(Code::VersionsMixed, cluster.as_str(), evidence, remedy))
         }
-        (None, _) => {
+        Some((newest, _)) => Ok(newest),
+        None => {
             let remedy = "`grayfin hosts` shows the clusters of each host";
             Err(Reason::new(Code::AgentMissing, cluster.as_str(), "nothing is known of it", remedy))
         }
@@ -65,7 +66,8 @@ pub(crate) fn unknown_host(host: &HostId) -> Reason {
     )
 }
 
-/// Each host agent checks the same again before its first stop.
+/// No pending setting changes a node's identity, and a restart does not change its version.
+/// Each host agent checks this again before its first stop.
 pub(in crate::gates) fn same_nodes(input: &GateInput<'_>) -> GateResult {
     if !input.kind.is_restart() {
         return Ok(same_nodes_if_known(input));
@@ -79,7 +81,7 @@ pub(in crate::gates) fn same_nodes(input: &GateInput<'_>) -> GateResult {
         };
 
         let version = input.target_of(host);
-        // `same-software` says what may be put back.
+        // Software drift is left to the check `same-software`, which has the remedy.
         if !facts.has_software_drift()
             && !facts.installed.known().is_some_and(|it| is_target(it, &version))
         {
@@ -91,7 +93,7 @@ pub(in crate::gates) fn same_nodes(input: &GateInput<'_>) -> GateResult {
 
         let pending = match pending {
             Observed::Known(pending) => pending,
-            // The host agent compares the nodes that answer.
+            // An unstable node may not answer. The host agent still compares those that do.
             Observed::Unknown(_) if !input.unstable_nodes().is_disjoint(&input.nodes_of(host)?) => {
                 return Ok(());
             }
@@ -118,7 +120,7 @@ pub(in crate::gates) fn same_nodes(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// In an upgrade or a rollback.
+/// The variant of [`same_nodes`] for upgrades and rollbacks: unknown settings hold nothing back.
 fn same_nodes_if_known(input: &GateInput<'_>) -> GateVerdict {
     let mut verdict = GateVerdict::default();
     let mut uncompared = Vec::new();
@@ -132,10 +134,9 @@ fn same_nodes_if_known(input: &GateInput<'_>) -> GateVerdict {
         uncompared.extend(nodes.map(|it| it.node.as_str()));
     }
 
-    if !uncompared.is_empty()
-        && input.hosts.iter().all(|it| uncompared.contains(&it.as_str()))
-        && verdict.blocks.is_empty()
-    {
+    let is_nothing_compared =
+        !uncompared.is_empty() && input.hosts.iter().all(|it| uncompared.contains(&it.as_str()));
+    if is_nothing_compared && verdict.blocks.is_empty() {
         return GateVerdict::unjudged("the host agents are too old, or cannot read the settings");
     }
     if !uncompared.is_empty() {

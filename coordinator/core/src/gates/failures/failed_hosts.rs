@@ -19,6 +19,7 @@ const AVAILABILITY: [Gate; 5] = [
     Gate::ServingElsewhere,
 ];
 
+/// Failed hosts are repaired before a healthy host is stopped.
 pub(in crate::gates) fn failed_hosts_first(input: &GateInput<'_>) -> GateResult {
     let mut result = GateVerdict::default();
     if let Some(turn) = input.turn
@@ -68,8 +69,8 @@ fn can_be_spared(input: &GateInput<'_>, host: &HostId) -> bool {
     !reasons.iter().any(is_needed) && last_serving_reason(input, host).is_none()
 }
 
-/// A turn queries no node, and a plan does so only once. So this relies on what the last rollout
-/// saw.
+/// Returns a reason if `host` has the last data node that answers queries. This relies on the last
+/// rollout's probes, because a turn queries no node, and a plan does so only once.
 fn last_serving_reason(input: &GateInput<'_>, host: &HostId) -> Option<Reason> {
     let rollouts = input.state.rollouts.values().filter(|it| it.cluster == *input.cluster);
     let last_rollout =

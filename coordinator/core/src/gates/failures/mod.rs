@@ -29,6 +29,7 @@ use crate::{
 /// A plan names this many failures in other clusters.
 const NOTES_MAX: usize = 5;
 
+/// The target version has no blocking failure on record, except those that an operator accepted.
 pub(super) fn failed_version(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     // `preflight` shows only the notes of checks.
@@ -43,7 +44,7 @@ pub(super) fn failed_version(input: &GateInput<'_>) -> GateResult {
     let unaccepted = Vec::from_iter(
         blocking.filter(|(_, failure)| input.rollout.is_none_or(|it| !is_accepted(it, failure))),
     );
-    for entries in unaccepted.chunk_by(|a, b| a.0 == b.0) {
+    for entries in unaccepted.chunk_by(|(cluster, _), (next_cluster, _)| cluster == next_cluster) {
         let Some(&(cluster, _)) = entries.first() else { continue };
         let is_this_cluster = cluster == input.cluster;
         let evidence = describe_entries(entries.iter().map(|(_, it)| *it), |failure| {
@@ -62,7 +63,7 @@ pub(super) fn failed_version(input: &GateInput<'_>) -> GateResult {
                 )));
             }
             None if !input.hosts.is_empty()
-                || is_this_cluster && input.state.has_failed_hosts(cluster) =>
+                || (is_this_cluster && input.state.has_failed_hosts(cluster)) =>
             {
                 verdict.block(version_failed(start_remedy(input)));
             }
@@ -138,8 +139,9 @@ pub(crate) fn fleet_remedy(cluster: &ClusterId) -> String {
 pub(crate) fn hosts_to_soak(input: &GateInput<'_>, staying: &[HostId]) -> Vec<HostId> {
     let upgrades = input.state.upgrades_to(input.cluster, input.target);
     let is_cut_short = |host: &HostId| unfinished_soak(input.state, input.cluster, host).is_some();
+    let stops_hosts = !input.hosts.is_empty();
     let is_due = |host: &HostId, is_unproven: bool| {
-        input.is_failed_host(host) || !input.hosts.is_empty() && (is_unproven || is_cut_short(host))
+        input.is_failed_host(host) || (stops_hosts && (is_unproven || is_cut_short(host)))
     };
     let mut provable = provable_entries(input.state, input.cluster, input.target);
     provable.retain(|_| input.is_overridden(Gate::FailedVersion));
@@ -149,13 +151,13 @@ pub(crate) fn hosts_to_soak(input: &GateInput<'_>, staying: &[HostId]) -> Vec<Ho
         RolloutKind::Upgrade | RolloutKind::Rollback if input.keeps_version(host) => false,
         RolloutKind::Upgrade => {
             is_due(host, !has_soaked(&upgrades, host))
-                || input.hosts.is_empty() && provable.iter().any(|it| it.host == **host)
+                || (!stops_hosts && provable.iter().any(|it| it.host == **host))
                 || owes_soak(input.state, input.cluster, host)
         }
         RolloutKind::Rollback => {
             is_due(host, input.state.rolled_back_from(input.cluster, host).is_some())
         }
-        // The repair of another host does not wait for it, and a failed one needs its own restart.
+        // While a host has failed, no soak delays the restart that repairs it.
         RolloutKind::Restart => is_cut_short(host) && !input.state.has_failed_hosts(input.cluster),
         RolloutKind::Turn => false,
     };
@@ -247,6 +249,7 @@ pub(crate) fn proves_version(
         && entries.iter().all(|it| disproves(input, rollout, it, findings))
 }
 
+/// Whether every check behind an earlier failure passes in this rollout, without being waived.
 fn disproves(
     input: &GateInput<'_>,
     rollout: &Rollout,
@@ -266,8 +269,8 @@ fn disproves(
     let input = GateInput { hosts: &hosts, ..*input };
     failure.codes().filter_map(|code| verdict(code).check()).all(|gate| {
         // Writes are not judged on a node that fails queries.
-        let is_waived = gate == Gate::MemoryLoss && accepts_more
-            || gate == Gate::AcceptsWrites && input.is_overridden(Gate::Serves);
+        let is_waived = (gate == Gate::MemoryLoss && accepts_more)
+            || (gate == Gate::AcceptsWrites && input.is_overridden(Gate::Serves));
         !is_waived && has_passed(&input, gate, findings)
     })
 }
@@ -279,7 +282,8 @@ fn has_passed(input: &GateInput<'_>, gate: Gate, findings: &[Finding]) -> bool {
         return false;
     }
 
-    // No soak has these two. It reads the canary's rows back before it ends.
+    // The next two checks are not in a soak's findings. The canary only has to be on, because a
+    // soak reads its rows back before it ends.
     if gate == Gate::Canary {
         return *input.canary != CanarySpec::Off;
     }
@@ -293,12 +297,12 @@ fn has_passed(input: &GateInput<'_>, gate: Gate, findings: &[Finding]) -> bool {
         !crate::gates::workload::pipelines::Kind::Graphs.has_recovered(input)
     } else if Gate::PROBES.contains(&gate) {
         !has_probes()
-            || gate == Gate::Latency && crate::gates::new_version::latency::may_be_slow(input)
+            || (gate == Gate::Latency && crate::gates::new_version::latency::may_be_slow(input))
     } else {
         gate.spec().needs_every_node && input.has_failed_replicas()
     };
 
-    // The soak of another host has not looked at this one's memory.
+    // Evaluate the check again for these hosts: `findings` may come from another host's soak.
     !cannot_judge
         && findings.iter().any(|it| it.gate == gate)
         && (gate == Gate::SiteCheck || gate.evaluate(input).is_pass())

@@ -41,8 +41,8 @@ impl<'a> GateInput<'a> {
         has_failed && self.kind.controls_nodes()
     }
 
-    /// The recorded nodes of the failed hosts that have not come up again. None is excused for a
-    /// healthy host's stop.
+    /// The recorded nodes of the failed hosts that have not come up again. Empty if only healthy
+    /// hosts are to be stopped, because failed nodes are excused only for a repair.
     pub(crate) fn failed_nodes(&self) -> BTreeSet<NodeAlias> {
         let is_about_repair =
             self.hosts.is_empty() || self.hosts.iter().any(|host| self.is_repair(host));
@@ -69,8 +69,8 @@ impl<'a> GateInput<'a> {
         nodes
     }
 
-    /// Those of them that are down, or may be in a crash loop. A node that only fails queries is
-    /// waited for as usual.
+    /// The [`Self::failed_nodes`] that are down, or may be in a crash loop. A node that only fails
+    /// queries is not included, so checks wait for it as usual.
     pub(crate) fn unstable_nodes(&self) -> BTreeSet<NodeAlias> {
         let mut nodes = self.failed_nodes();
         // An override may have accepted down nodes of a host that goes after this one.
@@ -85,7 +85,7 @@ impl<'a> GateInput<'a> {
 
         let down: BTreeSet<NodeAlias> =
             gates::nodes_down(self).into_iter().flatten().map(|it| it.alias).collect();
-        let may_loop = |node: &NodeAlias| {
+        let may_crash_loop = |node: &NodeAlias| {
             let mut hosts = self
                 .state
                 .failed_hosts(self.cluster)
@@ -94,7 +94,7 @@ impl<'a> GateInput<'a> {
                 hosts.find_map(|host| host.changed_ms.get(&(self.cluster.clone(), node.clone())));
             changed_ms.is_some_and(|at_ms| self.now_ms.saturating_sub(*at_ms) < CRASH_LOOP_MS)
         };
-        nodes.retain(|node| down.contains(node) || may_loop(node));
+        nodes.retain(|node| down.contains(node) || may_crash_loop(node));
         nodes
     }
 
@@ -128,7 +128,7 @@ pub(crate) fn most_urgent<'a>(
 
     let candidates = hosts.into_iter().filter(|host| {
         let has_failed = input.is_repair(host) || input.is_failed_host(host);
-        is_left_down(host) || !is_up(host) || has_failed && !has_last_serving_node(host)
+        is_left_down(host) || !is_up(host) || (has_failed && !has_last_serving_node(host))
     });
     candidates.min_by_key(|host| RepairOrder {
         is_not_left_down: !is_left_down(host),
@@ -159,11 +159,13 @@ pub(crate) fn hung_nodes(input: &GateInput<'_>, host: &HostId) -> Vec<Reason> {
         else {
             return None;
         };
-        input
-            .nodes()
-            .ok()?
+        let observed_nodes = input.nodes().ok()?;
+        let is_unresponsive = observed_nodes
             .iter()
-            .find(|it| it.spec.alias == node.spec.alias && it.answers != Observed::Known(true))?;
+            .any(|it| it.spec.alias == node.spec.alias && it.answers != Observed::Known(true));
+        if !is_unresponsive {
+            return None;
+        }
 
         let role = node.spec.role;
         let pid = process.pid;

@@ -58,8 +58,9 @@ pub fn judge<'a>(
         |alias: &NodeAlias| before.get(alias).filter(|it| it.successes >= BASELINE_PROBES);
     let metrics: [fn(Latency) -> u64; 2] = [|it| it.query_us, |it| it.ping_us];
 
-    // Against the lower quartile: a cold start and a spike in an old node's short baseline would
-    // hide a shared load.
+    // The old nodes are the control group: their median slowdown shows load that all nodes share.
+    // It is measured against the lower quartile of their short baseline, because a cold start or a
+    // spike there would hide that load.
     let control = metrics.map(|metric| {
         let old = snapshot.old.iter().filter(|(_, results)| results.successes > 0);
         let old = old.filter_map(|(alias, results)| {
@@ -85,7 +86,9 @@ pub fn judge<'a>(
         let lasting = slow_metric(results.lower_quartile).filter(|_| results.successes >= WINDOW);
         match (slow_metric(results.latency), lasting) {
             (None, _) => Speed::Fine,
+            // Slow, but no old node is or will be there to compare with.
             (Some((_, None)), _) if !is_control_due => Speed::NotJudged(NO_CONTROL),
+            // Slow over a full window of samples, also in comparison with the old nodes.
             (_, Some((metric, Some(_)))) => {
                 Speed::Slow { before_us: metric(before), now_us: metric(results.latency) }
             }
@@ -117,7 +120,7 @@ pub(in crate::gates) fn latency(input: &GateInput<'_>) -> GateResult {
         match speed {
             Speed::Fine => {}
             Speed::NotJudged(why) => verdict.set_note(format!("{alias}: {}", not_judged(why))),
-            // Its failures are the business of the check `serves`, and it gets no more samples.
+            // A failing node yields no more samples to wait for. The check `serves` reports it.
             Speed::Suspect
                 if probes.upgraded.get(alias).is_some_and(|it| it.failing().is_some()) => {}
             Speed::Suspect => {

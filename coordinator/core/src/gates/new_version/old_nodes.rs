@@ -15,6 +15,7 @@ pub(crate) fn newly_failing<'a>(input: &GateInput<'a>) -> impl Iterator<Item = P
     failing_nodes(input).filter(move |node| !node.upgraded && served_before(node))
 }
 
+/// While both versions run, the old nodes that answered queries before the first host still do.
 pub(in crate::gates) fn old_nodes_serve(input: &GateInput<'_>) -> GateResult {
     match probed_nodes(input) {
         Ok(_) => {}

@@ -82,6 +82,8 @@ fn upgraded_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAlias> {
     upgraded_hosts.flat_map(|it| input.nodes_of(&it.host).unwrap_or_default()).collect()
 }
 
+/// Returns each probed node with its query results, current and from before its upgrade. An
+/// upgraded node that is still seen with another version has no current results.
 pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'a>>, Unjudged> {
     static NONE: ProbeResults = ProbeResults::NONE;
     require_canary(input)?;
@@ -92,7 +94,8 @@ pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'
     let id = input.rollout.map(|rollout| &rollout.id);
     let reads = match reads {
         Observed::Known(reads) if reads.rollout.as_ref() == id => reads,
-        // The probes rest from a host's first stop on. It has passed this check before that.
+        // Probes pause once a host begins to stop, so the permit phases do not wait for them. The
+        // host has passed the check before.
         Observed::Known(_) | Observed::Unknown(_) => {
             let why = "no node was queried yet";
             return Err(match input.phase {
@@ -164,7 +167,9 @@ pub(in crate::gates) fn serves(input: &GateInput<'_>) -> GateResult {
             format!("queries through this upgraded {} fail: {}", node.role, streak.error)
         };
 
-        if is_required && (input.rollout.is_none() || node.now.failing().is_some()) {
+        // A plan queries each node only once, so a single failure counts there.
+        let is_confirmed = input.rollout.is_none() || node.now.failing().is_some();
+        if is_required && is_confirmed {
             let remedy = if failed_before {
                 format!(
                     "see its log. If this rollout was to mend it, it has not: abort. If the fault \
@@ -234,7 +239,8 @@ pub(in crate::gates) fn probing_reason(
     subject: &str,
     evidence: String,
 ) -> Reason {
-    // An override that is limited to other nodes would be so again.
+    // If the check is overridden already, the override covers only other nodes, and repeating it
+    // would not help. Suggest turning the canary off instead.
     let commands = if input.is_overridden(gate) {
         input.start_commands(&PlanRequest { canary: CanarySpec::Off, ..input.repeat_request() })
     } else {
@@ -250,7 +256,7 @@ pub(in crate::gates) fn serving_elsewhere(input: &GateInput<'_>) -> GateResult {
         Ok(nodes) => nodes,
         Err(why) => return why.into(),
     };
-    // Of several hosts another one goes first, and may serve afterwards.
+    // Only a single host is judged. With several, another may go first and serve afterwards.
     let [host] = input.hosts else { return Ok(GateVerdict::default()) };
 
     let host_nodes = input.nodes_of(host)?;
@@ -258,14 +264,14 @@ pub(in crate::gates) fn serving_elsewhere(input: &GateInput<'_>) -> GateResult {
     let (on_host, others): (Vec<&ProbedNode<'_>>, Vec<_>) =
         data_nodes.partition(|node| host_nodes.contains(node.alias));
     let last_serving = on_host.iter().find(|node| node.now.serves() || node.now.is_empty());
-    let Some(last_serving) = last_serving.filter(|_| !others.iter().any(|node| node.now.serves()))
-    else {
+    let Some(last_serving) = last_serving else { return Ok(GateVerdict::default()) };
+    if others.iter().any(|node| node.now.serves()) {
         return Ok(GateVerdict::default());
-    };
+    }
     if last_serving.now.is_empty() || others.iter().any(|node| node.now.is_empty()) {
         let unknown =
             input.unknown_fact("which data nodes answer queries", "no node was queried yet");
-        return input.rollout.map_or_else(|| Ok(GateVerdict::default()), |_| Err(unknown));
+        return if input.rollout.is_some() { Err(unknown) } else { Ok(GateVerdict::default()) };
     }
 
     let remedy = match input.rollout {
@@ -342,8 +348,8 @@ pub(crate) fn baseline_probes(
     let to_record =
         nodes.iter().filter(|node| !node.upgraded && (!has_begun || node.before.is_none()));
 
-    // A fix for slowness is measured against the time before it. So are the other nodes, which are
-    // its control.
+    // If an earlier rollout made a node slow, reuse that rollout's baseline for all nodes. The fix
+    // is then compared with the time before the slowdown.
     let mut slow_hosts = input
         .state
         .failed_hosts(input.cluster)

@@ -30,6 +30,7 @@ pub(crate) struct ProcessChanges {
     unknown: Vec<Reason>,
 }
 
+/// No upgraded node has exited or hangs, and no upgraded host's executable was replaced.
 pub(in crate::gates) fn stays_up(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     for why in input.rollout.iter().flat_map(|rollout| rollout.exits.values()) {
@@ -80,10 +81,13 @@ pub(crate) fn process_changes<'a>(
     })
 }
 
+/// Compares a host's processes with the recorded ones. Returns the exits, and any new set of
+/// processes to record. After a reboot, the new processes are recorded and no exit is reported.
 fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, Reason> {
     let host = &run.host;
     let facts = input.host_facts(&run.host)?;
-    // A ledger that was replaced has begun its positions again.
+    // Ledger positions show whether the facts are older than the record. Use the lower one,
+    // because a replaced ledger counts from the start again.
     let committed = input.state.hosts.get(host).map_or(0, |it| it.committed_position);
     let min_position = run.watched.as_ref().map_or(committed, |it| it.position.min(committed));
     let position = facts.standing.ledger_position;
@@ -126,6 +130,7 @@ fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, 
             }
             Err(why) => {
                 changes.unknown.push(why);
+                // Keep the recorded process until it is known whether it has exited.
                 running.nodes.insert(alias.clone(), key.clone());
             }
         }

@@ -34,6 +34,7 @@ pub(crate) fn write_results<'a>(
     let nodes = match fresh_report {
         Some(report) => report.value.status.nodes.as_ref(),
         None => {
+            // No results yet. The last writer's status shows whether its host agent reports any.
             rollout.canary.writers.last().and_then(|it| it.status.nodes.as_ref()).map(|_| &NONE)
         }
     };

@@ -24,12 +24,12 @@ fn first_host_blocker(input: &GateInput<'_>, first: &HostId) -> Result<Option<St
     }
 
     let failing = serving::failing_old_nodes(input);
+    // Tuples compare from left to right, so exited nodes are the most urgent.
     let urgency = |host: &HostId| {
-        (
-            !input.accepted_exited_nodes(host).is_empty(),
-            input.is_failed_host(host),
-            serving::has_any(input, host, &failing),
-        )
+        let has_exited_nodes = !input.accepted_exited_nodes(host).is_empty();
+        let has_failed = input.is_failed_host(host);
+        let fails_queries = serving::has_any(input, host, &failing);
+        (has_exited_nodes, has_failed, fails_queries)
     };
     if let Some(other) = input.hosts.iter().find(|host| urgency(host) > urgency(first)) {
         if input.is_failed_host(other) {

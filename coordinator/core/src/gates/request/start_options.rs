@@ -237,6 +237,8 @@ fn is_ramping_up(input: &GateInput<'_>, rollout: &Rollout, live: &LiveCanary) ->
         || matches!(live.status.state, CanaryState::Idle | CanaryState::Starting)
 }
 
+/// In a plan, the canary's options are usable. In a rollout, the canary writes successfully from a
+/// host that stays up.
 pub(in crate::gates) fn canary(input: &GateInput<'_>) -> GateResult {
     let rate = match input.canary {
         CanarySpec::Off => return Ok(GateVerdict::unjudged("the canary is off")),
@@ -319,7 +321,7 @@ pub(in crate::gates) fn canary(input: &GateInput<'_>) -> GateResult {
             } else if input.host().is_some() && is_ramping_up(input, rollout, &report.value) {
                 let mut why =
                     canary_down("the canary is about to write at its full rate".to_owned());
-                // The order is written to the ledger before the writer gets it.
+                // A stalled disk delays the new rate: the host agent first writes it to its ledger.
                 "if that lasts, see whether the disk with its host agent's state answers"
                     .clone_into(&mut why.remedy);
                 verdict.wait(why);
@@ -350,11 +352,11 @@ pub(in crate::gates) fn partners(input: &GateInput<'_>) -> GateResult {
         let active = state.active_rollout(partner);
         let lock = active.and_then(|rollout| state.lock_of(&rollout.id));
         let is_locked = lock.is_some_and(|lock| lock.stage != LockStage::Asking);
-        // The partner waits for the lock of a host that was begun, so that host is finished first.
-        // Its undo may have failed: if it were turned back again, the two would deadlock.
+        // A disturbed host is finished first, because the partner waits for its lock. Making that
+        // host wait for the partner, for example after a failed undo, would deadlock.
         let is_finished_first = is_disturbed && !is_locked;
-        let goes_first = !is_finished_first && active.is_some_and(started_earlier);
-        if goes_first || state.is_partner_down(cluster, partner) {
+        let partner_goes_first = !is_finished_first && active.is_some_and(started_earlier);
+        if partner_goes_first || state.is_partner_down(cluster, partner) {
             return Err(partner_busy_reason(state, cluster, partner));
         }
     }

@@ -62,7 +62,7 @@ fn next_repairs<'a>(input: &GateInput<'a>) -> Vec<&'a HostId> {
     hosts.into_iter().filter(|host| input.is_repair(host)).collect()
 }
 
-/// Says what the consent means for these failed hosts.
+/// Says what the override `repair-window` means for these failed hosts.
 pub(crate) fn describe_consent<'a>(
     view: &View,
     cluster: &ClusterId,

@@ -32,7 +32,7 @@ pub(in crate::gates) fn edited_files(input: &GateInput<'_>) -> GateResult {
         await_old_package(input, facts)
     });
 
-    // The old package may still show that nobody needs to choose.
+    // Ask for a choice only after all waits: the old package may show that none is needed.
     if plan.choice.is_none() && verdict.waits.is_empty() {
         verdict.blocks.extend(choice_reason(input, &plan));
     }
@@ -61,6 +61,7 @@ pub(crate) fn plan_edits(input: &GateInput<'_>) -> EditPlan {
     for host in input.hosts {
         let Ok(facts) = input.host_facts(host) else { continue };
         let Some(mut edits) = reported_edits(input, facts).cloned() else { continue };
+        // Without the old package to compare with, add the edits that earlier plans kept.
         if edits.base.is_none() {
             for plan in earlier_plans() {
                 let files = plan.hosts.get(host).into_iter().flat_map(|it| it.files.clone());
@@ -81,13 +82,10 @@ pub(crate) fn plan_edits(input: &GateInput<'_>) -> EditPlan {
 fn await_old_package(input: &GateInput<'_>, facts: &HostFacts) -> Result<(), Reason> {
     let host = &facts.host;
     let lacks_base = reported_edits(input, facts).is_some_and(|it| it.base.is_none());
-    let Some(installed) = facts
-        .installed
-        .known()
-        .filter(|_| lacks_base && !input.state.has_failed_hosts(input.cluster))
-    else {
+    let Some(installed) = facts.installed.known() else { return Ok(()) };
+    if !lacks_base || input.state.has_failed_hosts(input.cluster) {
         return Ok(());
-    };
+    }
 
     let is_in_transit =
         |file: &&String| match transfer_state(input.state, input.view, host, input.cluster, file) {
@@ -98,19 +96,15 @@ fn await_old_package(input: &GateInput<'_>, facts: &HostFacts) -> Result<(), Rea
             | TransferState::OtherPlatform
             | TransferState::NotNeeded => false,
         };
-    added_packages(input.state, installed).map(|(file, _)| file).find(is_in_transit).map_or(
-        Ok(()),
-        |file| {
-            let evidence =
-                format!("`{file}` shows which files were edited, and has not arrived yet");
-            Err(Reason::new(
-                Code::PackageTravels,
-                host.as_str(),
-                evidence,
-                "`grayfin package list` shows its progress",
-            ))
-        },
-    )
+    let mut files = added_packages(input.state, installed).map(|(file, _)| file);
+    let Some(file) = files.find(is_in_transit) else { return Ok(()) };
+    let evidence = format!("`{file}` shows which files were edited, and has not arrived yet");
+    Err(Reason::new(
+        Code::PackageTravels,
+        host.as_str(),
+        evidence,
+        "`grayfin package list` shows its progress",
+    ))
 }
 
 fn choice_reason(input: &GateInput<'_>, plan: &EditPlan) -> Option<Reason> {

@@ -20,8 +20,8 @@ use grayfin_types::{
 
 use crate::gates::{GateInput, host_version};
 
-/// A change that the hosts have behind them still keeps a node from starting with a setting that
-/// was saved since.
+/// Judges whether a release note affects the next start of these hosts' nodes. Even a change that
+/// their version already includes can prevent the start, if a setting was edited since.
 fn start_verdict(
     input: &GateInput<'_>,
     entry: &ReleaseNote,
@@ -37,10 +37,10 @@ fn start_verdict(
     };
     let has_changed = |condition: &Condition| {
         condition.names().any(is_pending)
-            || condition.is == SettingPredicate::AboveHalfOfMemory && is_pending(MEMORY)
+            || (condition.is == SettingPredicate::AboveHalfOfMemory && is_pending(MEMORY))
     };
 
-    // A key that is unset may have a default, which only the step across the change moves.
+    // A note about an unset key concerns its default, which only an upgrade across it changes.
     let is_refusal = entry.severity == Severity::Blocks
         && entry.when.iter().all(|it| it.is != SettingPredicate::Unset);
     if is_refusal && includes_change(&entry.change, to) && entry.when.iter().any(has_changed) {

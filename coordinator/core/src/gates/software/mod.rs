@@ -51,10 +51,12 @@ pub(crate) fn is_needed(
     let is_for_rollback = is_same_release(&from, &target)
         && from.numbers() > target.numbers()
         && state.upgrade_record(cluster).is_some_and(|it| is_target(&it.previous, &target));
-    // It shows which files the site has edited, and a repair may install it again.
+    // The installed version's package shows which files were edited, and a repair may need it.
     let is_installed = is_target(&from, &target);
+    let is_newer = from.numbers() < target.numbers();
+    let is_useful = is_newer || is_for_patch || is_for_rollback || is_installed;
     Some(
-        (from.numbers() < target.numbers() || is_for_patch || is_for_rollback || is_installed)
+        is_useful
             && !is_major_change(&from, &target)
             && target.is_successor_variant(&from, platform == Platform::Arm64),
     )
@@ -102,6 +104,7 @@ pub(super) fn compat(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
+/// Why nodes of version `from` must not run beside the target; `None` if they may.
 fn compat_reason(input: &GateInput<'_>, facts: &HostFacts, from: &DdbVersion) -> Option<Reason> {
     let host = &facts.host;
     if is_target(from, input.target) {
@@ -124,7 +127,7 @@ fn compat_reason(input: &GateInput<'_>, facts: &HostFacts, from: &DdbVersion) ->
     if compatibility.evidence.is_some() || input.compat_accepted.is_some() {
         return None;
     }
-    // The vendor's support does not help with a downgrade.
+    // Report a downgrade first: the advice below, to ask the vendor, would not help with it.
     if let Some(why) =
         downgrade_reason(input, host, facts, from).filter(|_| input.hosts.contains(host))
     {
@@ -372,6 +375,7 @@ pub(crate) const WITHOUT_SHOULD: &str = "backup-should";
 /// Sums what would be written on each volume: the backup, and the package unpacked next to the
 /// installation.
 pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
+    // The backup class `Should` is the optional part: persisted streams and redo logs.
     let omits_should = input.is_overridden(CheckName::BackupShould);
     let lowest_class = if omits_should { BackupClass::Must } else { BackupClass::Should };
     Ok(check_each_host(input, |host, facts, verdict| {
@@ -420,9 +424,9 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
                 VolumePurpose::Ledger => SPARE_BYTES,
                 VolumePurpose::Package | VolumePurpose::Data | VolumePurpose::Other(_) => 0,
             };
-            let entry = needs_by_device.entry(volume.device).or_insert((0, volume));
+            let (needed, _) = needs_by_device.entry(volume.device).or_insert((0, volume));
             let skips_sum = mutant_active("room-adds-up");
-            entry.0 = if skips_sum { entry.0.max(bytes) } else { entry.0.saturating_add(bytes) };
+            *needed = if skips_sum { bytes.max(*needed) } else { needed.saturating_add(bytes) };
         }
 
         for purpose in [VolumePurpose::Backup, VolumePurpose::Installation] {
@@ -478,13 +482,15 @@ pub(super) fn start_blockers(input: &GateInput<'_>) -> GateResult {
 
 pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
     Ok(check_each_host(input, |host, facts, verdict| {
+        let is_hung_repair = || {
+            input.is_repair(host)
+                && !crate::gates::failures::repair::hung_nodes(input, host).is_empty()
+        };
         let licence = match &facts.licence {
             Observed::Known(licence) => licence,
             // No node runs there that could report the licence, or that could fail to restart.
             Observed::Unknown(_)
-                if !input.accepted_exited_nodes(host).is_empty()
-                    || input.is_repair(host)
-                        && !crate::gates::failures::repair::hung_nodes(input, host).is_empty() =>
+                if !input.accepted_exited_nodes(host).is_empty() || is_hung_repair() =>
             {
                 return Ok(());
             }
@@ -493,7 +499,7 @@ pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
             }
         };
 
-        // The node has answered, and will answer the same again.
+        // Waiting does not help with an unreadable answer, so the remedy offers an override.
         let unreadable = |fact: &str, why: &str| {
             let commands = input.override_commands(Gate::Licence);
             let remedy = format!(

@@ -43,15 +43,21 @@ pub(crate) fn archives(input: &GateInput<'_>) -> Vec<(PluginArchiveName, Package
 
     let mut fitting: Vec<(PluginArchiveName, Package)> = Vec::new();
     for (file, added) in &input.state.packages {
-        let name = PluginArchiveName::parse(file).filter(|it| it.fits(platform, input.target));
-        let package =
-            || Package { file: file.clone(), sha256: added.sha256.clone(), bytes: added.bytes };
-        fitting.extend(name.map(|name| (name, package())));
+        if let Some(name) = PluginArchiveName::parse(file)
+            && name.fits(platform, input.target)
+        {
+            let package =
+                Package { file: file.clone(), sha256: added.sha256.clone(), bytes: added.bytes };
+            fitting.push((name, package));
+        }
     }
 
     fitting.sort_by(|(a, _), (b, _)| a.numbers.cmp(&b.numbers));
-    let newest: BTreeMap<String, _> =
-        fitting.into_iter().map(|it| (it.0.plugin.to_ascii_lowercase(), it)).collect();
+    // In the map, each plugin's newer archive replaces its older one.
+    let newest: BTreeMap<String, _> = fitting
+        .into_iter()
+        .map(|(name, package)| (name.plugin.to_ascii_lowercase(), (name, package)))
+        .collect();
     newest.into_values().filter(|(name, _)| !is_outdated(name)).collect()
 }
 
@@ -148,8 +154,8 @@ pub(crate) fn mismatched_plugins<'a>(
     installed.filter(stays_mismatched).map(|(name, version)| (name.as_str(), version.as_str()))
 }
 
-/// A restart installs nothing. But a plugin may have been replaced on disk, or be preloaded from
-/// now on.
+/// Checks that every plugin in use fits the server's version. A restart installs nothing, but a
+/// plugin may have been replaced on disk, or newly set to be preloaded.
 fn restarted_plugins(input: &GateInput<'_>) -> GateVerdict {
     check_each_host(input, |host, facts, verdict| {
         let target = input.target_of(host);
@@ -166,9 +172,10 @@ fn restarted_plugins(input: &GateInput<'_>) -> GateVerdict {
         for (name, version) in installed().filter(|(name, _)| used.contains(&plugin_dir_name(name)))
         {
             // A node's own directory may have another copy.
-            if !installed().any(|(other, version)| {
+            let has_fitting_copy = installed().any(|(other, version)| {
                 plugin_dir_name(other) == plugin_dir_name(name) && fits(version)
-            }) {
+            });
+            if !has_fitting_copy {
                 let evidence = format!(
                     "a node would load it, but it is for {version}, and the server is {target}"
                 );
@@ -212,7 +219,7 @@ pub(in crate::gates) fn plugins(input: &GateInput<'_>) -> GateResult {
 
             let is_bundled = package.is_some_and(|it| it.plugins.iter().any(|(it, _)| it == name));
             let archive = PluginArchiveName::pattern(name, cluster_platform(input), input.target);
-            // Outside the installation's own `plugins`, its directory follows its name.
+            // The name includes a path if the plugin is outside the installation's `plugins`.
             let remedy = if name.contains('/') {
                 "have the matching plugin ready and install it with the new version, then \
                  `--override plugins=REASON`; or remove the plugin"

@@ -150,13 +150,20 @@ pub fn find_unaccepted_proof<'a>(
         return None;
     }
 
-    clusters.flat_map(|cluster| state.hosts_of(cluster).map(move |it| (cluster, it))).find_map(
-        |(cluster, host)| {
-            let facts = &view.facts(&host.host, cluster)?.value;
-            let from = host_version(state, &host.host, facts).ok()?;
-            unaccepted.iter().copied().find(|it| it.pair.from == from && &it.cluster != cluster)
-        },
-    )
+    for cluster in clusters {
+        for host in state.hosts_of(cluster).map(|it| &it.host) {
+            let Some(facts) = view.facts(host, cluster) else { continue };
+            let Ok(from) = host_version(state, host, &facts.value) else { continue };
+            let proof = unaccepted
+                .iter()
+                .copied()
+                .find(|it| it.pair.from == from && &it.cluster != cluster);
+            if proof.is_some() {
+                return proof;
+            }
+        }
+    }
+    None
 }
 
 /// The engines and features that a cluster uses and that the proving cluster did not.
@@ -185,6 +192,7 @@ fn describe_trial(trial: &Trial) -> String {
     }
 }
 
+/// Creates a rollout's trial. It is void unless all hosts start from the same old version.
 pub(crate) fn begin_trial(plan: &Plan, rollout: &grayfin_types::RolloutId) -> Trial {
     let from_versions: BTreeSet<&DdbVersion> =
         plan.hosts.iter().filter_map(|it| it.from.as_ref()).collect();

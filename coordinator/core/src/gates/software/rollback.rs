@@ -56,7 +56,7 @@ pub(in crate::gates) fn rollback(input: &GateInput<'_>) -> GateResult {
             input.host_facts(host).and_then(|facts| host_version(input.state, host, facts));
         version.is_ok_and(|it| it.numbers() > record.previous.numbers())
     };
-    // A host whose version is unknown makes this check wait.
+    // Hosts of unknown version can be left out here: they have already added a wait above.
     let newer_hosts: Vec<HostId> = input.hosts.iter().filter(|it| is_newer(it)).cloned().collect();
     if verdict.blocks.is_empty() && record.needs_vendor(&newer_hosts) && !is_confirmed {
         verdict.block(unconfirmed_reason(input, &record, &newer_hosts));
@@ -90,7 +90,8 @@ pub(crate) fn version_problem(record: &UpgradeRecord, from: &DdbVersion) -> Opti
     })
 }
 
-/// Later waves would get the version that this cluster gives up.
+/// Refuses a rollback while the cluster's fleet rollout runs: later waves would still get the
+/// version that this cluster gives up.
 fn running_fleet_reason(input: &GateInput<'_>) -> Option<Reason> {
     let is_running = |fleet_rollout: &&FleetRollout| {
         fleet_rollout.ended_ms.is_none()

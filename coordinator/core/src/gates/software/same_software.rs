@@ -58,6 +58,8 @@ pub(crate) fn describe_drift(facts: &HostFacts) -> Option<String> {
     })
 }
 
+/// The reason to block a host whose processes differ from its files on disk. `None` if they do not
+/// differ, or if the operator has accepted an installation without an undo.
 fn drift_reason(input: &GateInput<'_>, host: &HostId, facts: &HostFacts) -> Option<Reason> {
     let finding = describe_drift(facts)?;
     if facts.replaced_files.is_none() {
@@ -129,7 +131,8 @@ fn newer_than_planned(input: &GateInput<'_>, host: &HostId, facts: &HostFacts) -
     })
 }
 
-/// The upgrade to the newest version that any node has run. A failed host goes alone.
+/// The commands that upgrade to the newest version that any node has run. If `host` has failed,
+/// they repair only that host.
 pub(in crate::gates) fn upgrade_commands(input: &GateInput<'_>, host: &HostId) -> String {
     let hosts = input.state.hosts_of(input.cluster);
     let facts = hosts.filter_map(|it| input.view.facts(&it.host, input.cluster));

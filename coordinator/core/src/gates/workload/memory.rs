@@ -48,7 +48,7 @@ pub(in crate::gates) fn memory_loss(input: &GateInput<'_>) -> GateResult {
 fn ensure_listed(input: &GateInput<'_>, host: &HostId, facts: &HostFacts) -> Result<(), Reason> {
     let Observed::Unknown(why) = &facts.memory else { return Ok(()) };
 
-    // The host agent judges it again before the stop.
+    // Gaps are excused on unstable nodes only. The host agent checks again before the stop.
     let is_excused = facts.partial_memory.as_ref().is_some_and(|inventory| {
         let unstable = input.unstable_nodes();
         inventory.gaps.iter().all(|gap| unstable.contains(&gap.node))
@@ -82,8 +82,8 @@ fn current_list(input: &GateInput<'_>) -> ExpectedBack {
     ExpectedBack { digest: format!("{:08x}", hasher.finalize()), names }
 }
 
-/// The consent in force. A digest stands for the current list, or for one that an earlier plan has
-/// stored.
+/// The objects that the operator expects back after a restart (`--expect-back`). The option's
+/// digest names either the current list of objects, or one that an earlier plan has stored.
 fn consent<'a>(input: &GateInput<'a>) -> Option<Cow<'a, ExpectedBack>> {
     if let Some(rollout) = input.rollout {
         return rollout.plan.expected_back.as_ref().map(Cow::Borrowed);
@@ -137,7 +137,8 @@ fn check_at_risk(
         }
     }
 
-    if let Some(consent) = consent.filter(|_| facts.schema_max < Some(SCHEMA_SITE_STATE)) {
+    let is_agent_too_old = facts.schema_max < Some(SCHEMA_SITE_STATE);
+    if is_agent_too_old && let Some(consent) = consent {
         let nodes = Vec::from_iter(facts.nodes.iter().map(|it| it.spec.clone()));
         if !consent.for_nodes(&nodes, input.accepted_losses).names.is_empty() {
             verdict.block_at_start(
@@ -212,7 +213,7 @@ fn merge_reasons(input: &GateInput<'_>, reasons: &[Reason]) -> Reason {
 fn describe_offer(input: &GateInput<'_>, digest: &str) -> String {
     let request = input.repeat_request();
     let action = if request.for_fleet && input.state.fleet.active().is_some() {
-        // The other clusters still need theirs.
+        // Keep the digests already given: the other clusters still need them.
         let digest = [request.expect_back, vec![digest.to_owned()]].concat().join(",");
         format!("`grayfin fleet stop`, and start again with `--expect-back {digest}`")
     } else if request.for_fleet || request.expect_back.is_empty() {

@@ -67,6 +67,7 @@ impl Kind {
     ) -> Vec<(&'a PipelineId, Option<&'a PipelineHealth>)> {
         let current_health = |id: &PipelineId| {
             let records = self.known(input).iter().filter(|it| it.id == *id).map(|it| &it.health);
+            // A retired record counts only if there is no other.
             records.min_by_key(|health| (**health == PipelineHealth::Retired, *health))
         };
         let pipelines =
@@ -235,6 +236,7 @@ pub(crate) fn plan_notes(input: &GateInput<'_>, kind: Kind) -> Vec<String> {
         .collect()
 }
 
+/// Waits for the pipelines of one kind that worked before and do not now, or are unconfirmed.
 fn judge(input: &GateInput<'_>, kind: Kind) -> GateVerdict {
     let mut verdict = GateVerdict::default();
     let pipelines = match kind.read(input) {
@@ -262,14 +264,14 @@ fn judge(input: &GateInput<'_>, kind: Kind) -> GateVerdict {
         verdict.wait(regression_reason(input, id, health));
     }
 
-    // Before a host it must be known whether it works, so that it can be judged afterwards. Samples
-    // of a soak are taken without the soak, so a pause between two tasks delays its end and
-    // does not restart it.
+    // An unconfirmed pipeline is awaited before a host, so that it can be judged afterwards. In a
+    // soak it is awaited only once the time is up, so that a pause between two of its tasks delays
+    // the soak's end instead of restarting the soak.
     let soaked_ms = input.rollout.and_then(|it| input.view.soaks.get(&it.id)?.soaked_ms());
+    let is_soak_time_up = soaked_ms >= Some(input.policy.soak_ms);
     let is_awaited = |pipeline: &&Pipeline| {
         input.phase == GatePhase::Grant
-            || soaked_ms >= Some(input.policy.soak_ms)
-                && baseline(input).any(|id| *id == pipeline.id)
+            || (is_soak_time_up && baseline(input).any(|id| *id == pipeline.id))
     };
     for pipeline in
         pipelines.iter().filter(|it| it.health == PipelineHealth::Unconfirmed).filter(is_awaited)
@@ -328,6 +330,7 @@ fn unread_orca_note(input: &GateInput<'_>) -> Option<String> {
     })
 }
 
+/// Names the nodes that run with Orca on, and would start with it off in the target version.
 fn orca_off_reason(input: &GateInput<'_>) -> Option<Reason> {
     let mut places: BTreeMap<&str, Vec<&NodeAlias>> = BTreeMap::new();
     for (node, setting) in orca_nodes(input) {
@@ -368,7 +371,8 @@ fn volatile_graphs<'a>(input: &GateInput<'a>) -> impl Iterator<Item = &'a str> {
     })
 }
 
-/// A part of `memory-loss`. A repair that has started does not wait for it.
+/// The part of `memory-loss` that reports stream graphs whose state a restart would lose. It does
+/// not hold back a host under repair.
 pub(in crate::gates) fn check_graph_state(input: &GateInput<'_>, verdict: &mut GateVerdict) {
     if input.phase == GatePhase::After || input.host().is_some_and(|host| input.is_repair(host)) {
         return;

@@ -48,11 +48,13 @@ fn has_gap(jobs: &[&ScheduledJob], from_ms: u64, length_ms: u64, wait_ms: u64) -
     free_ms <= latest_ms
 }
 
-/// The jobs that a host waits for: all but the most frequent ones, as far as those leave no gap.
+/// The jobs that a host waits for. The most frequent jobs are dropped until the others leave a gap
+/// for its downtime.
 fn awaited_jobs(jobs: &[ScheduledJob], from_ms: u64, downtime_ms: u64) -> Vec<&ScheduledJob> {
     let length_ms = downtime_ms.saturating_add(GRANT_MS);
     let mut awaited: Vec<&ScheduledJob> = jobs.iter().collect();
-    // The second round is for single runs that fill a whole day.
+    // The first round may drop only frequent jobs. The second may drop any job that runs within a
+    // day, in case many rare jobs leave no gap either.
     for (wait_ms, runs_min) in
         [(FREQUENT_WAIT_MS.saturating_add(length_ms), FREQUENT_RUNS), (DAY_MS, 1)]
     {
@@ -60,6 +62,7 @@ fn awaited_jobs(jobs: &[ScheduledJob], from_ms: u64, downtime_ms: u64) -> Vec<&S
             |job: &&ScheduledJob| job.runs(from_ms, from_ms.saturating_add(wait_ms)).count();
         awaited.sort_by_cached_key(count_runs);
         let rare_count = awaited.partition_point(|job| count_runs(job) < runs_min);
+        // Keep the rare jobs, and search for the longest prefix that still leaves a gap.
         let candidates: Vec<&[&ScheduledJob]> =
             (rare_count..awaited.len()).filter_map(|last| awaited.get(..=last)).collect();
         let fitting_count =
@@ -97,11 +100,12 @@ fn unjudged_note(input: &GateInput<'_>, hosts: &[HostId]) -> Option<String> {
     })
 }
 
+/// No scheduled job of the host is due during its predicted downtime, except very frequent ones.
 pub(in crate::gates) fn jobs_due(input: &GateInput<'_>) -> GateResult {
     let (Some(rollout), Some(host)) = (input.rollout, input.host()) else {
         return Ok(GateVerdict::default());
     };
-    // No other host may go down before this one is up again.
+    // A failed or partly down host waits for no job: it blocks all others until it is up again.
     if input.is_repair(host) || input.has_exited_data_nodes(host) {
         return Ok(GateVerdict::excused());
     }
@@ -113,7 +117,8 @@ pub(in crate::gates) fn jobs_due(input: &GateInput<'_>) -> GateResult {
         return Ok(verdict);
     };
 
-    // The forecast counts from the grant. A gap must also hold what a second attempt would repeat.
+    // The forecast counts from the grant of the lock, so the time since then is subtracted. A gap
+    // between jobs must still include that time, because a second attempt would need it again.
     let granted_ms = rollout
         .host(host)
         .and_then(|run| run.started_ms)
@@ -126,7 +131,7 @@ pub(in crate::gates) fn jobs_due(input: &GateInput<'_>) -> GateResult {
     let remaining_ms = forecast_ms.saturating_sub(elapsed_ms).max(downtime_ms(&host_plan.backup));
 
     let now_ms = clocks::host_time_ms(input.view, host, input.view.fleet.wall_ms);
-    // The schedule may have gaps that the runs themselves fill.
+    // After a long wait, ignore frequent jobs: their runs may last through every scheduled gap.
     let has_given_up =
         input.view.job_waits.get(&rollout.id).is_some_and(|it| it.value > FREQUENT_WAIT_MS);
     for job in awaited_jobs(&workload.jobs, now_ms, elapsed_ms.saturating_add(remaining_ms)) {
@@ -202,6 +207,7 @@ pub(crate) fn plan_notes(input: &GateInput<'_>, plan: &Plan) -> Vec<String> {
         }
     }
 
+    // Jobs that may miss a run come first; within each group, the earliest.
     notes.sort();
     let omitted = notes.len().saturating_sub(LISTED_MAX);
     let omitted_note =

@@ -34,8 +34,8 @@ struct Regressions<'a> {
     suspected: BTreeMap<&'a NodeAlias, &'a SubscriptionStatus>,
 }
 
-/// A Raft group counts from its first upgraded member on. If its members are unknown, any data or
-/// compute node does.
+/// Whether a subscription's publisher is upgraded. If that is a Raft group, one upgraded member is
+/// enough. If its members are unknown, any upgraded data or compute node is.
 pub(crate) fn has_upgraded_publisher(input: &GateInput<'_>, status: &SubscriptionStatus) -> bool {
     let mut upgraded = input.rollout.into_iter().flat_map(Rollout::upgraded_nodes);
     if let Some(publisher) = publisher_alias(&status.topic) {
@@ -53,6 +53,7 @@ pub(crate) fn has_upgraded_publisher(input: &GateInput<'_>, status: &Subscriptio
     })
 }
 
+/// Finds the subscriptions that were healthy, and no longer are after an upgrade of either end.
 fn find_regressions<'a>(input: &GateInput<'a>) -> Regressions<'a> {
     let mut regressions = Regressions::default();
     let Some(rollout) = input.rollout else { return regressions };
@@ -139,7 +140,7 @@ pub(in crate::gates) fn subscriptions(input: &GateInput<'_>) -> GateResult {
         .filter_map(|statuses| failure_reason(input, statuses))
         .for_each(|reason| verdict.wait(reason));
 
-    // Samples are taken without the soak, so a suspicion delays its end and does not restart it.
+    // A suspicion counts only once the soak's time is up: it delays the end, without a restart.
     let soaked_ms = input.view.soaks.get(&rollout.id).and_then(crate::view::Soak::soaked_ms);
     let extension_ms = soaked_ms.and_then(|ms| ms.checked_sub(input.policy.soak_ms));
     if input.phase == GatePhase::After && extension_ms.is_some_and(|ms| ms < EXTENSION_MAX_MS) {
@@ -174,7 +175,8 @@ fn failure_reason(input: &GateInput<'_>, statuses: &[&SubscriptionStatus]) -> Op
         let error = quoted(&truncate_foreign(&status.last_error));
         evidence.push(format!("its last error is {error}"));
     }
-    if let omitted @ 1.. = others.len() {
+    let omitted = others.len();
+    if omitted > 0 {
         evidence.push(format!("and {omitted} more like this"));
     }
 

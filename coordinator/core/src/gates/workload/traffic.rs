@@ -87,7 +87,7 @@ impl<'a> Traffic<'a> {
         })
     }
 
-    /// The hook that must have run last on a host. `None` leaves it as it is.
+    /// Whether a host should be admitted to the load balancer or withdrawn; `None` for no change.
     fn verdict(self, facts: &'a HostFacts) -> Option<TrafficHook> {
         let host = &facts.host;
         let failure = self.own_failure(facts);
@@ -103,25 +103,27 @@ impl<'a> Traffic<'a> {
             let is_held_back = self.state.failed_host(self.cluster, host).is_some()
                 || self.run(host).is_some_and(HostRun::is_current);
             let may_serve = !is_held_back && workers(facts).all(answers);
-            return failure
-                .map(|_| TrafficHook::Withdraw)
-                .or_else(|| may_serve.then_some(TrafficHook::Admit));
+            if failure.is_some() {
+                return Some(TrafficHook::Withdraw);
+            }
+            return may_serve.then_some(TrafficHook::Admit);
         };
 
-        // A repair or a resume puts a failed host on probation: its record stays until the soak has
-        // passed.
+        let is_halted = rollout.state == RolloutState::Halted;
+        // After a repair or a resume, the failure stays on record until the soak has passed. It
+        // keeps the host out only while its rollout is halted, or if a node has exited.
         let still_applies = |record: &FailedHost| {
-            rollout.state == RolloutState::Halted && record.failure.rollout == rollout.id
+            (is_halted && record.failure.rollout == rollout.id)
                 || facts.nodes.iter().any(|it| rollout.exits.contains_key(&it.spec.alias))
         };
-        // What fails during a halt is recorded only at the abort.
+        // A failure during a halt is recorded only at the abort, so look at the waits too.
         let is_failing = |why: &Reason| {
             verdict(why.code).fails_clients()
                 && facts.nodes.iter().any(|it| why.is_about(&it.spec.alias))
         };
 
         if failure.is_some_and(still_applies)
-            || rollout.state == RolloutState::Halted && rollout.waiting.iter().any(is_failing)
+            || (is_halted && rollout.waiting.iter().any(is_failing))
         {
             return Some(TrafficHook::Withdraw);
         }
@@ -133,25 +135,25 @@ impl<'a> Traffic<'a> {
     fn passes_probes(self, rollout: &'a Rollout, facts: &'a HostFacts) -> bool {
         let input = self.input(rollout, Some(&facts.host));
         let (Ok(live), down) = (input.live_nodes(), input.accepted_down()) else { return false };
-        // The probes begin with the canary's first row. Without them, only a new start speaks for a
-        // failed host.
+        // The probes begin with the canary's first row. If there will be no probes, a failed host
+        // passes only if this rollout has restarted it.
         let are_probes_due = *input.canary != CanarySpec::Off && !input.is_overridden(Gate::Canary);
         let is_restarted = rollout.host(&facts.host).is_some_and(|run| run.started_ms.is_some());
         if !self.view.has_canary_rows(rollout)
-            && (are_probes_due || !is_restarted && self.own_failure(facts).is_some())
+            && (are_probes_due || (!is_restarted && self.own_failure(facts).is_some()))
         {
             return false;
         }
 
         let is_up = |node: &NodeFacts| {
-            answers(node) && live.contains(&node.spec.alias) || down.contains(&node.spec.alias)
+            (answers(node) && live.contains(&node.spec.alias)) || down.contains(&node.spec.alias)
         };
         let other_nodes = || {
             rollout.plan.hosts.iter().filter(|it| it.host != facts.host).flat_map(|it| &it.nodes)
         };
         let reasons =
             gates::failures(&gates::evaluate_gates([Gate::Serves, Gate::AcceptsWrites], &input));
-        // A full list may leave reasons out.
+        // Every reason must concern another host. A list of maximum length may be truncated.
         workers(facts).all(is_up)
             && reasons.len() < REASONS_MAX
             && reasons.iter().all(|why| other_nodes().any(|node| why.is_about(&node.alias)))
@@ -226,6 +228,7 @@ impl<'a> Traffic<'a> {
         hosts().filter_map(note).collect()
     }
 
+    /// Describes a host that is not admitted, is still to be withdrawn, or whose hook warns.
     pub(crate) fn note(self, facts: &'a HostFacts) -> Option<Reason> {
         let host = &facts.host;
         let traffic = facts.traffic.as_ref()?;
