@@ -2,6 +2,7 @@
 //! and in order, across coordinator failovers, until the final one.
 
 pub(super) mod short_log;
+mod short_text;
 
 use std::{pin::pin, time::Duration};
 
@@ -408,7 +409,10 @@ impl EventFormat {
         if status.stale {
             self.output.print_note(status_view::STALE);
         }
-        self.output.print_result(&format!("{}\n", reminder_line(status, &view, &self.zone)))
+        self.output.print_result(&format!(
+            "{}\n",
+            reminder_line(status, &view, self.short_log.is_some(), &self.zone)
+        ))
     }
 }
 
@@ -572,14 +576,17 @@ fn unnumbered_line(at_ms: u64, text: &str, zone: &TimeZone) -> String {
 }
 
 pub(crate) fn short_line(line: &Line, zone: &TimeZone) -> String {
-    match line {
-        Line::Event(event) => event_line(event, zone),
-        Line::Delayed { event, at_ms } => unnumbered_line(*at_ms, &describe_event(event), zone),
-    }
+    let seq = line.seq.map(|seq| seq.0.to_string()).unwrap_or_default();
+    format!("{} {seq:>4}  {}", format_time(line.at_ms, zone), line.text)
 }
 
 /// Formats what a rollout still does or waits for, or why it is still halted.
-pub(crate) fn reminder_line(status: &RolloutStatus, view: &StatusView, zone: &TimeZone) -> String {
+pub(crate) fn reminder_line(
+    status: &RolloutStatus,
+    view: &StatusView,
+    is_short: bool,
+    zone: &TimeZone,
+) -> String {
     if view.waits.is_empty() {
         let host = view.hosts.iter().find(|it| it.group == HostGroup::InProgress);
         let step = host.map(|it| format!("{}: {}", it.host, it.step));
@@ -595,6 +602,11 @@ pub(crate) fn reminder_line(status: &RolloutStatus, view: &StatusView, zone: &Ti
         (false, Some(duration)) => format!("has waited for {duration}"),
         (false, None) => "still waits".to_owned(),
     };
+
+    if is_short && status.state != RolloutState::Halted {
+        let text = short_text::fit_waits(&view.waits, |waits| format!("{label}: {waits}"));
+        return unnumbered_line(view.at_ms, &text, zone);
+    }
 
     let help = if is_halted {
         format!("; `grayfin explain {}` says what you can do", status.id)

@@ -116,7 +116,7 @@ fn events_as_plain_lines() {
 fn a_wait_is_told_again_in_the_same_words() {
     let still = |status: RolloutStatus, since_ms| {
         let status = RolloutStatus { waiting_since_ms: since_ms, ..status };
-        watch::reminder_line(&status, &status_view::from_status(&status), &TimeZone::UTC)
+        watch::reminder_line(&status, &status_view::from_status(&status), false, &TimeZone::UTC)
     };
     let wait = "Waiting for a stable DolphinDB leader: 6 of 16 s (GF0409)";
     // The step has lasted for longer.

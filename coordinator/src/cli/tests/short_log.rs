@@ -11,6 +11,7 @@ use grayfin_types::{
     step::Step,
 };
 use jiff::tz::TimeZone;
+use unicode_width::UnicodeWidthStr;
 
 use super::{assert_screen, events::events};
 use crate::cli::watch::{event_line, short_line, short_log::ShortLog};
@@ -20,8 +21,8 @@ fn short_log(events: &[Event]) -> Vec<String> {
     events.iter().flat_map(|it| log.push(it)).map(|it| short_line(&it, &TimeZone::UTC)).collect()
 }
 
-/// Compares the log with its snapshots, and returns its length.
-fn assert_log(name: &str, json_lines: &str) -> usize {
+/// Compares the log with its snapshots, and returns its text.
+fn assert_log(name: &str, json_lines: &str) -> String {
     let events: Vec<Event> =
         json_lines.lines().map(|it| serde_json::from_str(it).unwrap()).collect();
     let lines = short_log(&events);
@@ -29,13 +30,21 @@ fn assert_log(name: &str, json_lines: &str) -> usize {
     let text = lines.join("\n") + "\n";
     assert_screen(&format!("short_log-{name}"), &text);
     assert_screen(&format!("short_log-{name}-zh"), &Language::Chinese.translate(&text));
-    lines.len()
+    text
+}
+
+fn assert_narrow(log: &str) {
+    for line in log.lines().chain(Language::Chinese.translate(log).lines()) {
+        assert!(line.width() <= 100, "{line}");
+    }
 }
 
 /// Recorded at 0.7 of the vendor's documented timers, so that waits last long enough to show.
 #[test]
 fn the_log_of_a_successful_rollout_fits_one_page() {
-    assert!(assert_log("good", include_str!("logs/good.jsonl")) <= 50);
+    let log = assert_log("good", include_str!("logs/good.jsonl"));
+    assert!(log.lines().count() <= 50);
+    assert_narrow(&log);
 }
 
 #[test]
@@ -215,4 +224,47 @@ fn a_remark_about_a_node_hides_no_other() {
         reports(Step::Start, ReportKind::Node { alias, state: state.to_owned() })
     });
     assert_eq!(short_log(&timeline((0..).zip(remarks).collect())).len(), 2);
+}
+
+#[test]
+fn a_warning_among_routine_details_stays_whole() {
+    let events = include_str!("logs/good.jsonl")
+        .lines()
+        .map(|it| serde_json::from_str::<Event>(it).unwrap());
+    let mut reports = events.filter_map(|it| {
+        if let EventBody::Reported { report } = it.body { Some(report) } else { None }
+    });
+    let finished = reports.find(|it| matches!(it.happened, ReportKind::Finished { .. })).unwrap();
+
+    for warning in [
+        "`node1` has flushed, but not everything: no right",
+        "node1 ended with SIGKILL, as the plan allows",
+        "the stop has cut off the queries of «quant» (node1)",
+        "edits that are replaced: modules/ta.dos",
+        "`drain` ended well after 2 s; it said: «warning: »»; down: lb2; 3 files verified; 再试»",
+        "something that a newer host agent reports",
+    ] {
+        let seen =
+            format!("`node2` has flushed; {warning}; node2 ended after 1m 05s; down: `node2`");
+        let report = Report { seen, ..finished.clone() };
+        let lines = short_log(&timeline(vec![(0, EventBody::Reported { report })]));
+        assert!(lines[0].ends_with(&format!(" s ({warning})")), "{lines:?}");
+    }
+}
+
+#[test]
+fn routine_waits_fit_one_line_until_they_halt_the_rollout() {
+    let chunk = "chunk 03e529f4-92ad-25f8-0402-71b065dc8e55 is RECOVERING at version 15";
+    let reasons = vec![
+        Reason::new(Code::ChunksRecovering, "/trades/20270101", chunk, ""),
+        Reason::new(Code::RecoveryRunning, "trade", "12 recovery tasks wait or run", ""),
+        Reason::new(Code::NotCaughtUp, "ctl1", "it has followed `ctl2` for 2 of 11 s", ""),
+    ];
+    let halt = EventBody::State { state: RolloutState::Halted };
+    let lines = short_log(&timeline(vec![(0, EventBody::Waiting { reasons }), (3_600, halt)]));
+
+    assert_narrow(&lines[0]);
+    assert!(["chunks are recovering", "GF0407", "GF0409"].iter().all(|it| lines[0].contains(it)));
+    assert!(Language::Chinese.translate(&lines[0]).contains("等待中：有分区正在恢复"));
+    assert!(!lines[0].contains("03e529f4") && lines[1].contains(chunk), "{lines:#?}");
 }

@@ -15,6 +15,7 @@ use grayfin_types::{
     step::Step,
 };
 
+use super::short_text::describe_briefly;
 use crate::event_text::describe_event;
 
 /// A wait shows once it has lasted this long.
@@ -25,14 +26,11 @@ const PROGRESS_MS: u64 = 60_000;
 
 /// A line of the short log.
 #[derive(Debug)]
-pub(crate) enum Line {
-    Event(Event),
-    /// A wait that was held back while a later event was printed. It gets this time and no number,
-    /// to keep the order.
-    Delayed {
-        event: Event,
-        at_ms: u64,
-    },
+pub(crate) struct Line {
+    pub(super) at_ms: u64,
+    /// `None` for a wait that was held back while a later event was printed, to keep the order.
+    pub(super) seq: Option<Seq>,
+    pub(super) text: String,
 }
 
 type ReasonKey = (Code, String);
@@ -87,7 +85,7 @@ impl ShortLog {
             lines.extend(self.change_state(state, event.at_ms));
         }
         if self.is_shown(event) {
-            lines.push(self.line(event.clone(), event.at_ms));
+            lines.push(self.line(event, event.at_ms));
         }
         lines
     }
@@ -99,7 +97,7 @@ impl ShortLog {
             let pending = self.waits.values().filter_map(|it| Some((it.due_ms?, &it.event)));
             let next = pending.filter(|(due_ms, _)| *due_ms <= now_ms).min_by_key(|it| it.0);
             let Some((due_ms, event)) = next else { return lines };
-            lines.push(self.line(event.clone(), due_ms));
+            lines.push(self.line(&event.clone(), due_ms));
         }
     }
 
@@ -108,15 +106,27 @@ impl ShortLog {
         self.last_line_ms = self.last_line_ms.max(at_ms);
     }
 
-    fn line(&mut self, event: Event, now_ms: u64) -> Line {
+    fn line(&mut self, event: &Event, now_ms: u64) -> Line {
+        let is_stop_reason = self.is_suspended && matches!(event.body, EventBody::Waiting { .. });
+        let text = if is_stop_reason { describe_event(event) } else { describe_briefly(event) };
+        self.line_with_text(event, text, now_ms)
+    }
+
+    fn line_with_text(&mut self, event: &Event, text: String, now_ms: u64) -> Line {
         for wait in self.waits.values_mut().filter(|it| it.event.seq == event.seq) {
             wait.due_ms = None;
         }
         let is_overtaken =
             event.seq < self.last_seq || (event.at_ms + 1..=now_ms).contains(&self.last_line_ms);
         self.last_seq = self.last_seq.max(event.seq);
-        (self.last_line_ms, self.last_text) = (now_ms, describe_event(&event));
-        if is_overtaken { Line::Delayed { event, at_ms: now_ms } } else { Line::Event(event) }
+        self.last_line_ms = now_ms;
+        self.last_text.clone_from(&text);
+
+        if is_overtaken {
+            Line { at_ms: now_ms, seq: None, text }
+        } else {
+            Line { at_ms: event.at_ms, seq: Some(event.seq), text }
+        }
     }
 
     /// Returns the reason of a halt or a failure, however new it is.
@@ -126,7 +136,8 @@ impl ShortLog {
             matches!(state, RolloutState::Halted | RolloutState::Failed | RolloutState::Incomplete);
         let (_, wait) = self.waits.iter().find(|(kind, _)| matches!(kind, WaitKind::Check(_)))?;
         let event = wait.event.clone();
-        (has_reason && describe_event(&event) != self.last_text).then(|| self.line(event, now_ms))
+        let text = describe_event(&event);
+        (has_reason && text != self.last_text).then(|| self.line_with_text(&event, text, now_ms))
     }
 
     /// Opens a wait, or updates its event. Returns whether it has not been shown yet.
@@ -266,8 +277,7 @@ impl ShortLog {
 const fn is_milestone(report: &Report) -> bool {
     match report.step {
         Step::Quiesce | Step::Stop | Step::Backup | Step::Upgrade | Step::Join => true,
-        // Its summary names the files that are left as they are. Under the lock it is only
-        // repeated.
+        // Under the lock it is only repeated.
         Step::Stage => report.token.0 == 0,
         Step::Guard | Step::Start => false,
     }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use grayfin_language::Language;
-use grayfin_proto::command_line::LanguageOption;
+use grayfin_proto::command_line::{LanguageOption, wrap};
 use grayfin_types::rollout::RolloutStatus;
 
 use crate::binaries::Binaries;
@@ -39,6 +39,8 @@ const TO: &str = "2.00.8.12";
 /// to stop.
 pub const CANARY_RATE: &str = "80";
 
+/// What the mark before a claim leaves of 100 columns.
+const CLAIM_COLUMNS: usize = 92;
 /// The exit code of `--until-halt` at a halt.
 const EXIT_HALTED: i32 = 5;
 
@@ -108,10 +110,9 @@ impl Verdict {
         match result {
             Ok(seen) => {
                 self.held += 1;
-                print_line(&format!(
-                    "  ok    {}",
-                    grayfin_language::translate(&format!("{claim}: {seen}"))
-                ));
+                let text = format!("{claim}: {seen}");
+                let lines = wrap(&grayfin_language::translate(&text), CLAIM_COLUMNS);
+                print_line(&format!("  ok    {}", lines.join("\n        ")));
             }
             Err(error) => {
                 self.wrong |= !verdict::Verdict::from_error(&error).is_late();
@@ -289,7 +290,7 @@ async fn run_rollout(
     let arguments = [&["rollout"], command, &options].concat();
     let mut out = String::new();
     let code = lab.stream(&arguments, ROLLOUT_LIMIT, |line| {
-        print_line(&format!("   | {line}"));
+        print_line(line);
         out.push_str(line);
         out.push('\n');
     });

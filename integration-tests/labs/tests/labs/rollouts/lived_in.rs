@@ -28,7 +28,7 @@ fn options(version: &str) -> Options {
     Options { lived_in: true, version: version.to_owned(), policy_cfg, ..Options::default() }
 }
 
-async fn add_packages(lab: &Lab, versions: [&str; 2]) -> anyhow::Result<()> {
+pub(crate) async fn add_packages(lab: &Lab, versions: [&str; 2]) -> anyhow::Result<()> {
     let [old, new] = versions
         .map(|it| format!("{}/DolphinDB_Linux64_V{it}.zip", lived_in::downloads(lab).display()));
     run(lab, &["package", "add", &old, &new], 0).await.map(drop)
@@ -111,6 +111,11 @@ async fn one_preflight_and_one_start_upgrade_the_site_while_the_official_client_
         let observer = lab.observer()?;
         let id = paste(lab, &command, "tested on staging\ny\n").await?;
         lab.wait_succeeded(&id, TO, observer).await?;
+
+        // The short log knows today's wording of each routine detail.
+        let log = lab.cli(&["rollout", "watch", &id]).await?.out;
+        let steps = Vec::from_iter(log.lines().filter(|line| line.contains(" took ")));
+        ensure!(steps.len() >= 18 && steps.iter().all(|line| line.len() <= 100), "{log}");
 
         client.rows(5).await?;
         let rows = client.finish().await?;

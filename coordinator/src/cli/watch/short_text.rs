@@ -1,0 +1,124 @@
+//! The texts of the short log. Routine details are left to `--verbose`; all else stays whole.
+
+use std::sync::LazyLock;
+
+use grayfin_coordinator_core::status_view::describe_waits;
+use grayfin_types::{
+    Code,
+    events::{Event, EventBody},
+    host_sequence::ReportKind,
+    proofs::EvidenceKind,
+    status_view::Wait,
+};
+use regex::Regex;
+use unicode_width::UnicodeWidthStr;
+
+use crate::event_text::describe_event;
+
+/// What the time and the event's number leave of 100 columns.
+const TEXT_COLUMNS: usize = 85;
+
+/// Waits whose text names chunks.
+const CHUNK_WAITS: [Code; 2] = [Code::ChunksRecovering, Code::ReplicasMissing];
+
+/// The other waits that a healthy restart brings.
+const RESTART_WAITS: [Code; 7] = [
+    Code::RecoveryRunning,
+    Code::LeaderUnclear,
+    Code::NotCaughtUp,
+    Code::GroupBehind,
+    Code::NodeProbed,
+    Code::AwaitsAdmission,
+    Code::Soaking,
+];
+
+/// Matches a routine detail at the start of a summary, with the separator after it.
+static ROUTINE_DETAIL: LazyLock<Regex> = LazyLock::new(|| {
+    let lines = include_str!("routine_details.txt").lines();
+    let patterns = Vec::from_iter(lines.filter(|it| !it.is_empty() && !it.starts_with('#')));
+    let any_pattern = patterns.join("|").replace("AMOUNT", "[0-9][0-9.hm]* [0-9A-Za-z]+");
+    Regex::new(&format!("^({any_pattern})(; |$)")).expect("the tests compile these patterns")
+});
+
+/// Describes an event without its routine details.
+pub(super) fn describe_briefly(event: &Event) -> String {
+    if let EventBody::Granted { host, .. } = &event.body {
+        return format!("{host}: its turn begins");
+    }
+    if let EventBody::Waiting { reasons } = &event.body
+        && !reasons.is_empty()
+    {
+        return fit_waits(&describe_waits(reasons), |waits| format!("waits: {waits}"));
+    }
+    if let EventBody::Permit { host, action, allowed: false, reasons, .. } = &event.body {
+        return fit_waits(&describe_waits(reasons), |waits| {
+            format!("{host}: may not stop {action}: {waits}")
+        });
+    }
+
+    let mut brief = event.clone();
+    if let EventBody::Started { plan } = &mut brief.body {
+        // These two cite a page of the vendor's. An accepted risk stays.
+        plan.compatibility
+            .evidence
+            .take_if(|it| matches!(it.kind, EvidenceKind::Level | EvidenceKind::Tutorial));
+    }
+    if let EventBody::Reported { report } = &mut brief.body
+        && matches!(report.happened, ReportKind::Finished { .. })
+        && !report.undo
+    {
+        report.seen = without_routine_details(&report.seen);
+    }
+    describe_event(&brief)
+}
+
+fn without_routine_details(summary: &str) -> String {
+    let mut remarks = String::new();
+    let mut rest = summary;
+    while let Some(part) = rest.split_inclusive("; ").next() {
+        // Inside a quotation, a closing mark is doubled.
+        let marks = remarks.replace("»»", "");
+        let is_quoted = marks.rfind('«') > marks.rfind('»');
+
+        if let Some(detail) = ROUTINE_DETAIL.find(rest).filter(|_| !is_quoted) {
+            rest = rest.split_at(detail.end()).1;
+        } else {
+            remarks.push_str(part);
+            rest = rest.split_at(part.len()).1;
+        }
+    }
+    remarks.trim_end_matches("; ").to_owned()
+}
+
+/// Builds a line about waits. While it is too long, routine waits shrink, the last one first: to the
+/// title of their code, and then to the code alone.
+pub(super) fn fit_waits(waits: &[Wait], to_line: impl Fn(&str) -> String) -> String {
+    let with_title: fn(Code) -> String = |code| format!("{} ({code})", code.title());
+    let code_alone: fn(Code) -> String = |code| code.to_string();
+    let describe = |wait: &Wait| {
+        if CHUNK_WAITS.contains(&wait.code) {
+            with_title(wait.code)
+        } else {
+            format!("{} ({})", wait.text, wait.code)
+        }
+    };
+    let join = |parts: &[String]| {
+        let mut parts = parts.to_vec();
+        parts.dedup();
+        to_line(&parts.join("; "))
+    };
+
+    let mut parts = Vec::from_iter(waits.iter().map(describe));
+    for shorten in [with_title, code_alone] {
+        for (index, wait) in waits.iter().enumerate().rev() {
+            let is_routine = CHUNK_WAITS.contains(&wait.code) || RESTART_WAITS.contains(&wait.code);
+            if is_routine
+                && join(&parts).width() > TEXT_COLUMNS
+                && let Some(part) = parts.get_mut(index)
+            {
+                *part = shorten(wait.code);
+            }
+        }
+    }
+    join(&parts)
+}
