@@ -16,7 +16,7 @@ const TOGETHER_BYTES: usize = 32 << 10;
 
 /// A prost codec with small buffers, which encodes `T` and decodes `U`.
 #[derive(Debug)]
-pub(crate) struct SmallBufferCodec<T, U>(PhantomData<(T, U)>);
+pub struct SmallBufferCodec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for SmallBufferCodec<T, U> {
     fn default() -> Self {

@@ -8,7 +8,7 @@ pub mod certificate_files;
 pub mod certificates;
 pub mod client;
 pub mod clock;
-mod codec;
+pub mod codec;
 pub mod command_line;
 pub mod dial;
 pub mod documents;

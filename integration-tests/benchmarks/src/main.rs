@@ -21,6 +21,9 @@ enum Benchmark {
     Group(group::Arguments),
     /// Measure one coordinator with thousands of host agents, a large plan and many watchers.
     Scale(scale::Arguments),
+    /// The bare tonic server that `scale` starts.
+    #[command(hide = true)]
+    Reference(scale::reference::Arguments),
 }
 
 fn main() -> ExitCode {
@@ -29,6 +32,9 @@ fn main() -> ExitCode {
         None => benchmarks::main(&cli.lab),
         Some(Benchmark::Group(arguments)) => {
             run_to_end(async { group::run(&arguments).await.map(|()| true) })
+        }
+        Some(Benchmark::Reference(arguments)) => {
+            run_to_end(async { scale::reference::serve(&arguments).await.map(|()| true) })
         }
         Some(Benchmark::Scale(arguments)) => {
             run_to_end(async { scale::run(&arguments).await.map(|()| true) })

@@ -1,5 +1,6 @@
 //! Thousands of fake host agents: when they connect and probe, how many are connected, and the echo latency.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -17,6 +18,7 @@ use grayfin_proto::{
 };
 use grayfin_types::{ClusterId, Generation, HostId, cluster::ClusterFacts, host::HostFacts};
 use parking_lot::{Mutex, RwLock};
+use prost::Message;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
@@ -53,6 +55,8 @@ pub(super) struct Fleet {
     /// They note how long an echo takes.
     pub(super) measuring: AtomicBool,
     echoes: Mutex<Vec<Duration>>,
+    /// Each host's newest welcome, encoded.
+    pub(super) welcomes: Mutex<BTreeMap<String, Vec<u8>>>,
     tasks: Mutex<JoinSet<()>>,
 }
 
@@ -103,6 +107,7 @@ impl Fleet {
             lost: AtomicUsize::new(0),
             measuring: AtomicBool::new(false),
             echoes: Mutex::default(),
+            welcomes: Mutex::default(),
             tasks: Mutex::default(),
         }))
     }
@@ -281,6 +286,7 @@ impl FakeAgent {
             }
         };
         drop(turn);
+        fleet.welcomes.lock().insert(self.agent.hello().host, last.encode_to_vec());
         fleet.connected.fetch_add(1, Ordering::Relaxed);
         let _here = SessionGuard(&self.host);
         let (out, first_look) = (session.0.clone(), LOOK.mul_f64(rand::random_range(0.0..1.0)));

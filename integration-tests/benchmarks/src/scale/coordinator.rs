@@ -14,6 +14,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::process::{Child, Command};
 use tonic::transport::Channel;
 
+use super::reference::{RECORDING_FILE, Recording};
 use integration_tests::binaries::Binaries;
 use integration_tests::processes::ProcessId;
 use integration_tests::wait;
@@ -67,6 +68,23 @@ impl CoordinatorProcess {
     pub(super) async fn restart(&mut self) -> anyhow::Result<()> {
         self.process.kill().await?;
         self.process = serve(&self.program, &self.folder)?;
+        self.wait_up().await
+    }
+
+    /// Kills the coordinator, and starts the bare tonic server at its address.
+    pub(super) async fn replace_with_reference(
+        &mut self,
+        recording: &Recording,
+    ) -> anyhow::Result<()> {
+        self.process.kill().await?;
+        std::fs::write(self.folder.join(RECORDING_FILE), serde_json::to_vec(recording)?)?;
+        self.process = Command::new(self.program.with_file_name("bench"))
+            .arg("reference")
+            .arg(&self.folder)
+            .arg(&self.address)
+            .kill_on_drop(true)
+            .spawn()
+            .context("start the bare tonic server")?;
         self.wait_up().await
     }
 

@@ -3,7 +3,7 @@
 //!
 //! The coordinator is the real one, in its own process; host agents are fakes that use the real protocol and mTLS, and
 //! report synthetic clusters. Each part has its own coordinator and can be measured alone. Its figures are compared
-//! with those for three host agents, a hundred placements or one watcher, from the same run.
+//! with those of a bare tonic server ([`reference`](mod@reference)) or of a small site, from the same run.
 
 mod agents;
 mod coordinator;
@@ -12,6 +12,7 @@ mod fleet_rollout;
 mod hosts;
 mod page;
 mod plans;
+pub mod reference;
 mod watchers;
 
 use std::path::{Path, PathBuf};
@@ -148,7 +149,7 @@ pub async fn measure(part: Part, arguments: &Arguments, folder: &Path) -> anyhow
     let measured = match part {
         Part::Hosts => Box::pin(hosts::measure(arguments, &mut site)).await,
         Part::Plans => Box::pin(plans::measure(arguments, &site)).await,
-        Part::Watchers => Box::pin(watchers::measure(arguments, &site)).await,
+        Part::Watchers => Box::pin(watchers::measure(arguments, &mut site)).await,
         Part::FleetRollout => Box::pin(fleet_rollout::measure(arguments, &site)).await,
         Part::Page => Box::pin(page::measure(arguments, &site)).await,
         Part::SmallFiles

@@ -14,9 +14,9 @@ use tokio::task::JoinSet;
 
 use super::agents::Fleet;
 use super::coordinator::CoordinatorProcess;
-use super::{ANSWER_MAX, Arguments, idle, record_row, request};
-use crate::table::{Goal, Row, Samples, ms};
-use integration_tests::processes::ProcessId;
+use super::reference::{self, Recording};
+use super::{ANSWER_MAX, Arguments, idle, request};
+use crate::table::{Figure, Row, Samples, kib, ms};
 
 /// Hosts of the cluster whose rollout is watched.
 pub(super) const HOSTS: usize = 3;
@@ -28,31 +28,44 @@ const QUIET: Duration = Duration::from_millis(150);
 
 pub(super) async fn measure(
     arguments: &Arguments,
-    site: &CoordinatorProcess,
+    site: &mut CoordinatorProcess,
 ) -> anyhow::Result<Vec<Row>> {
     let fleet = Fleet::start(site);
     fleet.spawn_clusters(site, ("watched", HOSTS), false)?;
     fleet.wait_connected(HOSTS).await?;
     let rollout = start(site, "watched0").await?;
     let one = measure_watchers(site, &rollout, 1, arguments.events).await?;
-    let own = ProcessId::from_pid(i32::try_from(std::process::id())?).context("this process")?;
-    let both = || anyhow::Ok((idle::cpu_time_ms(site.process()?)?, idle::cpu_time_ms(own)?));
-    let before = both()?;
-    let all = measure_watchers(site, &rollout, arguments.watchers, arguments.events).await?;
-    let after = both()?;
-    let mut rows = Vec::new();
-    let what = format!("an event to the last of {} watchers, p99", arguments.watchers);
-    let row = Row::new(what, ms(all.percentile(99)))
-        .with_baseline("one watcher", Some(ms(one.percentile(99))));
-    let note = format!(
-        "median {} ms, one watcher {} ms; in all the coordinator used {} ms of a processor, and the watchers {} ms",
-        all.median(),
-        one.median(),
-        after.0.saturating_sub(before.0),
-        after.1.saturating_sub(before.1)
-    );
-    record_row(&mut rows, row.with_goal(Goal::Times(2.0)).with_note(note));
+    let watchers = arguments.watchers;
+    let ours = measure_watchers(site, &rollout, watchers, arguments.events).await?;
+    drop(fleet);
+
+    site.replace_with_reference(&ours.recording).await?;
+    let bare = measure_watchers(site, &rollout, watchers, arguments.events).await?;
+
+    let compare = |what: String, figure: fn(&WatchFigures) -> Figure| {
+        Row::new(what, figure(&ours))
+            .with_baseline(reference::NAME, Some(figure(&bare)))
+            .with_baseline("one watcher", Some(figure(&one)))
+    };
+    let delay = format!("an event to the last of {watchers} watchers");
+    let server = format!("coordinator with {watchers} watchers");
+    let rows = vec![
+        compare(format!("{delay}, median"), |it| it.delays.median_ms()).with_goal(reference::GOAL),
+        compare(format!("{delay}, p99"), |it| ms(it.delays.percentile(99))),
+        compare(format!("{server}, resident"), |it| it.memory).with_goal(reference::GOAL),
+        compare(format!("{server}, processor time for all events"), |it| it.cpu_time)
+            .with_goal(reference::GOAL),
+    ];
+    rows.iter().for_each(Row::print);
     Ok(rows)
+}
+
+struct WatchFigures {
+    /// From each request until the last watcher has its event.
+    delays: Samples,
+    cpu_time: Figure,
+    memory: Figure,
+    recording: Recording,
 }
 
 /// Starts a rollout that nobody works on.
@@ -70,14 +83,13 @@ pub(super) async fn start(site: &CoordinatorProcess, cluster: &str) -> anyhow::R
 /// A raw event with its arrival time. It is decoded later, see [`QUIET`].
 type ReceivedEvent = (Instant, Vec<u8>);
 
-/// Connects this many watchers, each over its own connection, and pauses and resumes the rollout. Returns the times
-/// from each request until the last watcher has the event.
+/// Connects this many watchers, each over its own connection, and pauses and resumes the rollout.
 async fn measure_watchers(
     site: &CoordinatorProcess,
     rollout: &str,
     watchers: usize,
     events: usize,
-) -> anyhow::Result<Samples> {
+) -> anyhow::Result<WatchFigures> {
     let (seen, mut arrived) = mpsc::unbounded_channel::<ReceivedEvent>();
     let (attached, mut ready) = mpsc::unbounded_channel::<()>();
     let attaching = Arc::new(Semaphore::new(ATTACHING));
@@ -114,6 +126,8 @@ async fn measure_watchers(
     tokio::time::timeout(ANSWER_MAX, told).await.context("what came before has no end")?;
     let mut operator = site.operator()?;
     let mut times = Vec::new();
+    let mut recording = Recording::default();
+    let cpu_before = idle::cpu_time_ms(site.process()?)?;
     for number in 0..events {
         let reason = format!("event {number} for {watchers}");
         let action = if number % 2 == 0 { ControlAction::Pause } else { ControlAction::Resume };
@@ -129,16 +143,24 @@ async fn measure_watchers(
         ensure!(answer.accepted, "{}: {}", answer.code, answer.why);
         let (mut last, mut left) = (began, watchers);
         tokio::time::sleep(QUIET).await;
-        while left > 0 {
+        let mut distinct_events = Vec::new();
+        while left > 0 || !arrived.is_empty() {
             let next = tokio::time::timeout(ANSWER_MAX, arrived.recv()).await;
             let next = next.with_context(|| format!("{left} of {watchers} have no `{reason}`"))?;
             let (at, event) = next.context("a watcher")?;
             if event.windows(reason.len()).any(|part| part == reason.as_bytes()) {
-                left -= 1;
+                left = left.saturating_sub(1);
                 last = last.max(at);
+            }
+            if !distinct_events.contains(&event) {
+                distinct_events.push(event);
             }
         }
         times.push(millis(last - began));
+        recording.events.push_back(distinct_events);
     }
-    Ok(times.into_iter().collect())
+
+    let cpu_time = ms(idle::cpu_time_ms(site.process()?)? - cpu_before);
+    let memory = kib(idle::watch_one(site.process()?, QUIET).await?.memory.resident);
+    Ok(WatchFigures { delays: times.into_iter().collect(), cpu_time, memory, recording })
 }
