@@ -36,7 +36,7 @@ metrics! {
     HostConnected: "grayfin_host_connected" ["cluster", "host"]
         => "1 if the host agent is connected.",
     HostLocked: "grayfin_host_locked" ["cluster", "host"]
-        => "1 while the host has its turn.",
+        => "1 while the host is locked, also in a halt.",
     HostFailed: "grayfin_host_failed" ["cluster", "host"]
         => "1 from the host's failure in a rollout until it is repaired.",
     HostFactsAge: "grayfin_host_facts_age_seconds" ["cluster", "host"]

@@ -307,6 +307,7 @@ fn metrics_are_for_viewers_and_have_what_the_rules_and_the_board_name() {
         let source = include_str!("../../src/metrics/table.rs");
         let shipped = [
             include_str!("../../../deploy/monitoring/alerts.yml"),
+            include_str!("../../../deploy/monitoring/maintenance.yml"),
             include_str!("../../../deploy/monitoring/grafana.json"),
         ];
         let words = shipped

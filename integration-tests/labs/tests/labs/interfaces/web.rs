@@ -203,7 +203,7 @@ async fn prometheus_reads_what_the_shipped_rules_and_board_ask_for() {
     }
     suite::in_lab(&options(), async |lab| {
         let shipped = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/monitoring");
-        promtool(&shipped, &["test", "rules", "alerts.test.yml"]).await?;
+        promtool(&shipped, &["test", "rules", "alerts.test.yml", "maintenance.test.yml"]).await?;
         let (folder, coordinator) = (lab.paths().pki(), &lab.coordinator(1)?.address);
         let (host, _) = coordinator.rsplit_once(':').context("a port")?;
         let config = fs::read_to_string(shipped.join("prometheus.yml"))?.replace("db1", host);
