@@ -191,39 +191,8 @@ pub struct WebConfig {
 impl RawWebConfig {
     fn validate(self, config: &Config, base: &Path) -> Result<WebConfig, Error> {
         let listen = resolve_address(&config.file, "web.listen", &self.listen)?;
-        let coordinator_tls = config.tls.clone();
-        let tls = if self.plain {
-            let has_tls_files = self.cert.is_some() || self.key.is_some();
-            if has_tls_files || !listen.ip().is_loopback() {
-                let why = "is only for a loopback address, and without `cert`: logins would cross \
-                           the network in clear text";
-                return Err(config.value_error("web.plain", why));
-            }
-            None
-        } else {
-            match (self.cert, self.key) {
-                (None, None) => Some(coordinator_tls),
-                (Some(cert), Some(key)) => Some(certificate_files::TlsFiles {
-                    cert: base.join(cert),
-                    key: base.join(key),
-                    ..coordinator_tls
-                }),
-                _ => return Err(config.value_error("web.cert", "and `key` go together")),
-            }
-        };
-
-        let url = if let Some(url) = self.url {
-            url
-        } else if listen.ip().is_unspecified()
-            && let Some((host, _)) = config.advertise.rsplit_once(':')
-        {
-            format!("https://{host}:{}", listen.port())
-        } else if self.plain {
-            format!("http://{}", self.listen)
-        } else {
-            format!("https://{}", self.listen)
-        };
-        let url = url.trim_end_matches('/').to_owned();
+        let tls = self.tls_files(config, base, listen)?;
+        let url = self.into_url(config, listen).trim_end_matches('/').to_owned();
 
         let is_bare = |uri: hyper::Uri| {
             matches!(uri.scheme_str(), Some("http" | "https"))
@@ -237,6 +206,50 @@ impl RawWebConfig {
             ));
         }
         Ok(WebConfig { listen, url, tls })
+    }
+
+    /// Returns the pages' own TLS files, or else the coordinator's. `None` for plain HTTP.
+    fn tls_files(
+        &self,
+        config: &Config,
+        base: &Path,
+        listen: SocketAddr,
+    ) -> Result<Option<certificate_files::TlsFiles>, Error> {
+        if self.plain {
+            let has_tls_files = self.cert.is_some() || self.key.is_some();
+            if has_tls_files || !listen.ip().is_loopback() {
+                let why = "is only for a loopback address, and without `cert`: logins would cross \
+                           the network in clear text";
+                return Err(config.value_error("web.plain", why));
+            }
+            return Ok(None);
+        }
+
+        let coordinator_tls = config.tls.clone();
+        match (&self.cert, &self.key) {
+            (None, None) => Ok(Some(coordinator_tls)),
+            (Some(cert), Some(key)) => Ok(Some(certificate_files::TlsFiles {
+                cert: base.join(cert),
+                key: base.join(key),
+                ..coordinator_tls
+            })),
+            _ => Err(config.value_error("web.cert", "and `key` go together")),
+        }
+    }
+
+    /// Returns the configured URL, or derives one from the addresses.
+    fn into_url(self, config: &Config, listen: SocketAddr) -> String {
+        if let Some(url) = self.url {
+            url
+        } else if listen.ip().is_unspecified()
+            && let Some((host, _)) = config.advertise.rsplit_once(':')
+        {
+            format!("https://{host}:{}", listen.port())
+        } else if self.plain {
+            format!("http://{}", self.listen)
+        } else {
+            format!("https://{}", self.listen)
+        }
     }
 }
 

@@ -213,14 +213,7 @@ async fn run_round(
     windows: &mut Windows,
     last_clock: &mut Option<ClockReading>,
 ) -> Result<Option<Duration>, StoreRefusal> {
-    let clock = ClockReading::now();
-    let is_first_round = last_clock.is_none();
-    let jump_ms = last_clock.and_then(|last| clock.jump_since(last));
-    *last_clock = Some(clock);
-    if is_first_round || jump_ms.is_some() {
-        *windows = Windows::default();
-        record_clock_change(ctx, jump_ms).await?;
-    }
+    let clock = track_clock(ctx, windows, last_clock).await?;
 
     let started_at = Instant::now();
     let state = ctx.store.state();
@@ -237,11 +230,8 @@ async fn run_round(
             view.debounce(&mut decision, now);
 
             let pace = plan_probe_pace(&state, view, &mut decision, now, look_interval);
-            let cluster_probes =
-                decision.requests.probes.iter().filter(|probe| probe.whole_cluster);
-            let scans = cluster_probes
-                .map(|probe| (probe.cluster.clone(), view.known_scan(&probe.cluster)));
-            let intervals = ProbeInterval { look_interval, pace, scans: scans.collect() };
+            let scans = known_scans(view, &decision.requests);
+            let intervals = ProbeInterval { look_interval, pace, scans };
             (decision, intervals)
         });
     if !waiting.is_empty() {
@@ -249,24 +239,67 @@ async fn run_round(
     }
 
     let next_probe_at = ctx.agent_sessions.send_due(&desired, &state, &ctx.authority(), &intervals);
-    // Every observation or commit triggers a round, so only the next probe needs a timer.
     let is_idle = is_idle(&state, &desired);
     DOZES.store(is_idle && state.hosts.len() >= LARGE_FLEET, Ordering::Relaxed);
-    let tick = if is_idle {
-        (started_at.elapsed() * IDLE_ROUNDS).clamp(TICK, IDLE_TICK_MAX)
-    } else {
-        TICK
-    };
-    let tick =
-        next_probe_at.map_or(tick, |at| at.saturating_duration_since(Instant::now()).min(tick));
+    let tick = delay_after_round(started_at, is_idle, next_probe_at);
     drop(state);
     if commands.is_empty() {
         return Ok(Some(tick));
     }
 
     let responses = ctx.store.propose_all(commands.clone()).await?;
+    let has_progress = log_responses(&commands, &responses);
+
+    if !has_progress {
+        // The same decision would repeat immediately; something has to change first.
+        tokio::time::sleep(TICK).await;
+    }
+    Ok(None)
+}
+
+/// Reads the clock into `last_clock`. In the first round and after a jump, also resets the
+/// windows and records the change.
+async fn track_clock(
+    ctx: &CoordinatorContext,
+    windows: &mut Windows,
+    last_clock: &mut Option<ClockReading>,
+) -> Result<ClockReading, StoreRefusal> {
+    let clock = ClockReading::now();
+    let is_first_round = last_clock.is_none();
+    let jump_ms = last_clock.and_then(|last| clock.jump_since(last));
+    *last_clock = Some(clock);
+    if is_first_round || jump_ms.is_some() {
+        *windows = Windows::default();
+        record_clock_change(ctx, jump_ms).await?;
+    }
+    Ok(clock)
+}
+
+/// Returns the longest delay after the round that began at `started_at`.
+fn delay_after_round(
+    started_at: Instant,
+    is_idle: bool,
+    next_probe_at: Option<Instant>,
+) -> Duration {
+    let tick = if is_idle {
+        (started_at.elapsed() * IDLE_ROUNDS).clamp(TICK, IDLE_TICK_MAX)
+    } else {
+        TICK
+    };
+    // Every observation or commit triggers a round, so only the next probe needs a timer.
+    next_probe_at.map_or(tick, |at| at.saturating_duration_since(Instant::now()).min(tick))
+}
+
+/// Returns the scan that the view knows of each cluster that is to be probed as a whole.
+fn known_scans(view: &View, desired: &DesiredRequests) -> BTreeMap<ClusterId, u64> {
+    let cluster_probes = desired.probes.iter().filter(|probe| probe.whole_cluster);
+    cluster_probes.map(|probe| (probe.cluster.clone(), view.known_scan(&probe.cluster))).collect()
+}
+
+/// Logs the commands that were ignored or refused. Returns whether any other took effect.
+fn log_responses(commands: &[Cmd], responses: &[Response]) -> bool {
     let mut has_progress = false;
-    for (command, response) in commands.iter().zip(&responses) {
+    for (command, response) in commands.iter().zip(responses) {
         match response {
             Response::Ignored { why } => tracing::debug!(?command, %why, "decision ignored"),
             Response::Refused { code, why } => {
@@ -280,12 +313,7 @@ async fn run_round(
             | Response::Permit { .. } => has_progress = true,
         }
     }
-
-    if !has_progress {
-        // The same decision would repeat immediately; something has to change first.
-        tokio::time::sleep(TICK).await;
-    }
-    Ok(None)
+    has_progress
 }
 
 /// Whether nothing is in progress. A fleet rollout may wait days for an approval or a window: it

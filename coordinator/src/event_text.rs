@@ -94,35 +94,11 @@ pub(crate) fn describe_event(event: &Event) -> String {
             with_change(describe_start(&event.by, plan), plan.schedule.change.as_deref())
         }
         EventBody::Gates { findings, .. } if event.body.has_only_unjudged() => {
-            let describe = |finding: &Finding| {
-                Some(format!(
-                    "`{check}` is {note}",
-                    check = finding.gate,
-                    note = finding.note.as_ref()?
-                ))
-            };
-            Vec::from_iter(findings.iter().filter_map(describe)).join("; ")
+            describe_unjudged(findings)
         }
         EventBody::Gates { host, findings } => {
-            let checks_with = |result| {
-                let matching = findings.iter().filter(|it| it.outcome(findings) == result);
-                Vec::from_iter(matching.map(|it| it.gate.as_str()))
-            };
-            let passed = checks_with(CheckResult::Pass).len();
-            let overridden = checks_with(CheckResult::Overridden).len();
-
             let subject = host.as_ref().map_or("the cluster", |h| h.as_str());
-            let mut text = format!("checks for {subject}: {passed} of {} pass", findings.len());
-            if overridden > 0 {
-                text.push_str(&format!(", {overridden} ignored"));
-            }
-            match checks_with(CheckResult::NotJudged).as_slice() {
-                [] => {}
-                [check] => text.push_str(&format!("; `{check}` is not judged")),
-                checks => text
-                    .push_str(&format!("; `{checks}` are not judged", checks = checks.join(", "))),
-            }
-            text
+            summarize_checks(subject, findings)
         }
         EventBody::Baseline { chunks, kept } => {
             let count = usize::try_from(*kept).unwrap_or(usize::MAX).max(chunks.len());
@@ -187,6 +163,37 @@ pub(crate) fn describe_event(event: &Event) -> String {
             format!("coordinator {coordinator} leads, term {term}")
         }
     }
+}
+
+/// Lists checks that were not judged, each with its note.
+fn describe_unjudged(findings: &[Finding]) -> String {
+    let describe = |finding: &Finding| {
+        Some(format!("`{check}` is {note}", check = finding.gate, note = finding.note.as_ref()?))
+    };
+    Vec::from_iter(findings.iter().filter_map(describe)).join("; ")
+}
+
+/// Counts the checks that pass or are ignored, and names those that are not judged.
+fn summarize_checks(subject: &str, findings: &[Finding]) -> String {
+    let checks_with = |result| {
+        let matching = findings.iter().filter(|it| it.outcome(findings) == result);
+        Vec::from_iter(matching.map(|it| it.gate.as_str()))
+    };
+    let passed = checks_with(CheckResult::Pass).len();
+    let overridden = checks_with(CheckResult::Overridden).len();
+
+    let mut text = format!("checks for {subject}: {passed} of {} pass", findings.len());
+    if overridden > 0 {
+        text.push_str(&format!(", {overridden} ignored"));
+    }
+    match checks_with(CheckResult::NotJudged).as_slice() {
+        [] => {}
+        [check] => text.push_str(&format!("; `{check}` is not judged")),
+        checks => {
+            text.push_str(&format!("; `{checks}` are not judged", checks = checks.join(", ")));
+        }
+    }
+    text
 }
 
 fn describe_start(operator: &str, plan: &Plan) -> String {

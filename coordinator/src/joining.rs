@@ -198,20 +198,7 @@ impl JoiningService {
             return Err(refuse("the join token is for a coordinator, not for a host").into());
         };
         let host_name = allowed_host.as_ref().map_or(host.name.as_str(), HostId::as_str);
-        if let Some(usage) = &record.used {
-            return Err(refuse(format!(
-                "the join token was used by `{}`, and is good for one only: `grayfin token \
-                 create` makes a new one",
-                usage.by
-            ))
-            .into());
-        }
-        if !record.is_redeemable(wall_ms()) {
-            return Err(refuse(
-                "the join token has expired: `grayfin token create` makes a new one",
-            )
-            .into());
-        }
+        ensure_host_token_usable(record)?;
 
         // An older host agent, or one without a name yet, sends no machine id.
         if !host.machine.is_empty() {
@@ -453,30 +440,56 @@ impl JoiningService {
 
         let clusters = state.clusters().into_iter().map(|cluster| {
             let addresses = by_cluster.get(&cluster).into_iter().flatten().chain(&unassigned);
-            let mut joined: BTreeSet<String> = addresses.cloned().collect();
-            let mut controllers = BTreeSet::new();
-            self.ctx.view.read(|view| {
-                for host in state.hosts_of(&cluster) {
-                    let Some(observation) = view.facts(&host.host, &cluster) else { continue };
-                    let facts = &observation.value;
-                    joined.extend(facts.nodes.iter().map(|node| node.spec.address.clone()));
-                    let controller_nodes =
-                        facts.configured.iter().filter(|it| it.role == NodeRole::Controller);
-                    controllers.extend(
-                        controller_nodes
-                            .map(|it| format!("{}:{}:{}", it.address, it.port, it.alias)),
-                    );
-                }
-            });
-
-            KnownCluster {
-                name: cluster.to_string(),
-                controllers: controllers.into_iter().collect(),
-                joined: joined.into_iter().collect(),
-            }
+            self.describe_cluster(state, &cluster, addresses.cloned().collect())
         });
         clusters.collect()
     }
+
+    /// Describes a cluster from its hosts' facts, whose node addresses are added to `joined`.
+    fn describe_cluster(
+        &self,
+        state: &State,
+        cluster: &ClusterId,
+        mut joined: BTreeSet<String>,
+    ) -> KnownCluster {
+        let mut controllers = BTreeSet::new();
+        self.ctx.view.read(|view| {
+            for host in state.hosts_of(cluster) {
+                let Some(observation) = view.facts(&host.host, cluster) else { continue };
+                let facts = &observation.value;
+                joined.extend(facts.nodes.iter().map(|node| node.spec.address.clone()));
+                let controller_nodes =
+                    facts.configured.iter().filter(|it| it.role == NodeRole::Controller);
+                controllers.extend(
+                    controller_nodes.map(|it| format!("{}:{}:{}", it.address, it.port, it.alias)),
+                );
+            }
+        });
+
+        KnownCluster {
+            name: cluster.to_string(),
+            controllers: controllers.into_iter().collect(),
+            joined: joined.into_iter().collect(),
+        }
+    }
+}
+
+/// Refuses a host's join token that was used, or has expired.
+fn ensure_host_token_usable(record: &JoinToken) -> Result<(), JoinFailure> {
+    if let Some(usage) = &record.used {
+        return Err(refuse(format!(
+            "the join token was used by `{}`, and is good for one only: `grayfin token \
+                 create` makes a new one",
+            usage.by
+        ))
+        .into());
+    }
+    if !record.is_redeemable(wall_ms()) {
+        return Err(
+            refuse("the join token has expired: `grayfin token create` makes a new one").into()
+        );
+    }
+    Ok(())
 }
 
 #[tonic::async_trait]
@@ -522,13 +535,7 @@ impl AdmissionService {
             "" => None,
             name => Some(HostId::new(name).map_err(|e| bad_request(&e.to_string()))?),
         };
-        let validity = Duration::from_millis(message.valid_ms);
-        if validity.is_zero() || validity > VALID_MAX {
-            let days = VALID_MAX.as_secs() / (24 * 60 * 60);
-            return Err(bad_request(&format!(
-                "choose how long the join token is valid: up to {days} days"
-            )));
-        }
+        check_token_validity(Duration::from_millis(message.valid_ms))?;
         if self.ctx.config.issuer_dir.is_none() {
             return Ok(TokenAnswer {
                 code: Code::JoinRefused.to_string(),
@@ -661,6 +668,16 @@ impl AdmissionService {
         }
         Ok(greeting)
     }
+}
+
+fn check_token_validity(validity: Duration) -> Result<(), Status> {
+    if validity.is_zero() || validity > VALID_MAX {
+        let days = VALID_MAX.as_secs() / (24 * 60 * 60);
+        return Err(bad_request(&format!(
+            "choose how long the join token is valid: up to {days} days"
+        )));
+    }
+    Ok(())
 }
 
 fn token_line(id: &str, token: &JoinToken, now_ms: u64) -> JoinTokenLine {

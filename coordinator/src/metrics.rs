@@ -32,6 +32,7 @@ use grayfin_proto::{
 use grayfin_types::{
     fleet::FleetRolloutState,
     health::HealthLevel,
+    host::NodeFacts,
     rollout::{RolloutState, RolloutStatus},
     status_view::{HostGroup, RolloutHealth},
 };
@@ -171,18 +172,25 @@ fn gather_hosts(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> W
                 continue;
             }
             for node in &observation.value.nodes {
-                let role = node.spec.role.to_string();
-                let node_label = ("node", node.spec.alias.as_str());
-                let labels = [cluster_label, host_label, node_label, ("role", &role)];
-                if let Some(is_up) = lists::is_running(node) {
-                    out.set(Metric::NodeUp, &labels, is_up)?;
-                }
-                if let Some(version) = node.version.known().map(ToString::to_string) {
-                    let labels = [cluster_label, host_label, node_label, ("version", &version)];
-                    out.set(Metric::NodeInfo, &labels, 1)?;
-                }
+                gather_node(out, labels, node)?;
             }
         }
+    }
+    Ok(())
+}
+
+/// Gathers whether a node is up and its version, as far as they are known.
+fn gather_node(out: &mut Samples, host_labels: [(&str, &str); 2], node: &NodeFacts) -> WriteResult {
+    let [cluster_label, host_label] = host_labels;
+    let node_label = ("node", node.spec.alias.as_str());
+    let role = node.spec.role.to_string();
+    if let Some(is_up) = lists::is_running(node) {
+        let labels = [cluster_label, host_label, node_label, ("role", &role)];
+        out.set(Metric::NodeUp, &labels, is_up)?;
+    }
+    if let Some(version) = node.version.known().map(ToString::to_string) {
+        let labels = [cluster_label, host_label, node_label, ("version", &version)];
+        out.set(Metric::NodeInfo, &labels, 1)?;
     }
     Ok(())
 }
@@ -194,7 +202,6 @@ fn gather_rollout(
     (state, view, now_ms): (&State, &View, u64),
     status: &RolloutStatus,
 ) -> WriteResult {
-    use RolloutState as S;
     let Some(rollout) = state.rollouts.get(&status.id) else { return Ok(()) };
     let cluster = ("cluster", status.cluster.as_str());
     let target = status.target.to_string();
@@ -202,22 +209,7 @@ fn gather_rollout(
     let info_labels =
         [cluster, ("rollout", status.id.as_str()), ("target", &target), ("kind", kind)];
     out.set(Metric::RolloutInfo, &info_labels, 1)?;
-
-    for candidate in [
-        S::Staging,
-        S::Running,
-        S::Paused,
-        S::Halted,
-        S::Aborting,
-        S::Verifying,
-        S::Succeeded,
-        S::Incomplete,
-        S::Aborted,
-        S::Failed,
-    ] {
-        let labels = [cluster, ("state", &candidate.to_string())];
-        out.set(Metric::RolloutState, &labels, candidate == status.state)?;
-    }
+    gather_rollout_state(out, status)?;
 
     let situation = status_view::build(state, rollout, status, Some((view, now_ms)), wall_ms());
     for (group, name) in [
@@ -245,6 +237,34 @@ fn gather_rollout(
     let unsent = ctx.has_delivery_failure(&status.id);
     out.set(Metric::RolloutNoticeUnsent, &labels, unsent)?;
 
+    gather_canary(out, status)
+}
+
+/// Gathers one sample for each possible state: 1 for the rollout's own, 0 for the others.
+fn gather_rollout_state(out: &mut Samples, status: &RolloutStatus) -> WriteResult {
+    use RolloutState as S;
+    let cluster = ("cluster", status.cluster.as_str());
+    for candidate in [
+        S::Staging,
+        S::Running,
+        S::Paused,
+        S::Halted,
+        S::Aborting,
+        S::Verifying,
+        S::Succeeded,
+        S::Incomplete,
+        S::Aborted,
+        S::Failed,
+    ] {
+        let labels = [cluster, ("state", &candidate.to_string())];
+        out.set(Metric::RolloutState, &labels, candidate == status.state)?;
+    }
+    Ok(())
+}
+
+/// Gathers the metrics of a rollout's test rows, once any has been written.
+fn gather_canary(out: &mut Samples, status: &RolloutStatus) -> WriteResult {
+    let labels = [("cluster", status.cluster.as_str())];
     let canary = &status.canary;
     if canary.acknowledged > 0 {
         out.set(Metric::CanaryAcknowledgedRows, &labels, canary.acknowledged as f64)?;

@@ -169,58 +169,10 @@ impl OperatorService {
             Err(refusal) => return Ok(control_answer(refusal)),
         };
 
-        // Refuse a host action that the current view rules out. Otherwise find the rollout.
-        let rollout = match &action {
-            ControlAction::AttestPoweredOff { host, .. } => {
-                if self.ctx.view.read(|view| view.is_connected(host)) {
-                    return Ok(control_answer(CmdResponse::Refused {
-                        code: Code::WrongState,
-                        why: format!(
-                            "the host agent of `{host}` is connected, so the host has power: it \
-                             cannot be declared dead"
-                        ),
-                    }));
-                }
-                if let Some(why) = self.ctx.pending_reconnect(host) {
-                    let refusal = CmdResponse::Refused { code: Code::WrongState, why };
-                    return Ok(control_answer(refusal));
-                }
-                rollout_for_host(&state, host)
-            }
-            ControlAction::AcknowledgeHost { host, cluster, .. }
-                if let Some(refusal) = self.ctx.view.read(|view| {
-                    left_down::review_acknowledgement(&state, view, host, cluster.as_ref())
-                }) =>
-            {
-                return Ok(control_answer(refusal));
-            }
-            ControlAction::MuteHost { host, cluster }
-                if let Some(refusal) = self.ctx.view.read(|view| {
-                    health::review_mute(&state, view, host, cluster.as_ref(), monotonic_ms())
-                }) =>
-            {
-                return Ok(control_answer(refusal));
-            }
-            ControlAction::Readmit { host, .. }
-            | ControlAction::AcknowledgeHost { host, .. }
-            | ControlAction::MuteHost { host, .. } => rollout_for_host(&state, host),
-            ControlAction::Pause
-            | ControlAction::Resume
-            | ControlAction::Abort
-            | ControlAction::Retry
-            | ControlAction::Skip { .. }
-            | ControlAction::LeaveDown
-            | ControlAction::LeaveDownAtRisk
-            | ControlAction::RollbackHost
-            | ControlAction::GiveBack
-            | ControlAction::AwaitReboot { .. }
-            | ControlAction::Vouch { .. }
-            | ControlAction::AcceptFailures { .. }
-            | ControlAction::AcknowledgeLoss
-            | ControlAction::BreakLock { .. } => {
-                find_named_rollout(&state, &message.rollout)?.id.clone()
-            }
-        };
+        if let Some(refusal) = self.host_action_refusal(&state, &action) {
+            return Ok(control_answer(refusal));
+        }
+        let rollout = rollout_for_action(&state, &action, &message)?;
 
         tracing::info!(%rollout, action = action.label(), by = operator.name, "operator's request");
         let readmitted_host = if let ControlAction::Readmit { host, .. } = &action {
@@ -249,6 +201,35 @@ impl OperatorService {
         Ok(control_answer(response))
     }
 
+    /// The refusal of an action on a host, if the current view rules that action out.
+    fn host_action_refusal(&self, state: &State, action: &ControlAction) -> Option<CmdResponse> {
+        if let ControlAction::AttestPoweredOff { host, .. } = action {
+            let why = self.why_not_dead(host)?;
+            Some(CmdResponse::Refused { code: Code::WrongState, why })
+        } else if let ControlAction::AcknowledgeHost { host, cluster, .. } = action {
+            self.ctx
+                .view
+                .read(|view| left_down::review_acknowledgement(state, view, host, cluster.as_ref()))
+        } else if let ControlAction::MuteHost { host, cluster } = action {
+            self.ctx.view.read(|view| {
+                health::review_mute(state, view, host, cluster.as_ref(), monotonic_ms())
+            })
+        } else {
+            None
+        }
+    }
+
+    /// Why a host cannot be declared dead now: its host agent is connected, or may still reconnect.
+    fn why_not_dead(&self, host: &HostId) -> Option<String> {
+        if self.ctx.view.read(|view| view.is_connected(host)) {
+            return Some(format!(
+                "the host agent of `{host}` is connected, so the host has power: it cannot be \
+                 declared dead"
+            ));
+        }
+        self.ctx.pending_reconnect(host)
+    }
+
     /// Resolves a request to an action. A readmission (S8) and a vouch (S9) are reviewed here,
     /// against the current view. The outer error is an invalid request. The inner error is the
     /// refusal of a valid request.
@@ -262,22 +243,7 @@ impl OperatorService {
             message.action(),
             v1::ControlAction::RetryVouching | v1::ControlAction::ResumeVouching
         ) {
-            let request = vouch_request(message, by)?;
-            if let Some(reason) = message.overrides.get(Gate::FailedVersion.name()) {
-                let has_other_arguments = message.overrides.len() > 1 || !message.host.is_empty();
-                if reason.trim().is_empty() || has_other_arguments {
-                    return Err(bad_request(
-                        "`--override failed-version=REASON` needs a reason, and takes no other \
-                         override and no host",
-                    ));
-                }
-                return Ok(Ok(ControlAction::AcceptFailures { reason: reason.clone() }));
-            }
-
-            let rollout = find_named_rollout(state, &message.rollout)?;
-            let review =
-                |view: &_| vouching::review(state, view, rollout, &request, monotonic_ms());
-            return Ok(self.ctx.view.read(review));
+            return self.resolve_vouch(message, state, by);
         }
 
         if !message.overrides.is_empty() {
@@ -291,14 +257,48 @@ impl OperatorService {
             return Ok(self.ctx.view.read(review));
         }
 
-        if message.action() != v1::ControlAction::Readmit {
-            let mut action = parse_simple_action(message)?;
-            if let ControlAction::AttestPoweredOff { host, nodes, .. } = &mut action {
-                *nodes = self.ctx.view.read(|view| dead_hosts::nodes_of(state, view, host));
-            }
-            return Ok(Ok(action));
+        if message.action() == v1::ControlAction::Readmit {
+            return self.resolve_readmission(message, state);
         }
 
+        let mut action = parse_simple_action(message)?;
+        if let ControlAction::AttestPoweredOff { host, nodes, .. } = &mut action {
+            *nodes = self.ctx.view.read(|view| dead_hosts::nodes_of(state, view, host));
+        }
+        Ok(Ok(action))
+    }
+
+    /// Resolves a retry or a resume that vouches for facts, or that accepts a failed version. The
+    /// errors are those of `resolve_action`.
+    fn resolve_vouch(
+        &self,
+        message: &ControlRequest,
+        state: &State,
+        by: &str,
+    ) -> Result<Result<ControlAction, CmdResponse>, Status> {
+        let request = vouch_request(message, by)?;
+        if let Some(reason) = message.overrides.get(Gate::FailedVersion.name()) {
+            let has_other_arguments = message.overrides.len() > 1 || !message.host.is_empty();
+            if reason.trim().is_empty() || has_other_arguments {
+                return Err(bad_request(
+                    "`--override failed-version=REASON` needs a reason, and takes no other \
+                     override and no host",
+                ));
+            }
+            return Ok(Ok(ControlAction::AcceptFailures { reason: reason.clone() }));
+        }
+
+        let rollout = find_named_rollout(state, &message.rollout)?;
+        let review = |view: &_| vouching::review(state, view, rollout, &request, monotonic_ms());
+        Ok(self.ctx.view.read(review))
+    }
+
+    /// Resolves a request to readmit a host. The errors are those of `resolve_action`.
+    fn resolve_readmission(
+        &self,
+        message: &ControlRequest,
+        state: &State,
+    ) -> Result<Result<ControlAction, CmdResponse>, Status> {
         if message.reason.trim().is_empty() {
             return Err(bad_request("readmitting a host needs a reason"));
         }
@@ -380,6 +380,36 @@ fn no_rollout_yet(cluster: Option<&ClusterId>) -> Status {
     let qualifier = cluster.map(|cluster| format!(" of `{cluster}`")).unwrap_or_default();
     let why = format!("there was no rollout{qualifier} yet: `grayfin rollout start` begins one");
     auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why)
+}
+
+/// The rollout that an action belongs to: that of its host, or the one that the request names.
+fn rollout_for_action(
+    state: &State,
+    action: &ControlAction,
+    message: &ControlRequest,
+) -> Result<RolloutId, Status> {
+    match action {
+        ControlAction::AttestPoweredOff { host, .. }
+        | ControlAction::Readmit { host, .. }
+        | ControlAction::AcknowledgeHost { host, .. }
+        | ControlAction::MuteHost { host, .. } => Ok(rollout_for_host(state, host)),
+        ControlAction::Pause
+        | ControlAction::Resume
+        | ControlAction::Abort
+        | ControlAction::Retry
+        | ControlAction::Skip { .. }
+        | ControlAction::LeaveDown
+        | ControlAction::LeaveDownAtRisk
+        | ControlAction::RollbackHost
+        | ControlAction::GiveBack
+        | ControlAction::AwaitReboot { .. }
+        | ControlAction::Vouch { .. }
+        | ControlAction::AcceptFailures { .. }
+        | ControlAction::AcknowledgeLoss
+        | ControlAction::BreakLock { .. } => {
+            Ok(find_named_rollout(state, &message.rollout)?.id.clone())
+        }
+    }
 }
 
 /// Finds a rollout by its id or an id prefix; without an id, the newest.

@@ -126,16 +126,9 @@ pub(crate) async fn ways_out(
     };
 
     let ways = find().await?;
-    let way = ways.iter().flat_map(|it| &it.ways).find(|way| Some(way.kind) == request.probe);
-    let probe_request = match way.map(|way| way.steps.last()) {
-        Some(Some(WayStep::Start(start))) => (**start).clone(),
-        // The requested way is not offered, perhaps because the facts predate an abort.
-        // Refresh them by probing as for a restart.
-        None if request.probe.is_some() && ways.is_some() => PlanRequest {
-            restart: Some(Vec::new()),
-            ..PlanRequest::new(request.cluster.clone(), "")
-        },
-        Some(_) | None => return Ok(ways),
+    let Some(probe_request) = ways.as_ref().and_then(|ways| request_to_probe(ways, &request))
+    else {
+        return Ok(ways);
     };
 
     probe_for(ctx, &PlanRequest { by, ..probe_request }).await;
@@ -144,6 +137,21 @@ pub(crate) async fn ways_out(
 
 /// A plan and the site check together must fit into the deadline of their request.
 const PREFLIGHT_MAX_MS: u64 = 52_000;
+
+/// What to probe for, if the request names a way out that needs fresh facts.
+fn request_to_probe(offered: &WaysOut, request: &WaysRequest) -> Option<PlanRequest> {
+    let requested_kind = request.probe?;
+    let Some(way) = offered.ways.iter().find(|way| way.kind == requested_kind) else {
+        // The requested way is not offered, perhaps because the facts predate an abort. Refresh
+        // them by probing as for a restart.
+        return Some(PlanRequest {
+            restart: Some(Vec::new()),
+            ..PlanRequest::new(request.cluster.clone(), "")
+        });
+    };
+    let Some(WayStep::Start(start)) = way.steps.last() else { return None };
+    Some((**start).clone())
+}
 
 /// Builds a plan, and adds findings about the site check and the configuration. The site check's
 /// command runs only if the caller is an operator.
@@ -368,15 +376,7 @@ pub(crate) async fn probe_hosts(ctx: &CoordinatorContext) {
     let begin_round =
         || state.clusters().iter().for_each(|cluster| ctx.agent_sessions.expedite(cluster));
     let requested_ms = ctx.rounds.join(begin_round).await;
-    let are_all_fresh = || {
-        ctx.view.read(|view| {
-            let mut connected = state.hosts.values().filter(|it| view.is_connected(&it.host));
-            let is_fresh = |host, cluster| {
-                view.facts(host, cluster).is_some_and(|facts| facts.at_ms >= requested_ms)
-            };
-            connected.all(|it| it.clusters.iter().all(|cluster| is_fresh(&it.host, cluster)))
-        })
-    };
+    let are_all_fresh = || ctx.view.read(|view| have_hosts_reported(&state, view, requested_ms));
 
     let wait = async {
         while !are_all_fresh() {
@@ -399,6 +399,16 @@ impl Drop for DeepProbeGuard<'_> {
     }
 }
 
+/// Whether every connected host has reported facts for each of its clusters since `since_ms`.
+fn have_hosts_reported(state: &State, view: &View, since_ms: u64) -> bool {
+    let is_fresh =
+        |host, cluster| view.facts(host, cluster).is_some_and(|facts| facts.at_ms >= since_ms);
+    let mut connected = state.hosts.values().filter(|it| view.is_connected(&it.host));
+    connected.all(|enrolment| {
+        enrolment.clusters.iter().all(|cluster| is_fresh(&enrolment.host, cluster))
+    })
+}
+
 /// Whether everything that a plan needs was observed since `requested_ms`. Hosts with disconnected
 /// agents are not waited for: the checks report them.
 fn has_plan_facts(
@@ -408,34 +418,38 @@ fn has_plan_facts(
     target: &DdbVersion,
     requested_ms: u64,
 ) -> bool {
-    let has_host_facts =
-        state.hosts_of(cluster).filter(|e| view.is_connected(&e.host)).all(|enrolment| {
-            view.facts(&enrolment.host, cluster).is_some_and(|observation| {
-                let packages = observation.value.packages.iter().filter(|p| &p.version == target);
-                let is_inspected = |package: &PackageFacts| {
-                    let is_damaged = package.intact.known().is_some_and(|intact| !intact);
-                    let is_measured = package.sha256.known().is_some()
-                        && package.unpacked_bytes.known().is_some();
-                    is_damaged || is_measured
-                };
-                is_after_request(observation.at_ms, observation.value.asked_ms, requested_ms)
-                    && is_backup_measured(&observation.value.backup, observation.value.asked_ms)
-                    && packages.into_iter().all(is_inspected)
-            })
-        });
-
-    let has_cluster_facts = view.clusters.get(cluster).is_some_and(|cluster_view| {
-        let is_fresh = cluster_view.facts.as_ref().is_some_and(|observation| {
-            let at_ms = observation.at_ms;
-            let echoed_ms = observation.value.asked_ms;
-            let is_scan_settled =
-                cluster_view.chunks.is_some() || has_no_scan(at_ms, echoed_ms, requested_ms);
-            is_scan_settled && is_after_request(at_ms, echoed_ms, requested_ms)
-        });
-        // Without an observer no cluster facts will arrive, so the host facts are enough.
-        is_fresh || (cluster_view.observer.is_none() && has_host_facts)
+    let mut connected = state.hosts_of(cluster).filter(|it| view.is_connected(&it.host));
+    let has_host_facts = connected.all(|enrolment| {
+        let Some(observation) = view.facts(&enrolment.host, cluster) else { return false };
+        let facts = &observation.value;
+        let mut target_packages = facts.packages.iter().filter(|it| &it.version == target);
+        is_after_request(observation.at_ms, facts.asked_ms, requested_ms)
+            && is_backup_measured(&facts.backup, facts.asked_ms)
+            && target_packages.all(is_inspected)
     });
-    has_host_facts && has_cluster_facts
+    let are_cluster_facts_settled = are_cluster_facts_settled(view, cluster, requested_ms);
+    has_host_facts && are_cluster_facts_settled
+}
+
+/// Whether the host agent has measured a package, or found it damaged.
+fn is_inspected(package: &PackageFacts) -> bool {
+    let is_damaged = package.intact.known().is_some_and(|intact| !intact);
+    let is_measured = package.sha256.known().is_some() && package.unpacked_bytes.known().is_some();
+    is_damaged || is_measured
+}
+
+/// Whether the cluster's facts were observed since `requested_ms`, or none will arrive.
+fn are_cluster_facts_settled(view: &View, cluster: &ClusterId, requested_ms: u64) -> bool {
+    let Some(cluster_view) = view.clusters.get(cluster) else { return false };
+    let is_fresh = cluster_view.facts.as_ref().is_some_and(|observation| {
+        let at_ms = observation.at_ms;
+        let echoed_ms = observation.value.asked_ms;
+        let is_scan_settled =
+            cluster_view.chunks.is_some() || has_no_scan(at_ms, echoed_ms, requested_ms);
+        is_scan_settled && is_after_request(at_ms, echoed_ms, requested_ms)
+    });
+    // Without an observer no cluster facts will arrive, so the host facts are enough.
+    is_fresh || cluster_view.observer.is_none()
 }
 
 /// Whether a backup's size was measured. A host agent that names the request it answers has

@@ -103,21 +103,12 @@ impl CoordinatorHandle {
         config.tls.check()?;
         let identity = config.own_identity()?;
 
-        let wanted_browsers = if config.web.is_some() { web::CONNECTIONS_MAX } else { 0 };
-        let capacity = raise_file_limit(config.host_agents_max.saturating_add(wanted_browsers));
-        // Browsers may use the connections that host agents leave, and at least a quarter of all.
-        let spare_capacity = capacity.saturating_sub(config.host_agents_max);
-        let browsers = wanted_browsers.min(spare_capacity.max(capacity / 4));
-        config.host_agents_max = capacity - browsers;
+        let browsers = divide_connections(&mut config);
 
         let tls = config.tls.server()?;
         let web_server = web::WebListener::new(&config, &tls, browsers)?;
         if let Some(dir) = &config.package_dir {
-            // On a machine that replaces a lost one, the directory does not exist yet.
-            std::fs::read_dir(dir)
-                .map(drop)
-                .or_else(|read_error| std::fs::create_dir(dir).map_err(|_| read_error))
-                .map_err(|source| Error::System { what: "read `package_dir`", source })?;
+            ensure_package_dir(dir)?;
         }
 
         let listen_error = |source| Error::Listen { address: config.listen.to_string(), source };
@@ -148,25 +139,13 @@ impl CoordinatorHandle {
             instance = store.instance(),
             "coordinator serves"
         );
-        if config.advertise.parse::<SocketAddr>().is_ok_and(|at| at.ip().is_unspecified()) {
-            let advertise = &config.advertise;
-            tracing::warn!(
-                advertise,
-                "other machines cannot reach this coordinator at that address: set `advertise` in \
-                 coordinator.toml"
-            );
-        }
+        warn_if_unreachable(&config.advertise);
 
         let ctx = CoordinatorContext::new(config, Arc::new(store.clone()));
         // Revoked certificates must be known before the first connection is accepted.
         tls.set_revoked(ctx.store.state().coordinators.revoked.clone());
         let group = GroupService::new(&store, &ctx.config.tls);
-        let driver_group = group.clone();
-        let run_driver = driver::run(Arc::clone(&ctx));
-        let driver = tokio::spawn(async move {
-            driver_group.compare_with_peers().await;
-            run_driver.await;
-        });
+        let driver = spawn_driver(&ctx, group.clone());
 
         // These tasks exit when the coordinator shuts down.
         tokio::spawn(packages::replicate_packages(Arc::clone(&ctx)));
@@ -254,6 +233,46 @@ async fn bind_all(
     };
     let web = config.web.as_ref().map(|web| web.listen);
     Ok((bind(config.listen).await?, bind_if_set(web).await?, bind_if_set(config.metrics).await?))
+}
+
+/// Raises the open file limit, and divides the connections that it allows. Lowers `host_agents_max`
+/// to the share of the host agents, and returns that of the browsers.
+fn divide_connections(config: &mut Config) -> u32 {
+    let wanted_browsers = if config.web.is_some() { web::CONNECTIONS_MAX } else { 0 };
+    let capacity = raise_file_limit(config.host_agents_max.saturating_add(wanted_browsers));
+    // Browsers may use the connections that host agents leave, and at least a quarter of all.
+    let spare_capacity = capacity.saturating_sub(config.host_agents_max);
+    let browsers = wanted_browsers.min(spare_capacity.max(capacity / 4));
+    config.host_agents_max = capacity - browsers;
+    browsers
+}
+
+/// Checks that the directory is readable, or creates it: a machine that replaces a lost one does
+/// not have it yet.
+fn ensure_package_dir(dir: &Path) -> Result<(), Error> {
+    let Err(read_error) = std::fs::read_dir(dir) else { return Ok(()) };
+    std::fs::create_dir(dir)
+        .map_err(|_| Error::System { what: "read `package_dir`", source: read_error })
+}
+
+/// Warns if the advertised address is a wildcard, such as `0.0.0.0`.
+fn warn_if_unreachable(advertise: &str) {
+    if advertise.parse::<SocketAddr>().is_ok_and(|at| at.ip().is_unspecified()) {
+        tracing::warn!(
+            advertise,
+            "other machines cannot reach this coordinator at that address: set `advertise` in \
+             coordinator.toml"
+        );
+    }
+}
+
+/// Spawns the driver, which begins once this coordinator has compared itself with its peers.
+fn spawn_driver(ctx: &Arc<CoordinatorContext>, group: GroupService) -> JoinHandle<()> {
+    let run_driver = driver::run(Arc::clone(ctx));
+    tokio::spawn(async move {
+        group.compare_with_peers().await;
+        run_driver.await;
+    })
 }
 
 /// Runs a coordinator until SIGTERM or SIGINT. SIGHUP reloads its certificate.

@@ -79,17 +79,7 @@ impl SiteCommand<'_> {
             }
         };
 
-        // Only the end of a long output is kept, so it may begin inside a UTF-8 character.
-        let is_truncated = output.len() == OUTPUT_MAX;
-        let is_continuation = |byte: &&u8| **byte & 0xc0 == 0x80;
-        let stray_bytes = if is_truncated {
-            output.iter().take(3).take_while(is_continuation).count()
-        } else {
-            0
-        };
-        let intact = output.get(stray_bytes..);
-        let text = grayfin_proto::documents::decode(intact.unwrap_or_default()).text;
-        Finished { status, output: text.trim().lines().collect::<Vec<_>>().join(" | ") }
+        Finished { status, output: output_as_line(&output) }
     }
 
     fn spawn(&self) -> io::Result<(ChildGuard, pipe::Receiver)> {
@@ -112,6 +102,18 @@ impl SiteCommand<'_> {
             .spawn()?;
         Ok((ChildGuard(child), reader))
     }
+}
+
+/// Decodes a command's output, and joins its lines into one.
+fn output_as_line(output: &[u8]) -> String {
+    // Only the end of a long output is kept, so it may begin inside a UTF-8 character.
+    let is_truncated = output.len() == OUTPUT_MAX;
+    let is_continuation = |byte: &&u8| **byte & 0xc0 == 0x80;
+    let stray_bytes =
+        if is_truncated { output.iter().take(3).take_while(is_continuation).count() } else { 0 };
+    let intact = output.get(stray_bytes..).unwrap_or_default();
+    let text = grayfin_proto::documents::decode(intact).text;
+    text.trim().lines().collect::<Vec<_>>().join(" | ")
 }
 
 /// Writes `document` to the child and waits for its exit. Keeps the end of its output in `output`.

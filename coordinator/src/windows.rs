@@ -183,19 +183,7 @@ impl Windows {
             previous.declared == fleet.declared && previous.freezes == fleet.freezes
         });
         let since = if let Some((previous, since)) = reusable {
-            // Only calendars have changed, so recompute only their clusters. Hundreds of clusters
-            // may report calendars within a minute.
-            let queried_ms = |fleet: &Fleet, cluster: &ClusterId| {
-                fleet.calendars.get(cluster).map(|calendar| calendar.asked_ms)
-            };
-            let updated_clusters = fleet
-                .calendars
-                .keys()
-                .filter(|&it| queried_ms(previous, it) != queried_ms(fleet, it));
-            for cluster in updated_clusters.filter(|&it| fleet.has_time_limits(it)) {
-                let windows = cluster_windows(fleet, cluster, start);
-                self.openings.insert(cluster.clone(), Arc::new(windows));
-            }
+            self.openings.extend(windows_of_updated_calendars(previous, fleet, start));
             *since
         } else {
             self.openings = all_open_windows(state, start);
@@ -207,6 +195,19 @@ impl Windows {
         self.last_input = Some((snapshot, since));
         Some(self.openings.clone())
     }
+}
+
+/// Recomputes only the clusters whose calendar was queried anew since `previous`. Hundreds of
+/// clusters may report calendars within a minute.
+fn windows_of_updated_calendars(previous: &Fleet, fleet: &Fleet, start: Timestamp) -> OpenWindows {
+    let mut updated = OpenWindows::default();
+    for (cluster, calendar) in fleet.calendars.iter() {
+        let previously_asked_ms = previous.calendars.get(cluster).map(|it| it.asked_ms);
+        if previously_asked_ms != Some(calendar.asked_ms) && fleet.has_time_limits(cluster) {
+            updated.insert(cluster.clone(), Arc::new(cluster_windows(fleet, cluster, start)));
+        }
+    }
+    updated
 }
 
 /// The wall clock and the monotonic one, read together.

@@ -97,12 +97,7 @@ fn verify_at(
     now: UnixTime,
 ) -> Result<(RecoveryAct, String), Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut roots = rustls::RootCertStore::empty();
-    for certificate in
-        CertificateDer::pem_slice_iter(&crate::documents::read_file(ca).map_err(invalid)?)
-    {
-        roots.add(certificate.map_err(invalid)?).map_err(invalid)?;
-    }
+    let roots = read_roots(ca)?;
     let verifier =
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
             .build()
@@ -124,7 +119,26 @@ fn verify_at(
         return Err(Error::NotOperator(certificates::identity_from_der(&certificate)?));
     };
 
-    let (_, parsed) = x509_parser::parse_x509_certificate(&certificate).map_err(invalid)?;
+    verify_signature(signed, &certificate, &provider)?;
+    Ok((act, operator))
+}
+
+fn read_roots(ca: &Path) -> Result<rustls::RootCertStore, Error> {
+    let pem = crate::documents::read_file(ca).map_err(invalid)?;
+    let mut roots = rustls::RootCertStore::empty();
+    for certificate in CertificateDer::pem_slice_iter(&pem) {
+        roots.add(certificate.map_err(invalid)?).map_err(invalid)?;
+    }
+    Ok(roots)
+}
+
+/// Verifies that the act's text was signed with the key of `certificate`.
+fn verify_signature(
+    signed: &SignedRecoveryAct,
+    certificate: &CertificateDer<'_>,
+    provider: &rustls::crypto::CryptoProvider,
+) -> Result<(), Error> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(invalid)?;
     let key = &parsed.public_key().subject_public_key.data;
     let signature = HEXLOWER
         .decode(signed.signature.as_bytes())
@@ -135,7 +149,7 @@ fn verify_at(
     if !is_authentic {
         return Err(invalid("the signature does not match"));
     }
-    Ok((act, operator))
+    Ok(())
 }
 
 #[cfg(test)]

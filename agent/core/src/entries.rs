@@ -408,8 +408,36 @@ pub enum Event {
 // Maps entries to reports for the coordinator. A pure function of the entry, so that the same
 // reports are resent after a reconnect.
 
-/// Token, step, whether it is an undo, kind of report, and its summary.
-type ReportContent = (Token, Step, bool, ReportKind, String);
+/// What a report says about a step.
+struct ReportContent {
+    step: Step,
+    is_undo: bool,
+    kind: ReportKind,
+    summary: String,
+}
+
+impl ReportContent {
+    const fn of_step(step: Step, kind: ReportKind) -> Self {
+        Self { step, is_undo: false, kind, summary: String::new() }
+    }
+
+    const fn of_undo(step: Step, kind: ReportKind) -> Self {
+        Self { step, is_undo: true, kind, summary: String::new() }
+    }
+
+    fn of_state(state: &SequenceState) -> Self {
+        Self::of_step(reported_step(state), ReportKind::State { state: state.clone() })
+    }
+
+    fn with_summary(self, summary: String) -> Self {
+        Self { summary, ..self }
+    }
+
+    /// Names the attempt in the summary, unless it is the first.
+    fn with_attempt(self, attempt: u32) -> Self {
+        if attempt > 1 { self.with_summary(format!("attempt {attempt}")) } else { self }
+    }
+}
 
 /// Returns the report for the entry at `position`, if it has one. `chain` is the ledger's running
 /// hash at that position.
@@ -419,13 +447,12 @@ pub fn entry_report(
     chain: &str,
     entry: &LedgerEntry,
 ) -> Option<Report> {
-    let (token, step, undo, kind, summary) = match &entry.body {
+    let (token, content) = match &entry.body {
         EntryBody::Ordered { order, answer, .. } if answer.accepted && order.task.needs_token() => {
-            let state = answer.state.clone()?;
-            (order.token, reported_step(&state), false, ReportKind::State { state }, String::new())
+            (order.token, ReportContent::of_state(answer.state.as_ref()?))
         }
-        EntryBody::Sequence { token, event } => sequence_report(*token, event)?,
-        EntryBody::Staging { event, .. } => staging_report(event),
+        EntryBody::Sequence { token, event } => (*token, sequence_report(event)?),
+        EntryBody::Staging { event, .. } => (Token(0), staging_report(event)),
         EntryBody::Made { .. }
         | EntryBody::Raised { .. }
         | EntryBody::Welcomed { .. }
@@ -439,31 +466,25 @@ pub fn entry_report(
 
     let staged_for =
         if let EntryBody::Staging { cluster, .. } = &entry.body { Some(cluster) } else { None };
-    let host = host.clone();
-    let cluster = staged_for.cloned();
-    let at_ms = entry.at_ms;
-    let chain = chain.to_owned();
     Some(Report {
-        host,
+        host: host.clone(),
         token,
-        cluster,
-        step,
-        undo,
-        happened: kind,
-        seen: summary,
+        cluster: staged_for.cloned(),
+        step: content.step,
+        undo: content.is_undo,
+        happened: content.kind,
+        seen: content.summary,
         position,
-        chain,
-        at_ms,
+        chain: chain.to_owned(),
+        at_ms: entry.at_ms,
     })
 }
 
-/// Returns `(token, step, is_undo, kind, summary)` for an event that the coordinator is told about.
-fn sequence_report(token: Token, event: &Event) -> Option<ReportContent> {
-    let no_summary = String::new;
+/// Describes an event, if the coordinator is told about it.
+fn sequence_report(event: &Event) -> Option<ReportContent> {
     Some(match event {
         Event::Started { step, attempt } => {
-            let summary = if *attempt > 1 { format!("attempt {attempt}") } else { no_summary() };
-            (token, *step, false, ReportKind::Started, summary)
+            ReportContent::of_step(*step, ReportKind::Started).with_attempt(*attempt)
         }
         Event::Finished {
             step,
@@ -481,48 +502,43 @@ fn sequence_report(token: Token, event: &Event) -> Option<ReportContent> {
                 processes: processes.clone(),
                 missing_objects: missing_objects.clone(),
             };
-            (token, *step, false, kind, summary.clone())
+            ReportContent::of_step(*step, kind).with_summary(summary.clone())
         }
         Event::Failed { step, code, message } => {
             let kind = ReportKind::Failed { code: *code, message: message.clone() };
-            (token, *step, false, kind, no_summary())
+            ReportContent::of_step(*step, kind)
         }
         // The sequence may have ended before, so report that it is running again.
         Event::UndoStarted { step, again: true, .. } => {
             let state = SequenceState::Running { step: *step };
-            (token, *step, true, ReportKind::State { state }, no_summary())
+            ReportContent::of_undo(*step, ReportKind::State { state })
         }
         // The undo of a start is reported as part of the start. The sequence's final state carries
         // its result.
         Event::UndoStarted { step: Step::Start, .. } => {
             let summary = "it failed; are the metadata as they were?".to_owned();
-            (token, Step::Start, false, ReportKind::Started, summary)
+            ReportContent::of_step(Step::Start, ReportKind::Started).with_summary(summary)
         }
         Event::Undone { step: Step::Start, .. } | Event::UndoFailed { step: Step::Start, .. } => {
             return None;
         }
         Event::UndoStarted { step, attempt, .. } => {
-            let summary = if *attempt > 1 { format!("attempt {attempt}") } else { no_summary() };
-            (token, *step, true, ReportKind::Started, summary)
+            ReportContent::of_undo(*step, ReportKind::Started).with_attempt(*attempt)
         }
         Event::Undone { step, seen: summary, took_ms } => {
-            (token, *step, true, ReportKind::finished(*took_ms), summary.clone())
+            ReportContent::of_undo(*step, ReportKind::finished(*took_ms))
+                .with_summary(summary.clone())
         }
         Event::UndoFailed { step, code, message } => {
             let kind = ReportKind::Failed { code: *code, message: message.clone() };
-            (token, *step, true, kind, no_summary())
+            ReportContent::of_undo(*step, kind)
         }
         Event::LeftDown { mark } => {
             let kind = ReportKind::LeftDown { mark: mark.clone() };
-            (token, reported_step(&mark.failure), false, kind, "the host is left down".to_owned())
+            ReportContent::of_step(reported_step(&mark.failure), kind)
+                .with_summary("the host is left down".to_owned())
         }
-        Event::Ended { state } => (
-            token,
-            reported_step(state),
-            false,
-            ReportKind::State { state: state.clone() },
-            no_summary(),
-        ),
+        Event::Ended { state } => ReportContent::of_state(state),
         Event::FirstStart
         | Event::Captured { .. }
         | Event::Journal { .. }
@@ -541,7 +557,7 @@ fn staging_report(event: &StagingEvent) -> ReportContent {
             (ReportKind::Failed { code: *code, message: message.clone() }, String::new())
         }
     };
-    (Token(0), Step::Stage, false, kind, summary)
+    ReportContent::of_step(Step::Stage, kind).with_summary(summary)
 }
 
 /// Returns the step that a state refers to.

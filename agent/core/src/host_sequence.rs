@@ -353,69 +353,29 @@ impl HostLock {
         match event {
             Event::Started { step, attempt } => self.apply_started(*step, *attempt)?,
             Event::FirstStart => {
-                self.require_progress(Step::Start, Phase::Forward, |progress| {
-                    matches!(progress, StepProgress::Begun(_))
-                })?;
+                self.require_begun(Step::Start)?;
                 self.check_can_continue()?;
                 self.first_start = true;
             }
             Event::Finished { step, .. } => {
-                self.require_progress(*step, Phase::Forward, |progress| {
-                    matches!(progress, StepProgress::Begun(_))
-                })?;
+                self.require_begun(*step)?;
                 if !check_rule("first-start-written", *step != Step::Start || self.first_start) {
                     return Err("a start without the first-start intent".to_owned());
                 }
                 self.steps.insert(*step, StepProgress::Done);
             }
             Event::Failed { step, code, message } => self.apply_failed(*step, *code, message)?,
-            Event::UndoStarted { step: Step::Start, attempt, .. } => {
-                if !self.needs_start_proof() {
-                    return Err("a start is taken back that has not failed for good".to_owned());
-                }
-                self.steps.insert(Step::Start, StepProgress::UndoBegun(*attempt));
+            Event::UndoStarted { step, attempt, again } => {
+                self.apply_undo_started(*step, *attempt, *again)?;
             }
-            Event::Undone { step: Step::Start, .. } => {
-                self.require_progress(Step::Start, Phase::Stuck, |progress| {
-                    matches!(progress, StepProgress::UndoBegun(_))
-                })?;
-                self.steps.insert(Step::Start, StepProgress::Undone);
-                (self.first_start, self.start_failures) = (false, 0);
-                self.append_to_failure("the metadata are as they were, so an abort can undo it");
-            }
+            Event::Undone { step, .. } => self.apply_undone(*step)?,
             Event::UndoFailed { step: Step::Start, message, .. } => {
-                self.require_progress(Step::Start, Phase::Stuck, |progress| {
-                    matches!(progress, StepProgress::UndoBegun(_))
-                })?;
+                self.require_undo_begun(Step::Start)?;
                 self.steps.insert(Step::Start, StepProgress::UndoFailed);
                 self.append_to_failure(&format!("the start cannot be undone: {message}"));
             }
-            Event::UndoStarted { step, attempt, again } => {
-                if !*again {
-                    self.require_progress(*step, Phase::Undoing, |progress| {
-                        progress != StepProgress::Undone
-                    })?;
-                } else if self.undo_to_repeat() != Some(*step) {
-                    return Err(format!("step `{step}` is not one to be undone again"));
-                }
-                if !check_rule("no-undo-after-first-start", !self.first_start) {
-                    return Err("an undo after the first start".to_owned());
-                }
-                self.restarted = false;
-                self.phase = Phase::Undoing;
-                self.steps.insert(*step, StepProgress::UndoBegun(*attempt));
-            }
-            Event::Undone { step, .. } => {
-                self.require_progress(*step, Phase::Undoing, |progress| {
-                    matches!(progress, StepProgress::UndoBegun(_))
-                })?;
-                self.steps.insert(*step, StepProgress::Undone);
-                self.journal.retain(|(line_step, _, _)| line_step != step);
-            }
             Event::UndoFailed { step, code, message } => {
-                self.require_progress(*step, Phase::Undoing, |progress| {
-                    matches!(progress, StepProgress::UndoBegun(_))
-                })?;
+                self.require_undo_begun(*step)?;
                 self.steps.insert(*step, StepProgress::UndoFailed);
                 self.phase = Phase::Stuck;
                 self.apply_undo_failed(*step, *code, message);
@@ -436,6 +396,52 @@ impl HostLock {
             Event::Ended { state } => self.apply_ended(state)?,
         }
         Ok(())
+    }
+
+    fn apply_undo_started(&mut self, step: Step, attempt: u32, again: bool) -> Result<(), String> {
+        if step == Step::Start {
+            if !self.needs_start_proof() {
+                return Err("a start is taken back that has not failed for good".to_owned());
+            }
+            self.steps.insert(step, StepProgress::UndoBegun(attempt));
+            return Ok(());
+        }
+
+        if !again {
+            self.require_progress(step, Phase::Undoing, |it| it != StepProgress::Undone)?;
+        } else if self.undo_to_repeat() != Some(step) {
+            return Err(format!("step `{step}` is not one to be undone again"));
+        }
+        if !check_rule("no-undo-after-first-start", !self.first_start) {
+            return Err("an undo after the first start".to_owned());
+        }
+        self.restarted = false;
+        self.phase = Phase::Undoing;
+        self.steps.insert(step, StepProgress::UndoBegun(attempt));
+        Ok(())
+    }
+
+    fn apply_undone(&mut self, step: Step) -> Result<(), String> {
+        self.require_undo_begun(step)?;
+        self.steps.insert(step, StepProgress::Undone);
+        if step == Step::Start {
+            self.first_start = false;
+            self.start_failures = 0;
+            self.append_to_failure("the metadata are as they were, so an abort can undo it");
+        } else {
+            self.journal.retain(|(line_step, _, _)| *line_step != step);
+        }
+        Ok(())
+    }
+
+    fn require_begun(&self, step: Step) -> Result<(), String> {
+        self.require_progress(step, Phase::Forward, |it| matches!(it, StepProgress::Begun(_)))
+    }
+
+    fn require_undo_begun(&self, step: Step) -> Result<(), String> {
+        // The sequence stays stuck while a failed start is undone.
+        let phase = if step == Step::Start { Phase::Stuck } else { Phase::Undoing };
+        self.require_progress(step, phase, |it| matches!(it, StepProgress::UndoBegun(_)))
     }
 
     fn require_progress(

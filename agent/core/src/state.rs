@@ -232,18 +232,7 @@ impl State {
             }
             EntryBody::Raised { authority } => self.raise_authority(authority)?,
             EntryBody::Welcomed { authority, membership } => {
-                // `membership` is a Raft log index, which compares only within one incarnation.
-                let current = self.authority.as_ref();
-                let is_new_incarnation =
-                    current.is_some_and(|it| authority.incarnation > it.incarnation);
-                if !check_rule(
-                    "membership-not-older",
-                    is_new_incarnation || *membership >= self.membership,
-                ) {
-                    return Err("an older membership after a newer one".to_owned());
-                }
-                self.raise_authority(authority)?;
-                self.membership = *membership;
+                self.apply_welcomed(authority, *membership)?;
             }
             EntryBody::Promised { token, authority, held: locked_host, .. } => {
                 self.apply_promised(*token, authority, locked_host.as_ref())?;
@@ -286,6 +275,19 @@ impl State {
 
         self.clusters.entry(cluster.clone()).or_default().temporary =
             RecordedSettings { asked: requested.clone(), changed: changed.to_vec() };
+        Ok(())
+    }
+
+    fn apply_welcomed(&mut self, authority: &Authority, membership: u64) -> Result<(), String> {
+        // `membership` is a Raft log index, which compares only within one incarnation.
+        let current = self.authority.as_ref();
+        let is_new_incarnation = current.is_some_and(|it| authority.incarnation > it.incarnation);
+        let is_up_to_date = is_new_incarnation || membership >= self.membership;
+        if !check_rule("membership-not-older", is_up_to_date) {
+            return Err("an older membership after a newer one".to_owned());
+        }
+        self.raise_authority(authority)?;
+        self.membership = membership;
         Ok(())
     }
 
@@ -357,24 +359,10 @@ impl State {
         self.lock = None;
 
         for (cluster, number) in &readmit.orders {
-            let cluster = self.clusters.entry(cluster.clone()).or_default();
-            if cluster.last_order.as_ref().is_none_or(|last| last.number < *number) {
-                let why = "it was given before the host was readmitted";
-                let response = OrderResponse::reject(Code::StaleLedger, why);
-                cluster.last_order =
-                    Some(LastOrder { number: *number, taken: None, answer: response });
-            }
+            self.clusters.entry(cluster.clone()).or_default().refuse_orders_up_to(*number);
         }
-
         if readmit.forget {
-            for cluster in self.clusters.values_mut() {
-                let Cluster { last_order, temporary, .. } = std::mem::take(cluster);
-                // A stale copy of the ledger does not know what was changed after the copy was
-                // made.
-                let temporary =
-                    RecordedSettings { changed: temporary.changed, ..RecordedSettings::default() };
-                *cluster = Cluster { last_order, temporary, ..Cluster::default() };
-            }
+            self.clusters.values_mut().for_each(Cluster::forget_stale_records);
         }
         self.readmitted = Some(readmit.act.clone());
         Ok(())
@@ -416,42 +404,38 @@ impl State {
     /// Fails if an order that is recorded as accepted is illegal in the current state.
     fn check_accepted(&self, order: &Order) -> Result<(), String> {
         let matching_lock = self.lock.as_ref().filter(|lock| lock.token == order.token);
+        let not_open = || format!("fencing token {} is not open", order.token);
         match &order.task {
-            Task::Run { .. } if !check_rule("one-lock-at-a-time", self.lock.is_none()) => {
-                Err("a second lock".to_owned())
+            Task::Run { .. } => {
+                if !check_rule("one-lock-at-a-time", self.lock.is_none()) {
+                    return Err("a second lock".to_owned());
+                }
+                if !check_rule("token-above-floor", order.token > self.floor) {
+                    return Err(format!("token {} at floor {}", order.token, self.floor));
+                }
+                Ok(())
             }
-            Task::Run { .. } if !check_rule("token-above-floor", order.token > self.floor) => {
-                Err(format!("token {} at floor {}", order.token, self.floor))
+            Task::Retry | Task::Abort | Task::LeaveDown | Task::Vouch { .. } => {
+                if matching_lock.is_some() { Ok(()) } else { Err(not_open()) }
             }
-            Task::Retry | Task::Undo | Task::Abort | Task::LeaveDown | Task::Vouch { .. }
-                if matching_lock.is_none() =>
-            {
-                Err(format!("fencing token {} is not open", order.token))
+            Task::Undo => {
+                let lock = matching_lock.ok_or_else(not_open)?;
+                if !check_rule("no-undo-after-first-start", !lock.first_start) {
+                    return Err("an undo after the first start".to_owned());
+                }
+                Ok(())
             }
-            Task::Undo
-                if !check_rule(
-                    "no-undo-after-first-start",
-                    matching_lock.is_none_or(|lock| !lock.first_start),
-                ) =>
-            {
-                Err("an undo after the first start".to_owned())
+            Task::Close => {
+                let is_other_lock_open = self.lock.is_some() && matching_lock.is_none();
+                if is_other_lock_open && order.token > self.floor {
+                    return Err("another lock is open".to_owned());
+                }
+                if matching_lock.is_some_and(|lock| !lock.can_close()) {
+                    return Err("a close of a host that is not whole".to_owned());
+                }
+                Ok(())
             }
-            Task::Close
-                if self.lock.is_some() && matching_lock.is_none() && order.token > self.floor =>
-            {
-                Err("another lock is open".to_owned())
-            }
-            Task::Close if matching_lock.is_some_and(|lock| !lock.can_close()) => {
-                Err("a close of a host that is not whole".to_owned())
-            }
-            Task::Run { .. }
-            | Task::Retry
-            | Task::Undo
-            | Task::Vouch { .. }
-            | Task::Abort
-            | Task::Close
-            | Task::LeaveDown
-            | Task::Acknowledge
+            Task::Acknowledge
             | Task::Stage { .. }
             | Task::CanaryStart { .. }
             | Task::CanaryStop { .. }
@@ -460,48 +444,47 @@ impl State {
         }
     }
 
+    fn apply_run(&mut self, order: &Order, plan: &Plan, boot_id: &str) {
+        self.own = self.own.max(order.token);
+        let host_plan = self.host.as_ref().and_then(|host| plan.host(host));
+        self.lock = Some(HostLock {
+            cluster: order.cluster.clone(),
+            token: order.token,
+            rollout: order.rollout.clone(),
+            plan: Arc::new(plan.clone()),
+            nodes: host_plan.iter().flat_map(|it| &it.nodes).map(|it| it.alias.clone()).collect(),
+            boot_id: boot_id.to_owned(),
+            restarted: false,
+            steps: BTreeMap::new(),
+            phase: Phase::Forward,
+            failure: None,
+            undone_for: None,
+            wanted: OperatorRequest::Nothing,
+            first_start: false,
+            start_failures: 0,
+            down: Vec::new(),
+            backup_may_be_old: false,
+            captured: BTreeMap::new(),
+            journal: Vec::new(),
+        });
+    }
+
+    /// Refuses `token` from now on, and closes its lock if that is open.
+    fn apply_close(&mut self, token: Token) {
+        self.floor = self.floor.max(token);
+        self.own = self.own.max(token);
+        let Some(lock) = self.lock.take_if(|lock| lock.token == token) else { return };
+        // A host that came up is no longer left down. Another tool's turn does not count, because
+        // it verifies neither the identity nor the health of the nodes.
+        if !lock.is_turn() && lock.state() == SequenceState::Up {
+            self.clear_left_down(&lock.cluster, lock.token);
+        }
+    }
+
     fn apply_accepted(&mut self, order: &Order, boot_id: &str) {
         match &order.task {
-            Task::Run { plan } => {
-                self.own = self.own.max(order.token);
-                let host_plan = self.host.as_ref().and_then(|host| plan.host(host));
-                self.lock = Some(HostLock {
-                    cluster: order.cluster.clone(),
-                    token: order.token,
-                    rollout: order.rollout.clone(),
-                    plan: Arc::new(plan.as_ref().clone()),
-                    nodes: host_plan
-                        .iter()
-                        .flat_map(|it| &it.nodes)
-                        .map(|it| it.alias.clone())
-                        .collect(),
-                    boot_id: boot_id.to_owned(),
-                    restarted: false,
-                    steps: BTreeMap::new(),
-                    phase: Phase::Forward,
-                    failure: None,
-                    undone_for: None,
-                    wanted: OperatorRequest::Nothing,
-                    first_start: false,
-                    start_failures: 0,
-                    down: Vec::new(),
-                    backup_may_be_old: false,
-                    captured: BTreeMap::new(),
-                    journal: Vec::new(),
-                });
-            }
-            Task::Close => {
-                self.floor = self.floor.max(order.token);
-                self.own = self.own.max(order.token);
-                let closed_lock = self.lock.take_if(|lock| lock.token == order.token);
-                // A host that came up is no longer left down. Another tool's turn does not count,
-                // because it verifies neither the identity nor the health of the nodes.
-                if let Some(lock) =
-                    closed_lock.filter(|it| !it.is_turn() && it.state() == SequenceState::Up)
-                {
-                    self.clear_left_down(&lock.cluster, lock.token);
-                }
-            }
+            Task::Run { plan } => self.apply_run(order, plan, boot_id),
+            Task::Close => self.apply_close(order.token),
             Task::LeaveDown => self.update_lock(HostLock::leave_down),
             Task::Acknowledge => self.clear_left_down(&order.cluster, order.token),
             Task::Retry => self.update_lock(HostLock::retry),
@@ -574,6 +557,24 @@ impl State {
 }
 
 impl Cluster {
+    fn refuse_orders_up_to(&mut self, number: OrderNumber) {
+        if self.last_order.as_ref().is_none_or(|last| last.number < number) {
+            let why = "it was given before the host was readmitted";
+            let answer = OrderResponse::reject(Code::StaleLedger, why);
+            self.last_order = Some(LastOrder { number, taken: None, answer });
+        }
+    }
+
+    /// Keeps only the last order and the changed settings.
+    fn forget_stale_records(&mut self) {
+        let Self { last_order, temporary, .. } = std::mem::take(self);
+        // A stale copy of the ledger does not know what was changed after the copy was made.
+        let temporary =
+            RecordedSettings { changed: temporary.changed, ..RecordedSettings::default() };
+        *self = Self { last_order, temporary, ..Self::default() };
+    }
+
+    /// Records the work that a staging or canary order asks for.
     fn apply_order(&mut self, order: &Order) {
         match &order.task {
             Task::Stage { plan } => {

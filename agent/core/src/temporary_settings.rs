@@ -33,15 +33,14 @@ pub fn planned_changes(
         changes.clear();
     }
     if requested.lock.is_some() || is_history_lost {
-        let with_local_original = |setting: &TemporarySetting| match (setting, interval_s) {
-            (TemporarySetting::RestartInterval { .. }, Some(original_s))
-                if original_s > 0 || !is_zero_ambiguous =>
-            {
-                TemporarySetting::RestartInterval { original_s }
+        let local_original_s = interval_s.filter(|seconds| *seconds > 0 || !is_zero_ambiguous);
+        let with_local_original = |setting: &TemporarySetting| match *setting {
+            TemporarySetting::RestartInterval { original_s: requested_s } => {
+                TemporarySetting::RestartInterval {
+                    original_s: local_original_s.unwrap_or(requested_s),
+                }
             }
-            (TemporarySetting::RestartInterval { .. } | TemporarySetting::SuspendedRecovery, _) => {
-                *setting
-            }
+            TemporarySetting::SuspendedRecovery => *setting,
         };
         merge_changes(&mut changes, requested.changes.iter().map(with_local_original));
     }

@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     backup,
     files::{
-        Attributes, CopiedFile, Copier, Disk, Error, FileKind, FileStamp, IoControl, PathExt,
-        Precopy, Tree, TreeEntry, WalkEntry, create_dir_durably, downtime_workers, mirror,
+        Attributes, CopiedFile, CopiedTree, Copier, Disk, Error, FileKind, FileStamp, IoControl,
+        PathExt, Precopy, Tree, TreeEntry, WalkEntry, create_dir_durably, downtime_workers, mirror,
         precopy_trees, read_manifest, remove_tree, rename_durably, sync_rename, write_manifest,
     },
     host::state_dirs::{BackupSource, Exclusions},
@@ -145,6 +145,51 @@ pub fn create_backup(request: &BackupRequest<'_>) -> Result<CompletedBackup, bac
     Ok(CompletedBackup { path, ..completed })
 }
 
+/// Notes which of the requested parts exist. Fails if a required one does not.
+fn survey_parts(request: &BackupRequest<'_>) -> Result<Vec<PartCopied>, backup::Error> {
+    let mut parts = Vec::new();
+    for part in request.parts {
+        let source = request.source_path(part);
+        let present = source.entry_exists();
+        if !present && part.required {
+            let what = part.what.clone();
+            let owner = part.owner();
+            return Err(backup::Error::SourceMissing { path: source, what, owner });
+        }
+        parts.push(PartCopied { part: part.clone(), present, bytes: 0 });
+    }
+    Ok(parts)
+}
+
+/// Copies each part that exists into `folder`. The results are in the order of these parts.
+fn copy_present_parts(
+    request: &BackupRequest<'_>,
+    parts: &[PartCopied],
+    folder: &Path,
+    precopies: &PrecopyIndex,
+) -> Result<Vec<CopiedTree>, Error> {
+    let sources: Vec<&BackupSource> =
+        parts.iter().filter(|it| it.present).map(|it| &it.part).collect();
+    let exclusions: Vec<Exclusions> =
+        sources.iter().copied().map(BackupSource::exclusions).collect();
+    let trees: Vec<Tree<'_>> = sources
+        .iter()
+        .zip(&exclusions)
+        .map(|(part, skip)| Tree {
+            from: request.source_path(part),
+            to: folder.join(&part.id),
+            skip: &**skip,
+        })
+        .collect();
+
+    let find_precopy = |number: usize, entry: &WalkEntry, copy: &Metadata| {
+        precopies.lookup(&sources.get(number)?.id, entry, copy)
+    };
+    let copier =
+        Copier { workers: downtime_workers(), ..Copier::new(request.disk, request.control) };
+    mirror(&copier, &trees, &find_precopy, request.expect)
+}
+
 /// Copies all parts into the directory `partial`, reusing valid precopies, and writes the manifest.
 fn write_backup(
     request: &BackupRequest<'_>,
@@ -161,37 +206,9 @@ fn write_backup(
     }
 
     let mut header = request.header.clone();
-    header.parts.clear();
-    for part in request.parts {
-        let source = request.source_path(part);
-        let present = source.entry_exists();
-        if !present && part.required {
-            let what = part.what.clone();
-            let owner = part.owner();
-            return Err(backup::Error::SourceMissing { path: source, what, owner });
-        }
-        header.parts.push(PartCopied { part: part.clone(), present, bytes: 0 });
-    }
+    header.parts = survey_parts(request)?;
     remove_stale_parts(disk, &tree, &header)?;
-
-    let present_parts =
-        || request.parts.iter().zip(&header.parts).filter(|(_, copied)| copied.present);
-    let exclusions: Vec<Exclusions> = present_parts().map(|(part, _)| part.exclusions()).collect();
-    let sources = present_parts().zip(&exclusions);
-    let trees: Vec<Tree<'_>> = sources
-        .map(|((part, _), skip)| Tree {
-            from: request.source_path(part),
-            to: tree.join(&part.id),
-            skip: &**skip,
-        })
-        .collect();
-
-    let ids: Vec<&str> = present_parts().map(|(part, _)| part.id.as_str()).collect();
-    let find_precopy = |number: usize, entry: &WalkEntry, copy: &Metadata| {
-        copies.lookup(ids.get(number)?, entry, copy)
-    };
-    let copier = Copier { workers: downtime_workers(), ..Copier::new(disk, request.control) };
-    let mut copied_trees = mirror(&copier, &trees, &find_precopy, request.expect)?.into_iter();
+    let mut copied_trees = copy_present_parts(request, &header.parts, &tree, copies)?.into_iter();
 
     let mut lines = Vec::new();
     for (number, part) in header.parts.iter_mut().enumerate().filter(|(_, part)| part.present) {

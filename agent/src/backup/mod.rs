@@ -467,14 +467,7 @@ impl<'a> BackupStore<'a> {
             std::cmp::Reverse((is_just_taken(header), header.token, header.created_ms))
         });
 
-        let keep = usize::try_from(retention.keep.max(1)).unwrap_or(usize::MAX);
-        let mut kept_locks = retention.last_good_locks(backups.iter().map(|(_, header)| *header));
-        kept_locks.push(closed_lock);
-        let expired: Vec<_> = backups
-            .iter()
-            .skip(keep)
-            .filter(|(_, header)| !kept_locks.contains(&(&header.rollout, header.token)))
-            .collect();
+        let expired = retention.expired_names(&backups, closed_lock);
         if expired.is_empty() {
             return Ok(removed);
         }
@@ -482,16 +475,21 @@ impl<'a> BackupStore<'a> {
         if let Some((newest, _)) = backups.first().filter(|(_, header)| !is_just_taken(header)) {
             self.verify(newest, control)?;
         }
-        for &(name, _) in expired {
-            // Rename first: a half-removed backup must not look complete.
-            let trash = self.folder.join(partial_name(host, name));
-            remove_tree(self.disk, &trash)?;
-            rename_durably(self.disk, &self.folder.join(name), &trash)?;
-            remove_tree(self.disk, &trash)?;
-            tracing::info!(backup = name, "removed an old backup");
+        for name in expired {
+            self.remove_expired(host, name)?;
             removed.push(name.to_owned());
         }
         Ok(removed)
+    }
+
+    fn remove_expired(&self, host: &HostId, name: &str) -> Result<(), Error> {
+        // Rename first: a half-removed backup must not look complete.
+        let trash = self.folder.join(partial_name(host, name));
+        remove_tree(self.disk, &trash)?;
+        rename_durably(self.disk, &self.folder.join(name), &trash)?;
+        remove_tree(self.disk, &trash)?;
+        tracing::info!(backup = name, "removed an old backup");
+        Ok(())
     }
 }
 
@@ -523,6 +521,23 @@ impl Retention<'_> {
             }
         }
         locks
+    }
+
+    /// Names the backups beyond the newest `keep`, except the last good ones and `closed_lock`'s.
+    fn expired_names<'n>(
+        &self,
+        newest_first: &[(&'n str, &BackupHeader)],
+        closed_lock: (&RolloutId, Token),
+    ) -> Vec<&'n str> {
+        let keep = usize::try_from(self.keep.max(1)).unwrap_or(usize::MAX);
+        let mut kept_locks = self.last_good_locks(newest_first.iter().map(|(_, header)| *header));
+        kept_locks.push(closed_lock);
+        newest_first
+            .iter()
+            .skip(keep)
+            .filter(|(_, header)| !kept_locks.contains(&(&header.rollout, header.token)))
+            .map(|(name, _)| *name)
+            .collect()
     }
 }
 

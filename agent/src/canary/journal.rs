@@ -212,17 +212,24 @@ pub fn replay(path: &Path, bytes: &[u8]) -> Result<Option<JournalContents>, Erro
     let mut good_bytes = 0_u64;
     let mut lines = bytes.split_inclusive(|byte| *byte == b'\n').zip(1_u64..).peekable();
     while let Some((text, number)) = lines.next() {
-        match (&mut contents, decode_line(text)) {
-            (None, Some(JournalEntry::Begun { order, engine })) => {
-                contents = Some(JournalContents::new(order, engine));
-            }
-            (Some(contents), Some(entry)) => contents.apply(entry),
-            (_, None) if lines.peek().is_none() && is_torn(text) => break,
-            // The first line must hold the order, which says in which table the rows are.
-            (None, _) => return Err(Error::Damaged(corruption_message(path, number))),
-            (Some(contents), None) => {
+        let entry = decode_line(text);
+        let is_last_line = lines.peek().is_none();
+        if entry.is_none() && is_last_line && is_torn(text) {
+            break;
+        }
+
+        if let Some(contents) = &mut contents {
+            if let Some(entry) = entry {
+                contents.apply(entry);
+            } else {
                 contents.damage.get_or_insert_with(|| corruption_message(path, number));
             }
+        } else {
+            // The first line must hold the order, which says in which table the rows are.
+            let Some(JournalEntry::Begun { order, engine }) = entry else {
+                return Err(Error::Damaged(corruption_message(path, number)));
+            };
+            contents = Some(JournalContents::new(order, engine));
         }
         good_bytes += text.len() as u64;
     }

@@ -146,6 +146,13 @@ struct ActiveWriters {
     helpers: Vec<JoinHandle<()>>,
 }
 
+/// What a check needs of the [`ActiveWriters`], copied so that it holds no lock meanwhile.
+struct WritersToCheck {
+    order: CanaryOrder,
+    writers: Arc<Writers>,
+    journals: Vec<PathBuf>,
+}
+
 impl Drop for ActiveWriters {
     fn drop(&mut self) {
         self.command.send_replace(WriterCommand::Stop);
@@ -252,14 +259,7 @@ impl coordinator_client::Canary for Canaries {
             return total;
         };
 
-        let live = {
-            let running = self.running.lock().await;
-            let active =
-                running.get(cluster).filter(|active| active.order.rollout == order.rollout);
-            active.map(|active| {
-                (active.order.clone(), Arc::clone(&active.writers), active.journals.clone())
-            })
-        };
+        let running = self.writers_to_check(cluster, &order.rollout).await;
         total.state = CanaryState::Ended;
 
         let deadline = Instant::now() + site.limits.check;
@@ -270,7 +270,7 @@ impl coordinator_client::Canary for Canaries {
             });
         for (_, path) in journals {
             // A running writer is ahead of its journal, so its own tally is checked below.
-            if live.as_ref().is_some_and(|(_, _, journals)| journals.contains(&path)) {
+            if running.as_ref().is_some_and(|it| it.journals.contains(&path)) {
                 continue;
             }
             match run_blocking(|| journal::read(&path)) {
@@ -288,7 +288,7 @@ impl coordinator_client::Canary for Canaries {
             }
         }
 
-        if let Some((order, writers, _)) = live {
+        if let Some(WritersToCheck { order, writers, .. }) = running {
             total.state = writers.status().state;
             for (engine, shared) in &writers.states {
                 // A writer that cannot write now has still written rows: they are read back.
@@ -356,6 +356,48 @@ impl Canaries {
         dropped_rows == status.lost
     }
 
+    /// The writers that run for this rollout, if any.
+    async fn writers_to_check(
+        &self,
+        cluster: &ClusterId,
+        rollout: &RolloutId,
+    ) -> Option<WritersToCheck> {
+        let running = self.running.lock().await;
+        let active = running.get(cluster).filter(|active| active.order.rollout == *rollout)?;
+        Some(WritersToCheck {
+            order: active.order.clone(),
+            writers: Arc::clone(&active.writers),
+            journals: active.journals.clone(),
+        })
+    }
+
+    /// Lists the storage engines that need a writer for this order.
+    async fn engines_to_write(
+        &self,
+        site: &CanaryCluster,
+        cluster: &ClusterId,
+        order: &CanaryOrder,
+    ) -> Result<Vec<String>, String> {
+        let mut engines = writer::target_engines(site, &order.spec).await;
+        if !matches!(order.spec, CanarySpec::New { .. }) {
+            return Ok(engines);
+        }
+
+        // After a restart, resume each engine that has a journal, even if no node answers now.
+        let journals =
+            run_blocking(|| self.list_journals(cluster, &order.rollout)).unwrap_or_default();
+        for (_, path) in journals.into_iter().filter(|(epoch, _)| *epoch == order.epoch) {
+            let contents =
+                run_blocking(|| journal::read(&path)).map_err(|error| error_chain(&error))?;
+            let Some(contents) = contents else { continue };
+            let engine = engine_name(order, &contents.engine).to_owned();
+            if !engines.contains(&engine) {
+                engines.push(engine);
+            }
+        }
+        Ok(engines)
+    }
+
     /// Starts one writer per storage engine, and the tasks that watch them and report. Returns
     /// `None` if the order has no engine to write to.
     async fn spawn_writers(
@@ -368,39 +410,8 @@ impl Canaries {
         let site = self.sites.get(cluster);
         let site = site.ok_or_else(|| format!("this host has no installation of `{cluster}`"))?;
 
-        let mut engines = writer::target_engines(site, &order.spec).await;
-        if matches!(order.spec, CanarySpec::New { .. }) {
-            // After a restart, resume every engine that has a journal, even if no node can be
-            // queried now.
-            let journals =
-                run_blocking(|| self.list_journals(cluster, &order.rollout)).unwrap_or_default();
-            for (_, path) in journals.into_iter().filter(|(epoch, _)| *epoch == order.epoch) {
-                let contents =
-                    run_blocking(|| journal::read(&path)).map_err(|error| error_chain(&error))?;
-                let engine =
-                    contents.map(|contents| engine_name(order, &contents.engine).to_owned());
-                engines.extend(engine.filter(|engine| !engines.contains(engine)));
-            }
-        }
-
-        let mut targets = Vec::new();
-        let mut unsupported = Vec::new();
-        for engine in engines {
-            match CanaryTable::from_spec(&order.spec, &engine)? {
-                Some(target) => targets.push(target),
-                None => {
-                    let why = format!(
-                        "the canary has no table for the engine {engine}: have it write to one of \
-                         yours, `--canary table DB.TABLE`"
-                    );
-                    unsupported.push(EngineRows {
-                        engine,
-                        problem: Some(why),
-                        ..EngineRows::default()
-                    });
-                }
-            }
-        }
+        let engines = self.engines_to_write(site, cluster, order).await?;
+        let (targets, unsupported) = tables_for_engines(&order.spec, engines)?;
         if targets.is_empty() {
             return match unsupported.first() {
                 Some(rows) => Err(rows.problem.clone().unwrap_or_default()),
@@ -417,13 +428,8 @@ impl Canaries {
         for target in targets {
             let path = self.journal_path(cluster, order, &target);
             journals.push(path.clone());
-            let journal_order = order.clone();
-            let engine = target.engine.clone();
-            let result =
-                tokio::task::spawn_blocking(move || Journal::open(&path, &journal_order, &engine))
-                    .await;
-            let result = result.map_err(|error| format!("open the canary's journal: {error}"))?;
-            let (journal, contents) = result.map_err(|error| error_chain(&error))?;
+            let (journal, contents) =
+                open_journal(path, order.clone(), target.engine.clone()).await?;
 
             let site = Arc::clone(site);
             let engine = target.engine.clone();
@@ -738,6 +744,38 @@ pub fn with_engine(mut status: CanaryStatus, engine: &str) -> CanaryStatus {
     };
     status.engines = vec![rows];
     status
+}
+
+/// Returns the tables for these engines, and a problem for each engine that has none.
+fn tables_for_engines(
+    spec: &CanarySpec,
+    engines: Vec<String>,
+) -> Result<(Vec<CanaryTable>, Vec<EngineRows>), String> {
+    let mut tables = Vec::new();
+    let mut unsupported = Vec::new();
+    for engine in engines {
+        if let Some(table) = CanaryTable::from_spec(spec, &engine)? {
+            tables.push(table);
+        } else {
+            let why = format!(
+                "the canary has no table for the engine {engine}: have it write to one of yours, \
+                 `--canary table DB.TABLE`"
+            );
+            unsupported.push(EngineRows { engine, problem: Some(why), ..EngineRows::default() });
+        }
+    }
+    Ok((tables, unsupported))
+}
+
+/// Runs [`Journal::open`] on a thread that may block.
+async fn open_journal(
+    path: PathBuf,
+    order: CanaryOrder,
+    engine: String,
+) -> Result<(Journal, JournalContents), String> {
+    let task = tokio::task::spawn_blocking(move || Journal::open(&path, &order, &engine));
+    let opened = task.await.map_err(|error| format!("open the canary's journal: {error}"))?;
+    opened.map_err(|error| error_chain(&error))
 }
 
 /// Adds one writer's statistics to the sum, in total and per storage engine.

@@ -301,6 +301,47 @@ pub(super) struct Writer {
     has_unknown_outcome: bool,
 }
 
+/// Chooses the data node that a writer connects to next.
+#[derive(Default)]
+struct NodeRotation {
+    next_index: usize,
+    /// Failed connections since the last acknowledgement or pause.
+    failures: usize,
+    /// Nodes that timed out recently. The others are tried first.
+    slow_since: BTreeMap<NodeAlias, Instant>,
+    cached_nodes: Option<(Instant, Vec<NodeSpec>)>,
+}
+
+impl NodeRotation {
+    /// Returns the cached data nodes, and lists them anew if the cache is old.
+    async fn refresh_nodes(&mut self, site: &CanaryCluster) -> Vec<NodeSpec> {
+        if let Some((listed_at, nodes)) = &self.cached_nodes
+            && listed_at.elapsed() < LIST_AGE_MAX
+        {
+            return nodes.clone();
+        }
+        let nodes = site.data_nodes().await;
+        self.cached_nodes = Some((Instant::now(), nodes.clone()));
+        nodes
+    }
+
+    /// Forgets old timeouts, and picks the next node that is not slow, or else the next one.
+    fn pick<'a>(&mut self, nodes: &'a [NodeSpec]) -> Option<&'a NodeSpec> {
+        self.slow_since.retain(|_, since| since.elapsed() < AVOID_SLOW_NODE_FOR);
+        let first = self.next_index.checked_rem(nodes.len())?;
+        let mut candidates = nodes.iter().cycle().skip(first).take(nodes.len());
+        let fast_node = candidates.find(|node| !self.slow_since.contains_key(&node.alias));
+        fast_node.or_else(|| nodes.get(first))
+    }
+
+    /// Counts a failure, and moves on to the node after the failed one.
+    fn record_failure(&mut self, failed: &NodeSpec, nodes: &[NodeSpec]) {
+        let position = nodes.iter().position(|node| node.alias == failed.alias);
+        self.next_index = position.map_or(0, |index| index + 1);
+        self.failures += 1;
+    }
+}
+
 impl Writer {
     pub(super) fn new(
         site: Arc<CanaryCluster>,
@@ -337,36 +378,17 @@ impl Writer {
 
     /// Writes until it is stopped, or until its journal cannot be written.
     pub(super) async fn run(mut self) {
-        let mut node_index = 0_usize;
-        let mut failures = 0_usize;
-        // Nodes that timed out recently. The others are tried first.
-        let mut slow_nodes: BTreeMap<NodeAlias, Instant> = BTreeMap::new();
-        let mut cached_nodes: Option<(Instant, Vec<NodeSpec>)> = None;
+        let mut rotation = NodeRotation::default();
         while !self.is_stopped() {
-            let nodes = match &cached_nodes {
-                Some((listed_at, nodes)) if listed_at.elapsed() < LIST_AGE_MAX => nodes.clone(),
-                Some(_) | None => {
-                    let nodes = self.site.data_nodes().await;
-                    cached_nodes = Some((Instant::now(), nodes.clone()));
-                    nodes
-                }
-            };
+            let nodes = rotation.refresh_nodes(&self.site).await;
             if nodes.is_empty() {
                 self.shared.set_problem("no data node is known to write to".to_owned());
                 self.backoff(PAUSE).await;
                 continue;
             }
 
-            let node_count = u32::try_from(nodes.len()).unwrap_or(u32::MAX);
-            // Write to four partitions per node. With three nodes and two replicas, the chance that
-            // a node gets no chunk is then about one in a million.
-            self.parts.set_base(node_count.saturating_mul(4).clamp(8, 200));
-            self.idle_interval = self.scheduler.idle_interval(self.site.limits.idle, nodes.len());
-
-            slow_nodes.retain(|_, since| since.elapsed() < AVOID_SLOW_NODE_FOR);
-            let candidates = nodes.iter().cycle().skip(node_index % nodes.len()).take(nodes.len());
-            let fast_node = candidates.clone().find(|node| !slow_nodes.contains_key(&node.alias));
-            let Some(node) = fast_node.or_else(|| candidates.clone().next()) else { continue };
+            self.adapt_to_node_count(nodes.len());
+            let Some(node) = rotation.pick(&nodes) else { continue };
 
             let acked_before = self.shared.tally().acked.count();
             let started_at = Instant::now();
@@ -382,28 +404,16 @@ impl Writer {
                 }
                 Disconnect::Node(why) => {
                     self.shared.set_problem(format!("`{}`: {why}", node.alias));
-                    node_index = nodes
-                        .iter()
-                        .position(|n| n.alias == node.alias)
-                        .map_or(0, |index| index + 1);
-                    failures += 1;
-                    if self.shared.tally().acked.count() > acked_before {
-                        failures = 0;
+                    rotation.record_failure(node, &nodes);
+                    let has_written = self.shared.tally().acked.count() > acked_before;
+                    if has_written {
+                        rotation.failures = 0;
                     } else if started_at.elapsed() >= self.site.limits.connect {
-                        slow_nodes.insert(node.alias.clone(), Instant::now());
+                        rotation.slow_since.insert(node.alias.clone(), Instant::now());
                     }
-                    if failures >= nodes.len() {
-                        failures = 0;
-                        self.backoff(PAUSE).await;
-                        // Each retry after an unknown outcome may duplicate the row, so an idle
-                        // writer waits longer before the next round.
-                        let had_unknown_outcome = std::mem::take(&mut self.has_unknown_outcome);
-                        if had_unknown_outcome {
-                            self.wait_while_idle(
-                                self.scheduler.idle_interval(self.site.limits.idle, 1),
-                            )
-                            .await;
-                        }
+                    if rotation.failures >= nodes.len() {
+                        rotation.failures = 0;
+                        self.pause_after_failed_round().await;
                     }
                 }
             }
@@ -491,6 +501,24 @@ impl Writer {
         );
     }
 
+    fn adapt_to_node_count(&mut self, node_count: usize) {
+        // Write to four partitions per node. With three nodes and two replicas, the chance that a
+        // node gets no chunk is then about one in a million.
+        let partitions = u32::try_from(node_count).unwrap_or(u32::MAX).saturating_mul(4);
+        self.parts.set_base(partitions.clamp(8, 200));
+        self.idle_interval = self.scheduler.idle_interval(self.site.limits.idle, node_count);
+    }
+
+    async fn pause_after_failed_round(&mut self) {
+        self.backoff(PAUSE).await;
+        // Each retry after an unknown outcome may duplicate the row, so an idle writer waits longer
+        // before the next round.
+        let had_unknown_outcome = std::mem::take(&mut self.has_unknown_outcome);
+        if had_unknown_outcome {
+            self.wait_while_idle(self.scheduler.idle_interval(self.site.limits.idle, 1)).await;
+        }
+    }
+
     /// Writes over one connection until it fails or the writer is stopped.
     async fn write_to(&mut self, node: &NodeSpec, nodes: &[NodeSpec]) -> Disconnect {
         let site = Arc::clone(&self.site);
@@ -500,19 +528,33 @@ impl Writer {
             Err(error) => return Disconnect::Node(error.describe()),
         };
 
-        if let Err(why) = self.reset_table(&mut lease).await {
-            return Disconnect::Node(why);
+        if let Err(disconnect) = self.prepare_table(&mut lease).await {
+            return disconnect;
         }
-        match self.target.ensure_exists(&mut lease, site.limits.insert).await {
-            Ok(is_new) => {
-                self.shared.set_table_error(None);
-                let mut state = self.shared.state();
-                state.table_vanished |= is_new && state.tally.acked.count() > 0;
-            }
-            Err(CanaryTableError::NotMade(why)) => return Disconnect::Table(why),
-            Err(CanaryTableError::Unknown(why)) => return Disconnect::Node(why),
-        }
+        self.write_batches(&mut lease, nodes).await
+    }
 
+    /// Resets the table if that is due, and creates it if it is missing.
+    async fn prepare_table(&mut self, lease: &mut PooledConnection<'_>) -> Result<(), Disconnect> {
+        self.reset_table(lease).await.map_err(Disconnect::Node)?;
+        let was_created = match self.target.ensure_exists(lease, self.site.limits.insert).await {
+            Ok(was_created) => was_created,
+            Err(CanaryTableError::NotMade(why)) => return Err(Disconnect::Table(why)),
+            Err(CanaryTableError::Unknown(why)) => return Err(Disconnect::Node(why)),
+        };
+        self.shared.set_table_error(None);
+        let mut state = self.shared.state();
+        state.table_vanished |= was_created && state.tally.acked.count() > 0;
+        Ok(())
+    }
+
+    /// Sends batch after batch. One that fails is kept in `pending`, and is the next to be sent.
+    async fn write_batches(
+        &mut self,
+        lease: &mut PooledConnection<'_>,
+        nodes: &[NodeSpec],
+    ) -> Disconnect {
+        let insert_limit = self.site.limits.insert;
         let mut refusals = 0;
         loop {
             if self.pending.is_none()
@@ -536,7 +578,7 @@ impl Writer {
                 continue;
             }
 
-            match self.insert(&mut lease, &batch, may_be_applied, site.limits.insert).await {
+            match self.insert(lease, &batch, may_be_applied, insert_limit).await {
                 Ok(()) => refusals = 0,
                 Err(error) if error.is_server() => {
                     let part = self.parts.pick_fallback(batch.part);

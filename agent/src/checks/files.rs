@@ -143,7 +143,14 @@ fn permission_problem(node: &RunningNode, user: &User, file: &Path) -> Problem {
 pub(super) fn check_replaced_dirs(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem> {
     let essential_parts: Vec<&BackupSource> =
         node.backup_parts(parts).filter(|part| part.class == BackupClass::Must).collect();
-    let mut problems: Vec<Problem> = essential_parts
+    let mut problems = check_emptied_dirs(node, &essential_parts);
+    problems.extend(check_renamed_dirs(node, &essential_parts, parts));
+    problems
+}
+
+/// Reports required directories that are empty although the node runs.
+fn check_emptied_dirs(node: &RunningNode, essential_parts: &[&BackupSource]) -> Vec<Problem> {
+    essential_parts
         .iter()
         .filter(|part| part.required && is_unexpectedly_empty(node, &part.path()))
         .map(|part| {
@@ -156,8 +163,15 @@ pub(super) fn check_replaced_dirs(node: &RunningNode, parts: &[BackupSource]) ->
             );
             restart_problem(&part.path(), detail)
         })
-        .collect();
+        .collect()
+}
 
+/// Reports directories whose renamed predecessor still holds files that the node has open.
+fn check_renamed_dirs(
+    node: &RunningNode,
+    essential_parts: &[&BackupSource],
+    parts: &[BackupSource],
+) -> Vec<Problem> {
     // Thousands of open files may share a few directories, and only the directories matter.
     let open_paths = sample_open_files(node.process.pid);
     // Leave out unrecognized (stray) parts, because one of them may be the renamed directory.
@@ -165,6 +179,7 @@ pub(super) fn check_replaced_dirs(node: &RunningNode, parts: &[BackupSource]) ->
         node.backup_parts(parts).filter(|part| !part.is_stray()).map(BackupSource::path).collect();
     let holds_part = |dir: &PathBuf| part_paths.iter().any(|path| path.starts_with(dir));
 
+    let mut problems = Vec::new();
     for part in essential_parts {
         let folder = part.path();
         let mut renamed_dirs = open_paths.iter().filter_map(|file| renamed_dir(&folder, file));
@@ -566,12 +581,12 @@ impl MountNamespaceView {
             return Some(reopen_error(file, why, true));
         }
 
-        // To begin a new log, the node must also be able to create files in the log's directory.
         let is_log = is_needed && !open_file.is_output;
-        if !is_log {
-            return None;
-        }
-        let folder = file.parent()?;
+        if is_log { self.check_log_dir(file.parent()?) } else { None }
+    }
+
+    /// To begin a new log, the node must be able to create files in the log's directory.
+    fn check_log_dir(&self, folder: &Path) -> Option<ReopenError> {
         let resolved_folder = self.resolve(folder);
         let folder_metadata = fs::metadata(&resolved_folder).ok()?;
         let is_denied = !self.user.can_access(&resolved_folder, &folder_metadata, WRITE | ENTER);

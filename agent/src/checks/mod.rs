@@ -109,37 +109,45 @@ pub fn find_blockers(
     let listeners = network::all_listeners(nodes);
     blockers.extend(network::check_peer_names(checks));
     for node in nodes {
-        let count_before = blockers.len();
-        blockers.extend(files::check_replaced_dirs(node, parts));
-        blockers.extend(files::check_permissions(installation, node, parts));
-        blockers.extend(files::check_disk_space(node, parts));
-        blockers.extend(start_command::check_start_command(installation, node));
-        blockers.extend(start_command::check_loader(node));
-        blockers.extend(start_command::check_libraries(node));
-        blockers.extend(network::check_port(node, &listeners));
-        blockers.extend(start_command::check_file_limit(node, nodes));
-        blockers.extend(network::check_address(node, &listeners, checks));
-        blockers.extend(account::check_login(installation, node, checks));
-
-        let file_findings = files::inspect_open_files(installation, node, parts);
-        let is_reported =
-            |problem: &Problem| blockers.iter().any(|other| other.subject == problem.subject);
-        blockers.extend(
-            file_findings
-                .sure
-                .into_iter()
-                .filter(|problem| !is_reported(problem))
-                .collect::<Vec<_>>(),
-        );
+        let node_blockers =
+            find_node_blockers(installation, node, parts, nodes, &listeners, checks);
+        let mut file_findings = files::inspect_open_files(installation, node, parts);
         // Everything looks missing for a process that has ended meanwhile, as in a crash loop.
         if process::has_exited(&node.process) {
-            blockers.truncate(count_before);
-        } else {
-            warnings.extend(file_findings.perhaps);
+            continue;
         }
+
+        blockers.extend(node_blockers);
+        let is_reported =
+            |problem: &Problem| blockers.iter().any(|other| other.subject == problem.subject);
+        file_findings.sure.retain(|problem| !is_reported(problem));
+        blockers.extend(file_findings.sure);
+        warnings.extend(file_findings.perhaps);
     }
 
     StartFindings { sure: sort_and_dedup(blockers), perhaps: sort_and_dedup(warnings) }
+}
+
+/// Finds what would keep one of `nodes` from restarting, apart from files that it cannot reopen.
+fn find_node_blockers(
+    installation: &Installation,
+    node: &RunningNode,
+    parts: &[BackupSource],
+    nodes: &[RunningNode],
+    listeners: &[network::Listener],
+    checks: &StartChecks,
+) -> Vec<Problem> {
+    let mut blockers = files::check_replaced_dirs(node, parts);
+    blockers.extend(files::check_permissions(installation, node, parts));
+    blockers.extend(files::check_disk_space(node, parts));
+    blockers.extend(start_command::check_start_command(installation, node));
+    blockers.extend(start_command::check_loader(node));
+    blockers.extend(start_command::check_libraries(node));
+    blockers.extend(network::check_port(node, listeners));
+    blockers.extend(start_command::check_file_limit(node, nodes));
+    blockers.extend(network::check_address(node, listeners, checks));
+    blockers.extend(account::check_login(installation, node, checks));
+    blockers
 }
 
 /// Whether a later step would refuse for the same reason, with nodes down by then. An operator

@@ -47,75 +47,98 @@ pub(crate) fn compare(
     arguments: &[String],
 ) -> Vec<PendingSetting> {
     let alias = node.spec.alias.as_str();
+    let next_values = configured_values(node, lines);
+    // The last line of a repeated key wins, so the reversed lines give each key's first value.
+    let first_values = configured_values(node, &Vec::from_iter(lines.iter().rev().cloned()));
+    let keys: BTreeSet<&String> = node.config.keys().chain(next_values.keys()).collect();
+    let locations = resolved_locations(node);
+
+    let mut pending = Vec::new();
+    for key in keys.into_iter().filter(|key| !is_set_elsewhere(node, key, arguments)) {
+        let running = node.config.get(key).map(|value| expand_alias(value, alias));
+        let values = KeyValues {
+            running: running.as_deref(),
+            first: first_values.get(key).map(String::as_str),
+            next: next_values.get(key).map(String::as_str),
+        };
+        pending.extend(compare_key(node, key, values, place, &locations));
+    }
+    pending
+}
+
+/// The non-empty values that `lines` give the node. Keys are spelled as the node reports them.
+fn configured_values(node: &NodeSource, lines: &[(String, String)]) -> BTreeMap<String, String> {
     let as_reported = |key: String| {
         node.config.keys().find(|it| it.eq_ignore_ascii_case(&key)).cloned().unwrap_or(key)
     };
-    let effective = |lines: &[(String, String)]| -> BTreeMap<String, String> {
-        let settings =
-            effective_settings(lines, alias).into_iter().filter(|(_, value)| !value.is_empty());
-        settings.map(|(key, value)| (as_reported(key), value)).collect()
-    };
-    let next_values = effective(lines);
-    // The last line of a repeated key wins, so the reversed lines give each key's first value.
-    let first_values = effective(&Vec::from_iter(lines.iter().rev().cloned()));
+    effective_settings(lines, node.spec.alias.as_str())
+        .into_iter()
+        .filter(|(_, value)| !value.is_empty())
+        .map(|(key, value)| (as_reported(key), value))
+        .collect()
+}
 
-    let is_argument = |key: &str| {
-        arguments
-            .iter()
-            .filter_map(|it| it.strip_prefix('-'))
-            .any(|it| it.eq_ignore_ascii_case(key))
-    };
-
-    let keys: BTreeSet<&String> = node.config.keys().chain(next_values.keys()).collect();
-    let locations = resolved_locations(node);
-    let mut pending = Vec::new();
+/// Whether the node gets this setting from its command line or from its controllers.
+fn is_set_elsewhere(node: &NodeSource, key: &str, arguments: &[String]) -> bool {
+    let mut options = arguments.iter().filter_map(|argument| argument.strip_prefix('-'));
+    let is_argument = options.any(|option| option.eq_ignore_ascii_case(key));
     // Other nodes may report this setting of their controllers, though no file of theirs has it.
     let is_inherited =
-        |key: &str| key.eq_ignore_ascii_case("dfsHAMode") && node.spec.role != NodeRole::Controller;
-    for key in keys.into_iter().filter(|key| !is_argument(key) && !is_inherited(key)) {
-        let running = node.config.get(key).map(|value| expand_alias(value, alias));
-        let running = running.as_deref();
-        let next = next_values.get(key).map(String::as_str);
-        let earlier_value = first_values
-            .get(key)
-            .map(String::as_str)
-            .filter(|first| next.is_some_and(|last| !is_same_setting(node, key, first, last)));
+        key.eq_ignore_ascii_case("dfsHAMode") && node.spec.role != NodeRole::Controller;
+    is_argument || is_inherited
+}
 
-        let setting =
-            |running: Option<&str>, next: Option<&str>, changes_identity, caveat| PendingSetting {
-                node: node.spec.alias.clone(),
-                key: key.clone(),
-                running: running.map(|value| masked(key, value)),
-                next: next.map(|value| masked(key, value)),
-                place: place.to_owned(),
-                changes_identity,
-                caveat,
-            };
+/// The values of one configuration key.
+#[derive(Clone, Copy)]
+struct KeyValues<'a> {
+    /// What the running node reports.
+    running: Option<&'a str>,
+    /// From the key's first line.
+    first: Option<&'a str>,
+    /// From the key's last line, which counts at the next start.
+    next: Option<&'a str>,
+}
 
-        let caveat = earlier_value.map(|_| SettingCaveat::Repeated);
-        if is_hidden(key, running) {
-            if next.is_some() {
-                pending.push(setting(None, next, false, Some(SettingCaveat::Hidden)));
-            }
-            continue;
-        }
+/// Reports a key that a restart would change, that is hidden, or whose lines disagree.
+fn compare_key(
+    node: &NodeSource,
+    key: &str,
+    values: KeyValues<'_>,
+    place: &str,
+    locations: &BTreeMap<String, PathBuf>,
+) -> Option<PendingSetting> {
+    let KeyValues { running, first, next } = values;
+    let lines_disagree =
+        first.zip(next).is_some_and(|(first, next)| !is_same_setting(node, key, first, next));
+    let mut setting = PendingSetting {
+        node: node.spec.alias.clone(),
+        key: key.to_owned(),
+        running: running.map(|value| masked(key, value)),
+        next: next.map(|value| masked(key, value)),
+        place: place.to_owned(),
+        changes_identity: false,
+        caveat: lines_disagree.then_some(SettingCaveat::Repeated),
+    };
 
-        let is_unchanged = running
-            .zip(next)
-            .is_some_and(|(running, next)| is_same_setting(node, key, running, next));
-        if is_unchanged {
-            if earlier_value.is_some() {
-                pending.push(setting(running, running, false, caveat));
-            }
-        } else if next.is_some() || !is_documented_default(node, key) {
-            let changes_identity = moves_state(node, &locations, key, next)
-                || is_identity_change(node, key, running, next);
-            if changes_identity || next.is_some() {
-                pending.push(setting(running, next, changes_identity, caveat));
-            }
-        }
+    let is_configured = next.is_some();
+    if is_hidden(key, running) {
+        setting.running = None;
+        setting.caveat = Some(SettingCaveat::Hidden);
+        return is_configured.then_some(setting);
     }
-    pending
+    let is_unchanged =
+        running.zip(next).is_some_and(|(running, next)| is_same_setting(node, key, running, next));
+    if is_unchanged {
+        setting.next.clone_from(&setting.running);
+        return lines_disagree.then_some(setting);
+    }
+    if !is_configured && is_documented_default(node, key) {
+        return None;
+    }
+
+    setting.changes_identity =
+        moves_state(node, locations, key, next) || is_identity_change(node, key, running, next);
+    (setting.changes_identity || is_configured).then_some(setting)
 }
 
 /// A server may leave a secret out, blank it or mask it.

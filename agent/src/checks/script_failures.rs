@@ -8,6 +8,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::OsString,
     io::ErrorKind,
+    ops::ControlFlow,
     path::{Path, PathBuf},
 };
 
@@ -97,6 +98,22 @@ struct Evaluator {
     functions: BTreeMap<String, bool>,
 }
 
+/// The commands after the first that are outside substitutions, each with its index.
+fn later_statements<'a>(
+    commands: &'a [&'a ShellCommand],
+) -> impl Iterator<Item = (usize, &'a ShellCommand)> {
+    let later = commands.iter().copied().enumerate().skip(1);
+    later.filter(|(_, command)| command.flow.scope != ShellScope::Substitution)
+}
+
+fn has_known_effects(name: &str, arguments: &[Word]) -> bool {
+    let only_prints = name == "printf" && !arguments.iter().any(|it| it.is_literal("-v"));
+    name.is_empty()
+        || only_prints
+        || INERT_COMMANDS.contains(&name)
+        || SIMULATED_COMMANDS.contains(&name)
+}
+
 impl Evaluator {
     /// Reads the shell and its `-e` option from `command`, or else from the script's shebang line.
     fn new(text: &str, command: &[String]) -> Self {
@@ -138,7 +155,7 @@ impl Evaluator {
             }
 
             let is_outside_blocks = depth == 0 && flow.scope != ShellScope::Substitution;
-            let is_certain = is_outside_blocks
+            let always_runs = is_outside_blocks
                 && flow.scope == ShellScope::Script
                 && flow.connector == Connector::Sequence;
             depth = depth_after(depth, command);
@@ -158,14 +175,17 @@ impl Evaluator {
 
             // After a node has started, an early exit matters only if another node follows.
             let can_block_node = !has_started || statements(rest).any(starts_node);
-            if is_certain
+            if always_runs
                 && can_block_node
                 && let Some(path) = self.fatal_path(rest)
             {
                 return Some((command.line, path));
             }
-            let is_effect_certain = is_certain && depth == 0 && is_foreground(rest);
-            self.apply(command, is_effect_certain)?;
+            let always_takes_effect = always_runs && depth == 0 && is_foreground(rest);
+            let simulation = self.apply(command, always_takes_effect);
+            if simulation.is_break() {
+                return None;
+            }
         }
         None
     }
@@ -180,13 +200,8 @@ impl Evaluator {
         }
 
         let succeeds = is_negated_test != has_keyword(command, &["!"]);
-        let mut rest = commands
-            .iter()
-            .enumerate()
-            .skip(1)
-            .filter(|(_, it)| it.flow.scope != ShellScope::Substitution);
         if has_keyword(command, &["if"]) {
-            let (index, next) = rest.next()?;
+            let (index, next) = later_statements(commands).next()?;
             let enters_branch = succeeds && has_keyword(next, &["then"]);
             let ends_script = enters_branch && self.exits(commands.get(index..)?);
             return ends_script.then_some(path);
@@ -200,35 +215,39 @@ impl Evaluator {
             return Some(path);
         }
 
-        // Follow the `&&`/`||` chain to the next command that runs.
+        self.chain_prevents_start(commands, succeeds).then_some(path)
+    }
+
+    /// Whether the `&&`/`||` chain that begins here ends the script or skips the node. `succeeds`
+    /// is the outcome of its first command.
+    fn chain_prevents_start(&self, commands: &[&ShellCommand], succeeds: bool) -> bool {
         let (skipping_connector, running_connector) = if succeeds {
             (Connector::Or, Connector::And)
         } else {
             (Connector::And, Connector::Or)
         };
         let mut is_alone = true;
-        for (index, next) in rest {
+        for (index, next) in later_statements(commands) {
             if next.flow.connector == running_connector {
-                return self.exits(commands.get(index..)?).then_some(path);
+                return commands.get(index..).is_some_and(|rest| self.exits(rest));
             }
             if next.flow.connector != skipping_connector {
                 break;
             }
             if starts_node(next) {
-                return (!succeeds).then_some(path);
+                return !succeeds;
             }
             let is_simple_command =
                 next.flow.scope == ShellScope::Script && depth_after(0, next) == 0;
             if !is_simple_command {
-                return None;
+                return false;
             }
             is_alone = false;
         }
 
         // `set -e` ignores a command that is negated, or followed by `&&` or `||`.
-        let triggers_errexit =
-            self.errexit && is_alone && !succeeds && !has_keyword(command, &["!"]);
-        triggers_errexit.then_some(path)
+        let is_negated = commands.first().is_some_and(|first| has_keyword(first, &["!"]));
+        self.errexit && is_alone && !succeeds && !is_negated
     }
 
     /// Whether the command, group or branch that begins here always ends the script.
@@ -316,9 +335,43 @@ impl Evaluator {
         (is_bracket || !text.contains([' ', '\t', '\n', '*', '?', '[', '{'])).then_some(text)
     }
 
-    /// Records a command's effects on files, variables and options. Returns `None` to end the
-    /// simulation: the effects are unknown, or the script is certain to exit.
-    fn apply(&mut self, command: &ShellCommand, is_certain: bool) -> Option<()> {
+    /// Records a command's effects on files, variables and options. Breaks to end the simulation:
+    /// the effects are unknown, or the script is certain to exit.
+    fn apply(&mut self, command: &ShellCommand, always_takes_effect: bool) -> ControlFlow<()> {
+        self.record_redirections(command);
+
+        let arguments = command.program().get(1..).unwrap_or_default();
+        // A command without a program, such as a bare assignment, has an empty name.
+        let name = if command.program().is_empty() { Some(String::new()) } else { command.name() };
+        let Some(name) = name else { return ControlFlow::Break(()) };
+        if let Some(&always_exits) = self.functions.get(&name) {
+            // A function that always exits cannot affect later lines. Any other function might.
+            return if always_exits { ControlFlow::Continue(()) } else { ControlFlow::Break(()) };
+        }
+        if !has_known_effects(&name, arguments) {
+            return ControlFlow::Break(());
+        }
+
+        // Before a program, an assignment counts for that program alone.
+        let assignments_last = name.is_empty() || name == "export";
+        self.record_assignments(command, always_takes_effect && assignments_last);
+
+        match name.as_str() {
+            "exit" if always_takes_effect => return ControlFlow::Break(()),
+            "for" | "unset" => self.variables.clear(),
+            "mkdir" | "touch" => {
+                for word in arguments {
+                    let Some(path) = self.expand(word) else { return ControlFlow::Break(()) };
+                    self.created.extend(Path::new(&path).iter().map(OsString::from));
+                }
+            }
+            "set" => self.set_options(arguments, always_takes_effect),
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn record_redirections(&mut self, command: &ShellCommand) {
         for file in &command.redirections {
             // A redirection may create its file. Go on even if the name cannot be expanded: a
             // redirection creates no directory, so it could only affect a file test.
@@ -328,45 +381,18 @@ impl Evaluator {
             self.created.extend(written_name);
             self.created.extend(expanded_name);
         }
+    }
 
-        let arguments = command.program().get(1..).unwrap_or_default();
-        let name = if command.program().is_empty() { String::new() } else { command.name()? };
-        if let Some(exits) = self.functions.get(&name) {
-            // A function that always exits cannot affect later lines. Any other function might.
-            return exits.then_some(());
-        }
-        let is_known =
-            INERT_COMMANDS.contains(&name.as_str()) || SIMULATED_COMMANDS.contains(&name.as_str());
-        let is_printing = name == "printf" && !arguments.iter().any(|it| it.is_literal("-v"));
-        let has_known_effects = is_known || is_printing || name.is_empty();
-        if !has_known_effects {
-            return None;
-        }
-
+    /// Stores the variables that a command assigns, or forgets those whose value is uncertain.
+    fn record_assignments(&mut self, command: &ShellCommand, are_sure_to_last: bool) {
         for word in &command.words {
             let Some(variable) = word.assigned_variable() else { continue };
-            // Before a program, an assignment counts for that program alone.
-            let value =
-                self.expand(word).filter(|_| is_certain && ["", "export"].contains(&name.as_str()));
-            match value.as_ref().and_then(|it| it.strip_prefix(variable)?.strip_prefix('=')) {
+            let assignment = self.expand(word).filter(|_| are_sure_to_last);
+            match assignment.as_ref().and_then(|it| it.strip_prefix(variable)?.strip_prefix('=')) {
                 Some(value) => self.variables.insert(variable.to_owned(), value.to_owned()),
                 None => self.variables.remove(variable),
             };
         }
-
-        match name.as_str() {
-            "exit" if is_certain => return None,
-            "for" | "unset" => self.variables.clear(),
-            "mkdir" | "touch" => {
-                for word in arguments {
-                    let path = PathBuf::from(self.expand(word)?);
-                    self.created.extend(path.iter().map(OsString::from));
-                }
-            }
-            "set" => self.set_options(arguments, is_certain),
-            _ => {}
-        }
-        Some(())
     }
 
     fn set_options(&mut self, arguments: &[Word], is_certain: bool) {

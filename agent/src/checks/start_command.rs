@@ -89,24 +89,9 @@ pub(super) fn check_start_command(installation: &Installation, node: &RunningNod
         return vec![problem];
     }
 
-    // If the command runs the executable directly, compare its arguments and working directory.
     if node.unit.is_none() && is_node_executable(command, folder, &node.process.executable) {
-        let arguments: Vec<&str> = command.iter().skip(1).map(String::as_str).collect();
-        let key = start_command_key(node.source.spec.role);
-        let mismatch = argument_mismatch(&arguments, &snapshot.arguments).map(|why| {
-            format!(
-                "`{key}` in agent.toml, which starts it, {why}: correct it, and restart the host \
-                 agent"
-            )
-        });
-        let mismatch = mismatch.or_else(|| {
-            let cwd = Path::new(&node.process.working_directory);
-            Some(format!("it {}", work_dir_mismatch(&command.join(" "), folder, cwd)?))
-        });
-        return mismatch
-            .map(|why| restart_problem(Path::new(node.alias()), why))
-            .into_iter()
-            .collect();
+        let mismatch = direct_command_mismatch(node, command, folder, &snapshot);
+        return Vec::from_iter(mismatch.map(|why| restart_problem(Path::new(node.alias()), why)));
     }
 
     let mut problems = Vec::new();
@@ -121,24 +106,57 @@ pub(super) fn check_start_command(installation: &Installation, node: &RunningNod
     }
     let unit = node.unit.as_ref();
     problems.extend(unit.and_then(|unit| check_unit(node, unit, &snapshot)));
+    for word in command {
+        problems.extend(check_start_script(node, &folder.join(word), command, folder, &snapshot));
+    }
+    problems
+}
+
+/// Compares a command that runs the executable directly with the node's arguments and directory.
+fn direct_command_mismatch(
+    node: &RunningNode,
+    command: &[String],
+    folder: &Path,
+    snapshot: &ProcessSnapshot,
+) -> Option<String> {
+    let arguments: Vec<&str> = command.iter().skip(1).map(String::as_str).collect();
+    if let Some(why) = argument_mismatch(&arguments, &snapshot.arguments) {
+        let key = start_command_key(node.source.spec.role);
+        return Some(format!(
+            "`{key}` in agent.toml, which starts it, {why}: correct it, and restart the host agent"
+        ));
+    }
+    let cwd = Path::new(&node.process.working_directory);
+    Some(format!("it {}", work_dir_mismatch(&command.join(" "), folder, cwd)?))
+}
+
+/// Checks a file that `command` names. Finds nothing unless it is a readable script.
+fn check_start_script(
+    node: &RunningNode,
+    script: &Path,
+    command: &[String],
+    folder: &Path,
+    snapshot: &ProcessSnapshot,
+) -> Vec<Problem> {
+    let Some(text) = read_script(script) else { return Vec::new() };
+    let mut problems = Vec::new();
+    if let Some(why) = find_certain_failure(&text, command)
+        && !node.unit.as_ref().is_some_and(may_create_dirs)
+    {
+        problems.push(restart_problem(script, why));
+    }
 
     let cwd = Path::new(&node.process.working_directory);
-    for script in command.iter().map(|word| folder.join(word)) {
-        let Some(text) = read_script(&script) else { continue };
-        let failure =
-            find_certain_failure(&text, command).filter(|_| !unit.is_some_and(may_create_dirs));
-        problems.extend(failure.map(|why| restart_problem(&script, why)));
-
-        let is_modified = changed_since(&script, &node.process) == Some(true);
-        let modification = if is_modified { script_mismatch(&text, &snapshot) } else { None };
-        let dir_mismatch = work_dir_mismatch(&text, folder, cwd).or_else(|| {
-            let mismatch = home_mismatch(&text, folder, &snapshot.arguments, cwd);
-            mismatch.filter(|_| modification.is_none())
-        });
-        problems.extend(
-            dir_mismatch.map(|why| restart_problem(&script, format!("`{}` {why}", node.alias()))),
-        );
-        problems.extend(modification.map(|why| modified_problem(node, &script, &why)));
+    let is_modified = changed_since(script, &node.process) == Some(true);
+    let modification = if is_modified { script_mismatch(&text, snapshot) } else { None };
+    let dir_mismatch = work_dir_mismatch(&text, folder, cwd).or_else(|| {
+        home_mismatch(&text, folder, &snapshot.arguments, cwd).filter(|_| modification.is_none())
+    });
+    if let Some(why) = dir_mismatch {
+        problems.push(restart_problem(script, format!("`{}` {why}", node.alias())));
+    }
+    if let Some(why) = modification {
+        problems.push(modified_problem(node, script, &why));
     }
     problems
 }

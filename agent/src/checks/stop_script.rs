@@ -258,30 +258,12 @@ impl ProcessSelection<'_> {
         match name.as_str() {
             "kill" => self.visit_kill(arguments, false, Some(BTreeSet::new())),
             "xargs" => self.visit_xargs(arguments, command.pipeline),
-            "awk" | "gawk" | "mawk" => {
-                let exec_markers = ["system", "|", "getline"];
-                let text = |word: &Word| word.literal();
-                let source: Option<String> = arguments.iter().map(text).collect();
-                let is_plain =
-                    source.is_some_and(|source| !exec_markers.iter().any(|it| source.contains(it)));
-                if is_plain { Ok(()) } else { Err("an `awk` that may run a program".to_owned()) }
-            }
-            "." | "source" => {
-                let file = arguments.first().and_then(|word| match word.0.last() {
-                    Some(WordPart::Text(text)) => text.rsplit('/').next(),
-                    _ => None,
-                });
-                let is_profile = file.is_some_and(|file| PROFILES.contains(&file));
-                if is_profile { Ok(()) } else { Err("another script".to_owned()) }
-            }
-            name if HARMLESS.contains(&name)
-                || self.script.functions.iter().any(|it| it == name) =>
-            {
-                Ok(())
-            }
+            "awk" | "gawk" | "mawk" => require_plain_awk(arguments),
+            "." | "source" => require_profile(arguments),
             name => {
+                let is_own_function = self.script.functions.iter().any(|it| it == name);
                 let starts_node = arguments.iter().any(|word| word.is_literal("-mode"));
-                if starts_node {
+                if HARMLESS.contains(&name) || is_own_function || starts_node {
                     Ok(())
                 } else {
                     Err(format!("`{name}`, and nobody can tell what that ends"))
@@ -450,6 +432,91 @@ struct Pattern {
     ignores_case: bool,
 }
 
+/// Fails if `awk` might run a program with these arguments.
+fn require_plain_awk(arguments: &[Word]) -> Result<(), String> {
+    let exec_markers = ["system", "|", "getline"];
+    let source: Option<String> = arguments.iter().map(Word::literal).collect();
+    let is_plain = source.is_some_and(|source| !exec_markers.iter().any(|it| source.contains(it)));
+    if is_plain { Ok(()) } else { Err("an `awk` that may run a program".to_owned()) }
+}
+
+/// Fails unless these arguments of `source` name a shell profile.
+fn require_profile(arguments: &[Word]) -> Result<(), String> {
+    let file = arguments.first().and_then(|word| match word.0.last() {
+        Some(WordPart::Text(text)) => text.rsplit('/').next(),
+        _ => None,
+    });
+    let is_profile = file.is_some_and(|file| PROFILES.contains(&file));
+    if is_profile { Ok(()) } else { Err("another script".to_owned()) }
+}
+
+/// The command line of a `grep`.
+struct GrepArguments {
+    syntax: PatternSyntax,
+    /// The values of `-e`.
+    patterns: Vec<String>,
+    /// The words that belong to no option.
+    operands: Vec<String>,
+    is_inverted: bool,
+    ignores_case: bool,
+}
+
+impl GrepArguments {
+    /// `words` begins with the program's name. Fails on an unknown option.
+    fn parse(mut words: impl Iterator<Item = String>) -> Result<Self, String> {
+        let program = words.next().unwrap_or_default();
+        let syntax = match program.rsplit('/').next() {
+            Some("egrep") => PatternSyntax::Extended,
+            Some("fgrep") => PatternSyntax::Fixed,
+            _ => PatternSyntax::Basic,
+        };
+        let mut parsed = Self {
+            syntax,
+            patterns: Vec::new(),
+            operands: Vec::new(),
+            is_inverted: false,
+            ignores_case: false,
+        };
+
+        while let Some(word) = words.next() {
+            if word == "--" {
+                parsed.operands.extend(words.by_ref());
+            } else if word == "-" || !word.starts_with('-') {
+                parsed.operands.push(word);
+            } else if !word.starts_with("--color") {
+                parsed.add_options(&word, &mut words)?;
+            }
+        }
+        Ok(parsed)
+    }
+
+    /// Adds a group of short options, such as `-iv`. A final `e` consumes one of `later_words`.
+    fn add_options(
+        &mut self,
+        word: &str,
+        later_words: &mut impl Iterator<Item = String>,
+    ) -> Result<(), String> {
+        let mut letters = word.chars().skip(1);
+        while let Some(letter) = letters.next() {
+            match letter {
+                'v' => self.is_inverted = true,
+                'i' => self.ignores_case = true,
+                'E' => self.syntax = PatternSyntax::Extended,
+                'F' => self.syntax = PatternSyntax::Fixed,
+                'e' => {
+                    let rest: String = letters.by_ref().collect();
+                    let pattern = if rest.is_empty() { later_words.next() } else { Some(rest) };
+                    self.patterns.extend(pattern);
+                }
+                // These match no more lines than the pattern alone.
+                'w' | 'x' | 'a' => {}
+                _ => return Err(format!("a `grep` with `{word}`")),
+            }
+        }
+        Ok(())
+    }
+}
+
 /// The pattern syntax of `grep`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PatternSyntax {
@@ -471,51 +538,8 @@ impl Pattern {
             words.push(text.ok_or("a `grep` for something that only a shell knows")?);
         }
 
-        let mut words = words.into_iter();
-        let program = words.next().unwrap_or_default();
-        let mut syntax = match program.rsplit('/').next() {
-            Some("egrep") => PatternSyntax::Extended,
-            Some("fgrep") => PatternSyntax::Fixed,
-            _ => PatternSyntax::Basic,
-        };
-
-        let mut patterns = Vec::new();
-        let mut operands = Vec::new();
-        let mut is_inverted = false;
-        let mut ignores_case = false;
-        let mut has_options = true;
-        while let Some(word) = words.next() {
-            if !has_options || !word.starts_with('-') || word == "-" {
-                operands.push(word);
-                continue;
-            }
-            if word == "--" {
-                has_options = false;
-                continue;
-            }
-            if word.starts_with("--color") {
-                continue;
-            }
-
-            let mut letters = word.chars().skip(1);
-            while let Some(letter) = letters.next() {
-                match letter {
-                    'v' => is_inverted = true,
-                    'i' => ignores_case = true,
-                    'E' => syntax = PatternSyntax::Extended,
-                    'F' => syntax = PatternSyntax::Fixed,
-                    'e' => {
-                        let rest: String = letters.by_ref().collect();
-                        let next = if rest.is_empty() { words.next() } else { Some(rest) };
-                        patterns.extend(next);
-                    }
-                    // These match no more lines than the pattern alone.
-                    'w' | 'x' | 'a' => {}
-                    _ => return Err(format!("a `grep` with `{word}`")),
-                }
-            }
-        }
-
+        let GrepArguments { syntax, mut patterns, mut operands, is_inverted, ignores_case } =
+            GrepArguments::parse(words.into_iter())?;
         if is_inverted {
             return Ok(None);
         }
@@ -559,29 +583,37 @@ impl Pattern {
     }
 }
 
+/// Whether a character of a pattern stands for something other than itself.
+fn has_special_meaning(letter: char, is_escaped: bool, syntax: PatternSyntax) -> bool {
+    if syntax == PatternSyntax::Fixed {
+        return letter == '\n';
+    }
+    match letter {
+        '\n' => true,
+        '.' | '*' | '[' | '^' | '$' => !is_escaped,
+        // In a basic expression these are special behind a backslash.
+        '|' | '+' | '?' | '(' | ')' | '{' | '}' => {
+            if syntax == PatternSyntax::Basic {
+                is_escaped
+            } else {
+                !is_escaped
+            }
+        }
+        '-' | '/' | ']' | '\\' | ' ' | '_' => false,
+        // Any other escape, such as `\b` or `\w`, counts as special.
+        _ => is_escaped,
+    }
+}
+
 /// Parses a pattern into literal alternatives; `None` if it is a more complex regular expression.
 /// Within an alternative, `None` stands for `.`, which matches any character.
 fn parse_alternatives(pattern: &str, syntax: PatternSyntax) -> Option<Vec<Vec<Option<char>>>> {
     let mut texts = vec![Vec::new()];
     let mut letters = pattern.chars();
     while let Some(letter) = letters.next() {
-        let (letter, is_unescaped) = match letter {
-            '\\' if syntax != PatternSyntax::Fixed => (letters.next()?, false),
-            _ => (letter, true),
-        };
-        let is_special = match (letter, syntax) {
-            ('\n', _) => true,
-            (_, PatternSyntax::Fixed) => false,
-            ('.' | '*' | '[' | '^' | '$', _) => is_unescaped,
-            ('|' | '+' | '?' | '(' | ')' | '{' | '}', PatternSyntax::Extended) => is_unescaped,
-            // In a basic expression these are special behind a backslash.
-            ('|' | '+' | '?' | '(' | ')' | '{' | '}', PatternSyntax::Basic) => !is_unescaped,
-            ('-' | '/' | ']' | '\\' | ' ' | '_', _) => false,
-            // Any other escape, such as `\b` or `\w`, counts as special.
-            _ => !is_unescaped,
-        };
-
-        if !is_special {
+        let is_escaped = letter == '\\' && syntax != PatternSyntax::Fixed;
+        let letter = if is_escaped { letters.next()? } else { letter };
+        if !has_special_meaning(letter, is_escaped, syntax) {
             texts.last_mut()?.push(Some(letter));
             continue;
         }

@@ -256,17 +256,7 @@ impl RestoreArgs {
         }
 
         if !self.yes {
-            if !prompter.is_interactive() {
-                return Err(refused(format!(
-                    "{risk}, and the ledger does not know this backup. Nobody can be asked here: \
-                     add `--yes` if you know that it is good"
-                )));
-            }
-            let answer =
-                confirm_default_no(prompter, "Do you know that it is good, and want it written?");
-            if !answer.map_err(|failure| refused(failure.message))? {
-                return Err(refused("nothing was changed".to_owned()));
-            }
+            confirm_doubtful_backup(prompter, &risk).map_err(refused)?;
         }
         Ok(backup.with_owner((owner.uid, owner.gid)))
     }
@@ -293,6 +283,56 @@ pub(super) struct MoveArgs {
     chosen: InstallationArgs,
 }
 
+/// Asks whether to restore a backup despite `risk`. The error says why it is not restored.
+fn confirm_doubtful_backup(prompter: &mut impl Prompter, risk: &str) -> Result<(), String> {
+    if !prompter.is_interactive() {
+        return Err(format!(
+            "{risk}, and the ledger does not know this backup. Nobody can be asked here: add \
+             `--yes` if you know that it is good"
+        ));
+    }
+    let answer = confirm_default_no(prompter, "Do you know that it is good, and want it written?");
+    let is_confirmed = answer.map_err(|failure| failure.message)?;
+    if is_confirmed { Ok(()) } else { Err("nothing was changed".to_owned()) }
+}
+
+/// Refuses the present directory, and one that accounts other than root can change.
+fn check_new_backup_dir(new_dir: &Path, old_dir: &Path) -> Result<(), CliError> {
+    let refused = |message: String| CliError { exit: 1, code: Some(Code::BackupsExposed), message };
+    if new_dir == old_dir {
+        return Err(refused(format!(
+            "backups go to `{}` already: name another directory",
+            new_dir.display()
+        )));
+    }
+    let untrusted = find_untrusted_dir(new_dir)
+        .map_err(|e| CliError::usage(None, format!("inspect `{}`: {e}", new_dir.display())))?;
+    if let Some(component) = untrusted {
+        return Err(refused(format!(
+            "accounts other than root can change `{}`: name a directory that only root can change",
+            component.display()
+        )));
+    }
+    Ok(())
+}
+
+/// Returns the text of `agent.toml` with `new_dir` as the installation's `backup_dir`.
+fn validated_config_text(
+    settings: &AgentConfig,
+    installation: &Installation,
+    new_dir: &Path,
+) -> Result<String, CliError> {
+    let file = files::read_text(&settings.file, u64::MAX).ok().flatten();
+    let Some(text) = file.and_then(|file| with_backup_dir(&file.text, installation, new_dir))
+    else {
+        let message = format!("`{}` cannot be changed here", settings.file.display());
+        return Err(CliError::usage(Some(Code::ConfigUnreadable), message));
+    };
+    AgentConfig::parse(&settings.file, &text)
+        .map_err(|e| CliError::usage(Some(e.code()), error_chain(&e)))?;
+    Ok(text)
+}
+
 /// Changes `backup_dir`, and restarts the host agent if it runs as a service.
 fn move_backups(args: &MoveArgs) -> Result<(), CliError> {
     let (settings, installation) = select_installation(&args.chosen)?;
@@ -301,32 +341,8 @@ fn move_backups(args: &MoveArgs) -> Result<(), CliError> {
         .unwrap_or_else(|| default_cluster_dir(&settings, &installation));
     let old_dir = &installation.backup_dir;
 
-    let refused =
-        |words: String| CliError { exit: 1, code: Some(Code::BackupsExposed), message: words };
-    if new_dir == *old_dir {
-        return Err(refused(format!(
-            "backups go to `{}` already: name another directory",
-            new_dir.display()
-        )));
-    }
-    let untrusted = find_untrusted_dir(&new_dir)
-        .map_err(|e| CliError::usage(None, format!("inspect `{}`: {e}", new_dir.display())))?;
-    if let Some(component) = untrusted {
-        let message = format!(
-            "accounts other than root can change `{}`: name a directory that only root can change",
-            component.display()
-        );
-        return Err(refused(message));
-    }
-
-    let text = files::read_text(&settings.file, u64::MAX).ok().flatten().map(|file| file.text);
-    let text = text.and_then(|text| with_backup_dir(&text, &installation, &new_dir));
-    let text = text.ok_or_else(|| {
-        let message = format!("`{}` cannot be changed here", settings.file.display());
-        CliError::usage(Some(Code::ConfigUnreadable), message)
-    })?;
-    AgentConfig::parse(&settings.file, &text)
-        .map_err(|e| CliError::usage(Some(e.code()), error_chain(&e)))?;
+    check_new_backup_dir(&new_dir, old_dir)?;
+    let text = validated_config_text(&settings, &installation, &new_dir)?;
     create_dirs_durably(&RealDisk, &new_dir, 0o700)
         .map_err(|e| CliError::usage(None, error_chain(&e)))?;
 

@@ -265,7 +265,13 @@ fn check_config(file: &Path) -> Result<(), CliError> {
     }
     out.flush()?;
 
-    // Only warnings: a host may be checked before DolphinDB is installed.
+    warn_about_installations(&settings);
+    warn_if_renewal_is_due(&settings);
+    check_coordinators(&settings, &mut out)
+}
+
+/// Only warns: a host may be checked before DolphinDB is installed.
+fn warn_about_installations(settings: &AgentConfig) {
     for installation in &settings.installations {
         for path in [installation.executable_path(), installation.work_dir.clone()] {
             if !path.exists() {
@@ -284,7 +290,9 @@ fn check_config(file: &Path) -> Result<(), CliError> {
             warn(&format!("the accounts of `{}` cannot be used: {error}", installation.cluster));
         }
     }
+}
 
+fn warn_if_renewal_is_due(settings: &AgentConfig) {
     let validity = settings.tls.validity();
     let now_ms = system_ms();
     if let Some(validity) = validity.ok().filter(|validity| validity.is_renewal_due(now_ms)) {
@@ -298,8 +306,6 @@ fn check_config(file: &Path) -> Result<(), CliError> {
             format!("`{cert}` expires in {} days", validity.days_left(now_ms))
         });
     }
-
-    check_coordinators(&settings, &mut out)
 }
 
 fn print_installation(out: &mut impl Write, installation: &Installation) -> io::Result<()> {

@@ -74,41 +74,46 @@ impl<C: Canary> CanaryLoop<C> {
                 continue;
             };
 
-            match job {
-                CanaryJob::Start(cluster, number, mut order) => {
-                    // An order from before a restart may belong to a rollout that is long over, so
-                    // it deletes nothing.
-                    let predates_restart =
-                        self.inherited.get(&cluster).is_some_and(|last| number <= *last);
-                    if predates_restart {
-                        order.reset = false;
-                    } else {
-                        self.canary.prune(&cluster, &order.rollout);
+            self.run_job(job).await?;
+        }
+    }
+
+    async fn run_job(&mut self, job: CanaryJob) -> Result<(), ledger::Error> {
+        match job {
+            CanaryJob::Start(cluster, number, mut order) => {
+                // An order from before a restart may belong to a rollout that is long over, so
+                // it deletes nothing.
+                let predates_restart =
+                    self.inherited.get(&cluster).is_some_and(|last| number <= *last);
+                if predates_restart {
+                    order.reset = false;
+                } else {
+                    self.canary.prune(&cluster, &order.rollout);
+                }
+                self.canary.start(&cluster, &order).await;
+                self.started.insert(cluster, (number, order));
+            }
+            CanaryJob::End(cluster) => self.stop_orphan(&cluster).await,
+            CanaryJob::Owed(cluster, number, task) => {
+                let (order, status) = match task {
+                    CanaryTask::Stop(order) => {
+                        self.started.remove(&cluster);
+                        let status = self.canary.stop(&cluster, &order).await;
+                        (order, status)
                     }
-                    self.canary.start(&cluster, &order).await;
-                    self.started.insert(cluster, (number, order));
-                }
-                CanaryJob::End(cluster) => self.stop_orphan(&cluster).await,
-                CanaryJob::Owed(cluster, number, task) => {
-                    let (order, status) = match task {
-                        CanaryTask::Stop(order) => {
-                            self.started.remove(&cluster);
-                            let status = self.canary.stop(&cluster, &order).await;
-                            (order, status)
-                        }
-                        CanaryTask::Check(order) => {
-                            let status = self.canary.check_for_coordinator(&cluster, &order).await;
-                            (order, status)
-                        }
-                    };
-                    self.link.send_canary_report(&cluster, number, &order, &status).await;
-                }
-                CanaryJob::Forget(cluster, number) => {
-                    self.link.remove_canary_report(&cluster, number);
-                    self.link.ledger.append(EntryBody::CanaryAnswered { cluster, number })?;
-                }
+                    CanaryTask::Check(order) => {
+                        let status = self.canary.check_for_coordinator(&cluster, &order).await;
+                        (order, status)
+                    }
+                };
+                self.link.send_canary_report(&cluster, number, &order, &status).await;
+            }
+            CanaryJob::Forget(cluster, number) => {
+                self.link.remove_canary_report(&cluster, number);
+                self.link.ledger.append(EntryBody::CanaryAnswered { cluster, number })?;
             }
         }
+        Ok(())
     }
 
     /// Stops a writer that no order accounts for.

@@ -43,32 +43,8 @@ pub(super) fn handle_promise(
     stale_ledger: bool,
     request: v1::PromiseRequest,
 ) -> Result<v1::PromiseAnswer, ledger::Error> {
-    let token = Token(request.token);
-    let decision = if stale_ledger {
-        Err(stale_ledger_refusal())
-    } else {
-        match request.cluster.parse() {
-            Ok(cluster) => {
-                let authority = parse_authority(request.authority.as_ref());
-                // An older coordinator does not name the host that is to be locked.
-                let locked_host = HostId::new(request.held).ok();
-                refuse_if_recoverable(ledger.decide_and_append(
-                    |state| match fence::check_promise(
-                        state,
-                        &authority,
-                        &cluster,
-                        token,
-                        locked_host.as_ref(),
-                    ) {
-                        PromiseVerdict::Record(body) => (Some(body), Ok(())),
-                        PromiseVerdict::Already => (None, Ok(())),
-                        PromiseVerdict::Refuse(refusal) => (None, Err(refusal)),
-                    },
-                ))?
-            }
-            Err(e) => Err(bad_request(format!("{e}"))),
-        }
-    };
+    let decision =
+        if stale_ledger { Err(stale_ledger_refusal()) } else { decide_promise(ledger, &request)? };
     if let Err(refusal) = &decision {
         tracing::warn!(token = request.token, code = %refusal.code, why = refusal.why, "promise refused");
     }
@@ -85,6 +61,30 @@ pub(super) fn handle_promise(
         ledger_chain: mark.chain,
         authority: request.authority,
     })
+}
+
+/// Checks a promise and records it. The outer error is a fatal failure of the ledger; the inner one
+/// only refuses this promise.
+fn decide_promise(
+    ledger: &Ledger,
+    request: &v1::PromiseRequest,
+) -> Result<Result<(), Refusal>, ledger::Error> {
+    let cluster = match request.cluster.parse() {
+        Ok(cluster) => cluster,
+        Err(e) => return Ok(Err(bad_request(format!("{e}")))),
+    };
+    let token = Token(request.token);
+    let authority = parse_authority(request.authority.as_ref());
+    // An older coordinator does not name the host that is to be locked.
+    let locked_host = HostId::new(request.held.as_str()).ok();
+
+    refuse_if_recoverable(ledger.decide_and_append(|state| {
+        match fence::check_promise(state, &authority, &cluster, token, locked_host.as_ref()) {
+            PromiseVerdict::Record(body) => (Some(body), Ok(())),
+            PromiseVerdict::Already => (None, Ok(())),
+            PromiseVerdict::Refuse(refusal) => (None, Err(refusal)),
+        }
+    }))
 }
 
 /// Handles an order, which is durable before this returns. The loops pick up the resulting work

@@ -130,6 +130,24 @@ pub(super) struct Session<'a, L> {
     pub(super) come_back_within: Duration,
 }
 
+/// Returns the message that should be the welcome. If the coordinator asks for a proof of the
+/// ledger first, sends that.
+async fn receive_welcome(
+    link: &Link,
+    sender: &mpsc::Sender<v1::FromHost>,
+    incoming: &mut Streaming<v1::ToHost>,
+) -> Result<Option<v1::ToHost>, Status> {
+    let first = incoming.message().await?;
+    let Some(to_host::Message::Prove(request)) = first.as_ref().and_then(|it| it.message.as_ref())
+    else {
+        return Ok(first);
+    };
+    let mark = link.ledger.mark(Some(request.position));
+    let proof = v1::LedgerProof { position: mark.position, chain: mark.chain };
+    send(sender, from_host::Message::Proof(proof)).await.map_err(Status::unavailable)?;
+    incoming.message().await
+}
+
 impl<'a, L: FactSource> Session<'a, L> {
     pub(super) fn new(
         link: &'a Arc<Link>,
@@ -211,22 +229,10 @@ impl<'a, L: FactSource> Session<'a, L> {
             .max_decoding_message_size(MESSAGE_MAX)
             .max_encoding_message_size(MESSAGE_MAX);
         let handshake = async {
-            let stream = client.session(ReceiverStream::new(outgoing)).await?;
-            let mut incoming = stream.into_inner();
-            let mut first = incoming.message().await?;
-            if let Some(to_host::Message::Prove(request)) =
-                first.as_ref().and_then(|m| m.message.as_ref())
-            {
-                let mark = self.link.ledger.mark(Some(request.position));
-                let proof = v1::LedgerProof { position: mark.position, chain: mark.chain };
-                send(&sender, from_host::Message::Proof(proof))
-                    .await
-                    .map_err(Status::unavailable)?;
-                first = incoming.message().await?;
-            }
+            let mut incoming = client.session(ReceiverStream::new(outgoing)).await?.into_inner();
+            let first = receive_welcome(self.link, &sender, &mut incoming).await?;
             Ok::<_, Status>((incoming, first))
         };
-
         let result = timeout(WELCOME_TIMEOUT, handshake).await;
         let (mut incoming, first) = result
             .map_err(|_| self.broken("the coordinator did not answer in time"))?
@@ -235,19 +241,9 @@ impl<'a, L: FactSource> Session<'a, L> {
             return Err(self.broken("the coordinator answered with an unexpected message"));
         };
 
-        self.coordinators.clone_from(&welcome.coordinators);
-        if !welcome.leads {
-            return Err(SessionEnd::NotLeader { leader: welcome.leader_address });
-        }
-        let ping_interval = Duration::from_millis(welcome.ping_after_ms.into()).min(PING_AFTER_MAX);
-        let previous_interval = std::mem::replace(&mut self.queues.ping_after, ping_interval);
-        // A connection's ping interval is fixed, so reconnect if the leader asks for a longer one.
-        if previous_interval < ping_interval && !is_locked {
-            return Err(SessionEnd::RateLimited);
-        }
-
-        let is_new = match self.verify_welcome(&welcome).await {
-            Ok(is_new) => is_new,
+        self.follow_connection_hints(&welcome, is_locked)?;
+        let is_new_leader = match self.accept_welcome(&welcome).await {
+            Ok(is_new_leader) => is_new_leader,
             Err(refusal) => return Err(send_refusal(&sender, &mut incoming, refusal).await),
         };
         self.link.traffic.set_leader_requests_admit(welcome.requests_admit);
@@ -258,10 +254,32 @@ impl<'a, L: FactSource> Session<'a, L> {
         let address = address.to_owned();
         self.new_leader = Some(NewLeader { address, welcome, channel, temporary: Vec::new() });
         // A new leader is adopted later, once the ledger has recorded it.
-        if !is_new {
+        if !is_new_leader {
             self.adopt_leader(&sender).await?;
         }
         self.event_loop(incoming, sender, &mut ledger_changes, interval_ms).await
+    }
+
+    /// Stores the welcome's coordinators and ping interval. Ends the session if the welcome calls
+    /// for another connection.
+    fn follow_connection_hints(
+        &mut self,
+        welcome: &v1::Welcome,
+        is_locked: bool,
+    ) -> Result<(), SessionEnd> {
+        self.coordinators.clone_from(&welcome.coordinators);
+        if !welcome.leads {
+            return Err(SessionEnd::NotLeader { leader: welcome.leader_address.clone() });
+        }
+
+        let ping_interval = Duration::from_millis(welcome.ping_after_ms.into()).min(PING_AFTER_MAX);
+        let is_longer = ping_interval > self.queues.ping_after;
+        self.queues.ping_after = ping_interval;
+        // A connection's ping interval is fixed, so reconnect if the leader asks for a longer one.
+        if is_longer && !is_locked {
+            return Err(SessionEnd::RateLimited);
+        }
+        Ok(())
     }
 
     fn build_hello(&self) -> v1::Hello {
@@ -295,9 +313,9 @@ impl<'a, L: FactSource> Session<'a, L> {
         })
     }
 
-    /// Refuses a coordinator, or returns whether it is a new leader, in which case its ledger entry
-    /// is queued.
-    async fn verify_welcome(&mut self, welcome: &v1::Welcome) -> Result<bool, v1::Refusal> {
+    /// Refuses a coordinator, or sets the session up from its welcome and notes a stale ledger.
+    /// Returns whether it is a new leader, in which case its ledger entry is queued.
+    async fn accept_welcome(&mut self, welcome: &v1::Welcome) -> Result<bool, v1::Refusal> {
         let authority = orders::parse_authority(welcome.authority.as_ref());
         // The act comes with each welcome, but is verified only when needed: its signer's
         // certificate expires eventually.
@@ -446,6 +464,18 @@ impl<'a, L: FactSource> Session<'a, L> {
         }
     }
 
+    fn encode_probe_result(&mut self, result: ProbeResult) -> from_host::Message {
+        match result {
+            ProbeResult::Host(mut facts) => {
+                // Read the clock when sending, because a probe may take a minute.
+                facts.standing.wall_ms = Some(grayfin_proto::clock::wall_ms());
+                self.sent_facts.encode(*facts)
+            }
+            ProbeResult::Cluster(facts) => from_host::Message::ClusterFacts(facts),
+        }
+    }
+
+    /// Exchanges messages with the leader until the session ends, and probes every `interval_ms`.
     async fn event_loop(
         &mut self,
         mut incoming: Streaming<v1::ToHost>,
@@ -497,14 +527,7 @@ impl<'a, L: FactSource> Session<'a, L> {
                     self.send(&sender, from_host::Message::Canary(report)).await?;
                 }
                 Some(result) = self.queues.probe_results.recv() => {
-                    let message = match result {
-                        ProbeResult::Host(mut facts) => {
-                            // Read the clock when sending, because a probe may take a minute.
-                            facts.standing.wall_ms = Some(grayfin_proto::clock::wall_ms());
-                            self.sent_facts.encode(*facts)
-                        }
-                        ProbeResult::Cluster(facts) => from_host::Message::ClusterFacts(facts),
-                    };
+                    let message = self.encode_probe_result(result);
                     self.send(&sender, message).await?;
                 }
                 _ = probe_timer.tick() => {

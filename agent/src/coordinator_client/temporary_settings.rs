@@ -156,32 +156,42 @@ impl ControllerSettings {
             self.unsupported.retain(is_other);
         }
 
+        if undo {
+            return self.record_restore(setting, outcome, was_applied);
+        }
         let (refused_settings, reason) = match outcome {
-            ApplyOutcome::Done => {
-                if undo {
-                    self.applied.retain(is_other);
-                }
-                return Ok(true);
-            }
-            ApplyOutcome::OnlyAsLeader(why) if undo && was_applied => {
-                return Err(format!(
-                    "{why}. Only a leader takes that call. Restart this controller while all \
-                     others run: it has the setting only in memory"
-                ));
-            }
-            ApplyOutcome::Unsupported(why) | ApplyOutcome::OnlyAsLeader(why) if undo => {
-                return if was_applied { Err(why) } else { Ok(false) };
-            }
+            ApplyOutcome::Done => return Ok(true),
             ApplyOutcome::NotSent(why) => return Err(why),
             ApplyOutcome::Unsupported(why) => (&mut self.unsupported, why),
             ApplyOutcome::OnlyAsLeader(why) => (&mut self.deferred, why),
         };
-
         refused_settings.push(setting);
         if is_first_refusal {
             tracing::warn!(%reason, "the DolphinDB controller goes without a temporary setting");
         }
         Ok(false)
+    }
+
+    /// Returns whether the setting was restored. A refusal is an error only if it had been applied.
+    fn record_restore(
+        &mut self,
+        setting: TemporarySetting,
+        outcome: ApplyOutcome,
+        was_applied: bool,
+    ) -> Result<bool, String> {
+        let refusal = match outcome {
+            ApplyOutcome::Done => {
+                self.applied.retain(|it| !it.is_same_setting(setting));
+                return Ok(true);
+            }
+            ApplyOutcome::NotSent(why) => return Err(why),
+            ApplyOutcome::Unsupported(why) => why,
+            ApplyOutcome::OnlyAsLeader(why) => format!(
+                "{why}. Only a leader takes that call. Restart this controller while all others \
+                 run: it has the setting only in memory"
+            ),
+        };
+        if was_applied { Err(refusal) } else { Ok(false) }
     }
 }
 
@@ -263,54 +273,21 @@ impl<L: FactSource> SettingsReconciler<L> {
         let target = (desired.version, controller.process.clone());
         let undo = desired.lock.is_none();
         if self.last_accepted == target {
-            if undo {
-                return Ok(false);
-            }
-            // This process has handled this version. Retry the settings that only a leader accepts.
-            let Some(settings) = self.controller_settings.as_mut() else {
-                return Ok(false);
-            };
-            let mut has_applied = false;
-            for setting in settings.deferred.clone() {
-                let call =
-                    self.probes.fact_source.apply_temporary_setting(&self.cluster, setting, false);
-                has_applied |= settings.apply(setting, false, call).await?;
-            }
-            return Ok(has_applied);
+            // This process has handled this version.
+            return if undo { Ok(false) } else { self.retry_deferred().await };
         }
 
         if controller.process.is_none() && !undo {
             return Err(format!("`{}` does not run", controller.alias));
         }
-        let ledger = &self.link.ledger;
+        self.wait_for_earlier_calls(desired, controller).await;
+
         let interval_s = controller.interval_s.known().copied();
-        let calls_expire_at = self.started_at + CALL_LIVES;
-        if Instant::now() < calls_expire_at
-            && ledger.state(|state| may_have_pending_calls(state, &self.cluster, desired))
-        {
-            // Report the wait to the coordinators. The request number is 0, so that no waiting step
-            // mistakes this status for its response.
-            let why = "its host agent was restarted: for up to 10 s an earlier call can come late";
-            self.publish_status(0, desired, Some(controller.clone()), Some(why.to_owned()));
-            sleep_until(calls_expire_at).await;
-        }
-
-        let changes =
-            ledger.state(|state| planned_changes(state, &self.cluster, desired, interval_s));
-        let process = controller.process.clone();
-        let mut settings = match self.controller_settings.take() {
-            Some(settings) if settings.process == process => settings,
-            // A controller's settings are lost with its process.
-            Some(_) => ControllerSettings { process, ..ControllerSettings::default() },
-            None => {
-                // An earlier host agent process may have applied the settings in the ledger.
-                let recorded_changes =
-                    || ledger.state(|state| state.recorded_settings(&self.cluster).changed);
-                let applied = if undo { changes.clone() } else { recorded_changes() };
-                ControllerSettings { process, applied, ..ControllerSettings::default() }
-            }
-        };
-
+        let changes = self
+            .link
+            .ledger
+            .state(|state| planned_changes(state, &self.cluster, desired, interval_s));
+        let mut settings = self.take_settings_of(controller, &changes, undo);
         let apply_all = async {
             self.persist(desired, &changes)?;
             for setting in changes.iter().filter(|_| controller.process.is_some()) {
@@ -345,6 +322,55 @@ impl<L: FactSource> SettingsReconciler<L> {
             (has_changed.then_some(EntryBody::Temporary { cluster, asked, changed }), ())
         });
         result.map(drop).map_err(|error| format!("cannot write the ledger: {error}"))
+    }
+
+    /// Retries the settings that only a leader accepts. Returns whether any was accepted.
+    async fn retry_deferred(&mut self) -> Result<bool, String> {
+        let Some(settings) = self.controller_settings.as_mut() else { return Ok(false) };
+        let mut has_applied = false;
+        for setting in settings.deferred.clone() {
+            let call =
+                self.probes.fact_source.apply_temporary_setting(&self.cluster, setting, false);
+            has_applied |= settings.apply(setting, false, call).await?;
+        }
+        Ok(has_applied)
+    }
+
+    /// Waits until no call of an earlier host agent process can reach the controller any more.
+    async fn wait_for_earlier_calls(
+        &self,
+        desired: &TemporarySettings,
+        controller: &LocalController,
+    ) {
+        let calls_expire_at = self.started_at + CALL_LIVES;
+        if Instant::now() < calls_expire_at
+            && self.link.ledger.state(|state| may_have_pending_calls(state, &self.cluster, desired))
+        {
+            // Report the wait to the coordinators. The request number is 0, so that no waiting step
+            // mistakes this status for its response.
+            let why = "its host agent was restarted: for up to 10 s an earlier call can come late";
+            self.publish_status(0, desired, Some(controller.clone()), Some(why.to_owned()));
+            sleep_until(calls_expire_at).await;
+        }
+    }
+
+    /// Takes out the record of what the controller's process has, or begins a new one.
+    fn take_settings_of(
+        &mut self,
+        controller: &LocalController,
+        changes: &[TemporarySetting],
+        undo: bool,
+    ) -> ControllerSettings {
+        let process = controller.process.clone();
+        let applied = match self.controller_settings.take() {
+            Some(settings) if settings.process == process => return settings,
+            // A controller's settings are lost with its process.
+            Some(_) => Vec::new(),
+            // An earlier host agent process may have applied settings.
+            None if undo => changes.to_vec(),
+            None => self.link.ledger.state(|state| state.recorded_settings(&self.cluster).changed),
+        };
+        ControllerSettings { process, applied, ..ControllerSettings::default() }
     }
 
     /// Publishes the status, and reports a change to the coordinators immediately.

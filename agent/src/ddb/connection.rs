@@ -175,22 +175,30 @@ impl Connection {
         let request = format!("API 0 {} / {FLAG_CLIENT}_1_4_2\n{body}", body.len());
         connection.send(request.as_bytes()).await?;
 
-        match (connection.read_reply(&limits, true).await, login) {
-            (Ok(value), login) => {
-                let is_refused = value.boolean() == Some(false);
-                if is_refused && let Some(login) = login {
-                    return Err(connection.login_error(login, "the node answered `false`"));
-                }
-                connection.usable = true;
-                Ok(connection)
+        let reply = connection.read_reply(&limits, true).await;
+        if let Some(login) = login {
+            connection.check_login_reply(login, reply)?;
+        } else {
+            reply?;
+        }
+        connection.usable = true;
+        Ok(connection)
+    }
+
+    /// Fails unless the reply accepts the login. The server's error text is redacted.
+    fn check_login_reply(&self, login: &Login, reply: Result<Value, Error>) -> Result<(), Error> {
+        match reply {
+            Ok(value) if value.boolean() == Some(false) => {
+                Err(self.login_error(login, "the node answered `false`"))
             }
-            (Err(Error::Server { text, .. }), Some(login)) if is_bad_credentials_message(&text) => {
-                Err(connection.login_error(login, &text))
+            Ok(_) => Ok(()),
+            Err(Error::Server { text, .. }) if is_bad_credentials_message(&text) => {
+                Err(self.login_error(login, &text))
             }
-            (Err(Error::Server { endpoint, text, tag }), Some(login)) => {
+            Err(Error::Server { endpoint, text, tag }) => {
                 Err(Error::Server { endpoint, text: login.redact(&text), tag })
             }
-            (Err(error), _) => Err(error),
+            Err(error) => Err(error),
         }
     }
 

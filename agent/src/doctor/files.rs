@@ -104,16 +104,7 @@ pub fn read_for_upgrade(
     folder: &Path,
     versions: Option<[&DdbVersion; 2]>,
 ) -> Result<DirInspection, Error> {
-    let read_error = |why: io::Error| {
-        if why.kind() == io::ErrorKind::NotFound {
-            return Error::Missing(folder.to_owned());
-        }
-        Error::Unreadable { folder: folder.to_owned(), why }
-    };
-    if !std::fs::metadata(folder).map_err(read_error)?.is_dir() {
-        return Err(Error::File(folder.to_owned()));
-    }
-    std::fs::read_dir(folder).map_err(read_error)?;
+    ensure_readable_dir(folder)?;
 
     let config_dir = find_config_dir(folder);
     let paths = ConfigPaths::for_config_dir(&config_dir);
@@ -131,18 +122,8 @@ pub fn read_for_upgrade(
             .map(|problem| ConfigProblem::from_node_problem(&paths.nodes, problem)),
     );
 
-    let mut settings = BTreeMap::new();
-    for path in cfg_files(&config_dir) {
-        if config.unused.contains(&path) {
-            continue;
-        }
-        let (values, bad_lines) = read_settings(&path);
-        settings.insert(file_name(&path), values);
-        if !CLUSTER_FILES.contains(&&*file_name(&path)) {
-            problems.extend(bad_lines.iter().map(ConfigProblem::from_bad_line));
-        }
-    }
-
+    let (settings, setting_problems) = read_used_cfg_files(&config_dir, &config);
+    problems.extend(setting_problems);
     let (plugins, plugin_problems) = find_plugins(folder);
     problems.extend(plugin_problems);
     let is_empty = nodes.is_empty() && settings.is_empty() && plugins.is_empty();
@@ -157,6 +138,40 @@ pub fn read_for_upgrade(
     let nodes = nodes.iter().map(|spec| ConfiguredNode::from_spec(spec, is_local(spec))).collect();
     let unused = config.unused.iter().map(|path| file_name(path)).collect();
     Ok(DirInspection { nodes, settings, plugins, problems, unused, remarks, assessment })
+}
+
+fn ensure_readable_dir(folder: &Path) -> Result<(), Error> {
+    let read_error = |why: io::Error| {
+        if why.kind() == io::ErrorKind::NotFound {
+            return Error::Missing(folder.to_owned());
+        }
+        Error::Unreadable { folder: folder.to_owned(), why }
+    };
+    if !std::fs::metadata(folder).map_err(read_error)?.is_dir() {
+        return Err(Error::File(folder.to_owned()));
+    }
+    std::fs::read_dir(folder).map_err(read_error)?;
+    Ok(())
+}
+
+/// Returns the settings by file name, and the bad lines that `config` does not report already.
+fn read_used_cfg_files(
+    config_dir: &Path,
+    config: &DdbConfig,
+) -> (BTreeMap<String, BTreeMap<String, String>>, Vec<ConfigProblem>) {
+    let mut settings = BTreeMap::new();
+    let mut problems = Vec::new();
+    for path in cfg_files(config_dir) {
+        if config.unused.contains(&path) {
+            continue;
+        }
+        let (values, bad_lines) = read_settings(&path);
+        settings.insert(file_name(&path), values);
+        if !CLUSTER_FILES.contains(&&*file_name(&path)) {
+            problems.extend(bad_lines.iter().map(ConfigProblem::from_bad_line));
+        }
+    }
+    (settings, problems)
 }
 
 /// The directory with the cluster's files; else the first one with any `.cfg`, else the given one.
@@ -240,6 +255,22 @@ impl ConfigProblem {
 impl DirInspection {
     /// Prints human-readable tables.
     pub fn print(&self, out: &mut impl Write) -> io::Result<()> {
+        self.print_nodes(out)?;
+        self.print_settings(out)?;
+        self.print_plugins(out)?;
+        writeln!(out, "{}", translate(&self.findings().join("\n")))?;
+
+        if let Some(assessment) = &self.assessment {
+            writeln!(out)?;
+            assess::print(out, assessment)?;
+        }
+        Ok(())
+    }
+
+    fn print_nodes(&self, out: &mut impl Write) -> io::Result<()> {
+        if self.nodes.is_empty() {
+            return Ok(());
+        }
         let mut rows: Vec<[String; 5]> =
             vec![["NODE", "ROLE", "ADDRESS", "PORT", "OWN"].map(str::to_owned)];
         rows.extend(self.nodes.iter().map(|node| {
@@ -253,40 +284,33 @@ impl DirInspection {
                 local_mark.to_owned(),
             ]
         }));
-        if rows.len() > 1 {
-            doctor::print_unwrapped_table(out, &rows)?;
-        }
+        doctor::print_unwrapped_table(out, &rows)
+    }
 
+    fn print_settings(&self, out: &mut impl Write) -> io::Result<()> {
         for (file, values) in &self.settings {
             writeln!(out, "\n{file}")?;
             let rows: Vec<[String; 2]> =
                 values.iter().map(|(key, value)| [format!("  {key}"), value.clone()]).collect();
             doctor::print_unwrapped_table(out, &rows)?;
         }
-
-        if !self.plugins.is_empty() {
-            writeln!(out, "\nplugins")?;
-            let rows: Vec<[String; 2]> = self
-                .plugins
-                .iter()
-                .map(|plugin| {
-                    let version = plugin.version.clone();
-                    [
-                        format!("  {}", plugin.name),
-                        version.unwrap_or_else(|| "version unknown".into()),
-                    ]
-                })
-                .collect();
-            doctor::print_unwrapped_table(out, &rows)?;
-        }
-
-        writeln!(out, "{}", translate(&self.findings().join("\n")))?;
-
-        if let Some(assessment) = &self.assessment {
-            writeln!(out)?;
-            assess::print(out, assessment)?;
-        }
         Ok(())
+    }
+
+    fn print_plugins(&self, out: &mut impl Write) -> io::Result<()> {
+        if self.plugins.is_empty() {
+            return Ok(());
+        }
+        writeln!(out, "\nplugins")?;
+        let rows: Vec<[String; 2]> = self
+            .plugins
+            .iter()
+            .map(|plugin| {
+                let version = plugin.version.clone();
+                [format!("  {}", plugin.name), version.unwrap_or_else(|| "version unknown".into())]
+            })
+            .collect();
+        doctor::print_unwrapped_table(out, &rows)
     }
 
     fn findings(&self) -> Vec<String> {

@@ -254,6 +254,11 @@ impl Findings {
             return writeln!(out, "A rollout can rely on all of this.");
         }
 
+        self.print_failures(out)
+    }
+
+    /// Prints each failed row with its answer, its effect and its remedy.
+    fn print_failures(&self, out: &mut impl Write) -> io::Result<()> {
         writeln!(out, "A rollout cannot rely on these:")?;
         for row in self.failed_rows() {
             writeln!(out, "\n{}", row.about)?;

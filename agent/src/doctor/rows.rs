@@ -472,12 +472,10 @@ fn cluster_rows(cluster: &ClusterFacts) -> Vec<Row> {
     rows
 }
 
+/// A summary of all nodes, and a failed row for a lone controller and for each unhealthy node.
 fn node_rows(nodes: &Observed<Vec<ClusterNode>>) -> Vec<Row> {
     let subject = "nodes";
     let expected = "all alive, each with its version";
-    let is_healthy = |node: &ClusterNode| {
-        node.up && node.answers == Observed::Known(true) && node.version.known().is_some()
-    };
     let mut rows = vec![Row::for_fact(RowCategory::Cluster, subject, expected, nodes, |all| {
         let versions: BTreeSet<String> =
             all.iter().filter_map(|node| node.version.known().map(ToString::to_string)).collect();
@@ -499,22 +497,25 @@ fn node_rows(nodes: &Observed<Vec<ClusterNode>>) -> Vec<Row> {
     }
 
     let unhealthy_nodes = nodes.known().into_iter().flatten().filter(|node| !is_healthy(node));
-    rows.extend(unhealthy_nodes.map(|node| {
-        let why = node.answers.why_unknown().or_else(|| node.version.why_unknown());
-        let is_up_for_leader = node.up;
-        let actual = match (is_up_for_leader, why) {
-            (_, Some(why)) => why.to_owned(),
-            (false, None) => "the leading controller counts it as down".to_owned(),
-            (true, None) => "it says that it is not ready".to_owned(),
-        };
-        let row =
-            Row::passed(RowCategory::Cluster, node.spec.alias.as_str(), "alive and ready", actual);
-        row.with_failure(
-            "no host goes down while another node is down",
-            "start it, and check again",
-        )
-    }));
+    rows.extend(unhealthy_nodes.map(unhealthy_node_row));
     rows
+}
+
+fn is_healthy(node: &ClusterNode) -> bool {
+    node.up && node.answers == Observed::Known(true) && node.version.known().is_some()
+}
+
+fn unhealthy_node_row(node: &ClusterNode) -> Row {
+    let why = node.answers.why_unknown().or_else(|| node.version.why_unknown());
+    let is_up_for_leader = node.up;
+    let actual = match why {
+        Some(why) => why.to_owned(),
+        None if is_up_for_leader => "it says that it is not ready".to_owned(),
+        None => "the leading controller counts it as down".to_owned(),
+    };
+    let row =
+        Row::passed(RowCategory::Cluster, node.spec.alias.as_str(), "alive and ready", actual);
+    row.with_failure("no host goes down while another node is down", "start it, and check again")
 }
 
 fn describe_chunks(chunks: &ChunkFacts) -> String {
@@ -568,45 +569,42 @@ fn call_rows(report: &DoctorReport) -> Vec<Row> {
             }
         }
 
-        // Optional functions, such as Orca's filters, get no "not asked" row: a rollout
-        // continues whatever they return.
-        let is_optional = function.may_miss && function.has_fallback;
-        let lacks_prerequisite = groups.is_empty() && !function.needs.is_empty();
-        if lacks_prerequisite && !is_optional {
-            let actual = format!("not asked: that needs {}", function.needs);
-            rows.push(Row::passed(
-                RowCategory::Call,
-                &function_label(function),
-                function.answer,
-                actual,
-            ));
+        if groups.is_empty() {
+            rows.extend(not_asked_row(function));
         }
         rows.extend(groups.into_iter().map(|(verdict, nodes)| call_row(function, verdict, &nodes)));
     }
 
-    rows.extend(failed_logins.into_iter().map(|(account, text)| {
-        let row = Row::passed(
-            RowCategory::Call,
-            &format!("account {account}"),
-            "a login that works",
-            text,
-        );
-        row.with_failure("nothing can be asked with it, and no host goes down", LOGIN_REMEDY)
-    }));
-
-    rows.extend(report.tried.iter().filter(|result| !is_in_catalogue(result)).map(|result| {
-        let row = Row::passed(
-            RowCategory::Call,
-            &result.function,
-            "a function that this build calls",
-            "another",
-        );
-        row.with_failure(
-            "Grayfin cannot check it",
-            "read the report with the newer `grayfin-agent` that wrote it",
-        )
-    }));
+    rows.extend(failed_logins.into_iter().map(|(account, text)| failed_login_row(account, text)));
+    let unknown_calls = report.tried.iter().filter(|result| !is_in_catalogue(result));
+    rows.extend(unknown_calls.map(|result| unknown_function_row(&result.function)));
     rows
+}
+
+/// For a function without results, names the prerequisite that it has, if any.
+fn not_asked_row(function: &Function) -> Option<Row> {
+    // Optional functions, such as Orca's filters, get no "not asked" row: a rollout
+    // continues whatever they return.
+    let is_optional = function.may_miss && function.has_fallback;
+    if is_optional || function.needs.is_empty() {
+        return None;
+    }
+    let actual = format!("not asked: that needs {}", function.needs);
+    Some(Row::passed(RowCategory::Call, &function_label(function), function.answer, actual))
+}
+
+fn failed_login_row(account: Account, text: &str) -> Row {
+    let row =
+        Row::passed(RowCategory::Call, &format!("account {account}"), "a login that works", text);
+    row.with_failure("nothing can be asked with it, and no host goes down", LOGIN_REMEDY)
+}
+
+fn unknown_function_row(name: &str) -> Row {
+    let row = Row::passed(RowCategory::Call, name, "a function that this build calls", "another");
+    row.with_failure(
+        "Grayfin cannot check it",
+        "read the report with the newer `grayfin-agent` that wrote it",
+    )
 }
 
 fn is_result_for(result: &ApiCheckResult, function: &Function) -> bool {
@@ -654,23 +652,34 @@ fn evaluate_call(
     outcome: &ApiCheckOutcome,
     version: Option<&DdbVersion>,
 ) -> RowVerdict {
+    match outcome {
+        ApiCheckOutcome::Answered(schema) => match function.answer.check_schema(schema) {
+            Ok(()) => RowVerdict::Good(""),
+            Err(_) if function.is_advisory => RowVerdict::Good(function.without),
+            Err(_) if function.has_fallback => RowVerdict::Good(FALLBACK),
+            Err(mismatch) => RowVerdict::Bad {
+                came: format!("{mismatch}, but {schema}"),
+                remedy: SEND_REPORT_REMEDY.to_owned(),
+            },
+        },
+        ApiCheckOutcome::Failed { .. } if function.is_advisory => {
+            RowVerdict::Good(function.without)
+        }
+        ApiCheckOutcome::Failed { why, text } => {
+            evaluate_failed_call(function, *why, text.clone(), version)
+        }
+    }
+}
+
+/// Decides whether a rollout can do without a call that failed with the message `text`.
+fn evaluate_failed_call(
+    function: &Function,
+    why: ApiCheckFailure,
+    text: String,
+    version: Option<&DdbVersion>,
+) -> RowVerdict {
     let failure =
         |actual: String, remedy: &str| RowVerdict::Bad { came: actual, remedy: remedy.to_owned() };
-    let (why, text) = match outcome {
-        ApiCheckOutcome::Answered(schema) => {
-            return match function.answer.check_schema(schema) {
-                Ok(()) => RowVerdict::Good(""),
-                Err(_) if function.is_advisory => RowVerdict::Good(function.without),
-                Err(_) if function.has_fallback => RowVerdict::Good(FALLBACK),
-                Err(mismatch) => failure(format!("{mismatch}, but {schema}"), SEND_REPORT_REMEDY),
-            };
-        }
-        ApiCheckOutcome::Failed { why, text } => (*why, text.clone()),
-    };
-
-    if function.is_advisory {
-        return RowVerdict::Good(function.without);
-    }
     match why {
         ApiCheckFailure::Absent if version.is_some_and(|version| !function.exists_in(version)) => {
             RowVerdict::Good("not in this version yet")

@@ -234,34 +234,20 @@ impl<'a> Copier<'a> {
                 self.skip_hole(&mut digests, &mut buffer.buffer, data_start - position)?;
             }
 
-            let mut offset = data_start;
             if has_holes {
-                seek(source, offset).map_err(Error::with_context("read", from))?;
-                seek(target, offset).map_err(Error::with_context("write", to))?;
+                seek(source, data_start).map_err(Error::with_context("read", from))?;
+                seek(target, data_start).map_err(Error::with_context("write", to))?;
             }
 
-            while offset < data_end {
-                let remaining = usize::try_from(data_end - offset).unwrap_or(usize::MAX);
-                let read_len = remaining.min(buffer.buffer.len());
-                let read_buffer = buffer.buffer.get_mut(..read_len).unwrap_or_default();
-                let count = self
-                    .disk
-                    .read(source, from, read_buffer)
-                    .map_err(Error::with_context("read", from))?;
-                if count == 0 {
-                    return Err(source_changed_error(from, "it became shorter"));
-                }
-
-                let bytes = buffer.buffer.get(..count).unwrap_or_default();
+            self.read_extent(buffer, (source, from), data_start..data_end, |bytes| {
                 digests.update(bytes);
                 if !is_reflinked {
                     self.disk
                         .write_all(target, to, bytes)
                         .map_err(Error::with_context("write", to))?;
                 }
-                offset += count as u64;
-                self.control.advance(count as u64)?;
-            }
+                Ok(())
+            })?;
             position = data_end.max(data_start);
         }
 
@@ -269,6 +255,35 @@ impl<'a> Copier<'a> {
             self.disk.set_len(target, to, size).map_err(Error::with_context("write", to))?;
         }
         Ok(digests)
+    }
+
+    /// Passes each block of `extent` to `on_block`, and reports the progress. `source` must be
+    /// positioned at the start of the extent.
+    fn read_extent(
+        &self,
+        buffer: &mut WorkerBuffer,
+        (source, from): (&File, &Path),
+        extent: std::ops::Range<u64>,
+        mut on_block: impl FnMut(&[u8]) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut offset = extent.start;
+        while offset < extent.end {
+            let remaining = usize::try_from(extent.end - offset).unwrap_or(usize::MAX);
+            let read_len = remaining.min(buffer.buffer.len());
+            let read_buffer = buffer.buffer.get_mut(..read_len).unwrap_or_default();
+            let count = self
+                .disk
+                .read(source, from, read_buffer)
+                .map_err(Error::with_context("read", from))?;
+            if count == 0 {
+                return Err(source_changed_error(from, "it became shorter"));
+            }
+
+            on_block(buffer.buffer.get(..count).unwrap_or_default())?;
+            offset += count as u64;
+            self.control.advance(count as u64)?;
+        }
+        Ok(())
     }
 
     /// Hashes a hole of a sparse file as `length` zeros, without reading or writing.

@@ -142,13 +142,7 @@ fn resolve_path(path: &Path, purpose: OpenPurpose) -> io::Result<OwnedFd> {
     let mut link_count = 0;
 
     while let Some(name) = remaining.pop_front() {
-        if !pending_links.is_empty() {
-            let folder = rustix::fs::fstat(&current)?;
-            let is_world_searchable = folder.st_mode & 0o001 != 0;
-            for link in &mut pending_links {
-                link.can_traverse &= is_world_searchable || folder.st_uid == link.owner;
-            }
-        }
+        record_traversal(&mut pending_links, &current)?;
 
         let next = rustix::fs::openat(&current, &name, NAME, Mode::empty())?;
         let stat = rustix::fs::fstat(&next)?;
@@ -185,6 +179,19 @@ fn resolve_path(path: &Path, purpose: OpenPurpose) -> io::Result<OwnedFd> {
         }
     }
     Ok(current)
+}
+
+/// Clears `can_traverse` of each link whose owner may not search the directory `dir`.
+fn record_traversal(links: &mut [FollowedLink], dir: &OwnedFd) -> io::Result<()> {
+    if links.is_empty() {
+        return Ok(());
+    }
+    let folder = rustix::fs::fstat(dir)?;
+    let is_world_searchable = folder.st_mode & 0o001 != 0;
+    for link in links {
+        link.can_traverse &= is_world_searchable || folder.st_uid == link.owner;
+    }
+    Ok(())
 }
 
 fn unsafe_link_error(path: &Path, link_owner: u32, target_owner: u32) -> io::Error {
@@ -413,16 +420,11 @@ fn walk_with(
         }
 
         let folder_path = root.join(&folder);
-        let mut children = Vec::new();
         let entries = match fs::read_dir(&folder_path) {
             Err(e) if is_ignorable(&e) => continue,
             entries => entries.map_err(Error::with_context("list", &folder_path))?,
         };
-        for entry in entries {
-            let entry = entry.map_err(Error::with_context("list", &folder_path))?;
-            children.push((entry.file_name(), entry));
-        }
-        children.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+        let children = sort_by_name(entries).map_err(Error::with_context("list", &folder_path))?;
 
         let mut subfolders = Vec::new();
         for (name, entry) in children {
@@ -450,6 +452,17 @@ fn walk_with(
         folders.extend(subfolders.into_iter().rev());
     }
     Ok(tree)
+}
+
+/// Reads all entries of a directory, and returns them with their names, sorted.
+fn sort_by_name(entries: ReadDir) -> io::Result<Vec<(OsString, fs::DirEntry)>> {
+    let mut children = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        children.push((entry.file_name(), entry));
+    }
+    children.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+    Ok(children)
 }
 
 /// The largest value of one extended attribute (the kernel's own limit).

@@ -334,23 +334,10 @@ impl<'a> CompareOptions<'a> {
                 Some(format!("has {} bytes, expected {size}", metadata.len()))
             }
             FileKind::File { sha256, .. } => {
-                let file = open_for_verify(self.disk, buffer, path, from_disk);
-                // Prefer the faster BLAKE3 if that digest of the content is known.
-                let blake3 = self.quick.and_then(|by_sha256| by_sha256.get(sha256));
-                let expected_digest = blake3.unwrap_or(sha256);
-                let hash = if blake3.is_some() { blake3_open_file } else { sha256_open_file };
-                let hash_result = file.and_then(|file| {
-                    hash(self.disk, (&file, path), &mut buffer.buffer, self.control)
-                });
-                match hash_result {
-                    Ok((digest, length)) => {
-                        bytes = length;
-                        (&digest != expected_digest)
-                            .then(|| "has another content (SHA-256 differs)".to_owned())
-                    }
-                    Err(Error::Stopped) => return Err(Error::Stopped),
-                    Err(e) => Some(format!("cannot be read: {}", error_chain(&e))),
-                }
+                let (mismatch, hashed_bytes) =
+                    self.compare_content(buffer, path, sha256, from_disk)?;
+                bytes = hashed_bytes;
+                mismatch
             }
         };
         let should_compare_attributes = self.attributes && entry.kind != FileKind::Special;
@@ -363,6 +350,31 @@ impl<'a> CompareOptions<'a> {
             Err(e) => return Ok((Some(format!("attributes cannot be read: {e}")), bytes)),
         };
         Ok((entry.attributes.difference(&actual), bytes))
+    }
+
+    /// Hashes a file, and describes a mismatch with `sha256`. Also returns the bytes hashed.
+    fn compare_content(
+        &self,
+        buffer: &mut WorkerBuffer,
+        path: &Path,
+        sha256: &str,
+        from_disk: bool,
+    ) -> Result<(Option<String>, u64), Error> {
+        let file = open_for_verify(self.disk, buffer, path, from_disk);
+        // Prefer the faster BLAKE3 if that digest of the content is known.
+        let blake3 = self.quick.and_then(|by_sha256| by_sha256.get(sha256));
+        let expected_digest = blake3.map_or(sha256, String::as_str);
+        let hash = if blake3.is_some() { blake3_open_file } else { sha256_open_file };
+        let hash_result =
+            file.and_then(|file| hash(self.disk, (&file, path), &mut buffer.buffer, self.control));
+        match hash_result {
+            Ok((digest, length)) if digest == expected_digest => Ok((None, length)),
+            Ok((_, length)) => {
+                Ok((Some("has another content (SHA-256 differs)".to_owned()), length))
+            }
+            Err(Error::Stopped) => Err(Error::Stopped),
+            Err(e) => Ok((Some(format!("cannot be read: {}", error_chain(&e))), 0)),
+        }
     }
 }
 

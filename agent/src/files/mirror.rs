@@ -274,31 +274,38 @@ impl<'a> Mirror<'a> {
             },
         )?;
 
-        let mut results = results.into_inner();
+        Ok(self.record_copies(results.into_inner()))
+    }
+
+    /// Records the new copies; `results` is keyed by the index in `files`. Drops each job whose
+    /// source has changed, and returns the first such error.
+    fn record_copies(
+        &mut self,
+        mut results: HashMap<usize, Result<CopiedFile, Error>>,
+    ) -> Option<Error> {
         let mut change_error = None;
         for (index, job) in std::mem::take(&mut self.files).into_iter().enumerate() {
-            let content = match results.remove(&index) {
+            match results.remove(&index) {
                 // The existing copy is up to date.
-                None => {
-                    self.files.push(job);
-                    continue;
-                }
+                None => self.files.push(job),
+                Some(Ok(content)) => self.record_new_copy(job, content),
                 Some(Err(error)) => {
                     change_error.get_or_insert(error);
-                    continue;
                 }
-                Some(Ok(content)) => content,
-            };
-
-            if let Some(entry) =
-                self.entries.get_mut(job.tree).and_then(|entries| entries.get_mut(job.entry_index))
-            {
-                (entry.kind, entry.attributes) = (content.kind(), content.attributes.clone());
             }
-            self.dirty_dirs.insert(parent(&job.to).to_path_buf());
-            self.files.push(FileJob { copy: Some(content), is_new: true, ..job });
         }
-        Ok(change_error)
+        change_error
+    }
+
+    /// Completes a file's manifest entry, and puts its job back with the new copy.
+    fn record_new_copy(&mut self, job: FileJob, content: CopiedFile) {
+        if let Some(entry) =
+            self.entries.get_mut(job.tree).and_then(|entries| entries.get_mut(job.entry_index))
+        {
+            (entry.kind, entry.attributes) = (content.kind(), content.attributes.clone());
+        }
+        self.dirty_dirs.insert(parent(&job.to).to_path_buf());
+        self.files.push(FileJob { copy: Some(content), is_new: true, ..job });
     }
 
     /// Reads a source file that has not been read yet, and copies it unless its copy matches.
@@ -491,12 +498,8 @@ fn create_entry(
                 .map_err(Error::with_context("create the directory", &to))?;
             dirty_dirs.insert(parent(&to).to_path_buf());
             dirty_dirs.insert(to);
-        } else {
-            let current =
-                fs::symlink_metadata(&to).and_then(|metadata| Attributes::read(&to, &metadata));
-            if current.map_err(Error::with_context("read the attributes of", &to))? != attributes {
-                dirty_dirs.insert(to);
-            }
+        } else if read_current_attributes(&to)? != attributes {
+            dirty_dirs.insert(to);
         }
         return Ok(entry(FileKind::Folder, attributes));
     }
@@ -511,6 +514,12 @@ fn create_entry(
         .map_err(Error::with_context("set owner and time of", &to))?;
     dirty_dirs.insert(parent(&to).to_path_buf());
     Ok(entry(FileKind::Link { target: encode_path(&target) }, attributes))
+}
+
+fn read_current_attributes(path: &Path) -> Result<Attributes, Error> {
+    fs::symlink_metadata(path)
+        .and_then(|metadata| Attributes::read(path, &metadata))
+        .map_err(Error::with_context("read the attributes of", path))
 }
 
 /// Walks the source again, and checks that its entries and stamps are the same.
@@ -591,13 +600,25 @@ pub fn precopy_trees(
         }
     }
 
-    let total_bytes =
-        |jobs: &[PrecopyJob]| jobs.iter().map(|job| job.source.metadata.len()).sum::<u64>();
     // Each byte counts twice: it is copied, and then read back.
     report_total(total_bytes(&files).saturating_mul(2));
+    let precopies = copy_in_batches(copier, &files, may_continue)?;
+    finish_precopied_dirs(copier, trees, folders)?;
+    Ok(precopies)
+}
 
+fn total_bytes(jobs: &[PrecopyJob]) -> u64 {
+    jobs.iter().map(|job| job.source.metadata.len()).sum()
+}
+
+/// Copies batch after batch, until all are done or `may_continue` returns false.
+fn copy_in_batches(
+    copier: &Copier<'_>,
+    jobs: &[PrecopyJob],
+    may_continue: &dyn Fn(u64) -> Result<bool, Error>,
+) -> Result<Vec<Precopy>, Error> {
     let mut precopies = Vec::new();
-    let mut rest = files.as_slice();
+    let mut rest = jobs;
     while !rest.is_empty() {
         let (batch, tail) = rest.split_at(batch_len(rest));
         if !may_continue(total_bytes(batch))? {
@@ -606,7 +627,17 @@ pub fn precopy_trees(
         precopies.extend(copy_batch(copier, batch)?);
         rest = tail;
     }
+    Ok(precopies)
+}
 
+/// Gives the new directories their sources' attributes, and makes them durable. `folders` has
+/// pairs of source and copy, parents first.
+fn finish_precopied_dirs(
+    copier: &Copier<'_>,
+    trees: &[Tree<'_>],
+    folders: Vec<(PathBuf, PathBuf)>,
+) -> Result<(), Error> {
+    let disk = copier.disk;
     let mut dirty_dirs: BTreeSet<PathBuf> =
         trees.iter().map(|tree| parent(&tree.to).to_path_buf()).collect();
     for (from, to) in folders.into_iter().rev() {
@@ -619,8 +650,7 @@ pub fn precopy_trees(
         }
         dirty_dirs.insert(to);
     }
-    sync_each_path(disk, &[], &dirty_dirs)?;
-    Ok(precopies)
+    sync_each_path(disk, &[], &dirty_dirs)
 }
 
 /// The number of jobs in the next batch; at least one.
@@ -659,10 +689,20 @@ fn copy_batch(copier: &Copier<'_>, jobs: &[PrecopyJob]) -> Result<Vec<Precopy>, 
     let paths: Vec<PathBuf> = copies.iter().map(|(job, _)| job.to.clone()).collect();
     sync_each_path(disk, &paths, &BTreeSet::new())?;
 
-    let precopies = Mutex::new(Vec::new());
     let from_disk = paths.first().is_some_and(|path| !is_tmpfs(path));
+    read_back_precopies(copier, &copies, from_disk)
+}
+
+/// Hashes each copy again, and returns those that have the expected content.
+fn read_back_precopies(
+    copier: &Copier<'_>,
+    copies: &[(&PrecopyJob, CopiedFile)],
+    from_disk: bool,
+) -> Result<Vec<Precopy>, Error> {
+    let disk = copier.disk;
+    let precopies = Mutex::new(Vec::new());
     parallel_for_each_init(
-        &copies,
+        copies,
         copier.workers,
         WorkerBuffer::default,
         |buffer, _, (job, content)| {

@@ -141,25 +141,12 @@ impl DdbConfig {
         let (controller_cfg, mut controller_errors) = load_properties(&paths.controller);
         let (agent_cfg, mut agent_errors) = load_properties(&paths.ddb_agent);
         let (cluster_cfg, cluster_errors) = load_properties(&paths.cluster);
-        for (path, cfg, bad_lines) in [
-            (&paths.controller, &controller_cfg, &mut controller_errors),
-            (&paths.ddb_agent, &agent_cfg, &mut agent_errors),
-        ] {
-            if cfg.is_empty() && bad_lines.is_empty() && path.exists() {
-                bad_lines.push(BadLine::unreadable_file(
-                    path,
-                    "it is empty: its node would not start".to_owned(),
-                ));
-            }
-        }
+        report_if_empty(&paths.controller, &controller_cfg, &mut controller_errors);
+        report_if_empty(&paths.ddb_agent, &agent_cfg, &mut agent_errors);
 
-        let local_site = |path: &Path, cfg: &Properties, bad_lines: &mut Vec<BadLine>| {
-            let parsed_site =
-                cfg.get_with_line("localSite").map(|(line, text)| (line, NodeAddress::parse(text)));
-            accept_site(path, parsed_site, bad_lines)
-        };
-        let controller = local_site(&paths.controller, &controller_cfg, &mut controller_errors);
-        let ddb_agent = local_site(&paths.ddb_agent, &agent_cfg, &mut agent_errors);
+        let controller =
+            parse_local_site(&paths.controller, &controller_cfg, &mut controller_errors);
+        let ddb_agent = parse_local_site(&paths.ddb_agent, &agent_cfg, &mut agent_errors);
         let (listed_agent, known_controllers) =
             parse_sites(&paths.ddb_agent, &agent_cfg, &mut agent_errors);
         let ddb_agent = ddb_agent.or(listed_agent);
@@ -325,6 +312,33 @@ fn accept_site(
     site.map_err(|why| bad_lines.push(BadLine::new(&path.display().to_string(), line, why))).ok()
 }
 
+/// Adds an error if a node's file exists, but has neither settings nor bad lines.
+fn report_if_empty(path: &Path, cfg: &Properties, bad_lines: &mut Vec<BadLine>) {
+    if cfg.is_empty() && bad_lines.is_empty() && path.exists() {
+        let why = "it is empty: its node would not start".to_owned();
+        bad_lines.push(BadLine::unreadable_file(path, why));
+    }
+}
+
+/// Reads `localSite`. An invalid one is added to `bad_lines`.
+fn parse_local_site(
+    path: &Path,
+    cfg: &Properties,
+    bad_lines: &mut Vec<BadLine>,
+) -> Option<NodeAddress> {
+    let (line, text) = cfg.get_with_line("localSite")?;
+    accept_site(path, Some((line, NodeAddress::parse(text))), bad_lines)
+}
+
+fn digest_lines(lines: &BTreeSet<String>) -> String {
+    let mut hasher = Hasher::default();
+    for line in lines {
+        hasher.update(line.as_bytes());
+        hasher.update(b"\n");
+    }
+    hasher.finish()
+}
+
 /// Reads `controllerSite` and `sites` of `agent.cfg`: the DolphinDB agent itself, if `sites` begins
 /// with it, and the controllers that it knows.
 fn parse_sites(
@@ -480,12 +494,7 @@ impl ConfiguredNodes {
             bad_lines.push(BadLine::new(file, 1, "it names no node"));
         }
 
-        let mut hasher = Hasher::default();
-        for line in normalized_lines {
-            hasher.update(line.as_bytes());
-            hasher.update(b"\n");
-        }
-        (Self { nodes, digest: Observed::Known(hasher.finish()) }, bad_lines)
+        (Self { nodes, digest: Observed::Known(digest_lines(&normalized_lines)) }, bad_lines)
     }
 }
 
@@ -522,46 +531,38 @@ fn is_example_address(address: &str) -> bool {
 /// Ignores the example files if other files describe a cluster of several machines.
 fn ignore_examples(config: &mut DdbConfig, paths: &ConfigPaths) {
     let is_real = |site: &NodeAddress| !is_example_address(&site.address);
-    let is_list_real = match &config.nodes {
-        Observed::Known(Some(nodes)) => {
-            let has_real_node = nodes.nodes.iter().any(|node| !is_example_address(&node.address));
-            // A bad line might name a real node, so a list with one is never taken for an example.
-            let is_fully_parsed = nodes.digest.known().is_some();
-            (has_real_node || is_fully_parsed).then_some(has_real_node)
-        }
-        Observed::Known(None) | Observed::Unknown(_) => None,
-    };
+    let list = config.nodes.known().and_then(Option::as_ref);
+    let is_list_real =
+        list.is_some_and(|list| list.nodes.iter().any(|node| !is_example_address(&node.address)));
+    // A bad line might name a real node, so a list with one is never taken for an example.
+    let is_list_example = !is_list_real && list.is_some_and(|list| list.digest.known().is_some());
 
     let is_agent_real = config.ddb_agent.iter().chain(&config.known_controllers).any(is_real);
     let is_controller_real = config.controller.as_ref().is_some_and(is_real);
-    let is_single_machine = is_list_real != Some(true) && !is_agent_real && !is_controller_real;
+    let example_controller = config.controller.as_ref().filter(|site| !is_real(site));
+    let is_single_machine = !is_list_real && !is_agent_real && !is_controller_real;
     // A real `agent.cfg` may name the controller by its example address. The example files are
     // then in use.
     let uses_example_controller = is_agent_real
-        && config
-            .controller
-            .as_ref()
-            .is_some_and(|site| !is_real(site) && config.known_controllers.contains(site));
+        && example_controller.is_some_and(|site| config.known_controllers.contains(site));
     if is_single_machine || uses_example_controller {
         return;
     }
 
-    let unused = &mut config.unused;
-    let mut mark_unused = |path: &Path| unused.push(path.to_owned());
-    if is_list_real == Some(false) {
+    if is_list_example {
         config.nodes = Observed::Known(None);
-        mark_unused(&paths.nodes);
+        config.unused.push(paths.nodes.clone());
     }
-    if config.controller.as_ref().is_some_and(|site| !is_real(site)) {
+    if example_controller.is_some() {
         config.controller = None;
         config.controller_cfg = Properties::default();
-        mark_unused(&paths.controller);
+        config.unused.push(paths.controller.clone());
     }
     if !is_agent_real && config.ddb_agent.is_some() {
         config.ddb_agent = None;
         config.known_controllers.clear();
         config.agent_cfg = Properties::default();
-        mark_unused(&paths.ddb_agent);
+        config.unused.push(paths.ddb_agent.clone());
     }
 }
 
@@ -785,6 +786,17 @@ impl DdbConfig {
             }
         }
 
+        self.ignore_copied_file(paths, process_sites, is_local);
+    }
+
+    /// If `controller.cfg` and `agent.cfg` name different machines, forgets the one that is of
+    /// another machine. Sets `is_certain` to whether `is_local` could answer each time.
+    fn ignore_copied_file(
+        &mut self,
+        paths: &ConfigPaths,
+        process_sites: &SeenSites,
+        is_local: &dyn Fn(&str) -> Option<bool>,
+    ) {
         let (Some(controller), Some(agent)) = (&self.controller, &self.ddb_agent) else { return };
         let controller = self.address_of(controller);
         let agent = self.address_of(agent);
@@ -793,16 +805,19 @@ impl DdbConfig {
         }
 
         let is_certain = Cell::new(true);
-        let is_local = |address: &str| {
+        let check_local_noting_doubt = |address: &str| {
             let result = is_local(address);
             is_certain.set(is_certain.get() && result.is_some());
             result
         };
         let is_foreign = |role, address: &str, other_role, other_address: &str| {
+            let is_other_here = || {
+                process_sites.contains_key(&other_role)
+                    || check_local_noting_doubt(other_address) == Some(true)
+            };
             !process_sites.contains_key(&role)
-                && is_local(address) == Some(false)
-                && (process_sites.contains_key(&other_role)
-                    || is_local(other_address) == Some(true))
+                && check_local_noting_doubt(address) == Some(false)
+                && is_other_here()
         };
 
         if is_foreign(NodeRole::Controller, &controller, NodeRole::DdbAgent, &agent) {

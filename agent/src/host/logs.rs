@@ -215,6 +215,16 @@ fn quote_line(log: &Path, line: &str) -> LogLine {
 pub fn redact_secrets(line: &str) -> String {
     // ASCII lowercasing keeps all byte offsets, so they are valid in `line` too.
     let lower = line.to_ascii_lowercase();
+    let secret_start =
+        [secret_keyword_end(&lower), url_credentials_start(&lower)].into_iter().flatten().min();
+    match secret_start.and_then(|index| line.get(..index)) {
+        Some(prefix) if prefix.len() < line.len() => format!("{prefix} (the rest is hidden)"),
+        Some(_) | None => line.to_owned(),
+    }
+}
+
+/// In a lowercase line, the offset after the first keyword that a secret may follow.
+fn secret_keyword_end(lower: &str) -> Option<usize> {
     let keywords = SECRETS.iter().chain(&CALLS);
     let may_precede_secret = |end: &usize| {
         let rest = lower.get(*end..).unwrap_or_default().trim_start();
@@ -226,19 +236,14 @@ pub fn redact_secrets(line: &str) -> String {
             .map(|(index, _)| index + keyword.len())
             .find(may_precede_secret)
     });
+    keyword_ends.min()
+}
 
-    // `https://user:password@host`
-    let scheme_end = lower.find("://").filter(|index| {
-        let rest = lower.get(index + 3..).unwrap_or_default();
-        rest.split([' ', '/']).next().is_some_and(|host| host.contains('@'))
-    });
-
-    let credentials_start = scheme_end.map(|index| index + 3);
-    let secret_start = keyword_ends.chain(credentials_start).min();
-    match secret_start.and_then(|index| line.get(..index)) {
-        Some(prefix) if prefix.len() < line.len() => format!("{prefix} (the rest is hidden)"),
-        Some(_) | None => line.to_owned(),
-    }
+/// The offset of `user` if the line's first URL is like `https://user:password@host`.
+fn url_credentials_start(line: &str) -> Option<usize> {
+    let start = line.find("://")? + 3;
+    let authority = line.get(start..)?.split([' ', '/']).next()?;
+    authority.contains('@').then_some(start)
 }
 
 // The start marker in a controller's log. The log is followed by inode and offset, so that each
@@ -510,22 +515,33 @@ fn advance_cursor(
         return Ok(cursor);
     }
 
-    let from = cursor.position.bytes;
-    let to = end.bytes.min(from.saturating_add(SCAN_BYTES_MAX));
-    let mut partial_line = std::mem::take(&mut cursor.partial_line);
-    read_lines(&mut file, from, to, &mut partial_line, &mut |line| {
-        cursor.has_marker = if was_caught_up {
+    let is_own_marker = |line: &str| {
+        if was_caught_up {
             is_marker(line)
         } else {
             is_current_marker(line, started_ms, was_followed)
-        };
+        }
+    };
+    read_until_marker(&mut cursor, &mut file, end.bytes, is_own_marker)?;
+    Ok(cursor)
+}
+
+/// Moves the cursor at most `SCAN_BYTES_MAX` ahead, and records in it whether a marker was found.
+fn read_until_marker(
+    cursor: &mut LogCursor,
+    file: &mut File,
+    file_len: u64,
+    is_own_marker: impl Fn(&str) -> bool,
+) -> std::io::Result<()> {
+    let from = cursor.position.bytes;
+    let to = file_len.min(from.saturating_add(SCAN_BYTES_MAX));
+    read_lines(file, from, to, &mut cursor.partial_line, &mut |line| {
+        cursor.has_marker = is_own_marker(line);
         cursor.has_marker
     })?;
-
-    cursor.partial_line = partial_line;
-    cursor.has_unread = to < end.bytes;
-    cursor.position = LogPosition { file: end.file, bytes: to };
-    Ok(cursor)
+    cursor.has_unread = to < file_len;
+    cursor.position.bytes = to;
+    Ok(())
 }
 
 /// Whether a line is the marker of a process that started at `started_ms`. A line without a
@@ -642,26 +658,8 @@ fn find_start_offset(
     started_ms: i64,
 ) -> std::io::Result<(u64, bool)> {
     let block = u64::try_from(BLOCK).unwrap_or(u64::MAX);
-    let mut first_timestamp = |from: u64| {
-        let mut timestamp = None;
-        let mut is_whole_line = from == 0;
-        let mut partial_line = Vec::new();
-        read_lines(
-            log,
-            from,
-            log_len.min(from.saturating_add(block)),
-            &mut partial_line,
-            &mut |line| {
-                // A partial first line has no timestamp of its own.
-                if is_whole_line {
-                    timestamp = parse_timestamp_ms(line);
-                }
-                is_whole_line = true;
-                timestamp.is_some()
-            },
-        )?;
-        Ok::<_, std::io::Error>(timestamp)
-    };
+    let mut first_timestamp =
+        |from: u64| read_first_timestamp(log, from, log_len.min(from.saturating_add(block)));
     let reaches_back =
         first_timestamp(0)?.is_some_and(|time_ms| time_ms <= started_ms + TICK_SLACK_MS);
 
@@ -675,6 +673,22 @@ fn find_start_offset(
         }
     }
     Ok((low, reaches_back))
+}
+
+/// The time, in milliseconds, of the first whole line that has one in bytes `from` to `to`.
+fn read_first_timestamp(log: &mut File, from: u64, to: u64) -> std::io::Result<Option<i64>> {
+    let mut timestamp = None;
+    let mut is_whole_line = from == 0;
+    let mut partial_line = Vec::new();
+    read_lines(log, from, to, &mut partial_line, &mut |line| {
+        // A partial first line has no timestamp of its own.
+        if is_whole_line {
+            timestamp = parse_timestamp_ms(line);
+        }
+        is_whole_line = true;
+        timestamp.is_some()
+    })?;
+    Ok(timestamp)
 }
 
 /// The result of searching a log's archives for the marker of a process.

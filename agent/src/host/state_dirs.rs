@@ -198,10 +198,15 @@ pub(crate) fn state_locations(node: &NodeSource) -> BTreeMap<String, PathBuf> {
 /// Whether a node reports for this key one of the defaults that the manual names.
 pub(crate) fn is_documented_default(node: &NodeSource, key: &str) -> bool {
     let Some(path) = dir_setting(node, key) else { return false };
+    is_derived_default(node, key, &path) || is_listed_default(node, key, &path)
+}
+
+/// Whether `path` is a default of one of the keys that have a rule of their own.
+fn is_derived_default(node: &NodeSource, key: &str, path: &Path) -> bool {
     let is_oltp_file =
-        |name| [node.home.join("IMOLTP").join(name), node.home.join(name)].contains(&path);
-    let is_derived = match key {
-        "persistenceOffsetDir" => dir_setting(node, "persistenceDir").as_ref() == Some(&path),
+        |name| node.home.join("IMOLTP").join(name) == path || node.home.join(name) == path;
+    match key {
+        "persistenceOffsetDir" => dir_setting(node, "persistenceDir").as_deref() == Some(path),
         // Beside the node's log.
         "recoverLogDir" => {
             node.home.ancestors().any(|dir| dir.join("log/recoverLog") == path)
@@ -211,14 +216,16 @@ pub(crate) fn is_documented_default(node: &NodeSource, key: &str) -> bool {
         "IMOLTPRedoFilePath" => is_oltp_file("im_oltp.redo"),
         "IMOLTPCheckpointFilePath" => is_oltp_file("im_oltp.ckp"),
         _ => false,
-    };
+    }
+}
 
+/// Whether `path` is a default that the tables of state directories list for `key`.
+fn is_listed_default(node: &NodeSource, key: &str, path: &Path) -> bool {
     let specs = WORKING_NODES.iter().chain(&DATA_NODES).filter(|(_, _, name, ..)| *name == key);
     let bases = [node.home.clone(), node.home.join(node.spec.alias.as_str())];
-    is_derived
-        || specs
-            .flat_map(|(.., defaults, _)| *defaults)
-            .any(|default| bases.iter().any(|base| base.join(default) == path))
+    specs
+        .flat_map(|(.., defaults, _)| *defaults)
+        .any(|default| bases.iter().any(|base| base.join(default) == path))
 }
 
 fn add_controller_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
@@ -792,6 +799,19 @@ fn add_software_parts(
     let executable = server.join(&installation.executable);
     parts.push(BackupSource::new("", EXECUTABLE, Must, true, "the executable", &executable));
 
+    let mut part =
+        BackupSource::new("", "software", Must, true, "software, licence, plugins", server);
+    part.scope = Scope::Without(software_exclusions(installation, nodes, executable));
+    parts.push(part);
+}
+
+/// The paths that the part `software` leaves out: encoded, and relative to the server directory.
+fn software_exclusions(
+    installation: &InstallationSource,
+    nodes: &[NodeSource],
+    executable: PathBuf,
+) -> Vec<String> {
+    let server = &installation.server_dir;
     let mut excluded_paths =
         vec![installation.work_dir.clone(), dfs_meta_dir(installation), executable];
     excluded_paths.extend(installation.apart.iter().cloned());
@@ -810,9 +830,5 @@ fn add_software_parts(
         .collect();
     exclusions.sort();
     exclusions.dedup();
-
-    let mut part =
-        BackupSource::new("", "software", Must, true, "software, licence, plugins", server);
-    part.scope = Scope::Without(exclusions);
-    parts.push(part);
+    exclusions
 }

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use crate::{
     host_sequence::{FatalError, Runner},
     ledger,
+    step_context::StepError,
     steps::Executor,
     threads::allow_blocking,
 };
@@ -65,6 +66,15 @@ impl<E: Executor> Runner<E> {
         )
     }
 
+    /// Terminates what earlier steps have left running, in each installation.
+    async fn terminate_leftover_helpers(&self) -> Result<(), StepError> {
+        let settings = &self.shared.settings;
+        for installation in &settings.installations {
+            allow_blocking(self.shared.executor.settle(&settings.state_dir, installation)).await?;
+        }
+        Ok(())
+    }
+
     /// Records a pending readmission, if any. No step runs or begins meanwhile, and leftovers of
     /// earlier steps' helpers are terminated first.
     pub(super) async fn readmit(&self) -> Result<(), FatalError> {
@@ -79,14 +89,10 @@ impl<E: Executor> Runner<E> {
         for mutex in self.mutexes.values() {
             guards.push(mutex.lock().await);
         }
-        for installation in &self.shared.settings.installations {
-            let state_dir = &self.shared.settings.state_dir;
-            let cleanup = allow_blocking(self.shared.executor.settle(state_dir, installation));
-            if let Err(error) = cleanup.await {
-                tracing::error!(%error, "the host is not readmitted: something that was begun here still runs");
-                tokio::time::sleep(RETRY_BACKOFF).await;
-                return Ok(());
-            }
+        if let Err(error) = self.terminate_leftover_helpers().await {
+            tracing::error!(%error, "the host is not readmitted: something that was begun here still runs");
+            tokio::time::sleep(RETRY_BACKOFF).await;
+            return Ok(());
         }
 
         // Decide again, because the ledger may have changed. The flag says "entry appended".

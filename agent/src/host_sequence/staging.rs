@@ -132,6 +132,24 @@ impl<E: Executor> StagingLoop<E> {
         let ctx =
             base_ctx.for_step(Step::Stage, false, timeout, canceller.clone()).with_attempt(attempt);
 
+        let result = self.stage_unless_replaced(&ctx, &canceller, current).await;
+        Ok(match result {
+            Ok(summary) => Ok(step_success(&[&summary.0], started_at)),
+            Err(e) => {
+                clean_up(&self.shared, &ctx).await;
+                remove_work_dir(ctx.work_dir());
+                Err(step_failure(Step::Stage, e))
+            }
+        })
+    }
+
+    /// Calls the executor, and aborts the call once `current` is no longer the newest staging.
+    async fn stage_unless_replaced(
+        &self,
+        ctx: &Context,
+        canceller: &Canceller,
+        current: &state::Staging,
+    ) -> Result<StepSummary, StepError> {
         let cluster = self.installation.cluster.clone();
         let number = current.number;
         let is_replaced = move |state: &State| {
@@ -142,19 +160,11 @@ impl<E: Executor> StagingLoop<E> {
         let run_step = |ctx| async move { run_stage_step(&*executor, &ctx).await };
 
         failpoint::hit_fail_point(&["act.execute.stage.before"]);
-        let result = call::run(&self.shared.ledger, &ctx, &canceller, is_replaced, run_step)
+        let result = call::run(&self.shared.ledger, ctx, canceller, is_replaced, run_step)
             .instrument(ctx.span())
             .await;
         failpoint::hit_fail_point(&["act.execute.stage.after"]);
-
-        Ok(match result {
-            Ok(summary) => Ok(step_success(&[&summary.0], started_at)),
-            Err(e) => {
-                clean_up(&self.shared, &ctx).await;
-                remove_work_dir(ctx.work_dir());
-                Err(step_failure(Step::Stage, e))
-            }
-        })
+        result
     }
 }
 

@@ -147,13 +147,7 @@ fn inspect_installation(
         main_process.map_or_else(|| folder.join("clusterDemo"), |it| it.work_dir.clone());
     let executable = main_process.map_or_else(|| EXECUTABLE.to_owned(), |it| it.executable.clone());
 
-    let mut paths = ConfigPaths::for_work_dir(&work_dir);
-    processes.iter().for_each(|it| paths.update_from_process(&it.node));
-    let mut config = DdbConfig::load(&paths);
-    let process_sites =
-        processes.iter().filter_map(|it| Some((it.node.role?, it.node.site.clone())));
-    config.reconcile_with_processes(&paths, &process_sites.collect(), &is_local_address);
-
+    let config = load_effective_config(&work_dir, processes);
     let nodes = config.all_nodes();
     let is_running =
         |node: &NodeSpec| processes.iter().any(|it| it.node.alias.as_ref() == Some(&node.alias));
@@ -177,12 +171,7 @@ fn inspect_installation(
         start_command::reconstruct_command(&process.arguments, &program, &work_dir)
     };
 
-    let mut notes: Vec<String> = config.problems.iter().map(ToString::to_string).collect();
-    notes.extend(processes.iter().filter_map(|it| it.note.clone()));
-    notes.extend(config.copied.as_ref().map(|foreign_config| {
-        format!("{foreign_config}: it is not used. Correct its `localSite`, or remove it")
-    }));
-
+    let notes = collect_notes(&config, processes);
     let cfg_files = [&config.controller_cfg, &config.cluster_cfg, &config.agent_cfg];
     let cluster = cfg_files.iter().find_map(|cfg| cfg.get("clusterName")).map(str::to_owned);
     DiscoveredInstallation {
@@ -203,6 +192,27 @@ fn inspect_installation(
         cluster,
         notes,
     }
+}
+
+/// Loads the configuration files, preferring the paths and addresses that the processes show.
+fn load_effective_config(work_dir: &Path, processes: &[Process]) -> DdbConfig {
+    let mut paths = ConfigPaths::for_work_dir(work_dir);
+    processes.iter().for_each(|it| paths.update_from_process(&it.node));
+    let mut config = DdbConfig::load(&paths);
+    let process_sites =
+        processes.iter().filter_map(|it| Some((it.node.role?, it.node.site.clone())));
+    config.reconcile_with_processes(&paths, &process_sites.collect(), &is_local_address);
+    config
+}
+
+/// What the user should know about an installation's files and processes.
+fn collect_notes(config: &DdbConfig, processes: &[Process]) -> Vec<String> {
+    let mut notes: Vec<String> = config.problems.iter().map(ToString::to_string).collect();
+    notes.extend(processes.iter().filter_map(|it| it.note.clone()));
+    notes.extend(config.copied.as_ref().map(|foreign_config| {
+        format!("{foreign_config}: it is not used. Correct its `localSite`, or remove it")
+    }));
+    notes
 }
 
 /// The account of the processes; where none runs, that of the executable.
@@ -326,14 +336,7 @@ fn read_process(
         Err(_) => return Ok(None),
     };
 
-    let namespace = fs::read_link(proc_dir.join("ns/mnt")).ok();
-    let has_other_namespace =
-        caller.namespace.is_some() && namespace.is_some() && namespace != caller.namespace;
-    // A service with a private `/tmp` has its own mount namespace too. A container also has a
-    // different root directory.
-    let is_in_container =
-        has_other_namespace && (caller.root.is_none() || root_inode(proc_dir) != caller.root);
-    if is_in_container {
+    if is_in_container(proc_dir, caller) {
         let note =
             format!("process {pid} is a node in a container, which Grayfin does not upgrade");
         return if has_node_name { Err(note) } else { Ok(None) };
@@ -341,12 +344,7 @@ fn read_process(
 
     let Some(folder) = executable.parent() else { return Ok(None) };
     let name = executable.file_name().unwrap_or_default();
-    let dir_name = folder.file_name();
-    let is_node = name == EXECUTABLE || folder.join(INIT_SCRIPT).is_file();
-    // Grayfin's copy of an old version is not an installation.
-    let is_saved_copy =
-        dir_name.is_some_and(|dir_name| dir_name.as_bytes().starts_with(OWN_PREFIX.as_bytes()));
-    if !is_node || is_saved_copy {
+    if !is_installed_server(folder, name) {
         return Ok(None);
     }
 
@@ -362,11 +360,7 @@ fn read_process(
     let mode = process.argument("-mode").map(str::to_owned);
     let node = NodeProcess::from_process(process);
 
-    // A node that a host agent started runs in the host agent's unit, which is not DolphinDB's.
-    let mut unit = read_service_unit(proc_dir);
-    if unit == OWN_UNIT || unit == caller.unit {
-        unit.clear();
-    }
+    let unit = read_node_unit(proc_dir, caller);
     if node.role.is_none() {
         let mode = mode
             .map_or_else(|| "without `-mode`".to_owned(), |mode| format!("with `-mode {mode}`"));
@@ -382,6 +376,32 @@ fn read_process(
     // If the UID cannot be read, the process has exited meanwhile.
     let Some(uid) = read_uid(proc_dir) else { return Ok(None) };
     Ok(Some(Process { server_dir, executable, work_dir, node, arguments, unit, uid, note }))
+}
+
+fn is_in_container(proc_dir: &Path, caller: &CallerContext) -> bool {
+    let namespace = fs::read_link(proc_dir.join("ns/mnt")).ok();
+    let has_other_namespace =
+        caller.namespace.is_some() && namespace.is_some() && namespace != caller.namespace;
+    // A service with a private `/tmp` has its own mount namespace too. A container also has a
+    // different root directory.
+    has_other_namespace && (caller.root.is_none() || root_inode(proc_dir) != caller.root)
+}
+
+/// Whether the executable `name` in `folder` is the server of a DolphinDB installation.
+fn is_installed_server(folder: &Path, name: &std::ffi::OsStr) -> bool {
+    let dir_name = folder.file_name();
+    let is_node = name == EXECUTABLE || folder.join(INIT_SCRIPT).is_file();
+    // Grayfin's copy of an old version is not an installation.
+    let is_saved_copy =
+        dir_name.is_some_and(|dir_name| dir_name.as_bytes().starts_with(OWN_PREFIX.as_bytes()));
+    is_node && !is_saved_copy
+}
+
+/// The systemd unit in which a node runs; empty if it has none.
+fn read_node_unit(proc_dir: &Path, caller: &CallerContext) -> String {
+    let unit = read_service_unit(proc_dir);
+    // A node that a host agent started runs in the host agent's unit, which is not DolphinDB's.
+    if unit == OWN_UNIT || unit == caller.unit { String::new() } else { unit }
 }
 
 /// Device and inode of a process's root directory.

@@ -147,63 +147,78 @@ pub(super) fn render_config(
     installations: &[SelectedInstallation],
     storage: &Storage,
 ) -> String {
-    let path = |path: &Path| Value::from(path.display().to_string());
-    let list = |items: &[String]| Value::Array(items.iter().cloned().map(Value::from).collect());
-
     let mut text = format!("{MADE_BY}; `grayfin-agent check-config` tries what is said here.\n");
     let mut push_setting = |key: &str, value: Value| text.push_str(&format!("{key} = {value}\n"));
     push_setting("host", Value::from(host.as_str()));
-    push_setting("state_dir", path(&dirs.state_dir()));
-    push_setting("coordinators", list(coordinators));
+    push_setting("state_dir", toml_path(&dirs.state_dir()));
+    push_setting("coordinators", toml_list(coordinators));
 
     text.push_str("\n[tls]\n");
     for (key, name) in [("ca", "ca.pem"), ("cert", "agent.pem"), ("key", "agent.key")] {
-        text.push_str(&format!("{key} = {}\n", path(&dirs.certificate_file(name))));
+        text.push_str(&format!("{key} = {}\n", toml_path(&dirs.certificate_file(name))));
     }
 
-    for SelectedInstallation { discovered: installation, cluster } in installations {
-        text.push_str("\n[[installation]]\n");
-        let mut push_setting =
-            |key: &str, value: Value| text.push_str(&format!("{key} = {value}\n"));
-        push_setting("cluster", Value::from(cluster.as_str()));
-        push_setting("server_dir", path(&installation.server_dir));
-        push_setting("executable", Value::from(installation.executable.as_str()));
-        push_setting("work_dir", path(&installation.work_dir));
-        let packages = storage.packages.clone();
-        push_setting("package_dir", path(&packages.unwrap_or_else(|| dirs.data.join("packages"))));
-        push_setting(
-            "backup_dir",
-            path(&choose_backup_dir(dirs, installations.len(), installation, cluster, storage)),
-        );
-        push_setting("credentials_file", path(&dirs.credentials_file(cluster)));
+    for selected in installations {
+        text.push_str(&render_installation(dirs, selected, installations.len(), storage));
+    }
+    text
+}
 
-        // If all nodes run as root, take that as intended. Without `user = "root"` the host agent
-        // would refuse to run the installation's scripts.
-        let runs_as_root = !installation.running.is_empty()
-            && installation.running.iter().all(|node| node.uid == 0);
-        if runs_as_root {
-            push_setting("user", Value::from("root"));
-        }
-        for (key, command) in [
-            ("start_controller", &installation.start_controller),
-            ("start_ddb_agent", &installation.start_ddb_agent),
-        ] {
-            if let Some(command) = command {
-                push_setting(key, list(command));
-            }
-        }
+/// Renders one `[[installation]]` with its subtables.
+fn render_installation(
+    dirs: &AgentDirs,
+    selected: &SelectedInstallation,
+    installation_count: usize,
+    storage: &Storage,
+) -> String {
+    let SelectedInstallation { discovered: installation, cluster } = selected;
+    let package_dir = storage.packages.clone().unwrap_or_else(|| dirs.data.join("packages"));
+    let backup_dir = choose_backup_dir(dirs, installation_count, installation, cluster, storage);
 
-        if let Some(ca) = &storage.database_ca {
-            text.push_str(&format!("\n[installation.database_tls]\nca = {}\n", path(ca)));
+    let mut text = "\n[[installation]]\n".to_owned();
+    let mut push_setting = |key: &str, value: Value| text.push_str(&format!("{key} = {value}\n"));
+    push_setting("cluster", Value::from(cluster.as_str()));
+    push_setting("server_dir", toml_path(&installation.server_dir));
+    push_setting("executable", Value::from(installation.executable.as_str()));
+    push_setting("work_dir", toml_path(&installation.work_dir));
+    push_setting("package_dir", toml_path(&package_dir));
+    push_setting("backup_dir", toml_path(&backup_dir));
+    push_setting("credentials_file", toml_path(&dirs.credentials_file(cluster)));
+
+    // If all nodes run as root, take that as intended. Without `user = "root"` the host agent
+    // would refuse to run the installation's scripts.
+    let runs_as_root =
+        !installation.running.is_empty() && installation.running.iter().all(|node| node.uid == 0);
+    if runs_as_root {
+        push_setting("user", Value::from("root"));
+    }
+    for (key, command) in [
+        ("start_controller", &installation.start_controller),
+        ("start_ddb_agent", &installation.start_ddb_agent),
+    ] {
+        if let Some(command) = command {
+            push_setting(key, toml_list(command));
         }
-        if !installation.units.is_empty() {
-            text.push_str("\n[installation.units]\n");
-            for (role, unit) in &installation.units {
-                text.push_str(&format!("{role} = {}\n", Value::from(unit.as_str())));
-            }
+    }
+
+    if let Some(ca) = &storage.database_ca {
+        text.push_str(&format!("\n[installation.database_tls]\nca = {}\n", toml_path(ca)));
+    }
+    if !installation.units.is_empty() {
+        text.push_str("\n[installation.units]\n");
+        for (role, unit) in &installation.units {
+            text.push_str(&format!("{role} = {}\n", Value::from(unit.as_str())));
         }
     }
     text
+}
+
+fn toml_path(path: &Path) -> Value {
+    Value::from(path.display().to_string())
+}
+
+fn toml_list(items: &[String]) -> Value {
+    Value::Array(items.iter().cloned().map(Value::from).collect())
 }
 
 /// Chooses the backup directory: `--backup-dir` if given, or else one on the host agent's or the

@@ -56,21 +56,8 @@ pub(crate) fn run(args: &LeaveArgs) -> Result<(), CliError> {
         request::ensure_not_running(&settings)?;
     }
 
-    let mut prompter = Terminal { asks: !args.yes && command_line::is_interactive() };
     if !args.yes {
-        if !prompter.is_interactive() {
-            let message = "nobody can be asked here: add `--yes` if you mean it".to_owned();
-            return Err(CliError::usage(None, message));
-        }
-        let question =
-            format!("Take `{}` out of Grayfin? DolphinDB continues as it is", settings.host);
-        if !confirm(&mut prompter, &question)? {
-            return Err(CliError {
-                exit: 1,
-                code: None,
-                message: "nothing was changed".to_owned(),
-            });
-        }
+        confirm_leaving(&settings)?;
     }
 
     let service_error = |e: grayfin_proto::service::Error| CliError::internal(error_chain(&e));
@@ -99,17 +86,36 @@ pub(crate) fn run(args: &LeaveArgs) -> Result<(), CliError> {
     request::ensure_not_running(&settings)?;
     let leftovers = remove_files(&settings)?;
     print(|out| {
-        writeln!(out, "`{}` has left. DolphinDB is as it was, and continues.", settings.host)?;
-        // With `--alone` this may be a cloned machine whose original stays joined, so do not warn.
-        if !args.alone {
-            writeln!(
-                out,
-                "While DolphinDB lists its nodes, no rollout of its cluster can start until it \
-                 has joined again."
-            )?;
-        }
+        print_departure(out, &settings, args.alone)?;
         print_leftovers(out, &settings, &leftovers, args.alone)
     })
+}
+
+/// Fails unless a user is there, and agrees.
+fn confirm_leaving(settings: &AgentConfig) -> Result<(), CliError> {
+    let mut prompter = Terminal { asks: command_line::is_interactive() };
+    if !prompter.is_interactive() {
+        let message = "nobody can be asked here: add `--yes` if you mean it".to_owned();
+        return Err(CliError::usage(None, message));
+    }
+    let question = format!("Take `{}` out of Grayfin? DolphinDB continues as it is", settings.host);
+    if !confirm(&mut prompter, &question)? {
+        return Err(CliError { exit: 1, code: None, message: "nothing was changed".to_owned() });
+    }
+    Ok(())
+}
+
+fn print_departure(out: &mut impl Write, settings: &AgentConfig, alone: bool) -> io::Result<()> {
+    writeln!(out, "`{}` has left. DolphinDB is as it was, and continues.", settings.host)?;
+    // With `--alone` this may be a cloned machine whose original stays joined, so do not warn.
+    if !alone {
+        writeln!(
+            out,
+            "While DolphinDB lists its nodes, no rollout of its cluster can start until it \
+                 has joined again."
+        )?;
+    }
+    Ok(())
 }
 
 /// Whether this is the service's own configuration file.
@@ -166,6 +172,12 @@ fn remove_files(settings: &AgentConfig) -> Result<Vec<PathBuf>, CliError> {
         remove_tree(&RealDisk, file).map_err(file_error)?;
     }
 
+    remove_empty_dirs(settings, &secrets);
+    Ok(request::archived_ledgers(settings))
+}
+
+/// Removes the directories of the secrets, packages and backups, if they are empty.
+fn remove_empty_dirs(settings: &AgentConfig, secrets: &[&PathBuf]) {
     // `remove_dir` removes only empty directories, so other people's files stay.
     let folders = secrets.iter().filter_map(|file| file.parent());
     let packages = settings.installations.iter().map(|it| it.package_dir.as_path());
@@ -174,7 +186,6 @@ fn remove_files(settings: &AgentConfig) -> Result<Vec<PathBuf>, CliError> {
     for folder in folders.chain(packages).chain(backups).chain(backup_roots) {
         fs::remove_dir(folder).ok();
     }
-    Ok(request::archived_ledgers(settings))
 }
 
 /// Unpacked packages next to an installation, which were never used.

@@ -168,8 +168,25 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), CliError> {
         return request::renew_certificate(&dirs, &client, args.same_cluster, &mut prompter);
     }
 
+    let plan = ask_for_join_plan(args, &dirs, &client, &mut prompter)?;
+    let response = enroll(args, &plan, &client, &mut prompter)?;
+    start_service(&dirs, &plan.settings, &runtime)?;
+    let problems = find_restart_problems(&plan.settings, &runtime)?;
+    print(|out| {
+        print_summary(out, &dirs, &plan, &response.clusters, coordinator.as_deref())?;
+        print_restart_problems(out, &problems)
+    })
+}
+
+/// Settles the host's name, installations and clusters with the user and the coordinators.
+fn ask_for_join_plan(
+    args: &JoinArgs,
+    dirs: &AgentDirs,
+    client: &JoinClient<'_>,
+    prompter: &mut impl Prompter,
+) -> Result<JoinPlan, CliError> {
     // Check the token first, so that nobody answers the following prompts in vain.
-    let token_info = client.check_token_and_wait(args.host.as_ref(), &mut prompter)?;
+    let token_info = client.check_token_and_wait(args.host.as_ref(), prompter)?;
     if args.host.is_none() && !token_info.host.is_empty() {
         prompter
             .print(&format!("This host will be called `{}`, as its token says.", token_info.host));
@@ -179,20 +196,30 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), CliError> {
     let discovered = discovery::discover(&Machine::local(), server_dirs);
     let selection = NamedOnCommandLine { clusters: &args.cluster, folders: server_dirs };
     let installations =
-        prompts::select_installations(discovered, &selection, &token_info.clusters, &mut prompter)?;
+        prompts::select_installations(discovered, &selection, &token_info.clusters, prompter)?;
     let host = prompts::resolve_host_name(
         args.host.as_ref(),
         &token_info.host,
         &machine_name(),
-        &mut prompter,
+        prompter,
     )?;
     client.ensure_can_join(&host, args.replace)?;
     let clusters =
         installations.iter().map(|it| (&it.cluster, it.discovered.controller_sites())).collect();
-    client.check_cluster_names(&host, &clusters, args.same_cluster, &mut prompter)?;
+    client.check_cluster_names(&host, &clusters, args.same_cluster, prompter)?;
 
-    let coordinators = files::merge_coordinators(coordinator.as_deref(), &token_info.coordinators);
-    let plan = build_join_plan(args, &dirs, &host, &coordinators, installations)?;
+    let coordinators = files::merge_coordinators(client.first, &token_info.coordinators);
+    build_join_plan(args, dirs, &host, &coordinators, installations)
+}
+
+/// Sets up credentials and directories, trades the token for a certificate, and stores that with
+/// the configuration.
+fn enroll(
+    args: &JoinArgs,
+    plan: &JoinPlan,
+    client: &JoinClient<'_>,
+    prompter: &mut impl Prompter,
+) -> Result<JoinAnswer, CliError> {
     request::ensure_not_running(&plan.settings)?;
     request::ensure_nothing_open(&plan.settings)
         .map_err(|refusal| request::with_recovery_hint(&plan.settings, refusal))?;
@@ -201,9 +228,9 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), CliError> {
     prompts::set_up_credentials(
         &plan.settings,
         &args.credentials,
-        &runtime,
+        client.runtime,
         &mut transaction,
-        &mut prompter,
+        prompter,
     )?;
     files::create_storage_dirs(&plan.settings)?;
 
@@ -213,14 +240,8 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), CliError> {
         client.join(&plan.settings, local_addresses(&plan.installations), args.replace, &csr)?;
     drop(reservation);
     let enrollment = (&response, csr.key.as_str());
-    store_enrollment(&plan.settings, transaction, enrollment, Some(&plan.text), &mut prompter)?;
-
-    start_service(&dirs, &plan.settings, &runtime)?;
-    let problems = find_restart_problems(&plan.settings, &runtime)?;
-    print(|out| {
-        print_summary(out, &dirs, &plan, &response.clusters, coordinator.as_deref())?;
-        print_restart_problems(out, &problems)
-    })
+    store_enrollment(&plan.settings, transaction, enrollment, Some(&plan.text), prompter)?;
+    Ok(response)
 }
 
 /// Stores the issued certificate with its key, and starts a new ledger. The certificate cannot be
@@ -414,23 +435,23 @@ fn start_service(
     })?;
 
     let deadline = Instant::now() + CONNECT_TIMEOUT;
-    loop {
+    let why = loop {
         let membership = query_membership(settings, runtime);
         let is_new_refusal = matches!(membership, Membership::Refused(_)) && membership != previous;
-        let why = match membership {
+        let should_give_up = || is_new_refusal || Instant::now() >= deadline;
+        match membership {
             Membership::Connected => return Ok(()),
-            Membership::Refused(_) | Membership::Away(_)
-                if !is_new_refusal && Instant::now() < deadline =>
-            {
-                runtime.block_on(async { tokio::time::sleep(PAUSE).await });
-                continue;
+            Membership::Refused(why) if should_give_up() => break why,
+            Membership::Away(why) if should_give_up() => {
+                break format!("{why}; {} says more", service.log_location());
             }
-            Membership::Refused(why) => why,
-            Membership::Away(why) => format!("{why}; {} says more", service.log_location()),
-        };
-        let message = format!("this host has joined, and its agent does not get through: {why}");
-        return Err(CliError { exit: 1, code: Some(Code::Unreachable), message });
-    }
+            Membership::Refused(_) | Membership::Away(_) => {
+                runtime.block_on(async { tokio::time::sleep(PAUSE).await });
+            }
+        }
+    };
+    let message = format!("this host has joined, and its agent does not get through: {why}");
+    Err(CliError { exit: 1, code: Some(Code::Unreachable), message })
 }
 
 /// Installs the service, unless it exists. Returns whether it was installed.
@@ -565,31 +586,42 @@ fn print_summary(
 
     let missing_hosts = unjoined_hosts(&plan.installations, known_clusters);
     if !missing_hosts.is_empty() {
-        let host_addresses: Vec<&str> = missing_hosts.iter().map(String::as_str).collect();
-        let configured = settings.coordinators.iter().map(String::as_str);
-        let coordinators: Vec<&str> = coordinator.into_iter().chain(configured).collect();
-        // A user who joins on the coordinator's machine may have typed `localhost`.
-        let non_loopback = coordinators.iter().find(|address| !is_loopback_address(address));
-        let address = non_loopback.or_else(|| coordinators.first()).copied().unwrap_or_default();
-        writeln!(
-            out,
-            "\nNot joined yet: {}. Type there, each with a join token of its own (`grayfin token \
-             create`):\n\n    sudo grayfin-agent join {address}",
-            host_addresses.join(", ")
-        )?;
-        if let [installation] = settings.installations.as_slice() {
-            writeln!(
-                out,
-                "\nIt asks for the database account. To type that only once, copy {} to these \
-                 servers, for root alone, and add `--credentials FILE`.",
-                installation.credentials_file.display()
-            )?;
-        }
+        print_join_instructions(out, settings, &missing_hosts, coordinator)?;
     } else if !plan.installations.is_empty() {
         writeln!(
             out,
             "\nNext, where you use `grayfin`:\n\n    grayfin package add FILE\n    grayfin \
              preflight --to VERSION"
+        )?;
+    }
+    Ok(())
+}
+
+/// Prints what to type on the hosts that have not joined yet.
+fn print_join_instructions(
+    out: &mut impl Write,
+    settings: &AgentConfig,
+    missing_hosts: &BTreeSet<String>,
+    coordinator: Option<&str>,
+) -> io::Result<()> {
+    let host_addresses: Vec<&str> = missing_hosts.iter().map(String::as_str).collect();
+    let configured = settings.coordinators.iter().map(String::as_str);
+    let coordinators: Vec<&str> = coordinator.into_iter().chain(configured).collect();
+    // A user who joins on the coordinator's machine may have typed `localhost`.
+    let non_loopback = coordinators.iter().find(|address| !is_loopback_address(address));
+    let address = non_loopback.or_else(|| coordinators.first()).copied().unwrap_or_default();
+    writeln!(
+        out,
+        "\nNot joined yet: {}. Type there, each with a join token of its own (`grayfin token \
+             create`):\n\n    sudo grayfin-agent join {address}",
+        host_addresses.join(", ")
+    )?;
+    if let [installation] = settings.installations.as_slice() {
+        writeln!(
+            out,
+            "\nIt asks for the database account. To type that only once, copy {} to these \
+                 servers, for root alone, and add `--credentials FILE`.",
+            installation.credentials_file.display()
         )?;
     }
     Ok(())

@@ -45,29 +45,7 @@ pub(super) fn select_installations(
         prompter.print(&format!("Note: {note}."));
     }
 
-    let candidates = discovery.installations;
-    let server_dirs: Vec<PathBuf> =
-        selection.folders.iter().map(|it| canonical_or_given(it)).collect();
-    let is_selected = |installation: &DiscoveredInstallation| {
-        if server_dirs.is_empty() {
-            !installation.running.is_empty()
-        } else {
-            server_dirs.contains(&installation.server_dir)
-        }
-    };
-    let (mut installations, others): (Vec<DiscoveredInstallation>, Vec<DiscoveredInstallation>) =
-        candidates.into_iter().partition(is_selected);
-    if installations.is_empty() {
-        installations = select_stopped_installation(others, prompter)?;
-    } else if server_dirs.is_empty() {
-        for other in &others {
-            let folder = other.server_dir.display();
-            prompter.print(&format!(
-                "Left out, for nothing runs there: {folder} (`--server-dir` takes it)."
-            ));
-        }
-    }
-
+    let installations = pick_installations(discovery.installations, selection.folders, prompter)?;
     for installation in &installations {
         let program = installation.server_dir.join(&installation.executable);
         if installation.running.is_empty() && !program.is_regular_file() {
@@ -95,6 +73,36 @@ pub(super) fn select_installations(
     }
     ensure_distinct_clusters(&selected)?;
     Ok(selected)
+}
+
+/// Picks the installations in `folders`, or the running ones if no folder is given. Asks the user
+/// if that leaves none.
+fn pick_installations(
+    candidates: Vec<DiscoveredInstallation>,
+    folders: &[PathBuf],
+    prompter: &mut impl Prompter,
+) -> Result<Vec<DiscoveredInstallation>, CliError> {
+    let server_dirs: Vec<PathBuf> = folders.iter().map(|it| canonical_or_given(it)).collect();
+    let is_selected = |installation: &DiscoveredInstallation| {
+        if server_dirs.is_empty() {
+            !installation.running.is_empty()
+        } else {
+            server_dirs.contains(&installation.server_dir)
+        }
+    };
+    let (picked, others): (Vec<_>, Vec<_>) = candidates.into_iter().partition(is_selected);
+    if picked.is_empty() {
+        return select_stopped_installation(others, prompter);
+    }
+    if server_dirs.is_empty() {
+        for other in &others {
+            let folder = other.server_dir.display();
+            prompter.print(&format!(
+                "Left out, for nothing runs there: {folder} (`--server-dir` takes it)."
+            ));
+        }
+    }
+    Ok(picked)
 }
 
 /// Fails if two installations belong to the same cluster.
@@ -168,23 +176,13 @@ fn resolve_cluster_name(
     known_clusters: &[KnownCluster],
     prompter: &mut impl Prompter,
 ) -> Result<ClusterId, CliError> {
-    let parse =
-        |name: &str| ClusterId::new(name.trim()).map_err(|e| CliError::usage(None, e.to_string()));
     // If another host of this cluster has joined, a known cluster shares a controller with it.
     let controllers = installation.controller_sites();
     let joined_cluster = known_clusters.iter().find(|it| shares_controller(&controllers, it));
 
     for entry in cluster_args {
-        let name = match entry.split_once('=') {
-            Some((folder, name))
-                if canonical_or_given(Path::new(folder)) == installation.server_dir =>
-            {
-                name
-            }
-            None if is_single => entry.as_str(),
-            Some(_) | None => continue,
-        };
-        let cluster = parse(name)?;
+        let Some(name) = cluster_name_in(entry, installation, is_single) else { continue };
+        let cluster = parse_cluster_name(name)?;
         // Two names would be two clusters, and a host of each could be down at the same time.
         if let Some(existing) = joined_cluster.filter(|existing| existing.name != cluster.as_str())
         {
@@ -203,43 +201,68 @@ fn resolve_cluster_name(
             "It is part of cluster `{}`, of which other hosts have joined.",
             existing.name
         ));
-        return parse(&existing.name);
+        return parse_cluster_name(&existing.name);
     }
 
     let configured_name =
         installation.cluster.clone().filter(|name| ClusterId::new(name.as_str()).is_ok());
     let default_name = configured_name.unwrap_or_else(|| "main".to_owned());
-    let is_taken =
-        |name: &str| known_clusters.iter().any(|it| it.name == name && !it.controllers.is_empty());
-    if !prompter.is_interactive() {
-        // Use the default name only if it cannot be meant for another cluster, known or local.
-        let are_all_identified = known_clusters.iter().all(|it| !it.controllers.is_empty());
-        let is_default_free = are_all_identified && !is_taken(&default_name);
-        if is_single && cluster_args.is_empty() && is_default_free {
-            prompter.print(&format!(
-                "The cluster is called `{default_name}`: `--cluster` gives another name."
-            ));
-            return parse(&default_name);
-        }
-
-        let folder = installation.server_dir.display();
-        let option = if is_single {
-            "--cluster NAME".to_owned()
-        } else {
-            format!("--cluster {folder}=NAME")
-        };
-        let message =
-            format!("what the cluster of `{folder}` is called is not known: `{option}` says it");
-        return Err(CliError::usage(None, message));
+    if prompter.is_interactive() {
+        return prompt_cluster_name(&default_name, known_clusters, prompter);
     }
 
+    // Use the default name only if it cannot be meant for another cluster, known or local.
+    let are_all_identified = known_clusters.iter().all(|it| !it.controllers.is_empty());
+    let is_default_free = are_all_identified && !is_name_taken(&default_name, known_clusters);
+    if is_single && cluster_args.is_empty() && is_default_free {
+        prompter.print(&format!(
+            "The cluster is called `{default_name}`: `--cluster` gives another name."
+        ));
+        return parse_cluster_name(&default_name);
+    }
+
+    let folder = installation.server_dir.display();
+    let option =
+        if is_single { "--cluster NAME".to_owned() } else { format!("--cluster {folder}=NAME") };
+    let message =
+        format!("what the cluster of `{folder}` is called is not known: `{option}` says it");
+    Err(CliError::usage(None, message))
+}
+
+/// The name in a `--cluster [DIR=]NAME`, if that is meant for this installation.
+fn cluster_name_in<'a>(
+    argument: &'a str,
+    installation: &DiscoveredInstallation,
+    is_single: bool,
+) -> Option<&'a str> {
+    let Some((folder, name)) = argument.split_once('=') else {
+        return is_single.then_some(argument);
+    };
+    (canonical_or_given(Path::new(folder)) == installation.server_dir).then_some(name)
+}
+
+fn parse_cluster_name(name: &str) -> Result<ClusterId, CliError> {
+    ClusterId::new(name.trim()).map_err(|e| CliError::usage(None, e.to_string()))
+}
+
+fn is_name_taken(name: &str, known_clusters: &[KnownCluster]) -> bool {
+    known_clusters.iter().any(|it| it.name == name && !it.controllers.is_empty())
+}
+
+/// Asks until the answer is a valid name that no other cluster has.
+fn prompt_cluster_name(
+    default_name: &str,
+    known_clusters: &[KnownCluster],
+    prompter: &mut impl Prompter,
+) -> Result<ClusterId, CliError> {
+    let is_taken = |name: &str| is_name_taken(name, known_clusters);
+    let default_name = if is_taken(default_name) { "" } else { default_name };
     loop {
-        let default_name = if is_taken(&default_name) { "" } else { &default_name };
         let answer = prompter.prompt(
             "What do you call this cluster? All its hosts need the same name",
             default_name,
         )?;
-        match parse(&answer) {
+        match parse_cluster_name(&answer) {
             Ok(cluster) if is_taken(cluster.as_str()) => prompter.print(&format!(
                 "`{cluster}` is another cluster: its DolphinDB controllers are others. If it is \
                  the same one, add `--cluster {cluster} --same-cluster` to the command."
@@ -350,32 +373,44 @@ pub(super) fn set_up_credentials(
             transaction.write_secret(file, text)?;
         }
 
-        let mut has_credentials = file.exists();
-        for tries_left in (0..TRIES_MAX).rev() {
-            if !has_credentials {
-                prompt_credentials(installation, transaction, prompter)?;
-            }
-            let check = runtime.block_on(build_prober(settings, installation)?.check_accounts());
-            let Some(error) = evaluate_credentials(installation, &check, prompter) else { break };
-            if !prompter.is_interactive() {
-                return Err(error);
-            }
+        verify_or_prompt_credentials(settings, installation, runtime, transaction, prompter)?;
+    }
+    Ok(())
+}
 
-            prompter.print(&error.message);
-            if tries_left > 0 && confirm(prompter, "Try another one?")? {
-                has_credentials = false;
-                continue;
-            }
-
-            let question =
-                "Join without it? Grayfin can do little until there is an account that works";
-            if !confirm(prompter, question)? {
-                return Err(CliError { message: "nothing was changed".to_owned(), ..error });
-            }
-            let file = file.display();
-            prompter.print(&format!("Put an account that works into `{file}`: it is read again."));
-            break;
+/// Tries an installation's account, and asks for another until one works or the user gives up.
+fn verify_or_prompt_credentials(
+    settings: &AgentConfig,
+    installation: &Arc<Installation>,
+    runtime: &Runtime,
+    transaction: &mut FileTransaction,
+    prompter: &mut impl Prompter,
+) -> Result<(), CliError> {
+    let file = &installation.credentials_file;
+    if !file.exists() {
+        prompt_credentials(installation, transaction, prompter)?;
+    }
+    for tries_left in (0..TRIES_MAX).rev() {
+        let check = runtime.block_on(build_prober(settings, installation)?.check_accounts());
+        let Some(error) = evaluate_credentials(installation, &check, prompter) else { break };
+        if !prompter.is_interactive() {
+            return Err(error);
         }
+
+        prompter.print(&error.message);
+        if tries_left > 0 && confirm(prompter, "Try another one?")? {
+            prompt_credentials(installation, transaction, prompter)?;
+            continue;
+        }
+
+        let question =
+            "Join without it? Grayfin can do little until there is an account that works";
+        if !confirm(prompter, question)? {
+            return Err(CliError { message: "nothing was changed".to_owned(), ..error });
+        }
+        let file = file.display();
+        prompter.print(&format!("Put an account that works into `{file}`: it is read again."));
+        break;
     }
     Ok(())
 }

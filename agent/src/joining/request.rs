@@ -210,14 +210,7 @@ pub(super) fn renew_certificate(
     let settings = load_config(&dirs.config)?;
     let host = &settings.host;
     let config = dirs.config.display();
-    let token_info = client.check_token(Some(host))?;
-    if token_info.host != host.as_str() {
-        let message = format!(
-            "the join token is for host `{}`, and `{config}` says `{host}`",
-            token_info.host
-        );
-        return Err(CliError::usage(None, message));
-    }
+    ensure_token_names_host(dirs, client, host)?;
 
     ensure_nothing_open(&settings).map_err(|refusal| with_recovery_hint(&settings, refusal))?;
     let active_service = dirs.service.filter(grayfin_proto::service::Service::is_active);
@@ -231,14 +224,8 @@ pub(super) fn renew_certificate(
         return Err(CliError { exit: 1, code: None, message });
     }
     let csr = certificates::generate_csr().map_err(|e| CliError::internal(error_chain(&e)))?;
-
-    let installations = discover_configured(&settings);
-    let controllers = installations.iter().map(|(cluster, installation)| {
-        (*cluster, installation.iter().flat_map(DiscoveredInstallation::controller_sites).collect())
-    });
-    client.check_cluster_names(host, &controllers.collect(), is_same_cluster, prompter)?;
-    let nodes = installations.into_values().flatten().flat_map(|it| it.local_nodes);
-    let addresses = nodes.map(|node| node.address).collect();
+    let addresses =
+        check_clusters_and_list_addresses(&settings, client, is_same_cluster, prompter)?;
 
     let reservation = reserve_space(&settings)?;
     // Stop the service before joining. A token works only once, so a stop that failed afterwards
@@ -275,6 +262,45 @@ pub(super) fn renew_certificate(
         }
         Ok(())
     })
+}
+
+/// Fails unless the join token is valid, and made for the configured `host`.
+fn ensure_token_names_host(
+    dirs: &AgentDirs,
+    client: &JoinClient<'_>,
+    host: &HostId,
+) -> Result<(), CliError> {
+    let config = dirs.config.display();
+    let token_info = client.check_token(Some(host))?;
+    if token_info.host != host.as_str() {
+        let message = format!(
+            "the join token is for host `{}`, and `{config}` says `{host}`",
+            token_info.host
+        );
+        return Err(CliError::usage(None, message));
+    }
+    Ok(())
+}
+
+/// Checks the configured cluster names with the coordinators. Returns the local nodes' addresses.
+fn check_clusters_and_list_addresses(
+    settings: &AgentConfig,
+    client: &JoinClient<'_>,
+    is_same_cluster: bool,
+    prompter: &mut impl Prompter,
+) -> Result<BTreeSet<String>, CliError> {
+    let installations = discover_configured(settings);
+    let controllers = installations.iter().map(|(cluster, installation)| {
+        (*cluster, installation.iter().flat_map(DiscoveredInstallation::controller_sites).collect())
+    });
+    client.check_cluster_names(
+        &settings.host,
+        &controllers.collect(),
+        is_same_cluster,
+        prompter,
+    )?;
+    let nodes = installations.into_values().flatten().flat_map(|it| it.local_nodes);
+    Ok(nodes.map(|node| node.address).collect())
 }
 
 /// What the files of each configured installation say.
@@ -462,34 +488,32 @@ pub(crate) fn ensure_nothing_open(settings: &AgentConfig) -> Result<(), CliError
     let mut interlock_dirs = settings.installations.iter().map(|it| it.server_dir.join(HELD));
     let interlock_dir = interlock_dirs.find(|interlock_dir| interlock_dir.exists());
 
-    let (code, message) = match (&state.lock, interlock_dir, state.unrestored_cluster()) {
-        (Some(lock), _, _) => (
-            Code::LockOpen,
-            format!(
-                "rollout {0} upgrades {host} now: wait until this host is done, or end the \
+    let refuse = |code, message| Err(CliError { exit: 1, code: Some(code), message });
+    if let Some(lock) = &state.lock {
+        let message = format!(
+            "rollout {0} upgrades {host} now: wait until this host is done, or end the \
                  rollout with `grayfin rollout abort {0}`",
-                lock.rollout
-            ),
-        ),
-        (None, Some(interlock_dir), _) => (
-            Code::LockOpen,
-            format!(
-                "an upgrade of {host} has not ended: DolphinDB's executable is still in `{}`. \
+            lock.rollout
+        );
+        return refuse(Code::LockOpen, message);
+    }
+    if let Some(interlock_dir) = interlock_dir {
+        let message = format!(
+            "an upgrade of {host} has not ended: DolphinDB's executable is still in `{}`. \
                  Start the host agent, and do what `grayfin explain` says",
-                interlock_dir.display()
-            ),
-        ),
-        (None, None, Some(cluster)) => (
-            Code::DebtOpen,
-            format!(
-                "a temporary setting of the DolphinDB controller of {cluster} is not restored \
+            interlock_dir.display()
+        );
+        return refuse(Code::LockOpen, message);
+    }
+    if let Some(cluster) = state.unrestored_cluster() {
+        let message = format!(
+            "a temporary setting of the DolphinDB controller of {cluster} is not restored \
                  yet: wait, and try again when `grayfin explain` shows no {} any more",
-                Code::DebtOpen
-            ),
-        ),
-        (None, None, None) => return Ok(()),
-    };
-    Err(CliError { exit: 1, code: Some(code), message })
+            Code::DebtOpen
+        );
+        return refuse(Code::DebtOpen, message);
+    }
+    Ok(())
 }
 
 /// Adds recovery instructions for a host that joins because all coordinators were lost: the new

@@ -124,6 +124,8 @@ impl HighWaterMarks {
         ledger: &str,
         chain_at: impl Fn(u64) -> String,
     ) -> Self {
+        let is_in_ledger =
+            |mark: &HighWaterMark| mark.ledger == ledger && chain_at(mark.position) == mark.chain;
         let mut stale_reason = None;
         let mut files = Vec::new();
         for folder in folders {
@@ -140,19 +142,14 @@ impl HighWaterMarks {
             let mismatch = match read_result.unwrap_or(Ok(None)) {
                 Ok(None) => None,
                 Ok(Some(mark)) if mark.generation < generation => None,
-                Ok(Some(mark)) => {
-                    let is_in_ledger =
-                        mark.ledger == ledger && chain_at(mark.position) == mark.chain;
-                    (!is_in_ledger).then(|| {
-                        format!(
-                            "`{}` says that ledger `{}` reached position {}, which this ledger \
+                Ok(Some(mark)) if is_in_ledger(&mark) => None,
+                Ok(Some(mark)) => Some(format!(
+                    "`{}` says that ledger `{}` reached position {}, which this ledger \
                              `{ledger}` does not hold",
-                            path.display(),
-                            mark.ledger,
-                            mark.position
-                        )
-                    })
-                }
+                    path.display(),
+                    mark.ledger,
+                    mark.position
+                )),
                 Err(why) => Some(format!(
                     "the mark `{}` cannot be read: {why}; if the ledger is known to be the newest \
                      one, move the mark away and start the host agent again",

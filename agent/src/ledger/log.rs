@@ -355,44 +355,15 @@ fn scan(file: &Path, bytes: &[u8]) -> Result<ScanResult, Error> {
         Some(_) | None => return Err(damaged(8, 0, "its format number is not one")),
     };
 
-    let with_torn_tail = |records: ScanResult| Ok(ScanResult { is_torn: true, ..records });
     loop {
         let offset = records.end;
         let position = records.chain.len() + 1;
-        let rest = bytes.get(offset..).unwrap_or_default();
-        if is_all_zero(rest) {
-            return Ok(records);
-        }
-        if rest.len() < ALIGN {
-            // The file was extended by less than a header.
-            return with_torn_tail(records);
-        }
-
-        let Some(header) = parse_header(rest) else {
-            if is_first_sector_missing(rest, offset) && !has_later_record(rest, position) {
-                return with_torn_tail(records);
-            }
-            return Err(damaged(offset, position, "its header is damaged"));
+        let (payload, next_offset) = match scan_record(bytes, offset, position) {
+            ScannedRecord::Intact { payload, next_offset } => (payload, next_offset),
+            ScannedRecord::End => return Ok(records),
+            ScannedRecord::Torn => return Ok(ScanResult { is_torn: true, ..records }),
+            ScannedRecord::Damaged(why) => return Err(damaged(offset, position, &why)),
         };
-        if header.position as usize != position {
-            return Err(damaged(
-                offset,
-                position,
-                &format!("it says that it is entry {}", header.position),
-            ));
-        }
-
-        let Some(payload) = rest.get(ALIGN..ALIGN.saturating_add(header.length)) else {
-            return with_torn_tail(records);
-        };
-        let next_offset = (offset + ALIGN + header.length).next_multiple_of(ALIGN);
-        if crc32fast::hash(payload) != header.crc {
-            let is_last = is_all_zero(bytes.get(next_offset..).unwrap_or_default());
-            if is_last && has_hole(payload, offset + ALIGN) {
-                return with_torn_tail(records);
-            }
-            return Err(damaged(offset, position, "its content does not match its checksum"));
-        }
 
         let entry = decode_payload(file, payload).map_err(|e| {
             e.unwrap_or_else(|| damaged(offset, position, "its content is not an entry"))
@@ -401,6 +372,54 @@ fn scan(file: &Path, bytes: &[u8]) -> Result<ScanResult, Error> {
         records.chain.push(next_hash(records.chain.last(), payload));
         (records.last_offset, records.end) = (offset, next_offset);
     }
+}
+
+/// What a ledger file holds where a record is expected.
+enum ScannedRecord<'a> {
+    Intact {
+        payload: &'a [u8],
+        next_offset: usize,
+    },
+    /// Nothing but zeros follows.
+    End,
+    /// A partly written last record.
+    Torn,
+    Damaged(String),
+}
+
+/// Verifies the header and checksum of the record at `offset`, which must be entry `position`.
+fn scan_record(bytes: &[u8], offset: usize, position: usize) -> ScannedRecord<'_> {
+    let rest = bytes.get(offset..).unwrap_or_default();
+    if is_all_zero(rest) {
+        return ScannedRecord::End;
+    }
+    if rest.len() < ALIGN {
+        // The file was extended by less than a header.
+        return ScannedRecord::Torn;
+    }
+
+    let Some(header) = parse_header(rest) else {
+        if is_first_sector_missing(rest, offset) && !has_later_record(rest, position) {
+            return ScannedRecord::Torn;
+        }
+        return ScannedRecord::Damaged("its header is damaged".to_owned());
+    };
+    if header.position as usize != position {
+        return ScannedRecord::Damaged(format!("it says that it is entry {}", header.position));
+    }
+
+    let Some(payload) = rest.get(ALIGN..ALIGN.saturating_add(header.length)) else {
+        return ScannedRecord::Torn;
+    };
+    let next_offset = (offset + ALIGN + header.length).next_multiple_of(ALIGN);
+    if crc32fast::hash(payload) != header.crc {
+        let is_last = is_all_zero(bytes.get(next_offset..).unwrap_or_default());
+        if is_last && has_hole(payload, offset + ALIGN) {
+            return ScannedRecord::Torn;
+        }
+        return ScannedRecord::Damaged("its content does not match its checksum".to_owned());
+    }
+    ScannedRecord::Intact { payload, next_offset }
 }
 
 /// Reads the checkpoint of a compacted file. `Err(None)` means corruption.

@@ -219,10 +219,7 @@ impl Ledger {
         }
 
         if opened_log.log.position() == 0 {
-            let id = LedgerId::new(uuid::Uuid::new_v4().to_string())
-                .expect("a UUID has only letters, digits and dashes");
-            let body = EntryBody::Made { ledger: id, host: host.clone() };
-            let entry = LedgerEntry { at_ms: clock::wall_ms(), body };
+            let entry = Self::first_entry(host);
             append_with_fail_points(&mut opened_log.log, &entry)?;
             opened_log.contents.entries.push(entry);
         }
@@ -260,6 +257,14 @@ impl Ledger {
             host: host.clone(),
             id,
         })
+    }
+
+    /// The entry that gives a new ledger a random ID, and names its host.
+    fn first_entry(host: &HostId) -> LedgerEntry {
+        let id = LedgerId::new(uuid::Uuid::new_v4().to_string())
+            .expect("a UUID has only letters, digits and dashes");
+        let body = EntryBody::Made { ledger: id, host: host.clone() };
+        LedgerEntry { at_ms: clock::wall_ms(), body }
     }
 
     /// Maintains high-water marks in these directories, and compares the ledger with the existing

@@ -76,22 +76,23 @@ impl PartialDownload {
         let existing_file = RealDisk.reopen(&path).map_err(write_error)?;
         let file = match existing_file {
             Some(file) => file,
-            None => {
-                // There is no download of ours to resume. Remove anything else that has its name.
-                match RealDisk.remove_file(&path) {
-                    Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(write_error(e)),
-                    Ok(()) | Err(_) => {}
-                }
-                drop(RealDisk.create_file(&path, 0o644).map_err(write_error)?);
-                let not_found = || write_error(io::ErrorKind::NotFound.into());
-                RealDisk.reopen(&path).map_err(write_error)?.ok_or_else(not_found)?
-            }
+            None => Self::create_empty_file(&path).map_err(write_error)?,
         };
 
         let file = PartialFile::new(file, package.bytes).map_err(write_error)?;
         let download = Self { package: package.clone(), target: target.to_path_buf(), path, file };
         download.check_free_space()?;
         Ok(download)
+    }
+
+    fn create_empty_file(path: &Path) -> io::Result<fs::File> {
+        // There is no download of ours to resume. Remove anything else that has its name.
+        match RealDisk.remove_file(path) {
+            Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
+            Ok(()) | Err(_) => {}
+        }
+        drop(RealDisk.create_file(path, 0o644)?);
+        RealDisk.reopen(path)?.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     /// Returns the offset at which the next chunk begins.

@@ -84,27 +84,34 @@ pub fn unloadable_plugins(staged: &StagedPackage) -> Vec<(String, String)> {
         .ok()
         .and_then(|mut it| read_machine(&mut it));
 
-    let describe_damage = |(path, _): &(PathBuf, Vec<u8>)| {
-        let mut file = open_file(&staged.root.join(path)).ok()?;
-        // Skip files without an ELF header.
-        read_machine(&mut file)?;
-        Some(format!("`{}`: {}", path.display(), why_unloadable(&mut file, machine?)?))
-    };
-    let check = |dir: PathBuf| {
-        let libraries = plugin_libraries(&staged.root.join(&dir));
-        let files: Vec<_> =
-            libraries.iter().flat_map(|it| loaded_files(staged, &dir, it)).collect();
-        let why = files.iter().find_map(describe_damage).or_else(|| newer_libc_needed(files))?;
-        Some((dir.file_name()?.to_string_lossy().into_owned(), why))
-    };
-
-    staged
-        .entries
-        .iter()
-        .filter_map(|entry| entry.relative_path())
-        .filter(|dir| dir.parent() == Some(&root))
-        .filter_map(check)
+    let paths = staged.entries.iter().filter_map(|entry| entry.relative_path());
+    let plugin_dirs = paths.filter(|dir| dir.parent() == Some(&root));
+    plugin_dirs
+        .filter_map(|dir| {
+            let why = why_plugin_unloadable(staged, &dir, machine)?;
+            Some((dir.file_name()?.to_string_lossy().into_owned(), why))
+        })
         .collect()
+}
+
+/// Why the plugin in `dir` cannot be loaded. `machine` is the ELF machine type of the server.
+fn why_plugin_unloadable(
+    staged: &StagedPackage,
+    dir: &Path,
+    machine: Option<u16>,
+) -> Option<String> {
+    let libraries = plugin_libraries(&staged.root.join(dir));
+    let files: Vec<_> = libraries.iter().flat_map(|it| loaded_files(staged, dir, it)).collect();
+    let damage = files.iter().find_map(|(path, _)| describe_damage(staged, path, machine));
+    damage.or_else(|| newer_libc_needed(files))
+}
+
+/// Says what is wrong with a library. `None` if it is sound, or cannot be judged.
+fn describe_damage(staged: &StagedPackage, path: &Path, machine: Option<u16>) -> Option<String> {
+    let mut file = open_file(&staged.root.join(path)).ok()?;
+    // Skip files without an ELF header.
+    read_machine(&mut file)?;
+    Some(format!("`{}`: {}", path.display(), why_unloadable(&mut file, machine?)?))
 }
 
 /// Says why a library cannot be loaded on the ELF machine type `machine`; `None` if it looks fine.

@@ -84,57 +84,70 @@ fn unpack(
         for entry in source_entries.iter().filter(|entry| entry.kind != EntryKind::Folder) {
             let path = server_dir.join(&entry.path);
             let name = encode_path(&Path::new(TOP).join(&entry.path));
-            if let EntryKind::Link(target) = &entry.kind {
+            if let EntryKind::Link(link_target) = &entry.kind {
                 let attributes = attributes(LINK_MODE);
-                options
-                    .disk
-                    .create_with_attributes(
-                        NewEntry::Link(target),
-                        &path,
-                        &attributes,
-                        OwnerPolicy::WhereAllowed,
-                    )
-                    .map_err(FilesError::with_context("create", &path))?;
-                let kind = FileKind::Link { target: encode_path(target) };
+                unpack_link(options.disk, link_target, &path, &attributes)?;
+                let kind = FileKind::Link { target: encode_path(link_target) };
                 entries.push(TreeEntry { path: name, kind, attributes });
-                continue;
+            } else {
+                let attributes = attributes(file_mode(entry));
+                let (sha256, blake3) =
+                    unpack_file(options, archive, entry, &path, &attributes)?.finish();
+                blake3_digests.insert(sha256.clone(), blake3);
+                let kind = FileKind::File { size: entry.bytes, sha256 };
+                entries.push(TreeEntry { path: name, kind, attributes });
             }
-
-            let file = options
-                .disk
-                .create_file(&path, 0o600)
-                .map_err(FilesError::with_context("create", &path))?;
-            let mut hasher = Digests::default();
-            archive.read::<Error>(entry, &mut |bytes| {
-                hasher.update(bytes);
-                options
-                    .disk
-                    .write_all(&file, &path, bytes)
-                    .map_err(FilesError::with_context("write", &path))?;
-                Ok(options.control.advance(bytes.len() as u64)?)
-            })?;
-
-            let attributes = attributes(file_mode(entry));
-            apply_attributes(options.disk, &path, &attributes)?;
-            options
-                .disk
-                .sync_file(&file, &path)
-                .map_err(FilesError::with_context("make durable", &path))?;
-
-            let (sha256, blake3) = hasher.finish();
-            blake3_digests.insert(sha256.clone(), blake3);
-            let kind = FileKind::File { size: entry.bytes, sha256 };
-            entries.push(TreeEntry { path: name, kind, attributes });
         }
     }
 
+    finish_dirs(options, target, &entries)?;
+    Ok((entries, blake3_digests))
+}
+
+fn unpack_link(
+    disk: &dyn Disk,
+    target: &Path,
+    path: &Path,
+    attributes: &Attributes,
+) -> Result<(), FilesError> {
+    disk.create_with_attributes(NewEntry::Link(target), path, attributes, OwnerPolicy::WhereAllowed)
+        .map_err(FilesError::with_context("create", path))
+}
+
+/// Writes one file of an archive durably to `path`, and returns the digests of its content.
+fn unpack_file(
+    options: &UnpackOptions<'_>,
+    archive: &mut Archive,
+    entry: &ArchiveEntry,
+    path: &Path,
+    attributes: &Attributes,
+) -> Result<Digests, Error> {
+    let disk = options.disk;
+    let file = disk.create_file(path, 0o600).map_err(FilesError::with_context("create", path))?;
+    let mut digests = Digests::default();
+    archive.read::<Error>(entry, &mut |bytes| {
+        digests.update(bytes);
+        disk.write_all(&file, path, bytes).map_err(FilesError::with_context("write", path))?;
+        Ok(options.control.advance(bytes.len() as u64)?)
+    })?;
+
+    apply_attributes(disk, path, attributes)?;
+    disk.sync_file(&file, path).map_err(FilesError::with_context("make durable", path))?;
+    Ok(digests)
+}
+
+/// Gives the directories their attributes and makes them durable, children before their parents.
+fn finish_dirs(
+    options: &UnpackOptions<'_>,
+    target: &Path,
+    entries: &[TreeEntry],
+) -> Result<(), FilesError> {
     for entry in entries.iter().rev().filter(|e| e.kind == FileKind::Folder) {
         let path = entry.relative_path().map_or_else(|| target.to_path_buf(), |p| target.join(p));
         apply_attributes(options.disk, &path, &entry.attributes)?;
         options.disk.sync_dir(&path).map_err(FilesError::with_context("make durable", &path))?;
     }
-    options.disk.sync_dir(target).map_err(FilesError::with_context("make durable", target))?;
-    Ok((entries, blake3_digests))
+    options.disk.sync_dir(target).map_err(FilesError::with_context("make durable", target))
 }
 
 /// Opens the package and the plugin archives, each with the entries that are taken from it,

@@ -205,6 +205,13 @@ impl ApiChecker<'_> {
         if self.spec.role == NodeRole::DataNode {
             results.extend(self.check_script(&catalogue::count_own_chunks()).await);
         }
+        results.extend(self.check_group_leaders().await);
+        results
+    }
+
+    /// Asks for the leader of one Raft group of each kind that this node is a member of.
+    async fn check_group_leaders(&self) -> Vec<ApiCheckResult> {
+        let mut results = Vec::new();
         for function in [&GET_STREAMING_LEADER, &GET_HA_MVCC_LEADER] {
             let groups = self
                 .groups
@@ -233,53 +240,42 @@ impl ApiChecker<'_> {
     /// Makes the follow-up calls that need an object which a response has just shown to exist.
     async fn check_follow_ups(&self, function: &Function, response: &Value) -> Vec<ApiCheckResult> {
         if function.name == LICENSE.name {
-            let Some(file) = self.licence else { return Vec::new() };
-            let result = self.query(&LICENSE_OF, &[Value::text(file.to_string_lossy())]).await;
-            return match result {
-                Err(QueryError::Call(error)) if is_argument_error(&error) => Vec::new(),
-                result => vec![ApiCheckResult::new(self.spec, &LICENSE_OF, &result)],
-            };
+            return self.check_licence_file().await;
         }
-
         if function.name == catalogue::GET_STREAM_GRAPH_META.name {
-            let mut results = Vec::new();
-            let graph = response.table().and_then(|it| it.column("fqn")?.str(0));
-            for function in [
-                &catalogue::GET_ORCA_CHECKPOINT_CONFIG,
-                &catalogue::GET_ORCA_CHECKPOINT_JOB_INFO,
-                &catalogue::GET_ORCA_STREAM_ENGINE_META,
-            ] {
-                let Some(name) = graph else { break };
-                results.push(ApiCheckResult::new(
-                    self.spec,
-                    function,
-                    &self.query(function, &[Value::text(name)]).await,
-                ));
-            }
-            return results;
+            return self.check_first_graph(response).await;
         }
-
-        let script = if function.name == catalogue::GET_RECENT_SLAVE_REPLICATION_INFO.name {
-            let has_standby = response.table().is_some_and(|standbys| standbys.rows > 0);
-            has_standby.then(catalogue::newest_replication_task)
-        } else if function.name == GET_STREAM_TABLES.name {
-            let Some(tables) = response.table() else { return Vec::new() };
-            let (_, persisted_tables) = memory::loaded_stream_tables(tables);
-            let safe_name = persisted_tables.into_iter().find(|name| memory::is_script_safe(name));
-            safe_name.map(|name| catalogue::table_raft_groups(&[&name]))
-        } else if function.name == GET_CLUSTER_DFS_DATABASES.name {
-            let paths = response.vector().map(Vector::to_strings).unwrap_or_default();
-            let safe_path = paths.iter().find(|path| features::is_script_safe(path));
-            safe_path.map(|path| catalogue::database_engines(&[path]))
-        } else {
-            let has_table = function.name == EXISTS_TABLE.name && response.boolean() == Some(true);
-            has_table.then(|| catalogue::count_first_partition(OWN_DATABASE, OWN_TABLE))
-        };
-
-        match script {
+        match follow_up_script(function, response) {
             Some(script) => self.check_script(&script).await,
             None => Vec::new(),
         }
+    }
+
+    /// Lets the node read this host's licence file, unless its version takes no such argument.
+    async fn check_licence_file(&self) -> Vec<ApiCheckResult> {
+        let Some(file) = self.licence else { return Vec::new() };
+        let result = self.query(&LICENSE_OF, &[Value::text(file.to_string_lossy())]).await;
+        match result {
+            Err(QueryError::Call(error)) if is_argument_error(&error) => Vec::new(),
+            result => vec![ApiCheckResult::new(self.spec, &LICENSE_OF, &result)],
+        }
+    }
+
+    /// Makes Orca's calls for the first stream graph in the table `graphs`.
+    async fn check_first_graph(&self, graphs: &Value) -> Vec<ApiCheckResult> {
+        let Some(name) = graphs.table().and_then(|it| it.column("fqn")?.str(0)) else {
+            return Vec::new();
+        };
+        let mut results = Vec::new();
+        for function in [
+            &catalogue::GET_ORCA_CHECKPOINT_CONFIG,
+            &catalogue::GET_ORCA_CHECKPOINT_JOB_INFO,
+            &catalogue::GET_ORCA_STREAM_ENGINE_META,
+        ] {
+            let response = self.query(function, &[Value::text(name)]).await;
+            results.push(ApiCheckResult::new(self.spec, function, &response));
+        }
+        results
     }
 
     async fn check_script(&self, script: &Script) -> Vec<ApiCheckResult> {
@@ -304,6 +300,24 @@ pub struct AccountCheck {
 }
 
 impl Prober {
+    /// Logs in with the account `operate`, on the leader if `controller` redirects. Returns the
+    /// controller that was asked last, and its response.
+    async fn try_operate_login(
+        &self,
+        controller: NodeSpec,
+        options: &CallOptions,
+    ) -> (NodeSpec, Result<Value, QueryError>) {
+        let pool = &self.0.pool;
+        let response = pool.query_as(&controller, Account::Operate, &VERSION, &[], options).await;
+        if response.as_ref().is_err_and(is_redirect)
+            && let Ok(leader) = self.find_leader().await
+        {
+            let response = pool.query_as(&leader, Account::Operate, &VERSION, &[], options).await;
+            return (leader, response);
+        }
+        (controller, response)
+    }
+
     /// Checks both accounts on a controller and on one of this host's data nodes, with every query
     /// that a rollout will make. Changes nothing.
     pub async fn check_accounts(&self) -> AccountCheck {
@@ -321,19 +335,19 @@ impl Prober {
             local_controllers.chain(nodes.iter().filter(has_role(NodeRole::Controller)));
 
         let mut errors = Vec::new();
-        let mut targets = Vec::new();
+        let mut responding_controller = None;
         for controller in controllers {
             let response =
                 inner.pool.query_as(controller, Account::Guest, &VERSION, &[], &options).await;
             match response {
                 Ok(_) => {
-                    targets.push(controller.clone());
+                    responding_controller = Some(controller.clone());
                     break;
                 }
                 Err(error) => errors.push(format!("`{}`: {}", controller.alias, error.describe())),
             }
         }
-        let Some(mut controller) = targets.first().cloned() else {
+        let Some(controller) = responding_controller else {
             errors.dedup();
             return AccountCheck {
                 queried_nodes: Vec::new(),
@@ -343,15 +357,7 @@ impl Prober {
         };
 
         // Try the login alone first: DolphinDB locks an account after five failed logins.
-        let mut login_result =
-            inner.pool.query_as(&controller, Account::Operate, &VERSION, &[], &options).await;
-        if login_result.as_ref().is_err_and(is_redirect)
-            && let Ok(leader) = self.find_leader().await
-        {
-            login_result =
-                inner.pool.query_as(&leader, Account::Operate, &VERSION, &[], &options).await;
-            (targets, controller) = (vec![leader.clone()], leader);
-        }
+        let (controller, login_result) = self.try_operate_login(controller, &options).await;
         if matches!(
             login_result,
             Err(QueryError::Login(_) | QueryError::Call(Error::Refused { .. }))
@@ -361,6 +367,7 @@ impl Prober {
             return AccountCheck { queried_nodes: aliases, silent: errors, problems };
         }
 
+        let mut targets = vec![controller.clone()];
         targets.extend(local_nodes.iter().find(has_role(NodeRole::DataNode)).cloned());
         // The results are not needed: the calls record missing rights in `credentials`.
         self.check_api(&targets, None, &[]).await;
@@ -370,4 +377,24 @@ impl Prober {
         let aliases = targets.into_iter().map(|node| node.alias).collect();
         AccountCheck { queried_nodes: aliases, silent: errors, problems }
     }
+}
+
+/// The script to try on an object that the `response` of `function` has shown to exist.
+fn follow_up_script(function: &Function, response: &Value) -> Option<Script> {
+    if function.name == catalogue::GET_RECENT_SLAVE_REPLICATION_INFO.name {
+        let has_standby = response.table().is_some_and(|standbys| standbys.rows > 0);
+        return has_standby.then(catalogue::newest_replication_task);
+    }
+    if function.name == GET_STREAM_TABLES.name {
+        let (_, persisted_tables) = memory::loaded_stream_tables(response.table()?);
+        let safe_name = persisted_tables.into_iter().find(|name| memory::is_script_safe(name));
+        return safe_name.map(|name| catalogue::table_raft_groups(&[&name]));
+    }
+    if function.name == GET_CLUSTER_DFS_DATABASES.name {
+        let paths = response.vector().map(Vector::to_strings).unwrap_or_default();
+        let safe_path = paths.iter().find(|path| features::is_script_safe(path));
+        return safe_path.map(|path| catalogue::database_engines(&[path]));
+    }
+    let has_table = function.name == EXISTS_TABLE.name && response.boolean() == Some(true);
+    has_table.then(|| catalogue::count_first_partition(OWN_DATABASE, OWN_TABLE))
 }

@@ -463,6 +463,27 @@ async fn query_election_tick(
     running_value.known().copied().or_else(configured).unwrap_or(DEFAULT_ELECTION_TICK)
 }
 
+/// Queries the replication factor and the zones. With zones, the factor is the sum of theirs.
+async fn query_factor(
+    lease: &mut PooledConnection<'_>,
+    call: &CallOptions,
+    rows: &[PerfRow],
+    file: &Properties,
+    lacks_table: bool,
+) -> (Observed<u64>, Vec<ZoneFacts>) {
+    let global_factor = query_setting(lease, call, FACTOR, file, DEFAULT_FACTOR).await;
+    let is_zone_factor = |key: &str| key != FACTOR && key.ends_with(FACTOR);
+    match query_zones(lease, call, rows, file).await {
+        // Only the table shows which nodes are in which zone.
+        Ok(zones) if lacks_table && file.pairs().iter().any(|(key, _)| is_zone_factor(key)) => {
+            (Observed::Unknown("`getClusterPerf` answered no table".to_owned()), zones)
+        }
+        Ok(zones) if zones.is_empty() => (global_factor, zones),
+        Ok(zones) => (Observed::Known(zones.iter().map(|it| u64::from(it.replicas)).sum()), zones),
+        Err(why) => (Observed::Unknown(why), Vec::new()),
+    }
+}
+
 /// Queries the zones of the data nodes, each with its replication factor; empty if no data node is
 /// in a zone. Every zone must have a factor, so a missing one is an error.
 async fn query_zones(
@@ -717,21 +738,8 @@ impl Prober {
         let lacks_table = table == Ok(None);
         let nodes = table.map(Option::unwrap_or_default);
 
-        let global_factor = query_setting(&mut lease, &call, FACTOR, file, DEFAULT_FACTOR).await;
         let rows = nodes.as_deref().unwrap_or_default();
-        let is_zone_factor = |key: &str| key != FACTOR && key.ends_with(FACTOR);
-        let (factor, zones) = match query_zones(&mut lease, &call, rows, file).await {
-            // Only the table shows which nodes are in which zone.
-            Ok(zones) if lacks_table && file.pairs().iter().any(|(key, _)| is_zone_factor(key)) => {
-                (Observed::Unknown("`getClusterPerf` answered no table".to_owned()), zones)
-            }
-            Ok(zones) if zones.is_empty() => (global_factor, zones),
-            Ok(zones) => {
-                (Observed::Known(zones.iter().map(|it| u64::from(it.replicas)).sum()), zones)
-            }
-            Err(why) => (Observed::Unknown(why), Vec::new()),
-        };
-
+        let (factor, zones) = query_factor(&mut lease, &call, rows, file, lacks_table).await;
         let reliability =
             query_setting(&mut lease, &call, "dfsReplicaReliabilityLevel", file, 0).await;
         let recovery_wait = query_setting(&mut lease, &call, RECOVERY_WAIT, file, 0).await;
@@ -786,16 +794,14 @@ impl Prober {
     ) -> (Observed<u64>, bool) {
         let pool = &self.0.pool;
         let call = CallOptions::urgent(self.0.options.probe);
-        let is_missing = match pool
-            .query(controller, &GET_DATANODE_RESTART_INTERVAL, &[], &call)
-            .await
+        let live = pool.query(controller, &GET_DATANODE_RESTART_INTERVAL, &[], &call).await;
+        if let Ok(value) = &live
+            && let Some(seconds) = value.integer().and_then(|seconds| u64::try_from(seconds).ok())
         {
-            Ok(value) => match value.integer().and_then(|seconds| u64::try_from(seconds).ok()) {
-                Some(seconds) => return (Observed::Known(seconds), true),
-                None => false,
-            },
-            Err(error) => error.call_error().is_some_and(Error::is_unknown_function),
-        };
+            return (Observed::Known(seconds), true);
+        }
+        let is_missing =
+            live.is_err_and(|error| error.call_error().is_some_and(Error::is_unknown_function));
 
         let key = "datanodeRestartInterval";
         let response = pool
@@ -837,14 +843,9 @@ fn merge_node_lists(view: &LeaderView) -> Observed<Vec<(NodeSpec, Option<bool>)>
         Observed::Known(rows) => rows,
         Observed::Unknown(why) => return Observed::Unknown(why.clone()),
     };
-    let listed = match &view.listed {
-        Observed::Known(listed) => listed,
+    let Observed::Known(listed) = &view.listed else {
         // A right may be missing for the list; that problem is reported separately.
-        Observed::Unknown(_) => {
-            return Observed::Known(
-                rows.iter().map(|row| (row.spec.clone(), Some(row.up))).collect(),
-            );
-        }
+        return Observed::Known(rows.iter().map(|row| (row.spec.clone(), Some(row.up))).collect());
     };
 
     let is_up = |spec: &NodeSpec| {

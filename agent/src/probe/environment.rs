@@ -244,34 +244,33 @@ fn package_facts(
     bytes: u64,
     result: Option<&PackageVerification>,
 ) -> PackageFacts {
-    let (sha256, intact, unpacked_bytes) = match result {
-        None => {
-            let why = "the package has not been read through yet";
-            (
-                Observed::Unknown(why.to_owned()),
-                Observed::Unknown(why.to_owned()),
-                Observed::Unknown(why.to_owned()),
-            )
+    let (why, is_damaged) = match result {
+        Some(Ok(inspection)) => {
+            return PackageFacts {
+                file,
+                version,
+                bytes,
+                sha256: Observed::Known(inspection.sha256.clone()),
+                intact: Observed::Known(true),
+                unpacked_bytes: Observed::Known(inspection.unpacked_bytes),
+                plugins: inspection.plugins.clone(),
+            };
         }
-        Some(Ok(inspection)) => (
-            Observed::Known(inspection.sha256.clone()),
-            Observed::Known(true),
-            Observed::Known(inspection.unpacked_bytes),
-        ),
+        // An unreadable file is unknown, not damaged.
         Some(Err((code, why))) => {
-            // An unreadable file is unknown, not damaged.
-            let is_damaged = matches!(code, Code::PackageCorrupt | Code::PackageWrongVersion);
-            let intact =
-                if is_damaged { Observed::Known(false) } else { Observed::Unknown(why.clone()) };
-            (Observed::Unknown(why.clone()), intact, Observed::Unknown(why.clone()))
+            (why.clone(), matches!(code, Code::PackageCorrupt | Code::PackageWrongVersion))
         }
+        None => ("the package has not been read through yet".to_owned(), false),
     };
-
-    let plugins = match result {
-        Some(Ok(inspection)) => inspection.plugins.clone(),
-        Some(Err(_)) | None => Vec::new(),
-    };
-    PackageFacts { file, version, bytes, sha256, intact, unpacked_bytes, plugins }
+    PackageFacts {
+        file,
+        version,
+        bytes,
+        sha256: Observed::Unknown(why.clone()),
+        intact: if is_damaged { Observed::Known(false) } else { Observed::Unknown(why.clone()) },
+        unpacked_bytes: Observed::Unknown(why),
+        plugins: Vec::new(),
+    }
 }
 
 /// Lists installed plugins with their versions.
@@ -332,14 +331,11 @@ pub(super) fn strip_comments(text: &str) -> String {
     let mut chars = text.chars();
     let mut quote = None;
     while let Some(character) = chars.next() {
-        let rest = chars.as_str();
-        let comment = match (quote, character) {
-            (None, '/') if rest.starts_with('/') => Some((rest, "\n")),
-            (None, '/') => rest.strip_prefix('*').map(|body| (body, "*/")),
-            _ => None,
-        };
-        if let Some((body, end)) = comment {
-            chars = body.split_once(end).map_or("", |(_, after)| after).chars();
+        if quote.is_none()
+            && character == '/'
+            && let Some(rest) = skip_comment(chars.as_str())
+        {
+            chars = rest.chars();
             code.push('\n');
             continue;
         }
@@ -353,6 +349,16 @@ pub(super) fn strip_comments(text: &str) -> String {
         }
     }
     code + "\n"
+}
+
+/// If a `/` before this text begins a comment, returns what follows that comment.
+fn skip_comment(after_slash: &str) -> Option<&str> {
+    let (body, end) = if after_slash.starts_with('/') {
+        (after_slash, "\n")
+    } else {
+        (after_slash.strip_prefix('*')?, "*/")
+    };
+    Some(body.split_once(end).map_or("", |(_, after)| after))
 }
 
 /// The longest value that is reported.

@@ -240,26 +240,36 @@ impl Prober {
         data_nodes.sort_by_key(|node| !local_nodes.contains(node));
         let controllers: Vec<&NodeSpec> = with_role(NodeRole::Controller).collect();
 
-        let mut error = Some("no data node is known".to_owned());
+        if let Err(why) = self.refresh_databases_from_any(&data_nodes, &controllers).await {
+            self.0.usage.lock().record_refresh(Some(why));
+            return;
+        }
+        self.0.usage.lock().listed_at = Some(Instant::now());
+        // Wake `current_engines`, which waits only for the databases.
+        self.0.usage.updates.send_modify(|count| *count += 1);
+
+        let workers = with_role(NodeRole::DataNode)
+            .chain(with_role(NodeRole::ComputeNode))
+            .cloned()
+            .collect();
+        let streams_error = self.refresh_streams(workers).await.err();
+        self.0.usage.lock().record_refresh(streams_error);
+    }
+
+    /// Tries `data_nodes` in turn until one lists the databases. Fails with the last one's error.
+    async fn refresh_databases_from_any(
+        &self,
+        data_nodes: &[&NodeSpec],
+        controllers: &[&NodeSpec],
+    ) -> Result<(), String> {
+        let mut last_error = "no data node is known".to_owned();
         for node in data_nodes {
-            error = self.refresh_databases(node, &controllers).await.err();
-            if error.is_none() {
-                break;
+            match self.refresh_databases(node, controllers).await {
+                Ok(()) => return Ok(()),
+                Err(why) => last_error = why,
             }
         }
-
-        if error.is_none() {
-            self.0.usage.lock().listed_at = Some(Instant::now());
-            // Wake `current_engines`, which waits only for the databases.
-            self.0.usage.updates.send_modify(|count| *count += 1);
-            let workers = with_role(NodeRole::DataNode)
-                .chain(with_role(NodeRole::ComputeNode))
-                .cloned()
-                .collect();
-            error = self.refresh_streams(workers).await.err();
-        }
-
-        self.0.usage.lock().record_refresh(error);
+        Err(last_error)
     }
 
     /// Refreshes the databases and their engines from one data node.

@@ -25,7 +25,7 @@ use tokio::task::JoinError;
 
 use self::start_checks::AccountFileMtimes;
 use crate::{
-    checks::{self, LoginSwitch, StartChecks},
+    checks::{LoginSwitch, StartChecks},
     ddb::CallOptions,
     host::{
         NodeProcess, RunningNode,
@@ -145,26 +145,12 @@ impl Prober {
         let missing_rights = self.probe_rights(&local, &topology, is_full).await;
 
         let next_start = if is_full {
-            let config = self.pending_settings(&local, &settings).await;
-            self.0.host_cache.state().next_config = config;
-            let next_start = self.check_next_start(&local, &topology, &settings).await;
-            NextStart {
-                dependent_units: self.dependent_units(&next_start.nodes).await,
-                ..next_start
-            }
+            self.refresh_next_start(&local, &topology, &settings).await
         } else {
             NextStart::default()
         };
 
-        let alias_and_unit = |node: &RunningNode| {
-            Some((node.source.spec.alias.clone(), node.unit.as_ref()?.name.clone()))
-        };
-        let units: HashMap<NodeAlias, String> =
-            next_start.nodes.iter().filter_map(alias_and_unit).collect();
-        let unit_of = |spec: &NodeSpec| {
-            let configured = || self.0.installation.units.unit_for(spec).map(str::to_owned);
-            units.get(&spec.alias).cloned().or_else(configured).unwrap_or_default()
-        };
+        let units = next_start.unit_names();
         let file_facts =
             self.probe_files(&local, &topology, &responses, &settings, depth, next_start).await;
 
@@ -174,11 +160,7 @@ impl Prober {
         problems.extend(self.0.pool.credentials().problems());
         problems.extend(missing_rights);
         problems.extend(licence.problems);
-        problems.extend(topology.unclaimed_processes.iter().map(unclaimed_process_problem));
-        problems.extend(moved::problems(&self.0.installation, &local.moved));
-        if topology.local_nodes.is_empty() && local.moved.is_empty() {
-            problems.push(no_local_nodes_problem(&self.0.installation.server_dir));
-        }
+        problems.extend(self.placement_problems(&local, &topology));
         problems.extend(file_facts.problems);
         let config = self.0.host_cache.state().next_config.clone();
         problems.extend(config.missing_plugins);
@@ -195,7 +177,7 @@ impl Prober {
                 ready: response.ready,
                 leader: response.leader,
                 start_marker,
-                unit: unit_of(spec),
+                unit: self.unit_name(spec, &units),
                 lan_cluster: node::lan_cluster(&settings, spec),
                 last_words: exit_error,
                 clean_exit: self.0.exits.clean_exit(&spec.alias),
@@ -251,6 +233,29 @@ impl Prober {
             workload: None,
         };
 
+        self.with_workload(facts, is_full).await
+    }
+
+    /// Reports processes that are no configured node, nodes that run from another directory, and a
+    /// host without nodes.
+    fn placement_problems(&self, local: &LocalFacts, topology: &Topology) -> Vec<Problem> {
+        let mut problems: Vec<Problem> =
+            topology.unclaimed_processes.iter().map(unclaimed_process_problem).collect();
+        problems.extend(moved::problems(&self.0.installation, &local.moved));
+        if topology.local_nodes.is_empty() && local.moved.is_empty() {
+            problems.push(no_local_nodes_problem(&self.0.installation.server_dir));
+        }
+        problems
+    }
+
+    /// The systemd unit that was `found` for a node, or else the configured one; empty if none.
+    fn unit_name(&self, spec: &NodeSpec, found: &HashMap<NodeAlias, String>) -> String {
+        let configured = || self.0.installation.units.unit_for(spec).map(str::to_owned);
+        found.get(&spec.alias).cloned().or_else(configured).unwrap_or_default()
+    }
+
+    /// Probes the workload of the nodes in `facts`, and adds it.
+    async fn with_workload(&self, facts: HostFacts, is_full: bool) -> HostFacts {
         let workload = self.probe_workload(&facts, is_full).await;
         if workload.jobs.iter().any(|job| job.is_minute_ending(wall_ms())) {
             // After its scheduled minute, a job delays the stop only if it is listed as a running
@@ -553,6 +558,24 @@ impl Prober {
 }
 
 impl Inner {
+    /// Returns each node's start marker and exit error, and updates the exit watcher.
+    fn observe_logs(
+        &self,
+        local: &LocalFacts,
+        local_nodes: &[NodeSpec],
+        responses: &[NodeResponse],
+    ) -> Vec<(Option<Observed<bool>>, String)> {
+        let read_log =
+            |spec: &NodeSpec| (self.start_marker(local, spec), self.exit_error(local, spec));
+        let logs = local_nodes.iter().map(read_log).collect();
+        for (spec, response) in local_nodes.iter().zip(responses) {
+            let process = local.process_state(spec);
+            let log = self.log_path(local, spec);
+            self.exits.observe(&spec.alias, process, response.answered, &log);
+        }
+        logs
+    }
+
     /// Reads logs, volumes, packages, backup parts and plugins. Only a full probe checks what
     /// blocks the nodes' next start; a cheap probe reports the cached findings.
     fn probe_files_blocking(
@@ -564,18 +587,7 @@ impl Inner {
         depth: &ProbeDepth,
         next_start: &NextStart,
     ) -> FileSystemFacts {
-        let read_log =
-            |spec: &NodeSpec| (self.start_marker(local, spec), self.exit_error(local, spec));
-        let logs = local_nodes.iter().map(read_log).collect();
-        for (spec, response) in local_nodes.iter().zip(responses) {
-            self.exits.observe(
-                &spec.alias,
-                local.process_state(spec),
-                response.answered,
-                &self.log_path(local, spec),
-            );
-        }
-
+        let logs = self.observe_logs(local, local_nodes, responses);
         let installed = self.installed_version(local, local_nodes, responses);
         // After a hotfix of the executable, the oldest node tells which package the other files are
         // from.
@@ -604,18 +616,10 @@ impl Inner {
         let parts = self.cached_backup_parts(settings, full);
         if full {
             let sources: Vec<BackupSource> = parts.iter().map(|(part, _)| part.clone()).collect();
-            let checks::StartFindings { sure: mut blockers, perhaps: possible_blockers } =
-                checks::find_blockers(
-                    &self.installation,
-                    &sources,
-                    &next_start.nodes,
-                    &next_start.start_checks,
-                );
-            blockers.extend(checks::check_agent_present(local_nodes, &next_start.nodes));
+            let findings = next_start.find_blockers(&self.installation, &sources, local_nodes);
+            let mut blockers = findings.sure;
             blockers.extend(init_script::local_edits(&self.installation, &installed, package));
-            let mut notes = checks::find_warnings(&self.installation, &sources, &next_start.nodes);
-            notes.extend(possible_blockers);
-            notes.extend(next_start.dependent_units.iter().cloned());
+            let mut notes = next_start.find_notes(&self.installation, &sources, findings.perhaps);
             if can_read_backups {
                 notes.extend(environment::exposed_backups(&self.installation));
             }
@@ -866,15 +870,7 @@ impl Prober {
         let mut checks = run_blocking(move || {
             let parts = node::list_backup_parts(&inner.installation, &settings);
             let parts: Vec<BackupSource> = parts.into_iter().map(|(part, _)| part).collect();
-            let findings = checks::find_blockers(
-                &inner.installation,
-                &parts,
-                &next_start.nodes,
-                &next_start.start_checks,
-            );
-            let mut blockers = findings.sure;
-            blockers.extend(checks::check_agent_present(&local_nodes, &next_start.nodes));
-            blockers
+            next_start.find_blockers(&inner.installation, &parts, &local_nodes).sure
         })
         .await;
 

@@ -36,31 +36,36 @@ pub(super) fn shadowing_scripts(
     installation: &Installation,
     nodes: &[NodeSettings],
 ) -> Vec<Problem> {
-    let mut scripts: BTreeMap<PathBuf, String> = BTreeMap::new();
+    // Each file, with the setting that names it, if one does.
+    let mut scripts: BTreeMap<PathBuf, Option<String>> = BTreeMap::new();
     for node in nodes {
         if let Some(file) = custom_init_file(installation, node) {
             let setting =
                 format!("`init` of `{}` names this file, and so ", node.source.spec.alias);
-            scripts.entry(file).or_insert(setting);
+            scripts.entry(file).or_insert(Some(setting));
         }
     }
 
     let homes = nodes.iter().map(|node| &node.source.home);
     for folder in homes.chain([&installation.work_dir]) {
-        scripts.extend(
-            foreign_script_path(installation, &folder.join(NAME)).map(|copy| (copy, String::new())),
-        );
+        scripts
+            .extend(foreign_script_path(installation, &folder.join(NAME)).map(|copy| (copy, None)));
     }
 
-    let to_problem = |(file, cause): (PathBuf, String)| Problem {
+    scripts.into_iter().map(|(file, cause)| shadowing_problem(&file, cause.as_deref())).collect()
+}
+
+/// `cause` describes the setting that names `file`. Without one, it is run because of its place.
+fn shadowing_problem(file: &Path, cause: Option<&str>) -> Problem {
+    Problem {
         code: Code::InitScriptHidden,
         subject: file.display().to_string(),
         detail: format!(
             "{cause}DolphinDB runs it instead of the `{NAME}` that the package brings: {}",
-            if cause.is_empty() { "move it away" } else { "remove that setting" }
+            if cause.is_none() { "move it away" } else { "remove that setting" },
+            cause = cause.unwrap_or_default()
         ),
-    };
-    scripts.into_iter().map(to_problem).collect()
+    }
 }
 
 /// Returns the file that a node runs first, if its configuration names one that no package
@@ -156,53 +161,80 @@ pub(crate) struct StartupScripts {
     pub(super) preload: Vec<String>,
 }
 
+/// A script's file, and the home directory of the node that runs it.
+struct NodeScript<'a> {
+    home: Option<&'a Path>,
+    file: PathBuf,
+}
+
+impl<'a> NodeScript<'a> {
+    /// A relative name is searched in the home directory, the work directory and next to the
+    /// executable; only the first match is run.
+    fn find(installation: &Installation, home: Option<&'a Path>, name: &str) -> Option<Self> {
+        let folders = [home, Some(&*installation.work_dir), Some(&*installation.server_dir)];
+        let mut paths = folders.into_iter().flatten().map(|folder| folder.join(name));
+        let file = paths.find(|path| path.is_file())?;
+        Some(Self { home, file })
+    }
+}
+
+/// Finds the scripts that DolphinDB itself runs at a start; the default ones if `nodes` is empty.
+fn entry_scripts<'a>(
+    installation: &Installation,
+    nodes: &'a [NodeSettings],
+) -> Vec<NodeScript<'a>> {
+    if nodes.is_empty() {
+        let default_names = ["startup.dos", "postStart.dos"].into_iter();
+        return default_names
+            .filter_map(|name| NodeScript::find(installation, None, name))
+            .collect();
+    }
+
+    let mut scripts = Vec::new();
+    for node in nodes {
+        let home = Some(node.source.home.as_path());
+        for key in ["startup", "postStart"] {
+            let name = node.get(key).unwrap_or_else(|| format!("{key}.dos"));
+            scripts.extend(NodeScript::find(installation, home, &name));
+        }
+        // Only a custom `init` script counts: the upgrade replaces the default one.
+        scripts.extend(custom_init_file(installation, node).map(|file| NodeScript { home, file }));
+    }
+    scripts
+}
+
+/// Returns the joined text of the scripts and of all that they include, without comments.
+fn read_with_includes(installation: &Installation, mut unread: Vec<NodeScript<'_>>) -> String {
+    let mut texts: BTreeMap<PathBuf, String> = BTreeMap::new();
+    let mut visited = BTreeSet::new();
+    while let Some(NodeScript { home, file }) = unread.pop() {
+        // Nodes share most scripts, and two scripts may include each other.
+        let is_first_visit = visited.insert((home, file.clone()));
+        if !is_first_visit {
+            continue;
+        }
+        let text = texts.entry(file).or_insert_with_key(|file| {
+            let contents = files::read_text(file, TEXT_MAX).ok().flatten().unwrap_or_default();
+            strip_comments(&contents.text)
+        });
+        unread.extend(
+            included_scripts(text).filter_map(|name| NodeScript::find(installation, home, name)),
+        );
+    }
+    texts.into_values().collect()
+}
+
 impl StartupScripts {
     /// Reads the nodes' startup scripts and the scripts that those include.
     /// Blocks for a few small files.
     pub(crate) fn read(installation: &Installation, nodes: &[NodeSettings]) -> Self {
-        // A relative name is searched in the home directory, the work directory and next to the
-        // executable; only the first match is run.
-        let find_script = |home: Option<&Path>, name: &str| {
-            let folders = [home, Some(&*installation.work_dir), Some(&*installation.server_dir)];
-            let mut paths = folders.into_iter().flatten().map(|folder| folder.join(name));
-            paths.find(|path| path.is_file())
-        };
-
-        // The scripts still to read, each with the home directory of the node that runs it.
-        let mut files: Vec<(Option<&Path>, PathBuf)> = Vec::new();
+        let text = read_with_includes(installation, entry_scripts(installation, nodes));
         let mut preload: Vec<String> = Vec::new();
-        if nodes.is_empty() {
-            let default_names = ["startup.dos", "postStart.dos"].into_iter();
-            files.extend(default_names.filter_map(|name| Some((None, find_script(None, name)?))));
-        }
         for node in nodes {
-            let home = Some(node.source.home.as_path());
-            for key in ["startup", "postStart"] {
-                let name = node.get(key).unwrap_or_else(|| format!("{key}.dos"));
-                files.extend(find_script(home, &name).map(|file| (home, file)));
-            }
-            // Only a custom `init` script counts: the upgrade replaces the default one.
-            files.extend(custom_init_file(installation, node).map(|file| (home, file)));
             let modules = node.get("preloadModules").unwrap_or_default();
             preload.extend(modules.split(',').map(|module| module.trim().to_ascii_lowercase()));
         }
-
-        let mut texts: BTreeMap<PathBuf, String> = BTreeMap::new();
-        let mut visited = BTreeSet::new();
-        while let Some((home, file)) = files.pop() {
-            // Nodes share most scripts, and two scripts may include each other.
-            if !visited.insert((home, file.clone())) {
-                continue;
-            }
-            let text = texts.entry(file).or_insert_with_key(|file| {
-                let contents = files::read_text(file, TEXT_MAX).ok().flatten().unwrap_or_default();
-                strip_comments(&contents.text)
-            });
-            files.extend(
-                included_scripts(text).filter_map(|name| Some((home, find_script(home, name)?))),
-            );
-        }
-        Self { text: texts.into_values().collect(), preload }
+        Self { text, preload }
     }
 
     /// Whether an object is recreated on start: a preloaded plugin, or an object that the scripts

@@ -86,11 +86,22 @@ impl Prober {
             return licence.clone();
         }
 
-        let mut running: Vec<&NodeSpec> = topology
+        let running: Vec<&NodeSpec> = topology
             .local_nodes
             .iter()
             .filter(|spec| local.processes.for_node(spec).is_some())
             .collect();
+        let licence = self.query_first_licence(running, topology).await;
+        self.0.host_cache.state().licence = Some((Instant::now(), licence.clone()));
+        licence
+    }
+
+    /// Asks the `running` nodes in turn, until one reports the licence or the time is up.
+    async fn query_first_licence(
+        &self,
+        mut running: Vec<&NodeSpec>,
+        topology: &Topology,
+    ) -> Licence {
         let settings = self.0.host_cache.state().settings.clone();
         // A node that has not even reported its settings may hang.
         let is_silent = |spec: &NodeSpec| {
@@ -99,50 +110,47 @@ impl Prober {
         };
         running.sort_by_key(|spec| (spec.role == NodeRole::DdbAgent, is_silent(spec)));
 
-        // Returns a node's settings only if the node uses a licence server.
-        let server_settings = |spec: &NodeSpec| {
-            let (_, settings) = settings.get(spec.alias.as_str())?;
-            let value = settings.get("useLicenseServer")?.to_ascii_lowercase();
-            matches!(value.as_str(), "1" | "true").then_some(settings)
-        };
         let file = self.0.installation.licence_path();
-        let why = "no node of this host runs that could tell it";
-        let mut licence = Licence { facts: Observed::Unknown(why.to_owned()), problems: vec![] };
+        let mut last_error = "no node of this host runs that could tell it".to_owned();
         let deadline = Instant::now() + PROBE_TIME_LIMIT;
         for spec in running {
             if Instant::now() >= deadline {
                 break;
             }
-
-            let call = CallOptions::urgent(self.0.options.probe);
-            let server = server_settings(spec);
-            let uses_file = server.is_none() && file_exists(file.clone()).await;
-            let existing_file = uses_file.then_some(file.as_path());
-            let response = match query_licence(&self.0.pool, spec, existing_file, &call).await {
-                Ok(response) => response,
-                Err(why) => {
-                    licence.facts = Observed::Unknown(why);
-                    continue;
-                }
-            };
-
-            licence.facts = Observed::Known(parse_licence(&response));
-            let problem = match (server, existing_file) {
-                (Some(settings), _) => check_licence_server(spec, settings, &file).await,
-                (None, Some(file)) => {
-                    let is_data_node = |spec: &&NodeSpec| spec.role == NodeRole::DataNode;
-                    let data_nodes = topology.nodes.iter().filter(is_data_node).count();
-                    let data_nodes = u64::try_from(data_nodes).unwrap_or(u64::MAX);
-                    self.check_licence_limits(spec, file, &response, data_nodes, &call).await
-                }
-                (None, None) => Some(missing_file_problem(spec, &file)),
-            };
-            licence.problems = problem.into_iter().collect();
-            break;
+            let node_settings = settings.get(spec.alias.as_str()).map(|(_, cached)| cached);
+            match self.query_and_check_licence(spec, node_settings, &file, topology).await {
+                Ok(licence) => return licence,
+                Err(why) => last_error = why,
+            }
         }
+        Licence { facts: Observed::Unknown(last_error), problems: vec![] }
+    }
 
-        self.0.host_cache.state().licence = Some((Instant::now(), licence.clone()));
-        licence
+    /// Queries one node's licence, and checks the server or `file` that its next start needs.
+    async fn query_and_check_licence(
+        &self,
+        spec: &NodeSpec,
+        settings: Option<&NodeSettings>,
+        file: &Path,
+        topology: &Topology,
+    ) -> Result<Licence, String> {
+        let call = CallOptions::urgent(self.0.options.probe);
+        let server_settings = settings.filter(|settings| uses_licence_server(settings));
+        let uses_file = server_settings.is_none() && file_exists(file.to_path_buf()).await;
+        let response = query_licence(&self.0.pool, spec, uses_file.then_some(file), &call).await?;
+        let facts = Observed::Known(parse_licence(&response));
+
+        let problem = if let Some(settings) = server_settings {
+            check_licence_server(spec, settings, file).await
+        } else if uses_file {
+            let is_data_node = |spec: &&NodeSpec| spec.role == NodeRole::DataNode;
+            let data_nodes = topology.nodes.iter().filter(is_data_node).count();
+            let data_nodes = u64::try_from(data_nodes).unwrap_or(u64::MAX);
+            self.check_licence_limits(spec, file, &response, data_nodes, &call).await
+        } else {
+            Some(missing_file_problem(spec, file))
+        };
+        Ok(Licence { facts, problems: problem.into_iter().collect() })
     }
 
     /// Reports a licence file that allows less than the licence in the node's memory. If the node
@@ -179,6 +187,12 @@ impl Prober {
         let subject = file.display().to_string();
         (!lower_limits.is_empty()).then_some(Problem { code: Code::MayNotRestart, subject, detail })
     }
+}
+
+fn uses_licence_server(settings: &NodeSettings) -> bool {
+    settings
+        .get("useLicenseServer")
+        .is_some_and(|value| value == "1" || value.eq_ignore_ascii_case("true"))
 }
 
 /// Checks what a node that uses a licence server needs at its next start. Older versions name the
@@ -260,22 +274,8 @@ async fn query_licence(
     file: Option<&Path>,
     call: &CallOptions,
 ) -> Result<Dictionary, String> {
-    let from_file = match file.map(|file| file.display().to_string()) {
-        Some(file) => {
-            match pool.query(spec, &LICENSE_OF, &[Value::text(file.as_str())], call).await {
-                Ok(response) => Some(response),
-                // In this DolphinDB version, the function takes no file argument.
-                Err(QueryError::Call(error)) if is_argument_error(&error) => None,
-                Err(QueryError::Call(error)) if error.is_server() => {
-                    return Err(format!(
-                        "`{}` does not accept `{file}`, which it needs for its next start: {}",
-                        spec.alias,
-                        error_chain(&error)
-                    ));
-                }
-                Err(error) => return Err(error.describe()),
-            }
-        }
+    let from_file = match file {
+        Some(file) => query_licence_file(pool, spec, file, call).await?,
         None => None,
     };
 
@@ -285,6 +285,27 @@ async fn query_licence(
     };
     let licence = response.dictionary().cloned();
     licence.ok_or_else(|| format!("`{LICENSE}` answered no dictionary"))
+}
+
+/// Has a node read the licence in `file`. Returns `None` if, in the node's DolphinDB version, the
+/// function takes no file argument.
+async fn query_licence_file(
+    pool: &Pool,
+    spec: &NodeSpec,
+    file: &Path,
+    call: &CallOptions,
+) -> Result<Option<Value>, String> {
+    let file = file.display().to_string();
+    match pool.query(spec, &LICENSE_OF, &[Value::text(file.as_str())], call).await {
+        Ok(response) => Ok(Some(response)),
+        Err(QueryError::Call(error)) if is_argument_error(&error) => Ok(None),
+        Err(QueryError::Call(error)) if error.is_server() => Err(format!(
+            "`{}` does not accept `{file}`, which it needs for its next start: {}",
+            spec.alias,
+            error_chain(&error)
+        )),
+        Err(error) => Err(error.describe()),
+    }
 }
 
 /// Extracts the licence facts that a rollout needs.

@@ -19,6 +19,21 @@ use crate::{
 pub(super) const GROUP_KEYS: [(&str, &str); 2] =
     [("streaming", "streamingRaftGroups"), ("mvcc", "mvccTableRaftGroups")];
 
+/// Adds the Raft group settings that a node reported, unless `pairs` has them for any node.
+fn add_unlisted_groups(
+    pairs: &mut Vec<(String, String)>,
+    spec: &NodeSpec,
+    groups: Vec<(&str, String)>,
+) {
+    for (key, value) in groups {
+        let is_listed =
+            pairs.iter().any(|(name, existing)| name.ends_with(key) && *existing == value);
+        if !is_listed {
+            pairs.push((format!("{}.{key}", spec.alias), value));
+        }
+    }
+}
+
 impl Prober {
     /// Returns this host's `cluster.cfg` with every Raft group that a running node names.
     pub(super) async fn config_from_nodes(
@@ -38,27 +53,20 @@ impl Prober {
         let mut silent_hosts = BTreeSet::new();
         let mut has_response = false;
         for (spec, groups) in queries.await {
-            let error = match groups {
+            match groups {
                 Ok(groups) => {
                     has_response = true;
-                    for (key, value) in groups {
-                        let is_listed = pairs
-                            .iter()
-                            .any(|(name, existing)| name.ends_with(key) && *existing == value);
-                        if !is_listed {
-                            pairs.push((format!("{}.{key}", spec.alias), value));
-                        }
-                    }
-                    continue;
+                    add_unlisted_groups(&mut pairs, &spec, groups);
                 }
-                Err(error) => error,
-            };
-
-            silent_hosts.insert(spec.address.clone());
-            // One host may be down or starting: the other members name its groups.
-            let is_transient = error.call_error().is_some_and(|it: &Error| !it.is_unreadable());
-            if silent_hosts.len() > 1 || !is_transient {
-                return Err(format!("`{}`: {}", spec.alias, error.describe()));
+                Err(error) => {
+                    silent_hosts.insert(spec.address.clone());
+                    // One host may be down or starting: the other members name its groups.
+                    let is_transient =
+                        error.call_error().is_some_and(|it: &Error| !it.is_unreadable());
+                    if silent_hosts.len() > 1 || !is_transient {
+                        return Err(format!("`{}`: {}", spec.alias, error.describe()));
+                    }
+                }
             }
         }
 

@@ -597,28 +597,36 @@ impl Prober {
             return merged;
         }
 
+        match self.hidden_subscriptions(topology, &hiding_nodes, processes, startup, full).await {
+            Ok(subscriptions) => merged.objects.extend(subscriptions),
+            Err(why) => merged.gaps.extend(hiding_nodes.into_iter().map(|spec| MemoryGap {
+                node: spec.alias,
+                kind: ObjectKind::Subscription,
+                why: why.clone(),
+            })),
+        }
+        merged
+    }
+
+    /// Asks the publishers for the subscriptions of `hiding_nodes`, and caches them. Unless `full`
+    /// is set, the cache answers as long as those nodes have the same `processes`.
+    async fn hidden_subscriptions(
+        &self,
+        topology: &Topology,
+        hiding_nodes: &[NodeSpec],
+        processes: Vec<ProcessIdentity>,
+        startup: &StartupScripts,
+        full: bool,
+    ) -> Result<Vec<MemoryObject>, String> {
         let cached = self.0.host_cache.state().published.clone();
         if let Some((cached_processes, subscriptions)) = cached
             && !full
             && cached_processes == processes
         {
-            merged.objects.extend(subscriptions);
-            return merged;
+            return Ok(subscriptions);
         }
 
-        let topics = match self.query_publishers(topology, hiding_nodes.clone()).await {
-            Ok(topics) => topics,
-            Err(why) => {
-                let gap = |spec: NodeSpec| MemoryGap {
-                    node: spec.alias,
-                    kind: ObjectKind::Subscription,
-                    why: why.clone(),
-                };
-                merged.gaps.extend(hiding_nodes.into_iter().map(gap));
-                return merged;
-            }
-        };
-
+        let topics = self.query_publishers(topology, hiding_nodes.to_vec()).await?;
         let to_object = |(index, name): (usize, String)| {
             let node = hiding_nodes.get(index)?.alias.clone();
             let provided_for = startup.recreates("subscription", &name);
@@ -633,8 +641,7 @@ impl Prober {
 
         let subscriptions: Vec<MemoryObject> = topics.into_iter().filter_map(to_object).collect();
         self.0.host_cache.state().published = Some((processes, subscriptions.clone()));
-        merged.objects.extend(subscriptions);
-        merged
+        Ok(subscriptions)
     }
 
     /// Queries all possible publishers for the subscriptions of the nodes in `subscribers`. Each

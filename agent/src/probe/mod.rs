@@ -290,6 +290,21 @@ struct LocalFacts {
     moved: BTreeMap<NodeAlias, PathBuf>,
 }
 
+/// Returns the cached configuration, unless it is uncertain or its files or sites may have changed.
+fn reusable_config(
+    cached: Option<(ConfigStamp, SeenSites, Arc<DdbConfig>)>,
+    stamp: &ConfigStamp,
+    sites: &SeenSites,
+) -> Option<Arc<DdbConfig>> {
+    let is_stamp_stable = stamp
+        .iter()
+        .flatten()
+        .all(|(_, _, changed_at, _)| config_files::is_timestamp_stable(*changed_at));
+    let (cached_stamp, cached_sites, configured) = cached?;
+    let is_unchanged = is_stamp_stable && cached_stamp == *stamp && cached_sites == *sites;
+    (is_unchanged && configured.is_certain).then_some(configured)
+}
+
 impl LocalFacts {
     fn process_state(&self, spec: &NodeSpec) -> ProcessState {
         match self.moved.get(&spec.alias) {
@@ -513,40 +528,32 @@ impl Inner {
 
         // Files on an unresponsive volume hang, so the cache lock is not held here.
         let stamp = paths.stamp();
-        let is_settled = stamp
-            .iter()
-            .flatten()
-            .all(|(_, _, changed_at, _)| config_files::is_timestamp_stable(*changed_at));
-        let configured = match cached.filter(|_| is_settled) {
-            Some((cached_stamp, cached_sites, configured))
-                if cached_stamp == stamp && cached_sites == sites && configured.is_certain =>
-            {
-                configured
-            }
-            Some(_) | None => {
-                let mut configured = DdbConfig::load(&paths);
-                configured.reconcile_with_processes(&paths, &sites, &is_local_address);
-                Arc::new(configured)
-            }
-        };
-
+        let configured = reusable_config(cached, &stamp, &sites).unwrap_or_else(|| {
+            let mut configured = DdbConfig::load(&paths);
+            configured.reconcile_with_processes(&paths, &sites, &is_local_address);
+            Arc::new(configured)
+        });
         if processes.as_slice().iter().any(|process| process.site.is_none()) {
-            let live = || self.lock_cache().live_nodes.as_ref().map(|(_, nodes)| nodes.clone());
-            let nodes = configured.nodes.known().cloned().flatten().or_else(live);
-            let nodes = nodes.map(|nodes| nodes.nodes).unwrap_or_default();
-            let local_nodes = nodes.iter().filter(|spec| configured.is_local(&nodes, spec));
-            processes.resolve_aliases(&local_nodes.cloned().collect::<Vec<_>>());
+            processes.resolve_aliases(&self.known_local_nodes(&configured));
         }
 
-        let start =
+        let alias_and_start =
             |process: &NodeProcess| process.alias.clone().zip(started_ms(&process.identity));
-        let starts: Vec<_> = processes.as_slice().iter().filter_map(start).collect();
+        let alias_and_log = |process: &NodeProcess| process.alias.clone().zip(process.log.clone());
+        let starts: Vec<_> = processes.as_slice().iter().filter_map(alias_and_start).collect();
         let mut cache = self.lock_cache();
         cache.started_ms.extend(starts);
-        let log = |process: &NodeProcess| process.alias.clone().zip(process.log.clone());
-        cache.logs.extend(processes.as_slice().iter().filter_map(log));
+        cache.logs.extend(processes.as_slice().iter().filter_map(alias_and_log));
         cache.configured = Some((stamp, sites, Arc::clone(&configured)));
         LocalFacts { processes, configured, moved: BTreeMap::new() }
+    }
+
+    /// This host's nodes according to its files, or else to the cached list of a controller.
+    fn known_local_nodes(&self, configured: &DdbConfig) -> Vec<NodeSpec> {
+        let live_list = || self.lock_cache().live_nodes.as_ref().map(|(_, list)| list.clone());
+        let list = configured.nodes.known().cloned().flatten().or_else(live_list);
+        let all_nodes = list.map(|list| list.nodes).unwrap_or_default();
+        all_nodes.iter().filter(|spec| configured.is_local(&all_nodes, spec)).cloned().collect()
     }
 }
 

@@ -287,19 +287,7 @@ impl NodeSettings {
         };
         let (account, response) = response.map_err(|error| error.describe())?;
 
-        let dictionary = response.dictionary().ok_or("`getConfig` answered no dictionary")?;
-        let config: BTreeMap<String, String> = (0..dictionary.keys.len())
-            .filter_map(|index| {
-                let key = dictionary.keys.text_at(index)?.into_owned();
-                // Several paths may come as a vector.
-                let values = dictionary.values.value(index).and_then(Value::vector);
-                let text = match values.filter(|vector| vector.len() > 1) {
-                    Some(vector) => vector.to_strings().join(","),
-                    None => dictionary.values.text_at(index)?.into_owned(),
-                };
-                (!text.is_empty()).then_some((key, text))
-            })
-            .collect();
+        let config = parse_config(&response).ok_or("`getConfig` answered no dictionary")?;
         // With `enableConfigAccessControl`, a guest gets only the settings of the login page.
         if is_controller && account == Account::Guest && !config.contains_key("localSite") {
             return Err("it hides its settings from a guest".to_owned());
@@ -307,16 +295,19 @@ impl NodeSettings {
 
         // DolphinDB's agents are queried without a login, and a guest may not be allowed to call
         // `getHomeDir`.
-        let home = match GET_HOME_DIR.on.includes(spec.role) {
+        let home_response = match GET_HOME_DIR.on.includes(spec.role) {
             true => pool.query_as(spec, account, &GET_HOME_DIR, &[], call).await.ok(),
             false => None,
         };
-        let home = home.and_then(|value| value.to_text()).filter(|home| home.starts_with('/'));
-        let home = home.map(PathBuf::from).or_else(|| process.and_then(|p| p.home.clone()));
-        let home = home.ok_or("its home directory is unknown")?;
+        let reported_home =
+            home_response.and_then(|value| value.to_text()).filter(|home| home.starts_with('/'));
+        let process_home = process.and_then(|process| process.home.clone());
+        let home = reported_home
+            .map(PathBuf::from)
+            .or_else(|| process_home.clone())
+            .ok_or("its home directory is unknown")?;
 
         let reported_source = NodeSource { spec: spec.clone(), home, config };
-        let process_home = process.and_then(|process| process.home.clone());
         let source = run_blocking(move || homes::resolve_home(reported_source, process_home)).await;
         Ok(Self { source, running: true })
     }
@@ -360,6 +351,22 @@ pub(super) fn lan_cluster(nodes: &[NodeSettings], spec: &NodeSpec) -> Option<boo
 
 /// The sources of a backup, each with its reported form.
 pub(super) type BackupParts = Vec<(BackupSource, BackupPart)>;
+
+/// Returns the non-empty settings in a response of `getConfig`, or `None` if it is no dictionary.
+fn parse_config(response: &Value) -> Option<BTreeMap<String, String>> {
+    let dictionary = response.dictionary()?;
+    let settings = (0..dictionary.keys.len()).filter_map(|index| {
+        let key = dictionary.keys.text_at(index)?.into_owned();
+        // Several paths may come as a vector.
+        let values = dictionary.values.value(index).and_then(Value::vector);
+        let text = match values.filter(|vector| vector.len() > 1) {
+            Some(vector) => vector.to_strings().join(","),
+            None => dictionary.values.text_at(index)?.into_owned(),
+        };
+        (!text.is_empty()).then_some((key, text))
+    });
+    Some(settings.collect())
+}
 
 /// Lists the parts of a backup, as the backup step selects them. Optional parts that do not exist
 /// are omitted. Blocks for a few dozen path lookups.

@@ -159,16 +159,17 @@ fn compare_all(
             config.missing_plugins.extend(preloads::check(installation, source, lines));
         }
 
-        let lines =
-            if *is_reported { lines } else { Err("it does not report its settings".to_owned()) };
-        match (lines, file) {
-            (Ok(lines), Some(file)) => {
-                pending.extend(compare_file(source, identity, &file, &lines));
-            }
-            (Ok(lines), None) => pending.extend(compare(source, &lines, LIVE_CONFIG, &[])),
-            (Err(why), _) => {
-                config.uncompared.push(UncomparedNode { node: alias.clone(), role, why });
-            }
+        let uncompared = |why| UncomparedNode { node: alias.clone(), role, why };
+        if !*is_reported {
+            config.uncompared.push(uncompared("it does not report its settings".to_owned()));
+            continue;
+        }
+        match lines {
+            Ok(lines) => pending.extend(match file {
+                Some(file) => compare_file(source, identity, &file, &lines),
+                None => compare(source, &lines, LIVE_CONFIG, &[]),
+            }),
+            Err(why) => config.uncompared.push(uncompared(why)),
         }
     }
 

@@ -235,10 +235,13 @@ impl Prober {
         nodes: &[ClusterNode],
     ) -> Option<Observed<Vec<Pipeline>>> {
         let is_mode = |mode| has_setting(facts, "clusterReplicationMode", mode);
-        let function = match (is_mode("master"), is_mode("slave")) {
-            (true, _) => &GET_RECENT_SLAVE_REPLICATION_INFO,
-            (false, true) => &GET_SLAVE_REPLICATION_QUEUE_STATUS,
-            (false, false) => return None,
+        let is_master = is_mode("master");
+        let function = if is_master {
+            &GET_RECENT_SLAVE_REPLICATION_INFO
+        } else if is_mode("slave") {
+            &GET_SLAVE_REPLICATION_QUEUE_STATUS
+        } else {
+            return None;
         };
 
         let leader = facts.leader.known()?;
@@ -257,7 +260,7 @@ impl Prober {
                 && !function.exists_in(version)
             {
                 Err(format!("{version} has no `{function}`"))
-            } else if is_mode("master") {
+            } else if is_master {
                 self.sample_master(probe, spec).await
             } else {
                 self.sample_standby(probe, spec).await
@@ -265,7 +268,7 @@ impl Prober {
             match result {
                 // An empty list from a follower proves nothing, so ask the next controller.
                 Ok(pipelines) if spec.alias != *leader && pipelines.is_empty() => {}
-                Ok(pipelines) if pipelines.is_empty() && !is_mode("master") => {
+                Ok(pipelines) if pipelines.is_empty() && !is_master => {
                     let idle = Pipeline::new(PipelineId::FromMaster, PipelineHealth::Healthy);
                     return Some(Observed::Known(vec![idle]));
                 }
@@ -330,7 +333,7 @@ impl Prober {
                 && probe.up_nodes.contains(&node.spec.alias)
                 && node.version.known().is_some_and(|it| function.exists_in(it))
         };
-        let mut candidates = Vec::from_iter(nodes.iter().filter(can_list_graphs));
+        let candidates = Vec::from_iter(nodes.iter().filter(can_list_graphs));
         let oldest = candidates.iter().filter_map(|it| it.version.known()).min()?;
 
         let is_expected = probe.has_seen_graphs || has_setting(facts, ENABLE_ORCA, "true");
@@ -345,8 +348,24 @@ impl Prober {
         }
 
         probe.next_graph_query = Instant::now() + UNUSED_INTERVAL;
-        candidates.sort_by_key(|it| probe.failures.get(&it.spec.alias).copied());
         let attempts_max = if is_expected { ATTEMPTS_PER_VERSION } else { 1 };
+        match self.query_graphs_in_turn(probe, candidates, attempts_max).await? {
+            Ok(graphs) => Some(Observed::Known(graphs)),
+            // A server on which Orca is off refuses the call, so errors count only if it is in use.
+            Err(why) if is_expected || probe.has_seen_graphs => Some(Observed::Unknown(why)),
+            Err(_) => None,
+        }
+    }
+
+    /// Asks up to `attempts_max` candidates of each version, and records their failures in `probe`.
+    /// Returns the first answer, or else the first error; `None` if no node was asked.
+    async fn query_graphs_in_turn(
+        &self,
+        probe: &mut PipelineProbe,
+        mut candidates: Vec<&ClusterNode>,
+        attempts_max: usize,
+    ) -> Option<Result<Vec<Pipeline>, String>> {
+        candidates.sort_by_key(|it| probe.failures.get(&it.spec.alias).copied());
         let deadline = Instant::now() + ATTEMPTS_DEADLINE;
         let mut attempts = BTreeMap::new();
         let mut first_error = None;
@@ -360,13 +379,12 @@ impl Prober {
             let result = tokio::time::timeout(SAMPLE_TIMEOUT, self.query_graphs(probe, node)).await;
             match result.unwrap_or_else(|_| Err(format!("`{}` did not answer in time", node.alias)))
             {
-                Ok(graphs) => return Some(Observed::Known(graphs)),
+                Ok(graphs) => return Some(Ok(graphs)),
                 Err(why) => first_error = first_error.or(Some(why)),
             }
             probe.failures.insert(node.alias.clone(), Instant::now());
         }
-        // A server on which Orca is off refuses the call, so errors count only if Orca is in use.
-        first_error.filter(|_| is_expected || probe.has_seen_graphs).map(Observed::Unknown)
+        first_error.map(Err)
     }
 
     /// Lists the stream graphs with their health, and whether a restart would lose their state.
@@ -393,17 +411,8 @@ impl Prober {
                 }
 
                 let key = format!("{name} {:?} {:?}", cell("id"), cell("checkpointConfig"));
-                // Durability queries get only part of the time limit, so that the health of all
-                // graphs is still reported in time.
-                let cached = probe.durability.get(&key).copied();
-                let is_due = match cached {
-                    Some(Durability::Safe | Durability::Volatile) => false,
-                    Some(Durability::Unsaved) => started_at.elapsed() < SAMPLE_TIMEOUT / 3,
-                    None => started_at.elapsed() < SAMPLE_TIMEOUT * 2 / 3,
-                };
                 let durability =
-                    if is_due { self.query_durability(node, &name).await } else { cached };
-                probe.durability.extend(durability.map(|it| (key.clone(), it)));
+                    self.refresh_durability(probe, node, &name, &key, started_at).await;
 
                 graph.is_volatile = durability.is_some_and(|it| it != Durability::Safe);
                 graph.is_volatility_unknown = durability.is_none();
@@ -415,6 +424,31 @@ impl Prober {
 
         probe.durability.retain(|key, _| keys.contains(key));
         Ok(graphs)
+    }
+
+    /// Returns a graph's durability, which `probe` caches under `key`. Queries get only part of the
+    /// sample's time limit, so that the health of all graphs is still reported in time.
+    async fn refresh_durability(
+        &self,
+        probe: &mut PipelineProbe,
+        node: &NodeSpec,
+        name: &str,
+        key: &str,
+        sample_start: Instant,
+    ) -> Option<Durability> {
+        let cached = probe.durability.get(key).copied();
+        let is_due = match cached {
+            Some(Durability::Safe | Durability::Volatile) => false,
+            Some(Durability::Unsaved) => sample_start.elapsed() < SAMPLE_TIMEOUT / 3,
+            None => sample_start.elapsed() < SAMPLE_TIMEOUT * 2 / 3,
+        };
+        if !is_due {
+            return cached;
+        }
+
+        let durability = self.query_durability(node, name).await?;
+        probe.durability.insert(key.to_owned(), durability);
+        Some(durability)
     }
 
     /// Queries whether a graph's state survives a restart. Returns `None` if a query fails.

@@ -156,6 +156,49 @@ pub(super) fn leader_function(group: &RaftGroup) -> &'static str {
     }
 }
 
+/// A member's answer to who leads one of its groups.
+struct LeaderVote {
+    group_index: usize,
+    member: NodeAlias,
+    leader: Result<Option<NodeAlias>, IndexQueryError>,
+}
+
+fn most_named_leader(votes: &[&LeaderVote]) -> Option<NodeAlias> {
+    let mut counts: BTreeMap<&NodeAlias, usize> = BTreeMap::new();
+    for vote in votes {
+        if let Ok(Some(leader)) = &vote.leader {
+            *counts.entry(leader).or_default() += 1;
+        }
+    }
+    counts.into_iter().max_by_key(|(_, count)| *count).map(|(alias, _)| alias.clone())
+}
+
+/// What its members' votes tell about a group. Who lags is measured later.
+fn progress_from_votes(group: &RaftGroup, votes: &[&LeaderVote]) -> GroupProgress {
+    let refusal = votes.iter().find_map(|vote| match &vote.leader {
+        Err(IndexQueryError::Refused(why)) => Some(why.clone()),
+        Ok(_) | Err(IndexQueryError::Silent) => None,
+    });
+    let behind = match &refusal {
+        Some(why) => Observed::Unknown(why.clone()),
+        None if group.kind == RaftGroupKind::Mvcc => {
+            Observed::Unknown(MVCC_TELLS_NOTHING.to_owned())
+        }
+        None => Observed::Known(Vec::new()),
+    };
+    let named_leader = most_named_leader(votes);
+    let leader = match refusal {
+        Some(why) if named_leader.is_none() => Observed::Unknown(why),
+        Some(_) | None => Observed::Known(named_leader),
+    };
+    let apart = votes
+        .iter()
+        .filter(|vote| matches!(vote.leader, Ok(None) | Err(IndexQueryError::Silent)))
+        .map(|vote| vote.member.clone())
+        .collect();
+    GroupProgress { kind: group.kind.clone(), id: group.id.clone(), leader, behind, apart }
+}
+
 impl Prober {
     /// Adds the progress of the cluster's Raft groups to the facts.
     pub(super) async fn with_progress(&self, facts: ClusterFacts) -> ClusterFacts {
@@ -183,47 +226,16 @@ impl Prober {
             specs.map(move |spec| (index, group.clone(), (*spec).clone()))
         });
         let query = |prober: Self, (index, group, spec): (usize, RaftGroup, NodeSpec)| async move {
-            (index, spec.alias.clone(), prober.query_member_leader(&group, &spec).await)
+            let leader = prober.query_member_leader(&group, &spec).await;
+            LeaderVote { group_index: index, member: spec.alias, leader }
         };
-        let responses = self.fan_out(members.collect(), query).await;
+        let votes = self.fan_out(members.collect(), query).await;
 
         let mut progress = Vec::new();
         for (index, group) in groups.iter().enumerate() {
-            let responses: Vec<_> =
-                responses.iter().filter(|(group_index, ..)| *group_index == index).collect();
-            let mut votes: BTreeMap<&NodeAlias, usize> = BTreeMap::new();
-            for (_, _, vote) in &responses {
-                if let Ok(Some(leader)) = vote {
-                    *votes.entry(leader).or_default() += 1;
-                }
-            }
-            let leader =
-                votes.into_iter().max_by_key(|(_, count)| *count).map(|(alias, _)| alias.clone());
-
-            let refusal = responses.iter().find_map(|(_, _, vote)| match vote {
-                Err(IndexQueryError::Refused(why)) => Some(why.clone()),
-                Ok(_) | Err(IndexQueryError::Silent) => None,
-            });
-            let leaderless = responses
-                .iter()
-                .filter(|(.., vote)| matches!(vote, Ok(None) | Err(IndexQueryError::Silent)));
-
-            progress.push(GroupProgress {
-                kind: group.kind.clone(),
-                id: group.id.clone(),
-                behind: match &refusal {
-                    Some(why) => Observed::Unknown(why.clone()),
-                    None if group.kind == RaftGroupKind::Mvcc => {
-                        Observed::Unknown(MVCC_TELLS_NOTHING.to_owned())
-                    }
-                    None => Observed::Known(Vec::new()),
-                },
-                apart: leaderless.map(|(_, alias, _)| alias.clone()).collect(),
-                leader: match (leader, refusal) {
-                    (None, Some(why)) => Observed::Unknown(why),
-                    (leader, _) => Observed::Known(leader),
-                },
-            });
+            let group_votes: Vec<&LeaderVote> =
+                votes.iter().filter(|vote| vote.group_index == index).collect();
+            progress.push(progress_from_votes(group, &group_votes));
         }
         progress
     }
@@ -266,13 +278,16 @@ impl Prober {
         let comparable = progress.iter().filter(|entry| is_comparable(entry));
         let leaders: BTreeSet<&NodeAlias> =
             comparable.filter_map(|entry| entry.leader.known()?.as_ref()).collect();
-        let leaders = leaders.into_iter().filter_map(|alias| responsive.get(alias));
-        let leaders = leaders.map(|spec| (*spec).clone()).collect();
+        let leader_specs = leaders
+            .into_iter()
+            .filter_map(|alias| responsive.get(alias))
+            .map(|spec| (*spec).clone())
+            .collect();
         let query = |prober: Self, spec: NodeSpec| async move {
             (spec.alias.clone(), prober.indexes_by_group(&spec).await)
         };
         let leader_indexes: BTreeMap<NodeAlias, _> =
-            self.fan_out(leaders, query).await.into_iter().collect();
+            self.fan_out(leader_specs, query).await.into_iter().collect();
 
         let now = Instant::now();
         let mut pending: BTreeSet<NodeAlias> = BTreeSet::new();
@@ -292,21 +307,33 @@ impl Prober {
                 }
             };
 
-            let members = group.members.iter().filter(|alias| *alias != leader);
-            let members =
-                members.filter(|it| responsive.contains_key(it) && !entry.apart.contains(it));
-            let members: BTreeSet<NodeAlias> = members.cloned().collect();
+            let is_following = |alias: &&NodeAlias| {
+                *alias != leader && responsive.contains_key(alias) && !entry.apart.contains(alias)
+            };
+            let followers: BTreeSet<NodeAlias> =
+                group.members.iter().filter(is_following).cloned().collect();
             let key = (entry.kind.clone(), entry.id.clone());
             self.0
                 .lock_cache()
                 .groups
                 .entry(key)
                 .or_default()
-                .begin_round(leader, &members, &indexes, now);
-            pending.extend(members);
+                .begin_round(leader, &followers, &indexes, now);
+            pending.extend(followers);
         }
+        self.poll_followers(progress, pending, responsive, now).await;
+    }
 
-        // Query the followers that still lag again after each pause. The last round has no pause.
+    /// Queries the `pending` followers, and records their lag in `progress`. Those that may catch
+    /// up in a moment are queried again after each pause.
+    async fn poll_followers(
+        &self,
+        progress: &mut [GroupProgress],
+        mut pending: BTreeSet<NodeAlias>,
+        responsive: &BTreeMap<&NodeAlias, &NodeSpec>,
+        now: Instant,
+    ) {
+        // The last round has no pause.
         for pause in RETRY_PAUSES.iter().map(Some).chain([None]) {
             let specs = pending.iter().filter_map(|alias| responsive.get(alias));
             let specs = specs.map(|spec| (*spec).clone()).collect();

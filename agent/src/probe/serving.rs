@@ -117,26 +117,7 @@ impl Prober {
     /// for all running reads; in a rollout, waits only briefly for those of the new nodes.
     async fn collect_reads(&self, request: &ReadProbe, facts: &ClusterFacts) -> ReadFacts {
         let is_for_plan = request.rollout.is_none();
-        let completions: Vec<watch::Receiver<()>> = {
-            let mut probes = self.0.read_probes.lock();
-            let probes = probes.get_or_insert_with(|| ReadProbes {
-                request: request.clone(),
-                requested_at: Instant::now(),
-                table: Arc::default(),
-                nodes: BTreeMap::new(),
-            });
-            probes.requested_at = Instant::now();
-            if let Some(nodes) = facts.nodes.known() {
-                probes.sync_nodes(nodes);
-            }
-
-            self.start_due_reads(probes, true);
-            let should_wait =
-                |node: &&NodeProbe| is_for_plan || node.created_at.elapsed() < FIRST_WAIT;
-            let tasks = probes.nodes.values().filter(should_wait).flat_map(|node| &node.last_task);
-            tasks.map(|task| task.ended.clone()).collect()
-        };
-
+        let completions = self.start_new_reads(request, facts);
         let all_ended = async {
             for mut completion in completions {
                 completion.changed().await.ok();
@@ -155,6 +136,32 @@ impl Prober {
             }
         }
         reads
+    }
+
+    /// Renews the request, and starts test reads on newly seen nodes. Returns a receiver for each
+    /// read to wait for, which wakes when that read has ended.
+    fn start_new_reads(
+        &self,
+        request: &ReadProbe,
+        facts: &ClusterFacts,
+    ) -> Vec<watch::Receiver<()>> {
+        let mut probes = self.0.read_probes.lock();
+        let probes = probes.get_or_insert_with(|| ReadProbes {
+            request: request.clone(),
+            requested_at: Instant::now(),
+            table: Arc::default(),
+            nodes: BTreeMap::new(),
+        });
+        probes.requested_at = Instant::now();
+        if let Some(nodes) = facts.nodes.known() {
+            probes.sync_nodes(nodes);
+        }
+        self.start_due_reads(probes, true);
+
+        let is_for_plan = request.rollout.is_none();
+        let should_wait = |node: &&NodeProbe| is_for_plan || node.created_at.elapsed() < FIRST_WAIT;
+        let tasks = probes.nodes.values().filter(should_wait).flat_map(|node| &node.last_task);
+        tasks.map(|task| task.ended.clone()).collect()
     }
 
     /// Spawns a test read on each node that has had none. Unless `only_new` is set, also repeats

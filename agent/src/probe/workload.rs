@@ -152,51 +152,62 @@ fn topics_of(facts: &HostFacts, node: &NodeAlias) -> BTreeSet<String> {
     subscriptions.map(|it| it.name.clone()).collect()
 }
 
+/// What one node is asked in this probe.
+struct DueWorkloadQueries {
+    node: NodeSpec,
+    /// The subscriptions to sample, if a sample is due.
+    topics: Option<BTreeSet<String>>,
+    are_jobs_due: bool,
+}
+
 impl Prober {
     /// Reports the local nodes' subscriptions and scheduled jobs, and refreshes those that are due.
     /// Sends no query while the host is locked and one of these nodes is not ready.
     pub(super) async fn probe_workload(&self, facts: &HostFacts, full: bool) -> WorkloadFacts {
+        let due_queries = self.take_due_queries(facts, full);
+        let queries = self.fan_out(due_queries, |prober, due| async move {
+            if let Some(topics) = &due.topics {
+                prober.sample_subscriptions(&due.node, topics).await;
+            }
+            if due.are_jobs_due
+                && let Some(jobs) = prober.query_scheduled_jobs(&due.node).await
+                && let Some(workload) = prober.0.workloads.lock().get_mut(&due.node.alias)
+            {
+                workload.jobs = jobs;
+            }
+        });
+        queries.await;
+        self.cached_workload(facts)
+    }
+
+    /// Returns what to ask each ready node now, and schedules its next turn. Forgets the workload
+    /// of a node whose process has changed.
+    fn take_due_queries(&self, facts: &HostFacts, full: bool) -> Vec<DueWorkloadQueries> {
         let members = || facts.nodes.iter().filter(|node| node.spec.role != NodeRole::DdbAgent);
         let is_up = |node: &NodeFacts| node.ready == Observed::Known(true);
         let is_host_down = facts.standing.open_lock.is_some() && !members().all(is_up);
 
         let mut due_queries = Vec::new();
-        {
-            let mut workloads = self.0.workloads.lock();
-            workloads.retain(|alias, workload| {
-                members().any(|node| node.spec.alias == *alias && node.process == workload.process)
+        let mut workloads = self.0.workloads.lock();
+        workloads.retain(|alias, workload| {
+            members().any(|node| node.spec.alias == *alias && node.process == workload.process)
+        });
+        for node in members().filter(|node| is_up(node) && !is_host_down) {
+            let alias = &node.spec.alias;
+            let workload = workloads
+                .entry(alias.clone())
+                .or_insert_with(|| NodeWorkload::new(node.process.clone()));
+            let topics = topics_of(facts, alias);
+            let is_sample_due =
+                !topics.is_empty() && take_turn(&mut workload.next_sample, INTERVAL);
+            let are_jobs_due = take_turn(&mut workload.next_job_query, SLOW) || full;
+            due_queries.push(DueWorkloadQueries {
+                node: node.spec.clone(),
+                topics: is_sample_due.then_some(topics),
+                are_jobs_due,
             });
-            for node in members().filter(|node| is_up(node) && !is_host_down) {
-                let alias = &node.spec.alias;
-                let workload = workloads
-                    .entry(alias.clone())
-                    .or_insert_with(|| NodeWorkload::new(node.process.clone()));
-                let topics = topics_of(facts, alias);
-                let is_sample_due =
-                    !topics.is_empty() && take_turn(&mut workload.next_sample, INTERVAL);
-                let are_jobs_due = take_turn(&mut workload.next_job_query, SLOW) || full;
-                due_queries.push((
-                    node.spec.clone(),
-                    is_sample_due.then_some(topics),
-                    are_jobs_due,
-                ));
-            }
         }
-
-        let queries =
-            self.fan_out(due_queries, |prober, (spec, topics, are_jobs_due)| async move {
-                if let Some(topics) = topics {
-                    prober.sample_subscriptions(&spec, &topics).await;
-                }
-                if are_jobs_due
-                    && let Some(jobs) = prober.query_scheduled_jobs(&spec).await
-                    && let Some(workload) = prober.0.workloads.lock().get_mut(&spec.alias)
-                {
-                    workload.jobs = jobs;
-                }
-            });
-        queries.await;
-        self.cached_workload(facts)
+        due_queries
     }
 
     async fn sample_subscriptions(&self, spec: &NodeSpec, topics: &BTreeSet<String>) {

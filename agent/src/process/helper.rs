@@ -88,6 +88,34 @@ pub struct Helper {
     pub patience: Duration,
 }
 
+/// Reads a supervisor's `stdout` into `output` and its `stderr` into `status`, until both close.
+async fn read_until_closed(
+    stdout: &mut tokio::process::ChildStdout,
+    stderr: &mut tokio::process::ChildStderr,
+    output: &mut TruncatedOutput,
+    status: &mut Vec<u8>,
+) -> std::io::Result<()> {
+    let mut out_buffer = vec![0; 8192];
+    let mut err_buffer = vec![0; 1024];
+    let (mut out_open, mut err_open) = (true, true);
+    while out_open || err_open {
+        tokio::select! {
+            count = stdout.read(&mut out_buffer), if out_open => {
+                let count = count?;
+                out_open = count > 0;
+                output.push(out_buffer.get(..count).unwrap_or_default());
+            }
+            count = stderr.read(&mut err_buffer), if err_open => {
+                let count = count?;
+                err_open = count > 0;
+                status.extend_from_slice(err_buffer.get(..count).unwrap_or_default());
+                status.truncate(4096);
+            }
+        }
+    }
+    Ok(())
+}
+
 impl Helper {
     pub fn new(launcher: Launcher, scope: Scope) -> Self {
         Self { launcher, scope, patience: Duration::ZERO }
@@ -140,49 +168,29 @@ impl Helper {
         let mut captured_output = TruncatedOutput::default();
         let mut status = Vec::new();
         let read_until_exit = async {
-            let mut out_buffer = vec![0; 8192];
-            let mut err_buffer = vec![0; 1024];
-            let (mut out_open, mut err_open) = (true, true);
-            while out_open || err_open {
-                tokio::select! {
-                    count = stdout.read(&mut out_buffer), if out_open => {
-                        let count = count?;
-                        out_open = count > 0;
-                        captured_output.push(out_buffer.get(..count).unwrap_or_default());
-                    }
-                    count = stderr.read(&mut err_buffer), if err_open => {
-                        let count = count?;
-                        err_open = count > 0;
-                        status.extend_from_slice(err_buffer.get(..count).unwrap_or_default());
-                        status.truncate(4096);
-                    }
-                }
-            }
+            read_until_closed(&mut stdout, &mut stderr, &mut captured_output, &mut status).await?;
             child.wait().await
         };
         let result = tokio::time::timeout_at(deadline, read_until_exit).await;
         // The supervisor kills everything when this pipe closes, if it has not done so already.
         drop(keepalive);
 
-        match result {
-            Ok(exit) => {
-                exit.map_err(run_error)?;
-                let status = String::from_utf8_lossy(&status).trim().to_owned();
-                let output = captured_output.text();
-                let is_exit_status = status.starts_with("exit ") || status.starts_with("signal ");
-                if is_exit_status {
-                    return Ok(HelperOutcome { status, output });
-                }
-                Err(Error::Failed { program: name.clone(), status, output })
-            }
-            Err(_) => {
-                // The caller's sweep kills the supervisor if it does not exit on its own.
-                drop(tokio::time::timeout(SWEEP_TIMEOUT, child.wait()).await);
-                let limit_ms = millis(timeout);
-                let output = one_line_tail(&captured_output.text());
-                Err(Error::Timeout { program: name.clone(), limit_ms, output })
-            }
+        let Ok(exit) = result else {
+            // The caller's sweep kills the supervisor if it does not exit on its own.
+            drop(tokio::time::timeout(SWEEP_TIMEOUT, child.wait()).await);
+            let limit_ms = millis(timeout);
+            let output = one_line_tail(&captured_output.text());
+            return Err(Error::Timeout { program: name, limit_ms, output });
+        };
+        exit.map_err(run_error)?;
+
+        let status = String::from_utf8_lossy(&status).trim().to_owned();
+        let output = captured_output.text();
+        let is_exit_status = status.starts_with("exit ") || status.starts_with("signal ");
+        if is_exit_status {
+            return Ok(HelperOutcome { status, output });
         }
+        Err(Error::Failed { program: name, status, output })
     }
 
     /// Kills every process that helpers of this scope have left, in this or an earlier run of the

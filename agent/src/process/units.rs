@@ -355,25 +355,16 @@ impl Systemctl {
             && let Some(unit) = queue.get(index).cloned()
         {
             let text = self.call(&["show", DEPS_QUERY, "--", &unit]).await?;
-            let mut lines = text.lines().filter_map(|line| line.split_once('='));
-            let is_active = lines.clone().any(|line| line == ("ActiveState", "active"));
-            if index < units.len() {
+            let is_active = shown_values(&text, "ActiveState").any(|state| state == "active");
+            let is_root = index < units.len();
+            if is_root {
                 // Use the full id: people omit `.service`.
-                root_ids.extend(
-                    lines.clone().find(|(key, _)| *key == "Id").map(|(_, id)| id.to_owned()),
-                );
+                root_ids.extend(shown_values(&text, "Id").next().map(str::to_owned));
             } else if is_active && !root_ids.contains(&unit) {
                 dependents.push(unit);
             }
 
-            // After `Id` and `ActiveState`, each queried property lists dependent units.
-            let is_dependency =
-                |key: &str| DEPS_QUERY.split(',').skip(2).any(|property| property == key);
-            for dependent in lines
-                .by_ref()
-                .filter(|(key, _)| is_dependency(key))
-                .flat_map(|(_, names)| unit_names(names))
-            {
+            for dependent in parse_dependents(&text) {
                 if !queue.contains(&dependent) {
                     queue.push(dependent);
                 }
@@ -511,11 +502,39 @@ impl Systemctl {
     }
 }
 
+/// The values of the property `name` in the output of `systemctl show`.
+fn shown_values<'a>(text: &'a str, name: &'static str) -> impl Iterator<Item = &'a str> {
+    text.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix('='))
+}
+
+/// Lists the dependent units in the response to `DEPS_QUERY`.
+fn parse_dependents(text: &str) -> Vec<String> {
+    // After `Id` and `ActiveState`, each queried property lists dependent units.
+    let lists_dependents =
+        |key: &str| DEPS_QUERY.split(',').skip(2).any(|property| property == key);
+    text.lines()
+        .filter_map(|line| line.split_once('='))
+        .filter(|(key, _)| lists_dependents(key))
+        .flat_map(|(_, names)| unit_names(names))
+        .collect()
+}
+
+/// Returns the command's words in a value like `{ path=… ; argv[]=COMMAND ARGUMENTS ; … }`.
+fn parse_exec_start(text: &str) -> Vec<String> {
+    let Some((_, rest)) = text.split_once("argv[]=") else { return Vec::new() };
+    let command = rest.split(" ;").next().unwrap_or(rest);
+    command.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Returns the path without systemd's prefixes, if it is absolute.
+fn parse_working_directory(text: &str) -> Option<PathBuf> {
+    let folder = PathBuf::from(text.trim_start_matches(['!', '-']));
+    folder.is_absolute().then_some(folder)
+}
+
 /// Parses the `Name=value` lines of `systemctl show`.
 fn parse_definition(text: &str) -> UnitDefinition {
-    let values = |name: &'static str| {
-        text.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix('='))
-    };
+    let values = |name: &'static str| shown_values(text, name);
     let value = |name| values(name).next().map(str::trim).filter(|value| !value.is_empty());
     if value("LoadState") == Some("masked") {
         // Systemd knows nothing of a masked unit's own file.
@@ -526,9 +545,6 @@ fn parse_definition(text: &str) -> UnitDefinition {
         let words = values(name).flat_map(str::split_ascii_whitespace);
         words.filter(|word| word.starts_with('/')).map(PathBuf::from)
     };
-    // The value looks like `{ path=… ; argv[]=COMMAND ARGUMENTS ; … }`.
-    let command = value("ExecStart").and_then(|text| text.split_once("argv[]="));
-    let command = command.map(|(_, rest)| rest.split(" ;").next().unwrap_or(rest));
     // An environment with quotes or escapes cannot be split at spaces, so it is ignored.
     let environment = value("Environment").filter(|text| !text.contains(['"', '\'', '\\']));
     let variables = environment.into_iter().flat_map(str::split_ascii_whitespace);
@@ -539,10 +555,8 @@ fn parse_definition(text: &str) -> UnitDefinition {
         name: String::new(),
         files: unit_files.chain(environment_files.iter().cloned()).collect(),
         is_outdated: value("NeedDaemonReload") == Some("yes"),
-        command: command.into_iter().flat_map(str::split_whitespace).map(str::to_owned).collect(),
-        folder: value("WorkingDirectory")
-            .map(|text| text.trim_start_matches(['!', '-']))
-            .and_then(|text| Some(PathBuf::from(text)).filter(|folder| folder.is_absolute())),
+        command: value("ExecStart").map(parse_exec_start).unwrap_or_default(),
+        folder: value("WorkingDirectory").and_then(parse_working_directory),
         user: value("User").map(str::to_owned),
         environment_files,
         environment: variables

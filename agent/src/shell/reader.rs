@@ -338,10 +338,33 @@ impl ShellParser {
 }
 
 impl ShellParser {
+    /// Parses the rest of `&&`, or of the `&` that sends a command to the background.
+    fn parse_ampersand(&mut self) {
+        let is_and = self.consume_if('&');
+        self.end_command(false);
+        if is_and {
+            self.current_frame().connector = Connector::And;
+        } else if let Some(last) = self.script.commands.last_mut() {
+            last.flow.is_background = true;
+        }
+    }
+
+    /// Parses the rest of `||`, or of a pipe.
+    fn parse_vertical_bar(&mut self) {
+        let is_or = self.consume_if('|');
+        if !is_or {
+            // `|&` is a pipe too.
+            self.consume_if('&');
+        }
+        self.end_command(!is_or);
+        self.current_frame().connector = if is_or { Connector::Or } else { Connector::Pipe };
+    }
+
+    /// Parses what `letter` begins outside of quotes.
     fn parse_unquoted(&mut self, letter: char) {
-        let in_list = self.current_frame().in_array;
+        let in_array = self.current_frame().in_array;
         match letter {
-            ' ' | '\t' | '\r' | '\n' if in_list => self.push_char(' '),
+            ' ' | '\t' | '\r' | '\n' if in_array => self.push_char(' '),
             ' ' | '\t' | '\r' => self.end_word(),
             '\n' => {
                 self.end_command(false);
@@ -363,25 +386,8 @@ impl ShellParser {
             '`' => self.parse_backquote(),
             ';' => self.end_command(false),
             '&' if self.peek() == Some('>') => self.end_word(),
-            '&' => {
-                let is_and = self.consume_if('&');
-                self.end_command(false);
-                if is_and {
-                    self.current_frame().connector = Connector::And;
-                } else if let Some(last) = self.script.commands.last_mut() {
-                    last.flow.is_background = true;
-                }
-            }
-            '|' => {
-                let is_or = self.consume_if('|');
-                if !is_or {
-                    // `|&` is a pipe too.
-                    self.consume_if('&');
-                }
-                self.end_command(!is_or);
-                self.current_frame().connector =
-                    if is_or { Connector::Or } else { Connector::Pipe };
-            }
+            '&' => self.parse_ampersand(),
+            '|' => self.parse_vertical_bar(),
             '<' | '>' => self.parse_redirection(letter),
             '(' => self.parse_open_paren(),
             ')' => self.parse_close_paren(),

@@ -25,46 +25,17 @@ impl HostStep for GuardStep {
         ensure_not_newer(host, ctx).await?;
         let host = host.clone();
         let is_forward_only = is_forward_only(ctx).await?;
-        // Yields `None` if an earlier attempt left the host down, and nothing runs on it.
-        let precheck = ctx.run_blocking(move |ctx| {
-            if ctx.nodes_left_down().is_some() && installation_processes(ctx)?.is_empty() {
-                return Ok(None);
-            }
-            match installation_interlock(ctx).state() {
-                // Nodes run again although the stop and the backup are done. Fail, so that the undo
-                // verifies what runs.
-                InterlockState::Off if ctx.nodes_left_down().is_some() && is_backed_up(ctx)? => {
-                    let message = "somebody has started nodes of this host in the middle of an \
-                                   upgrade. Grayfin first starts all of them with the old \
-                                   version; retry when they run";
-                    Err(StepError::new(Code::ProcessAppeared, message))
+        let is_left_down = ctx
+            .run_blocking(move |ctx| {
+                let is_left_down =
+                    ctx.nodes_left_down().is_some() && installation_processes(ctx)?.is_empty();
+                if !is_left_down {
+                    precheck_running_host(&host, ctx, is_forward_only)?;
                 }
-                // Nothing is stopped before the package is there (S5). `stage`, which the runner
-                // verifies first, checks that it is still intact.
-                InterlockState::Off
-                    if !ctx.plan().kind().is_restart() && host.open_staged(ctx)?.is_none() =>
-                {
-                    let message = "somebody has removed the unpacked package from this host: \
-                                   retry unpacks it again";
-                    Err(StepError::new(Code::PackageMissing, message))
-                }
-                InterlockState::Off => Ok(Some(Precheck::Ready)),
-                InterlockState::On if is_forward_only && !is_backed_up(ctx)? => {
-                    Ok(Some(Precheck::Ready))
-                }
-                InterlockState::On | InterlockState::Both | InterlockState::Neither => {
-                    let executable = installation_interlock(ctx).open;
-                    let message =
-                        format!("the executable is not simply at `{}`", executable.display());
-                    Err(StepError::new(Code::GuardRefused, message))
-                }
-            }
-        });
-
-        match precheck.await? {
-            Some(precheck) => Ok(precheck),
-            None => precheck_stopped_host(ctx).await,
-        }
+                Ok(is_left_down)
+            })
+            .await?;
+        if is_left_down { precheck_stopped_host(ctx).await } else { Ok(Precheck::Ready) }
     }
 
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
@@ -86,6 +57,48 @@ impl HostStep for GuardStep {
         let running = nodes.iter().filter(|node| node.process.is_some()).count();
         Ok(format!("{running} of {} nodes run here", nodes.len()).into())
     }
+}
+
+/// Fails unless the state of the interlock allows the host to be stopped.
+fn precheck_running_host(
+    host: &HostSteps,
+    ctx: &Context,
+    is_forward_only: bool,
+) -> Result<(), StepError> {
+    match installation_interlock(ctx).state() {
+        InterlockState::Off => {
+            ensure_not_started_midway(ctx)?;
+            ensure_package_staged(host, ctx)
+        }
+        InterlockState::On if is_forward_only && !is_backed_up(ctx)? => Ok(()),
+        InterlockState::On | InterlockState::Both | InterlockState::Neither => {
+            let executable = installation_interlock(ctx).open;
+            let message = format!("the executable is not simply at `{}`", executable.display());
+            Err(StepError::new(Code::GuardRefused, message))
+        }
+    }
+}
+
+/// Fails if the running nodes were stopped and backed up already, so that the undo verifies them.
+fn ensure_not_started_midway(ctx: &Context) -> Result<(), StepError> {
+    if ctx.nodes_left_down().is_some() && is_backed_up(ctx)? {
+        let message = "somebody has started nodes of this host in the middle of an \
+                       upgrade. Grayfin first starts all of them with the old \
+                       version; retry when they run";
+        return Err(StepError::new(Code::ProcessAppeared, message));
+    }
+    Ok(())
+}
+
+/// Nothing is stopped before the package is there (S5). `stage`, which the runner verifies first,
+/// checks that it is still intact.
+fn ensure_package_staged(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    if !ctx.plan().kind().is_restart() && host.open_staged(ctx)?.is_none() {
+        let message = "somebody has removed the unpacked package from this host: \
+                       retry unpacks it again";
+        return Err(StepError::new(Code::PackageMissing, message));
+    }
+    Ok(())
 }
 
 /// This lock has stopped the host, the undo has failed, and nothing runs here. So there is nothing

@@ -80,34 +80,8 @@ impl HostStep for JoinStep {
         let mut unreadable_since = None;
 
         loop {
-            let mut waiting = Vec::new();
-            let mut unreadable_count = 0;
-            let mut may_lack_login = true;
-            for node in host.local_nodes(ctx, |_| true).await? {
-                let probe = ctx
-                    .with_deadline(host.nodes(ctx).probe_node(ctx, &node, &log_marks(ctx)?))
-                    .await?;
-                match check_node(host, ctx, &node, &probe).await? {
-                    None if is_loading(host, ctx, &node, &probe, &mut waiting_since).await? => {
-                        waiting.push((node, "its startup script has not run yet".to_owned()));
-                    }
-                    None => {
-                        if ready.insert(node.spec.alias.clone()) {
-                            ctx.report_node(&node.spec.alias, node_state::READY);
-                        }
-                    }
-                    Some(why) => {
-                        // A failed login cannot explain a node that is silent or reports not ready.
-                        if !probe.answered || probe.ready == Observed::Known(false) {
-                            may_lack_login = false;
-                        }
-                        if probe.answered && probe.version.known().is_none() {
-                            unreadable_count += 1;
-                        }
-                        waiting.push((node, why));
-                    }
-                }
-            }
+            let JoinRound { waiting, unreadable_count, may_lack_login } =
+                poll_nodes(host, ctx, &mut ready, &mut waiting_since).await?;
             if waiting.is_empty() {
                 break;
             }
@@ -126,11 +100,7 @@ impl HostStep for JoinStep {
 
             progress.report_if_due(ctx, waiting.iter().map(|(node, why)| (node, why.as_str())));
             if let Err(error) = poller.pause(ctx).await {
-                let missing = describe_waiting(host, ctx, &waiting).await;
-                let message = format!("{}; {missing}", error.message);
-                let timed_out = error.code == Code::StepTimeout;
-                let code = if timed_out { Code::JoinFailed } else { error.code };
-                let error = StepError::new(code, message);
+                let error = join_error(&error, &describe_waiting(host, ctx, &waiting).await);
                 return Err(if may_lack_login {
                     blame_login(host, ctx, error).await
                 } else {
@@ -139,23 +109,7 @@ impl HostStep for JoinStep {
             }
         }
 
-        ensure_same_nodes(host, ctx).await?;
-        // Units and hooks may recreate shared tables and subscriptions, so check for losses last.
-        let dependent_units = start_dependent_units(ctx).await?;
-        let in_service = put_into_service(host, ctx).await?;
-        let missing = ensure_nothing_lost(host, ctx).await?;
-
-        let ready = format!("{} nodes run {} and are ready", ready.len(), ctx.plan().target);
-        let pending =
-            ctx.with_deadline(host.nodes(ctx).pending_settings(ctx)).await.unwrap_or_default();
-        Ok(join_summaries([
-            ready,
-            scopes,
-            dependent_units,
-            in_service,
-            missing,
-            describe_unapplied(&pending).unwrap_or_default(),
-        ]))
+        finish_join(host, ctx, &ready, scopes).await
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
@@ -176,6 +130,74 @@ impl HostStep for JoinStep {
         let count = processes.len();
         Ok(format!("{count} nodes answer with {}", ctx.plan().target).into())
     }
+}
+
+/// What one poll of this host's nodes has found.
+struct JoinRound {
+    /// The nodes that have not joined yet, each with the reason.
+    waiting: Vec<(LocalNode, String)>,
+    /// How many of them answer without a readable version.
+    unreadable_count: usize,
+    /// Whether a failed login could explain the wait.
+    may_lack_login: bool,
+}
+
+/// Probes each node once. A node that has newly joined is reported, and added to `ready`.
+async fn poll_nodes(
+    host: &HostSteps,
+    ctx: &Context,
+    ready: &mut BTreeSet<NodeAlias>,
+    waiting_since: &mut BTreeMap<NodeAlias, Instant>,
+) -> Result<JoinRound, StepError> {
+    let mut round = JoinRound { waiting: Vec::new(), unreadable_count: 0, may_lack_login: true };
+    for node in host.local_nodes(ctx, |_| true).await? {
+        let probe =
+            ctx.with_deadline(host.nodes(ctx).probe_node(ctx, &node, &log_marks(ctx)?)).await?;
+        if let Some(why) = check_node(host, ctx, &node, &probe).await? {
+            // A failed login cannot explain a node that is silent or reports not ready.
+            if !probe.answered || probe.ready == Observed::Known(false) {
+                round.may_lack_login = false;
+            }
+            if probe.answered && probe.version.known().is_none() {
+                round.unreadable_count += 1;
+            }
+            round.waiting.push((node, why));
+        } else if is_loading(host, ctx, &node, &probe, waiting_since).await? {
+            round.waiting.push((node, "its startup script has not run yet".to_owned()));
+        } else {
+            let is_newly_ready = ready.insert(node.spec.alias.clone());
+            if is_newly_ready {
+                ctx.report_node(&node.spec.alias, node_state::READY);
+            }
+        }
+    }
+    Ok(round)
+}
+
+/// Adds what is `missing` to the error that ended the wait. A timeout counts as a failed join.
+fn join_error(error: &StepError, missing: &str) -> StepError {
+    let code = if error.code == Code::StepTimeout { Code::JoinFailed } else { error.code };
+    StepError::new(code, format!("{}; {missing}", error.message))
+}
+
+/// Once all nodes are ready: puts the host into service, and verifies that it has lost nothing.
+async fn finish_join(
+    host: &HostSteps,
+    ctx: &Context,
+    ready_nodes: &BTreeSet<NodeAlias>,
+    scopes_summary: String,
+) -> Result<StepSummary, StepError> {
+    ensure_same_nodes(host, ctx).await?;
+    // Units and hooks may recreate shared tables and subscriptions, so check for losses last.
+    let dependent_units = start_dependent_units(ctx).await?;
+    let in_service = put_into_service(host, ctx).await?;
+    let missing = ensure_nothing_lost(host, ctx).await?;
+
+    let ready = format!("{} nodes run {} and are ready", ready_nodes.len(), ctx.plan().target);
+    let pending =
+        ctx.with_deadline(host.nodes(ctx).pending_settings(ctx)).await.unwrap_or_default();
+    let unapplied = describe_unapplied(&pending).unwrap_or_default();
+    Ok(join_summaries([ready, scopes_summary, dependent_units, in_service, missing, unapplied]))
 }
 
 /// Returns why a node has not joined yet, `None` if it has; fails if waiting cannot help.

@@ -69,10 +69,7 @@ impl HostStep for QuiesceStep {
         Ok(Precheck::Ready)
     }
 
-    /// Drains the host, then stops its workers (data and compute nodes) and DolphinDB agents:
-    /// - If the agent's exit could kill the workers, the workers stop first.
-    /// - If no controller restarts workers, all exit together, signalled in the vendor's order.
-    /// - Otherwise the agent stops first, so that it cannot restart the workers.
+    /// Drains the host, then stops its workers (data and compute nodes) and DolphinDB agents.
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         if ctx.captured(&DOWN)?.is_none() {
             // A node may have exited since the guard's probe: the host agent may have been down
@@ -110,19 +107,7 @@ impl HostStep for QuiesceStep {
             describe_cut_off(host, ctx).await?,
         ]);
 
-        if let Err(why) = check_workers_survive(ctx, &agents, &workers).await? {
-            summaries.push(format!("the data nodes went before the DolphinDB agent: {why}"));
-            summaries.push(stop_nodes(host, ctx, &workers).await?);
-            summaries.push(take_agents_down(host, ctx, &agents).await?);
-        } else if !workers.is_empty() && is_auto_restart_off(host, ctx).await? {
-            summaries.push(take_down_with_follower(host, ctx, &workers, &agents).await?);
-            fail_point("step.quiesce.agent_down");
-        } else {
-            summaries.push(take_agents_down(host, ctx, &agents).await?);
-            fail_point("step.quiesce.agent_down");
-            summaries.push(take_down_with_follower(host, ctx, &workers, &[]).await?);
-        }
-
+        summaries.extend(take_down_in_order(host, ctx, &workers, &agents).await?);
         summaries.push(take_down_restarted(host, ctx).await?);
         summaries.push(describe_losses(ctx)?);
         Ok(join_summaries(summaries))
@@ -195,6 +180,32 @@ async fn take_down_restarted(host: &HostSteps, ctx: &Context) -> Result<String, 
         summaries.push(format!("somebody had started {names} again; {summary}"));
     }
     Ok(join_summaries(summaries).0)
+}
+
+/// Stops workers and DolphinDB agents, and returns the summaries.
+/// - If the agent's exit could kill the workers, the workers stop first.
+/// - If no controller restarts workers, all exit together, signalled in the vendor's order.
+/// - Otherwise the agent stops first, so that it cannot restart the workers.
+async fn take_down_in_order(
+    host: &HostSteps,
+    ctx: &Context,
+    workers: &[LocalNode],
+    agents: &[LocalNode],
+) -> Result<Vec<String>, StepError> {
+    let mut summaries = Vec::new();
+    if let Err(why) = check_workers_survive(ctx, agents, workers).await? {
+        summaries.push(format!("the data nodes went before the DolphinDB agent: {why}"));
+        summaries.push(stop_nodes(host, ctx, workers).await?);
+        summaries.push(take_agents_down(host, ctx, agents).await?);
+    } else if !workers.is_empty() && is_auto_restart_off(host, ctx).await? {
+        summaries.push(take_down_with_follower(host, ctx, workers, agents).await?);
+        fail_point("step.quiesce.agent_down");
+    } else {
+        summaries.push(take_agents_down(host, ctx, agents).await?);
+        fail_point("step.quiesce.agent_down");
+        summaries.push(take_down_with_follower(host, ctx, workers, &[]).await?);
+    }
+    Ok(summaries)
 }
 
 /// Stops data and compute nodes, `agents` with them and, while they exit, a follower controller:

@@ -121,32 +121,7 @@ impl HostStep for StageStep {
 
                 ensure_loadable(ctx, &staged)?;
                 ensure_replaceable(ctx.installation())?;
-                let outdated_plugins = staged.skip_outdated_plugins(&ctx.installation().server_dir);
-                let skipped_site_paths = staged.skip(&site_paths);
-                ensure_init_script_unedited(ctx)?;
-                let kept_files = ensure_edits_named(ctx, &site_paths)?;
-                staged.skip(&kept_files);
-                let untouched_paths = [site_paths, kept_files].concat();
-
-                let mut change = match ctx.mode() {
-                    UpgradeMode::Native => {
-                        dry_run_native(&owned_host, ctx, &staged, &untouched_paths)?
-                    }
-                    UpgradeMode::Script => dry_run_script(ctx)?,
-                };
-                for plugin in &outdated_plugins {
-                    let plugin = plugin.display();
-                    change.push_str(&format!(
-                        "; `{plugin}` stays, since the package has an older one"
-                    ));
-                }
-                if !skipped_site_paths.is_empty() {
-                    let names: Vec<String> =
-                        skipped_site_paths.iter().map(|it| display_path(it)).collect();
-                    let names = names.join(", ");
-                    change.push_str(&format!("; skipped, since they are this host's own: {names}"));
-                }
-
+                let change = dry_run(&owned_host, ctx, &mut staged, site_paths)?;
                 Ok((
                     format!("{files} files verified; {change}"),
                     crate::packages::unloadable_plugins(&staged),
@@ -177,6 +152,37 @@ fn take_cached_verification(host: &HostSteps, ctx: &Context) -> Option<u64> {
     let is_same_stage = cached.token == ctx.token() && cached.place == stage_dir(ctx);
     let is_fresh = ctx.now().duration_since(cached.at) <= VERIFICATION_TTL;
     (is_same_stage && is_fresh).then_some(cached.files)
+}
+
+/// Excludes from `staged` what the host keeps, and describes what the upgrade would then change.
+/// Fails if it would lose an edit that the plan does not name.
+fn dry_run(
+    host: &HostSteps,
+    ctx: &Context,
+    staged: &mut StagedPackage,
+    site_paths: Vec<PathBuf>,
+) -> Result<String, StepError> {
+    let outdated_plugins = staged.skip_outdated_plugins(&ctx.installation().server_dir);
+    let skipped_site_paths = staged.skip(&site_paths);
+    ensure_init_script_unedited(ctx)?;
+    let kept_files = ensure_edits_named(ctx, &site_paths)?;
+    staged.skip(&kept_files);
+    let untouched_paths = [site_paths, kept_files].concat();
+
+    let mut change = match ctx.mode() {
+        UpgradeMode::Native => dry_run_native(host, ctx, staged, &untouched_paths)?,
+        UpgradeMode::Script => dry_run_script(ctx)?,
+    };
+    for plugin in &outdated_plugins {
+        let plugin = plugin.display();
+        change.push_str(&format!("; `{plugin}` stays, since the package has an older one"));
+    }
+    if !skipped_site_paths.is_empty() {
+        let names: Vec<String> = skipped_site_paths.iter().map(|it| display_path(it)).collect();
+        let names = names.join(", ");
+        change.push_str(&format!("; skipped, since they are this host's own: {names}"));
+    }
+    Ok(change)
 }
 
 /// Fails if a volume is too small for what is still to come. `unpacked_bytes` is none once the
@@ -309,6 +315,24 @@ fn backup_bytes(parts: &[BackupSource]) -> Result<u64, StepError> {
     Err(StepError::new(Code::BackupIncomplete, message))
 }
 
+/// Whether `path`, which is `server_dir` or a file, is known to have the flag of `chattr +i`.
+fn is_immutable(path: &Path, server_dir: &Path) -> bool {
+    let handle = if path == server_dir {
+        rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
+            .ok()
+            .map(File::from)
+    } else {
+        open_file(path).ok()
+    };
+    let Some(handle) = handle else { return false };
+
+    // Query the flags only of a regular file or directory. The database's account may have
+    // linked the executable's name to a device, for which the ioctl means something else.
+    let is_file_or_dir =
+        handle.metadata().is_ok_and(|metadata| metadata.is_file() || metadata.is_dir());
+    is_file_or_dir && ioctl_getflags(handle).is_ok_and(|flags| flags.contains(IFlags::IMMUTABLE))
+}
+
 /// S5: fails if the executable cannot be moved away. With the nodes down it would be too late to
 /// find out.
 fn ensure_replaceable(installation: &Installation) -> Result<(), StepError> {
@@ -322,21 +346,8 @@ fn ensure_replaceable(installation: &Installation) -> Result<(), StepError> {
         ));
     }
 
-    let is_immutable = |flags: IFlags| flags.contains(IFlags::IMMUTABLE);
-    let is_locked = |path: &PathBuf| {
-        let open_dir =
-            || rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
-        // Query the flags only of a regular file or directory. The database's account may have
-        // linked the executable's name to a device, for which the ioctl means something else.
-        let handle =
-            if path == server_dir { open_dir().ok().map(File::from) } else { open_file(path).ok() };
-        let file_or_dir = handle.filter(|file| {
-            file.metadata().is_ok_and(|metadata| metadata.is_file() || metadata.is_dir())
-        });
-        file_or_dir.is_some_and(|it| ioctl_getflags(it).is_ok_and(is_immutable))
-    };
-
-    match [server_dir.clone(), installation.executable_path()].iter().find(|path| is_locked(path)) {
+    let paths = [server_dir.clone(), installation.executable_path()];
+    match paths.iter().find(|path| is_immutable(path, server_dir)) {
         Some(path) => refuse(format!(
             "nobody may change {} (`lsattr` shows an `i`): allow it with `chattr -R -i {}`",
             display_path(path),

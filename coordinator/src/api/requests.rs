@@ -51,6 +51,7 @@ pub(super) fn request_id(id: String) -> String {
     if id.is_empty() { uuid::Uuid::new_v4().to_string() } else { id }
 }
 
+/// Validates the public API's description of a rollout, and converts it.
 pub(super) fn plan_request(spec: Option<v1::RolloutSpec>) -> Result<PlanRequest, Status> {
     let v1::RolloutSpec {
         cluster,
@@ -76,20 +77,7 @@ pub(super) fn plan_request(spec: Option<v1::RolloutSpec>) -> Result<PlanRequest,
         Some(Kind::Restart(restart)) => {
             request.restart = Some(parse_hosts("spec.restart.hosts", &restart.hosts)?);
         }
-        Some(Kind::Rollback(v1::Rollback {
-            accept_rollback_risk,
-            confirm_cluster,
-            vendor_confirmed,
-            hosts,
-        })) => {
-            request.repair = parse_hosts("spec.rollback.hosts", &hosts)?;
-            let vendor_reference = Some(vendor_confirmed).filter(|it| !it.is_empty());
-            request.rollback = Some(RollbackConsent {
-                reason: accept_rollback_risk,
-                confirm: confirm_cluster,
-                vendor_reference,
-            });
-        }
+        Some(Kind::Rollback(rollback)) => set_rollback(&mut request, rollback)?,
         None => return Err(bad_request("`spec` needs `rollback`, `upgrade` or `restart`")),
     }
 
@@ -124,12 +112,30 @@ pub(super) fn plan_request(spec: Option<v1::RolloutSpec>) -> Result<PlanRequest,
 
     request.schedule.first = parse_optional("spec.first_host", &first_host)?;
     request.schedule.change = parse_optional("spec.change_ticket", &change_ticket)?;
-    if let Some(prost_types::Timestamp { seconds, nanos }) = not_before {
-        let since_epoch = Duration::try_from(prost_types::Duration { seconds, nanos });
-        let at_ms = millis(since_epoch.map_err(|error| invalid("spec.not_before", error))?);
-        request.schedule.not_before = Some(StartTime { at_ms, text: String::new() });
+    if let Some(timestamp) = not_before {
+        request.schedule.not_before = Some(parse_not_before(timestamp)?);
     }
     Ok(request)
+}
+
+/// Makes `request` a rollback, with the operator's consent.
+fn set_rollback(request: &mut PlanRequest, rollback: v1::Rollback) -> Result<(), Status> {
+    let v1::Rollback { accept_rollback_risk, confirm_cluster, vendor_confirmed, hosts } = rollback;
+    request.repair = parse_hosts("spec.rollback.hosts", &hosts)?;
+    let vendor_reference = Some(vendor_confirmed).filter(|it| !it.is_empty());
+    request.rollback = Some(RollbackConsent {
+        reason: accept_rollback_risk,
+        confirm: confirm_cluster,
+        vendor_reference,
+    });
+    Ok(())
+}
+
+fn parse_not_before(timestamp: prost_types::Timestamp) -> Result<StartTime, Status> {
+    let prost_types::Timestamp { seconds, nanos } = timestamp;
+    let since_epoch = Duration::try_from(prost_types::Duration { seconds, nanos });
+    let at_ms = millis(since_epoch.map_err(|error| invalid("spec.not_before", error))?);
+    Ok(StartTime { at_ms, text: String::new() })
 }
 
 fn set_upgrade(request: &mut PlanRequest, upgrade: v1::Upgrade) -> Result<(), Status> {

@@ -245,12 +245,8 @@ impl Client {
                         let failure =
                             NoResponse::transient(&address, &format!("`{address}` does not lead"));
                         failures.push((address, failure));
-                        // Try the named leader next, unless it has already failed in this round.
-                        if let Some(leader) = leader
-                            && !failures.iter().any(|(tried, _)| *tried == leader)
-                        {
-                            queue.retain(|it| *it != leader);
-                            queue.insert(0, leader);
+                        if let Some(leader) = leader {
+                            queue_leader_next(&mut queue, leader, &failures);
                         }
                     }
                     Attempt::Lost(failure) => failures.push((address, failure)),
@@ -261,9 +257,7 @@ impl Client {
                 return Ok(answer);
             }
 
-            let is_permanent = failures.iter().any(|(_, failure)| failure.refused)
-                || failures.iter().all(|(_, failure)| failure.is_permanent);
-            let is_hopeless = is_permanent && !self.has_responded.load(Ordering::Relaxed);
+            let is_hopeless = self.is_retry_hopeless(&failures);
             if Instant::now() >= deadline || is_hopeless {
                 return Err(unreachable_error(&failures));
             }
@@ -277,6 +271,13 @@ impl Client {
             }
             sleep(RETRY_INTERVAL).await;
         }
+    }
+
+    /// Whether a round's failures are permanent, and no coordinator has ever responded.
+    fn is_retry_hopeless(&self, failures: &[(String, NoResponse)]) -> bool {
+        let is_permanent = failures.iter().any(|(_, failure)| failure.refused)
+            || failures.iter().all(|(_, failure)| failure.is_permanent);
+        is_permanent && !self.has_responded.load(Ordering::Relaxed)
     }
 
     /// Tells the user why no coordinator has answered, and for how long the client keeps trying.
@@ -396,6 +397,14 @@ impl Client {
             Ok(Ok(response)) => Attempt::Answer(response.into_inner()),
             Ok(Err(status)) => classify_status(address, &status),
         }
+    }
+}
+
+/// Moves the named leader to the front, unless it has already failed in this round.
+fn queue_leader_next(queue: &mut Vec<String>, leader: String, failures: &[(String, NoResponse)]) {
+    if !failures.iter().any(|(tried, _)| *tried == leader) {
+        queue.retain(|it| *it != leader);
+        queue.insert(0, leader);
     }
 }
 

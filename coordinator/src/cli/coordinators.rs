@@ -343,18 +343,7 @@ fn render_status(
     render_footer(&mut out, answer);
     out.line(Tone::Plain, format!("group {}, incarnation {}", answer.group, answer.incarnation));
 
-    let voters = answer.coordinators.iter().filter(|it| it.voter).count();
-    let needed = voters / 2 + 1;
-    let reachable = answer.coordinators.iter().filter(|it| it.voter && it.reached).count();
-    if reachable < needed {
-        let text = format!(
-            "no majority: {reachable} of {voters} answer, {needed} must; until then nothing can \
-             be changed"
-        );
-        out.line(Tone::Bad, text);
-    } else if voters > 1 && !has_diverged(answer) {
-        out.line(Tone::Plain, format!("{} of them may fail", reachable - needed));
-    }
+    render_majority(&mut out, answer);
 
     for act in &answer.acts {
         let subject =
@@ -367,6 +356,22 @@ fn render_status(
     }
     render_unreachable(&mut out, silent);
     out
+}
+
+/// Says that the voters lack a majority, or how many of them may fail.
+fn render_majority(out: &mut Text, answer: &CoordinatorsAnswer) {
+    let voters = answer.coordinators.iter().filter(|it| it.voter).count();
+    let needed = voters / 2 + 1;
+    let reachable = answer.coordinators.iter().filter(|it| it.voter && it.reached).count();
+    if reachable < needed {
+        let text = format!(
+            "no majority: {reachable} of {voters} answer, {needed} must; until then nothing can \
+             be changed"
+        );
+        out.line(Tone::Bad, text);
+    } else if voters > 1 && !has_diverged(answer) {
+        out.line(Tone::Plain, format!("{} of them may fail", reachable - needed));
+    }
 }
 
 fn render_footer(out: &mut Text, answer: &CoordinatorsAnswer) {

@@ -226,13 +226,7 @@ async fn start(
             return Ok(Exit::Done);
         }
 
-        // Ask now, rather than when the first cluster that relies on the proof is due.
-        if let Some(cluster) = plan.proven_on.as_ref().filter(|_| !has_consent)
-            && !output.confirm_start(&proof_prompt(cluster.as_str()))?
-        {
-            return Ok(Exit::Refused);
-        }
-        if !output.confirm_start("Start this fleet rollout?")? {
+        if !confirm_plan(&plan, has_consent, output)? {
             return Ok(Exit::Refused);
         }
     }
@@ -255,6 +249,18 @@ async fn start(
     }
     output.print_note("`grayfin fleet watch` shows how it goes.");
     Ok(Exit::Done)
+}
+
+/// Asks whether to rely on another cluster's proof, unless that is accepted, and whether to start.
+fn confirm_plan(plan: &FleetPlan, is_proof_accepted: bool, output: Output) -> Result<bool, Error> {
+    // Ask now, rather than when the first cluster that relies on the proof is due.
+    if !is_proof_accepted
+        && let Some(cluster) = &plan.proven_on
+        && !output.confirm_start(&proof_prompt(cluster.as_str()))?
+    {
+        return Ok(false);
+    }
+    output.confirm_start("Start this fleet rollout?")
 }
 
 /// Fetches the status of a fleet rollout; the newest if none is named.

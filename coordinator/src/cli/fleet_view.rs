@@ -245,6 +245,7 @@ fn render_freeze_conflicts(out: &mut Text, plan: &FleetPlan, width: usize) {
     }
 }
 
+/// Renders how long each cluster took, and why some are not upgraded.
 pub(crate) fn render_report(status: &FleetRolloutStatus, zone: &TimeZone, width: usize) -> Text {
     let mut out = Text::default();
     let title = format!("fleet rollout {} to {}: {}", status.id, status.target, status.text);
@@ -260,25 +261,10 @@ pub(crate) fn render_report(status: &FleetRolloutStatus, zone: &TimeZone, width:
     out.line(Tone::Plain, text);
 
     out.blank_line();
-    let clusters = || status.waves.iter().flat_map(|wave| &wave.clusters);
-    let head = ["WAVE", "CLUSTER", "STATE", "STARTED", "TOOK", "PREDICTED"];
-    let mut rows = vec![TableRow::new(Tone::Title, head)];
-    for (wave, cluster) in
-        status.waves.iter().flat_map(|wave| wave.clusters.iter().map(move |it| (wave, it)))
-    {
-        let cells: [&str; 6] = [
-            &wave.name,
-            cluster.cluster.as_str(),
-            cluster_label(cluster.state),
-            &cluster.started_ms.map_or_else(String::new, |ms| format_day_time(ms, zone)),
-            &cluster.took_ms.map_or_else(String::new, format_duration),
-            &cluster.predicted_ms.map_or_else(String::new, format_estimate),
-        ];
-        rows.push(TableRow::new(Tone::Plain, cells));
-    }
-    out.table(&rows, 1, width);
+    out.table(&report_rows(status, zone), 1, width);
 
     out.blank_line();
+    let clusters = || status.waves.iter().flat_map(|wave| &wave.clusters);
     render_prediction(&mut out, clusters(), width);
     for cluster in clusters().filter(|it| !is_upgraded(it)) {
         let text = append_code(&cluster.text, cluster.code);
@@ -286,6 +272,26 @@ pub(crate) fn render_report(status: &FleetRolloutStatus, zone: &TimeZone, width:
     }
     render_actions(&mut out, status, zone, width);
     out
+}
+
+/// The report's table, with one row for each cluster.
+fn report_rows(status: &FleetRolloutStatus, zone: &TimeZone) -> Vec<TableRow> {
+    let head = ["WAVE", "CLUSTER", "STATE", "STARTED", "TOOK", "PREDICTED"];
+    let mut rows = vec![TableRow::new(Tone::Title, head)];
+    for wave in &status.waves {
+        for cluster in &wave.clusters {
+            let cells: [&str; 6] = [
+                &wave.name,
+                cluster.cluster.as_str(),
+                cluster_label(cluster.state),
+                &cluster.started_ms.map_or_else(String::new, |ms| format_day_time(ms, zone)),
+                &cluster.took_ms.map_or_else(String::new, format_duration),
+                &cluster.predicted_ms.map_or_else(String::new, format_estimate),
+            ];
+            rows.push(TableRow::new(Tone::Plain, cells));
+        }
+    }
+    rows
 }
 
 const fn is_upgraded(cluster: &ClusterStatus) -> bool {
@@ -362,25 +368,39 @@ pub(crate) fn render_status(status: &FleetRolloutStatus, layout: &FleetLayout) -
         out.paragraph(Tone::Plain, &format!("  {}: ", who.describe()), &status.remedy, width);
     }
 
+    out.paragraph(Tone::Plain, "", &describe_run_time(status, layout), width);
+    if let Some(health) = status.health.as_ref().filter(|it| it.is_notable()) {
+        super::status_view::draw_health(&mut out, health, true, width);
+    }
+
+    out.blank_line();
+    out.table(&wave_rows(status, layout), 3, width);
+
+    for ways_out in &status.ways_out {
+        super::ways_out::append(&mut out, ways_out, width);
+    }
+    out
+}
+
+/// Names a fleet rollout, and says how long it has run and when it may be done.
+fn describe_run_time(status: &FleetRolloutStatus, layout: &FleetLayout) -> String {
     let now_ms = status.at_ms.saturating_add(layout.later_ms);
     let elapsed_ms = status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms);
     let ends_ms = status.ends_ms.filter(|_| !status.state.is_final());
     let end_text = ends_ms.map_or_else(String::new, |ms| {
         format!(", done about {}", format_day_time(ms, &layout.zone))
     });
-    let text = format!(
+    format!(
         "fleet rollout {} to {} by {}: {}{end_text}",
         status.id,
         status.target,
         status.by,
         format_duration(elapsed_ms)
-    );
-    out.paragraph(Tone::Plain, "", &text, width);
-    if let Some(health) = status.health.as_ref().filter(|it| it.is_notable()) {
-        super::status_view::draw_health(&mut out, health, true, width);
-    }
+    )
+}
 
-    out.blank_line();
+/// The status table: each wave, and below it its clusters. In a large fleet, they share rows.
+fn wave_rows(status: &FleetRolloutStatus, layout: &FleetLayout) -> Vec<TableRow> {
     let cluster_count = status.waves.iter().map(|wave| wave.clusters.len()).sum::<usize>();
     let mut rows = vec![TableRow::new(Tone::Title, ["WAVE", "CLUSTER", "STATE", ""])];
     for wave in &status.waves {
@@ -396,12 +416,7 @@ pub(crate) fn render_status(status: &FleetRolloutStatus, layout: &FleetLayout) -
         };
         rows.extend(groups.iter().flat_map(group_rows));
     }
-    out.table(&rows, 3, width);
-
-    for ways_out in &status.ways_out {
-        super::ways_out::append(&mut out, ways_out, width);
-    }
-    out
+    rows
 }
 
 /// What clusters have in common that share a row.

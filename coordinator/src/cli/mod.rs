@@ -71,16 +71,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, commit: &str) -> ExitCode 
         parsed.and_then(|matches| Ok((clap::FromArgMatches::from_arg_matches(&matches)?, matches)));
     let (cli, matches): (Cli, _) = match parsed {
         Ok(parsed) => parsed,
-        Err(error) => {
-            let error = improve_clap_error(error, &args);
-            // Help and version come this way too; they go to stdout and are no error.
-            let exit = if error.use_stderr() { Exit::Usage } else { Exit::Done };
-            if json && exit == Exit::Usage {
-                return report_outcome(Err(to_usage_error(&error)), json);
-            }
-            drop(error.print());
-            return exit.into();
-        }
+        Err(error) => return report_clap_error(&improve_clap_error(error, &args), json),
     };
 
     let output = Output::new(cli.common.json, cli.common.quiet);
@@ -91,6 +82,17 @@ pub fn main(args: impl IntoIterator<Item = OsString>, commit: &str) -> ExitCode 
     warn_of_bare_numbers(&matches, output);
     grayfin_proto::certificate_files::install_provider();
     report_outcome(run(&cli, output), output.json)
+}
+
+/// Prints what clap returned instead of a parsed command line.
+fn report_clap_error(error: &clap::Error, json: bool) -> ExitCode {
+    // Help and version come this way too; they go to stdout and are no error.
+    let exit = if error.use_stderr() { Exit::Usage } else { Exit::Done };
+    if json && exit == Exit::Usage {
+        return report_outcome(Err(to_usage_error(error)), json);
+    }
+    drop(error.print());
+    exit.into()
 }
 
 /// Warns of every duration without a unit, in whichever option it was given.
@@ -237,18 +239,7 @@ fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
             result.map(|()| Exit::Done)
         }
         Command::Relied { config } => setup::print_dependents(config, output),
-        Command::Serve { config } => {
-            grayfin_proto::logging::init_logging();
-            let runtime = tokio::runtime::Builder::new_multi_thread()
-                .enable_all()
-                .on_thread_park(crate::driver::coalesce_wakeups)
-                .build();
-            runtime
-                .map_err(|e| runtime_error(&e))?
-                .block_on(crate::serve::run(config))
-                .map(|()| Exit::Done)
-                .map_err(|e| serve_error(&e))
-        }
+        Command::Serve { config } => run_coordinator(config),
         Command::Assess(args @ AssessArgs { from: Some(from), .. }) => {
             args.run_offline(from, output)
         }
@@ -269,30 +260,47 @@ fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
         | Command::Web(_)
         | Command::Coordinator(_)
         | Command::Coordinators
-        | Command::Token(_) => {
-            let client = Client::new(&cli.common).map_err(|error| {
-                if matches!(cli.command, Command::Assess(_)) {
-                    error.hint("with `--from VERSION`, it needs no set-up")
-                } else {
-                    error
-                }
-            })?;
-            if let Some(warning) = client.expiry_warning() {
-                output.print_note(&warning);
-            }
-
-            let runtime = build_runtime()?;
-            let result: Result<Exit, Error> = runtime.block_on(async {
-                let exit = run_remote(&client, cli, output).await?;
-                client.refresh_revocations().await;
-                Ok(exit)
-            });
-            // Do not wait for the runtime's threads: a silent DNS server can block one for half a
-            // minute.
-            runtime.shutdown_background();
-            result
-        }
+        | Command::Token(_) => connect_and_run(cli, output),
     }
+}
+
+/// `serve`: runs a coordinator until it stops.
+fn run_coordinator(config: &std::path::Path) -> Result<Exit, Error> {
+    grayfin_proto::logging::init_logging();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .on_thread_park(crate::driver::coalesce_wakeups)
+        .build();
+    runtime
+        .map_err(|e| runtime_error(&e))?
+        .block_on(crate::serve::run(config))
+        .map(|()| Exit::Done)
+        .map_err(|e| serve_error(&e))
+}
+
+/// Sets up a client and a runtime, and runs a command that talks to the coordinators.
+fn connect_and_run(cli: &Cli, output: Output) -> Result<Exit, Error> {
+    let client = Client::new(&cli.common).map_err(|error| {
+        if matches!(cli.command, Command::Assess(_)) {
+            error.hint("with `--from VERSION`, it needs no set-up")
+        } else {
+            error
+        }
+    })?;
+    if let Some(warning) = client.expiry_warning() {
+        output.print_note(&warning);
+    }
+
+    let runtime = build_runtime()?;
+    let result: Result<Exit, Error> = runtime.block_on(async {
+        let exit = run_remote(&client, cli, output).await?;
+        client.refresh_revocations().await;
+        Ok(exit)
+    });
+    // Do not wait for the runtime's threads: a silent DNS server can block one for half a
+    // minute.
+    runtime.shutdown_background();
+    result
 }
 
 /// Builds the runtime of a command that waits for responses.

@@ -51,14 +51,14 @@ fn keep_names_in(value: &Value, field: &str) {
         Value::Array(items) => {
             for item in items {
                 // A list of hosts or waves has records, whose keys are no names.
-                match item.as_object() {
-                    Some(record) => {
-                        keep_names(
-                            record.get("name").and_then(Value::as_str).filter(|_| field == "waves"),
-                        );
-                        keep_names_in(item, "");
-                    }
-                    None => keep_names_in(item, field),
+                let Some(record) = item.as_object() else {
+                    keep_names_in(item, field);
+                    continue;
+                };
+                let wave_name = record.get("name").filter(|_| field == "waves");
+                keep_names(wave_name.and_then(Value::as_str));
+                for (key, value) in record {
+                    keep_names_in(value, key);
                 }
             }
         }

@@ -271,25 +271,8 @@ impl Error {
         let code = reasons.first().map_or(Code::WrongState, |first| first.code);
         let mut error = Self::refused(code, message);
         // Deduplicate what is the same on many hosts.
-        for (index, reason) in reasons.iter().enumerate() {
-            let is_alike =
-                |other: &&Reason| other.code == reason.code && other.evidence == reason.evidence;
-            if !reasons.iter().take(index).any(|earlier| is_alike(&earlier)) {
-                let group: Vec<&Reason> = reasons.iter().filter(is_alike).collect();
-                error.causes.push(format!("{} {}", reason.code, join_alike(&group)));
-            }
-
-            let has_same_remedy = |other: &&Reason| other.remedy == reason.remedy;
-            if !reason.remedy.is_empty()
-                && !reasons.iter().take(index).any(|earlier| has_same_remedy(&earlier))
-            {
-                let has_one_subject =
-                    reasons.iter().filter(has_same_remedy).all(|it| it.subject == reason.subject);
-                let subject =
-                    if has_one_subject { format!("{}: ", reason.subject) } else { String::new() };
-                error.hints.push(format!("{subject}{}", reason.remedy));
-            }
-        }
+        error.causes.extend(distinct_causes(reasons));
+        error.hints.extend(distinct_remedies(reasons));
         error
     }
 
@@ -342,6 +325,38 @@ impl Error {
             }
         })
     }
+}
+
+/// Returns one line for each group of reasons with the same code and evidence.
+fn distinct_causes(reasons: &[Reason]) -> Vec<String> {
+    let mut causes = Vec::new();
+    for (index, reason) in reasons.iter().enumerate() {
+        let is_alike =
+            |other: &&Reason| other.code == reason.code && other.evidence == reason.evidence;
+        let is_repeat = reasons.iter().take(index).any(|earlier| is_alike(&earlier));
+        if !is_repeat {
+            let group: Vec<&Reason> = reasons.iter().filter(is_alike).collect();
+            causes.push(format!("{} {}", reason.code, join_alike(&group)));
+        }
+    }
+    causes
+}
+
+/// Returns each remedy once, with its subject if it has only one.
+fn distinct_remedies(reasons: &[Reason]) -> Vec<String> {
+    let mut hints = Vec::new();
+    for (index, reason) in reasons.iter().enumerate() {
+        let has_same_remedy = |other: &&Reason| other.remedy == reason.remedy;
+        let is_repeat = reasons.iter().take(index).any(|earlier| has_same_remedy(&earlier));
+        if reason.remedy.is_empty() || is_repeat {
+            continue;
+        }
+        let has_one_subject =
+            reasons.iter().filter(has_same_remedy).all(|it| it.subject == reason.subject);
+        let subject = if has_one_subject { format!("{}: ", reason.subject) } else { String::new() };
+        hints.push(format!("{subject}{}", reason.remedy));
+    }
+    hints
 }
 
 /// Returns an error if a response refuses the request; `otherwise` says what did not happen.

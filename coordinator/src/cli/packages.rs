@@ -246,24 +246,7 @@ async fn remove(
     let mut removed = Vec::new();
     let mut warnings = Vec::new();
     for requested in packages {
-        let name =
-            parse_download_name(requested).map(|(platform, version)| file_name(&version, platform));
-        let name = name.or_else(|| Some(PluginArchiveName::parse_download(requested)?.file));
-        let mut matching = lines
-            .iter()
-            .filter(|line| {
-                Some(&line.file) == name.as_ref() || line.version.to_string() == *requested
-            })
-            .peekable();
-        if matching.peek().is_none() {
-            return Err(Error::refused(
-                Code::NoSuchObject,
-                format!("no package `{requested}` was added"),
-            )
-            .hint("`grayfin package list` shows all"));
-        }
-
-        for line in matching {
+        for line in find_packages(&lines, requested)? {
             let package = PackageFile { file: line.file.clone(), ..PackageFile::default() };
             request_change(client, package, reason, false).await?;
             removed.push(line.file.clone());
@@ -287,6 +270,28 @@ async fn remove(
         removed.iter().map(|file| format!("{file} removed\n")).collect()
     })?;
     Ok(Exit::Done)
+}
+
+/// Finds the packages with the requested file name or version. Fails if there is none.
+fn find_packages<'a>(
+    lines: &'a [PackageLine],
+    requested: &str,
+) -> Result<Vec<&'a PackageLine>, Error> {
+    let name =
+        parse_download_name(requested).map(|(platform, version)| file_name(&version, platform));
+    let name = name.or_else(|| Some(PluginArchiveName::parse_download(requested)?.file));
+    let is_requested = |line: &&PackageLine| {
+        Some(&line.file) == name.as_ref() || line.version.to_string() == requested
+    };
+    let matching: Vec<&PackageLine> = lines.iter().filter(is_requested).collect();
+    if matching.is_empty() {
+        return Err(Error::refused(
+            Code::NoSuchObject,
+            format!("no package `{requested}` was added"),
+        )
+        .hint("`grayfin package list` shows all"));
+    }
+    Ok(matching)
 }
 
 /// Asks the coordinator to add or remove a package.
@@ -362,29 +367,15 @@ impl Upload {
             ));
         }
 
-        let mut progress = ProgressLine::new("reading", name, metadata.len(), output);
-        let mut hash = Sha256::new();
-        let mut buffer = vec![0; PIECE_SENT];
-        let mut bytes_read = 0;
-        loop {
-            let count = match file.read(&mut buffer) {
-                Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
-                other => other.map_err(|e| read_error(&e))?,
-            };
-            let Some(part) = buffer.get(..count).filter(|part| !part.is_empty()) else { break };
-            hash.update(part);
-            bytes_read += count as u64;
-            progress.set_position(bytes_read);
-        }
-        drop(progress);
-        let sha256 = HEXLOWER.encode(&hash.finalize());
+        let package =
+            hash_package(&mut file, name, metadata.len(), output).map_err(|e| read_error(&e))?;
 
         let copy = file.try_clone().map_err(|e| read_error(&e))?;
         validate(copy, path, &content, output).map_err(|invalid| {
             Error::refused(invalid.code(), invalid.to_string())
                 .hint("nothing was sent; add the vendor's zip for Linux as it was downloaded")
         })?;
-        Ok(Self { file, package: PackageFile { file: name.to_owned(), sha256, bytes: bytes_read } })
+        Ok(Self { file, package })
     }
 
     /// Sends what the leader does not have yet. Returns whether the package was already added.
@@ -463,6 +454,32 @@ impl Upload {
         self.file.read_exact_at(&mut data, offset)?;
         Ok(PackagePut { package: Some(self.package.clone()), offset, data })
     }
+}
+
+/// Reads a file to its end, showing progress, and returns its name, digest and size.
+fn hash_package(
+    file: &mut File,
+    name: &str,
+    expected_bytes: u64,
+    output: Output,
+) -> io::Result<PackageFile> {
+    let mut progress = ProgressLine::new("reading", name, expected_bytes, output);
+    let mut hash = Sha256::new();
+    let mut buffer = vec![0; PIECE_SENT];
+    let mut bytes_read = 0;
+    loop {
+        let count = match file.read(&mut buffer) {
+            Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
+            other => other?,
+        };
+        let Some(part) = buffer.get(..count).filter(|part| !part.is_empty()) else { break };
+        hash.update(part);
+        bytes_read += count as u64;
+        progress.set_position(bytes_read);
+    }
+    drop(progress);
+    let sha256 = HEXLOWER.encode(&hash.finalize());
+    Ok(PackageFile { file: name.to_owned(), sha256, bytes: bytes_read })
 }
 
 /// What a file holds, according to its name.
@@ -649,56 +666,63 @@ fn draw_list(lines: &[PackageLine], width: usize) -> Text {
 
     let head = ["PACKAGE", "SIZE", "SHA-256", "COORDINATORS", "HOSTS"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];
-    for package in lines {
-        let short_hash: String = package.sha256.chars().take(12).collect();
-        let is_complete = |copy: &&CoordinatorCopy| copy.bytes == Some(package.bytes);
-        let coordinators = package.coordinators.iter().filter(is_complete).count();
-        let needs_package = |host: &&HostCopy| {
-            !matches!(host.arrival, TransferState::NotNeeded | TransferState::OtherPlatform)
-        };
-        let needed = package.hosts.iter().filter(needs_package).count();
-        let present =
-            package.hosts.iter().filter(|host| host.arrival == TransferState::Present).count();
-
-        let cells: [&str; 5] = [
-            &package.file,
-            &format_bytes(package.bytes),
-            &short_hash,
-            &format!("{coordinators} of {}", package.coordinators.len()),
-            &format!("{present} of {needed}"),
-        ];
-        rows.push(TableRow::new(Tone::Plain, cells));
-    }
+    rows.extend(lines.iter().map(package_row));
     out.table(&rows, 4, width);
 
     for package in lines {
-        let file = &package.file;
-        if package.unused {
-            let text = format!(
-                "unused: no cluster runs it, or needs it for its way back: `grayfin package \
-                 remove {file}`"
-            );
-            out.paragraph(Tone::Plain, "", &text, width);
-        }
-
-        for copy in &package.coordinators {
-            let state = match copy.bytes {
-                Some(received) if copy.why.is_empty() && received < package.bytes => {
-                    format_progress(received, package.bytes)
-                }
-                _ => copy.why.clone(),
-            };
-            if !state.is_empty() {
-                out.line(Tone::Plain, format!("coordinator {}: {file}: {state}", copy.id));
-            }
-        }
-        for host in &package.hosts {
-            if let Some(state) = describe_transfer(host, package.bytes) {
-                out.line(Tone::Plain, format!("{}: {file}: {state}", host.host));
-            }
-        }
+        draw_package_notes(&mut out, package, width);
     }
     out
+}
+
+fn package_row(package: &PackageLine) -> TableRow {
+    let short_hash: String = package.sha256.chars().take(12).collect();
+    let is_complete = |copy: &&CoordinatorCopy| copy.bytes == Some(package.bytes);
+    let coordinators = package.coordinators.iter().filter(is_complete).count();
+    let needs_package = |host: &&HostCopy| {
+        !matches!(host.arrival, TransferState::NotNeeded | TransferState::OtherPlatform)
+    };
+    let needed = package.hosts.iter().filter(needs_package).count();
+    let present =
+        package.hosts.iter().filter(|host| host.arrival == TransferState::Present).count();
+
+    let cells: [&str; 5] = [
+        &package.file,
+        &format_bytes(package.bytes),
+        &short_hash,
+        &format!("{coordinators} of {}", package.coordinators.len()),
+        &format!("{present} of {needed}"),
+    ];
+    TableRow::new(Tone::Plain, cells)
+}
+
+/// Draws whether a package is unused, and the state of each incomplete copy.
+fn draw_package_notes(out: &mut Text, package: &PackageLine, width: usize) {
+    let file = &package.file;
+    if package.unused {
+        let text = format!(
+            "unused: no cluster runs it, or needs it for its way back: `grayfin package \
+                 remove {file}`"
+        );
+        out.paragraph(Tone::Plain, "", &text, width);
+    }
+
+    for copy in &package.coordinators {
+        let state = match copy.bytes {
+            Some(received) if copy.why.is_empty() && received < package.bytes => {
+                format_progress(received, package.bytes)
+            }
+            _ => copy.why.clone(),
+        };
+        if !state.is_empty() {
+            out.line(Tone::Plain, format!("coordinator {}: {file}: {state}", copy.id));
+        }
+    }
+    for host in &package.hosts {
+        if let Some(state) = describe_transfer(host, package.bytes) {
+            out.line(Tone::Plain, format!("{}: {file}: {state}", host.host));
+        }
+    }
 }
 
 fn format_progress(received: u64, total: u64) -> String {

@@ -120,32 +120,11 @@ pub(crate) async fn start(
 
     let mut plan_hash = String::new();
     if !start_args.yes {
-        // Plan as if `--accept-proof` were given. If it was not, the user is asked below.
-        let has_consent = request.accept_proof;
-        request.accept_proof = true;
-        let answer = fetch_plan(client, &request, output).await?;
-        let preflight = status_view::preflight_result(&answer);
-        if preflight.outcome == PreflightOutcome::NothingToDo {
-            output.print_note(&preflight.text);
-            return Ok(Exit::Done);
+        match confirm_plan(client, &mut request, output).await? {
+            PlanConfirmation::Confirmed { hash } => plan_hash = hash,
+            PlanConfirmation::Declined => return Ok(Exit::Refused),
+            PlanConfirmation::NothingToDo => return Ok(Exit::Done),
         }
-        let Some(plan) = answer.plan.as_ref().filter(|_| answer.ready) else {
-            return Err(not_started_error(&request, &answer.findings));
-        };
-
-        output.print_note(&draw_plan_response(&answer, false, output.width()).render(false));
-        // A proof needs consent the first time that somebody relies on it.
-        if let Some(proof) = &plan.compatibility.evidence
-            && proof.first
-            && !has_consent
-            && !output.confirm_start(&proof_prompt(&proof.source))?
-        {
-            return Ok(Exit::Refused);
-        }
-        if !output.confirm_start(&start_prompt(plan))? {
-            return Ok(Exit::Refused);
-        }
-        plan_hash.clone_from(&plan.hash);
     }
     if asks_name {
         confirm_rollback(&request.cluster, output)?;
@@ -179,6 +158,47 @@ pub(crate) async fn start(
     }
     output.print_note(&format!("`grayfin rollout watch {id}` shows its progress."));
     Ok(Exit::Done)
+}
+
+/// What came of showing a plan to the operator.
+enum PlanConfirmation {
+    Confirmed { hash: String },
+    Declined,
+    NothingToDo,
+}
+
+/// Fetches and shows the plan, and asks whether to start it. Sets `request.accept_proof`.
+async fn confirm_plan(
+    client: &Client,
+    request: &mut PlanRequest,
+    output: Output,
+) -> Result<PlanConfirmation, Error> {
+    // Plan as if `--accept-proof` were given. If it was not, the user is asked below.
+    let has_consent = request.accept_proof;
+    request.accept_proof = true;
+    let answer = fetch_plan(client, request, output).await?;
+    let preflight = status_view::preflight_result(&answer);
+    if preflight.outcome == PreflightOutcome::NothingToDo {
+        output.print_note(&preflight.text);
+        return Ok(PlanConfirmation::NothingToDo);
+    }
+    let Some(plan) = answer.plan.as_ref().filter(|_| answer.ready) else {
+        return Err(not_started_error(request, &answer.findings));
+    };
+
+    output.print_note(&draw_plan_response(&answer, false, output.width()).render(false));
+    // A proof needs consent the first time that somebody relies on it.
+    if let Some(proof) = &plan.compatibility.evidence
+        && proof.first
+        && !has_consent
+        && !output.confirm_start(&proof_prompt(&proof.source))?
+    {
+        return Ok(PlanConfirmation::Declined);
+    }
+    if !output.confirm_start(&start_prompt(plan))? {
+        return Ok(PlanConfirmation::Declined);
+    }
+    Ok(PlanConfirmation::Confirmed { hash: plan.hash.clone() })
 }
 
 /// Prints the important notes and warnings of the checks, because `--yes` does not show the plan.
@@ -431,11 +451,45 @@ pub(crate) fn draw_plan(answer: &PlanResponse, verbose: bool, width: usize) -> T
 /// Draws the order of the hosts, its reasons, and what stays up meanwhile.
 fn draw_order(out: &mut Text, plan: &Plan, preflight: &Preflight, width: usize) {
     let pending: Vec<&HostPlan> = plan.hosts.iter().filter(|host| !host.already_done).collect();
+    draw_order_title(out, plan, preflight, pending.len(), width);
+
+    out.blank_line();
+    let head = ["", "HOST", "TIME", "CONTROLLERS", "DATA NODES", "COPIES"];
+    let mut rows = vec![TableRow::new(Tone::Title, head)];
+    for group in group_into_rows(&pending, preflight) {
+        let [time, controllers, data_nodes, copies] = &group.cells;
+        let names = format_hosts(&group.hosts);
+        let cells =
+            [&group.first_number.to_string(), &names, time, controllers, data_nodes, copies];
+        rows.push(TableRow::new(Tone::Plain, cells.map(String::as_str)));
+    }
+    out.table(&rows, 1, width);
+    draw_reasons(out, &pending, width);
+
+    let finished: Vec<&HostPlan> = plan.hosts.iter().filter(|host| host.already_done).collect();
+    if !finished.is_empty() {
+        let text = if finished.iter().any(|it| plan.keeps_version(&it.host)) {
+            format!("{}: not restarted", format_hosts(&finished))
+        } else {
+            format!("{}: already on {}", format_hosts(&finished), plan.target)
+        };
+        out.paragraph(Tone::Plain, "", &text, width);
+    }
+}
+
+/// Draws the kind of rollout, its number of hosts, and its estimated time.
+fn draw_order_title(
+    out: &mut Text,
+    plan: &Plan,
+    preflight: &Preflight,
+    host_count: usize,
+    width: usize,
+) {
     let time = preflight
         .time
         .as_ref()
         .map_or_else(String::new, |time| format!(", about {}", format_estimate(time.ms)));
-    let hosts = pluralize(pending.len(), "host");
+    let hosts = pluralize(host_count, "host");
     let title = match plan.kind() {
         RolloutKind::Restart => {
             format!("restart of {}: {hosts}, one at a time{time}", plan.cluster)
@@ -453,54 +507,49 @@ fn draw_order(out: &mut Text, plan: &Plan, preflight: &Preflight, width: usize) 
     if let Some(time) = &preflight.time {
         out.paragraph(Tone::Faint, "time: ", &time.basis, width);
     }
+}
 
-    out.blank_line();
-    let head = ["", "HOST", "TIME", "CONTROLLERS", "DATA NODES", "COPIES"];
-    let mut rows = vec![TableRow::new(Tone::Title, head)];
-    // In a long table, consecutive hosts with equal cells share a row. Each group holds the number
-    // of its first host, the cells, and the hosts.
-    let mut groups: Vec<(usize, [String; 4], Vec<&HostPlan>)> = Vec::new();
-    for (index, host) in pending.iter().enumerate() {
-        let ms = preflight.hosts.iter().find(|time| time.host == host.host).map(|time| time.ms);
-        let RemainingCapacity {
-            controllers,
-            controllers_of,
-            data_nodes,
-            data_nodes_of,
-            replicas_min,
-            ..
-        } = &host.stays;
-        let cells = [
-            ms.map_or_else(String::new, format_estimate),
-            format!("{controllers} of {controllers_of} up"),
-            format!("{data_nodes} of {data_nodes_of} up"),
-            replicas_min.map_or_else(|| "-".to_owned(), |least| format!("{least} left")),
-        ];
+/// Hosts that share a row of the order table.
+struct PlanRowGroup<'a> {
+    /// The place of the first host in the order, from 1.
+    first_number: usize,
+    cells: [String; 4],
+    hosts: Vec<&'a HostPlan>,
+}
+
+/// Gives each host a row. In a long table, consecutive hosts with equal cells share one.
+fn group_into_rows<'a>(pending: &[&'a HostPlan], preflight: &Preflight) -> Vec<PlanRowGroup<'a>> {
+    let is_long = pending.len() > ROWS_MAX;
+    let mut groups: Vec<PlanRowGroup<'a>> = Vec::new();
+    for (index, &host) in pending.iter().enumerate() {
+        let cells = order_cells(host, preflight);
         match groups.last_mut() {
-            Some((_, last_cells, hosts)) if *last_cells == cells && pending.len() > ROWS_MAX => {
-                hosts.push(host);
+            Some(last) if is_long && last.cells == cells => last.hosts.push(host),
+            Some(_) | None => {
+                groups.push(PlanRowGroup { first_number: index + 1, cells, hosts: vec![host] });
             }
-            Some(_) | None => groups.push((index + 1, cells, vec![*host])),
         }
     }
+    groups
+}
 
-    for (number, [time, controllers, data_nodes, copies], hosts) in &groups {
-        let names = format_hosts(hosts);
-        let cells = [&number.to_string(), &names, time, controllers, data_nodes, copies];
-        rows.push(TableRow::new(Tone::Plain, cells.map(String::as_str)));
-    }
-    out.table(&rows, 1, width);
-    draw_reasons(out, &pending, width);
-
-    let finished: Vec<&HostPlan> = plan.hosts.iter().filter(|host| host.already_done).collect();
-    if !finished.is_empty() {
-        let text = if finished.iter().any(|it| plan.keeps_version(&it.host)) {
-            format!("{}: not restarted", format_hosts(&finished))
-        } else {
-            format!("{}: already on {}", format_hosts(&finished), plan.target)
-        };
-        out.paragraph(Tone::Plain, "", &text, width);
-    }
+/// Returns a host's time, and the controllers, data nodes and copies that stay up meanwhile.
+fn order_cells(host: &HostPlan, preflight: &Preflight) -> [String; 4] {
+    let ms = preflight.hosts.iter().find(|time| time.host == host.host).map(|time| time.ms);
+    let RemainingCapacity {
+        controllers,
+        controllers_of,
+        data_nodes,
+        data_nodes_of,
+        replicas_min,
+        ..
+    } = &host.stays;
+    [
+        ms.map_or_else(String::new, format_estimate),
+        format!("{controllers} of {controllers_of} up"),
+        format!("{data_nodes} of {data_nodes_of} up"),
+        replicas_min.map_or_else(|| "-".to_owned(), |least| format!("{least} left")),
+    ]
 }
 
 /// Up to this many hosts get a row each; beyond that, identical rows are merged.
@@ -538,6 +587,15 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
         out.paragraph(Tone::Plain, &format!("{label:<16}"), text, width);
     };
 
+    list_software(plan, &mut line);
+    list_schedule(plan, &mut line);
+    list_health_checks(plan, &mut line);
+    list_technical_details(plan, verbose, &mut line);
+    list_risks(plan, verbose, &mut line);
+}
+
+/// Calls `line` with a label and a text for the package, each plugin, and the compatibility.
+fn list_software(plan: &Plan, line: &mut impl FnMut(&str, &str)) {
     let package = &plan.package;
     if !plan.kind().is_restart() {
         line("package", &format!("{}, {}", package.file, format_bytes(package.bytes)));
@@ -548,7 +606,9 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
     if plan.kind().is_upgrade() {
         line("compatibility", &describe_compatibility(&plan.compatibility));
     }
+}
 
+fn list_schedule(plan: &Plan, line: &mut impl FnMut(&str, &str)) {
     if let Some(time) = &plan.schedule.not_before {
         let text = match time.at_ms.checked_sub(grayfin_proto::clock::wall_ms()) {
             Some(left_ms) => format!("{}, in about {}", time.text, format_estimate(left_ms)),
@@ -559,16 +619,22 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
     if let Some(change) = &plan.schedule.change {
         line("change ticket", &quoted(change));
     }
+}
 
+fn list_health_checks(plan: &Plan, line: &mut impl FnMut(&str, &str)) {
     line("canary", &describe_canary(&plan.canary));
     let soak = format!("the cluster must be healthy for {}", format_duration(plan.policy.soak_ms));
     line("after each host", &soak);
     if plan.site_check && !plan.is_overridden(CheckName::SiteCheck) {
         line("site check", "must pass before each host, and all through that time");
     }
+}
 
-    if verbose && !plan.kind().is_restart() {
-        line("SHA-256", &package.sha256);
+/// Lists what is shown only with `verbose`, or if it is unusual.
+fn list_technical_details(plan: &Plan, verbose: bool, line: &mut impl FnMut(&str, &str)) {
+    let shows_package_details = verbose && !plan.kind().is_restart();
+    if shows_package_details {
+        line("SHA-256", &plan.package.sha256);
     }
     if verbose {
         line("plan", &plan.hash);
@@ -577,14 +643,17 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
         line("recovery", describe_recovery(plan.policy.recovery));
     }
     let script_hosts = script_mode_hosts(plan);
-    if (verbose && !plan.kind().is_restart()) || !script_hosts.is_empty() {
+    if shows_package_details || !script_hosts.is_empty() {
         line("replaced by", &describe_mode(plan, &script_hosts));
     }
     let sigkill = describe_sigkill(plan);
     if verbose || sigkill.is_some() {
         line("SIGKILL", sigkill.as_deref().unwrap_or("never"));
     }
+}
 
+/// Lists ignored checks, accepted losses, and what else may be lost.
+fn list_risks(plan: &Plan, verbose: bool, line: &mut impl FnMut(&str, &str)) {
     for entry in &plan.overrides {
         line("ignored check", &format!("{}: {} ({})", entry.gate, quoted(&entry.reason), entry.by));
     }

@@ -275,46 +275,7 @@ pub(crate) fn draw_list(
 ) -> Text {
     let head = ["ID", "CLUSTER", "VERSIONS", "STATE", "STARTED", "TIME", "BY"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];
-    for status in rollouts {
-        // A successful rollout skipped only hosts that already ran the new version.
-        let has_succeeded = status.state == RolloutState::Succeeded;
-        let is_done = |host: &&HostStatus| {
-            host.phase == HostPhase::Done || (has_succeeded && host.phase == HostPhase::Skipped)
-        };
-        let done_count = status.hosts.iter().filter(is_done).count();
-        let until_ms = status.situation.as_ref().map_or(now_ms, |it| it.at_ms);
-        let elapsed_ms = status.ended_ms.unwrap_or(until_ms).saturating_sub(status.started_ms);
-
-        let mut state = if status.data_loss.is_some() {
-            format!("{}, rows lost", status.state)
-        } else if status.unverified_rows.is_some() {
-            format!("{}, rows unverified", status.state)
-        } else {
-            status.state.to_string()
-        };
-        if done_count < status.hosts.len() {
-            state = format!("{state} ({done_count} of {})", status.hosts.len());
-        }
-
-        let year = |ms| format_timestamp(ms, zone, "%Y");
-        let started = if year(status.started_ms) == year(now_ms) {
-            format_day_time(status.started_ms, zone)
-        } else {
-            format_timestamp(status.started_ms, zone, "%Y-%m-%d").unwrap_or_default()
-        };
-        let cells: [&str; 7] = [
-            status.id.as_str(),
-            status.cluster.as_str(),
-            &grayfin_types::plan::with_change(describe_versions(status), status.change.as_deref()),
-            &state,
-            &started,
-            &format_duration(elapsed_ms),
-            &status.by,
-        ];
-        let needs_you =
-            status.state == RolloutState::Halted || status.unacknowledged_loss().is_some();
-        rows.push(TableRow::new(if needs_you { Tone::Bad } else { Tone::Plain }, cells));
-    }
+    rows.extend(rollouts.iter().map(|status| rollout_row(status, now_ms, zone)));
 
     let mut out = Text::default();
     for text in rollouts.iter().filter_map(data_loss_warning) {
@@ -327,6 +288,52 @@ pub(crate) fn draw_list(
         out.table(&rows, 2, width);
     }
     out
+}
+
+fn rollout_row(status: &RolloutStatus, now_ms: u64, zone: &TimeZone) -> TableRow {
+    let until_ms = status.situation.as_ref().map_or(now_ms, |it| it.at_ms);
+    let elapsed_ms = status.ended_ms.unwrap_or(until_ms).saturating_sub(status.started_ms);
+    let state = describe_state_and_progress(status);
+
+    let year = |ms| format_timestamp(ms, zone, "%Y");
+    let started = if year(status.started_ms) == year(now_ms) {
+        format_day_time(status.started_ms, zone)
+    } else {
+        format_timestamp(status.started_ms, zone, "%Y-%m-%d").unwrap_or_default()
+    };
+    let cells: [&str; 7] = [
+        status.id.as_str(),
+        status.cluster.as_str(),
+        &grayfin_types::plan::with_change(describe_versions(status), status.change.as_deref()),
+        &state,
+        &started,
+        &format_duration(elapsed_ms),
+        &status.by,
+    ];
+    let needs_you = status.state == RolloutState::Halted || status.unacknowledged_loss().is_some();
+    TableRow::new(if needs_you { Tone::Bad } else { Tone::Plain }, cells)
+}
+
+/// Describes a rollout's state, any doubt about rows, and how many hosts are done if not all.
+fn describe_state_and_progress(status: &RolloutStatus) -> String {
+    // A successful rollout skipped only hosts that already ran the new version.
+    let has_succeeded = status.state == RolloutState::Succeeded;
+    let is_done = |host: &&HostStatus| {
+        host.phase == HostPhase::Done || (has_succeeded && host.phase == HostPhase::Skipped)
+    };
+    let done_count = status.hosts.iter().filter(is_done).count();
+
+    let mut state = if status.data_loss.is_some() {
+        format!("{}, rows lost", status.state)
+    } else if status.unverified_rows.is_some() {
+        format!("{}, rows unverified", status.state)
+    } else {
+        status.state.to_string()
+    };
+    if done_count < status.hosts.len() {
+        state = format!("{state} ({done_count} of {})", status.hosts.len());
+    }
+    state
 }
 
 /// From which version to which a rollout goes. Of several old ones, the oldest.
@@ -376,6 +383,18 @@ pub(crate) fn draw_explanation(explanation: &Explanation, width: usize) -> Text 
 
     out.blank_line();
     status_view::draw_comparison(&mut out, view, width);
+    draw_outlook(&mut out, explanation, width);
+
+    if !explanation.gates.is_empty() {
+        out.blank_line();
+        status_view::draw_findings(&mut out, &explanation.gates, width);
+    }
+    draw_advice(&mut out, view, explanation.ways_out.as_ref(), StatusLayout::full(width));
+    out
+}
+
+/// Draws the next host, the way back unless a way out covers it, and advice on a repair.
+fn draw_outlook(out: &mut Text, explanation: &Explanation, width: usize) {
     if let Some((host, why)) = &explanation.next {
         out.paragraph(Tone::Plain, "next:     ", &format!("{host}, {why}"), width);
     }
@@ -386,13 +405,6 @@ pub(crate) fn draw_explanation(explanation: &Explanation, width: usize) -> Text 
     for advice in &explanation.way_forward {
         out.paragraph(Tone::Plain, "repair:   ", advice, width);
     }
-
-    if !explanation.gates.is_empty() {
-        out.blank_line();
-        status_view::draw_findings(&mut out, &explanation.gates, width);
-    }
-    draw_advice(&mut out, view, explanation.ways_out.as_ref(), StatusLayout::full(width));
-    out
 }
 
 pub(crate) fn draw_locks(locks: &[LockStatus], width: usize) -> Text {
@@ -467,22 +479,7 @@ pub(crate) fn draw_hosts(hosts: &[HostLine], width: usize) -> Text {
         } else {
             host.host.to_string()
         };
-        if !host.connected {
-            rows.push(TableRow::new(Tone::Bad, [&name, "not connected"]));
-            continue;
-        }
-
-        let mut nodes = host.nodes.iter();
-        let (alias, role, state, version) = nodes.next().cloned().unwrap_or_default();
-        let tone = if state == "up" || state.is_empty() { Tone::Plain } else { Tone::Bad };
-        rows.push(TableRow::new(
-            tone,
-            [&name, &host.agent_version, &alias, &role, &state, &version],
-        ));
-        for (alias, role, state, version) in nodes {
-            let tone = if state == "up" { Tone::Plain } else { Tone::Bad };
-            rows.push(TableRow::new(tone, ["", "", alias, role, state, version]));
-        }
+        rows.extend(host_rows(host, &name));
     }
     out.table(&rows, 5, width);
 
@@ -497,6 +494,24 @@ pub(crate) fn draw_hosts(hosts: &[HostLine], width: usize) -> Text {
         ways_out::append(&mut out, ways, width);
     }
     out
+}
+
+/// Returns a row for each node of a host, and at least one. Only the first names the host.
+fn host_rows(host: &HostLine, name: &str) -> Vec<TableRow> {
+    if !host.connected {
+        return vec![TableRow::new(Tone::Bad, [name, "not connected"])];
+    }
+
+    let mut nodes = host.nodes.iter();
+    let (alias, role, state, version) = nodes.next().cloned().unwrap_or_default();
+    let tone = if state == "up" || state.is_empty() { Tone::Plain } else { Tone::Bad };
+    let cells: [&str; 6] = [name, &host.agent_version, &alias, &role, &state, &version];
+    let mut rows = vec![TableRow::new(tone, cells)];
+    for (alias, role, state, version) in nodes {
+        let tone = if state == "up" { Tone::Plain } else { Tone::Bad };
+        rows.push(TableRow::new(tone, ["", "", alias, role, state, version]));
+    }
+    rows
 }
 
 /// Draws the remedy for disconnected host agents that have no known problem.

@@ -67,20 +67,10 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
     let now_ms = view.at_ms.saturating_add(layout.later_ms);
 
     let title = format!("{}: {}", rollout_title(status), view.now);
-    let elapsed =
-        format_duration(status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms));
+    let id = &status.id;
     let remaining_ms =
         view.left.as_ref().map(|estimate| estimate.ms.saturating_sub(layout.later_ms));
-    let remaining =
-        remaining_ms.map_or_else(String::new, |ms| format!(", about {} left", format_estimate(ms)));
-    let id = &status.id;
-    let by = &status.by;
-    let subtitle = match status.kind() {
-        RolloutKind::Rollback => format!("rollback {id} by {by}: {elapsed}{remaining}"),
-        RolloutKind::Upgrade | RolloutKind::Restart | RolloutKind::Turn => {
-            format!("rollout {id} by {by}: {elapsed}{remaining}")
-        }
-    };
+    let subtitle = rollout_subtitle(status, now_ms, remaining_ms);
 
     let is_halted = view.standing == RolloutHealth::Halted;
     if let Some(ways) = status.ways_out.as_ref().filter(|it| is_halted && it.is_repair()) {
@@ -107,35 +97,60 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
         draw_comparison(&mut out, view, layout.width);
     }
 
-    let mut waits = view.waits.clone();
-    if is_halted {
-        // This output is final. An on-call operator reads its last lines: whether writes continue,
-        // what is wrong, and what to do first.
-        draw_advice(&mut out, view, status.ways_out.as_ref(), layout);
-        out.blank_line();
-        waits.reverse();
-    }
-
-    out.paragraph(Tone::Plain, "canary: ", &view.canary, layout.width);
-    draw_traffic(&mut out, view, layout.width);
-    draw_rollout_health(&mut out, view, status.kind().is_turn(), layout.width);
-    let waited_ms = status.waiting_since_ms.map_or(0, |since| now_ms.saturating_sub(since));
-    draw_waits(
-        &mut out,
-        &waits,
-        StatusLayout { full: layout.full || waited_ms >= LONG_WAIT_MS, ..layout },
-    );
-    draw_failed_notifications(&mut out, view, layout.width);
-
-    let is_in_progress = matches!(view.standing, RolloutHealth::Working | RolloutHealth::Waiting);
-    if !is_halted && (layout.full || !is_in_progress) {
-        draw_advice(&mut out, view, status.ways_out.as_ref(), layout);
-    }
+    draw_condition_and_advice(&mut out, status, view, now_ms, layout);
     if status.situation.is_none() {
         out.blank_line();
         out.paragraph(Tone::Faint, "", &fallback_note(&status.id), layout.width);
     }
     out
+}
+
+/// Draws how the cluster does, what the rollout waits for, and what the operator can do.
+fn draw_condition_and_advice(
+    out: &mut Text,
+    status: &RolloutStatus,
+    view: &StatusView,
+    now_ms: u64,
+    layout: StatusLayout,
+) {
+    let is_halted = view.standing == RolloutHealth::Halted;
+    let mut waits = view.waits.clone();
+    if is_halted {
+        // This output is final. An on-call operator reads its last lines: whether writes continue,
+        // what is wrong, and what to do first.
+        draw_advice(out, view, status.ways_out.as_ref(), layout);
+        out.blank_line();
+        waits.reverse();
+    }
+
+    out.paragraph(Tone::Plain, "canary: ", &view.canary, layout.width);
+    draw_traffic(out, view, layout.width);
+    draw_rollout_health(out, view, status.kind().is_turn(), layout.width);
+    let waited_ms = status.waiting_since_ms.map_or(0, |since| now_ms.saturating_sub(since));
+    let wait_layout = StatusLayout { full: layout.full || waited_ms >= LONG_WAIT_MS, ..layout };
+    draw_waits(out, &waits, wait_layout);
+    draw_failed_notifications(out, view, layout.width);
+
+    let is_in_progress = matches!(view.standing, RolloutHealth::Working | RolloutHealth::Waiting);
+    if !is_halted && (layout.full || !is_in_progress) {
+        draw_advice(out, view, status.ways_out.as_ref(), layout);
+    }
+}
+
+/// Says who started a rollout, how long it has run, and how long it may still take.
+fn rollout_subtitle(status: &RolloutStatus, now_ms: u64, remaining_ms: Option<u64>) -> String {
+    let elapsed =
+        format_duration(status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms));
+    let remaining =
+        remaining_ms.map_or_else(String::new, |ms| format!(", about {} left", format_estimate(ms)));
+    let id = &status.id;
+    let by = &status.by;
+    match status.kind() {
+        RolloutKind::Rollback => format!("rollback {id} by {by}: {elapsed}{remaining}"),
+        RolloutKind::Upgrade | RolloutKind::Restart | RolloutKind::Turn => {
+            format!("rollout {id} by {by}: {elapsed}{remaining}")
+        }
+    }
 }
 
 /// Draws the ways out, and the commands that they do not name.
@@ -286,18 +301,25 @@ fn visible_hosts(hosts: &[HostSummary], max: usize) -> (Vec<&HostSummary>, Strin
         |host: &HostSummary| matches!(host.group, HostGroup::InProgress | HostGroup::Failed);
     let first_pending = || hosts.iter().position(|host| host.group == HostGroup::Pending);
     let centre = hosts.iter().position(is_notable).or_else(first_pending).unwrap_or(0);
-    let mut order: Vec<(usize, &HostSummary)> = hosts.iter().enumerate().collect();
-    order.sort_by_key(|(index, host)| (!is_notable(host), index.abs_diff(centre)));
-    let hidden = order.split_off(max.max(1));
-    order.sort_by_key(|(index, _)| *index);
+    // Keep the notable hosts and those nearest to the centre, then restore the rollout's order.
+    let mut visible: Vec<(usize, &HostSummary)> = hosts.iter().enumerate().collect();
+    visible.sort_by_key(|(index, host)| (!is_notable(host), index.abs_diff(centre)));
+    let hidden = visible.split_off(max.max(1));
+    visible.sort_by_key(|(index, _)| *index);
 
+    let hidden_groups: Vec<HostGroup> = hidden.iter().map(|(_, host)| host.group).collect();
+    (visible.into_iter().map(|(_, host)| host).collect(), summarize_hidden(&hidden_groups))
+}
+
+/// Counts the hosts that do not fit, given the group of each.
+fn summarize_hidden(hidden: &[HostGroup]) -> String {
     let labels = [
         (HostGroup::Done, "done"),
         (HostGroup::Pending, "waiting"),
         (HostGroup::Skipped, "left out"),
         (HostGroup::Failed, "failed"),
     ];
-    let count_of = |group: HostGroup| hidden.iter().filter(|(_, host)| host.group == group).count();
+    let count_of = |group: HostGroup| hidden.iter().filter(|it| **it == group).count();
     let counts = labels.into_iter().map(|(group, label)| (count_of(group), label));
     let parts =
         counts.filter(|(count, _)| *count > 0).map(|(count, label)| format!("{count} {label}"));
@@ -306,7 +328,7 @@ fn visible_hosts(hosts: &[HostSummary], max: usize) -> (Vec<&HostSummary>, Strin
     if !parts.is_empty() {
         summary.push_str(&format!(": {}", parts.join(", ")));
     }
-    (order.into_iter().map(|(_, host)| host).collect(), summary)
+    summary
 }
 
 /// Labels who must act; "wait" if the condition clears automatically.

@@ -222,21 +222,28 @@ impl Text {
 
         for (number, row) in rows.iter().enumerate() {
             let text = row.cells.get(flex).map_or("", String::as_str);
-            let mut parts = if fits_beside { wrap(text, flex_width) } else { vec![String::new()] };
-            let first = if parts.is_empty() { String::new() } else { parts.remove(0) };
-            self.push(row.tone, format_row(&row.cells, &widths, flex, &first));
-            for part in parts {
-                self.push(row.tone, format_row(&[], &widths, flex, &part));
-            }
-
-            if !fits_beside && number > 0 {
-                for part in
-                    wrap(text, width.saturating_sub(4)).iter().filter(|part| !part.is_empty())
-                {
-                    self.push(row.tone, format!("    {part}"));
+            if fits_beside {
+                let mut parts = wrap(text, flex_width).into_iter();
+                let first = parts.next().unwrap_or_default();
+                self.push(row.tone, format_row(&row.cells, &widths, flex, &first));
+                for part in parts {
+                    self.push(row.tone, format_row(&[], &widths, flex, &part));
+                }
+            } else {
+                self.push(row.tone, format_row(&row.cells, &widths, flex, ""));
+                let is_header = number == 0;
+                if !is_header {
+                    self.push_below_row(row.tone, text, width);
                 }
             }
             self.push_row_note(row, width);
+        }
+    }
+
+    /// Adds the text of a cell that does not fit into its row, indented and wrapped.
+    fn push_below_row(&mut self, tone: Tone, text: &str, width: usize) {
+        for part in wrap(text, width.saturating_sub(4)).iter().filter(|part| !part.is_empty()) {
+            self.push(tone, format!("    {part}"));
         }
     }
 

@@ -18,7 +18,7 @@ use grayfin_proto::{
     v1::{ControlAction, ControlRequest, RolloutName},
 };
 use grayfin_types::{
-    Code, HostId, RolloutId,
+    ClusterId, Code, HostId, RolloutId,
     host::MemoryObject,
     host_sequence::SequenceState,
     plan::{MaintenanceTurn, PlanRequest, PlanResponse},
@@ -111,15 +111,7 @@ pub(crate) async fn run(client: &Client, args: &TurnArgs, output: Output) -> Res
     };
 
     let hosts = show::fetch_hosts(client).await?;
-    // Any of its clusters: the coordinators lock and check all that the host serves.
-    let line = hosts.iter().find(|line| line.host == turn.host);
-    let Some(cluster) = line.and_then(|line| line.clusters.first()) else {
-        return Err(Error::refused(
-            Code::NoSuchObject,
-            format!("there is no host `{}`", turn.host),
-        )
-        .hint("`grayfin hosts` lists them"));
-    };
+    let cluster = any_cluster_of(&hosts, &turn)?;
     print_command_location(&hosts, &turn, output);
 
     let request = PlanRequest {
@@ -135,21 +127,20 @@ pub(crate) async fn run(client: &Client, args: &TurnArgs, output: Output) -> Res
         return Ok(Exit::Interrupted);
     };
 
-    // `Ok(false)` means that a signal ended the wait.
-    let lent = tokio::select! {
+    let wait_end = tokio::select! {
         biased;
-        _ = signals.next() => Ok(false),
-        lent = ctx.wait_until_lent(&id) => lent.map(|()| true),
+        _ = signals.next() => Ok(TurnWaitEnd::Interrupted),
+        lent = ctx.wait_until_lent(&id) => lent.map(|()| TurnWaitEnd::Lent),
     };
-    let result = match lent {
-        Ok(true) => {
+    let result = match wait_end {
+        Ok(TurnWaitEnd::Lent) => {
             output.print_note(&format!("{} has its turn, as rollout {id}.", turn.host));
             match Process::spawn(program, arguments) {
                 Ok(process) => return ctx.supervise(&id, process, &mut signals).await,
                 Err(e) => Err(Error::usage(format!("run `{}`: {e}", program.to_string_lossy()))),
             }
         }
-        Ok(false) => Ok(Exit::Interrupted),
+        Ok(TurnWaitEnd::Interrupted) => Ok(Exit::Interrupted),
         Err(error) => Err(error),
     };
 
@@ -161,6 +152,28 @@ pub(crate) async fn run(client: &Client, args: &TurnArgs, output: Output) -> Res
         _ = signals.next() => {}
     }
     result
+}
+
+/// What ended the wait for a turn.
+enum TurnWaitEnd {
+    Lent,
+    Interrupted,
+}
+
+/// Returns any cluster of the turn's host: the coordinators lock and check all that it serves.
+fn any_cluster_of<'a>(
+    hosts: &'a [HostLine],
+    turn: &MaintenanceTurn,
+) -> Result<&'a ClusterId, Error> {
+    let line = hosts.iter().find(|line| line.host == turn.host);
+    let Some(cluster) = line.and_then(|line| line.clusters.first()) else {
+        return Err(Error::refused(
+            Code::NoSuchObject,
+            format!("there is no host `{}`", turn.host),
+        )
+        .hint("`grayfin hosts` lists them"));
+    };
+    Ok(cluster)
 }
 
 /// Prints which machine runs the command. Users expect it to be the host that they named.
@@ -601,15 +614,7 @@ async fn end_turn(
     force: bool,
     output: Output,
 ) -> Result<Exit, Error> {
-    let is_open = |status: &RolloutStatus| {
-        status.turn.as_ref().is_some_and(|turn| turn.host == *host)
-            && (!status.state.is_final() || is_lent(status))
-    };
-    let mut open_turns: Vec<RolloutStatus> = show::fetch_rollouts(client).await?;
-    open_turns.retain(is_open);
-
-    // A turn that is lent under a broken lock takes precedence over one queued behind it.
-    let current = open_turns.into_iter().max_by_key(|it| (is_lent(it), it.started_ms));
+    let current = fetch_open_turn(client, host).await?;
     let Some(RolloutStatus { id, state, by, silent_ms, .. }) = current else {
         let hosts = show::fetch_hosts(client).await?;
         let line = hosts.iter().find(|line| line.host == *host);
@@ -640,4 +645,17 @@ async fn end_turn(
         ending_message(host, &id) + "\n"
     })?;
     Ok(Exit::Done)
+}
+
+/// Fetches the host's turn that has not ended, or is still lent.
+async fn fetch_open_turn(client: &Client, host: &HostId) -> Result<Option<RolloutStatus>, Error> {
+    let is_open = |status: &RolloutStatus| {
+        status.turn.as_ref().is_some_and(|turn| turn.host == *host)
+            && (!status.state.is_final() || is_lent(status))
+    };
+    let mut open_turns: Vec<RolloutStatus> = show::fetch_rollouts(client).await?;
+    open_turns.retain(is_open);
+
+    // A turn that is lent under a broken lock takes precedence over one queued behind it.
+    Ok(open_turns.into_iter().max_by_key(|it| (is_lent(it), it.started_ms)))
 }

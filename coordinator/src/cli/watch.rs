@@ -202,27 +202,32 @@ impl EventReader<'_> {
         match timeout(OPEN_MAX, operator.watch(request)).await {
             Err(_) => Ok(Err("no answer in time".to_owned())),
             Ok(Ok(stream)) => Ok(Ok(stream.into_inner())),
-            Ok(Err(status)) => match code_of(&status) {
-                Some(code @ (Code::BadRequest | Code::NotAllowed)) => {
-                    Err(Error::refused(code, status.message()))
+            Ok(Err(status)) => Ok(Err(self.reason_to_retry(&status).await?)),
+        }
+    }
+
+    /// Says why a coordinator opened no stream. Fails if trying again cannot help.
+    async fn reason_to_retry(&self, status: &tonic::Status) -> Result<String, Error> {
+        match code_of(status) {
+            Some(code @ (Code::BadRequest | Code::NotAllowed)) => {
+                Err(Error::refused(code, status.message()))
+            }
+            // A coordinator that has just restarted may not know the rollout yet; the leader
+            // decides.
+            Some(Code::NoSuchObject) => {
+                self.try_fetch_status().await?;
+                Ok("does not know this rollout yet".to_owned())
+            }
+            Some(_) | None => {
+                // Waiting does not fix a wrong address or certificate. A regular query returns
+                // the error with its remedy.
+                let is_permanent =
+                    ConnectError::find_in_chain(status).is_some_and(ConnectError::is_permanent);
+                if is_permanent && !self.knows_coordinators {
+                    show::fetch_rollout(self.client, Some(&self.id)).await?;
                 }
-                // A coordinator that has just restarted may not know the rollout yet; the leader
-                // decides.
-                Some(Code::NoSuchObject) => {
-                    self.try_fetch_status().await?;
-                    Ok(Err("does not know this rollout yet".to_owned()))
-                }
-                Some(_) | None => {
-                    // Waiting does not fix a wrong address or certificate. A regular query returns
-                    // the error with its remedy.
-                    let is_permanent = ConnectError::find_in_chain(&status)
-                        .is_some_and(ConnectError::is_permanent);
-                    if is_permanent && !self.knows_coordinators {
-                        show::fetch_rollout(self.client, Some(&self.id)).await?;
-                    }
-                    Ok(Err(status_chain(&status)))
-                }
-            },
+                Ok(status_chain(status))
+            }
         }
     }
 

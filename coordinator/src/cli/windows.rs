@@ -106,15 +106,7 @@ pub(super) async fn apply(
         return Ok(Exit::Done);
     }
 
-    let (removals, others): (Vec<_>, Vec<_>) =
-        review.changes.iter().partition(|it| it.removes_protection);
-    others.iter().for_each(|change| output.print_note(&change.text));
-    let warnings = removals.iter().map(|it| &it.text).chain(&review.warnings);
-    warnings.for_each(|text| output.print_warning(text));
-    let must_ask = !removals.is_empty() && !args.yes && output.is_interactive();
-    if must_ask && !output.confirm("This removes protection. Apply it?")? {
-        return Err(Error { exit: Exit::Refused, ..Error::usage("nothing was changed") });
-    }
+    confirm_changes(&review, args, output)?;
 
     let response = client
         .call(CONTROL_MAX, async |channel| fleet_client(channel).apply(request.clone()).await)
@@ -125,6 +117,20 @@ pub(super) async fn apply(
         output.print_note("");
     }
     show(client, output).await
+}
+
+/// Prints the changes and warnings. Fails if the operator declines to remove a protection.
+fn confirm_changes(review: &Review, args: &ApplyArgs, output: Output) -> Result<(), Error> {
+    let (removals, others): (Vec<_>, Vec<_>) =
+        review.changes.iter().partition(|it| it.removes_protection);
+    others.iter().for_each(|change| output.print_note(&change.text));
+    let warnings = removals.iter().map(|it| &it.text).chain(&review.warnings);
+    warnings.for_each(|text| output.print_warning(text));
+    let must_ask = !removals.is_empty() && !args.yes && output.is_interactive();
+    if must_ask && !output.confirm("This removes protection. Apply it?")? {
+        return Err(Error { exit: Exit::Refused, ..Error::usage("nothing was changed") });
+    }
+    Ok(())
 }
 
 fn draw_changes(changes: &[Change], width: usize) -> Text {
@@ -204,13 +210,7 @@ pub(crate) async fn freeze(
             // The list shows the new freeze's number, and all other freezes in force.
             let overview = fetch_overview(client).await?;
             output.print_view(&overview.freezes, |width| draw_freeze_list(&overview, width))?;
-            let labels = overview.clusters.iter().filter(|it| it.hosts > 0).map(|it| &it.labels);
-            let new_freeze = overview.freezes.iter().max_by_key(|freeze| freeze.id);
-            if let Some(text) =
-                new_freeze.and_then(|freeze| review::unmatched_freeze(freeze, labels))
-            {
-                output.print_warning(&text);
-            }
+            warn_of_unmatched_freeze(&overview, output);
         }
         FreezeCommand::End { id, reason } => {
             let request = FreezeWish {
@@ -225,6 +225,15 @@ pub(crate) async fn freeze(
         }
     }
     Ok(Exit::Done)
+}
+
+/// Warns if the newest freeze selects no cluster that has hosts.
+fn warn_of_unmatched_freeze(overview: &FleetOverview, output: Output) {
+    let labels = overview.clusters.iter().filter(|it| it.hosts > 0).map(|it| &it.labels);
+    let new_freeze = overview.freezes.iter().max_by_key(|freeze| freeze.id);
+    if let Some(text) = new_freeze.and_then(|freeze| review::unmatched_freeze(freeze, labels)) {
+        output.print_warning(&text);
+    }
 }
 
 fn draw_freeze_list(overview: &FleetOverview, width: usize) -> Text {
@@ -345,33 +354,8 @@ pub(crate) fn draw_overview(overview: &FleetOverview, zone: &TimeZone, width: us
     }
 
     out.blank_line();
-    let mut rows = vec![TableRow::new(Tone::Title, ["CLUSTER", "HOSTS", "LABELS", "WINDOW"])];
-    for line in &overview.clusters {
-        let hosts = if line.hosts == 0 {
-            // The name may be misspelt, which would leave its partner unprotected.
-            "none yet".to_owned()
-        } else if line.connected == line.hosts {
-            line.hosts.to_string()
-        } else {
-            format!("{} of {}", line.connected, line.hosts)
-        };
-        let labels: Vec<String> =
-            line.labels.iter().map(|(label, value)| format!("{label}={value}")).collect();
-        let is_connected = line.hosts > 0 && line.connected == line.hosts;
-        let tone = if is_connected { Tone::Plain } else { Tone::Wait };
-        let window = describe_window(line, overview.at_ms, zone);
-        rows.push(TableRow::new(tone, [line.cluster.as_str(), &hosts, &labels.join(","), &window]));
-    }
-    out.table(&rows, 3, width);
-
-    for (cluster, settings) in &overview.settings.clusters {
-        // The relation is symmetric, so each pair is listed once.
-        let partners: Vec<_> = settings.never_with.range::<ClusterId, _>(cluster..).collect();
-        if !partners.is_empty() {
-            let label = format!("{cluster} is never upgraded together with: ");
-            out.paragraph_of_names(Tone::Plain, &label, &format_names(&partners), width);
-        }
-    }
+    draw_cluster_table(&mut out, overview, zone, width);
+    draw_partners(&mut out, overview, width);
 
     for (name, strategy) in &overview.settings.strategies {
         out.blank_line();
@@ -393,6 +377,39 @@ pub(crate) fn draw_overview(overview: &FleetOverview, zone: &TimeZone, width: us
         draw_freezes(&mut out, &overview.freezes, overview.at_ms, zone, width);
     }
     out
+}
+
+fn draw_cluster_table(out: &mut Text, overview: &FleetOverview, zone: &TimeZone, width: usize) {
+    let mut rows = vec![TableRow::new(Tone::Title, ["CLUSTER", "HOSTS", "LABELS", "WINDOW"])];
+    for line in &overview.clusters {
+        let hosts = if line.hosts == 0 {
+            // The name may be misspelt, which would leave its partner unprotected.
+            "none yet".to_owned()
+        } else if line.connected == line.hosts {
+            line.hosts.to_string()
+        } else {
+            format!("{} of {}", line.connected, line.hosts)
+        };
+        let labels: Vec<String> =
+            line.labels.iter().map(|(label, value)| format!("{label}={value}")).collect();
+        let is_connected = line.hosts > 0 && line.connected == line.hosts;
+        let tone = if is_connected { Tone::Plain } else { Tone::Wait };
+        let window = describe_window(line, overview.at_ms, zone);
+        rows.push(TableRow::new(tone, [line.cluster.as_str(), &hosts, &labels.join(","), &window]));
+    }
+    out.table(&rows, 3, width);
+}
+
+/// Draws which clusters are never upgraded together.
+fn draw_partners(out: &mut Text, overview: &FleetOverview, width: usize) {
+    for (cluster, settings) in &overview.settings.clusters {
+        // The relation is symmetric, so each pair is listed once.
+        let partners: Vec<_> = settings.never_with.range::<ClusterId, _>(cluster..).collect();
+        if !partners.is_empty() {
+            let label = format!("{cluster} is never upgraded together with: ");
+            out.paragraph_of_names(Tone::Plain, &label, &format_names(&partners), width);
+        }
+    }
 }
 
 fn draw_waves(out: &mut Text, strategy: &Strategy, width: usize) {

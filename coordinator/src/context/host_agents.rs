@@ -260,34 +260,18 @@ impl AgentSessions {
             let due_at =
                 link.queue_probes(&requests.probes, now, intervals, &expedited, &mut messages);
             next_probe_at = next_probe_at.into_iter().chain(due_at).min();
-            let clusters = state.hosts.get(host).map(|enrolment| &enrolment.clusters);
-            // In an expedited cluster, also probe the hosts for which no probe is desired.
-            let unprobed = clusters.into_iter().flatten().filter(|cluster| {
-                expedited.contains(*cluster)
-                    && requests.probes.iter().all(|probe| &probe.cluster != *cluster)
-            });
-            messages.extend(unprobed.map(host_probe_request));
+            messages.extend(extra_probes(state, host, &requests, &expedited));
             link.queue_promises(&requests.promises, now, state, authority, &mut messages);
             link.queue_settings(&requests.temporary, now, authority, &mut messages);
             link.queue_hooks(&requests.hooks, now, authority, &mut messages);
             link.queue_orders(&requests.orders, now, state, authority, &mut messages);
 
-            let has_order = |kind| requests.orders.iter().any(|pending| pending.order.kind == kind);
-            if !requests.promises.is_empty() {
-                failpoint::hit_fail_point(&["send", "promise", "before"]);
-            }
-            if has_order(OrderKind::Run) {
-                failpoint::hit_fail_point(&["send", "run", "before"]);
-            }
-            if has_order(OrderKind::Close) {
-                failpoint::hit_fail_point(&["send", "close", "before"]);
-            }
-
-            for message in messages {
-                if link.out.try_send(Ok(to_host(message))).is_err() {
-                    stuck_hosts.push(host.clone());
-                    break;
-                }
+            hit_send_fail_points(&requests);
+            let sent = messages
+                .into_iter()
+                .try_for_each(|message| link.out.try_send(Ok(to_host(message))).map_err(drop));
+            if sent.is_err() {
+                stuck_hosts.push(host.clone());
             }
             if !link.sent.is_empty() {
                 pending_hosts.insert(host.clone());
@@ -339,6 +323,35 @@ impl AgentSessions {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock()
+    }
+}
+
+/// Returns a probe for each expedited cluster of the host for which none is desired anyway.
+fn extra_probes(
+    state: &State,
+    host: &HostId,
+    requests: &HostRequests<'_>,
+    expedited: &BTreeSet<ClusterId>,
+) -> Vec<Message> {
+    let clusters = state.hosts.get(host).map(|enrolment| &enrolment.clusters);
+    let unprobed = clusters.into_iter().flatten().filter(|cluster| {
+        expedited.contains(*cluster)
+            && requests.probes.iter().all(|probe| &probe.cluster != *cluster)
+    });
+    unprobed.map(host_probe_request).collect()
+}
+
+/// Hits the fail points that precede the sending of promises and orders.
+fn hit_send_fail_points(requests: &HostRequests<'_>) {
+    let has_order = |kind| requests.orders.iter().any(|pending| pending.order.kind == kind);
+    if !requests.promises.is_empty() {
+        failpoint::hit_fail_point(&["send", "promise", "before"]);
+    }
+    if has_order(OrderKind::Run) {
+        failpoint::hit_fail_point(&["send", "run", "before"]);
+    }
+    if has_order(OrderKind::Close) {
+        failpoint::hit_fail_point(&["send", "close", "before"]);
     }
 }
 
@@ -513,16 +526,8 @@ impl Link {
         authority: &Authority,
         out: &mut Vec<Message>,
     ) {
-        let mut first_orders: BTreeMap<&ClusterId, &PendingOrder> = BTreeMap::new();
-        for pending in orders {
-            let slot = first_orders.entry(&pending.cluster).or_insert(pending);
-            if pending.order.number < slot.order.number {
-                *slot = pending;
-            }
-        }
-
         let mut live_keys = BTreeSet::new();
-        for pending in first_orders.into_values() {
+        for pending in first_order_by_cluster(orders).into_values() {
             let key = ResendKey::Order(pending.cluster.clone(), pending.order.number);
             if self.mark_if_due(&key, now, RESEND_AFTER)
                 && let Some(order) = build_order(pending, state, authority)
@@ -554,6 +559,20 @@ impl Link {
         }
         is_due
     }
+}
+
+/// Returns each cluster's order with the lowest number.
+fn first_order_by_cluster<'a>(
+    orders: &[&'a PendingOrder],
+) -> BTreeMap<&'a ClusterId, &'a PendingOrder> {
+    let mut first_orders: BTreeMap<&ClusterId, &PendingOrder> = BTreeMap::new();
+    for &pending in orders {
+        let slot = first_orders.entry(&pending.cluster).or_insert(pending);
+        if pending.order.number < slot.order.number {
+            *slot = pending;
+        }
+    }
+    first_orders
 }
 
 /// Wraps a message for a host agent.

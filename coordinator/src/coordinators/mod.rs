@@ -60,30 +60,8 @@ pub(crate) async fn describe_group(ctx: &CoordinatorContext) -> CoordinatorsAnsw
     let leadership = ctx.leadership();
     let state = ctx.store.state();
 
-    let to_line = |member: Member| {
-        let probe = probes.iter().find(|it| it.id == member.id);
-        let error = probe.and_then(|probe| probe.silent.clone());
-        let peer = probe.and_then(|probe| probe.who.as_ref());
-        let (group, incarnation, diverged) = if member.id == ctx.store.id() {
-            (state.group.clone(), state.incarnation.0, ctx.store.is_diverged())
-        } else if let Some(peer) = peer {
-            (peer.group.clone(), peer.incarnation.unwrap_or(0), is_diverged(&state, &member, peer))
-        } else {
-            (String::new(), 0, false)
-        };
-        CoordinatorLine {
-            group,
-            incarnation,
-            diverged,
-            id: member.id,
-            address: member.address,
-            voter: member.voter,
-            reached: error.is_none(),
-            why: error.unwrap_or_default(),
-            behind: member.behind.unwrap_or(0),
-        }
-    };
-    let coordinators: Vec<CoordinatorLine> = members.into_iter().map(to_line).collect();
+    let coordinators: Vec<CoordinatorLine> =
+        members.into_iter().map(|member| describe_member(ctx, &state, member, &probes)).collect();
 
     // A diverged coordinator starts no election, so it remembers its last leader forever.
     let is_defunct =
@@ -101,6 +79,36 @@ pub(crate) async fn describe_group(ctx: &CoordinatorContext) -> CoordinatorsAnsw
         incarnation: state.incarnation.0,
         confirmed: confirmation.is_ok(),
         acts: state.coordinators.acts.iter().map(record_to_proto).collect(),
+    }
+}
+
+/// Describes this coordinator from its own state, and any other from its answer to the probe.
+fn describe_member(
+    ctx: &CoordinatorContext,
+    state: &State,
+    member: Member,
+    probes: &[MemberReachability],
+) -> CoordinatorLine {
+    let probe = probes.iter().find(|it| it.id == member.id);
+    let error = probe.and_then(|probe| probe.silent.clone());
+    let peer = probe.and_then(|probe| probe.who.as_ref());
+    let (group, incarnation, diverged) = if member.id == ctx.store.id() {
+        (state.group.clone(), state.incarnation.0, ctx.store.is_diverged())
+    } else if let Some(peer) = peer {
+        (peer.group.clone(), peer.incarnation.unwrap_or(0), is_diverged(state, &member, peer))
+    } else {
+        (String::new(), 0, false)
+    };
+    CoordinatorLine {
+        group,
+        incarnation,
+        diverged,
+        id: member.id,
+        address: member.address,
+        voter: member.voter,
+        reached: error.is_none(),
+        why: error.unwrap_or_default(),
+        behind: member.behind.unwrap_or(0),
     }
 }
 
@@ -332,25 +340,35 @@ async fn remove_member(
     }
 
     if member.voter {
-        let other_voters: Vec<Member> =
-            members.iter().filter(|it| it.voter && it.id != id).cloned().collect();
-        let probes = probe_members(&ctx.config.tls, ctx.store.as_ref(), &other_voters).await;
-        let unreachable: Vec<u64> =
-            probes.iter().filter(|it| it.silent.is_some()).map(|it| it.id).collect();
-        let reachable = other_voters.len() - unreachable.len();
-        let quorum = other_voters.len() / 2 + 1;
-        if reachable < quorum {
-            return Err(StoreRefusal::Group(format!(
-                "the group would lose its majority: of the {} that stay, coordinators \
-                 {unreachable:?} do not answer",
-                other_voters.len()
-            )));
-        }
+        ensure_majority_without(ctx, &members, id).await?;
     }
 
     record_change(ctx, request, GroupAction::Remove, operator).await?;
     ctx.store.change_membership(MembershipChange::Drop(id)).await?;
     tracing::info!(coordinator = id, "it was removed from the group");
+    Ok(())
+}
+
+/// Fails unless a majority of the voters other than `id` answers.
+async fn ensure_majority_without(
+    ctx: &CoordinatorContext,
+    members: &[Member],
+    id: u64,
+) -> Result<(), StoreRefusal> {
+    let other_voters: Vec<Member> =
+        members.iter().filter(|it| it.voter && it.id != id).cloned().collect();
+    let probes = probe_members(&ctx.config.tls, ctx.store.as_ref(), &other_voters).await;
+    let unreachable: Vec<u64> =
+        probes.iter().filter(|it| it.silent.is_some()).map(|it| it.id).collect();
+    let reachable = other_voters.len() - unreachable.len();
+    let quorum = other_voters.len() / 2 + 1;
+    if reachable < quorum {
+        return Err(StoreRefusal::Group(format!(
+            "the group would lose its majority: of the {} that stay, coordinators \
+                 {unreachable:?} do not answer",
+            other_voters.len()
+        )));
+    }
     Ok(())
 }
 

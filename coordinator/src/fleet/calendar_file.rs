@@ -29,13 +29,9 @@ pub(super) fn parse(text: &str, kind: DayKind) -> Result<BTreeSet<Date>, LineErr
     let (header_line, header) = headings.pop().unwrap_or_default();
     let column = date_column(&header, &rows, kind).map_err(|why| (header_line, why))?;
 
-    let mut titles = headings.iter().filter_map(|(line, fields)| Some((*line, fields.first()?)));
     let header_names_kind = header.get(column).and_then(|it| labels::header_kind(it)).is_some();
-    if !header_names_kind
-        && let Some((line, title)) =
-            titles.find(|(_, it)| labels::title_kind(it).is_some_and(|it| it != kind))
-    {
-        return Err((line, describe_header(title, kind)));
+    if !header_names_kind {
+        check_titles(&headings, kind)?;
     }
 
     if let Some((line, _)) =
@@ -47,16 +43,31 @@ pub(super) fn parse(text: &str, kind: DayKind) -> Result<BTreeSet<Date>, LineErr
         return Err((line, describe_mark(value, kind)));
     }
 
-    let parse_row = |(line, fields): &(usize, Vec<String>)| {
-        let is_titled = |column: usize| header.get(column).is_some_and(|title| !title.is_empty());
-        let date_cells = fields.iter().enumerate().filter(|(_, it)| is_date(it));
-        let has_untitled_extra_date = date_cells.skip(1).any(|(column, _)| !is_titled(column));
-        if has_untitled_extra_date {
-            return Err((*line, "it has several dates: write one in each line".to_owned()));
+    rows.iter()
+        .map(|(line, fields)| parse_row(fields, &header, column).map_err(|why| (*line, why)))
+        .collect()
+}
+
+/// Fails if a title above the header announces the other kind of days.
+fn check_titles(headings: &Rows, expected: DayKind) -> Result<(), LineError> {
+    for (line, fields) in headings {
+        let Some(title) = fields.first() else { continue };
+        if labels::title_kind(title).is_some_and(|kind| kind != expected) {
+            return Err((*line, describe_header(title, expected)));
         }
-        parse_date(fields.get(column).map_or("", String::as_str)).map_err(|why| (*line, why))
-    };
-    rows.iter().map(parse_row).collect()
+    }
+    Ok(())
+}
+
+/// Parses the date of a row. Fails if a further date stands in a column without a title.
+fn parse_row(fields: &[String], header: &[String], date_index: usize) -> Result<Date, String> {
+    let is_titled = |column: usize| header.get(column).is_some_and(|title| !title.is_empty());
+    let date_cells = fields.iter().enumerate().filter(|(_, it)| is_date(it));
+    let has_untitled_extra_date = date_cells.skip(1).any(|(column, _)| !is_titled(column));
+    if has_untitled_extra_date {
+        return Err("it has several dates: write one in each line".to_owned());
+    }
+    parse_date(fields.get(date_index).map_or("", String::as_str))
 }
 
 fn is_date(field: &str) -> bool {

@@ -346,16 +346,7 @@ fn read_calendar(file: &Path, text: &str, raw: RawCalendar) -> Result<Calendar, 
     }
 
     if let Some(relative_path) = path {
-        let span = relative_path.span();
-        let path = file.parent().unwrap_or_else(|| Path::new(".")).join(relative_path.into_inner());
-        let content = documents::read_text_file(&path).map_err(|e| {
-            error_at_span(file, text, &span, format!("read the calendar `{}`: {e}", path.display()))
-        })?;
-        days.extend(calendar_file::parse(&content, kind).map_err(|(line, why)| {
-            let text = content.lines().nth(line - 1).unwrap_or_default();
-            let text = grayfin_types::text::truncate_foreign(text).into_owned();
-            Error::Line { file: path.clone(), line, text, why }
-        })?);
+        days.extend(read_days_file(file, text, relative_path, kind)?);
     }
 
     // Given holidays, the trading days are all other weekdays of the same years.
@@ -376,6 +367,25 @@ fn read_calendar(file: &Path, text: &str, raw: RawCalendar) -> Result<Calendar, 
 
     let trading_days = trading_days.iter().map(ToString::to_string).collect();
     Ok(Calendar { trading_days, years, mostly_closed: raw.mostly_closed })
+}
+
+/// Reads the file of days that the fleet file (`file`, with the content `text`) refers to.
+fn read_days_file(
+    file: &Path,
+    text: &str,
+    relative_path: Spanned<PathBuf>,
+    kind: DayKind,
+) -> Result<BTreeSet<Date>, Error> {
+    let span = relative_path.span();
+    let path = file.parent().unwrap_or_else(|| Path::new(".")).join(relative_path.into_inner());
+    let content = documents::read_text_file(&path).map_err(|e| {
+        error_at_span(file, text, &span, format!("read the calendar `{}`: {e}", path.display()))
+    })?;
+    calendar_file::parse(&content, kind).map_err(|(line, why)| {
+        let text = content.lines().nth(line - 1).unwrap_or_default();
+        let text = grayfin_types::text::truncate_foreign(text).into_owned();
+        Error::Line { file: path.clone(), line, text, why }
+    })
 }
 
 /// Refuses a calendar in which most weekdays are closed, unless that is meant, or it is stored

@@ -147,22 +147,10 @@ impl FleetService {
         target: &DdbVersion,
         by: &str,
     ) -> Result<(BTreeMap<ClusterId, Candidate>, BTreeSet<String>), Status> {
-        let state = self.ctx.store.state();
-        let mut candidates = BTreeMap::new();
+        let (reachable, away) = self.partition_by_connection(strategy);
+        let mut candidates: BTreeMap<ClusterId, Candidate> =
+            away.into_iter().map(|cluster| (cluster, Candidate::Away)).collect();
         let mut notes = BTreeSet::new();
-        let mut reachable = Vec::new();
-        for cluster in fleet::assign_waves(&state, strategy).of.into_keys() {
-            let is_connected = self
-                .ctx
-                .view
-                .read(|view| state.hosts_of(&cluster).all(|it| view.is_connected(&it.host)));
-            if is_connected {
-                reachable.push(cluster);
-            } else {
-                candidates.insert(cluster, Candidate::Away);
-            }
-        }
-        drop(state);
 
         let mut tasks = JoinSet::new();
         let mut remaining = reachable.into_iter();
@@ -188,6 +176,15 @@ impl FleetService {
             );
             candidates.insert(cluster, Candidate::Checked(preflight_outcome(&response)));
         }
+    }
+
+    /// Splits the clusters of the waves into those whose hosts are all connected, and the rest.
+    fn partition_by_connection(&self, strategy: &Strategy) -> (Vec<ClusterId>, Vec<ClusterId>) {
+        let state = self.ctx.store.state();
+        let clusters = fleet::assign_waves(&state, strategy).of.into_keys();
+        clusters.partition(|cluster| {
+            self.ctx.view.read(|view| state.hosts_of(cluster).all(|it| view.is_connected(&it.host)))
+        })
     }
 }
 
@@ -474,18 +471,21 @@ async fn check_and_start(
     // Record a refusal as the outcome of the check. An ignored command needs no record: it came too
     // late, and the cluster is not requested again.
     if let grayfin_coordinator_core::Response::Refused { code, why } = propose(ctx, begin).await? {
-        let remedy = if code == Code::PackageDiffers {
-            "give its hosts the package with which the fleet rollout began, and it is retried \
-             automatically; if this one is right, `grayfin fleet stop` and start another fleet \
-             rollout"
-        } else {
-            "it is retried automatically"
-        };
-        let reason = Reason::new(code, cluster.as_str(), why, remedy);
+        let reason = Reason::new(code, cluster.as_str(), why, refused_start_remedy(code));
         let outcome = CheckOutcome { reason: Some(reason), ..outcome };
         propose(ctx, checked_command(outcome)).await?;
     }
     Ok(())
+}
+
+fn refused_start_remedy(code: Code) -> &'static str {
+    if code == Code::PackageDiffers {
+        "give its hosts the package with which the fleet rollout began, and it is retried \
+             automatically; if this one is right, `grayfin fleet stop` and start another fleet \
+             rollout"
+    } else {
+        "it is retried automatically"
+    }
 }
 
 async fn propose(

@@ -102,25 +102,7 @@ impl Reviewer<'_> {
     fn compare_clusters(&mut self) {
         for cluster in keys_of(&self.old.clusters, &self.new.clusters) {
             let (old, new) = (settings_of(self.old, cluster), settings_of(self.new, cluster));
-            if new.windows.is_empty() && !old.windows.is_empty() {
-                self.removal(format!(
-                    "`{cluster}` loses its windows: its hosts may be stopped at any time"
-                ));
-            } else {
-                for window in old.windows.iter().filter(|it| !new.windows.contains(it)) {
-                    self.change(format!(
-                        "`{cluster}` loses the window `{}`",
-                        describe_window(window)
-                    ));
-                }
-                for window in new.windows.iter().filter(|it| !old.windows.contains(it)) {
-                    self.change(format!(
-                        "`{cluster}` gets the window `{}`",
-                        describe_window(window)
-                    ));
-                }
-            }
-
+            self.compare_windows(cluster, &old.windows, &new.windows);
             if (&old.calendar, &old.market) != (&new.calendar, &new.market) {
                 self.change(match new.calendar.as_ref().or(new.market.as_ref()) {
                     Some(name) => format!("`{cluster}` gets the calendar `{name}`"),
@@ -128,18 +110,42 @@ impl Reviewer<'_> {
                 });
             }
             self.compare_labels(cluster, &old.labels, &new.labels);
+            self.compare_partners(cluster, &old.never_with, &new.never_with);
+        }
+    }
 
-            // The relation is symmetric, so each pair is named once.
-            for partner in old.never_with.difference(&new.never_with).filter(|it| *it > cluster) {
-                self.removal(format!(
-                    "`{cluster}` and `{partner}` may be upgraded at the same time"
-                ));
-            }
-            for partner in new.never_with.difference(&old.never_with).filter(|it| *it > cluster) {
-                self.change(format!(
-                    "`{cluster}` and `{partner}` are never upgraded at the same time"
-                ));
-            }
+    fn compare_windows(
+        &mut self,
+        cluster: &ClusterId,
+        old: &[MaintenanceWindow],
+        new: &[MaintenanceWindow],
+    ) {
+        if new.is_empty() && !old.is_empty() {
+            self.removal(format!(
+                "`{cluster}` loses its windows: its hosts may be stopped at any time"
+            ));
+            return;
+        }
+        for window in old.iter().filter(|it| !new.contains(it)) {
+            self.change(format!("`{cluster}` loses the window `{}`", describe_window(window)));
+        }
+        for window in new.iter().filter(|it| !old.contains(it)) {
+            self.change(format!("`{cluster}` gets the window `{}`", describe_window(window)));
+        }
+    }
+
+    fn compare_partners(
+        &mut self,
+        cluster: &ClusterId,
+        old: &BTreeSet<ClusterId>,
+        new: &BTreeSet<ClusterId>,
+    ) {
+        // The relation is symmetric, so each pair is named once.
+        for partner in old.difference(new).filter(|it| *it > cluster) {
+            self.removal(format!("`{cluster}` and `{partner}` may be upgraded at the same time"));
+        }
+        for partner in new.difference(old).filter(|it| *it > cluster) {
+            self.change(format!("`{cluster}` and `{partner}` are never upgraded at the same time"));
         }
     }
 

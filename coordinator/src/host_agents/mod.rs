@@ -18,7 +18,7 @@ use grayfin_proto::{
 use grayfin_types::{
     Code, HostId,
     cluster::ClusterFacts,
-    host_sequence::ReportKind,
+    host_sequence::{Report, ReportKind},
     lost_state::{LedgerMark, Readmit},
     text::millis,
 };
@@ -218,7 +218,16 @@ async fn accept_session(
     let enrol = peer.build_enrolment(&hello, proof).map_err(|e| e.to_status())?;
     messages::reject_duplicate_host(ctx, &enrol)?;
 
-    let enrol = Cmd::Enrol(enrol);
+    let enrolled = commit_enrolment(ctx, &peer, Cmd::Enrol(enrol)).await?;
+    open_session(ctx, peer, &hello, &enrolled, out, slot).await.map(Some)
+}
+
+/// Proposes the enrolment, and turns every answer but success into the session's final status.
+async fn commit_enrolment(
+    ctx: &CoordinatorContext,
+    peer: &Peer,
+    enrol: Cmd,
+) -> Result<Enrolled, Status> {
     match ctx.store.propose(enrol).await {
         Ok(grayfin_coordinator_core::Response::Enrolled {
             stale_ledger,
@@ -228,8 +237,7 @@ async fn accept_session(
             if let Some(why) = &stale_ledger {
                 tracing::warn!(host = %peer.host, %why, "the host agent is read-only");
             }
-            let enrolled = Enrolled { stale_ledger, committed_position, readmit };
-            open_session(ctx, peer, &hello, &enrolled, out, slot).await.map(Some)
+            Ok(Enrolled { stale_ledger, committed_position, readmit })
         }
         Ok(grayfin_coordinator_core::Response::Ignored { why }) => Err(Status::unavailable(why)),
         Ok(grayfin_coordinator_core::Response::Refused { code, why }) => {
@@ -550,33 +558,10 @@ impl AgentSession {
                 None
             }
             from_host::Message::Report(report) => {
-                let report = self.peer.parse_report(&report)?;
-                let is_in_ledger = report.position != 0;
-                if !is_in_ledger && matches!(report.happened, ReportKind::Progress { .. }) {
-                    ctx.view.update(|view| view.record_progress(report));
-                    None
-                } else {
-                    ctx.view.update_silently(|view| {
-                        view.record_last_report(&report);
-                        view.record_problem(&report, monotonic_ms());
-                    });
-                    Some(AgentUpdate::Command(Box::new(Cmd::Reported { report })))
-                }
+                self.handle_report(self.peer.parse_report(&report)?)
             }
             from_host::Message::Canary(report) => {
-                let report = self.peer.parse_canary_report(&report)?;
-                let is_unsolicited = report.order.0 == 0;
-                if is_unsolicited {
-                    let state = ctx.store.state();
-                    let now = monotonic_ms();
-                    let CanaryReported { rollout, host, epoch, status, .. } = report;
-                    ctx.view.update(|view| {
-                        view.record_canary_report(&state, &rollout, &host, epoch, status, now);
-                    });
-                    None
-                } else {
-                    Some(AgentUpdate::Command(Box::new(Cmd::CanaryReported(report))))
-                }
+                self.handle_canary_report(self.peer.parse_canary_report(&report)?)
             }
             from_host::Message::Promise(answer) => {
                 Some(AgentUpdate::Command(Box::new(self.peer.parse_promise_answer(&answer)?)))
@@ -595,6 +580,40 @@ impl AgentSession {
             | from_host::Message::ClusterFacts(_)
             | from_host::Message::Refusal(_) => None,
         })
+    }
+
+    /// Records a report in the view. Returns it for committing, unless it is mere progress that
+    /// the host's ledger does not hold.
+    fn handle_report(&self, report: Report) -> Option<AgentUpdate> {
+        let ctx = &self.ctx;
+        let is_in_ledger = report.position != 0;
+        if !is_in_ledger && matches!(report.happened, ReportKind::Progress { .. }) {
+            ctx.view.update(|view| view.record_progress(report));
+            None
+        } else {
+            ctx.view.update_silently(|view| {
+                view.record_last_report(&report);
+                view.record_problem(&report, monotonic_ms());
+            });
+            Some(AgentUpdate::Command(Box::new(Cmd::Reported { report })))
+        }
+    }
+
+    /// Records an unsolicited report in the view. Returns the answer to an order for committing.
+    fn handle_canary_report(&self, report: CanaryReported) -> Option<AgentUpdate> {
+        let ctx = &self.ctx;
+        let is_unsolicited = report.order.0 == 0;
+        if is_unsolicited {
+            let state = ctx.store.state();
+            let now = monotonic_ms();
+            let CanaryReported { rollout, host, epoch, status, .. } = report;
+            ctx.view.update(|view| {
+                view.record_canary_report(&state, &rollout, &host, epoch, status, now);
+            });
+            None
+        } else {
+            Some(AgentUpdate::Command(Box::new(Cmd::CanaryReported(report))))
+        }
     }
 
     /// Handles a probe result that refers to an earlier probe (`same_as`) instead of repeating its

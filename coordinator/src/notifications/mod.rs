@@ -53,31 +53,43 @@ async fn delivery_loop(ctx: &CoordinatorContext) {
         }
 
         let state = ctx.store.state();
-        let mut pending: Vec<Notice> = state.notices.pending.iter().cloned().collect();
-        // Without `[notify]`, pending notifications are dropped, so a site that configures it later
-        // gets no stale ones.
-        let mut ids: Vec<String> = pending.iter().map(|notice| notice.id.clone()).collect();
-        if let Some(settings) = &ctx.config.notify {
-            let now_ms = wall_ms();
-            let wait_ms = millis(settings.wait);
-            pending.extend(waits.overdue_fleet_notice(&state, now_ms, wait_ms));
-            let message = &|notice: &Notice| build_message(ctx, &state, notice);
-            let since_ms = ctx.view.read(|view| view.fleet.since_ms);
-            let leading_ms = since_ms.map_or(0, |ms| monotonic_ms().saturating_sub(ms));
-            pending.retain(|it| outbox.contains(&it.id) || can_send(leading_ms, || message(it)));
-            let delivery = DeliveryContext { settings, unsent: &ctx.unsent, message };
-            let finished = outbox.advance(&delivery, &pending, Instant::now());
-            ids.retain(|id| finished.contains(id));
-        }
+        let finished_ids = advance_deliveries(ctx, &state, &mut outbox, &mut waits);
         drop(state);
+        if finished_ids.is_empty() {
+            continue;
+        }
 
-        if !ids.is_empty()
-            && let Err(refused) =
-                ctx.store.propose(Cmd::Notice(NoticeAction::Delivered { ids })).await
-        {
+        let command = Cmd::Notice(NoticeAction::Delivered { ids: finished_ids });
+        if let Err(refused) = ctx.store.propose(command).await {
             tracing::debug!(%refused, "what was told is not recorded yet");
         }
     }
+}
+
+/// Hands the pending notifications to the outbox. Returns the ids of those that are finished, and
+/// can be removed from the replicated state.
+fn advance_deliveries(
+    ctx: &CoordinatorContext,
+    state: &State,
+    outbox: &mut Outbox,
+    waits: &mut WaitTracker,
+) -> Vec<String> {
+    let mut pending: Vec<Notice> = state.notices.pending.iter().cloned().collect();
+    let stored_ids: Vec<String> = pending.iter().map(|notice| notice.id.clone()).collect();
+    // Without `[notify]`, pending notifications are dropped, so a site that configures it later
+    // gets no stale ones.
+    let Some(settings) = &ctx.config.notify else { return stored_ids };
+    pending.extend(waits.overdue_fleet_notice(state, wall_ms(), millis(settings.wait)));
+
+    let message = &|notice: &Notice| build_message(ctx, state, notice);
+    let leading_since_ms = ctx.view.read(|view| view.fleet.since_ms);
+    let leading_ms = leading_since_ms.map_or(0, |ms| monotonic_ms().saturating_sub(ms));
+    pending
+        .retain(|notice| outbox.contains(&notice.id) || can_send(leading_ms, || message(notice)));
+
+    let delivery = DeliveryContext { settings, unsent: &ctx.unsent, message };
+    let finished_ids = outbox.advance(&delivery, &pending, Instant::now());
+    stored_ids.into_iter().filter(|id| finished_ids.contains(id)).collect()
 }
 
 /// Whether a coordinator that has been the leader for `leading_ms` may send a message.

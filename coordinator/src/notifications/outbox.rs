@@ -122,6 +122,10 @@ impl Delivery {
     }
 }
 
+fn are_all_finished(deliveries: &[Delivery]) -> bool {
+    deliveries.iter().all(|delivery| delivery.state == DeliveryState::Finished)
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     /// Each pending notification by its id, with a delivery for each channel.
@@ -151,26 +155,10 @@ impl Outbox {
         now: Instant,
     ) -> Vec<String> {
         let channels = &ctx.settings.ways;
-        let is_finished = |deliveries: &[Delivery]| {
-            deliveries.iter().all(|it| it.state == DeliveryState::Finished)
-        };
         while let Some(joined) = self.in_flight.try_join_next_with_id() {
             self.record(ctx, joined, now);
         }
-
-        self.entries.retain(|id, (notice, deliveries)| {
-            let is_pending = pending.iter().any(|it| &it.id == id);
-            // Log only a rollout's lost notification. A fleet rollout withdraws its notification on
-// purpose when its wait ends.
-            if !is_pending && !is_finished(deliveries) && notice.rollout.is_some() {
-                tracing::error!(code = %Code::NoticeFailed, notice = id, "a notification was dropped: too many are queued");
-            }
-            is_pending
-        });
-        for notice in pending {
-            let new_entry = || (notice.clone(), vec![Delivery::new(now); channels.len()]);
-            self.entries.entry(notice.id.clone()).or_insert_with(new_entry);
-        }
+        self.sync_entries(pending, channels.len(), now);
 
         for (index, channel) in channels.iter().enumerate() {
             if self.free_at.get(&index).is_none_or(|at| *at <= now) {
@@ -180,9 +168,26 @@ impl Outbox {
 
         self.entries
             .iter()
-            .filter(|(_, (_, deliveries))| is_finished(deliveries))
+            .filter(|(_, (_, deliveries))| are_all_finished(deliveries))
             .map(|(id, _)| id.clone())
             .collect()
+    }
+
+    /// Drops the entries that are no longer pending, and adds one for each new notification.
+    fn sync_entries(&mut self, pending: &[Notice], channel_count: usize, now: Instant) {
+        self.entries.retain(|id, (notice, deliveries)| {
+            let is_pending = pending.iter().any(|it| &it.id == id);
+            // Log only a rollout's lost notification. A fleet rollout withdraws its notification on
+            // purpose when its wait ends.
+            if !is_pending && !are_all_finished(deliveries) && notice.rollout.is_some() {
+                tracing::error!(code = %Code::NoticeFailed, notice = id, "a notification was dropped: too many are queued");
+            }
+            is_pending
+        });
+        for notice in pending {
+            let new_entry = || (notice.clone(), vec![Delivery::new(now); channel_count]);
+            self.entries.entry(notice.id.clone()).or_insert_with(new_entry);
+        }
     }
 
     /// Records the result of a finished task in every delivery that it carried. Delays the channel
@@ -242,12 +247,17 @@ impl Outbox {
                 .in_flight
                 .spawn(async move { channel.send(&message, &reached, limit).await })
                 .id();
-            for id in ids {
-                if let Some(delivery) =
-                    self.entries.get_mut(&id).and_then(|(_, deliveries)| deliveries.get_mut(index))
-                {
-                    delivery.state = DeliveryState::InFlight(task);
-                }
+            self.mark_in_flight(&ids, index, task);
+        }
+    }
+
+    /// Records that `task` is sending these notifications on a channel.
+    fn mark_in_flight(&mut self, ids: &[String], channel_index: usize, task: task::Id) {
+        for id in ids {
+            if let Some((_, deliveries)) = self.entries.get_mut(id)
+                && let Some(delivery) = deliveries.get_mut(channel_index)
+            {
+                delivery.state = DeliveryState::InFlight(task);
             }
         }
     }

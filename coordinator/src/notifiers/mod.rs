@@ -277,7 +277,7 @@ impl Message {
     /// The human-readable text: what happened, whether the database is serving, whether it can
     /// wait, and what to type.
     fn lines(&self) -> Vec<String> {
-        let Self { notice, outlook, ways_out, page, language, merged } = self;
+        let Self { ways_out, page, language, merged, .. } = self;
         let clusters = self.notices().filter_map(|it| Some(it.cluster.as_ref()?.as_str()));
         let hosts = self.notices().filter_map(|it| Some(it.host.as_ref()?.as_str()));
         // Cluster and host names must not be translated.
@@ -287,6 +287,17 @@ impl Message {
             return [self.subject()].into_iter().chain(texts).collect();
         }
 
+        let mut body = self.notice_lines();
+        if let Some(ways) = ways_out {
+            body.extend(self.ways_out_lines(ways));
+        }
+        let lines = [self.subject()].into_iter().chain(body).chain([page.clone()]);
+        lines.filter(|line| !line.is_empty()).collect()
+    }
+
+    /// What happened, its impact and its remedy, translated. A line that does not apply is empty.
+    fn notice_lines(&self) -> Vec<String> {
+        let Self { notice, outlook, language, .. } = self;
         let code = notice.code.filter(|_| !is_pause(notice)).map(|code| format!(" ({code})"));
         let labelled = |label: &str, text: &str| match text {
             "" => String::new(),
@@ -303,26 +314,23 @@ impl Message {
                 .map(|id| format!("More: `grayfin explain {id}`"))
                 .unwrap_or_default(),
         ];
-        let mut body = lines.map(|line| language.translate(&line).into_owned()).to_vec();
+        lines.map(|line| language.translate(&line).into_owned()).to_vec()
+    }
 
-        if let Some(ways) = ways_out {
-            body.extend(
-                [&ways.progress, &ways.heading()].map(|it| language.translate(it).into_owned()),
-            );
-            for item in ways.menu() {
-                let text = item.text(|way| way.title.clone());
-                body.push(format!("{}. {}", item.number, language.translate(&text)));
-                let lack = item.way.ok().and_then(|way| way.describe_lack());
-                body.extend(lack.map(|line| language.translate(&line).into_owned()));
+    /// The rollout's progress and the numbered menu of its ways out, translated.
+    fn ways_out_lines(&self, ways: &WaysOut) -> Vec<String> {
+        let translate = |text: &str| self.language.translate(text).into_owned();
+        let mut lines = vec![translate(&ways.progress), translate(&ways.heading())];
+        for item in ways.menu() {
+            let text = item.text(|way| way.title.clone());
+            lines.push(format!("{}. {}", item.number, translate(&text)));
+            if let Ok(way) = item.way
+                && let Some(lack) = way.describe_lack()
+            {
+                lines.push(translate(&lack));
             }
         }
-
-        [self.subject()]
-            .into_iter()
-            .chain(body)
-            .chain([page.clone()])
-            .filter(|line| !line.is_empty())
-            .collect()
+        lines
     }
 }
 

@@ -435,21 +435,7 @@ fn track_leadership(
                     !is_passive && !is_receiving && can_start_election(health, is_alone);
                 raft.runtime_config().elect(may_elect);
 
-                let address = |leader: u64| {
-                    let node = latest.membership_config.membership().get_node(&leader);
-                    node.map_or_else(String::new, |node| node.address.clone())
-                };
-                let fatal = latest.running_state.as_ref().err().map(ToString::to_string);
-                let is_elected =
-                    latest.state == ServerState::Leader && latest.current_leader == Some(id);
-                // A passive coordinator never names itself as the leader.
-                let leader = latest.current_leader.filter(|leader| !is_passive || *leader != id);
-                Leadership {
-                    leads: fatal.is_none() && !is_passive && is_elected,
-                    term: Term(latest.current_term),
-                    leader: leader.map(|leader| (leader, address(leader))),
-                    fatal,
-                }
+                leadership_from_metrics(id, &latest, is_passive)
             };
 
             sender.send_if_modified(|last| {
@@ -467,20 +453,45 @@ fn track_leadership(
                 () = sender.closed() => return,
             };
             if changed.is_err() {
-                // The engine has exited without an error: this coordinator is not the leader.
-                sender.send_if_modified(|last| {
-                    let is_unreported = last.fatal.is_none();
-                    last.leads = false;
-                    if is_unreported {
-                        last.fatal = Some("the Raft engine has ended".to_owned());
-                    }
-                    is_unreported
-                });
+                sender.send_if_modified(record_engine_exit);
                 return;
             }
         }
     });
     receiver
+}
+
+/// The leadership as coordinator `id` sees it. It is passive if it steps down or has diverged.
+fn leadership_from_metrics(
+    id: u64,
+    metrics: &RaftMetrics<u64, NodeInfo>,
+    is_passive: bool,
+) -> Leadership {
+    let address_of = |leader: u64| {
+        let node = metrics.membership_config.membership().get_node(&leader);
+        node.map_or_else(String::new, |node| node.address.clone())
+    };
+    let fatal = metrics.running_state.as_ref().err().map(ToString::to_string);
+    let is_elected = metrics.state == ServerState::Leader && metrics.current_leader == Some(id);
+    // A passive coordinator never names itself as the leader.
+    let leader = metrics.current_leader.filter(|leader| !is_passive || *leader != id);
+    Leadership {
+        leads: fatal.is_none() && !is_passive && is_elected,
+        term: Term(metrics.current_term),
+        leader: leader.map(|leader| (leader, address_of(leader))),
+        fatal,
+    }
+}
+
+/// Records that the engine has exited, so this coordinator is not the leader. Returns whether that
+/// is news: an exit with an error was reported before.
+fn record_engine_exit(leadership: &mut Leadership) -> bool {
+    let is_unreported = leadership.fatal.is_none();
+    leadership.leads = false;
+    if is_unreported {
+        leadership.fatal = Some("the Raft engine has ended".to_owned());
+    }
+    is_unreported
 }
 
 /// A new member must catch up within this time. Otherwise it stays a learner, and replication
@@ -553,13 +564,14 @@ impl ReplicatedStore {
                 let committed = self.raft.with_raft_state(|state| state.committed).await;
                 let committed =
                     committed.map_err(|fatal| StoreRefusal::Stopped(fatal.to_string()))?;
-                // The learner's last replicated entry. The outer `None` means: not the leader.
-                let matched = |m: &RaftMetrics<u64, NodeInfo>| {
-                    m.replication.as_ref().map(|progress| progress.get(&id).copied().flatten())
+                let is_wait_over = |latest: &RaftMetrics<u64, NodeInfo>| {
+                    // Only a leader has replication metrics.
+                    let Some(progress) = &latest.replication else { return true };
+                    let last_replicated = progress.get(&id).copied().flatten();
+                    last_replicated >= committed
                 };
-                let result =
-                    metrics.wait_for(|m| matched(m).is_none_or(|log_id| log_id >= committed)).await;
-                let is_still_leader = result.is_ok_and(|m| matched(&m).is_some());
+                let result = metrics.wait_for(is_wait_over).await;
+                let is_still_leader = result.is_ok_and(|latest| latest.replication.is_some());
                 if !is_still_leader {
                     return Err(StoreRefusal::NotLeader { leader: None });
                 }

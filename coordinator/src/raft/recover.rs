@@ -147,32 +147,35 @@ pub fn backup(state_dir: &Path, target: &Path) -> Result<BackupSummary, Error> {
     }
     fs::DirBuilder::new().mode(0o700).create(&scratch).map_err(folder_error)?;
 
-    let copy = scratch.join(FILE_NAME);
-    // The closure catches errors, so that the scratch directory is removed in every case.
-    let result = (|| {
-        let store = open_copy(state_dir, &scratch)?;
-        if store.is_diverged() {
-            return Err(Error::Unusable(
-                "GF0609: this coordinator lacks the state that was restored before it was added, \
-                 and so would its backup: `grayfin coordinator status` names the repair",
-            ));
-        }
-        let summary = BackupSummary { group: store.group(), incarnation: store.incarnation() };
-        store.machine.flush()?;
-        drop(store);
-
-        // The copy is about to leave the private directory.
-        fs::set_permissions(&copy, fs::Permissions::from_mode(0o600)).map_err(folder_error)?;
-        fs::File::open(&copy).and_then(|file| file.sync_all()).map_err(folder_error)?;
-        fs::rename(&copy, target).map_err(folder_error)?;
-        let parent = target.parent().filter(|it| !it.as_os_str().is_empty());
-        let parent_dir = fs::File::open(parent.unwrap_or_else(|| Path::new(".")));
-        parent_dir.and_then(|dir| dir.sync_all()).map_err(folder_error)?;
-        Ok(summary)
-    })();
-
+    // The scratch directory is removed after a failure too.
+    let result = write_backup(state_dir, &scratch, target);
     fs::remove_dir_all(&scratch).map_err(folder_error)?;
     result
+}
+
+/// Copies the state into the directory `scratch`, verifies it, and moves it durably to `target`.
+fn write_backup(state_dir: &Path, scratch: &Path, target: &Path) -> Result<BackupSummary, Error> {
+    let folder_error = |source| Error::Folder { folder: target.to_owned(), source };
+    let copy = scratch.join(FILE_NAME);
+    let store = open_copy(state_dir, scratch)?;
+    if store.is_diverged() {
+        return Err(Error::Unusable(
+            "GF0609: this coordinator lacks the state that was restored before it was added, \
+             and so would its backup: `grayfin coordinator status` names the repair",
+        ));
+    }
+    let summary = BackupSummary { group: store.group(), incarnation: store.incarnation() };
+    store.machine.flush()?;
+    drop(store);
+
+    // The copy is about to leave the private directory.
+    fs::set_permissions(&copy, fs::Permissions::from_mode(0o600)).map_err(folder_error)?;
+    fs::File::open(&copy).and_then(|file| file.sync_all()).map_err(folder_error)?;
+    fs::rename(&copy, target).map_err(folder_error)?;
+    let parent = target.parent().filter(|it| !it.as_os_str().is_empty());
+    let parent_dir = fs::File::open(parent.unwrap_or_else(|| Path::new(".")));
+    parent_dir.and_then(|dir| dir.sync_all()).map_err(folder_error)?;
+    Ok(summary)
 }
 
 /// The group and incarnation of a state backup.

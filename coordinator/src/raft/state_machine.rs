@@ -297,36 +297,38 @@ impl StateMachine {
                 self.file.get_meta::<SnapshotMeta<u64, NodeInfo>>(connection, SNAPSHOT_META)?;
             }
 
-            let mut statement = connection
-                .prepare("SELECT rollout, body FROM events ORDER BY rollout, seq")
-                .map_err(|e| self.file.sql_error(e))?;
-            let mut rows = statement.query([]).map_err(|e| self.file.sql_error(e))?;
-            let mut previous: Option<Event> = None;
-            while let Some(row) = rows.next().map_err(|e| self.file.sql_error(e))? {
-                let (rollout, body): (String, String) = row
-                    .get(0)
-                    .and_then(|id| Ok((id, row.get(1)?)))
-                    .map_err(|e| self.file.sql_error(e))?;
-                let event = self.decode_event(&rollout, &body)?;
-
-                // Each rollout begins a new hash chain.
-                let (previous_seq, previous_hash) = previous
-                    .filter(|e| e.rollout == event.rollout)
-                    .map_or((0, String::new()), |e| (e.seq.0, e.hash));
-                apply::verify(
-                    previous_seq,
-                    previous_hash,
-                    std::slice::from_ref(&event),
-                    &sha256_hex,
-                )
-                .map_err(|e| {
-                    self.file
-                        .damaged_error(format!("the events of rollout `{rollout}`"), e.to_string())
-                })?;
-                previous = Some(event);
-            }
-            Ok(())
+            self.verify_event_chains(connection)
         })
+    }
+
+    /// Verifies that each stored event continues the hash chain of its rollout.
+    fn verify_event_chains(&self, connection: &Connection) -> Result<(), Error> {
+        let sql_error = |e| self.file.sql_error(e);
+        let mut statement = connection
+            .prepare("SELECT rollout, body FROM events ORDER BY rollout, seq")
+            .map_err(sql_error)?;
+        let mut rows = statement.query([]).map_err(sql_error)?;
+
+        let mut previous: Option<Event> = None;
+        while let Some(row) = rows.next().map_err(sql_error)? {
+            let rollout: String = row.get(0).map_err(sql_error)?;
+            let body: String = row.get(1).map_err(sql_error)?;
+            let event = self.decode_event(&rollout, &body)?;
+
+            let (previous_seq, previous_hash) = match previous {
+                Some(previous) if previous.rollout == event.rollout => {
+                    (previous.seq.0, previous.hash)
+                }
+                // Each rollout begins a new hash chain.
+                Some(_) | None => (0, String::new()),
+            };
+            let events = std::slice::from_ref(&event);
+            apply::verify(previous_seq, previous_hash, events, &sha256_hex).map_err(|e| {
+                self.file.damaged_error(format!("the events of rollout `{rollout}`"), e.to_string())
+            })?;
+            previous = Some(event);
+        }
+        Ok(())
     }
 
     fn decode_event(&self, rollout: &str, body: &str) -> Result<Event, Error> {

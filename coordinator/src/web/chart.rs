@@ -131,27 +131,12 @@ pub(super) fn rollout_chart(
         .chart.dense[is_dense] {
             .names { div {} @for it in hosts { div title=(it.host) class=[(it.group == HostGroup::Failed).then_some("word bad")] { bdi { (it.host) } } } }
             svg role="img" aria-label=(translate("Timeline")) height=(bottom + if is_dense { 16 } else { 0 }) {
-                @for (number, (ms, label)) in axis.ticks(zone).into_iter().enumerate() {
-                    line.grid x1=(axis.x(ms)) x2=(axis.x(ms)) y1=(AXIS_HEIGHT - 10) y2=(bottom) {}
-                    // A label at the right edge would overlap the heading "Downtime".
-                    @if axis.percent(ms) < 88.0 {
-                        @for y in [12].into_iter().chain(is_dense.then_some(bottom + 13)) {
-                            text.minor[number % 2 == 1] x=(axis.x(ms)) y=(y) text-anchor="middle" { (label) }
-                        }
-                    }
-                }
+                (time_grid(axis, zone, bottom, is_dense))
                 @for (class, span) in bands.filter(|(_, span)| is_on_axis(span)) {
                     (axis.bar(class, span, AXIS_HEIGHT - 8, bottom - AXIS_HEIGHT + 8))
                     (axis.bar(&class.replace("band", "cap"), span, AXIS_HEIGHT - 8, 4))
                 }
-                @for (number, host) in hosts.iter().enumerate() {
-                    @let (y, height) = (AXIS_HEIGHT + number * lane_height + lane_height / 4, lane_height / 2);
-                    line.grid x1="0" x2="100%" y1=(y + height / 2) y2=(y + height / 2) {}
-                    @if let Some(from_ms) = host.started_ms { (axis.bar("locked works", Span { from_ms, until_ms: host.ended_ms }, y, height)) }
-                    @for span in timeline.lanes.get(&host.host).into_iter().flat_map(|it| it.outages()) {
-                        (axis.bar("downtime works", span, y, height))
-                    }
-                }
+                (host_lanes(axis, hosts, timeline, lane_height))
                 @for (ms, leader) in timeline.elections.iter().filter(|(ms, _)| *ms >= axis.from_ms) {
                     line.election x1=(axis.x(*ms)) x2=(axis.x(*ms)) y1=(AXIS_HEIGHT - 6) y2=(bottom) {}
                     circle cx=(axis.x(*ms)) cy=(AXIS_HEIGHT - 6) r="4" { title { (format_time(*ms)) " " (leader) } }
@@ -159,12 +144,7 @@ pub(super) fn rollout_chart(
             }
             .figures {
                 div { (translate("Downtime")) }
-                @for host in hosts {
-                    @let lane = timeline.lanes.get(&host.host);
-                    div { @if let Some((lane, ms)) = lane.and_then(|it| Some((it, it.downtime_ms(end_ms)?))) {
-                        (format_downtime(ms, lane.is_upper_bound, lane.is_down()))
-                    } @else { span.faint { "–" } } }
-                }
+                @for host in hosts { div { (downtime_figure(host, timeline, end_ms)) } }
             }
         }
         (legend(timeline))
@@ -190,6 +170,55 @@ fn legend(timeline: &Timeline) -> Markup {
 }
 
 const WEEKDAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
+
+/// A vertical line with a label for each tick. A dense chart repeats the labels at the bottom.
+fn time_grid(axis: Axis, zone: &TimeZone, bottom: usize, is_dense: bool) -> Markup {
+    let label_ys = if is_dense { vec![12, bottom + 13] } else { vec![12] };
+    html! {
+        @for (number, (ms, label)) in axis.ticks(zone).into_iter().enumerate() {
+            line.grid x1=(axis.x(ms)) x2=(axis.x(ms)) y1=(AXIS_HEIGHT - 10) y2=(bottom) {}
+            // A label at the right edge would overlap the heading "Downtime".
+            @if axis.percent(ms) < 88.0 {
+                @for y in &label_ys {
+                    text.minor[number % 2 == 1] x=(axis.x(ms)) y=(y) text-anchor="middle" { (label) }
+                }
+            }
+        }
+    }
+}
+
+/// A horizontal line for each host, with bars for its lock and its outages.
+fn host_lanes(
+    axis: Axis,
+    hosts: &[HostSummary],
+    timeline: &Timeline,
+    lane_height: usize,
+) -> Markup {
+    let bar_height = lane_height / 2;
+    html! {
+        @for (number, host) in hosts.iter().enumerate() {
+            @let y = AXIS_HEIGHT + number * lane_height + lane_height / 4;
+            line.grid x1="0" x2="100%" y1=(y + bar_height / 2) y2=(y + bar_height / 2) {}
+            @if let Some(from_ms) = host.started_ms {
+                (axis.bar("locked works", Span { from_ms, until_ms: host.ended_ms }, y, bar_height))
+            }
+            @for span in timeline.lanes.get(&host.host).into_iter().flat_map(|it| it.outages()) {
+                (axis.bar("downtime works", span, y, bar_height))
+            }
+        }
+    }
+}
+
+/// How long a host was down, or a dash.
+fn downtime_figure(host: &HostSummary, timeline: &Timeline, end_ms: u64) -> Markup {
+    if let Some(lane) = timeline.lanes.get(&host.host)
+        && let Some(ms) = lane.downtime_ms(end_ms)
+    {
+        html! { (format_downtime(ms, lane.is_upper_bound, lane.is_down())) }
+    } else {
+        html! { span.faint { "–" } }
+    }
+}
 
 /// The windows of today and the next six days. Nothing for a cluster that is always open.
 pub(super) fn week_chart(window: &WindowStatus, now_ms: u64, zone: &TimeZone) -> Markup {

@@ -75,28 +75,38 @@ impl Feeds {
         let pages = pages.clone();
         tokio::spawn(async move {
             let _slot = slot;
-            let mut changes = pages.0.ctx.store.changes();
-            while feeds.retain_if_watched(&key, &out) {
-                let started_at = Instant::now();
-                changes.mark_unchanged();
-                let page = pages.fetch_page(&request).await.unwrap_or_else(|status| {
-                    let last = out.borrow().as_ref().map(|last| last.page.clone());
-                    let language: Language = request.language.parse().unwrap_or_default();
-                    language
-                        .with_language(|| page::error_page(last, &auth::describe_status(&status)))
-                });
-                out.send_replace(Some(Arc::new(RenderedPage::from_page(page))));
-
-                // Pause in proportion to the rendering time, to limit the load of a costly page.
-                sleep((started_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, REFRESH_INTERVAL * 5))
-                    .await;
-                tokio::select! {
-                    Ok(()) = changes.changed() => {}
-                    () = sleep_until(started_at + REFRESH_INTERVAL) => {}
-                }
-            }
+            feeds.render_while_watched(&pages, &request, &key, &out).await;
         });
         Some(feed)
+    }
+
+    /// Renders a page into `out` after each change and at intervals, until it has no viewer.
+    async fn render_while_watched(
+        &self,
+        pages: &WebService,
+        request: &PageWish,
+        key: &PageKey,
+        out: &watch::Sender<Option<Arc<RenderedPage>>>,
+    ) {
+        let mut changes = pages.0.ctx.store.changes();
+        while self.retain_if_watched(key, out) {
+            let started_at = Instant::now();
+            changes.mark_unchanged();
+            let page = pages.fetch_page(request).await.unwrap_or_else(|status| {
+                let last = out.borrow().as_ref().map(|last| last.page.clone());
+                let language: Language = request.language.parse().unwrap_or_default();
+                language.with_language(|| page::error_page(last, &auth::describe_status(&status)))
+            });
+            out.send_replace(Some(Arc::new(RenderedPage::from_page(page))));
+
+            // Pause in proportion to the rendering time, to limit the load of a costly page.
+            sleep((started_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, REFRESH_INTERVAL * 5))
+                .await;
+            tokio::select! {
+                Ok(()) = changes.changed() => {}
+                () = sleep_until(started_at + REFRESH_INTERVAL) => {}
+            }
+        }
     }
 
     /// Evicts the feed if it has no subscribers left. Returns whether it still has any.

@@ -7,6 +7,7 @@ use grayfin_language::translate;
 use grayfin_types::{
     fleet::{
         ClusterLine, ClusterState, ClusterStatus, FleetRolloutState, FleetRolloutStatus, WaveState,
+        WaveStatus,
     },
     reason::Responsible,
 };
@@ -23,18 +24,7 @@ use crate::{
 
 pub(super) fn fleet_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     let overview = fleet::fleet_overview(page_ctx.state, page_ctx.view);
-    let newest = page_ctx.state.fleet.newest();
-    let status = newest.map(|rollout| {
-        let mut status =
-            fleet::fleet_rollout_status(page_ctx.state, page_ctx.view, rollout, page_ctx.now_ms);
-        grayfin_coordinator_core::ways_out::add_to_fleet(
-            page_ctx.state,
-            page_ctx.view,
-            &mut status,
-            page_ctx.now_ms,
-        );
-        status
-    });
+    let status = newest_fleet_status(page_ctx);
     let waves = status.iter().flat_map(|it| &it.waves);
     let members: BTreeMap<_, _> = waves
         .flat_map(|wave| wave.clusters.iter().map(|it| (&it.cluster, (&*wave.name, it))))
@@ -102,22 +92,33 @@ fn fleet_rollout_section(page_ctx: &PageContext<'_>, status: &FleetRolloutStatus
         @if let Some(health) = status.health.as_ref().filter(|it| it.is_notable()) { (super::page::render_health(health)) }
         @for ways_out in &status.ways_out { (super::page::render_ways_out(ways_out, &Markup::default())) }
         p.faint { (translate(&format!("Started by {} on {}{end}.", status.by, page_ctx.format_date(status.started_ms)))) }
-        @for wave in &status.waves {
-            @let is_done = |it: &&ClusterStatus| matches!(it.state, ClusterState::Succeeded | ClusterState::Soaking);
-            @let done = wave.clusters.iter().filter(is_done).count();
-            @let tone = match wave.state {
-                WaveState::Approval => Tone::Wait,
-                WaveState::Running | WaveState::Soaking => Tone::Works,
-                WaveState::Finished => Tone::Good,
-                WaveState::Pending | WaveState::Other => Tone::Plain,
-            };
-            (row(
-                html! { b { (wave.name) } },
-                html! { (LocalizedText(&wave.text)) progress value=(done) max=(wave.clusters.len().max(1)) {} },
-                badge(tone, wave_label(wave.state)),
-            ))
-        }
+        @for wave in &status.waves { (wave_row(wave)) }
     }
+}
+
+/// Renders a wave with a bar that shows how many of its clusters are done.
+fn wave_row(wave: &WaveStatus) -> Markup {
+    let is_done =
+        |it: &&ClusterStatus| matches!(it.state, ClusterState::Succeeded | ClusterState::Soaking);
+    let done = wave.clusters.iter().filter(is_done).count();
+    let tone = match wave.state {
+        WaveState::Approval => Tone::Wait,
+        WaveState::Running | WaveState::Soaking => Tone::Works,
+        WaveState::Finished => Tone::Good,
+        WaveState::Pending | WaveState::Other => Tone::Plain,
+    };
+    let progress = html! {
+        (LocalizedText(&wave.text)) progress value=(done) max=(wave.clusters.len().max(1)) {}
+    };
+    row(html! { b { (wave.name) } }, progress, badge(tone, wave_label(wave.state)))
+}
+
+/// The status of the newest fleet rollout, with its ways out.
+fn newest_fleet_status(page_ctx: &PageContext<'_>) -> Option<FleetRolloutStatus> {
+    let PageContext { state, view, now_ms, .. } = *page_ctx;
+    let mut status = fleet::fleet_rollout_status(state, view, state.fleet.newest()?, now_ms);
+    grayfin_coordinator_core::ways_out::add_to_fleet(state, view, &mut status, now_ms);
+    Some(status)
 }
 
 /// Renders a cluster. `member` is its wave's name and its status, if it is in the fleet rollout.

@@ -153,6 +153,29 @@ fn overview_label(nodes: &ClusterOverview, rollout: Option<&ClusterSummary>) -> 
     (tone, label.to_owned())
 }
 
+/// A cluster in the list of all clusters.
+struct OverviewRow<'a> {
+    line: ClusterLine,
+    nodes: ClusterOverview,
+    rollout: Option<&'a ClusterSummary>,
+    tone: Tone,
+    label: String,
+}
+
+impl OverviewRow<'_> {
+    fn to_markup(&self) -> Markup {
+        let Self { line, nodes, rollout, tone, label } = self;
+        let middle = html! {
+            @if let Some((status, situation)) = rollout {
+                p { a href={ "/rollout/" (status.id) } { (translate(&rollout_title(status))) } ": " (LocalizedText(&situation.now)) }
+                (host_progress_bar(situation))
+            }
+            (nodes.describe()) " " span.faint { (format_labels(line)) }
+        };
+        row(cluster_link(&line.cluster), middle, badge(*tone, label))
+    }
+}
+
 /// All clusters; those that need attention come first.
 pub(super) fn overview_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     let running = rollout_summaries(page_ctx, |status| !status.state.is_final());
@@ -164,8 +187,8 @@ pub(super) fn overview_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     let assess = |line: ClusterLine| {
         let nodes = ClusterOverview::for_cluster(page_ctx, &line.cluster);
         let rollout = by_cluster.get(&line.cluster).copied();
-        let (tone, text) = overview_label(&nodes, rollout);
-        (tone, text, line, nodes, rollout)
+        let (tone, label) = overview_label(&nodes, rollout);
+        OverviewRow { line, nodes, rollout, tone, label }
     };
     let mut rows: Vec<_> = fleet::fleet_overview(page_ctx.state, page_ctx.view)
         .clusters
@@ -177,7 +200,7 @@ pub(super) fn overview_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     let summary = html! {
         (loss_alerts(page_ctx, &with_loss))
         .tiles {
-            (tile(Tone::Bad, rows.iter().filter(|(tone, ..)| *tone <= Tone::Wait).count(), "need attention"))
+            (tile(Tone::Bad, rows.iter().filter(|row| row.tone <= Tone::Wait).count(), "need attention"))
             (tile(Tone::Works, running.len(), "under way"))
             (tile(Tone::Plain, rows.len(), "clusters"))
             (tile(Tone::Plain, hosts.len(), "hosts"))
@@ -189,21 +212,12 @@ pub(super) fn overview_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
         }
     };
 
-    rows.retain(|(_, _, line, ..)| {
+    rows.retain(|OverviewRow { line, .. }| {
         query.matches_search(line.cluster.as_str()) || query.matches_search(&format_labels(line))
     });
-    rows.sort_by_key(|(tone, ..)| *tone);
+    rows.sort_by_key(|row| row.tone);
     let empty_text = "No host has joined yet: `grayfin help install.md`.";
-    let list = query.render_list(&rows, empty_text, |(tone, label, line, nodes, rollout)| {
-        let middle = html! {
-            @if let Some((status, situation)) = rollout {
-                p { a href={ "/rollout/" (status.id) } { (translate(&rollout_title(status))) } ": " (LocalizedText(&situation.now)) }
-                (host_progress_bar(situation))
-            }
-            (nodes.describe()) " " span.faint { (format_labels(line)) }
-        };
-        row(cluster_link(&line.cluster), middle, badge(*tone, label))
-    });
+    let list = query.render_list(&rows, empty_text, OverviewRow::to_markup);
 
     Page {
         find: Some(query.find.clone()),
@@ -303,19 +317,7 @@ fn host_row(
     let facts = page_ctx.view.facts(&line.host, cluster);
     let middle = html! {
         @for node in facts.iter().flat_map(|facts| &facts.value.nodes) {
-            @let (tone, word) = match lists::is_running(node) {
-                Some(true) => (Tone::Good, "up"),
-                Some(false) => (Tone::Bad, "down"),
-                None => (Tone::Wait, "not known"),
-            };
-            div {
-                (node.spec.alias) " " span class={ "word " (tone) } { (translate(word)) } " "
-                @if is_leader(node) { (badge(Tone::Plain, "leads")) " " }
-                @if let Some(version) = node.version.known() {
-                    @if majority_version.is_none_or(|it| it.has_same_numbers(version)) { (version) } @else { span.badge.wait { (version) } } " "
-                }
-                span.faint { (format_address(&node.spec)) ", " (translate(&node.spec.role.to_string())) }
-            }
+            (node_line(node, majority_version))
         }
         @for problem in &line.problems { p.note.wait { (problem.subject) ": " (LocalizedText(&problem.detail)) " (" (problem.code) ")" } }
     };
@@ -332,6 +334,26 @@ fn host_row(
         html! { "Grayfin " (line.agent_version) }
     };
     row(html! { b { (line.host) } }, middle, status)
+}
+
+/// Renders a node's state, version, address and role. An unusual version is highlighted.
+fn node_line(node: &NodeFacts, majority_version: Option<&DdbVersion>) -> Markup {
+    let (tone, word) = match lists::is_running(node) {
+        Some(true) => (Tone::Good, "up"),
+        Some(false) => (Tone::Bad, "down"),
+        None => (Tone::Wait, "not known"),
+    };
+    html! {
+        div {
+            (node.spec.alias) " " span class={ "word " (tone) } { (translate(word)) } " "
+            @if is_leader(node) { (badge(Tone::Plain, "leads")) " " }
+            @if let Some(version) = node.version.known() {
+                @let is_usual = majority_version.is_none_or(|it| it.has_same_numbers(version));
+                @if is_usual { (version) } @else { span.badge.wait { (version) } } " "
+            }
+            span.faint { (format_address(&node.spec)) ", " (translate(&node.spec.role.to_string())) }
+        }
+    }
 }
 
 pub(super) fn rollouts_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {

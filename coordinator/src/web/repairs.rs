@@ -48,22 +48,8 @@ impl Repairs {
                 repairs.later.push(next.id.clone());
             }
 
-            let has_left_down =
-                |it: &&&Rollout| it.host(host).is_some_and(|run| run.is_left_down());
-            // The outage begins in the rollout at `first`, and ends in `last`, if that exists.
-            let first = position - before.iter().rev().take_while(has_left_down).count();
-            let last = position + after.iter().take_while(has_left_down).count();
-            if first == last {
-                continue;
-            }
-
-            let outages_at = |index: usize| {
-                Some(Vec::from_iter(timeline(history.get(index)?)?.lanes.get(host)?.outages()))
-            };
-            let from_ms = outages_at(first).and_then(|it| Some(it.last()?.from_ms));
-            let until_ms = outages_at(last).and_then(|it| it.first()?.until_ms);
-            if let Some(from_ms) = from_ms {
-                repairs.outages.insert(host.clone(), Span { from_ms, until_ms });
+            if let Some(outage) = left_down_outage(host, &history, position, &timeline) {
+                repairs.outages.insert(host.clone(), outage);
             }
         }
 
@@ -71,6 +57,33 @@ impl Repairs {
         repairs.later.dedup();
         repairs
     }
+}
+
+/// The whole outage of a host that was left down by the rollout at `position` in its history, or
+/// by those right before it. `None` if there is no such outage, or its start is unknown.
+fn left_down_outage(
+    host: &HostId,
+    history: &[&Rollout],
+    position: usize,
+    timeline: &impl Fn(&Rollout) -> Option<Timeline>,
+) -> Option<Span> {
+    let (before, from_here) = history.split_at(position);
+    let has_left_down =
+        |rollout: &Rollout| rollout.host(host).is_some_and(|run| run.is_left_down());
+    // The outage begins in the rollout at `first`, and ends in `last`, if that exists.
+    let first = position - before.iter().rev().take_while(|it| has_left_down(it)).count();
+    let last = position + from_here.iter().take_while(|it| has_left_down(it)).count();
+    if first == last {
+        return None;
+    }
+
+    let outages_at = |index: usize| -> Option<Vec<Span>> {
+        let timeline = timeline(history.get(index)?)?;
+        Some(Vec::from_iter(timeline.lanes.get(host)?.outages()))
+    };
+    let from_ms = outages_at(first).and_then(|outages| Some(outages.last()?.from_ms));
+    let until_ms = outages_at(last).and_then(|outages| outages.first()?.until_ms);
+    Some(Span { from_ms: from_ms?, until_ms })
 }
 
 /// The rollouts of a cluster that have stopped or soaked a host, oldest first.

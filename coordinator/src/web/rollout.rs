@@ -49,18 +49,20 @@ pub(super) fn report_page(page_ctx: &PageContext<'_>, id: &str) -> Option<Page> 
     render_rollout(page_ctx, id, true)
 }
 
+/// The status of a rollout, with its ways out if there is a live view.
+fn current_status(page_ctx: &PageContext<'_>, rollout: &Rollout) -> RolloutStatus {
+    let state = page_ctx.state;
+    let mut status = lists::describe(state, rollout, page_ctx.live_view(), page_ctx.wall_ms);
+    if let Some((view, now_ms)) = page_ctx.live_view() {
+        grayfin_coordinator_core::ways_out::add_to_status(state, view, &mut status, now_ms);
+    }
+    status
+}
+
+/// Renders a rollout's live page, or its report with all events. `None` for an unknown `id`.
 fn render_rollout(page_ctx: &PageContext<'_>, id: &str, is_report: bool) -> Option<Page> {
     let rollout = page_ctx.state.rollouts.get(&id.parse::<RolloutId>().ok()?)?;
-    let mut status =
-        lists::describe(page_ctx.state, rollout, page_ctx.live_view(), page_ctx.wall_ms);
-    if let Some((view, now_ms)) = page_ctx.live_view() {
-        grayfin_coordinator_core::ways_out::add_to_status(
-            page_ctx.state,
-            view,
-            &mut status,
-            now_ms,
-        );
-    }
+    let mut status = current_status(page_ctx, rollout);
     let situation = status.situation.take()?;
 
     let first_seq =
@@ -85,25 +87,16 @@ fn render_rollout(page_ctx: &PageContext<'_>, id: &str, is_report: bool) -> Opti
         let repairs = super::repairs::Repairs::find(page_ctx.state, rollout, timeline_of);
         Summary::new(rollout, &status, timeline, repairs, page_ctx.wall_ms)
     });
-    let is_over =
+    let summary_replaces_headline =
         summary.is_some() && status.state.is_final() && status.unacknowledged_loss().is_none();
+    let summary_part =
+        summary.as_ref().map(|it| it.render(page_ctx, &status, &situation, is_report));
+    let headline_part =
+        (!summary_replaces_headline).then(|| headline(page_ctx, rollout, &status, &situation));
 
     let parts = [
-        (
-            "summary",
-            summary
-                .as_ref()
-                .map(|it| it.render(page_ctx, &status, &situation, is_report))
-                .unwrap_or_default(),
-        ),
-        (
-            "now",
-            if is_over {
-                html! {}
-            } else {
-                headline(page_ctx, rollout, &status, &situation)
-            },
-        ),
+        ("summary", summary_part.unwrap_or_default()),
+        ("now", headline_part.unwrap_or_default()),
         ("waits", waits_section(page_ctx, &status, &situation)),
         ("actions", actions_section(&status, &situation)),
         ("hosts", hosts_section(page_ctx, &status, &situation, timeline)),
@@ -377,25 +370,26 @@ fn checks_section(
         return html! {};
     };
 
-    let (pass, open): (Vec<Check>, Vec<Check>) = lists::describe_checks(&findings)
+    let (pass, not_passing): (Vec<Check>, Vec<Check>) = lists::describe_checks(&findings)
         .into_iter()
         .partition(|it| it.result == CheckResult::Pass);
     let is_recovering = rollout.halted.is_none()
         && rollout
             .current_host()
             .is_some_and(|run| run.phase() == grayfin_types::rollout::HostPhase::Recovering);
-    let (expected, open): (Vec<Check>, Vec<Check>) =
-        open.into_iter().partition(|it| is_recovering && it.who == Some(Responsible::Automatic));
+    let is_expected = |check: &Check| is_recovering && check.who == Some(Responsible::Automatic);
+    let (expected, unexpected): (Vec<Check>, Vec<Check>) =
+        not_passing.into_iter().partition(is_expected);
 
     html! {
         h2 { (translate(&title)) }
-        @if rollout.state == RolloutState::Halted && !open.is_empty() {
+        @if rollout.state == RolloutState::Halted && !unexpected.is_empty() {
             details #failing open[is_report] {
-                summary { (translate("Not passing during the halt")) " (" (open.len()) ")" }
-                @for it in &open { (check_row(it)) }
+                summary { (translate("Not passing during the halt")) " (" (unexpected.len()) ")" }
+                @for it in &unexpected { (check_row(it)) }
             }
         } @else {
-            @for it in &open { (check_row(it)) }
+            @for it in &unexpected { (check_row(it)) }
         }
         @if !expected.is_empty() {
             details #recovering {

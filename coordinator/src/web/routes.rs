@@ -268,34 +268,42 @@ async fn stream_events(
 
     let (sender, receiver) = mpsc::channel::<Bytes>(4);
     feed.mark_changed();
-    tokio::spawn(async move {
-        let mut previous = Arc::<RenderedPage>::default();
-        loop {
-            tokio::select! {
-                Ok(()) = feed.changed() => {}
-                () = sender.closed() => return,
-            }
-            let Some(rendering) = feed.borrow_and_update().clone() else { continue };
-            // The cookie may have become invalid: it expired, its certificate was revoked, or the
-            // coordinator's key changed.
-            if site.authenticate(&headers).is_none() {
-                return;
-            }
-
-            // The head is sent every time: without it the browser warns that the page may be stale.
-            let needs_sending = |(id, event): &(&String, &Bytes)| {
-                *id == page::HEAD || previous.events.get(*id) != Some(event)
-            };
-            for (_, event) in rendering.events.iter().filter(needs_sending) {
-                if sender.send(event.clone()).await.is_err() {
-                    return;
-                }
-            }
-            previous = rendering;
-        }
-    });
+    tokio::spawn(send_changed_parts(site, headers, feed, sender));
 
     let body = Body::from_stream(ReceiverStream::new(receiver).map(Ok::<_, Infallible>));
     // The second header disables buffering in nginx.
     ([("content-type", "text/event-stream"), ("x-accel-buffering", "no")], body).into_response()
+}
+
+/// Sends what has changed in each new rendering, until the browser leaves or its login ends.
+async fn send_changed_parts(
+    site: RouterState,
+    headers: HeaderMap,
+    mut feed: Feed,
+    sender: mpsc::Sender<Bytes>,
+) {
+    let mut previous = Arc::<RenderedPage>::default();
+    loop {
+        tokio::select! {
+            Ok(()) = feed.changed() => {}
+            () = sender.closed() => return,
+        }
+        let Some(rendering) = feed.borrow_and_update().clone() else { continue };
+        // The cookie may have become invalid: it expired, its certificate was revoked, or the
+        // coordinator's key changed.
+        if site.authenticate(&headers).is_none() {
+            return;
+        }
+
+        // The head is sent every time: without it the browser warns that the page may be stale.
+        let needs_sending = |(id, event): &(&String, &Bytes)| {
+            *id == page::HEAD || previous.events.get(*id) != Some(event)
+        };
+        for (_, event) in rendering.events.iter().filter(needs_sending) {
+            if sender.send(event.clone()).await.is_err() {
+                return;
+            }
+        }
+        previous = rendering;
+    }
 }

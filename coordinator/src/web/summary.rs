@@ -151,77 +151,135 @@ impl WaiverKind {
     }
 }
 
+impl Waiver {
+    fn new(kind: WaiverKind, subject: &str, by: &str, reason: &str) -> Self {
+        Self { kind, subject: subject.to_owned(), by: by.to_owned(), reason: reason.to_owned() }
+    }
+}
+
 /// Lists the consents of all kinds that operators gave for a rollout.
 fn waivers(rollout: &Rollout, timeline: &Timeline) -> Vec<Waiver> {
-    let mut waivers = Vec::new();
-    let mut add = |kind, subject: &str, by: &str, reason: &str| {
-        let [subject, by, reason] = [subject, by, reason].map(str::to_owned);
-        waivers.push(Waiver { kind, subject, by, reason });
-    };
+    let mut waivers = test_row_waivers(rollout);
+    waivers.extend(compatibility_waiver(rollout));
+    waivers.extend(safeguard_waivers(rollout, timeline));
+    waivers.extend(host_waivers(rollout));
+    waivers.extend(edit_and_loss_waivers(rollout));
+    waivers
+}
 
-    let plan = &rollout.plan;
+/// The acknowledgements of test rows that were lost, or not read back.
+fn test_row_waivers(rollout: &Rollout) -> Vec<Waiver> {
+    let mut waivers = Vec::new();
     if let Some(consent) = rollout.loss.as_ref().and_then(|loss| loss.acknowledged.as_ref()) {
-        add(WaiverKind::LostRows, "", &consent.by, &consent.reason);
+        waivers.push(Waiver::new(WaiverKind::LostRows, "", &consent.by, &consent.reason));
     }
     if let Some(consent) = rollout.unverified.as_ref().and_then(|rows| rows.acknowledged.as_ref()) {
-        add(WaiverKind::UnverifiedRows, "", &consent.by, &consent.reason);
+        waivers.push(Waiver::new(WaiverKind::UnverifiedRows, "", &consent.by, &consent.reason));
     }
+    waivers
+}
 
-    if let Some(evidence) =
-        plan.compatibility.evidence.as_ref().filter(|it| it.kind == EvidenceKind::Operator)
-    {
+/// The consent that the versions may run together: an operator's word, or a proof's first use.
+fn compatibility_waiver(rollout: &Rollout) -> Option<Waiver> {
+    let evidence = rollout.plan.compatibility.evidence.as_ref()?;
+    if evidence.kind == EvidenceKind::Operator {
         let (by, reason) =
             split_name_and_reason(&evidence.source).unwrap_or((&rollout.by, &evidence.source));
-        add(WaiverKind::Compatibility, "", by, reason);
+        return Some(Waiver::new(WaiverKind::Compatibility, "", by, reason));
     }
-    if let Some(evidence) =
-        plan.compatibility.evidence.as_ref().filter(|it| it.kind == EvidenceKind::Site && it.first)
-    {
-        add(WaiverKind::Proof, &evidence.source, &rollout.by, "");
-    }
+    let is_new_proof = evidence.kind == EvidenceKind::Site && evidence.first;
+    is_new_proof.then(|| Waiver::new(WaiverKind::Proof, &evidence.source, &rollout.by, ""))
+}
 
+/// The consents to kill nodes, to roll back, and to override checks.
+fn safeguard_waivers(rollout: &Rollout, timeline: &Timeline) -> Vec<Waiver> {
+    let plan = &rollout.plan;
+    let mut waivers = Vec::new();
     if plan.requested.as_ref().is_some_and(|it| it.allow_kill) {
-        add(WaiverKind::Kill, "", &rollout.by, "");
+        waivers.push(Waiver::new(WaiverKind::Kill, "", &rollout.by, ""));
     }
     for (by, reason) in &timeline.accepted_failures {
-        add(WaiverKind::Override, FAILED_VERSION, by, reason);
+        waivers.push(Waiver::new(WaiverKind::Override, FAILED_VERSION, by, reason));
     }
     if let Some(consent) = &plan.rollback {
-        add(WaiverKind::RollbackRisk, "", &rollout.by, &consent.reason);
+        waivers.push(Waiver::new(WaiverKind::RollbackRisk, "", &rollout.by, &consent.reason));
         if let Some(reference) = consent.vendor_confirmation() {
-            add(WaiverKind::VendorConfirmation, "", &rollout.by, reference);
+            waivers.push(Waiver::new(WaiverKind::VendorConfirmation, "", &rollout.by, reference));
         }
     }
-    plan.overrides
-        .iter()
-        .for_each(|it| add(WaiverKind::Override, it.gate.as_str(), &it.by, &it.reason));
+    for it in &plan.overrides {
+        waivers.push(Waiver::new(WaiverKind::Override, it.gate.as_str(), &it.by, &it.reason));
+    }
+    waivers
+}
 
+/// The consents that concern single hosts.
+fn host_waivers(rollout: &Rollout) -> Vec<Waiver> {
+    let mut waivers = Vec::new();
     for run in &rollout.hosts {
+        let host = run.host.as_str();
         if let Some(consent) = &run.acknowledged {
-            add(WaiverKind::FailedHost, run.host.as_str(), &consent.by, &consent.reason);
+            waivers.push(Waiver::new(WaiverKind::FailedHost, host, &consent.by, &consent.reason));
         }
         if let Some(consent) = &run.disk_risk {
-            add(WaiverKind::DiskRisk, run.host.as_str(), &consent.by, &consent.reason);
+            waivers.push(Waiver::new(WaiverKind::DiskRisk, host, &consent.by, &consent.reason));
         }
         for vouch in &run.vouches {
-            let subject = [run.host.as_str(), vouch.fact.name()].join(", ");
-            add(WaiverKind::Vouch, &subject, &vouch.by, &vouch.reason);
+            let subject = [host, vouch.fact.name()].join(", ");
+            waivers.push(Waiver::new(WaiverKind::Vouch, &subject, &vouch.by, &vouch.reason));
         }
     }
+    waivers
+}
 
+/// The choices about edited files, and about what a restart loses.
+fn edit_and_loss_waivers(rollout: &Rollout) -> Vec<Waiver> {
+    let plan = &rollout.plan;
+    let mut waivers = Vec::new();
     for (kind, is_kept) in [(WaiverKind::KeptEdits, true), (WaiverKind::ReplacedEdits, false)] {
         if let Some(edits) = &plan.edits
             && let Some(files) =
                 edits.describe(|it| it.needs_choice() && it.is_kept(edits.choice) == is_kept)
         {
-            add(kind, &files, &rollout.by, "");
+            waivers.push(Waiver::new(kind, &files, &rollout.by, ""));
         }
     }
     if let Some(consent) = &plan.expected_back {
-        add(WaiverKind::ExpectedBack, &consent.digest, &rollout.by, "");
+        waivers.push(Waiver::new(WaiverKind::ExpectedBack, &consent.digest, &rollout.by, ""));
     }
-    plan.accepted_losses.iter().for_each(|it| add(WaiverKind::AcceptedLoss, it, &rollout.by, ""));
+    for loss in &plan.accepted_losses {
+        waivers.push(Waiver::new(WaiverKind::AcceptedLoss, loss, &rollout.by, ""));
+    }
     waivers
+}
+
+fn summarize_halt(Halt { span, reason }: &Halt) -> HaltSummary {
+    HaltSummary {
+        at_ms: span.from_ms,
+        ended_ms: span.until_ms,
+        code: reason.as_ref().map(|it| it.code),
+        subject: reason.as_ref().map(|it| it.subject.clone()).unwrap_or_default(),
+        evidence: reason.as_ref().map(|it| it.evidence.clone()).unwrap_or_default(),
+    }
+}
+
+/// Renders when, for how long and why the rollout halted.
+fn halt_note(page_ctx: &PageContext<'_>, halt: &HaltSummary) -> Markup {
+    let [day, time] = ["%m-%d", "%H:%M:%S"].map(|form| page_ctx.format_time(halt.at_ms, form));
+    let title = match halt.ended_ms {
+        Some(ms) => {
+            format!("Halted at {day} {time} for {}", format_duration(ms.saturating_sub(halt.at_ms)))
+        }
+        None => format!("Halted since {day} {time}"),
+    };
+    html! {
+        p.note.bad {
+            (label(&title))
+            @if !halt.subject.is_empty() { (halt.subject) ": " }
+            (LocalizedText(&halt.evidence))
+            @if let Some(code) = halt.code { " " span.faint { "(" (code) ")" } }
+        }
+    }
 }
 
 impl Summary {
@@ -255,14 +313,6 @@ impl Summary {
                 missing_objects: host.missing_objects.clone(),
                 backup: host.backup.clone().map(|(name, bytes)| Backup { name, bytes }),
             }
-        };
-
-        let summarize_halt = |Halt { span, reason }: &Halt| HaltSummary {
-            at_ms: span.from_ms,
-            ended_ms: span.until_ms,
-            code: reason.as_ref().map(|it| it.code),
-            subject: reason.as_ref().map(|it| it.subject.clone()).unwrap_or_default(),
-            evidence: reason.as_ref().map(|it| it.evidence.clone()).unwrap_or_default(),
         };
 
         let has_writes = rollout.plan.canary != CanarySpec::Off && status.canary.acknowledged > 0;
@@ -360,17 +410,7 @@ impl Summary {
             @if let Some(text) = describe_unjudged(&self.unjudged_checks) { p.note.bad { (LocalizedText(&text)) } }
             @for it in &self.missed_jobs { p.note.bad { (label("Scheduled job, probably missed")) (it.describe()) } }
             @if let Some(names) = hosts_where(|it| it.skipped) { p.note.bad { (label("Skipped hosts")) (names) } }
-            @for it in self.halts.iter().take(HALTS_SHOWN) {
-                @let [day, time] = ["%m-%d", "%H:%M:%S"].map(|form| page_ctx.format_time(it.at_ms, form));
-                @let title = match it.ended_ms {
-                    Some(ms) => format!("Halted at {day} {time} for {}", format_duration(ms.saturating_sub(it.at_ms))),
-                    None => format!("Halted since {day} {time}"),
-                };
-                p.note.bad {
-                    (label(&title)) @if !it.subject.is_empty() { (it.subject) ": " } (LocalizedText(&it.evidence))
-                    @if let Some(code) = it.code { " " span.faint { "(" (code) ")" } }
-                }
-            }
+            @for halt in self.halts.iter().take(HALTS_SHOWN) { (halt_note(page_ctx, halt)) }
             @if self.halts.len() > HALTS_SHOWN { p.note.bad { (translate(&format!("It halted {} times; the events have all.", self.halts.len()))) } }
             @for it in &self.waivers {
                 p.note.wait {

@@ -187,21 +187,8 @@ impl<'a> LineParser<'a> {
     /// A parse's `explained` counts the characters that templates match. Its `foreign` measures the
     /// prose that stays untranslated.
     fn parse_sequence(&mut self, text: &'a str, best: &mut Parse<'a>) {
-        // Split off a leading or trailing punctuation mark, and parse the remainder.
-        let empty = Parse::verbatim("");
-        let mut chars = text.chars();
-        if let Some(mark) = chars.next().and_then(full_width)
-            && chars.as_str().starts_with(' ')
-        {
-            return best.replace_if_better(
-                empty.joined_with(mark, &self.parse_part(chars.as_str(), true)),
-            );
-        }
-        let mut chars = text.chars();
-        if let Some(mark) = chars.next_back().and_then(full_width) {
-            return best.replace_if_better(
-                self.parse_part(chars.as_str(), true).joined_with(mark, &empty),
-            );
+        if let Some(parse) = self.parse_with_outer_mark(text) {
+            return best.replace_if_better(parse);
         }
 
         best.replace_if_better((*self.parse_part(text, false)).clone());
@@ -215,53 +202,67 @@ impl<'a> LineParser<'a> {
         }
 
         let mut splits = self.find_separators(text);
-        // The subject in front of a colon may be any name.
-        let is_name = |(before, separator, _): &Conjunction<'_>| {
-            matches!(*separator, "：" | " ") && Parse::verbatim(before).is_understood
-        };
-        // Never split inside such a subject.
+        // Never split inside the subject in front of a colon.
         let subject_end = splits
             .iter()
-            .position(|split @ (_, separator, _)| *separator == "：" && is_name(split));
+            .position(|&(before, separator, _)| separator == "：" && is_subject(before, separator));
         splits.drain(..subject_end.unwrap_or(0));
-        for split @ (before, separator, after) in splits.into_iter().rev() {
+        for split in splits.into_iter().rev() {
             self.tries += 1 + text.len() / 50;
             if self.tries >= TRIES_MAX {
                 return;
             }
+            self.parse_split(split, best);
+        }
+    }
 
-            let first = if is_name(&split) {
-                Rc::new(Parse::verbatim(before))
-            } else {
-                self.parse_part(before, false)
-            };
-            if separator == " " && first.foreign > 0 {
-                continue;
-            }
+    /// Splits off a leading or trailing punctuation mark, and parses the remainder. `None` if the
+    /// text has no such mark.
+    fn parse_with_outer_mark(&mut self, text: &'a str) -> Option<Parse<'a>> {
+        let empty = Parse::verbatim("");
+        let mut after_first = text.chars();
+        if let Some(mark) = after_first.next().and_then(full_width)
+            && after_first.as_str().starts_with(' ')
+        {
+            return Some(empty.joined_with(mark, &self.parse_part(after_first.as_str(), true)));
+        }
+        let mut before_last = text.chars();
+        let mark = before_last.next_back().and_then(full_width)?;
+        Some(self.parse_part(before_last.as_str(), true).joined_with(mark, &empty))
+    }
 
-            let mut rest = self.parse_part(after, true);
-            // A short match after untranslated prose is probably a coincidence: ignore it.
-            if first.foreign > 0 && rest.explained < WEIGHT_SURE && separator != "；" {
-                rest =
-                    Rc::new(Parse { foreign: after.len(), ..Parse::verbatim(after.trim_start()) });
-            }
-            // With only a space between them, each part must match on its own.
-            let is_whole = rest.is_understood && rest.explained > 0 && after.contains(' ');
-            if separator == " " && !is_whole && rest.explained < WEIGHT_SURE {
-                continue;
-            }
+    /// Parses both sides of a separator, and keeps the joined result in `best` if it wins.
+    fn parse_split(&mut self, (before, separator, after): Conjunction<'a>, best: &mut Parse<'a>) {
+        let first = if is_subject(before, separator) {
+            Rc::new(Parse::verbatim(before))
+        } else {
+            self.parse_part(before, false)
+        };
+        if separator == " " && first.foreign > 0 {
+            return;
+        }
 
-            // In a tie, two sentences beat one whose last placeholder swallows the second. After
-            // a comma, the second must begin like a template: it could be the rest of a list.
-            let is_appended = rest.explained > 0
-                && separator != " "
-                && (separator != "，" || self.is_template_start(after));
-            let joined = first.joined_with(separator, &rest);
-            if is_appended && first.explained > 0 {
-                best.replace_unless_worse(joined);
-            } else {
-                best.replace_if_better(joined);
-            }
+        let mut rest = self.parse_part(after, true);
+        // A short match after untranslated prose is probably a coincidence: ignore it.
+        if first.foreign > 0 && rest.explained < WEIGHT_SURE && separator != "；" {
+            rest = Rc::new(Parse { foreign: after.len(), ..Parse::verbatim(after.trim_start()) });
+        }
+        // With only a space between them, each part must match on its own.
+        let is_rest_a_sentence = rest.is_understood && rest.explained > 0 && after.contains(' ');
+        if separator == " " && !is_rest_a_sentence && rest.explained < WEIGHT_SURE {
+            return;
+        }
+
+        // In a tie, two sentences beat one whose last placeholder swallows the second. After
+        // a comma, the second must begin like a template: it could be the rest of a list.
+        let starts_second_sentence = rest.explained > 0
+            && separator != " "
+            && (separator != "，" || self.is_template_start(after));
+        let joined = first.joined_with(separator, &rest);
+        if starts_second_sentence && first.explained > 0 {
+            best.replace_unless_worse(joined);
+        } else {
+            best.replace_if_better(joined);
         }
     }
 
@@ -370,14 +371,13 @@ impl<'a> LineParser<'a> {
                 }
             }
             [TemplateSegment::Placeholder(kind, name), remaining @ ..] => {
-                let mut before = template.english.iter().rev().skip(segments.len());
-                let is_word = |segment: &TemplateSegment| matches!(segment, TemplateSegment::Literal(segment) if segment.contains(char::is_alphabetic));
+                let mut matched_segments = template.english.iter().rev().skip(segments.len());
                 // Nested text that comes first in both languages stays in place, whatever it
                 // captures.
                 let stays_first = *kind == PlaceholderKind::Nested
                     && captures.is_empty()
-                    && matches!(template.chinese.first(), Some(TemplateSegment::Placeholder(_, it)) if it == name);
-                let is_first = !before.any(is_word) && !stays_first;
+                    && leads_translation(template, name);
+                let must_not_span_sentences = !matched_segments.any(has_letters) && !stays_first;
 
                 self.tries += 1 + text.len() / 50;
                 for (value, rest) in self.value_splits(text, remaining.first()) {
@@ -386,7 +386,7 @@ impl<'a> LineParser<'a> {
                         && captures.iter().any(|&(_, other_name, other_value)| {
                             other_name == name && other_value != value
                         });
-                    let swallows_earlier_text = || is_first && has_separator(value);
+                    let swallows_earlier_text = || must_not_span_sentences && has_separator(value);
                     if is_valid_value(*kind, value) && !swallows_earlier_text() && !has_conflict {
                         captures.push((*kind, name, value));
                         self.match_segments(template, remaining, rest, captures, best);
@@ -405,32 +405,35 @@ impl<'a> LineParser<'a> {
     ) -> Vec<(&'a str, &'a str)> {
         let offsets = text.char_indices().map(|(at, _)| at).chain([text.len()]);
         let splits = offsets.map(|at| text.split_at(at));
-        // Between two placeholders there is punctuation, or the second value begins like a
-        // template.
-        let may_end = |(value, rest): &(&str, &str)| {
-            let is_marked =
-                rest.starts_with(MARKS.map(|(mark, _)| mark)) && rest.get(1..2) == Some(" ");
-            let is_spaced = rest.starts_with(' ') || value.ends_with(' ');
-            let is_apart = || {
-                !value.trim().contains(' ')
-                    || rest.starts_with(" (")
-                    || self.is_template_start(rest)
-            };
-            value.is_empty()
-                || rest.is_empty()
-                || is_marked
-                || value.ends_with(": ")
-                || (is_spaced && is_apart())
-        };
-
         match next {
             None => vec![(text, "")],
             Some(TemplateSegment::Literal(literal)) => {
                 splits.filter(|(_, rest)| rest.starts_with(literal.as_str())).collect()
             }
             // Try the longest value first: of two adjacent placeholders, the second may be empty.
-            Some(TemplateSegment::Placeholder(..)) => splits.rev().filter(may_end).collect(),
+            Some(TemplateSegment::Placeholder(..)) => {
+                splits.rev().filter(|(value, rest)| self.is_value_boundary(value, rest)).collect()
+            }
         }
+    }
+
+    /// Whether `value` may end here, where the next placeholder begins with `rest`. Between two
+    /// placeholders there is punctuation, or a space that is not in the middle of prose.
+    fn is_value_boundary(&self, value: &str, rest: &str) -> bool {
+        if value.is_empty() || rest.is_empty() {
+            return true;
+        }
+        let punctuation_follows =
+            rest.starts_with(MARKS.map(|(mark, _)| mark)) && rest.get(1..2) == Some(" ");
+        if punctuation_follows || value.ends_with(": ") {
+            return true;
+        }
+        let is_at_space = rest.starts_with(' ') || value.ends_with(' ');
+        if !is_at_space {
+            return false;
+        }
+        let is_single_word = !value.trim().contains(' ');
+        is_single_word || rest.starts_with(" (") || self.is_template_start(rest)
     }
 
     /// Fills the values into the Chinese template, unless they are implausible for it.
@@ -484,24 +487,49 @@ impl<'a> LineParser<'a> {
             translations.insert(name, (kind, text.to_owned()));
         }
 
-        let mut follows_nested = false;
-        for segment in &template.chinese {
-            let (is_nested, text) = match segment {
-                TemplateSegment::Literal(literal) => (false, literal),
-                TemplateSegment::Placeholder(_, name) => {
-                    let (kind, translation) = translations.get(name.as_str())?;
-                    (*kind == PlaceholderKind::Nested, translation)
-                }
-            };
-            if is_nested || follows_nested {
-                append_spaced(&mut parse.translation, text);
-            } else {
-                parse.translation.push_str(text);
-            }
-            follows_nested = is_nested;
-        }
+        parse.translation = join_chinese_segments(template, &translations)?;
         Some(parse)
     }
+}
+
+/// Writes the Chinese template with the translated value of each placeholder. `None` if a
+/// placeholder has no value.
+fn join_chinese_segments(
+    template: &Template,
+    translations: &HashMap<&str, (PlaceholderKind, String)>,
+) -> Option<String> {
+    let mut joined = String::new();
+    let mut follows_nested = false;
+    for segment in &template.chinese {
+        let (is_nested, text) = match segment {
+            TemplateSegment::Literal(literal) => (false, literal),
+            TemplateSegment::Placeholder(_, name) => {
+                let (kind, translation) = translations.get(name.as_str())?;
+                (*kind == PlaceholderKind::Nested, translation)
+            }
+        };
+        if is_nested || follows_nested {
+            append_spaced(&mut joined, text);
+        } else {
+            joined.push_str(text);
+        }
+        follows_nested = is_nested;
+    }
+    Some(joined)
+}
+
+/// Whether the text in front of a colon or a space is a subject, which may be any name.
+fn is_subject(text: &str, separator: &str) -> bool {
+    matches!(separator, "：" | " ") && Parse::verbatim(text).is_understood
+}
+
+fn has_letters(segment: &TemplateSegment) -> bool {
+    matches!(segment, TemplateSegment::Literal(text) if text.contains(char::is_alphabetic))
+}
+
+/// Whether the Chinese template begins with the placeholder `name`.
+fn leads_translation(template: &Template, name: &str) -> bool {
+    matches!(template.chinese.first(), Some(TemplateSegment::Placeholder(_, it)) if it == name)
 }
 
 /// `{done} of {all}` is for amounts. Any sentence may have that word.

@@ -296,30 +296,39 @@ impl Archive {
     ) -> Result<ArchiveEntry, InvalidPackage> {
         let name = display_name(&record.name);
         let mut entry = record.to_entry(relative_path);
-        let why = if record.is_encrypted {
-            format!("`{name}` is encrypted")
-        } else if record.name.contains(char::is_control) {
-            format!("the name `{name}` has a control character")
-        } else if relative_path.iter().any(|part| part.len() > COMPONENT_BYTES_MAX) {
-            format!("a part of the name `{name}…` has more than {COMPONENT_BYTES_MAX} bytes")
-        } else if record.is_file_or_dir() {
+        let refuse = |why: String| Err(InvalidPackage::unusable(&self.path, why));
+        if record.is_encrypted {
+            return refuse(format!("`{name}` is encrypted"));
+        }
+        if record.name.contains(char::is_control) {
+            return refuse(format!("the name `{name}` has a control character"));
+        }
+        if relative_path.iter().any(|part| part.len() > COMPONENT_BYTES_MAX) {
+            return refuse(format!(
+                "a part of the name `{name}…` has more than {COMPONENT_BYTES_MAX} bytes"
+            ));
+        }
+        if record.is_file_or_dir() {
             return Ok(entry);
-        } else if record.file_type != TYPE_LINK || record.bytes > NAME_BYTES_MAX as u64 {
-            format!("`{name}` is neither a file nor a directory")
-        } else {
-            let target = decode_name(&self.read_to_vec(&entry)?, record.is_gbk);
-            if !target.contains(char::is_control)
-                && is_contained_link(relative_path, Path::new(&target))
-            {
-                entry.kind = EntryKind::Link(target.into());
-                return Ok(entry);
-            }
-            format!(
+        }
+        let is_link = record.file_type == TYPE_LINK && record.bytes <= NAME_BYTES_MAX as u64;
+        if !is_link {
+            return refuse(format!("`{name}` is neither a file nor a directory"));
+        }
+
+        // A link's content is its target.
+        let target = decode_name(&self.read_to_vec(&entry)?, record.is_gbk);
+        if target.contains(char::is_control)
+            || !is_contained_link(relative_path, Path::new(&target))
+        {
+            let why = format!(
                 "the link `{name}` to `{}` could lead out of the directory",
                 display_name(&target)
-            )
-        };
-        Err(InvalidPackage::unusable(&self.path, why))
+            );
+            return Err(InvalidPackage::unusable(&self.path, why));
+        }
+        entry.kind = EntryKind::Link(target.into());
+        Ok(entry)
     }
 }
 
@@ -455,23 +464,29 @@ fn find_server_root(records: &[ZipRecord]) -> Result<PathBuf, String> {
     let mut roots: Vec<&Path> =
         files().filter(|it| it.path.ends_with(&binary)).filter_map(|it| it.path.parent()).collect();
     roots.sort_by_key(|root| root.components().count());
-    if let Some(first) = roots.first() {
-        // A root nested in another counts as part of the outer one's files.
-        return match roots.iter().find(|root| !root.starts_with(first)) {
-            None => Ok(first.to_path_buf()),
-            Some(second) => Err(format!(
-                "it holds two servers, `{}` and `{}`",
-                display_name(&first.to_string_lossy()),
-                display_name(&second.to_string_lossy())
-            )),
-        };
-    }
+    let Some(first) = roots.first() else {
+        return Err(explain_missing_server(records, &binary));
+    };
 
+    // A root nested in another counts as part of the outer one's files.
+    if let Some(second) = roots.iter().find(|root| !root.starts_with(first)) {
+        return Err(format!(
+            "it holds two servers, `{}` and `{}`",
+            display_name(&first.to_string_lossy()),
+            display_name(&second.to_string_lossy())
+        ));
+    }
+    Ok(first.to_path_buf())
+}
+
+/// Describes what a zip holds instead of the server's `binary`.
+fn explain_missing_server(records: &[ZipRecord], binary: &Path) -> String {
+    let files = || records.iter().filter(|it| !it.is_folder && !it.is_junk());
     let find_name = |is_match: &dyn Fn(&Path) -> bool| {
         files().find(|it| is_match(&it.path)).map(|it| display_name(&it.name))
     };
     let is_zip = |path: &Path| path.extension().is_some_and(|it| it.eq_ignore_ascii_case("zip"));
-    Err(if let Some(name) = find_name(&|path| path.ends_with(binary.with_extension("exe"))) {
+    if let Some(name) = find_name(&|path| path.ends_with(binary.with_extension("exe"))) {
         format!("it holds `{name}`, so it is the package for Windows")
     } else if let Some(name) = find_name(&|path| path.ends_with(BINARY)) {
         format!("it was repacked without the directory `{TOP}/` around `{name}`")
@@ -479,7 +494,7 @@ fn find_server_root(records: &[ZipRecord]) -> Result<PathBuf, String> {
         format!("it is a zip around the zip `{name}`: unpack it, and use that one")
     } else {
         format!("it has no `{TOP}/{BINARY}`")
-    })
+    }
 }
 
 /// Checks that the entries form a tree, so that nothing is ever written through a link.

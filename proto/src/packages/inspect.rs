@@ -129,14 +129,7 @@ impl Archive {
             }
         }
 
-        let is_named = |it: &&Plugin| it.name.eq_ignore_ascii_case(&name.plugin);
-        // Fall back to the first description, because names may differ: the description of
-        // `amdQuote401` says `amdQuote`, and that of `awss3` says `aws`.
-        if let Some(plugin) = plugins.iter().find(is_named).or_else(|| plugins.first())
-            && plugin.release().is_some_and(|release| release != name.server.release())
-        {
-            let version = plugin.version.as_deref().unwrap_or_default();
-            let evidence = format!("its plugin `{}` is for {version}", plugin.name);
+        if let Some(evidence) = refute_plugin_release(&plugins, name) {
             let claimed = name.server.clone();
             return Err(InvalidPackage::WrongVersion { path, claimed, evidence }.into());
         }
@@ -147,6 +140,19 @@ impl Archive {
             refuse("it has no library beside its description".to_owned())
         }
     }
+}
+
+/// Explains why a plugin archive with these descriptions is not for the release in its name.
+fn refute_plugin_release(plugins: &[Plugin], name: &PluginArchiveName) -> Option<String> {
+    let has_archive_name = |it: &&Plugin| it.name.eq_ignore_ascii_case(&name.plugin);
+    // Fall back to the first description, because names may differ: the description of
+    // `amdQuote401` says `amdQuote`, and that of `awss3` says `aws`.
+    let plugin = plugins.iter().find(has_archive_name).or_else(|| plugins.first())?;
+    if plugin.release()? == name.server.release() {
+        return None;
+    }
+    let version = plugin.version.as_deref().unwrap_or_default();
+    Some(format!("its plugin `{}` is for {version}", plugin.name))
 }
 
 /// An error message if this ELF header is not for the platform in the package's name.
@@ -202,8 +208,13 @@ impl PackageHints {
             return (!is_lagging).then(|| format!("its plugin `{}` is for {version}", newest.name));
         }
 
-        // The release matches. The patch is refuted only if all plugins of this release and the
-        // version strings in the binary (`texts`) agree on another patch.
+        self.refute_patch(claimed)
+    }
+
+    /// Explains why a package of the claimed release has another patch. That is so only if all
+    /// plugins of this release and the version strings in the binary (`texts`) agree on it.
+    fn refute_patch(&self, claimed: &DdbVersion) -> Option<String> {
+        let release = claimed.release();
         let current = self.plugins.iter().filter(|plugin| plugin.release() == Some(release));
         let versions: Vec<DdbVersion> =
             current.filter_map(|plugin| plugin.version.as_ref()?.parse().ok()).collect();
@@ -211,11 +222,10 @@ impl PackageHints {
         let claimed = version_number(claimed);
         let numbers: BTreeSet<String> = versions.iter().map(version_number).collect();
         let other = numbers.first().filter(|it| numbers.len() == 1 && **it != claimed)?;
-        let is_other = other.split('.').count() == 4
-            && self.texts.contains(other)
-            && !self.texts.contains(&claimed);
+        let names_patch = other.split('.').count() == 4;
+        let binary_agrees = self.texts.contains(other) && !self.texts.contains(&claimed);
         let count = versions.len();
-        is_other.then(|| {
+        (names_patch && binary_agrees).then(|| {
             format!(
                 "its binary holds `{other}` and not `{claimed}`, and its {count} plugins are for \
                  {other}"

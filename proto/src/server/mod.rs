@@ -289,36 +289,7 @@ impl Connections {
                     continue;
                 };
 
-                let address = peer.ip();
-                let address_slot =
-                    connections.handshakes.try_acquire(&address.to_string(), HANDSHAKES_MAX);
-                let global_slot = connections.handshakes.try_acquire("all", ALL_HANDSHAKES_MAX);
-                let (Some(address_slot), Some(global_slot)) = (address_slot, global_slot) else {
-                    tracing::debug!(%peer, "too many handshakes are under way");
-                    continue;
-                };
-
-                if let Err(error) = stream.set_nodelay(true) {
-                    tracing::debug!(%peer, %error, "set TCP_NODELAY");
-                }
-                let acceptors = acceptors.clone();
-                let senders = senders.clone();
-                let connections = Arc::clone(&connections);
-                tokio::spawn(async move {
-                    let handshake = connections.handshake(&acceptors, stream, address, &senders);
-                    let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await;
-                    drop((address_slot, global_slot));
-                    match result {
-                        // A send error means that the server has shut down.
-                        Ok(Ok((connection, sender))) => drop(sender.send(Ok(connection)).await),
-                        // Load balancers' health checks connect and disconnect every few seconds.
-                        Ok(Err(error)) if is_disconnect(&error) => {
-                            tracing::debug!(%peer, "hung up");
-                        }
-                        Ok(Err(error)) => connections.log_rejection(peer, &error),
-                        Err(_) => connections.log_rejection(peer, &"the TLS handshake timed out"),
-                    }
-                });
+                connections.spawn_handshake(stream, peer, &acceptors, &senders);
             }
         });
 
@@ -326,6 +297,46 @@ impl Connections {
             members: ReceiverStream::new(member_receiver),
             joining: ReceiverStream::new(joining_receiver),
         }
+    }
+
+    /// Runs a TLS handshake in its own task, which passes the connection on to `senders`. Drops
+    /// the connection if too many handshakes are under way.
+    fn spawn_handshake(
+        self: &Arc<Self>,
+        stream: TcpStream,
+        peer: SocketAddr,
+        acceptors: &TlsAcceptors,
+        senders: &ConnectionSenders,
+    ) {
+        let address = peer.ip();
+        let address_slot = self.handshakes.try_acquire(&address.to_string(), HANDSHAKES_MAX);
+        let global_slot = self.handshakes.try_acquire("all", ALL_HANDSHAKES_MAX);
+        let (Some(address_slot), Some(global_slot)) = (address_slot, global_slot) else {
+            tracing::debug!(%peer, "too many handshakes are under way");
+            return;
+        };
+
+        if let Err(error) = stream.set_nodelay(true) {
+            tracing::debug!(%peer, %error, "set TCP_NODELAY");
+        }
+        let acceptors = acceptors.clone();
+        let senders = senders.clone();
+        let connections = Arc::clone(self);
+        tokio::spawn(async move {
+            let handshake = connections.handshake(&acceptors, stream, address, &senders);
+            let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await;
+            drop((address_slot, global_slot));
+            match result {
+                // A send error means that the server has shut down.
+                Ok(Ok((connection, sender))) => drop(sender.send(Ok(connection)).await),
+                // Load balancers' health checks connect and disconnect every few seconds.
+                Ok(Err(error)) if is_disconnect(&error) => {
+                    tracing::debug!(%peer, "hung up");
+                }
+                Ok(Err(error)) => connections.log_rejection(peer, &error),
+                Err(_) => connections.log_rejection(peer, &"the TLS handshake timed out"),
+            }
+        });
     }
 
     /// Logs a refused connection, rate-limited so that repeats cannot fill the disk.

@@ -419,47 +419,32 @@ impl ChunkFacts {
         hosts: &[BTreeSet<NodeAlias>],
     ) -> Vec<Option<usize>> {
         let owners = hosts_by_node(hosts);
-        // Placement counts by number of live replicas: overall, and per host for the placements
-        // that include it.
+        // How many placements there are with each number of live replicas.
         let mut totals: BTreeMap<usize, usize> = BTreeMap::new();
-        let mut host_counts: Vec<BTreeMap<usize, usize>> = vec![BTreeMap::new(); hosts.len()];
-        let mut minimums: Vec<Option<usize>> = vec![None; hosts.len()];
-
+        let mut tallies = vec![HostReplicaTally::default(); hosts.len()];
         for placement in &self.placements {
             let live: Vec<&NodeAlias> =
                 placement.current_on.iter().filter(|n| is_alive(n)).collect();
             *totals.entry(live.len()).or_default() += 1;
             let holders = live.iter().filter_map(|node| owners.get(node)).flatten().copied();
             for index in holders.collect::<BTreeSet<usize>>() {
-                let (Some(host_nodes), Some(counts), Some(minimum)) =
-                    (hosts.get(index), host_counts.get_mut(index), minimums.get_mut(index))
-                else {
-                    continue;
-                };
-                *counts.entry(live.len()).or_default() += 1;
-                let survivors = live.iter().filter(|node| !host_nodes.contains(**node)).count();
-                *minimum = Some(minimum.map_or(survivors, |previous| previous.min(survivors)));
+                if let (Some(host_nodes), Some(tally)) = (hosts.get(index), tallies.get_mut(index))
+                {
+                    tally.record(&live, host_nodes);
+                }
             }
         }
 
-        // The fewest live replicas among placements that do not include a host. Such a placement
-        // exists wherever the host's count is below the overall count.
-        let min_unaffected = |counts: &BTreeMap<usize, usize>| {
-            let unaffected = |(live, total): (&usize, &usize)| {
-                (counts.get(live).copied().unwrap_or(0) < *total).then_some(*live)
-            };
-            totals.iter().find_map(unaffected)
-        };
-        let per_host = hosts.iter().zip(host_counts.iter().zip(minimums));
-        per_host
-            .map(|(host_nodes, (counts, minimum))| {
-                let others = self
-                    .others
-                    .as_ref()
-                    .and_then(|others| others.min_surviving_replicas(&is_alive, host_nodes));
-                minimum.into_iter().chain(min_unaffected(counts)).chain(others).min()
-            })
-            .collect()
+        let mut minimums = Vec::new();
+        for (host_nodes, tally) in hosts.iter().zip(tallies) {
+            let unlisted = self
+                .others
+                .as_ref()
+                .and_then(|others| others.min_surviving_replicas(&is_alive, host_nodes));
+            let candidates = [tally.min_survivors, tally.min_live_elsewhere(&totals), unlisted];
+            minimums.push(candidates.into_iter().flatten().min());
+        }
+        minimums
     }
 }
 
@@ -497,6 +482,33 @@ impl UnlistedChunks {
             by_node.max(to_usize(group.addresses).saturating_sub(addresses.len()))
         };
         self.groups.iter().map(survivors).min()
+    }
+}
+
+/// Sums up the placements that have a live replica on one host.
+#[derive(Clone, Default)]
+struct HostReplicaTally {
+    /// How many of them there are with each number of live replicas.
+    counts: BTreeMap<usize, usize>,
+    /// The fewest replicas that one of them keeps while the host is down.
+    min_survivors: Option<usize>,
+}
+
+impl HostReplicaTally {
+    /// Adds a placement whose current replicas are on the `live` nodes.
+    fn record(&mut self, live: &[&NodeAlias], host_nodes: &BTreeSet<NodeAlias>) {
+        *self.counts.entry(live.len()).or_default() += 1;
+        let survivors = live.iter().filter(|node| !host_nodes.contains(**node)).count();
+        self.min_survivors = Some(self.min_survivors.map_or(survivors, |min| min.min(survivors)));
+    }
+
+    /// The fewest live replicas among placements that do not include the host. Such a placement
+    /// exists wherever the host's count is below the overall count in `totals`.
+    fn min_live_elsewhere(&self, totals: &BTreeMap<usize, usize>) -> Option<usize> {
+        totals.iter().find_map(|(live, total)| {
+            let on_host = self.counts.get(live).copied().unwrap_or(0);
+            (on_host < *total).then_some(*live)
+        })
     }
 }
 

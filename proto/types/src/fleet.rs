@@ -110,43 +110,54 @@ impl FleetConfig {
     /// Validates the values, and the references between sections.
     pub fn validate(&self) -> Result<(), SettingsError> {
         for (cluster, declared) in &self.clusters {
-            let invalid = |key: &str, why: String| {
-                let key = ["cluster", cluster.as_str(), key].map(str::to_owned).to_vec();
-                Err(SettingsError { key, why })
-            };
+            self.validate_cluster(cluster, declared)?;
+        }
+        self.validate_strategies()
+    }
 
-            if let Some(calendar) = &declared.calendar
-                && !self.calendars.contains_key(calendar)
-            {
-                return invalid("calendar", format!("there is no `[calendar.{calendar}]`"));
-            }
-            if let Some(market) = &declared.market
-                && !is_market_name(market)
-            {
-                let market = crate::text::truncate_foreign(market);
-                let why = format!("`{market}` is no market: use DolphinDB's name, such as `XSHG`");
-                return invalid("calendar", why);
-            }
-            if declared.calendar.is_some() && declared.market.is_some() {
-                return invalid("calendar", "a cluster has one calendar, not two".to_owned());
-            }
-            if declared.never_with.contains(cluster) {
-                return invalid("never_with", "a cluster is not its own partner".to_owned());
-            }
+    /// Validates a cluster's calendar, partners and maintenance windows.
+    fn validate_cluster(
+        &self,
+        cluster: &ClusterId,
+        declared: &ClusterSettings,
+    ) -> Result<(), SettingsError> {
+        let invalid = |key: &str, why: String| {
+            let key = ["cluster", cluster.as_str(), key].map(str::to_owned).to_vec();
+            Err(SettingsError { key, why })
+        };
 
-            let days = declared.windows.iter().flat_map(|window| &window.days);
-            if declared.calendar.is_none()
-                && declared.market.is_none()
-                && let Some(day) = days.into_iter().find(|day| day.needs_calendar())
-            {
-                let why = format!("`{}` needs a `calendar` for this cluster", day.label());
-                return invalid("window", why);
-            }
-            if declared.windows.iter().any(|window| window.duration_ms == 0) {
-                return invalid("window", "its `duration` must be more than 0".to_owned());
-            }
+        if let Some(calendar) = &declared.calendar
+            && !self.calendars.contains_key(calendar)
+        {
+            return invalid("calendar", format!("there is no `[calendar.{calendar}]`"));
+        }
+        if let Some(market) = &declared.market
+            && !is_market_name(market)
+        {
+            let market = crate::text::truncate_foreign(market);
+            let why = format!("`{market}` is no market: use DolphinDB's name, such as `XSHG`");
+            return invalid("calendar", why);
+        }
+        if declared.calendar.is_some() && declared.market.is_some() {
+            return invalid("calendar", "a cluster has one calendar, not two".to_owned());
+        }
+        if declared.never_with.contains(cluster) {
+            return invalid("never_with", "a cluster is not its own partner".to_owned());
         }
 
+        let has_calendar = declared.calendar.is_some() || declared.market.is_some();
+        let mut days = declared.windows.iter().flat_map(|window| &window.days);
+        if !has_calendar && let Some(day) = days.find(|day| day.needs_calendar()) {
+            let why = format!("`{}` needs a `calendar` for this cluster", day.label());
+            return invalid("window", why);
+        }
+        if declared.windows.iter().any(|window| window.duration_ms == 0) {
+            return invalid("window", "its `duration` must be more than 0".to_owned());
+        }
+        Ok(())
+    }
+
+    fn validate_strategies(&self) -> Result<(), SettingsError> {
         for (name, strategy) in &self.strategies {
             let invalid = |why: String| {
                 let key = ["strategy", name.as_str(), "waves"].map(str::to_owned).to_vec();

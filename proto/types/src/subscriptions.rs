@@ -112,13 +112,7 @@ impl SubscriptionTracker {
         // Forget the failures after a whole window without a new one.
         self.failures.take_if(|failures| has_passed(failures.last_ms));
         if counters.failed > previous.failed {
-            let failures = self.failures.get_or_insert(Failures {
-                first_ms: now_ms,
-                last_ms: now_ms,
-                samples: 0,
-            });
-            failures.last_ms = now_ms;
-            failures.samples = failures.samples.saturating_add(1);
+            self.record_failure(now_ms);
         }
 
         let is_full = counters.queue_limit.is_some_and(|limit| counters.queue_depth >= limit);
@@ -131,15 +125,29 @@ impl SubscriptionTracker {
             self.stalled_since_ms.get_or_insert(now_ms);
         }
 
-        match (self.failures, self.stalled_since_ms) {
-            (Some(Failures { first_ms, last_ms, samples }), _)
-                if samples >= FAILING_SAMPLES && last_ms.saturating_sub(first_ms) >= WINDOW_MS =>
-            {
-                SubscriptionHealth::Failing
-            }
-            (_, Some(since_ms)) if has_passed(since_ms) => SubscriptionHealth::Stuck,
-            (None, None) => SubscriptionHealth::Healthy,
-            (Some(_), _) | (_, Some(_)) => SubscriptionHealth::Suspect,
+        if self.keeps_failing() {
+            SubscriptionHealth::Failing
+        } else if self.stalled_since_ms.is_some_and(has_passed) {
+            SubscriptionHealth::Stuck
+        } else if self.failures.is_some() || self.stalled_since_ms.is_some() {
+            SubscriptionHealth::Suspect
+        } else {
+            SubscriptionHealth::Healthy
         }
+    }
+
+    /// Counts a sample that shows new failures.
+    fn record_failure(&mut self, now_ms: u64) {
+        let failures =
+            self.failures.get_or_insert(Failures { first_ms: now_ms, last_ms: now_ms, samples: 0 });
+        failures.last_ms = now_ms;
+        failures.samples = failures.samples.saturating_add(1);
+    }
+
+    /// Whether enough samples have shown new failures, over a whole window.
+    fn keeps_failing(&self) -> bool {
+        self.failures.is_some_and(|Failures { first_ms, last_ms, samples }| {
+            samples >= FAILING_SAMPLES && last_ms.saturating_sub(first_ms) >= WINDOW_MS
+        })
     }
 }

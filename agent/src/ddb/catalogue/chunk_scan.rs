@@ -189,22 +189,14 @@ pub fn widest_group(groups: ChunkGroups) -> Script {
     ))
 }
 
-/// Computes for each group how many current replicas are on these nodes, and at how many distinct
-/// addresses. Only the first `replicas` replicas are considered.
-pub fn measure_groups(
-    groups: ChunkGroups,
-    replicas: usize,
-    nodes: &[(NodeAlias, String)],
-) -> Script {
-    let table = groups.table_name();
-    let flags = groups.flag_columns();
+/// Returns the nodes' quoted names, ordered by address, and the number of slots per address. Each
+/// address is padded to that number, so a node's index identifies its address.
+fn names_by_address(nodes: &[(NodeAlias, String)]) -> (Vec<String>, usize) {
     let mut by_address: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (alias, address) in nodes {
         by_address.entry(address).or_default().push(alias.as_str());
     }
 
-    // Each address has the same number of slots in the list, so a node's index identifies its
-    // address.
     let slots = by_address.values().map(Vec::len).max().unwrap_or(1);
     let mut names = Vec::new();
     for aliases in by_address.values() {
@@ -214,6 +206,19 @@ pub fn measure_groups(
     if names.is_empty() {
         names.push(format!("\"{NO_NODE}\""));
     }
+    (names, slots)
+}
+
+/// Computes for each group how many current replicas are on these nodes, and at how many distinct
+/// addresses. Only the first `replicas` replicas are considered.
+pub fn measure_groups(
+    groups: ChunkGroups,
+    replicas: usize,
+    nodes: &[(NodeAlias, String)],
+) -> Script {
+    let table = groups.table_name();
+    let flags = groups.flag_columns();
+    let (names, slots) = names_by_address(nodes);
 
     let mut lines = vec![format!("grayfin_n = [{}]", names.join(", "))];
     let mut address_columns = String::new();

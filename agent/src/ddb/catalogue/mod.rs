@@ -325,16 +325,11 @@ impl ReturnShape {
                 if is_valid || schema.is_null() { Ok(()) } else { missing() }
             }
             Self::Texts => {
-                let elements = match schema {
-                    ResponseSchema::Scalar(elements) | ResponseSchema::Vector(elements) => {
-                        Some(elements)
-                    }
-                    ResponseSchema::Nothing
-                    | ResponseSchema::Matrix
-                    | ResponseSchema::Dictionary(_)
-                    | ResponseSchema::Table(_) => None,
-                };
-                let is_valid = elements.is_some_and(|it| Shape::Text.accepts(it));
+                let is_valid = matches!(
+                    schema,
+                    ResponseSchema::Scalar(elements) | ResponseSchema::Vector(elements)
+                        if Shape::Text.accepts(elements)
+                );
                 if is_valid { Ok(()) } else { Err("no texts".to_owned()) }
             }
             Self::Dates => {
@@ -370,23 +365,36 @@ impl ReturnShape {
                 let ResponseSchema::Dictionary(fields) = schema else {
                     return Err("no dictionary".to_owned());
                 };
-                if !name.is_empty() {
-                    let field = fields.iter().find(|entry| entry.column == *name);
-                    let Some(ResponseSchema::Table(table)) = field.map(|entry| &entry.holds) else {
-                        return Err(format!("no table `{name}`"));
-                    };
-                    return check_table(table, columns);
+                if name.is_empty() {
+                    check_every_table(fields, columns)
+                } else {
+                    check_named_table(fields, name, columns)
                 }
-                for entry in fields {
-                    let ResponseSchema::Table(table) = &entry.holds else {
-                        return Err("something that is no table".to_owned());
-                    };
-                    check_table(table, columns)?;
-                }
-                Ok(())
             }
         }
     }
+}
+
+fn check_named_table(
+    dictionary: &[SchemaField],
+    name: &str,
+    columns: &[Column],
+) -> Result<(), String> {
+    let entry = dictionary.iter().find(|entry| entry.column == name);
+    let Some(ResponseSchema::Table(table)) = entry.map(|entry| &entry.holds) else {
+        return Err(format!("no table `{name}`"));
+    };
+    check_table(table, columns)
+}
+
+fn check_every_table(dictionary: &[SchemaField], columns: &[Column]) -> Result<(), String> {
+    for entry in dictionary {
+        let ResponseSchema::Table(table) = &entry.holds else {
+            return Err("something that is no table".to_owned());
+        };
+        check_table(table, columns)?;
+    }
+    Ok(())
 }
 
 fn check_table(fields: &[SchemaField], columns: &[Column]) -> Result<(), String> {

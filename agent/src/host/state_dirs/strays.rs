@@ -50,24 +50,8 @@ pub(super) fn find_strays(
     nodes: &[NodeSource],
     parts: &[BackupSource],
 ) -> Vec<BackupSource> {
-    let mut ignored_dirs = installation.apart.clone();
-    let mut roots: Vec<(&str, PathBuf)> = Vec::new();
-    for node in nodes {
-        let alias = node.spec.alias.as_str();
-        ignored_dirs.extend(transient_dirs(node));
-        if node.spec.role == NodeRole::DataNode {
-            let volumes = volumes(node);
-            ignored_dirs.extend(volumes.iter().map(|volume| volume.join(CHUNKS)));
-            roots.extend(volumes.into_iter().map(|volume| (alias, volume)));
-        }
-        roots.push((alias, node.home.clone()));
-    }
-    roots.push(("", installation.work_dir.join("log")));
-    // Search the working directory only inside the installation: elsewhere it may hold anything.
-    if installation.work_dir.starts_with(&installation.server_dir) {
-        roots.push(("", installation.work_dir.clone()));
-    }
-
+    let ignored_dirs = dirs_to_ignore(installation, nodes);
+    let roots = dirs_to_search(installation, nodes);
     let root_paths: Vec<PathBuf> = roots.iter().map(|(_, root)| root.clone()).collect();
     let paths = parts.iter().map(BackupSource::path).collect();
     let mut remote_mounts = remote_mount_points();
@@ -103,6 +87,39 @@ pub(super) fn find_strays(
     search.strays
 }
 
+/// The directories that are left out of the backup on purpose.
+fn dirs_to_ignore(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<PathBuf> {
+    let mut dirs = installation.apart.clone();
+    for node in nodes {
+        dirs.extend(transient_dirs(node));
+        if node.spec.role == NodeRole::DataNode {
+            dirs.extend(volumes(node).iter().map(|volume| volume.join(CHUNKS)));
+        }
+    }
+    dirs
+}
+
+/// Where the search starts, each directory with the alias of its node; empty if it has none.
+fn dirs_to_search<'a>(
+    installation: &InstallationSource,
+    nodes: &'a [NodeSource],
+) -> Vec<(&'a str, PathBuf)> {
+    let mut roots: Vec<(&str, PathBuf)> = Vec::new();
+    for node in nodes {
+        let alias = node.spec.alias.as_str();
+        if node.spec.role == NodeRole::DataNode {
+            roots.extend(volumes(node).into_iter().map(|volume| (alias, volume)));
+        }
+        roots.push((alias, node.home.clone()));
+    }
+    roots.push(("", installation.work_dir.join("log")));
+    // Search the working directory only inside the installation: elsewhere it may hold anything.
+    if installation.work_dir.starts_with(&installation.server_dir) {
+        roots.push(("", installation.work_dir.clone()));
+    }
+    roots
+}
+
 impl SearchRoots<'_> {
     fn search_dir(&mut self, alias: &str, folder: &Path, level: usize) {
         for path in list_subdirs(folder, &self.remote_mounts) {
@@ -125,18 +142,8 @@ impl SearchRoots<'_> {
 
     /// Records a directory as a stray unless it is accounted for, or empty.
     fn record_if_stray(&mut self, alias: &str, path: &Path, description: &str) {
-        let is_ours = path
-            .file_name()
-            .is_some_and(|name| name.as_encoded_bytes().starts_with(OWN_PREFIX.as_bytes()));
-        // A part's path is the target of the symlink.
-        let real_path = path.realpath().unwrap_or_else(|_| path.to_owned());
-        let is_accounted_for = is_ours
-            || self.parts.iter().any(|part| part.covers(path) || part.covers(&real_path))
-            || self.ignored_dirs.iter().any(|dir| path.starts_with(dir))
-            || self.has_known_descendant(path)
-            || self.strays.iter().any(|stray| path.starts_with(stray.path()));
         let is_empty = || path.list_dir().map_or(true, |mut entries| entries.next().is_none());
-        if is_accounted_for || is_empty() {
+        if self.is_accounted_for(path) || is_empty() {
             return;
         }
 
@@ -148,6 +155,21 @@ impl SearchRoots<'_> {
             format!("{description} that Grayfin does not know; copy it yourself if it matters");
         let id = format!("{ID_PREFIX}{}", self.strays.len() + 1);
         self.strays.push(BackupSource::new(alias, &id, Optional, false, &description, path));
+    }
+
+    /// Whether a directory is Grayfin's own, backed up, ignored, above a known one, or reported.
+    fn is_accounted_for(&self, path: &Path) -> bool {
+        let is_ours = path
+            .file_name()
+            .is_some_and(|name| name.as_encoded_bytes().starts_with(OWN_PREFIX.as_bytes()));
+        // A part's path is the target of the symlink.
+        let real_path = path.realpath().unwrap_or_else(|_| path.to_owned());
+        let covers_path = |part: &BackupSource| part.covers(path) || part.covers(&real_path);
+        is_ours
+            || self.parts.iter().any(covers_path)
+            || self.ignored_dirs.iter().any(|dir| path.starts_with(dir))
+            || self.has_known_descendant(path)
+            || self.strays.iter().any(|stray| path.starts_with(stray.path()))
     }
 }
 

@@ -402,37 +402,7 @@ async fn fast_scan(
         groups.push(ChunkGroups::Uneven { replicas });
     }
 
-    let mut placement_count = 0_usize;
-    for groups in &groups {
-        placement_count = placement_count
-            .saturating_add(as_count(&session.query(catalogue::count_groups(*groups)).await?));
-    }
-
-    let mut unlisted = None;
-    let mut should_list = true;
-    let mut max_addresses = None;
-    // If there are too many placements, list those on the fewest addresses and summarize the rest.
-    if placement_count > bounds.places {
-        let mut spreads = SpreadGroups::default();
-        for groups in &groups {
-            let replicas =
-                replicas_from_commas(&session.query(catalogue::widest_group(*groups)).await?);
-            session.query(catalogue::measure_groups(*groups, replicas, &input.up)).await?;
-            spreads.add(as_table(&session.query(catalogue::count_measured(*groups)).await?)?)?;
-        }
-        let widest = spreads.max_listed_width(bounds.places);
-        should_list = widest.is_some();
-        max_addresses = widest;
-        unlisted = spreads.into_unlisted(widest, &input.up);
-    }
-
-    if should_list {
-        for groups in groups {
-            let rows = session.query(catalogue::list_groups(groups, max_addresses)).await?;
-            placements.add_groups(as_table(&rows)?, groups.flag_count())?;
-        }
-    }
-
+    let unlisted = fetch_placements(session, &groups, &mut placements, input, bounds).await?;
     let unlisted_counts = unlisted
         .iter()
         .flat_map(|others: &UnlistedChunks| &others.groups)
@@ -450,6 +420,54 @@ async fn fast_scan(
         short: details.short,
         ..ChunkFacts::default()
     })
+}
+
+/// Adds the placements of the server's `groupings` to `placements`. If there are too many, adds
+/// those on the fewest addresses, and returns a summary of the rest.
+async fn fetch_placements(
+    session: &mut ScanSession<'_>,
+    groupings: &[ChunkGroups],
+    placements: &mut Placements<'_>,
+    input: &ScanInput,
+    bounds: &Bounds,
+) -> Result<Option<UnlistedChunks>, String> {
+    let mut placement_count = 0_usize;
+    for groups in groupings {
+        placement_count = placement_count
+            .saturating_add(as_count(&session.query(catalogue::count_groups(*groups)).await?));
+    }
+    if placement_count <= bounds.places {
+        list_placements(session, groupings, None, placements).await?;
+        return Ok(None);
+    }
+
+    let mut spreads = SpreadGroups::default();
+    for groups in groupings {
+        let replicas =
+            replicas_from_commas(&session.query(catalogue::widest_group(*groups)).await?);
+        session.query(catalogue::measure_groups(*groups, replicas, &input.up)).await?;
+        spreads.add(as_table(&session.query(catalogue::count_measured(*groups)).await?)?)?;
+    }
+    let widest = spreads.max_listed_width(bounds.places);
+    let unlisted = spreads.into_unlisted(widest, &input.up);
+    if widest.is_some() {
+        list_placements(session, groupings, widest, placements).await?;
+    }
+    Ok(unlisted)
+}
+
+/// Adds the placements on at most `max_addresses` addresses to `placements`; with `None`, all.
+async fn list_placements(
+    session: &mut ScanSession<'_>,
+    groupings: &[ChunkGroups],
+    max_addresses: Option<u32>,
+    placements: &mut Placements<'_>,
+) -> Result<(), String> {
+    for &groups in groupings {
+        let rows = session.query(catalogue::list_groups(groups, max_addresses)).await?;
+        placements.add_groups(as_table(&rows)?, groups.flag_count())?;
+    }
+    Ok(())
 }
 
 /// Checks that the server's counts account for all chunks, and for each chunk of a sample parsed
@@ -653,10 +671,8 @@ async fn fetch_details(
         incomplete.truncate(max);
 
         let inspect_limit = limit.saturating_mul(LOOKED_THROUGH);
-        let response = session.query(catalogue::constructing_chunks(inspect_limit)).await?;
-        let listed_ids: BTreeSet<&str> = incomplete.iter().map(|chunk| chunk.id.as_str()).collect();
-        let mut constructing = replicas.parse_unsettled(&response)?;
-        constructing.retain(|chunk| !listed_ids.contains(chunk.id.as_str()));
+        let constructing =
+            fetch_constructing(session, &replicas, &incomplete, inspect_limit).await?;
         incomplete.extend(longest_unchanged(previous, constructing, max));
     }
 
@@ -667,17 +683,7 @@ async fn fetch_details(
 
     let mut under_replicated = None;
     if let Some(filter) = &filter {
-        let short_chunks: Vec<&UnsettledChunk> =
-            incomplete.iter().filter(|chunk| lacks_replicas(chunk)).collect();
-        let complete =
-            short_chunks.iter().filter(|chunk| chunk.state == ChunkState::Complete).count();
-        let mut summary = UnderReplicatedChunks {
-            chunks: short_chunks.len() as u64,
-            complete: complete as u64,
-            example: short_chunks.first().map(|chunk| chunk.path.clone()).unwrap_or_default(),
-            list: None,
-        };
-
+        let mut summary = summarize_under_replicated(&incomplete, filter.factor);
         if let Some(request) = &input.list {
             let comparison =
                 baseline::compare(session, &replicas, filter, request, &input.lists, &mut summary)
@@ -697,6 +703,33 @@ async fn fetch_details(
 
     unsettled.extend(incomplete);
     Ok(ChunkDetails { unsettled, truncated, short: under_replicated })
+}
+
+/// Fetches up to `limit` constructing chunks, and drops those that are `listed` already.
+async fn fetch_constructing(
+    session: &mut ScanSession<'_>,
+    replicas: &Replicas<'_>,
+    listed: &[UnsettledChunk],
+    limit: usize,
+) -> Result<Vec<UnsettledChunk>, String> {
+    let response = session.query(catalogue::constructing_chunks(limit)).await?;
+    let listed_ids: BTreeSet<&str> = listed.iter().map(|chunk| chunk.id.as_str()).collect();
+    let mut constructing = replicas.parse_unsettled(&response)?;
+    constructing.retain(|chunk| !listed_ids.contains(chunk.id.as_str()));
+    Ok(constructing)
+}
+
+/// Counts those of `chunks` that have fewer than `factor` replicas.
+fn summarize_under_replicated(chunks: &[UnsettledChunk], factor: u32) -> UnderReplicatedChunks {
+    let short_chunks: Vec<&UnsettledChunk> =
+        chunks.iter().filter(|chunk| chunk.replica_count < factor).collect();
+    let complete = short_chunks.iter().filter(|chunk| chunk.state == ChunkState::Complete).count();
+    UnderReplicatedChunks {
+        chunks: short_chunks.len() as u64,
+        complete: complete as u64,
+        example: short_chunks.first().map(|chunk| chunk.path.clone()).unwrap_or_default(),
+        list: None,
+    }
 }
 
 fn down_data_nodes(input: &ScanInput) -> Vec<NodeAlias> {

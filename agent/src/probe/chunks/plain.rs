@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use grayfin_types::{
     ChunkState, NodeAlias,
-    cluster::{ChunkFacts, UnderReplicatedChunks, UnsettledChunk},
+    cluster::{ChunkFacts, UnderReplicatedChunks, UnlistedChunks, UnsettledChunk},
 };
 
 use crate::{
@@ -150,15 +150,7 @@ impl<'a> Tally<'a> {
         let (list, limit) = if chunk.state == ChunkState::Recovering {
             (&mut self.recovering, limit)
         } else if self.input.factor.is_some_and(|factor| chunk.replica_count < factor) {
-            self.short.chunks += 1;
-            self.short.complete += u64::from(is_complete);
-            let is_baseline_requested = self.input.list.is_some();
-            if is_baseline_requested && let Ok(entries) = &mut self.entries {
-                match BaselineEntry::new(&chunk.id, chunk.replica_count) {
-                    Ok(entry) => entries.push(entry),
-                    Err(why) => self.entries = Err(why),
-                }
-            }
+            self.count_under_replicated(&chunk);
             (&mut self.under_replicated, limit)
         } else if is_complete {
             return;
@@ -168,6 +160,19 @@ impl<'a> Tally<'a> {
 
         if list.len() < limit {
             list.push(chunk);
+        }
+    }
+
+    /// Counts a chunk in `short`, and adds it to the baseline's entries if those are requested.
+    fn count_under_replicated(&mut self, chunk: &UnsettledChunk) {
+        self.short.chunks += 1;
+        self.short.complete += u64::from(chunk.state == ChunkState::Complete);
+        let is_baseline_requested = self.input.list.is_some();
+        if is_baseline_requested && let Ok(entries) = &mut self.entries {
+            match BaselineEntry::new(&chunk.id, chunk.replica_count) {
+                Ok(entry) => entries.push(entry),
+                Err(why) => self.entries = Err(why),
+            }
         }
     }
 
@@ -197,20 +202,7 @@ impl<'a> Tally<'a> {
         let unsettled =
             truncate(self.recovering).chain(truncate(self.under_replicated)).chain(constructing);
 
-        let mut others = None;
-        if self.placements.groups.len() > self.bounds.places {
-            let mut spreads = SpreadGroups::default();
-            for ((current, _, state, _), (chunks, example)) in &self.placements.groups {
-                let (addresses, live) = live_width(current, &input.up);
-                spreads.add_group((state.clone(), addresses, live), 1, *chunks, example.clone());
-            }
-            let widest = spreads.max_listed_width(self.bounds.places);
-            self.placements.groups.retain(|(current, ..), _| {
-                let (addresses, _) = live_width(current, &input.up);
-                widest.is_some_and(|widest| addresses <= widest)
-            });
-            others = spreads.into_unlisted(widest, &input.up);
-        }
+        let others = remove_widest(&mut self.placements, self.bounds.places, input);
 
         ChunkFacts {
             total: self.placements.total,
@@ -222,4 +214,26 @@ impl<'a> Tally<'a> {
             ..ChunkFacts::default()
         }
     }
+}
+
+/// If there are more than `max` placements, removes the widest, and returns a summary of those.
+fn remove_widest(
+    placements: &mut Placements<'_>,
+    max: usize,
+    input: &ScanInput,
+) -> Option<UnlistedChunks> {
+    if placements.groups.len() <= max {
+        return None;
+    }
+    let mut spreads = SpreadGroups::default();
+    for ((current, _, state, _), (chunks, example)) in &placements.groups {
+        let (addresses, live) = live_width(current, &input.up);
+        spreads.add_group((state.clone(), addresses, live), 1, *chunks, example.clone());
+    }
+    let widest = spreads.max_listed_width(max);
+    placements.groups.retain(|(current, ..), _| {
+        let (addresses, _) = live_width(current, &input.up);
+        widest.is_some_and(|widest| addresses <= widest)
+    });
+    spreads.into_unlisted(widest, &input.up)
 }

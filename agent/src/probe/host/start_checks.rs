@@ -3,6 +3,7 @@
 //! connections.
 
 use std::{
+    collections::HashMap,
     fs,
     path::Path,
     sync::Arc,
@@ -10,12 +11,17 @@ use std::{
 };
 
 use grayfin_proto::client::error_chain;
-use grayfin_types::{host::NodeSpec, ids::NodeRole};
+use grayfin_types::{
+    NodeAlias,
+    host::{NodeSpec, Problem},
+    ids::NodeRole,
+};
 
 use crate::{
-    checks::{self, LoginSwitch, ResolvedName, StartChecks},
-    host::RunningNode,
-    probe::{Prober, Topology, run_blocking},
+    checks::{self, LoginSwitch, ResolvedName, StartChecks, StartFindings},
+    config::Installation,
+    host::{RunningNode, state_dirs::BackupSource},
+    probe::{LocalFacts, Prober, Topology, host::NextStart, node::NodeSettings, run_blocking},
     process::{
         Helper, Scope,
         launch::{Launcher, Program},
@@ -37,7 +43,57 @@ fn account_file_mtimes() -> AccountFileMtimes {
     ACCOUNTS.iter().map(mtime_of).collect()
 }
 
+impl NextStart {
+    /// The systemd unit of each running node that has one.
+    pub(super) fn unit_names(&self) -> HashMap<NodeAlias, String> {
+        let alias_and_unit = |node: &RunningNode| {
+            Some((node.source.spec.alias.clone(), node.unit.as_ref()?.name.clone()))
+        };
+        self.nodes.iter().filter_map(alias_and_unit).collect()
+    }
+
+    /// Finds what would, or might, keep the nodes from starting again.
+    pub(super) fn find_blockers(
+        &self,
+        installation: &Installation,
+        parts: &[BackupSource],
+        local_nodes: &[NodeSpec],
+    ) -> StartFindings {
+        let mut findings =
+            checks::find_blockers(installation, parts, &self.nodes, &self.start_checks);
+        findings.sure.extend(checks::check_agent_present(local_nodes, &self.nodes));
+        findings
+    }
+
+    /// Lists the warnings, the `possible_blockers`, and the units that stop with the nodes.
+    pub(super) fn find_notes(
+        &self,
+        installation: &Installation,
+        parts: &[BackupSource],
+        possible_blockers: Vec<Problem>,
+    ) -> Vec<Problem> {
+        let mut notes = checks::find_warnings(installation, parts, &self.nodes);
+        notes.extend(possible_blockers);
+        notes.extend(self.dependent_units.iter().cloned());
+        notes
+    }
+}
+
 impl Prober {
+    /// Caches the configuration of the nodes' next start, and runs the checks for that start.
+    pub(super) async fn refresh_next_start(
+        &self,
+        local: &LocalFacts,
+        topology: &Topology,
+        settings: &[NodeSettings],
+    ) -> NextStart {
+        let config = self.pending_settings(local, settings).await;
+        self.0.host_cache.state().next_config = config;
+        let next_start = self.check_next_start(local, topology, settings).await;
+        let dependent_units = self.dependent_units(&next_start.nodes).await;
+        NextStart { dependent_units, ..next_start }
+    }
+
     /// Drops idle connections to this host's nodes and to all controllers: they may survive where a
     /// new one fails.
     pub(super) fn drop_idle_connections(&self, topology: &Topology) {

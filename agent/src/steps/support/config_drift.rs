@@ -90,15 +90,17 @@ pub(in crate::steps) async fn ensure_no_drift(
 
     let is_lost = !snapshot.settings.contains_key(LIVE);
     let changes = describe_changes(&snapshot.settings, &current);
-    // `told` holds the settings that were last reported as an error, and the lock's token then. A
-    // retry accepts them: either under a newer lock, or ordered by an operator under the same one.
-    let is_later = |token: Token| token < ctx.token() || ctx.is_ordered();
-    let was_reported =
-        |(token, reported): &&(Token, SettingDigests)| is_later(*token) && *reported == current;
     if changes.is_empty() && !is_lost {
         return Ok(());
     }
-    if let Some((token, _)) = snapshot.told.as_ref().filter(was_reported) {
+
+    // `told` holds the settings that were last reported as an error, and the lock's token then. A
+    // retry accepts them: either under a newer lock, or ordered by an operator under the same one.
+    let is_retry_after = |token: Token| token < ctx.token() || ctx.is_ordered();
+    if let Some((token, reported)) = &snapshot.told
+        && is_retry_after(*token)
+        && *reported == current
+    {
         if *token == ctx.token() {
             // Token 0 precedes every lock, so the change stays accepted if the host agent restarts.
             save_snapshot(ctx, ConfigSnapshot { told: Some((Token(0), current)), ..snapshot })

@@ -54,51 +54,62 @@ pub(in crate::steps) async fn precopy(
     ctx: &Context,
 ) -> Result<String, StepError> {
     let nodes = host.local_nodes(ctx, |_| true).await?;
-    let accepted_down = ctx.plan().down.as_deref().unwrap_or_default();
-    let is_running = |node: &LocalNode| node.process.is_some();
-    let is_unexpectedly_down =
-        |node: &LocalNode| !is_running(node) && !accepted_down.contains(&node.spec.alias);
-    if !nodes.iter().any(is_running) || nodes.iter().any(is_unexpectedly_down) {
-        // The downtime has begun already, and what was copied before is still there.
+    if has_downtime_begun(ctx, &nodes) {
+        // What was copied before is still there.
         return Ok(String::new());
     }
 
     let parts = select_parts(host, ctx).await?;
     let owned_host = host.clone();
-    let copy_task = ctx.run_blocking(move |ctx| {
-        ensure_volume_responsive(ctx)?;
-        prepare_backup_dir(&owned_host, ctx)?;
-
-        let policy = &ctx.plan().policy;
-        let timeout = Duration::from_millis(policy.backup_timeout_ms);
-        let until = Instant::now() + timeout;
-        let (control, expected_bytes) = progress_control(ctx);
-        let result = run_precopy(&PrecopyRequest {
-            disk: &*owned_host.disk,
-            control: &control.with_rate_limit(COPY_PACE).with_burst(BURST_BYTES),
-            backup_dir: &ctx.installation().backup_dir,
-            host: &ctx.input().host,
-            cluster: &ctx.installation().cluster,
-            token: ctx.token(),
-            parts: &parts,
-            floor_bytes: policy.free_floor_bytes,
-            until,
-            expect: &|bytes| expected_bytes.store(bytes, Ordering::Relaxed),
-        });
-        let totals = result.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))?;
-
-        // `expected_bytes` counts each byte twice: once copied, and once read back.
-        let total = expected_bytes.load(Ordering::Relaxed) / 2;
-        if Instant::now() >= until && is_too_slow(totals.bytes, total, timeout) {
-            return Err(slow_backup_error(ctx, totals.bytes, total));
-        }
-        Ok(totals)
-    });
-    let totals = copy_task.await?;
+    let summary = ctx.run_blocking(move |ctx| precopy_blocking(&owned_host, ctx, &parts)).await?;
     fail_point("step.quiesce.copied");
 
     // Copying may have taken an hour, so the guard's checks of this host are stale.
     check_host(host, ctx).await?;
+    Ok(summary)
+}
+
+/// Whether no node runs, or one is down that the plan does not accept as down.
+fn has_downtime_begun(ctx: &Context, nodes: &[LocalNode]) -> bool {
+    let accepted_down = ctx.plan().down.as_deref().unwrap_or_default();
+    let is_down = |node: &LocalNode| node.process.is_none();
+    let is_unexpectedly_down =
+        |node: &LocalNode| is_down(node) && !accepted_down.contains(&node.spec.alias);
+    nodes.iter().all(is_down) || nodes.iter().any(is_unexpectedly_down)
+}
+
+/// Copies `parts` at a limited pace, and returns a summary. Fails if a backup would be too slow.
+fn precopy_blocking(
+    host: &HostSteps,
+    ctx: &Context,
+    parts: &[BackupSource],
+) -> Result<String, StepError> {
+    ensure_volume_responsive(ctx)?;
+    prepare_backup_dir(host, ctx)?;
+
+    let policy = &ctx.plan().policy;
+    let timeout = Duration::from_millis(policy.backup_timeout_ms);
+    let until = Instant::now() + timeout;
+    let (control, expected_bytes) = progress_control(ctx);
+    let result = run_precopy(&PrecopyRequest {
+        disk: &*host.disk,
+        control: &control.with_rate_limit(COPY_PACE).with_burst(BURST_BYTES),
+        backup_dir: &ctx.installation().backup_dir,
+        host: &ctx.input().host,
+        cluster: &ctx.installation().cluster,
+        token: ctx.token(),
+        parts,
+        floor_bytes: policy.free_floor_bytes,
+        until,
+        expect: &|bytes| expected_bytes.store(bytes, Ordering::Relaxed),
+    });
+    let totals = result.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))?;
+
+    // `expected_bytes` counts each byte twice: once copied, and once read back.
+    let total = expected_bytes.load(Ordering::Relaxed) / 2;
+    if Instant::now() >= until && is_too_slow(totals.bytes, total, timeout) {
+        return Err(slow_backup_error(ctx, totals.bytes, total));
+    }
     Ok(format!("{} files, {} copied before", totals.files, format_bytes(totals.bytes)))
 }
 

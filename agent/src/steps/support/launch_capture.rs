@@ -47,14 +47,7 @@ pub(in crate::steps) async fn capture_launch_specs(
     let mut unrecorded_nodes = Vec::new();
     for (index, node) in host.local_nodes(ctx, |_| true).await?.into_iter().enumerate() {
         let configured_unit = ctx.installation().units.unit_for(&node.spec).map(str::to_owned);
-        let inspection = inspect_launch(ctx, &node, &boot).await;
-        // The process of a crash loop may end while it is read, and show an empty environment.
-        let is_unreliable = has_failed(ctx, &node.spec.alias)
-            && node.process.as_ref().is_none_or(process::has_exited);
-        let launch = if is_unreliable { None } else { inspection? };
-        let launch =
-            if launch.is_some() { launch } else { inherit_launch(ctx, &node.spec).await? };
-        match launch {
+        match inspect_or_inherit_launch(ctx, &node, &boot).await? {
             Some(launch) => launches.push(launch),
             None => unrecorded_nodes.push((index, node.spec, configured_unit.unwrap_or_default())),
         }
@@ -69,15 +62,45 @@ pub(in crate::steps) async fn capture_launch_specs(
         );
     }
 
-    // Checked before anything is stopped: a script that may not be run could not start the node
-    // again.
+    check_start_commands(ctx, &specs)?;
+    save_launches(host, ctx, launches)?;
+    ctx.capture(&LAUNCH_SPECS, &specs).map(drop)
+}
+
+/// Returns how a node runs now or, without a reliable process to read, how it last ran.
+async fn inspect_or_inherit_launch(
+    ctx: &Context,
+    node: &LocalNode,
+    boot: &str,
+) -> Result<Option<Launch>, StepError> {
+    let inspection = inspect_launch(ctx, node, boot).await;
+    // The process of a crash loop may end while it is read, and show an empty environment.
+    let is_unreliable =
+        has_failed(ctx, &node.spec.alias) && node.process.as_ref().is_none_or(process::has_exited);
+    if !is_unreliable && let Some(launch) = inspection? {
+        return Ok(Some(launch));
+    }
+    inherit_launch(ctx, &node.spec).await
+}
+
+/// Fails if a start script may not be run. Checked before anything is stopped: such a script could
+/// not start the node again.
+fn check_start_commands(ctx: &Context, specs: &[LaunchSpec]) -> Result<(), StepError> {
     for spec in specs.iter().filter(|it| it.unit.is_empty() && is_control_role(it.spec.role)) {
         let command = start_command(ctx.installation(), spec.spec.role);
-        reject_guessed_root(&spec.owner, ctx.installation(), &specs)?;
+        reject_guessed_root(&spec.owner, ctx.installation(), specs)?;
         check_root_command(&spec.owner, ctx.installation(), command)?;
         check_no_su(&spec.owner, ctx.installation(), command)?;
     }
+    Ok(())
+}
 
+/// Saves the nodes' environments, and the records that a later lock may inherit.
+fn save_launches(
+    host: &HostSteps,
+    ctx: &Context,
+    mut launches: Vec<Launch>,
+) -> Result<(), StepError> {
     launches.iter().try_for_each(|launch| save_environment(host, ctx, launch))?;
     if inheritance::is_failed_host(ctx) {
         // Keep the unused records too. One that did not match `user` in `agent.toml` is needed once
@@ -87,7 +110,7 @@ pub(in crate::steps) async fn capture_launch_specs(
         launches.append(&mut unused);
     }
     inheritance::save(host, ctx, &LAST_LAUNCHES, &launches)?;
-    ctx.capture(&LAUNCH_SPECS, &specs).map(drop)
+    Ok(())
 }
 
 async fn inspect_launch(

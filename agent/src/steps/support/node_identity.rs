@@ -471,10 +471,6 @@ fn identity_changes(
     current: &[NodeIdentity],
     token: Token,
 ) -> Vec<String> {
-    let display = |path: &str| decode_path(path).unwrap_or_default().display().to_string();
-    let is_acknowledged =
-        |path: &str| decode_path(path).is_some_and(|path| has_ack_file(&path, token));
-
     let mut changes = Vec::new();
     for old in before {
         let alias = &old.alias;
@@ -486,32 +482,45 @@ fn identity_changes(
         if new.site != old.site {
             changes.push(format!("`{alias}` is at {} now, not at {}", new.site, old.site));
         }
-        if new.home != old.home && !is_acknowledged(&new.home) {
-            let (new, old) = (display(&new.home), display(&old.home));
+        if new.home != old.home && !is_path_acknowledged(&new.home, token) {
+            let (new, old) = (display_encoded(&new.home), display_encoded(&old.home));
             changes.push(format!("`{alias}` has its home in `{new}` now, not in `{old}`"));
         }
-
-        let is_present = |old: &Volume| {
-            let is_same = |volume: &Volume| {
-                volume.path == old.path && old.is_same_dir((volume.inode, volume.made_ms))
-            };
-            new.volumes.iter().any(is_same)
-        };
-        for (index, volume) in old.volumes.iter().enumerate() {
-            // With its home, a node may have moved its volumes too.
-            let has_moved =
-                || new.volumes.get(index).is_some_and(|successor| is_acknowledged(&successor.path));
-            let is_lost = volume.has_chunks && !is_present(volume);
-            if is_lost && !is_acknowledged(&volume.path) && !has_moved() {
-                let volume = display(&volume.path);
-                changes.push(format!(
-                    "`{alias}` does not have its chunks in `{volume}` any more: is that volume \
-                     mounted?"
-                ));
-            }
+        for volume in lost_volumes(old, new, token) {
+            let volume = display_encoded(&volume.path);
+            changes.push(format!(
+                "`{alias}` does not have its chunks in `{volume}` any more: is that volume \
+                 mounted?"
+            ));
         }
     }
     changes
+}
+
+/// The volumes with chunks that a node no longer has, unless an operator has acknowledged that.
+fn lost_volumes<'a>(old: &'a NodeIdentity, new: &NodeIdentity, token: Token) -> Vec<&'a Volume> {
+    let is_acknowledged = |volume: &Volume| is_path_acknowledged(&volume.path, token);
+    let mut lost = Vec::new();
+    for (index, volume) in old.volumes.iter().enumerate() {
+        let is_same = |other: &Volume| {
+            other.path == volume.path && volume.is_same_dir((other.inode, other.made_ms))
+        };
+        let is_gone = volume.has_chunks && !new.volumes.iter().any(is_same);
+        // With its home, a node may have moved its volumes too.
+        let successor = new.volumes.get(index);
+        if is_gone && !is_acknowledged(volume) && !successor.is_some_and(is_acknowledged) {
+            lost.push(volume);
+        }
+    }
+    lost
+}
+
+fn is_path_acknowledged(encoded: &str, token: Token) -> bool {
+    decode_path(encoded).is_some_and(|path| has_ack_file(&path, token))
+}
+
+fn display_encoded(path: &str) -> String {
+    decode_path(path).unwrap_or_default().display().to_string()
 }
 
 /// Describes the metadata that are stored elsewhere now.

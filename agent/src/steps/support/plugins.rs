@@ -25,24 +25,27 @@ pub(in crate::steps) async fn ensure_unused(
     }
 
     let dirs_in_use = used_dirs(host, ctx).await?;
-    // Nodes report a plugin by name, and several directories may fit that name. The name counts
-    // only if no directory that is known to be in use explains it.
-    let is_reported = |dir: &str| {
-        ctx.host_plan().memory.iter().any(|object| {
-            object.kind == ObjectKind::Plugin
-                && is_plugin_dir(dir, &object.name)
-                && !dirs_in_use.iter().any(|other| is_plugin_dir(other, &object.name))
-        })
-    };
-    let is_used =
-        |dir: &str| dirs_in_use.iter().any(|it| it.eq_ignore_ascii_case(dir)) || is_reported(dir);
-
-    let Some((name, why)) = unloadable.iter().find(|(dir, _)| is_used(dir)) else { return Ok(()) };
+    let used = unloadable.iter().find(|(dir, _)| is_plugin_used(ctx, dir, &dirs_in_use));
+    let Some((name, why)) = used else { return Ok(()) };
     let text = format!(
         "the plugin `{name}` is in use, and would not load: {why}. Abort, and add an archive of \
          it that fits this system"
     );
     Err(StepError::new(Code::PluginMismatch, text))
+}
+
+/// Whether `dir` is among `dirs_in_use`, or fits the name of a plugin that a node has reported.
+fn is_plugin_used(ctx: &Context, dir: &str, dirs_in_use: &BTreeSet<String>) -> bool {
+    if dirs_in_use.iter().any(|used| used.eq_ignore_ascii_case(dir)) {
+        return true;
+    }
+
+    // Nodes report a plugin by name, and several directories may fit that name. The name counts
+    // only if no directory that is known to be in use explains it.
+    let is_explained = |name: &str| dirs_in_use.iter().any(|used| is_plugin_dir(used, name));
+    let mut reported =
+        ctx.host_plan().memory.iter().filter(|object| object.kind == ObjectKind::Plugin);
+    reported.any(|plugin| is_plugin_dir(dir, &plugin.name) && !is_explained(&plugin.name))
 }
 
 /// The directories of the plugins that the nodes preload, or have mapped.

@@ -220,7 +220,6 @@ pub(in crate::steps) async fn wait_or_kill(
     processes: &[StopTarget],
 ) -> Result<String, StepError> {
     let started_at = ctx.now();
-    let signal_error = |e: process::Error| process_error(&e, "end a process");
     let policy = &ctx.plan().policy;
     // Nodes that are known not to exit, and that an operator allowed by name to be killed.
     let may_kill = |target: &StopTarget| ctx.host_plan().may_kill.contains(&target.node);
@@ -252,11 +251,17 @@ pub(in crate::steps) async fn wait_or_kill(
         return Err(StepError::new(Code::StopFailed, text));
     }
 
-    for target in &survivors {
+    kill_survivors(ctx, &survivors).await
+}
+
+/// Sends SIGKILL to the processes that have outlived SIGTERM, and waits for them to exit.
+async fn kill_survivors(ctx: &Context, survivors: &[StopTarget]) -> Result<String, StepError> {
+    let signal_error = |e: process::Error| process_error(&e, "end a process");
+    for target in survivors {
         process::send_signal(&target.identity, process::StopSignal::Kill).map_err(signal_error)?;
     }
-    let names = target_names(&survivors);
-    let unkillable = wait_for_targets(ctx, &survivors, KILL_MARGIN).await?;
+    let names = target_names(survivors);
+    let unkillable = wait_for_targets(ctx, survivors, KILL_MARGIN).await?;
     if unkillable.is_empty() {
         return Ok(format!("{names} ended with SIGKILL, as the plan allows"));
     }

@@ -98,12 +98,18 @@ pub(in crate::steps) async fn start_dependent_units(ctx: &Context) -> Result<Str
     // Best effort: nothing depends on this entry.
     ctx.append_journal(&FAILED_UNITS, &down).ok();
 
-    let groups = [("started again", up), ("did not start again", down)].into_iter();
-    let groups = groups.filter(|(_, units)| !units.is_empty());
-    Ok(groups
-        .map(|(label, units)| format!("{label}: {}", units.join(", ")))
-        .collect::<Vec<_>>()
-        .join("; "))
+    Ok(describe_unit_starts(&up, &down))
+}
+
+/// Names the units that run again, and those that do not.
+fn describe_unit_starts(up: &[String], down: &[String]) -> String {
+    let mut parts = Vec::new();
+    for (label, units) in [("started again", up), ("did not start again", down)] {
+        if !units.is_empty() {
+            parts.push(format!("{label}: {}", units.join(", ")));
+        }
+    }
+    parts.join("; ")
 }
 
 /// Moves each node that runs in the host agent's own service into a scope. A reboot then stops them

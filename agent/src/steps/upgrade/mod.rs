@@ -253,10 +253,15 @@ fn check_installed(
         let files = others_result.files + binary_result.files;
         return Ok(InstallCheck::Matches(format!("{files} files equal the package")));
     }
+    Ok(InstallCheck::Differs(describe_package_differences(differences)))
+}
+
+/// Lists the first differences from the package, and counts the rest.
+fn describe_package_differences(mut differences: Vec<String>) -> String {
     let unlisted = differences.len().saturating_sub(LISTED_DIFFERENCES_MAX);
     differences.truncate(LISTED_DIFFERENCES_MAX);
     let suffix = if unlisted > 0 { format!(" and {unlisted} more") } else { String::new() };
-    Ok(InstallCheck::Differs(format!("not as in the package: {}{suffix}", differences.join("; "))))
+    format!("not as in the package: {}{suffix}", differences.join("; "))
 }
 
 /// Whether somebody has started the old version, with all of its software in place. The metadata

@@ -154,6 +154,28 @@ fn prepare_script(host: &HostSteps, ctx: &Context) -> Result<Program, StepError>
     let script = installation.upgrade_script.to_string_lossy().into_owned();
     let owner = script_account(ctx, &["bash".to_owned(), script])?;
 
+    let attributes =
+        Attributes { mode: 0o644, uid: owner.uid, gid: owner.gid, ..Attributes::default() };
+    place_package(host, ctx, &dir, &attributes)?;
+
+    let script_name = installation.upgrade_script.file_name().unwrap_or_default();
+    let command = ["bash".to_owned(), script_name.to_string_lossy().into_owned()];
+    let program = site_program(installation, owner, &command, &dir).with_env("LC_ALL", "C");
+    Ok(Program { umask: Some(0o022), ..program })
+}
+
+/// Puts a copy of the package into the script's directory `dir`. The first run records in the
+/// ledger whether a file of that name was there.
+fn place_package(
+    host: &HostSteps,
+    ctx: &Context,
+    dir: &Path,
+    attributes: &Attributes,
+) -> Result<(), StepError> {
+    let disk = &*host.disk;
+    let installation = ctx.installation();
+    let to_step_error = |e: FilesError| file_error(ctx, Code::UpgradeFailed, &e);
+
     restore_package(host, ctx).map_err(to_step_error)?;
     let package = packages::find(&installation.package_dir, &ctx.plan().target)
         .map_err(|e| StepError::new(e.code(), error_chain(&e)))?;
@@ -175,15 +197,7 @@ fn prepare_script(host: &HostSteps, ctx: &Context) -> Result<Program, StepError>
             .map_err(FilesError::with_context("remove", &target))
             .map_err(to_step_error)?;
     }
-
-    let attributes =
-        Attributes { mode: 0o644, uid: owner.uid, gid: owner.gid, ..Attributes::default() };
-    write_script_package(host, ctx, &source, &target, &attributes)?;
-
-    let script = installation.upgrade_script.file_name().unwrap_or_default();
-    let command = ["bash".to_owned(), script.to_string_lossy().into_owned()];
-    let program = site_program(installation, owner, &command, &dir).with_env("LC_ALL", "C");
-    Ok(Program { umask: Some(0o022), ..program })
+    write_script_package(host, ctx, &source, &target, attributes)
 }
 
 /// Writes the zip that the script unpacks. It is a plain copy where possible, since a site's script
@@ -377,33 +391,57 @@ fn restore_software(
         let differing: BTreeSet<PathBuf> =
             comparison.differences.into_iter().map(|d| d.path).collect();
 
-        let mut recreated_dirs: Vec<PathBuf> = Vec::new();
-        for entry in &entries {
-            let Some(relative) = entry.relative_path() else { continue };
-            let target = root.join(&relative);
-            // If a link had replaced a directory, the comparison followed the link.
-            let is_in_recreated_dir = recreated_dirs.iter().any(|dir| target.starts_with(dir));
-            let is_root = relative.as_os_str().is_empty();
-            let needs_restore = !is_root && (is_in_recreated_dir || differing.contains(&target));
-            if !needs_restore {
-                continue;
-            }
-
-            let is_dir = target.lstat().is_ok_and(|metadata| metadata.is_dir());
-            if entry.kind == FileKind::Folder && !is_dir {
-                recreated_dirs.push(target.clone());
-            }
-            restore_entry(host, &copier, &source.join(&relative), &target, entry)?;
-            restored += 1;
-        }
-
-        for entry in entries.iter().rev().filter(|e| e.kind == FileKind::Folder) {
-            let Some(relative) = entry.relative_path() else { continue };
-            let path = join_relative(&root, &relative);
-            host.disk.sync_dir(&path).map_err(FilesError::with_context("make durable", &path))?;
-        }
+        restored += restore_differing(host, &copier, &source, &root, &entries, &differing)?;
+        sync_restored_dirs(host, &root, &entries)?;
     }
     Ok(restored)
+}
+
+/// Copies from `source` to `root` the entries that differ, and all below a directory that had to
+/// be created again. Returns their number.
+fn restore_differing(
+    host: &HostSteps,
+    copier: &Copier<'_>,
+    source: &Path,
+    root: &Path,
+    entries: &[TreeEntry],
+    differing: &BTreeSet<PathBuf>,
+) -> Result<usize, FilesError> {
+    let mut restored = 0;
+    let mut recreated_dirs: Vec<PathBuf> = Vec::new();
+    for entry in entries {
+        let Some(relative) = entry.relative_path() else { continue };
+        let target = root.join(&relative);
+        // If a link had replaced a directory, the comparison followed the link.
+        let is_in_recreated_dir = recreated_dirs.iter().any(|dir| target.starts_with(dir));
+        let is_root = relative.as_os_str().is_empty();
+        let needs_restore = !is_root && (is_in_recreated_dir || differing.contains(&target));
+        if !needs_restore {
+            continue;
+        }
+
+        let is_dir = target.lstat().is_ok_and(|metadata| metadata.is_dir());
+        if entry.kind == FileKind::Folder && !is_dir {
+            recreated_dirs.push(target.clone());
+        }
+        restore_entry(host, copier, &source.join(&relative), &target, entry)?;
+        restored += 1;
+    }
+    Ok(restored)
+}
+
+/// Fsyncs the directories among `entries`, the last one first.
+fn sync_restored_dirs(
+    host: &HostSteps,
+    root: &Path,
+    entries: &[TreeEntry],
+) -> Result<(), FilesError> {
+    for entry in entries.iter().rev().filter(|e| e.kind == FileKind::Folder) {
+        let Some(relative) = entry.relative_path() else { continue };
+        let path = join_relative(root, &relative);
+        host.disk.sync_dir(&path).map_err(FilesError::with_context("make durable", &path))?;
+    }
+    Ok(())
 }
 
 fn restore_entry(
@@ -471,11 +509,8 @@ fn remove_new_files(
     for (path, _) in expected_entries(&staged.entries, BINARY, &[]) {
         let installed = server_dir.join(&path);
         let is_new = !old_paths.contains(&encode_path(&path)) && path != Path::new(BINARY);
-        if is_new
-            && installed
-                .lstat()
-                .is_ok_and(|metadata| metadata.is_file() || metadata.file_type().is_symlink())
-        {
+        let is_file_or_link = |metadata: Metadata| metadata.is_file() || metadata.is_symlink();
+        if is_new && installed.lstat().is_ok_and(is_file_or_link) {
             host.disk
                 .remove_file(&installed)
                 .map_err(FilesError::with_context("remove", &installed))?;

@@ -76,29 +76,33 @@ pub fn rename_warnings(
     let mut warnings = Vec::new();
     for old in previous_clusters.difference(clusters) {
         for new in clusters.difference(&previous_clusters) {
-            let limits = lost_limits(state, old, new, wall_ms);
-            let history = lost_history(state, old);
-            if limits.is_empty() && history.is_empty() {
-                continue;
-            }
-
-            let mut lines = vec![format!(
-                "This host was in `{old}`. If `{new}` is the same cluster, it loses:"
-            )];
-            lines.extend(limits.iter().chain(&history).map(|loss| format!("  {loss}")));
-            if !limits.is_empty() {
-                lines.push(format!(
-                    "To keep windows, freezes and partners, give `{new}` the settings of `{old}`: \
-                     `grayfin fleet apply FILE`"
-                ));
-            }
-            if !history.is_empty() {
-                lines.push(format!("The history stays with the name `{old}`"));
-            }
-            warnings.push(lines.join("\n"));
+            warnings.extend(rename_warning(state, old, new, wall_ms));
         }
     }
     warnings
+}
+
+/// Says what a cluster loses if it is renamed from `old` to `new`; `None` if it loses nothing.
+fn rename_warning(state: &State, old: &ClusterId, new: &ClusterId, wall_ms: u64) -> Option<String> {
+    let limits = lost_limits(state, old, new, wall_ms);
+    let history = lost_history(state, old);
+    if limits.is_empty() && history.is_empty() {
+        return None;
+    }
+
+    let mut lines =
+        vec![format!("This host was in `{old}`. If `{new}` is the same cluster, it loses:")];
+    lines.extend(limits.iter().chain(&history).map(|loss| format!("  {loss}")));
+    if !limits.is_empty() {
+        lines.push(format!(
+            "To keep windows, freezes and partners, give `{new}` the settings of `{old}`: \
+                     `grayfin fleet apply FILE`"
+        ));
+    }
+    if !history.is_empty() {
+        lines.push(format!("The history stays with the name `{old}`"));
+    }
+    Some(lines.join("\n"))
 }
 
 /// Lists the maintenance windows, freezes and partners that `old` has and `new` lacks.

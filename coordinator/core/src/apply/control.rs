@@ -4,6 +4,7 @@ use grayfin_types::{
     Code, HostId, RolloutId, Token,
     events::EventBody,
     host_sequence::SequenceState,
+    reason::Reason,
     rollout::{HostPhase, RolloutState},
     step::Step,
     vouch::Vouch,
@@ -14,7 +15,7 @@ use crate::{
     apply::{Applier, data_loss, locks::is_untrusted, operator_actions},
     state::read_back::ReadBackPurpose,
     state::{
-        CloseAs, HostRun, LockStage, OrderBody, OrderKind, StagingProgress,
+        CloseAs, HostRun, LockStage, OrderBody, OrderKind, Rollout, StagingProgress,
         commands::{Control, ControlAction, Response, wrong_state},
     },
 };
@@ -50,39 +51,20 @@ impl Applier<'_> {
         let ends_turn =
             matches!(control.action, ControlAction::GiveBack | ControlAction::AwaitReboot { .. });
         if rollout.state.is_final() && !ends_turn {
-            let final_state = rollout.state;
-            let next_rollout_remedy = operator_actions::fix_remedy(self.state, rollout)
-                .unwrap_or_else(|| {
-                    format!(
-                        "`{}` begins another one and skips the hosts that are done",
-                        operator_actions::next_request(self.state, rollout).start_command()
-                    )
-                });
-            let next_rollout_remedy =
-                if self.state.has_failed_hosts(&rollout.cluster) && self.knows_causes() {
-                    format!("`{}`", repair_command(&rollout.cluster))
-                } else {
-                    next_rollout_remedy
-                };
-            let loss_remedy = data_loss::unacknowledged(rollout).map(|why| why.remedy);
-
+            let refusal = self.ended_refusal(id, rollout);
             if matches!(control.action, ControlAction::Abort | ControlAction::Retry)
                 && let Some(response) = self.bring_up_broken(id, &control.action)
             {
                 return response;
             }
-
-            let remedy = if self.state.broken.iter().any(|broken| &broken.rollout == id) {
-                "Grayfin closes its broken lock automatically when the host and its agent are back"
-            } else if let Some(loss_remedy) = &loss_remedy {
-                loss_remedy
-            } else if is_turn {
-                "`grayfin turn` takes another one"
-            } else {
-                &next_rollout_remedy
-            };
-            return wrong_state(format!("rollout `{id}` has ended ({final_state}): {remedy}"));
+            return refusal;
         }
+        self.control_rollout(control, is_turn)
+    }
+
+    /// Applies an action to a rollout that still takes it, and emits its event if it is done.
+    fn control_rollout(&mut self, control: &Control, is_turn: bool) -> Response {
+        let id = &control.rollout;
 
         let response = match &control.action {
             ControlAction::Pause => self.pause(id),
@@ -107,7 +89,7 @@ impl Applier<'_> {
             ControlAction::Vouch { host, vouches, resume } => {
                 return self.vouch_and_continue(control, host, vouches, *resume);
             }
-            // These actions were handled at the top.
+            // `apply_control` handles these actions.
             ControlAction::AttestPoweredOff { .. }
             | ControlAction::Readmit { .. }
             | ControlAction::AcknowledgeHost { .. }
@@ -118,6 +100,39 @@ impl Applier<'_> {
             self.emit_control_event(control);
         }
         response
+    }
+
+    /// The refusal of an action on a rollout that has ended. It says what to do instead.
+    fn ended_refusal(&self, id: &RolloutId, rollout: &Rollout) -> Response {
+        let final_state = rollout.state;
+        let next_rollout_remedy = self.next_rollout_remedy(rollout);
+        let loss_remedy = data_loss::unacknowledged(rollout).map(|why| why.remedy);
+        let remedy = if self.state.broken.iter().any(|broken| &broken.rollout == id) {
+            "Grayfin closes its broken lock automatically when the host and its agent are back"
+        } else if let Some(loss_remedy) = &loss_remedy {
+            loss_remedy
+        } else if rollout.plan.kind().is_turn() {
+            "`grayfin turn` takes another one"
+        } else {
+            &next_rollout_remedy
+        };
+        wrong_state(format!("rollout `{id}` has ended ({final_state}): {remedy}"))
+    }
+
+    /// Says which rollout should follow one that has ended: a repair, a fix, or the same again.
+    fn next_rollout_remedy(&self, rollout: &Rollout) -> String {
+        let fix_or_repeat =
+            operator_actions::fix_remedy(self.state, rollout).unwrap_or_else(|| {
+                format!(
+                    "`{}` begins another one and skips the hosts that are done",
+                    operator_actions::next_request(self.state, rollout).start_command()
+                )
+            });
+        if self.state.has_failed_hosts(&rollout.cluster) && self.knows_causes() {
+            format!("`{}`", repair_command(&rollout.cluster))
+        } else {
+            fix_or_repeat
+        }
     }
 
     pub(crate) fn emit_control_event(&mut self, control: &Control) {
@@ -349,15 +364,7 @@ impl Applier<'_> {
             ));
         }
 
-        let host = requested_host.cloned().or_else(|| {
-            let has_failed_staging =
-                |run: &&HostRun| matches!(run.staging, StagingProgress::Failed { .. });
-            let current = rollout.current_host();
-            current
-                .or_else(|| rollout.hosts.iter().find(has_failed_staging))
-                .map(|run| run.host.clone())
-        });
-        let Some(host) = host else {
+        let Some(host) = requested_host.or_else(|| default_host_to_skip(rollout)).cloned() else {
             return wrong_state(
                 "no host failed: name the one to leave out with `--host`".to_owned(),
             );
@@ -374,43 +381,53 @@ impl Applier<'_> {
         } else {
             None
         };
+        self.skip_by_phase(id, &host, reason, read_only_reason)
+    }
+
+    /// Leaves a host out if its phase shows that it is untouched or undone, and refuses otherwise.
+    fn skip_by_phase(
+        &mut self,
+        id: &RolloutId,
+        host: &HostId,
+        reason: String,
+        read_only_reason: Option<Reason>,
+    ) -> Response {
         let rollout = self.state.rollouts.get_mut(id);
-        let Some(run) = rollout.and_then(|rollout| rollout.host_mut(&host)) else {
+        let Some(run) = rollout.and_then(|rollout| rollout.host_mut(host)) else {
             return Response::refused(
                 Code::NoSuchObject,
                 format!("`{host}` is not part of rollout `{id}`"),
             );
         };
 
-        match (run.phase(), run.sequence()) {
-            (HostPhase::Waiting | HostPhase::Staged, _) => self.mark_skipped(id, &host, reason),
-            (HostPhase::Granting, _) => {
+        let is_refused_or_undone = matches!(
+            run.sequence(),
+            Some(SequenceState::Refused { .. } | SequenceState::Undone { .. })
+        );
+        match run.phase() {
+            HostPhase::Waiting | HostPhase::Staged => self.mark_skipped(id, host, reason),
+            HostPhase::Granting => {
                 self.drop_pending(id);
-                self.mark_skipped(id, &host, reason);
+                self.mark_skipped(id, host, reason);
             }
-            (HostPhase::Failed, _) if read_only_reason.is_some() => {
+            HostPhase::Failed if read_only_reason.is_some() => {
                 let why = read_only_reason.map(|why| format!("{}: {}", why.evidence, why.remedy));
                 return Response::refused(Code::StaleLedger, why.unwrap_or_default());
             }
-            (
-                HostPhase::Failed,
-                Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }),
-            ) => {
-                self.order_close(id, &host, CloseAs::Skipped { reason });
+            HostPhase::Failed if is_refused_or_undone => {
+                self.order_close(id, host, CloseAs::Skipped { reason });
                 self.continue_rollout(id);
             }
-            (HostPhase::Recovering | HostPhase::Closing, _) => {
-                return refuse_up(id, &host);
-            }
-            (HostPhase::Failed | HostPhase::Working { .. }, _) => {
-                return wrong_state(self.former_skip_refusal(id, &host).unwrap_or_else(|| {
+            HostPhase::Recovering | HostPhase::Closing => return refuse_up(id, host),
+            HostPhase::Failed | HostPhase::Working { .. } => {
+                return wrong_state(self.former_skip_refusal(id, host).unwrap_or_else(|| {
                     format!(
                         "nodes of `{host}` may be down, so it cannot be left out: `grayfin \
                          explain {id}` says how it comes up"
                     )
                 }));
             }
-            (HostPhase::Done | HostPhase::Skipped, _) => {
+            HostPhase::Done | HostPhase::Skipped => {
                 return wrong_state(format!("`{host}` is done or left out already"));
             }
         }
@@ -523,6 +540,13 @@ impl Applier<'_> {
         let run = self.state.rollouts.get(id)?.host(&lock.host)?;
         Some(run.sequence().cloned())
     }
+}
+
+/// The host to skip if the operator names none: the current one, or one whose staging has failed.
+fn default_host_to_skip(rollout: &Rollout) -> Option<&HostId> {
+    let has_failed_staging = |run: &&HostRun| matches!(run.staging, StagingProgress::Failed { .. });
+    let run = rollout.current_host().or_else(|| rollout.hosts.iter().find(has_failed_staging))?;
+    Some(&run.host)
 }
 
 fn no_such_rollout(id: &RolloutId) -> Response {

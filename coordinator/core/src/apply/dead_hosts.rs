@@ -13,7 +13,7 @@ use grayfin_types::{
 
 use crate::{
     apply::operator_actions::declare_dead_command,
-    state::{NodesByCluster, Rollout, State, commands::Response},
+    state::{Enrolment, NodesByCluster, Rollout, State, commands::Response},
     view::{View, cluster::Topology},
 };
 
@@ -125,7 +125,19 @@ pub fn review_removal(state: &State, view: &View, host: &HostId) -> Option<Respo
     }
 
     let names = join_names(down_nodes);
-    let why = if enrolment.gone.is_some() {
+    let why = describe_removal_refusal(state, enrolment, host, &names, has_running_node);
+    Some(Response::refused(Code::NodeUnclaimed, why))
+}
+
+/// Says why a host cannot be removed while its nodes `names` are down, and what to do first.
+fn describe_removal_refusal(
+    state: &State,
+    enrolment: &Enrolment,
+    host: &HostId,
+    names: &str,
+    has_running_node: bool,
+) -> String {
+    if enrolment.gone.is_some() {
         format!(
             "DolphinDB still lists `{names}`, so the host stays recorded as dead: \
              {REPLACE_OR_REMOVE}"
@@ -149,8 +161,7 @@ pub fn review_removal(state: &State, view: &View, host: &HostId) -> Option<Respo
              Remove them from DolphinDB's configuration first; or, once the machine is off for \
              good, `{command}`"
         )
-    };
-    Some(Response::refused(Code::NodeUnclaimed, why))
+    }
 }
 
 /// Whether Grayfin is being removed from the cluster: no host agent is connected, and a host with a

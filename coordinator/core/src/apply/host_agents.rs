@@ -70,6 +70,34 @@ impl Applier<'_> {
             self.mark_forgotten_locks(hello);
         }
 
+        self.update_enrolment(hello, floor);
+        self.accept_readmission(hello);
+        if is_new {
+            self.restage(&hello.host);
+        }
+
+        let Some(enrolment) = self.state.hosts.get_mut(&hello.host) else {
+            return Response::ignored("the host is not enrolled");
+        };
+        record_hello_ledger(enrolment, hello, witness.as_ref());
+
+        let is_for_ledger = |r: &&Readmission| r.ledger == hello.ledger_id;
+        let response = Response::Enrolled {
+            stale_ledger: enrolment.stale_ledger.clone(),
+            committed_position: enrolment.committed_position,
+            readmit: enrolment
+                .readmission
+                .as_ref()
+                .filter(is_for_ledger)
+                .map(|r| r.readmit.clone()),
+        };
+        self.adopt_left_down(hello);
+        self.refresh_promises();
+        response
+    }
+
+    /// Creates the host's enrolment, or replaces it for a newer certificate, and sets its clusters.
+    fn update_enrolment(&mut self, hello: &Enrol, floor: Token) {
         let hosts = &mut self.state.hosts;
         let enrolment = hosts.get_or_enrol(&hello.host, || {
             let join_record = self.state.joining.hosts.get(&hello.host);
@@ -91,43 +119,6 @@ impl Applier<'_> {
                 outbox.pending.clear();
             }
         }
-
-        self.accept_readmission(hello);
-        if is_new {
-            self.restage(&hello.host);
-        }
-
-        let Some(enrolment) = self.state.hosts.get_mut(&hello.host) else {
-            return Response::ignored("the host is not enrolled");
-        };
-        // `own` is the largest token that the ledger accounts for. Take the current ledger's.
-        enrolment.own = hello.ledger.as_ref().map_or(enrolment.own, |claims| claims.own);
-        enrolment.stale_ledger = detect_stale_ledger(enrolment, hello)
-            .or_else(|| unaccounted_token(enrolment, witness.as_ref()));
-        if enrolment.stale_ledger.is_none() {
-            enrolment.record_ledger_position(hello.ledger_position, ledger_hash(hello));
-            enrolment.floor = hello.ledger.as_ref().map_or(enrolment.floor, |claims| claims.floor);
-            hello.agent_version.clone_into(&mut enrolment.agent_version);
-            for (cluster, last) in &hello.last_orders {
-                // A restored coordinator state may be behind; an order number is never reused.
-                let outbox = enrolment.outboxes.entry(cluster.clone()).or_default();
-                outbox.last = outbox.last.max(*last);
-            }
-        }
-
-        let is_for_ledger = |r: &&Readmission| r.ledger == hello.ledger_id;
-        let response = Response::Enrolled {
-            stale_ledger: enrolment.stale_ledger.clone(),
-            committed_position: enrolment.committed_position,
-            readmit: enrolment
-                .readmission
-                .as_ref()
-                .filter(is_for_ledger)
-                .map(|r| r.readmit.clone()),
-        };
-        self.adopt_left_down(hello);
-        self.refresh_promises();
-        response
     }
 
     /// Marks the locks of a host that was re-enrolled meanwhile: its new ledger does not know them,
@@ -230,6 +221,26 @@ impl Applier<'_> {
                 locks::sync_promises(lock, required);
             }
         }
+    }
+}
+
+/// Records whether the ledger in a hello is stale. If it is not, takes over what the hello reports.
+fn record_hello_ledger(enrolment: &mut Enrolment, hello: &Enrol, witness: Option<&Witness>) {
+    // `own` is the largest token that the ledger accounts for. Take the current ledger's.
+    enrolment.own = hello.ledger.as_ref().map_or(enrolment.own, |claims| claims.own);
+    enrolment.stale_ledger =
+        detect_stale_ledger(enrolment, hello).or_else(|| unaccounted_token(enrolment, witness));
+    if enrolment.stale_ledger.is_some() {
+        return;
+    }
+
+    enrolment.record_ledger_position(hello.ledger_position, ledger_hash(hello));
+    enrolment.floor = hello.ledger.as_ref().map_or(enrolment.floor, |claims| claims.floor);
+    hello.agent_version.clone_into(&mut enrolment.agent_version);
+    for (cluster, last) in &hello.last_orders {
+        // A restored coordinator state may be behind; an order number is never reused.
+        let outbox = enrolment.outboxes.entry(cluster.clone()).or_default();
+        outbox.last = outbox.last.max(*last);
     }
 }
 
@@ -391,9 +402,13 @@ impl Applier<'_> {
                     | SequenceState::Failed { .. }),
                 ) => self.apply_sequence_state(&order.rollout, &answer.host, order.token, state),
             }
-            return;
+        } else {
+            self.work_refused(order, answer);
         }
+    }
 
+    /// Handles a work order that the host agent has refused, under a lock that is in force.
+    fn work_refused(&mut self, order: &OrderEntry, answer: &OrderAnswered) {
         let code = answer.code.unwrap_or(Code::WrongState);
         let message = format!("the host agent did not take the order up: {}", answer.why);
         if order.kind == OrderKind::Run {

@@ -12,7 +12,7 @@ use grayfin_types::{
     rollout::{HostPhase, RolloutState},
 };
 
-use crate::state::{HostLock, LockStage, OrderKind, Rollout, State};
+use crate::state::{Enrolment, HostLock, LockStage, OrderEntry, OrderKind, Rollout, State};
 
 /// The invariants, one line each.
 pub const ALL: &[(&str, &str)] = &[
@@ -117,49 +117,50 @@ fn check_outboxes(state: &State, checker: &mut InvariantChecker) {
                     || format!("order {} to `{}` is out of turn", order.number, enrolment.host),
                 );
                 previous = order.number;
-
-                let is_work = matches!(
-                    order.kind,
-                    OrderKind::Run
-                        | OrderKind::Retry
-                        | OrderKind::Undo
-                        | OrderKind::Abort
-                        | OrderKind::LeaveDown
-                        | OrderKind::Vouch
-                );
-                let is_in_force = state.locks.get(cluster).is_some_and(|lock| {
-                    lock.token == order.token
-                        && lock.host == enrolment.host
-                        && lock.stage != LockStage::Asking
-                });
-                let is_for_broken_lock = state.broken.iter().any(|lock| {
-                    lock.token == order.token
-                        && lock.host == enrolment.host
-                        && matches!(
-                            order.kind,
-                            OrderKind::Abort | OrderKind::Retry | OrderKind::LeaveDown
-                        )
-                });
-                checker.expect("I8", !is_work || is_in_force || is_for_broken_lock, || {
-                    format!("order {} to `{}` has no lock in force", order.number, enrolment.host)
-                });
-
-                let has_ended =
-                    state.rollouts.get(&order.rollout).is_none_or(|r| r.state.is_final());
-                let reads_back = order.kind == OrderKind::CanaryCheck
-                    && state.rollouts.get(&order.rollout).is_some_and(Rollout::has_unverified_rows);
-                let may_stay = is_for_broken_lock
-                    || reads_back
-                    || matches!(
-                        order.kind,
-                        OrderKind::Close | OrderKind::CanaryStop | OrderKind::Acknowledge
-                    );
-                checker.expect("I4", !has_ended || may_stay, || {
-                    format!("order {} to `{}` outlived its rollout", order.number, enrolment.host)
-                });
+                check_pending_order(state, enrolment, cluster, order, checker);
             }
         }
     }
+}
+
+/// Checks that a work order has a lock (I8), and that no order outlives its rollout (I4).
+fn check_pending_order(
+    state: &State,
+    enrolment: &Enrolment,
+    cluster: &ClusterId,
+    order: &OrderEntry,
+    checker: &mut InvariantChecker,
+) {
+    let is_work = matches!(
+        order.kind,
+        OrderKind::Run
+            | OrderKind::Retry
+            | OrderKind::Undo
+            | OrderKind::Abort
+            | OrderKind::LeaveDown
+            | OrderKind::Vouch
+    );
+    let is_in_force = state.locks.get(cluster).is_some_and(|lock| {
+        lock.token == order.token && lock.host == enrolment.host && lock.stage != LockStage::Asking
+    });
+    let is_for_broken_lock = state.broken.iter().any(|lock| {
+        lock.token == order.token
+            && lock.host == enrolment.host
+            && matches!(order.kind, OrderKind::Abort | OrderKind::Retry | OrderKind::LeaveDown)
+    });
+    checker.expect("I8", !is_work || is_in_force || is_for_broken_lock, || {
+        format!("order {} to `{}` has no lock in force", order.number, enrolment.host)
+    });
+
+    let has_ended = state.rollouts.get(&order.rollout).is_none_or(|r| r.state.is_final());
+    let reads_back = order.kind == OrderKind::CanaryCheck
+        && state.rollouts.get(&order.rollout).is_some_and(Rollout::has_unverified_rows);
+    let may_stay = is_for_broken_lock
+        || reads_back
+        || matches!(order.kind, OrderKind::Close | OrderKind::CanaryStop | OrderKind::Acknowledge);
+    checker.expect("I4", !has_ended || may_stay, || {
+        format!("order {} to `{}` outlived its rollout", order.number, enrolment.host)
+    });
 }
 
 fn check_rollouts(state: &State, checker: &mut InvariantChecker) {
@@ -192,33 +193,41 @@ fn check_rollouts(state: &State, checker: &mut InvariantChecker) {
             format!("`{}` has two unfinished rollouts", rollout.cluster)
         });
 
-        let current_runs: Vec<_> = rollout.hosts.iter().filter(|h| h.is_current()).collect();
-        let is_consistent = match (lock, current_runs.as_slice()) {
-            (None, []) => true,
-            (Some(lock), [run]) => lock.host == run.host && run.token == Some(lock.token),
-            (Some(_), _) | (None, [_, ..]) => false,
-        };
-        checker.expect("I9", is_consistent, || {
-            let hosts: Vec<_> = current_runs.iter().map(|h| h.host.as_str()).collect();
-            format!("rollout `{}` has {hosts:?} in turn with lock {lock:?}", rollout.id)
-        });
+        check_runs_against_lock(rollout, lock, checker);
+    }
+}
 
-        let is_working =
-            rollout.hosts.iter().any(|h| matches!(h.phase(), HostPhase::Working { .. }));
-        checker.expect("I11", !is_working || rollout.baseline.is_some(), || {
-            format!("rollout `{}` works without a baseline", rollout.id)
-        });
-        for run in rollout.hosts.iter().filter(|h| h.is_disturbed()) {
-            let is_in_force =
-                lock.is_some_and(|lock| lock.host == run.host && lock.stage != LockStage::Asking);
-            checker.expect("I12", is_in_force, || {
-                format!("`{}` is disturbed without a lock in force", run.host)
-            });
-        }
+/// Checks that the hosts of an unfinished rollout are in phases that its lock and baseline allow.
+fn check_runs_against_lock(
+    rollout: &Rollout,
+    lock: Option<&HostLock>,
+    checker: &mut InvariantChecker,
+) {
+    let current_runs: Vec<_> = rollout.hosts.iter().filter(|h| h.is_current()).collect();
+    let is_consistent = match (lock, current_runs.as_slice()) {
+        (None, []) => true,
+        (Some(lock), [run]) => lock.host == run.host && run.token == Some(lock.token),
+        (Some(_), _) | (None, [_, ..]) => false,
+    };
+    checker.expect("I9", is_consistent, || {
+        let hosts: Vec<_> = current_runs.iter().map(|h| h.host.as_str()).collect();
+        format!("rollout `{}` has {hosts:?} in turn with lock {lock:?}", rollout.id)
+    });
 
-        let is_locked_at_end = rollout.state == RolloutState::Verifying && lock.is_some();
-        checker.expect("I4", !is_locked_at_end, || {
-            format!("rollout `{}` is at its final check and holds a host", rollout.id)
+    let is_working = rollout.hosts.iter().any(|h| matches!(h.phase(), HostPhase::Working { .. }));
+    checker.expect("I11", !is_working || rollout.baseline.is_some(), || {
+        format!("rollout `{}` works without a baseline", rollout.id)
+    });
+    for run in rollout.hosts.iter().filter(|h| h.is_disturbed()) {
+        let is_in_force =
+            lock.is_some_and(|lock| lock.host == run.host && lock.stage != LockStage::Asking);
+        checker.expect("I12", is_in_force, || {
+            format!("`{}` is disturbed without a lock in force", run.host)
         });
     }
+
+    let is_locked_at_end = rollout.state == RolloutState::Verifying && lock.is_some();
+    checker.expect("I4", !is_locked_at_end, || {
+        format!("rollout `{}` is at its final check and holds a host", rollout.id)
+    });
 }

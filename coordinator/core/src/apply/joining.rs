@@ -10,7 +10,7 @@ use grayfin_types::{Code, Generation, HostId, events::EventBody};
 use crate::{
     apply::Applier,
     state::{
-        GroupAction, GroupChangeRecord, HostLock, JoinRecord, JoinToken, TOKEN_SHOWN_MS,
+        Enrolment, GroupAction, GroupChangeRecord, HostLock, JoinRecord, JoinToken, TOKEN_SHOWN_MS,
         TOKENS_KEPT, TokenScope, TokenUse,
         commands::{Enrol, Response},
         joining::{Admission, GroupChangeRequest, Join, Joiner},
@@ -102,20 +102,32 @@ impl Applier<'_> {
         }
 
         let scope = token.admits.clone();
-        let joiner_name = match (&join.party, scope) {
+        let joiner_name = match self.record_joiner(&join.party, scope) {
+            Ok(name) => name,
+            Err(refusal) => return refusal,
+        };
+
+        if let Some(token) = self.state.joining.tokens.get_mut(&join.token) {
+            let key = join.key.clone();
+            let at_ms = self.at_ms;
+            token.used = Some(TokenUse { by: joiner_name, key, at_ms });
+        }
+        Response::Done
+    }
+
+    /// Records a host or a coordinator as joined, if the token's scope admits it. Returns its name.
+    fn record_joiner(&mut self, joiner: &Joiner, scope: TokenScope) -> Result<String, Response> {
+        match (joiner, scope) {
             (
                 Joiner::Host { name, machine, addresses, replace },
                 TokenScope::Host(allowed_host),
             ) => {
                 if let Some(allowed) = allowed_host.filter(|allowed| allowed != name) {
-                    return join_refusal(format!(
+                    return Err(join_refusal(format!(
                         "the join token is for host `{allowed}`, not for `{name}`"
-                    ));
+                    )));
                 }
-                let generation = match self.next_generation(name, machine, *replace) {
-                    Ok(generation) => generation,
-                    Err(refusal) => return refusal,
-                };
+                let generation = self.next_generation(name, machine, *replace)?;
 
                 let machine = machine.clone();
                 let addresses = addresses.clone();
@@ -131,35 +143,24 @@ impl Applier<'_> {
                     left: false,
                 };
                 self.state.joining.hosts.insert(name.clone(), record);
-                name.to_string()
+                Ok(name.to_string())
             }
             (Joiner::Coordinator(id), TokenScope::Coordinator) => {
                 let is_new_id = self.state.joining.coordinators.insert(*id);
                 if !is_new_id {
-                    return Response::ignored("the number was given to another one meanwhile");
+                    return Err(Response::ignored("the number was given to another one meanwhile"));
                 }
-                TokenUse::coordinator_name(*id)
+                Ok(TokenUse::coordinator_name(*id))
             }
-            (Joiner::Host { .. }, TokenScope::Coordinator) => {
-                return join_refusal(
-                    "the join token is for a coordinator: `grayfin setup --join HOST:PORT` takes \
+            (Joiner::Host { .. }, TokenScope::Coordinator) => Err(join_refusal(
+                "the join token is for a coordinator: `grayfin setup --join HOST:PORT` takes \
                      it",
-                );
-            }
-            (Joiner::Coordinator(_), TokenScope::Host(_)) => {
-                return join_refusal(
-                    "the join token is for a host: `grayfin token create --coordinator` makes one \
+            )),
+            (Joiner::Coordinator(_), TokenScope::Host(_)) => Err(join_refusal(
+                "the join token is for a host: `grayfin token create --coordinator` makes one \
                      for a coordinator",
-                );
-            }
-        };
-
-        if let Some(token) = self.state.joining.tokens.get_mut(&join.token) {
-            let key = join.key.clone();
-            let at_ms = self.at_ms;
-            token.used = Some(TokenUse { by: joiner_name, key, at_ms });
+            )),
         }
-        Response::Done
     }
 
     /// A joiner that lost the response retries with the same key. That is accepted for the same
@@ -223,36 +224,8 @@ impl Applier<'_> {
             return Response::refused(Code::NoSuchObject, why);
         };
 
-        if let Some(held) = self.state.lock_in_force(host) {
-            return lock_refusal(held);
-        }
-        if let Some(broken) = self.state.broken.iter().find(|broken| &broken.host == host) {
-            let why = format!(
-                "a lock of `{host}` was broken and is not closed yet: start the host and its \
-                 agent, and it closes automatically; if the host had failed, `grayfin explain {}` \
-                 says what brings it up",
-                broken.rollout
-            );
-            return Response::refused(Code::LockOpen, why);
-        }
-
-        let active =
-            enrolment.clusters.iter().find_map(|cluster| self.state.active_rollout(cluster));
-        if let Some(active) = active {
-            return Response::refused(
-                Code::ClusterBusy,
-                format!(
-                    "rollout `{}` of `{}` has not ended: wait for it, or `grayfin rollout abort \
-                     {}`",
-                    active.id, active.cluster, active.id
-                ),
-            );
-        }
-        let has_unrestored_settings =
-            enrolment.clusters.iter().any(|it| !self.state.settings_to_restore(it).is_empty());
-        if has_unrestored_settings {
-            let why = "a setting of its cluster is not restored yet: wait a minute and try again";
-            return Response::refused(Code::DebtOpen, why);
+        if let Some(refusal) = self.refuse_leaving(host, enrolment) {
+            return refusal;
         }
 
         let allotted = enrolment.allotted.max(enrolment.own);
@@ -276,6 +249,42 @@ impl Applier<'_> {
         let reason = reason.to_owned();
         self.broadcast_action(by, &EventBody::Operator { action, reason });
         Response::Done
+    }
+
+    /// Refuses to remove a host while a lock, a rollout or a temporary setting concerns it.
+    fn refuse_leaving(&self, host: &HostId, enrolment: &Enrolment) -> Option<Response> {
+        if let Some(held) = self.state.lock_in_force(host) {
+            return Some(lock_refusal(held));
+        }
+        if let Some(broken) = self.state.broken.iter().find(|broken| &broken.host == host) {
+            let why = format!(
+                "a lock of `{host}` was broken and is not closed yet: start the host and its \
+                 agent, and it closes automatically; if the host had failed, `grayfin explain {}` \
+                 says what brings it up",
+                broken.rollout
+            );
+            return Some(Response::refused(Code::LockOpen, why));
+        }
+
+        let active =
+            enrolment.clusters.iter().find_map(|cluster| self.state.active_rollout(cluster));
+        if let Some(active) = active {
+            return Some(Response::refused(
+                Code::ClusterBusy,
+                format!(
+                    "rollout `{}` of `{}` has not ended: wait for it, or `grayfin rollout abort \
+                     {}`",
+                    active.id, active.cluster, active.id
+                ),
+            ));
+        }
+        let has_unrestored_settings =
+            enrolment.clusters.iter().any(|it| !self.state.settings_to_restore(it).is_empty());
+        if has_unrestored_settings {
+            let why = "a setting of its cluster is not restored yet: wait a minute and try again";
+            return Some(Response::refused(Code::DebtOpen, why));
+        }
+        None
     }
 
     /// Refuses a host agent whose host has left, or has a newer certificate.

@@ -366,16 +366,21 @@ impl<'a> Applier<'a> {
             }
         }
 
+        self.drop_obsolete_orders(id, &cluster);
+        if let Some(host) = writer.and_then(|host| self.state.hosts.get_mut(&host)) {
+            host.push_order(&cluster, Token(0), OrderKind::CanaryStop, id, stop_order);
+        }
+    }
+
+    /// Drops a rollout's pending orders, except those that close a lock or stop the canary.
+    fn drop_obsolete_orders(&mut self, id: &RolloutId, cluster: &grayfin_types::ClusterId) {
         let hosts_with_orders = self.state.hosts.with_orders().map(|e| e.host.clone());
         for host in hosts_with_orders.collect::<Vec<HostId>>() {
             let Some(enrolment) = self.state.hosts.get_mut(&host) else { continue };
-            enrolment.drop_orders(&cluster, |order| {
+            enrolment.drop_orders(cluster, |order| {
                 &order.rollout == id
                     && !matches!(order.kind, OrderKind::Close | OrderKind::CanaryStop)
             });
-        }
-        if let Some(host) = writer.and_then(|host| self.state.hosts.get_mut(&host)) {
-            host.push_order(&cluster, Token(0), OrderKind::CanaryStop, id, stop_order);
         }
     }
 }

@@ -208,42 +208,8 @@ fn unrepaired_host(rollout: &Rollout) -> Option<&HostId> {
 }
 
 fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) -> String {
-    let subject = match (&rollout.plan.turn, rollout.plan.kind()) {
-        (Some(turn), _) => format!("In {}, the {turn}", rollout.cluster),
-        (None, RolloutKind::Restart) => format!("The restart of {}", rollout.cluster),
-        (None, RolloutKind::Rollback) => format!(
-            "The rollback of {cluster} to {version}",
-            cluster = rollout.cluster,
-            version = rollout.plan.target
-        ),
-        (None, RolloutKind::Upgrade | RolloutKind::Turn) => {
-            format!("The upgrade of {} to {}", rollout.cluster, rollout.plan.target)
-        }
-    };
-    let subject =
-        grayfin_types::plan::with_change(subject, rollout.plan.schedule.change.as_deref());
-
-    let units =
-        units_down_suffix(rollout.hosts.iter().map(|run| (&run.host, run.units_down.as_slice())));
-    let with_vouches = rollout.hosts.iter().filter(|run| !run.vouches.is_empty());
-    let missed = missed_suffix(&rollout.missed_jobs());
-    let suffix = units
-        + &missing_objects_suffix(rollout.hosts.iter().map(|run| run.missing_objects.len()))
-        + &vouched_suffix(with_vouches.map(|run| &run.host))
-        + &unapplied_suffix(&rollout.unapplied_settings)
-        + &missed
-        + &unjudged_suffix(&rollout.unjudged_checks)
-        + crate::apply::data_loss::unverified_suffix(rollout.unverified.as_ref());
-
-    let cause = reason.map_or_else(String::new, |reason| {
-        let evidence = grayfin_types::text::truncate_foreign(&reason.evidence);
-        if reason.subject.is_empty() {
-            format!(": {evidence}")
-        } else {
-            format!(": {}: {evidence}", reason.subject)
-        }
-    });
-
+    let subject = notice_subject(rollout);
+    let cause = reason.map_or_else(String::new, cause_suffix);
     match event {
         NoticeKind::Halted => format!("{subject} has halted and needs you{cause}"),
         NoticeKind::Waiting if rollout.former_alarm().is_some() => {
@@ -257,53 +223,102 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
             format!("{subject} is paused as requested, after {ended_count} of {} hosts", runs.len())
         }
         NoticeKind::Waiting => format!("{subject} does not continue{cause}"),
-        NoticeKind::Ended | NoticeKind::Resolved | NoticeKind::Test => match rollout.state {
-            RolloutState::Succeeded if rollout.plan.kind().is_turn() => {
-                format!("{subject} is over: every node is up")
-            }
-            RolloutState::Succeeded
-                if rollout.plan.kind().is_restart()
-                    && let Some(host) = unrepaired_host(rollout) =>
-            {
-                format!("{subject} is done, but the failed host {host} is not repaired yet{suffix}")
-            }
-            RolloutState::Succeeded if rollout.plan.is_repair() => {
-                let hosts = grayfin_types::text::join_names(&rollout.plan.repair);
-                format!(
-                    "{subject} is done for `{hosts}`; the other hosts keep their version{suffix}"
-                )
-            }
-            RolloutState::Succeeded if !rollout.plan.kind().is_upgrade() => {
-                format!("{subject} is done: every node is up{suffix}")
-            }
-            RolloutState::Succeeded => {
-                format!("{subject} is done: every node runs the new version{suffix}")
-            }
-            RolloutState::Incomplete => {
-                format!("{subject} has ended, but some hosts were left out{cause}{suffix}")
-            }
-            RolloutState::Aborted if reason.is_some() => {
-                format!("{subject} was aborted after rows were lost{cause}{suffix}")
-            }
-            RolloutState::Aborted
-                if let Some(run) = rollout.hosts.iter().find(|run| run.is_left_down()) =>
-            {
-                format!(
-                    "{subject} was aborted, and {} is left down until a rollout repairs it \
-                     (GF0610){suffix}",
-                    run.host
-                )
-            }
-            RolloutState::Aborted => format!("{subject} was aborted; no host is locked{suffix}"),
-            RolloutState::Failed
-            | RolloutState::Staging
-            | RolloutState::Running
-            | RolloutState::Paused
-            | RolloutState::Halted
-            | RolloutState::Aborting
-            | RolloutState::Verifying => format!("{subject} has failed{cause}") + &missed,
-        },
+        NoticeKind::Ended | NoticeKind::Resolved | NoticeKind::Test => {
+            ending_text(rollout, &subject, reason)
+        }
     }
+}
+
+/// Names a rollout at the start of a sentence.
+fn notice_subject(rollout: &Rollout) -> String {
+    let subject = match (&rollout.plan.turn, rollout.plan.kind()) {
+        (Some(turn), _) => format!("In {}, the {turn}", rollout.cluster),
+        (None, RolloutKind::Restart) => format!("The restart of {}", rollout.cluster),
+        (None, RolloutKind::Rollback) => format!(
+            "The rollback of {cluster} to {version}",
+            cluster = rollout.cluster,
+            version = rollout.plan.target
+        ),
+        (None, RolloutKind::Upgrade | RolloutKind::Turn) => {
+            format!("The upgrade of {} to {}", rollout.cluster, rollout.plan.target)
+        }
+    };
+    grayfin_types::plan::with_change(subject, rollout.plan.schedule.change.as_deref())
+}
+
+fn cause_suffix(reason: &Reason) -> String {
+    let evidence = grayfin_types::text::truncate_foreign(&reason.evidence);
+    if reason.subject.is_empty() {
+        format!(": {evidence}")
+    } else {
+        format!(": {}: {evidence}", reason.subject)
+    }
+}
+
+/// Says how a rollout has ended.
+fn ending_text(rollout: &Rollout, subject: &str, reason: Option<&Reason>) -> String {
+    let cause = reason.map_or_else(String::new, cause_suffix);
+    let missed = missed_suffix(&rollout.missed_jobs());
+    let suffix = caveats_suffix(rollout, &missed);
+    match rollout.state {
+        RolloutState::Succeeded => success_text(rollout, subject, &suffix),
+        RolloutState::Incomplete => {
+            format!("{subject} has ended, but some hosts were left out{cause}{suffix}")
+        }
+        RolloutState::Aborted if reason.is_some() => {
+            format!("{subject} was aborted after rows were lost{cause}{suffix}")
+        }
+        RolloutState::Aborted
+            if let Some(run) = rollout.hosts.iter().find(|run| run.is_left_down()) =>
+        {
+            format!(
+                "{subject} was aborted, and {} is left down until a rollout repairs it \
+                     (GF0610){suffix}",
+                run.host
+            )
+        }
+        RolloutState::Aborted => format!("{subject} was aborted; no host is locked{suffix}"),
+        RolloutState::Failed
+        | RolloutState::Staging
+        | RolloutState::Running
+        | RolloutState::Paused
+        | RolloutState::Halted
+        | RolloutState::Aborting
+        | RolloutState::Verifying => format!("{subject} has failed{cause}") + &missed,
+    }
+}
+
+/// Says what a successful rollout has achieved.
+fn success_text(rollout: &Rollout, subject: &str, suffix: &str) -> String {
+    let kind = rollout.plan.kind();
+    if kind.is_turn() {
+        format!("{subject} is over: every node is up")
+    } else if kind.is_restart()
+        && let Some(host) = unrepaired_host(rollout)
+    {
+        format!("{subject} is done, but the failed host {host} is not repaired yet{suffix}")
+    } else if rollout.plan.is_repair() {
+        let hosts = grayfin_types::text::join_names(&rollout.plan.repair);
+        format!("{subject} is done for `{hosts}`; the other hosts keep their version{suffix}")
+    } else if kind.is_upgrade() {
+        format!("{subject} is done: every node runs the new version{suffix}")
+    } else {
+        format!("{subject} is done: every node is up{suffix}")
+    }
+}
+
+/// Lists what an operator should know after a rollout. `missed` is the part about missed jobs.
+fn caveats_suffix(rollout: &Rollout, missed: &str) -> String {
+    let units =
+        units_down_suffix(rollout.hosts.iter().map(|run| (&run.host, run.units_down.as_slice())));
+    let with_vouches = rollout.hosts.iter().filter(|run| !run.vouches.is_empty());
+    units
+        + &missing_objects_suffix(rollout.hosts.iter().map(|run| run.missing_objects.len()))
+        + &vouched_suffix(with_vouches.map(|run| &run.host))
+        + &unapplied_suffix(&rollout.unapplied_settings)
+        + missed
+        + &unjudged_suffix(&rollout.unjudged_checks)
+        + crate::apply::data_loss::unverified_suffix(rollout.unverified.as_ref())
 }
 
 impl Applier<'_> {

@@ -206,51 +206,62 @@ fn actions_by_state(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
 }
 
 fn halted_actions(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
+    if let Some(run) = rollout.current_host() {
+        return halted_host_actions(state, rollout, run);
+    }
     let has_failed_staging = rollout
         .hosts
         .iter()
         .any(|h| !h.has_ended() && matches!(h.staging, StagingProgress::Failed { .. }));
-    match rollout.current_host() {
-        Some(run) if is_busy(run) => vec![RolloutAction::Watch, RolloutAction::Abort],
-        Some(run) if run.sequence() == Some(&SequenceState::Up) => {
-            vec![RolloutAction::Resume, RolloutAction::Abort]
+    if has_failed_staging {
+        vec![RolloutAction::Retry, RolloutAction::Skip, RolloutAction::Abort]
+    } else {
+        vec![RolloutAction::Resume, RolloutAction::Abort]
+    }
+}
+
+/// The actions for a rollout that has halted at the host of `run`.
+fn halted_host_actions(state: &State, rollout: &Rollout, run: &HostRun) -> Vec<RolloutAction> {
+    if is_busy(run) {
+        return vec![RolloutAction::Watch, RolloutAction::Abort];
+    }
+    if run.sequence() == Some(&SequenceState::Up) {
+        return vec![RolloutAction::Resume, RolloutAction::Abort];
+    }
+    if rollout.plan.kind().is_turn() {
+        return vec![RolloutAction::Retry, RolloutAction::Abort];
+    }
+    if is_undo_impossible(run) {
+        // Only a retry brings this host up. The rollout can be aborted afterwards.
+        return vec![RolloutAction::Retry];
+    }
+
+    match run.sequence() {
+        Some(SequenceState::Failed { first_start: false, .. }) => {
+            vec![RolloutAction::Retry, RolloutAction::RollbackHost, RolloutAction::Abort]
         }
-        Some(_) if rollout.plan.kind().is_turn() => {
+        Some(SequenceState::Failed { .. }) => {
             vec![RolloutAction::Retry, RolloutAction::Abort]
         }
-        // Only a retry brings this host up. The rollout can be aborted afterwards.
-        Some(run) if is_undo_impossible(run) => vec![RolloutAction::Retry],
-        Some(run) => match run.sequence() {
-            Some(SequenceState::Failed { first_start: false, .. }) => {
-                vec![RolloutAction::Retry, RolloutAction::RollbackHost, RolloutAction::Abort]
-            }
-            Some(SequenceState::Failed { .. }) => {
-                vec![RolloutAction::Retry, RolloutAction::Abort]
-            }
-            // Skipping the host closes its lock, which must not rest on the report of a read-only
-            // agent (S8).
-            Some(SequenceState::Refused { .. } | SequenceState::Undone { .. })
-                if read_only_reason(state, &rollout.cluster, &run.host, true).is_some() =>
-            {
-                vec![RolloutAction::Retry, RolloutAction::Abort]
-            }
-            Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }) => {
-                vec![RolloutAction::Retry, RolloutAction::Skip, RolloutAction::Abort]
-            }
-            Some(
-                SequenceState::Up
-                | SequenceState::Running { .. }
-                | SequenceState::Lent
-                | SequenceState::Closed,
-            )
-            | None => {
-                vec![RolloutAction::Retry, RolloutAction::Abort]
-            }
-        },
-        None if has_failed_staging => {
+        // Skipping the host closes its lock, which must not rest on the report of a read-only
+        // agent (S8).
+        Some(SequenceState::Refused { .. } | SequenceState::Undone { .. })
+            if read_only_reason(state, &rollout.cluster, &run.host, true).is_some() =>
+        {
+            vec![RolloutAction::Retry, RolloutAction::Abort]
+        }
+        Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }) => {
             vec![RolloutAction::Retry, RolloutAction::Skip, RolloutAction::Abort]
         }
-        None => vec![RolloutAction::Resume, RolloutAction::Abort],
+        Some(
+            SequenceState::Up
+            | SequenceState::Running { .. }
+            | SequenceState::Lent
+            | SequenceState::Closed,
+        )
+        | None => {
+            vec![RolloutAction::Retry, RolloutAction::Abort]
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{
     legacy,
     state::{
         GroupAction, REQUESTS_KEPT, State,
-        commands::{Cmd, ControlAction, Response},
+        commands::{Cmd, Control, ControlAction, Response},
         fleet::FleetCmd,
     },
 };
@@ -28,26 +28,7 @@ fn json_digest(request: impl Serialize, hasher: Hasher<'_>) -> String {
 /// [`start_digest`]: its command holds only the plan.
 pub fn digest(command: &Cmd, hasher: Hasher<'_>) -> String {
     if let Cmd::Control(control) = command {
-        let is_at_risk = control.action == ControlAction::LeaveDownAtRisk;
-        let action = if is_at_risk { &ControlAction::LeaveDown } else { &control.action };
-        let common_fields = (action.label(), &control.reason, &control.by);
-
-        if let ControlAction::Readmit { host, .. }
-        | ControlAction::AcknowledgeHost { host, cluster: None, clears_version: false }
-        | ControlAction::AttestPoweredOff { host, .. } = &control.action
-        {
-            return json_digest((common_fields, host), hasher);
-        }
-        if let ControlAction::AcknowledgeHost { .. } | ControlAction::MuteHost { .. } =
-            &control.action
-        {
-            return json_digest((common_fields, &control.action), hasher);
-        }
-        if let ControlAction::Vouch { host, vouches, resume } = &control.action {
-            let facts: Vec<_> = vouches.iter().map(|it| (it.fact, &it.reason)).collect();
-            return json_digest((common_fields, &control.rollout, host, facts, resume), hasher);
-        }
-        json_digest((common_fields, &control.rollout, action), hasher)
+        control_digest(control, hasher)
     } else if let Cmd::Coordinators(request) = command {
         if request.what == GroupAction::TransferLead {
             return transfer_digest(hasher);
@@ -63,6 +44,29 @@ pub fn digest(command: &Cmd, hasher: Hasher<'_>) -> String {
     } else {
         String::new()
     }
+}
+
+/// The digest of an operator action: of those of its fields that the operator has supplied.
+fn control_digest(control: &Control, hasher: Hasher<'_>) -> String {
+    let is_at_risk = control.action == ControlAction::LeaveDownAtRisk;
+    let action = if is_at_risk { &ControlAction::LeaveDown } else { &control.action };
+    let common_fields = (action.label(), &control.reason, &control.by);
+
+    if let ControlAction::Readmit { host, .. }
+    | ControlAction::AcknowledgeHost { host, cluster: None, clears_version: false }
+    | ControlAction::AttestPoweredOff { host, .. } = &control.action
+    {
+        return json_digest((common_fields, host), hasher);
+    }
+    if let ControlAction::AcknowledgeHost { .. } | ControlAction::MuteHost { .. } = &control.action
+    {
+        return json_digest((common_fields, &control.action), hasher);
+    }
+    if let ControlAction::Vouch { host, vouches, resume } = &control.action {
+        let facts: Vec<_> = vouches.iter().map(|it| (it.fact, &it.reason)).collect();
+        return json_digest((common_fields, &control.rollout, host, facts, resume), hasher);
+    }
+    json_digest((common_fields, &control.rollout, action), hasher)
 }
 
 /// Returns the digest of a request to transfer the leadership.

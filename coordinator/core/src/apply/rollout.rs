@@ -175,6 +175,34 @@ impl Applier<'_> {
     /// Turns have their own limit: there may be several each night. Turns of older builds share
     /// the limit of upgrades, and are evicted first.
     fn evict_old_rollouts(&mut self) {
+        let pinned = self.pinned_rollouts();
+
+        for (is_turn, limit) in [(false, FINISHED_KEPT), (true, TURNS_KEPT)] {
+            let is_evictable = |rollout: &&Rollout| {
+                rollout.state.is_final()
+                    && !pinned.contains(&rollout.id)
+                    && !rollout.has_open_loss()
+                    && !rollout.has_unverified_rows()
+            };
+            let has_handover =
+                |rollout: &Rollout| rollout.hosts.iter().any(|run| run.handover().is_some());
+            let evictable = self.state.rollouts.values().filter(is_evictable);
+            let mut finished: Vec<&Rollout> =
+                evictable.filter(|it| has_handover(it) == is_turn).collect();
+            finished
+                .sort_by_key(|it| (it.plan.kind().controls_nodes(), it.started_ms, it.id.clone()));
+            let surplus = finished.len().saturating_sub(limit);
+            let evicted: Vec<RolloutId> =
+                finished.into_iter().take(surplus).map(|it| it.id.clone()).collect();
+            for id in evicted {
+                self.state.rollouts.remove(&id);
+                self.forgotten.push(id);
+            }
+        }
+    }
+
+    /// The rollouts that must stay: those of broken locks and failed hosts, and retained rollbacks.
+    fn pinned_rollouts(&self) -> BTreeSet<RolloutId> {
         let mut pinned: BTreeSet<RolloutId> =
             self.state.broken.iter().map(|b| b.rollout.clone()).collect();
         let failed_hosts = self.state.failures.values().flat_map(|it| it.hosts.values());
@@ -184,24 +212,7 @@ impl Applier<'_> {
         if self.is_after_format_15() {
             pinned.extend(rollback::retained_rollbacks(self.state));
         }
-
-        for (is_turn, limit) in [(false, FINISHED_KEPT), (true, TURNS_KEPT)] {
-            let mut finished: Vec<(bool, u64, RolloutId)> = self
-                .state
-                .rollouts
-                .values()
-                .filter(|r| r.state.is_final() && !pinned.contains(&r.id) && !r.has_open_loss())
-                .filter(|r| !r.has_unverified_rows())
-                .filter(|r| r.hosts.iter().any(|run| run.handover().is_some()) == is_turn)
-                .map(|r| (r.plan.kind().controls_nodes(), r.started_ms, r.id.clone()))
-                .collect();
-            finished.sort();
-            let surplus = finished.len().saturating_sub(limit);
-            for (.., id) in finished.into_iter().take(surplus) {
-                self.state.rollouts.remove(&id);
-                self.forgotten.push(id);
-            }
-        }
+        pinned
     }
 
     pub(crate) fn skip_done(&mut self, id: &RolloutId, host: &HostId, why: &str) -> Response {
@@ -405,18 +416,7 @@ impl Applier<'_> {
             && controls_nodes
             && let Some(rollout) = self.state.rollouts.get_mut(id)
         {
-            let names: Vec<String> = skipped_hosts.iter().map(|h| format!("`{h}`")).collect();
-            let evidence = if ok && (rollout.plan.kind().is_restart() || rollout.plan.is_repair()) {
-                format!("an operator left out {}: the other hosts are done", names.join(", "))
-            } else if ok {
-                format!(
-                    "an operator left out {}: every other node runs {}",
-                    names.join(", "),
-                    rollout.plan.target
-                )
-            } else {
-                "not every node runs the target version".to_owned()
-            };
+            let evidence = describe_shortfall(&rollout.plan, &skipped_hosts, ok);
             rollout.halted = Some(Reason::new(
                 Code::VersionNotReached,
                 rollout.cluster.to_string(),
@@ -425,10 +425,12 @@ impl Applier<'_> {
             ));
         }
 
-        let final_state = match (ok, is_complete) {
-            (true, true) => RolloutState::Succeeded,
-            (true, false) => RolloutState::Incomplete,
-            (false, _) => RolloutState::Failed,
+        let final_state = if is_complete {
+            RolloutState::Succeeded
+        } else if ok {
+            RolloutState::Incomplete
+        } else {
+            RolloutState::Failed
         };
         self.set_state(id, final_state);
         Response::Done
@@ -441,6 +443,19 @@ impl Applier<'_> {
         }
         self.set_state(id, RolloutState::Aborted);
         Response::Done
+    }
+}
+
+/// Says why a rollout is not complete: its final check has failed, or hosts were left out.
+fn describe_shortfall(plan: &Plan, skipped_hosts: &[HostId], has_passed: bool) -> String {
+    if !has_passed {
+        return "not every node runs the target version".to_owned();
+    }
+    let names: Vec<String> = skipped_hosts.iter().map(|h| format!("`{h}`")).collect();
+    if plan.kind().is_restart() || plan.is_repair() {
+        format!("an operator left out {}: the other hosts are done", names.join(", "))
+    } else {
+        format!("an operator left out {}: every other node runs {}", names.join(", "), plan.target)
     }
 }
 
@@ -517,13 +532,7 @@ impl Applier<'_> {
             return;
         }
 
-        if let Some(Rollout { workloads, plan, .. }) = self.state.rollouts.get_mut(rollout)
-            && let Some(workload) = workloads.get_mut(host)
-            && let Some(host_plan) = plan.host(host)
-        {
-            workload.record_report(report, &host_plan.nodes);
-        }
-
+        self.record_reported_workload(rollout, report);
         if let ReportKind::Finished { missing_objects, .. } = &report.happened
             && !report.undo
             && self.is_after_format_15()
@@ -542,11 +551,7 @@ impl Applier<'_> {
             }
             ReportKind::Progress { done, total, .. } => {
                 if let Some(run) = self.run_mut(rollout, host) {
-                    run.progress_ms = run.progress_ms.max(report.at_ms);
-                    if report.step == Step::Backup && !report.undo {
-                        let name = run.backup.take().map(|(name, _)| name).unwrap_or_default();
-                        run.backup = Some((name, (*done).max(*total)));
-                    }
+                    record_step_progress(run, report, (*done).max(*total));
                 }
             }
             ReportKind::Finished { backup: Some(backup), .. } => {
@@ -570,6 +575,17 @@ impl Applier<'_> {
             | ReportKind::Finished { .. }
             | ReportKind::Failed { .. }
             | ReportKind::Node { .. } => {}
+        }
+    }
+
+    /// Passes a report on to its host's workload record, if the rollout keeps one.
+    fn record_reported_workload(&mut self, rollout: &RolloutId, report: &Report) {
+        let host = &report.host;
+        if let Some(Rollout { workloads, plan, .. }) = self.state.rollouts.get_mut(rollout)
+            && let Some(workload) = workloads.get_mut(host)
+            && let Some(host_plan) = plan.host(host)
+        {
+            workload.record_report(report, &host_plan.nodes);
         }
     }
 
@@ -600,6 +616,18 @@ impl Applier<'_> {
         }
 
         self.record_failed_start(id, host, state);
+        self.advance_locked_host(id, host, token, state);
+    }
+
+    /// Records the state of a host whose lock is in force. If its sequence has ended, may order the
+    /// lock to close, or halt the rollout.
+    fn advance_locked_host(
+        &mut self,
+        id: &RolloutId,
+        host: &HostId,
+        token: Token,
+        state: &SequenceState,
+    ) {
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
         let is_aborting = rollout.state == RolloutState::Aborting;
         let is_closing = self
@@ -674,5 +702,14 @@ impl Applier<'_> {
 
     pub(crate) fn run_mut(&mut self, rollout: &RolloutId, host: &HostId) -> Option<&mut HostRun> {
         self.state.rollouts.get_mut(rollout)?.host_mut(host)
+    }
+}
+
+/// Records when a step last made progress. For a backup, also records `bytes` as its size.
+fn record_step_progress(run: &mut HostRun, report: &Report, bytes: u64) {
+    run.progress_ms = run.progress_ms.max(report.at_ms);
+    if report.step == Step::Backup && !report.undo {
+        let name = run.backup.take().map(|(name, _)| name).unwrap_or_default();
+        run.backup = Some((name, bytes));
     }
 }

@@ -181,13 +181,7 @@ fn unconfirmed_reason(
     let stays_down = requested.lock.is_some()
         && fresh_facts.is_some_and(|it| is_controller_down(state, &it.value));
 
-    let rollout_id = state.temporary.get(cluster).and_then(|it| it.rollout.as_ref());
-    let host_plan = rollout_id.and_then(|id| state.rollouts.get(id)?.plan.host(host));
-    let reported_nodes = facts.into_iter().flat_map(|it| &it.value.nodes);
-    let mut nodes: Vec<&NodeSpec> = reported_nodes.map(|node| &node.spec).collect();
-    if nodes.is_empty() {
-        nodes.extend(host_plan.into_iter().flat_map(|host| &host.nodes));
-    }
+    let nodes = reported_or_planned_nodes(state, cluster, host, facts.map(|it| &it.value));
     let controller = nodes.iter().find(|node| node.role == NodeRole::Controller);
 
     // A host agent may lose sight of its controller for a while, and still know what it has changed
@@ -199,14 +193,7 @@ fn unconfirmed_reason(
         return None;
     }
 
-    let why = match (report, &enrolment.stale_ledger) {
-        (_, Some(_)) => "its host agent is read-only".to_owned(),
-        (Some(report), None) => {
-            report.problem.clone().unwrap_or_else(|| "it is being told".to_owned())
-        }
-        (None, None) if fresh_facts.is_some() => "its host agent is too old for that".to_owned(),
-        (None, None) => "its host agent is not connected".to_owned(),
-    };
+    let why = why_unconfirmed(enrolment, fresh_facts.map(|it| &it.value));
     let subject = controller.map_or_else(|| host.to_string(), |node| node.alias.to_string());
     let status =
         if requested.lock.is_some() { "lacks what was asked" } else { "is not restored yet" };
@@ -223,6 +210,35 @@ fn unconfirmed_reason(
         operator_actions::declare_dead_command(state, host)
     );
     Some(Reason::new(Code::DebtOpen, &subject, evidence, remedy))
+}
+
+/// A host's nodes by its facts or, if they name none, by the plan that asked for the settings.
+fn reported_or_planned_nodes<'a>(
+    state: &'a State,
+    cluster: &ClusterId,
+    host: &HostId,
+    facts: Option<&'a HostFacts>,
+) -> Vec<&'a NodeSpec> {
+    let rollout_id = state.temporary.get(cluster).and_then(|it| it.rollout.as_ref());
+    let host_plan = rollout_id.and_then(|id| state.rollouts.get(id)?.plan.host(host));
+    let reported_nodes = facts.into_iter().flat_map(|it| &it.nodes);
+    let mut nodes: Vec<&NodeSpec> = reported_nodes.map(|node| &node.spec).collect();
+    if nodes.is_empty() {
+        nodes.extend(host_plan.into_iter().flat_map(|host| &host.nodes));
+    }
+    nodes
+}
+
+/// Says what keeps a host agent from confirming the settings.
+fn why_unconfirmed(enrolment: &Enrolment, fresh_facts: Option<&HostFacts>) -> String {
+    if enrolment.stale_ledger.is_some() {
+        return "its host agent is read-only".to_owned();
+    }
+    let Some(facts) = fresh_facts else { return "its host agent is not connected".to_owned() };
+    let Some(report) = &facts.temporary else {
+        return "its host agent is too old for that".to_owned();
+    };
+    report.problem.clone().unwrap_or_else(|| "it is being told".to_owned())
 }
 
 fn describe_changes(changes: &[TemporarySetting]) -> String {
@@ -303,15 +319,31 @@ impl Applier<'_> {
         let rollout = desired.rollout.clone();
         self.state.temporary.insert(cluster.clone(), desired);
 
+        self.emit_setting_changes(
+            rollout.as_ref(),
+            &previous.asked.changes,
+            &requested.changes,
+            copies,
+        );
+        Response::Done
+    }
+
+    /// Emits an event for each setting that is new or restored, and one if `copies` of chunks wait
+    /// for a suspended recovery.
+    fn emit_setting_changes(
+        &mut self,
+        rollout: Option<&RolloutId>,
+        old_changes: &[TemporarySetting],
+        changes: &[TemporarySetting],
+        copies: u64,
+    ) {
         let lacks = |settings: &[TemporarySetting], setting: &TemporarySetting| {
             !settings.iter().any(|it| it.is_same_setting(*setting))
         };
-        let old_changes = previous.asked.changes;
-        let changes = &requested.changes;
-        for effect in changes.iter().filter(|setting| lacks(&old_changes, setting)) {
+        for effect in changes.iter().filter(|setting| lacks(old_changes, setting)) {
             let detail = "each host agent sets the controller of its host, and restores it when \
                           the host that is held is up";
-            self.emit_temporary(rollout.as_ref(), *effect, "recorded", detail);
+            self.emit_temporary(rollout, *effect, "recorded", detail);
         }
 
         let suspension = changes
@@ -324,7 +356,7 @@ impl Applier<'_> {
                 "{copies} copies of chunks to other hosts wait, and begin now. The host is up \
                  again, so DolphinDB may not need them: {CANCEL}"
             );
-            self.emit_temporary(rollout.as_ref(), *effect, "ends", &detail);
+            self.emit_temporary(rollout, *effect, "ends", &detail);
         }
 
         for effect in old_changes.iter().filter(|setting| lacks(changes, setting)) {
@@ -336,9 +368,8 @@ impl Applier<'_> {
                     "no controller has Grayfin's value any more"
                 }
             };
-            self.emit_temporary(rollout.as_ref(), *effect, "paid", detail);
+            self.emit_temporary(rollout, *effect, "paid", detail);
         }
-        Response::Done
     }
 
     /// Logs for each setting of a lock whether the controllers have it.

@@ -324,15 +324,7 @@ pub(crate) fn taken_reasons(view: &View, rollout: &Rollout, now_ms: u64) -> Vec<
     let remedy =
         format!("when nothing of that command runs any more, on any machine: `{end_command}`");
     let mut reasons = Vec::new();
-    // A client that ran on the host is silent during a reboot. The new boot ID then ends the turn.
-    let may_be_rebooting = turn.boot_id.is_some() && !view.is_connected(host);
-    if turn.renews && !may_be_rebooting && silence_ms(view, rollout, now_ms) > RENEWAL_TIMEOUT_MS {
-        let mut evidence = format!("`grayfin turn` is gone or cut off, and `{tool}` may still run");
-        let boot_ids = rollout.plan.host_boot_id.as_deref().zip(view.boot_id(host));
-        let has_rebooted = boot_ids.is_some_and(|(old, new)| old != new);
-        if has_rebooted {
-            evidence = format!("{evidence}; the host has rebooted since the turn was requested");
-        }
+    if let Some(evidence) = silent_client_evidence(view, rollout, turn, now_ms) {
         reasons.push(reason(Code::TurnInDoubt, evidence, remedy.clone()));
     }
 
@@ -340,6 +332,31 @@ pub(crate) fn taken_reasons(view: &View, rollout: &Rollout, now_ms: u64) -> Vec<
     let remedy = format!("it ends when that command exits; otherwise, {remedy}");
     reasons.push(reason(Code::TurnTaken, evidence, remedy));
     reasons
+}
+
+/// Describes a `grayfin turn` that has stopped renewing its turn; `None` if there is no such doubt.
+fn silent_client_evidence(
+    view: &View,
+    rollout: &Rollout,
+    turn: &MaintenanceTurn,
+    now_ms: u64,
+) -> Option<String> {
+    let MaintenanceTurn { host, tool, .. } = turn;
+    // A client that ran on the host is silent during a reboot. The new boot ID then ends the turn.
+    let may_be_rebooting = turn.boot_id.is_some() && !view.is_connected(host);
+    let is_silent =
+        turn.renews && !may_be_rebooting && silence_ms(view, rollout, now_ms) > RENEWAL_TIMEOUT_MS;
+    if !is_silent {
+        return None;
+    }
+
+    let mut evidence = format!("`grayfin turn` is gone or cut off, and `{tool}` may still run");
+    let boot_ids = rollout.plan.host_boot_id.as_deref().zip(view.boot_id(host));
+    let has_rebooted = boot_ids.is_some_and(|(old, new)| old != new);
+    if has_rebooted {
+        evidence = format!("{evidence}; the host has rebooted since the turn was requested");
+    }
+    Some(evidence)
 }
 
 /// Describes what is happening now.

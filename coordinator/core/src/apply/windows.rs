@@ -230,23 +230,34 @@ pub(crate) fn closed_reason(
         ));
     }
 
-    // Only an operator can end these waits.
+    let has_later_opening = openings.iter().any(|opening| now_ms < opening.span.until_ms);
+    Some((no_window_reason(state, cluster, &cause, freeze, has_later_opening), None))
+}
+
+/// Adds to `cause` why no maintenance window ahead will do. Only an operator can end this wait.
+fn no_window_reason(
+    state: &State,
+    cluster: &ClusterId,
+    cause: &str,
+    freeze: Option<&Freeze>,
+    has_later_opening: bool,
+) -> Reason {
     let no_window = |evidence: String| {
         let remedy =
             format!("`grayfin window next {cluster}` shows them: add some, or longer ones");
         Reason::new(Code::NoWindow, cluster.as_str(), evidence, remedy)
     };
-    if openings.iter().any(|opening| now_ms < opening.span.until_ms) {
+    if has_later_opening {
         let outlook = "none of the next two months is long enough";
-        return Some((no_window(format!("{cause}; {outlook}")), None));
+        return no_window(format!("{cause}; {outlook}"));
     }
 
     let evidence = format!("{cause}; none opens in the next two months");
     let calendar = required_coverage(&state.fleet, cluster).filter(|_| freeze.is_none());
     let Some(CalendarCoverage { text, remedy }) = calendar else {
-        return Some((no_window(evidence), None));
+        return no_window(evidence);
     };
-    Some((Reason { remedy, ..no_window(format!("{evidence}, and {text}")) }, None))
+    Reason { remedy, ..no_window(format!("{evidence}, and {text}")) }
 }
 
 /// Explains that the known maintenance windows do not suffice for every host of a cluster.

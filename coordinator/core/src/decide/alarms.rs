@@ -8,7 +8,7 @@ use grayfin_types::{ClusterId, Code, health::HealthLevel, reason::Reason};
 use crate::{
     decide::REASONS_MAX,
     health::{
-        self,
+        self, Health,
         losses::{Loss, LossReview, is_healthy},
     },
     state::{
@@ -73,13 +73,10 @@ impl View {
 impl Duty {
     /// Advances the timers, and sets `self.alarm` to the alarm that the cluster should have now.
     fn update(&mut self, review: &LossReview<'_>, has_work: bool) {
-        let LossReview { state, view, cluster, health, now_ms } = *review;
+        let LossReview { state, cluster, health, now_ms, .. } = *review;
         let stored_alarm = state.alarms.get(cluster);
         // Muting hosts does not end the alarm of a visible outage. Only its recovery does.
-        let had_outage = stored_alarm.is_some_and(|it| it.is_outage);
-        let may_be_outage = health.level == HealthLevel::Outage
-            || (health.level == HealthLevel::Degraded && had_outage);
-        if !has_work && !may_be_outage && review.are_all_given_up() {
+        if !has_work && !may_be_in_outage(health.level, stored_alarm) && review.are_all_given_up() {
             *self = Self::default();
             return;
         }
@@ -103,11 +100,7 @@ impl Duty {
         let has_recovered = self.calm.update(!has_trouble, now_ms) >= RECOVERY_MS;
         let serves_again = self.serving.update(!may_not_serve, now_ms) >= RECOVERY_MS;
 
-        let is_new_leader =
-            view.first_tick_ms.is_some_and(|it| now_ms.saturating_sub(it) < RECONNECT_MS);
-        let awaits_agents = is_new_leader
-            && health.level != HealthLevel::Outage
-            && health.facts.hosts.values().any(Option::is_none);
+        let awaits_agents = awaits_reconnecting_agents(review);
         let is_critical = losses.iter().any(|it| it.is_critical);
         if awaits_agents && !is_critical {
             self.alarm = stored_alarm.cloned();
@@ -119,22 +112,8 @@ impl Duty {
         let is_outage_due = |is_lasting: bool| {
             alarm.is_outage || has_outage_lasted || is_first || (is_lasting && is_critical)
         };
-        if let Some(symptom) = health.symptom.as_ref().filter(|it| is_outage_due(it.is_lasting)) {
-            let remedy = "call whoever is responsible for DolphinDB now; `grayfin hosts` shows \
-                          which nodes are down";
-            alarm.reasons.push(Reason::new(
-                Code::PossibleOutage,
-                symptom.subject,
-                &symptom.evidence,
-                remedy,
-            ));
-            // An alarm is blind if it comes from missing facts, and no outage was seen since.
-            alarm.is_blind = if alarm.is_outage {
-                alarm.is_blind && !is_outage_seen
-            } else {
-                health.level == HealthLevel::Unknown && !symptom.is_lasting
-            };
-            alarm.is_outage = true;
+        if health.symptom.as_ref().is_some_and(|it| is_outage_due(it.is_lasting)) {
+            add_outage(&mut alarm, health, is_outage_seen);
         }
 
         alarm.reasons.extend(unproven.cloned());
@@ -189,6 +168,42 @@ impl Duty {
             self.election_ms = tick.saturating_mul(20);
         }
     }
+}
+
+/// Whether the cluster has an outage, or is still degraded after one.
+fn may_be_in_outage(level: HealthLevel, stored_alarm: Option<&Alarm>) -> bool {
+    let had_outage = stored_alarm.is_some_and(|it| it.is_outage);
+    level == HealthLevel::Outage || (level == HealthLevel::Degraded && had_outage)
+}
+
+/// Whether a new leader sees no outage, and has yet to hear from some of the host agents.
+fn awaits_reconnecting_agents(review: &LossReview<'_>) -> bool {
+    let LossReview { view, health, now_ms, .. } = *review;
+    let is_new_leader =
+        view.first_tick_ms.is_some_and(|it| now_ms.saturating_sub(it) < RECONNECT_MS);
+    is_new_leader
+        && health.level != HealthLevel::Outage
+        && health.facts.hosts.values().any(Option::is_none)
+}
+
+/// Marks an alarm as an outage, and adds the symptom to its reasons.
+fn add_outage(alarm: &mut Alarm, health: &Health<'_>, is_outage_seen: bool) {
+    let Some(symptom) = &health.symptom else { return };
+    let remedy = "call whoever is responsible for DolphinDB now; `grayfin hosts` shows \
+                          which nodes are down";
+    alarm.reasons.push(Reason::new(
+        Code::PossibleOutage,
+        symptom.subject,
+        &symptom.evidence,
+        remedy,
+    ));
+    // An alarm is blind if it comes from missing facts, and no outage was seen since.
+    alarm.is_blind = if alarm.is_outage {
+        alarm.is_blind && !is_outage_seen
+    } else {
+        health.level == HealthLevel::Unknown && !symptom.is_lasting
+    };
+    alarm.is_outage = true;
 }
 
 /// Evidence, with its changing errors and examples, is ignored. A remedy is not: it may be typed.

@@ -178,21 +178,7 @@ impl Applier<'_> {
             rollout.canary.checks.get_mut(&report.host).filter(|c| c.number == report.order);
         if let Some(check) = answered_check {
             check.result = Some(report.status.clone());
-            let had_loss = rollout.loss.is_some();
-            data_loss::record(rollout);
-            let is_late_loss = rollout.state.is_final() && !had_loss && rollout.loss.is_some();
-            let cluster = rollout.cluster.clone();
-            let is_round_done = rollout.canary.is_round_answered();
-
-            if let Some(enrolment) = self.state.hosts.get_mut(&report.host) {
-                enrolment.drop_orders(&cluster, |order| order.number == report.order);
-            }
-            if is_round_done {
-                self.emit_canary_event(&report.rollout);
-            }
-            if is_late_loss {
-                self.record_lost_rows(&report.rollout);
-            }
+            self.conclude_read_back(report);
             return Response::Done;
         }
 
@@ -216,25 +202,33 @@ impl Applier<'_> {
         }
 
         rollout.canary.table_vanished |= report.status.table_vanished;
-        let writers = &mut rollout.canary.writers;
-        let existing =
-            writers.iter_mut().find(|w| w.epoch == report.epoch && w.host == report.host);
-        match existing {
-            // A transient report that was overtaken, for example by the response to a stop.
-            Some(writer) if report.status.sent < writer.status.sent => {
-                return Response::ignored("a newer report of this writer is known");
-            }
-            Some(writer) => writer.status = report.status.clone(),
-            None => {
-                let host = report.host.clone();
-                let epoch = report.epoch;
-                writers.push(WriterStatus { host, epoch, status: report.status.clone() });
-                writers.sort_by_key(|w| w.epoch);
-            }
+        if let Err(ignored) = store_writer_status(&mut rollout.canary.writers, report) {
+            return ignored;
         }
 
         self.emit_canary_event(&report.rollout);
         Response::Done
+    }
+
+    /// Follows up a read-back result that was just stored: records lost rows, drops the answered
+    /// order, and emits an event once the round is complete.
+    fn conclude_read_back(&mut self, report: &CanaryReported) {
+        let Some(rollout) = self.state.rollouts.get_mut(&report.rollout) else { return };
+        let had_loss = rollout.loss.is_some();
+        data_loss::record(rollout);
+        let is_late_loss = rollout.state.is_final() && !had_loss && rollout.loss.is_some();
+        let cluster = rollout.cluster.clone();
+        let is_round_done = rollout.canary.is_round_answered();
+
+        if let Some(enrolment) = self.state.hosts.get_mut(&report.host) {
+            enrolment.drop_orders(&cluster, |order| order.number == report.order);
+        }
+        if is_round_done {
+            self.emit_canary_event(&report.rollout);
+        }
+        if is_late_loss {
+            self.record_lost_rows(&report.rollout);
+        }
     }
 
     fn emit_canary_event(&mut self, id: &RolloutId) {
@@ -243,6 +237,28 @@ impl Applier<'_> {
             self.emit(id, "coordinator", EventBody::Canary { canary });
         }
     }
+}
+
+/// Stores a report as its writer's status, unless a newer one is known.
+fn store_writer_status(
+    writers: &mut Vec<WriterStatus>,
+    report: &CanaryReported,
+) -> Result<(), Response> {
+    let existing = writers.iter_mut().find(|w| w.epoch == report.epoch && w.host == report.host);
+    match existing {
+        // A transient report that was overtaken, for example by the response to a stop.
+        Some(writer) if report.status.sent < writer.status.sent => {
+            return Err(Response::ignored("a newer report of this writer is known"));
+        }
+        Some(writer) => writer.status = report.status.clone(),
+        None => {
+            let host = report.host.clone();
+            let epoch = report.epoch;
+            writers.push(WriterStatus { host, epoch, status: report.status.clone() });
+            writers.sort_by_key(|w| w.epoch);
+        }
+    }
+    Ok(())
 }
 
 impl RolloutDecider<'_> {

@@ -56,35 +56,7 @@ impl<'a> RolloutDecider<'a> {
                 self.read_back_for_retry();
                 self.waiting.extend(self.rollout.exits.values().cloned());
                 self.waiting.extend(data_loss::vanished_table(self.rollout));
-                if run.is_lent() {
-                    self.waiting.extend(turns::taken_reasons(self.view, self.rollout, self.now_ms));
-                } else if !self.view.is_connected(&run.host) && self.rollout.plan.kind().is_turn() {
-                    self.wait_for_agent(&run.host, "the machine may be restarting");
-                } else if run.must_soak() {
-                    self.wait_for_nodes(run);
-                } else if !self.view.is_connected(&run.host) {
-                    self.wait_for_agent(
-                        &run.host,
-                        "if it still runs, it brings the host up and takes nothing more down",
-                    );
-                } else if let Some((code, why)) = self.view.problem_of(run, self.now_ms) {
-                    let remedy = if code == Code::VolumeSilent {
-                        "see whether its server runs: the host agent continues as soon as it \
-                         answers"
-                    } else if code == Code::NodeHung {
-                        "it continues automatically when the process answers or has ended"
-                    } else {
-                        "correct what it names: the host agent continues as soon as the node starts"
-                    };
-                    self.wait(Reason::new(code, run.host.to_string(), why, remedy));
-                } else {
-                    self.waiting.extend(vouching::join_blockers(
-                        self.state,
-                        self.view,
-                        self.rollout,
-                        self.now_ms,
-                    ));
-                }
+                self.wait_for_working_host(run);
             }
             HostPhase::Recovering => self.drive_recovery(run),
             HostPhase::Closing => {
@@ -99,6 +71,31 @@ impl<'a> RolloutDecider<'a> {
             | HostPhase::Staged
             | HostPhase::Done
             | HostPhase::Skipped => {}
+        }
+    }
+
+    /// Records what a host that runs its steps, or is lent for a turn, waits for.
+    fn wait_for_working_host(&mut self, run: &HostRun) {
+        if run.is_lent() {
+            self.waiting.extend(turns::taken_reasons(self.view, self.rollout, self.now_ms));
+        } else if !self.view.is_connected(&run.host) && self.rollout.plan.kind().is_turn() {
+            self.wait_for_agent(&run.host, "the machine may be restarting");
+        } else if run.must_soak() {
+            self.wait_for_nodes(run);
+        } else if !self.view.is_connected(&run.host) {
+            self.wait_for_agent(
+                &run.host,
+                "if it still runs, it brings the host up and takes nothing more down",
+            );
+        } else if let Some((code, why)) = self.view.problem_of(run, self.now_ms) {
+            self.wait(Reason::new(code, run.host.to_string(), why, step_problem_remedy(code)));
+        } else {
+            self.waiting.extend(vouching::join_blockers(
+                self.state,
+                self.view,
+                self.rollout,
+                self.now_ms,
+            ));
         }
     }
 
@@ -213,19 +210,7 @@ impl<'a> RolloutDecider<'a> {
             return;
         }
 
-        // An abort records the reason of the halt, so a failure comes before a mere wait.
-        let failure = self.waiting.iter().find(|why| verdict(why.code).failure.is_some());
-        // A refused login makes nodes seem to fail, so it outranks any failure but a chunk scan's.
-        let is_scanned =
-            |why: &&Reason| verdict(why.code).check().is_some_and(gates::Gate::scans_chunks);
-        let login_failure = self.waiting.iter().find(|why| why.code == Code::CredentialsRefused);
-        let cause = failure
-            .filter(is_scanned)
-            .or(login_failure)
-            .or(failure)
-            .or_else(|| self.waiting.first())
-            .cloned();
-        let why = match cause {
+        let why = match main_timeout_cause(&self.waiting).cloned() {
             None => soaking_reason(run, "the check does not end".to_owned()),
             Some(cause) => Reason {
                 evidence: format!(
@@ -265,17 +250,7 @@ impl<'a> RolloutDecider<'a> {
     /// Brings the locked host up, stops the canary, reads its rows back, and ends the rollout.
     pub(super) fn drive_abort(&mut self, current_run: Option<&HostRun>) {
         if let Some(run) = current_run {
-            self.set_canary_rate(false);
-            if self.lock_stage() == Some(LockStage::Asking)
-                && let Some(token) = run.token
-            {
-                let rollout = self.rollout.id.clone();
-                self.commands.push(Cmd::AbandonToken { rollout, token });
-            } else if run.is_lent() || run.must_soak() {
-                self.follow_host(run);
-            } else if !self.wait_for_readmission(&run.host) && !self.view.is_connected(&run.host) {
-                self.wait_for_agent(&run.host, "it has to bring the host up and close its lock");
-            }
+            self.drive_aborted_host(run);
             return;
         }
 
@@ -294,9 +269,55 @@ impl<'a> RolloutDecider<'a> {
         }
 
         let is_restored = self.state.requested_settings(cluster).changes.is_empty();
-        if self.end_canary() && self.read_back_for_abort() && is_restored {
+        let has_canary_ended = self.end_canary();
+        if !has_canary_ended {
+            return;
+        }
+        let is_read_back_over = self.read_back_for_abort();
+        if is_read_back_over && is_restored {
             self.commands.push(Cmd::FinishAbort { rollout: self.rollout.id.clone() });
         }
+    }
+
+    /// In an abort: gives up the current host's pending token, or follows the host until it is up.
+    fn drive_aborted_host(&mut self, run: &HostRun) {
+        self.set_canary_rate(false);
+        if self.lock_stage() == Some(LockStage::Asking)
+            && let Some(token) = run.token
+        {
+            let rollout = self.rollout.id.clone();
+            self.commands.push(Cmd::AbandonToken { rollout, token });
+        } else if run.is_lent() || run.must_soak() {
+            self.follow_host(run);
+        } else {
+            let awaits_readmission = self.wait_for_readmission(&run.host);
+            if !awaits_readmission && !self.view.is_connected(&run.host) {
+                self.wait_for_agent(&run.host, "it has to bring the host up and close its lock");
+            }
+        }
+    }
+}
+
+/// Chooses the wait that a halt after the recovery timeout names.
+fn main_timeout_cause(waiting: &[Reason]) -> Option<&Reason> {
+    // An abort records the reason of the halt, so a failure comes before a mere wait.
+    let failure = waiting.iter().find(|why| verdict(why.code).failure.is_some());
+    // A refused login makes nodes seem to fail, so it outranks any failure but a chunk scan's.
+    let is_scanned =
+        |why: &&Reason| verdict(why.code).check().is_some_and(gates::Gate::scans_chunks);
+    let login_failure = waiting.iter().find(|why| why.code == Code::CredentialsRefused);
+    failure.filter(is_scanned).or(login_failure).or(failure).or_else(|| waiting.first())
+}
+
+/// The remedy for a problem that a host agent reports while its step keeps trying.
+fn step_problem_remedy(code: Code) -> &'static str {
+    if code == Code::VolumeSilent {
+        "see whether its server runs: the host agent continues as soon as it \
+                         answers"
+    } else if code == Code::NodeHung {
+        "it continues automatically when the process answers or has ended"
+    } else {
+        "correct what it names: the host agent continues as soon as the node starts"
     }
 }
 
@@ -396,30 +417,18 @@ impl View {
             gates::evaluate_late_soak(state, self, rollout, now_ms)
         };
         let is_healthy = check_rule("soak-begins-again", findings.iter().all(gates::is_passing));
-        let leader = self
-            .clusters
-            .get(cluster)
-            .and_then(|c| c.facts.as_ref())
-            .and_then(|facts| facts.value.leader.known().cloned());
+        let facts = self.clusters.get(cluster).and_then(|it| it.facts.as_ref());
+        let leader = facts.and_then(|it| it.value.leader.known().cloned());
 
-        let mut soak = previous.unwrap_or_else(|| Soak {
-            host: run.host.clone(),
-            token,
-            attempt: run.attempt,
-            began_ms: now_ms,
-            good_since_ms: None,
-            last_look_ms: None,
-            leader: None,
-            restarts: 0,
-            findings: Vec::new(),
-        });
+        let mut soak = previous.unwrap_or_else(|| fresh_soak(run, token, now_ms));
 
         // A leader change or a gap between probes restarts the soak, as a bad sample does.
         let last_probe_ms = soak.last_look_ms;
         let has_gap = last_probe_ms.is_some_and(|last_ms| {
             now_ms.saturating_sub(last_ms) > rollout.plan.policy.fact_age_max_ms
         });
-        if soak.good_since_ms.is_some() && (!is_healthy || has_gap || soak.leader != leader) {
+        let is_interrupted = !is_healthy || has_gap || soak.leader != leader;
+        if soak.good_since_ms.is_some() && is_interrupted {
             soak.good_since_ms = None;
             soak.restarts = soak.restarts.saturating_add(1);
         }
@@ -434,6 +443,21 @@ impl View {
     }
 }
 
+/// A soak that begins now, and has no sample yet.
+fn fresh_soak(run: &HostRun, token: Token, now_ms: u64) -> Soak {
+    Soak {
+        host: run.host.clone(),
+        token,
+        attempt: run.attempt,
+        began_ms: now_ms,
+        good_since_ms: None,
+        last_look_ms: None,
+        leader: None,
+        restarts: 0,
+        findings: Vec::new(),
+    }
+}
+
 // The final check: every configured node of every role reports the target version, according to
 // fresh facts from its own host agent.
 
@@ -444,24 +468,7 @@ impl RolloutDecider<'_> {
         }
 
         let rollout = self.rollout;
-        // Hosts that an operator skipped are not on the target, and a host that was declared dead
-        // never responds.
-        let mut excluded_hosts = rollout.skipped_hosts();
-        excluded_hosts.extend(self.state.dead_hosts(&rollout.cluster));
-        // A repair has no target for the other hosts.
-        excluded_hosts.extend(
-            rollout
-                .plan
-                .untouched_hosts()
-                .filter(|it| rollout.plan.is_repair() && rollout.plan.keeps_version(it))
-                .cloned(),
-        );
-        let hosts = rollout.hosts.iter().map(|run| run.host.clone());
-        let mut hosts_to_verify: Vec<HostId> =
-            hosts.filter(|host| !excluded_hosts.contains(host)).collect();
-        hosts_to_verify
-            .extend(self.newly_joined_hosts().into_iter().filter(|_| !rollout.plan.is_repair()));
-
+        let hosts_to_verify = self.hosts_to_verify();
         let mut input = self.gate_input(GatePhase::End, None);
         input.hosts = &hosts_to_verify;
         let blockers = gates::failures(&gates::evaluate_all(&input));
@@ -481,7 +488,7 @@ impl RolloutDecider<'_> {
             )
         };
         let may_wait = !is_timed_out || blockers.iter().any(|why| is_unobserved(why.code));
-        if !blockers.is_empty() && may_wait {
+        if !ok && may_wait {
             self.waiting.extend(blockers);
             return;
         }
@@ -495,6 +502,29 @@ impl RolloutDecider<'_> {
             ok,
             unapplied_settings,
         });
+    }
+
+    /// The hosts that the final check expects on their target version.
+    fn hosts_to_verify(&self) -> Vec<HostId> {
+        let rollout = self.rollout;
+        // Hosts that an operator skipped are not on the target, and a host that was declared dead
+        // never responds.
+        let mut excluded_hosts = rollout.skipped_hosts();
+        excluded_hosts.extend(self.state.dead_hosts(&rollout.cluster));
+        // A repair has no target for the other hosts.
+        excluded_hosts.extend(
+            rollout
+                .plan
+                .untouched_hosts()
+                .filter(|it| rollout.plan.is_repair() && rollout.plan.keeps_version(it))
+                .cloned(),
+        );
+        let hosts = rollout.hosts.iter().map(|run| run.host.clone());
+        let mut hosts_to_verify: Vec<HostId> =
+            hosts.filter(|host| !excluded_hosts.contains(host)).collect();
+        hosts_to_verify
+            .extend(self.newly_joined_hosts().into_iter().filter(|_| !rollout.plan.is_repair()));
+        hosts_to_verify
     }
 
     /// Lists the hosts that have joined the cluster since the rollout was planned, and that have
@@ -529,18 +559,21 @@ impl RolloutDecider<'_> {
             for spec in nodes {
                 let node =
                     facts.and_then(|it| it.value.nodes.iter().find(|n| n.spec.alias == spec.alias));
-                let version_text = match node {
-                    None => "not seen".to_owned(),
-                    Some(node) => match (&node.process, &node.version) {
-                        (ProcessState::Running(_), Observed::Known(version)) => version.to_string(),
-                        (ProcessState::Running(_), Observed::Unknown(why)) => why.clone(),
-                        (ProcessState::Absent, _) => "down".to_owned(),
-                        (ProcessState::Unknown(why), _) => why.clone(),
-                    },
-                };
+                let version_text =
+                    node.map_or_else(|| "not seen".to_owned(), observed_version_text);
                 versions.push((spec.alias.to_string(), spec.role.to_string(), version_text));
             }
         }
         versions
+    }
+}
+
+/// The version that a node reports, or why it reports none.
+fn observed_version_text(node: &NodeFacts) -> String {
+    match (&node.process, &node.version) {
+        (ProcessState::Running(_), Observed::Known(version)) => version.to_string(),
+        (ProcessState::Running(_), Observed::Unknown(why)) => why.clone(),
+        (ProcessState::Absent, _) => "down".to_owned(),
+        (ProcessState::Unknown(why), _) => why.clone(),
     }
 }

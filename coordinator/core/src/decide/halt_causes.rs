@@ -67,10 +67,13 @@ impl RolloutDecider<'_> {
         let passes = |gate: Gate| gate.evaluate(input).is_pass();
         // A probe also passes for a node that is down, so it counts only if the nodes are serving.
         let is_probe = Gate::PROBES.contains(&check) || check == Gate::OldNodesServe;
+        let has_caveat =
+            finding.note.is_some() && !matches!(check, Gate::NodesUp | Gate::MemoryLoss);
+        let are_nodes_serving = || passes(Gate::NodesUp) && passes(Gate::Serves);
         let has_ended = finding.outcome(&[]) == CheckResult::Pass
-            && (finding.note.is_none() || matches!(check, Gate::NodesUp | Gate::MemoryLoss))
+            && !has_caveat
             && passes(Gate::FactsFresh)
-            && (!is_probe || (passes(Gate::NodesUp) && passes(Gate::Serves)));
+            && (!is_probe || are_nodes_serving());
         (!has_ended).then(|| why.clone())
     }
 

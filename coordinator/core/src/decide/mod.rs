@@ -557,6 +557,15 @@ fn needs_chunk_scan(rollout: &Rollout) -> bool {
 /// Lists what to ask of the host agents now: promises, temporary settings, orders and probes.
 fn desired_requests(state: &State, view: &View) -> DesiredRequests {
     let mut requests = DesiredRequests::default();
+    request_promises(state, view, &mut requests);
+    request_temporary_settings(state, view, &mut requests);
+    request_orders(state, view, &mut requests);
+    request_probes(state, view, &mut requests);
+    requests
+}
+
+/// Adds the promises that pending locks lack, once all their host agents are connected.
+fn request_promises(state: &State, view: &View, requests: &mut DesiredRequests) {
     for lock in state.locks.values().filter(|it| it.stage == LockStage::Asking) {
         if !are_all_connected(state, view, lock) {
             continue;
@@ -567,7 +576,10 @@ fn desired_requests(state: &State, view: &View) -> DesiredRequests {
             requests.promises.push(PendingPromise { host, cluster, token, held: locked_host });
         }
     }
+}
 
+/// Adds the temporary settings for each host agent that has not reported the newest ones.
+fn request_temporary_settings(state: &State, view: &View, requests: &mut DesiredRequests) {
     for (cluster, temporary) in &state.temporary {
         let requested = &temporary.asked;
         for enrolment in state.hosts_of(cluster).filter(|it| can_take_orders(view, it)) {
@@ -590,7 +602,10 @@ fn desired_requests(state: &State, view: &View) -> DesiredRequests {
             }
         }
     }
+}
 
+/// Adds the first pending order of each outbox.
+fn request_orders(state: &State, view: &View, requests: &mut DesiredRequests) {
     for enrolment in state.hosts.with_orders().filter(|it| can_take_orders(view, it)) {
         for (cluster, outbox) in &enrolment.outboxes {
             // One at a time: a host agent remembers only its last response, and refuses an order
@@ -602,7 +617,10 @@ fn desired_requests(state: &State, view: &View) -> DesiredRequests {
             }));
         }
     }
+}
 
+/// Adds a probe for each connected host that must observe its cluster, a package, or writes.
+fn request_probes(state: &State, view: &View, requests: &mut DesiredRequests) {
     for cluster in view.watched_clusters(state) {
         let demand = view.clusters.get(&cluster).and_then(|c| c.demand.as_ref());
         let active = state.active_rollout(&cluster);
@@ -638,5 +656,4 @@ fn desired_requests(state: &State, view: &View) -> DesiredRequests {
             }
         }
     }
-    requests
 }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    CheckName, Code, HostId, NodeAlias, Token, reason::Reason, rollout::RolloutState,
-    rule::check_rule,
+    CheckName, ClusterId, Code, HostId, NodeAlias, Token, cluster::ChunkFacts, reason::Reason,
+    rollout::RolloutState, rule::check_rule,
 };
 
 use crate::{
@@ -120,15 +120,7 @@ impl RolloutDecider<'_> {
     /// the baseline shows the cluster without Grayfin's influence.
     pub(crate) fn take_baseline(&mut self) {
         let input = self.gate_input(GatePhase::Grant, None);
-        // The chunks that an earlier attempt has lost must not count as lacking before.
-        let is_second_attempt = input.kind.is_rollback()
-            && self.state.unsoaked_rollbacks(input.cluster).next().is_some();
-        let has_lost_chunks = self
-            .state
-            .failed_hosts(input.cluster)
-            .any(|it| gates::failures::clearing_checks(it).any(Gate::scans_chunks));
-        let is_soak_owed = self.unfinished_soaks().next().is_some();
-        if input.has_failed_replicas() || is_second_attempt || has_lost_chunks || is_soak_owed {
+        if self.must_inherit_baseline(&input) {
             self.inherit_baseline();
             return;
         }
@@ -154,37 +146,52 @@ impl RolloutDecider<'_> {
                 .filter(|it| it.has_under_replicated_baseline());
                 self.commands.push(self.copy_baseline(source));
             }
-            (Ok(factor), Ok(chunks)) => {
-                let mut lacking_replicas = under_replicated(chunks, *factor);
-                let mut lists = BTreeMap::new();
-                if !lacking_replicas.is_empty() {
-                    // A chunk that is being recovered is not on the list, though it may still lack
-                    // replicas afterwards.
-                    let unsettled =
-                        gates::failures(&gates::evaluate_gates([Gate::ChunksSettled], &input));
-                    if !unsettled.is_empty() {
-                        self.waiting.extend(unsettled);
-                        return;
-                    }
-                    // With too many chunks for the state, refer to the host agents' lists instead.
-                    if exceeds_baseline_max(chunks, *factor, input.policy.baseline_max) {
-                        lacking_replicas.clear();
-                        match self.view.baseline_lists(self.state, self.rollout) {
-                            Ok(baseline_lists) => lists = baseline_lists,
-                            Err(why) => {
-                                self.wait(why);
-                                return;
-                            }
-                        }
-                    }
-                }
-
-                let rollout = self.rollout.id.clone();
-                let chunks = lacking_replicas.into_iter().cloned().collect();
-                self.commands.push(Cmd::SetBaseline { rollout, chunks, lists, lists_of: None });
-            }
+            (Ok(factor), Ok(chunks)) => self.take_baseline_from_scan(&input, chunks, *factor),
             (Err(why), _) | (_, Err(why)) => self.wait(why),
         }
+    }
+
+    /// Whether an earlier rollout may have changed which chunks lack replicas.
+    fn must_inherit_baseline(&self, input: &GateInput<'_>) -> bool {
+        // The chunks that an earlier attempt has lost must not count as lacking before.
+        let is_second_attempt = input.kind.is_rollback()
+            && self.state.unsoaked_rollbacks(input.cluster).next().is_some();
+        let has_lost_chunks = self
+            .state
+            .failed_hosts(input.cluster)
+            .any(|it| gates::failures::clearing_checks(it).any(Gate::scans_chunks));
+        let is_soak_owed = self.unfinished_soaks().next().is_some();
+        input.has_failed_replicas() || is_second_attempt || has_lost_chunks || is_soak_owed
+    }
+
+    /// Proposes the chunks with fewer than `factor` replicas as the baseline, or records a wait.
+    fn take_baseline_from_scan(&mut self, input: &GateInput<'_>, chunks: &ChunkFacts, factor: u32) {
+        let mut lacking_replicas = under_replicated(chunks, factor);
+        let mut lists = BTreeMap::new();
+        if !lacking_replicas.is_empty() {
+            // A chunk that is being recovered is not on the list, though it may still lack
+            // replicas afterwards.
+            let unsettled = gates::failures(&gates::evaluate_gates([Gate::ChunksSettled], input));
+            if !unsettled.is_empty() {
+                self.waiting.extend(unsettled);
+                return;
+            }
+            // With too many chunks for the state, refer to the host agents' lists instead.
+            if exceeds_baseline_max(chunks, factor, input.policy.baseline_max) {
+                lacking_replicas.clear();
+                match self.view.baseline_lists(self.state, self.rollout) {
+                    Ok(baseline_lists) => lists = baseline_lists,
+                    Err(why) => {
+                        self.wait(why);
+                        return;
+                    }
+                }
+            }
+        }
+
+        let rollout = self.rollout.id.clone();
+        let chunks = lacking_replicas.into_iter().cloned().collect();
+        self.commands.push(Cmd::SetBaseline { rollout, chunks, lists, lists_of: None });
     }
 
     /// The rollouts that ended during the soaks which this one makes up for.
@@ -306,44 +313,51 @@ impl RolloutDecider<'_> {
         // Disconnected hosts, which need an operator, come first.
         missing.sort_by_key(|(peer, _)| self.view.is_connected(peer));
         for (peer, cluster) in missing.into_iter().take(REASONS_MAX) {
-            let refusal = lock
-                .promises
-                .iter()
-                .find(|p| p.host == peer && p.cluster == cluster)
-                .and_then(|p| p.refusal.clone());
-            let remedy = if refusal.is_none() && self.view.is_connected(&peer) {
-                "if that lasts, see whether the disk with its host agent's state answers".to_owned()
-            } else {
-                start_agent_remedy(&peer)
-            };
-            let (code, evidence) = match refusal {
-                Some((code, why)) => (
-                    code,
-                    format!("its host agent does not agree that another host goes down: {why}"),
-                ),
-                None if self.view.is_connected(&peer) => (
-                    Code::PromiseMissing,
-                    format!("it has not agreed yet that {} goes down", lock.host),
-                ),
-                None => (
-                    Code::PromiseMissing,
-                    format!(
-                        "it must agree that {} goes down, and its host agent is not connected",
-                        lock.host
-                    ),
-                ),
-            };
-
-            self.wait(Reason::new(
-                code,
-                peer.to_string(),
-                evidence,
-                format!(
-                    "{remedy}; only if the host is switched off for good: `{}`",
-                    operator_actions::declare_dead_command(self.state, &peer)
-                ),
-            ));
+            self.wait(self.missing_promise_reason(lock, &peer, &cluster));
         }
+    }
+
+    /// Says why `peer` has not given its promise for a lock: it refuses, is slow, or disconnected.
+    fn missing_promise_reason(
+        &self,
+        lock: &HostLock,
+        peer: &HostId,
+        cluster: &ClusterId,
+    ) -> Reason {
+        let promise = lock.promises.iter().find(|it| it.host == *peer && it.cluster == *cluster);
+        let refusal = promise.and_then(|it| it.refusal.clone());
+        let is_connected = self.view.is_connected(peer);
+        let remedy = if refusal.is_none() && is_connected {
+            "if that lasts, see whether the disk with its host agent's state answers".to_owned()
+        } else {
+            start_agent_remedy(peer)
+        };
+        let (code, evidence) = match refusal {
+            Some((code, why)) => {
+                (code, format!("its host agent does not agree that another host goes down: {why}"))
+            }
+            None if is_connected => (
+                Code::PromiseMissing,
+                format!("it has not agreed yet that {} goes down", lock.host),
+            ),
+            None => (
+                Code::PromiseMissing,
+                format!(
+                    "it must agree that {} goes down, and its host agent is not connected",
+                    lock.host
+                ),
+            ),
+        };
+
+        Reason::new(
+            code,
+            peer.to_string(),
+            evidence,
+            format!(
+                "{remedy}; only if the host is switched off for good: `{}`",
+                operator_actions::declare_dead_command(self.state, peer)
+            ),
+        )
     }
 }
 

@@ -82,24 +82,91 @@ pub fn permit(state: &State, view: &View, request: &Request, now_ms: u64) -> Per
         reasons: reasons.clone(),
     });
 
-    // After a failover, during an election, or when another host agent becomes the observer, facts
-    // are missing for seconds and windows are not computed yet. A denial would make the host
-    // agent undo what it has stopped.
-    let are_windows_known = view.fleet.openings.contains_key(&request.cluster);
-    let is_transient = |reason: &Reason| {
-        let is_unknown = matches!(
-            reason.code,
-            Code::FactUnknown
-                | Code::FactStale
-                | Code::LeaderUnclear
-                | Code::AgentMissing
-                | Code::DebtOpen
-                | Code::TurnNotRenewed
-        );
-        is_unknown || (reason.code == Code::WindowClosed && !are_windows_known)
-    };
-    let wait = !reasons.is_empty() && reasons.iter().all(is_transient);
+    let wait =
+        !reasons.is_empty() && reasons.iter().all(|why| is_transient(view, &request.cluster, why));
     Permit { allowed: reasons.is_empty(), reasons, wait, record: Some(record) }
+}
+
+/// Whether a reason is worth waiting out. After a failover, during an election, or when another
+/// host agent becomes the observer, facts are missing for seconds and windows are not computed yet.
+/// A denial would make the host agent undo what it has stopped.
+fn is_transient(view: &View, cluster: &ClusterId, reason: &Reason) -> bool {
+    if reason.code == Code::WindowClosed {
+        let are_windows_known = view.fleet.openings.contains_key(cluster);
+        return !are_windows_known;
+    }
+    matches!(
+        reason.code,
+        Code::FactUnknown
+            | Code::FactStale
+            | Code::LeaderUnclear
+            | Code::AgentMissing
+            | Code::DebtOpen
+            | Code::TurnNotRenewed
+    )
+}
+
+/// Why the rollout's state allows no stop; `None` if it allows one.
+fn rollout_state_denial(rollout: &Rollout, request: &Request) -> Option<Reason> {
+    match rollout.state {
+        RolloutState::Paused if mutant_active("pause-lets-host-finish") => {
+            Some(denial_reason(request, "the rollout is paused"))
+        }
+        RolloutState::Running | RolloutState::Paused => None,
+        RolloutState::Aborting if mutant_active("abort-stops-nothing-more") => None,
+        RolloutState::Aborting => {
+            let remedy = "the host agent brings back what it stopped";
+            let host = request.host.to_string();
+            Some(Reason::new(Code::Aborted, host, "the rollout was aborted", remedy))
+        }
+        RolloutState::Staging
+        | RolloutState::Halted
+        | RolloutState::Verifying
+        | RolloutState::Succeeded
+        | RolloutState::Incomplete
+        | RolloutState::Aborted
+        | RolloutState::Failed => {
+            Some(denial_reason(request, &format!("the rollout is {}", rollout.state)))
+        }
+    }
+}
+
+/// Denies a request that names no node, or a node of another host.
+fn foreign_nodes_denial(request: &Request, host_nodes: &BTreeSet<NodeAlias>) -> Option<Reason> {
+    let foreign_nodes: Vec<_> = request
+        .nodes
+        .iter()
+        .filter(|n| !host_nodes.contains(*n))
+        .map(|n| format!("`{n}`"))
+        .collect();
+    if !request.nodes.is_empty() && foreign_nodes.is_empty() {
+        return None;
+    }
+    let evidence = format!("it asked for nodes that are not its own: {}", foreign_nodes.join(", "));
+    let remedy = "see the host agent's configuration";
+    Some(Reason::new(Code::BadRequest, request.host.to_string(), evidence, remedy))
+}
+
+/// Whether Grayfin has yet to stop a node of the host that serves clients. The DolphinDB agent,
+/// which is stopped first, serves none.
+fn is_first_stop(
+    input: &GateInput<'_>,
+    rollout: &Rollout,
+    request: &Request,
+    host_nodes: &BTreeSet<NodeAlias>,
+) -> bool {
+    let nodes = input.nodes().unwrap_or_default();
+    let serves_clients = |alias: &&NodeAlias| {
+        !nodes.iter().any(|n| n.spec.alias == **alias && n.spec.role == NodeRole::DdbAgent)
+    };
+    let are_serving_nodes_up = input
+        .live_nodes()
+        .is_ok_and(|alive| host_nodes.iter().filter(serves_clients).all(|n| alive.contains(n)));
+    // Some of its nodes may be down though Grayfin has stopped none yet: they died, or somebody
+    // stopped them.
+    let is_disturbed = rollout.host(&request.host).is_none_or(|run| run.is_disturbed());
+    !is_disturbed
+        || (are_serving_nodes_up && !follows_data_nodes(nodes, host_nodes, &request.nodes))
 }
 
 /// Returns the reasons against a request under a lock that is in force.
@@ -111,26 +178,8 @@ fn evaluate(
     request: &Request,
     now_ms: u64,
 ) -> Vec<Reason> {
-    match rollout.state {
-        RolloutState::Paused if mutant_active("pause-lets-host-finish") => {
-            return vec![denial_reason(request, "the rollout is paused")];
-        }
-        RolloutState::Running | RolloutState::Paused => {}
-        RolloutState::Aborting if mutant_active("abort-stops-nothing-more") => {}
-        RolloutState::Aborting => {
-            let remedy = "the host agent brings back what it stopped";
-            let host = request.host.to_string();
-            return vec![Reason::new(Code::Aborted, host, "the rollout was aborted", remedy)];
-        }
-        RolloutState::Staging
-        | RolloutState::Halted
-        | RolloutState::Verifying
-        | RolloutState::Succeeded
-        | RolloutState::Incomplete
-        | RolloutState::Aborted
-        | RolloutState::Failed => {
-            return vec![denial_reason(request, &format!("the rollout is {}", rollout.state))];
-        }
+    if let Some(why) = rollout_state_denial(rollout, request) {
+        return vec![why];
     }
 
     let mut input =
@@ -139,35 +188,13 @@ fn evaluate(
         Ok(nodes) => nodes,
         Err(why) => return vec![why],
     };
-    let foreign_nodes: Vec<_> = request
-        .nodes
-        .iter()
-        .filter(|n| !host_nodes.contains(*n))
-        .map(|n| format!("`{n}`"))
-        .collect();
-    if request.nodes.is_empty() || !foreign_nodes.is_empty() {
-        let evidence =
-            format!("it asked for nodes that are not its own: {}", foreign_nodes.join(", "));
-        let remedy = "see the host agent's configuration";
-        return vec![Reason::new(Code::BadRequest, request.host.to_string(), evidence, remedy)];
+    if let Some(why) = foreign_nodes_denial(request, &host_nodes) {
+        return vec![why];
     }
 
     // Before the first node that serves clients goes down, nothing else in the cluster may be down.
-    // Afterwards only S4 counts, because a rollback disturbs clients as well. The DolphinDB
-    // agent, which is stopped first, serves no client.
-    let nodes = input.nodes().unwrap_or_default();
-    let serves_clients = |alias: &&NodeAlias| {
-        !nodes.iter().any(|n| n.spec.alias == **alias && n.spec.role == NodeRole::DdbAgent)
-    };
-    let is_untouched = input
-        .live_nodes()
-        .is_ok_and(|alive| host_nodes.iter().filter(serves_clients).all(|n| alive.contains(n)));
-    let run = rollout.host(&request.host);
-    // Some of its nodes may be down though Grayfin has stopped none yet: they died, or somebody
-    // stopped them.
-    let is_disturbed = run.is_none_or(|run| run.is_disturbed());
-    let is_first_stop =
-        !is_disturbed || (is_untouched && !follows_data_nodes(nodes, &host_nodes, &request.nodes));
+    // Afterwards only S4 counts, because a rollback disturbs clients as well.
+    let is_first_stop = is_first_stop(&input, rollout, request, &host_nodes);
     if is_first_stop {
         input.phase = GatePhase::FirstPermit;
     }
@@ -179,8 +206,9 @@ fn evaluate(
     }
     // Since the grant, a controller may have restarted, or the settings may have been dropped
     // because the host was left alone and is being retried.
-    let lacks_permit =
-        run.is_some_and(|run| run.last_go.as_ref().is_none_or(|last_permit| !last_permit.allowed));
+    let lacks_permit = rollout
+        .host(&request.host)
+        .is_some_and(|run| run.last_go.as_ref().is_none_or(|last_permit| !last_permit.allowed));
     if (is_first_stop || lacks_permit) && !mutant_active("settings-before-stop") {
         reasons.extend(missing_protection(state, view, rollout, lock.token, now_ms));
     }

@@ -44,37 +44,43 @@ impl RolloutDecider<'_> {
         }
 
         if !canary.is_round_answered() {
-            let awaited_hosts = canary
-                .wrote
-                .iter()
-                .filter(|host| canary.checks.get(*host).is_none_or(|check| check.result.is_none()));
-            let reasons: Vec<Reason> = awaited_hosts
-                .map(|host| {
-                    match canary.checks.get(host).and_then(ReadBackRound::incomplete_result) {
-                        Some(previous) => unread_rows_reason(host, previous),
-                        None => self.awaited_rows_reason(host),
-                    }
-                })
-                .collect();
+            let reasons = self.unanswered_round_reasons();
             self.waiting.extend(reasons);
             return false;
         }
 
         let total = canary.total(None);
-        if check_rule("no-row-lost", total.lost == 0) {
-            let rounds = canary.checks.iter();
-            let reasons: Vec<Reason> = rounds
-                .filter_map(|(host, check)| {
-                    Some(unread_rows_reason(host, check.incomplete_result()?))
-                })
-                .collect();
-            let is_complete = reasons.is_empty();
-            self.waiting.extend(reasons);
-            return is_complete;
+        if !check_rule("no-row-lost", total.lost == 0) {
+            self.commands
+                .push(Cmd::Halt { rollout, reason: data_loss::missing_rows(self.rollout) });
+            return false;
         }
 
-        self.commands.push(Cmd::Halt { rollout, reason: data_loss::missing_rows(self.rollout) });
-        false
+        let unread: Vec<Reason> = canary
+            .checks
+            .iter()
+            .filter_map(|(host, check)| Some(unread_rows_reason(host, check.incomplete_result()?)))
+            .collect();
+        let is_complete = unread.is_empty();
+        self.waiting.extend(unread);
+        is_complete
+    }
+
+    /// One reason for each host that wrote rows, and has not answered the current read-back.
+    fn unanswered_round_reasons(&self) -> Vec<Reason> {
+        let canary = &self.rollout.canary;
+        let mut reasons = Vec::new();
+        for host in &canary.wrote {
+            let round = canary.checks.get(host);
+            if round.is_some_and(|round| round.result.is_some()) {
+                continue;
+            }
+            reasons.push(match round.and_then(ReadBackRound::incomplete_result) {
+                Some(previous) => unread_rows_reason(host, previous),
+                None => self.awaited_rows_reason(host),
+            });
+        }
+        reasons
     }
 
     /// Rows can be lost while a rollout rests. Returns true once the next host may begin.
@@ -189,20 +195,7 @@ impl RolloutDecider<'_> {
         }
 
         // The operator is asked only after this rollout has tried to read the rows back.
-        let can_answer =
-            |host: &HostId| self.can_read_back(host) && canary.checks.contains_key(host);
-        let is_within_timeout = || {
-            self.view.stages.get(&self.rollout.id).is_some_and(|stage| {
-                self.now_ms.saturating_sub(stage.at_ms) <= read_back_timeout_ms(earlier)
-            })
-        };
-        let has_asked_operator =
-            self.rollout.waiting.iter().any(|why| why.code == Code::RowsUnverified);
-        let is_first_attempt = !canary.is_round_answered()
-            && canary.wrote.iter().all(can_answer)
-            && is_within_timeout()
-            && !has_asked_operator;
-        if is_first_attempt {
+        if self.is_first_read_back_pending(earlier) {
             let evidence =
                 format!("the canary's rows of rollout {} are read back first", earlier.id);
             self.wait(Reason::new(
@@ -215,6 +208,23 @@ impl RolloutDecider<'_> {
             self.waiting.extend(data_loss::unverified(earlier));
         }
         false
+    }
+
+    /// Whether this rollout's first attempt to read back the rows of `earlier` may still succeed.
+    fn is_first_read_back_pending(&self, earlier: &Rollout) -> bool {
+        let canary = &earlier.canary;
+        let can_answer =
+            |host: &HostId| self.can_read_back(host) && canary.checks.contains_key(host);
+        if canary.is_round_answered() || !canary.wrote.iter().all(can_answer) {
+            return false;
+        }
+
+        let is_within_timeout = self.view.stages.get(&self.rollout.id).is_some_and(|stage| {
+            self.now_ms.saturating_sub(stage.at_ms) <= read_back_timeout_ms(earlier)
+        });
+        let has_asked_operator =
+            self.rollout.waiting.iter().any(|why| why.code == Code::RowsUnverified);
+        is_within_timeout && !has_asked_operator
     }
 
     fn can_read_back(&self, host: &HostId) -> bool {

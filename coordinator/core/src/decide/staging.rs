@@ -151,6 +151,27 @@ impl Applier<'_> {
 // Staging that disturbs nobody (S15): first the baseline is taken, then one host is staged and its
 // nodes are watched, and only then are the others staged.
 
+/// One phrase for each watched node that has ended or was restarted, with the end of its log.
+fn describe_process_changes(watched: &StagingWatch, facts: &HostFacts) -> Vec<String> {
+    let current = facts.running_processes().nodes;
+    let mut changes = Vec::new();
+    for (alias, previous) in &watched.processes {
+        let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
+        let is_absent = node.is_some_and(|node| node.process == ProcessState::Absent);
+        let change = match current.get(alias) {
+            Some(process) if process != previous => "was restarted",
+            None if is_absent => "has ended",
+            Some(_) | None => continue,
+        };
+        let log_line = node.map(|node| &node.last_words).filter(|line| !line.is_empty());
+        changes.push(format!(
+            "`{alias}` {change}{}",
+            log_line.map(|it| format!(" ({it})")).unwrap_or_default()
+        ));
+    }
+    changes
+}
+
 impl RolloutDecider<'_> {
     /// Stages (prepares) the next hosts, once no other is being staged or watched and nodes are up.
     pub(crate) fn decide_staging(&mut self) {
@@ -215,23 +236,17 @@ impl RolloutDecider<'_> {
             !self.was_staged_before(&run.host) && !self.has_no_running_nodes(&run.host)
         };
         let host_to_watch = remaining.iter().find(is_worth_watching).or_else(|| remaining.first());
-        let Some(first) = host_to_watch.filter(|_| stages_alone) else {
+        let Some(run) = host_to_watch.filter(|_| stages_alone) else {
             let hosts = remaining.iter().map(|run| run.host.clone()).collect();
             self.commands.push(Cmd::Stage { rollout, hosts, watched: None });
             return;
         };
 
-        match self.gate_input(GatePhase::Grant, None).host_facts(&first.host) {
+        match self.gate_input(GatePhase::Grant, None).host_facts(&run.host) {
             Ok(facts) => {
-                let host = first.host.clone();
-                let watched = StagingWatch {
-                    host: host.clone(),
-                    processes: self.watched_processes(facts),
-                    restarted,
-                };
-                let hosts = vec![host];
-                let watched = Some(watched);
-                self.commands.push(Cmd::Stage { rollout, hosts, watched });
+                let processes = self.watched_processes(facts);
+                let watched = Some(StagingWatch { host: run.host.clone(), processes, restarted });
+                self.commands.push(Cmd::Stage { rollout, hosts: vec![run.host.clone()], watched });
             }
             Err(why) => self.wait(why),
         }
@@ -336,22 +351,7 @@ impl RolloutDecider<'_> {
             return false;
         }
 
-        let current = facts.running_processes().nodes;
-        let mut changes = Vec::new();
-        for (alias, previous) in &watched.processes {
-            let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
-            let is_absent = node.is_some_and(|node| node.process == ProcessState::Absent);
-            let change = match current.get(alias) {
-                Some(process) if process != previous => "was restarted",
-                None if is_absent => "has ended",
-                Some(_) | None => continue,
-            };
-            let log_line = node.map(|node| &node.last_words).filter(|line| !line.is_empty());
-            changes.push(format!(
-                "`{alias}` {change}{}",
-                log_line.map(|it| format!(" ({it})")).unwrap_or_default()
-            ));
-        }
+        let changes = describe_process_changes(watched, facts);
         if changes.is_empty() {
             return false;
         }

@@ -67,12 +67,7 @@ pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
 /// `lock` asks host agents to apply its `changes`; one without asks them to restore these.
 fn next_command(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> Option<Cmd> {
     let requested = state.requested_settings(&cluster);
-    let ignores_reports = mutant_active("host-agents-know-settings");
-    let trusted_hosts =
-        state.hosts_of(&cluster).filter(|host| host.stale_ledger.is_none() && !ignores_reports);
-    let facts = trusted_hosts.filter_map(|host| view.facts(&host.host, &cluster));
-    let reports: Vec<&TemporaryFacts> =
-        facts.filter_map(|it| it.value.temporary.as_ref()).collect();
+    let reports = trusted_reports(state, view, &cluster);
     let lock = state.locks.get(&cluster).filter(|lock| needs_settings(state, view, lock, now_ms));
     let lock_token = lock.map(|lock| lock.token);
 
@@ -121,6 +116,21 @@ fn next_command(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> 
         asked: desired,
         copies,
     })
+}
+
+/// What a cluster's host agents report of their temporary settings, unless their ledger is stale.
+fn trusted_reports<'a>(
+    state: &'a State,
+    view: &'a View,
+    cluster: &'a ClusterId,
+) -> Vec<&'a TemporaryFacts> {
+    let ignores_reports = mutant_active("host-agents-know-settings");
+    state
+        .hosts_of(cluster)
+        .filter(|enrolment| enrolment.stale_ledger.is_none() && !ignores_reports)
+        .filter_map(|enrolment| view.facts(&enrolment.host, cluster))
+        .filter_map(|facts| facts.value.temporary.as_ref())
+        .collect()
 }
 
 /// Whether a lock's host needs the settings: it is down, or about to go down. A host that is up or

@@ -46,7 +46,6 @@ pub fn review(
     request: &Request,
     now_ms: u64,
 ) -> Result<ControlAction, Response> {
-    let bad_request = |why: String| Response::refused(Code::BadRequest, why);
     if rollout.plan.kind().is_turn() {
         let id = &rollout.id;
         return Err(wrong_state(format!(
@@ -68,36 +67,52 @@ pub fn review(
     }
 
     let input = GateInput::for_rollout(state, view, rollout, GatePhase::After, Some(host), now_ms);
-    let build_vouch = |(name, reason): (&String, &String)| {
-        let Some(fact) = VouchedFact::from_name(name) else {
-            let names = VouchedFact::ALL.map(VouchedFact::name).join(", ");
-            return Err(bad_request(format!(
-                "`{}` cannot be overridden while a rollout runs; these can, if they are unknown: \
-                 {names}",
-                truncate_foreign(name)
-            )));
-        };
-        if reason.trim().is_empty() {
-            return Err(bad_request("it needs a reason: `--override CHECK=REASON`".to_owned()));
-        }
-
-        // When a request is repeated, the nodes may be down already. The recorded answer is reused.
-        let earlier_answer =
-            || run.vouches.iter().find(|it| it.fact == fact).map(|it| it.answer.clone());
-        let mutant_answer = || mutant_active("vouch-needs-unknown").then(String::new);
-        let Some(answer) =
-            input.unreadable_response(host, fact).or_else(earlier_answer).or_else(mutant_answer)
-        else {
-            return Err(wrong_state(format!(
-                "there is nothing to vouch for: `{name}` is known on `{host}`, or one of its \
-                 nodes does not answer"
-            )));
-        };
-        Ok(Vouch { fact, answer, reason: reason.clone(), by: request.by.clone() })
-    };
-
-    let vouches = request.overrides.iter().map(build_vouch).collect::<Result<_, _>>()?;
+    let vouches = request
+        .overrides
+        .iter()
+        .map(|(name, reason)| build_vouch(&input, run, request, name, reason))
+        .collect::<Result<_, _>>()?;
     Ok(ControlAction::Vouch { host: host.clone(), vouches, resume: request.resume })
+}
+
+/// Turns one `--override name=reason` of a request into a vouch for the host of `run`.
+fn build_vouch(
+    input: &GateInput<'_>,
+    run: &HostRun,
+    request: &Request,
+    name: &str,
+    reason: &str,
+) -> Result<Vouch, Response> {
+    let host = &run.host;
+    let Some(fact) = VouchedFact::from_name(name) else {
+        let names = VouchedFact::ALL.map(VouchedFact::name).join(", ");
+        return Err(bad_request(format!(
+            "`{}` cannot be overridden while a rollout runs; these can, if they are unknown: \
+                 {names}",
+            truncate_foreign(name)
+        )));
+    };
+    if reason.trim().is_empty() {
+        return Err(bad_request("it needs a reason: `--override CHECK=REASON`".to_owned()));
+    }
+
+    // When a request is repeated, the nodes may be down already. The recorded answer is reused.
+    let earlier_answer =
+        || run.vouches.iter().find(|it| it.fact == fact).map(|it| it.answer.clone());
+    let mutant_answer = || mutant_active("vouch-needs-unknown").then(String::new);
+    let Some(answer) =
+        input.unreadable_response(host, fact).or_else(earlier_answer).or_else(mutant_answer)
+    else {
+        return Err(wrong_state(format!(
+            "there is nothing to vouch for: `{name}` is known on `{host}`, or one of its \
+                 nodes does not answer"
+        )));
+    };
+    Ok(Vouch { fact, answer, reason: reason.to_owned(), by: request.by.clone() })
+}
+
+fn bad_request(why: String) -> Response {
+    Response::refused(Code::BadRequest, why)
 }
 
 /// Lists the unknown facts of the locked host that nobody has vouched for yet, each with its nodes'

@@ -203,25 +203,23 @@ impl<'a> FleetRolloutView<'a> {
             return Some(Blocker::Partner(partner));
         }
 
+        self.must_await_window(cluster, member).then_some(Blocker::Closed)
+    }
+
+    /// Whether a cluster's rollout may not begin before its next maintenance window.
+    fn must_await_window(&self, cluster: &ClusterId, member: &FleetRolloutMember) -> bool {
         let terms = &self.fleet_rollout.terms;
         let repairs_now = terms.overrides.iter().any(|(name, _)| name == REPAIR_WINDOW)
             && self.state.has_failed_hosts(cluster);
         if ignores_windows(terms) || repairs_now {
-            return None;
+            return false;
         }
 
-        let state = self.state;
-        let view = self.view;
         let host_ms = next_host_ms(member);
-        let is_open = next_opening(state, view, cluster, host_ms) == Some(WindowFit::Now);
-        if is_open {
-            return None;
-        }
-
+        let is_open = next_opening(self.state, self.view, cluster, host_ms) == Some(WindowFit::Now);
         // If the clocks disagree, the rollout may begin anyway. It stops no host, and notifies
         // operators of why it waits.
-        let clocks_agree = windows::clock_reason(state, view, cluster, host_ms).is_none();
-        clocks_agree.then_some(Blocker::Closed)
+        !is_open && windows::clock_reason(self.state, self.view, cluster, host_ms).is_none()
     }
 
     /// Renders the result of [`Self::blocker`] as a reason, with the time until which it applies,
@@ -386,19 +384,22 @@ impl<'a> ScheduleForecast<'a> {
         forecast
     }
 
+    /// The times in which hosts of a cluster may be stopped.
+    fn open_spans(&self, cluster: &ClusterId) -> Vec<Span> {
+        if self.ignores_windows || !self.state.fleet.has_time_limits(cluster) {
+            return vec![Span { from_ms: 0, until_ms: u64::MAX }];
+        }
+        let Some(openings) = self.view.fleet.openings.get(cluster) else { return Vec::new() };
+        openings.iter().map(|opening| opening.span).collect()
+    }
+
     /// Predicts when a cluster's rollout begins and ends, by fitting the durations in `hosts` into
     /// its maintenance windows. It begins after the partners that are already predicted.
     fn predict_cluster(&self, cluster: &ClusterId, hosts: &[u64], from_ms: u64) -> PredictedTimes {
         let partners = self.state.fleet.partners(cluster);
         let partner_ends = partners.filter_map(|it| self.times.get(it)?.ends_ms);
         let mut now_ms = partner_ends.fold(from_ms, u64::max);
-        let has_time_limits = !self.ignores_windows && self.state.fleet.has_time_limits(cluster);
-        let openings = self.view.fleet.openings.get(cluster).filter(|_| has_time_limits);
-        let spans: Vec<Span> = match openings {
-            Some(openings) => openings.iter().map(|opening| opening.span).collect(),
-            None if has_time_limits => Vec::new(),
-            None => vec![Span { from_ms: 0, until_ms: u64::MAX }],
-        };
+        let spans = self.open_spans(cluster);
 
         // A host that is already in progress is finished regardless of the window.
         let rollout = self.state.active_rollout(cluster);
@@ -453,57 +454,19 @@ pub fn plan(
 ) -> FleetPlan {
     let Waves { of: assignments, left_out } = crate::fleet::assign_waves(state, strategy);
     let now_ms = view.fleet.wall_ms;
-    let hosts_ms = |cluster: &ClusterId| match candidates.get(cluster) {
-        Some(Candidate::Checked(outcome)) if !outcome.done => outcome.hosts_ms.as_slice(),
-        Some(Candidate::Checked(_) | Candidate::Away) | None => &[],
-    };
-    let clusters = assignments.iter().map(|(cluster, wave)| (cluster, *wave, hosts_ms(cluster)));
+    let clusters = assignments
+        .iter()
+        .map(|(cluster, wave)| (cluster, *wave, pending_hosts_ms(candidates.get(cluster))));
     let forecast = ScheduleForecast::new(state, view, (strategy, terms), clusters, now_ms);
-
-    let cluster_plan = |cluster: &ClusterId| {
-        let times = forecast.times.get(cluster);
-        let hosts = hosts_ms(cluster);
-        let takes_ms = hosts.iter().copied().fold(0, u64::saturating_add);
-        let (readiness, text) = classify_readiness(target, candidates.get(cluster));
-        let check_reason = match candidates.get(cluster) {
-            Some(Candidate::Checked(outcome)) => outcome.reason.clone(),
-            Some(Candidate::Away) | None => None,
-        };
-
-        let is_unschedulable =
-            readiness == Readiness::Ready && forecast.is_unschedulable(cluster, hosts, now_ms);
-        let (readiness, text, reason) = if is_unschedulable {
-            let why = windows::insufficient_reason(state, cluster);
-            (Readiness::Blocked, why.evidence.clone(), Some(why))
-        } else if times.is_some_and(|times| times.is_split) {
-            let text =
-                format!("{text}; it needs more than one window, and runs both versions in between");
-            (readiness, text, check_reason)
-        } else {
-            (readiness, text, check_reason)
-        };
-
-        let who = who_must_act(readiness, reason.as_ref());
-        ClusterPlan {
-            cluster: cluster.clone(),
-            hosts: hosts.len(),
-            readiness,
-            text,
-            code: reason.as_ref().map(|reason| reason.code),
-            who,
-            remedy: reason.map(|reason| reason.remedy).unwrap_or_default(),
-            takes_ms: (!hosts.is_empty()).then_some(takes_ms),
-            begins_ms: times.and_then(|times| times.begins_ms),
-            ends_ms: times.and_then(|times| times.ends_ms),
-            not_before_freeze: forecast.freeze_before_end(cluster, now_ms),
-        }
-    };
 
     let mut waves = Vec::new();
     for (number, wave) in strategy.waves.iter().enumerate() {
         let clusters = assignments.iter().filter(|(_, cluster_wave)| **cluster_wave == number);
-        let clusters: Vec<ClusterPlan> =
-            clusters.map(|(cluster, _)| cluster_plan(cluster)).collect();
+        let clusters: Vec<ClusterPlan> = clusters
+            .map(|(cluster, _)| {
+                plan_cluster(&forecast, cluster, candidates.get(cluster), target, now_ms)
+            })
+            .collect();
         waves.push(WavePlan {
             name: wave.name.clone(),
             at_once: wave.at_once,
@@ -530,12 +493,7 @@ pub fn plan(
     };
     let proof = proofs::find_unaccepted_proof(state, view, assignments.keys(), target);
 
-    let mut warnings: Vec<String> = assignments
-        .keys()
-        .filter_map(|it| windows::inverted_calendar_warning(&state.fleet, it))
-        .collect();
-    warnings.sort();
-    warnings.dedup();
+    let mut warnings = calendar_warnings(state, assignments.keys());
     warnings.extend(failure_notes(state, target, None));
     warnings.extend(expect_back_hint(terms, candidates));
 
@@ -627,6 +585,69 @@ fn classify_readiness(target: &DdbVersion, candidate: Option<&Candidate>) -> (Re
     (readiness, format!("{}: {}", reason.subject, reason.evidence))
 }
 
+/// The predicted duration of each host that a cluster has yet to upgrade.
+fn pending_hosts_ms(candidate: Option<&Candidate>) -> &[u64] {
+    match candidate {
+        Some(Candidate::Checked(outcome)) if !outcome.done => outcome.hosts_ms.as_slice(),
+        Some(Candidate::Checked(_) | Candidate::Away) | None => &[],
+    }
+}
+
+/// One cluster's part of a fleet plan: whether it is ready, and when it would be upgraded.
+fn plan_cluster(
+    forecast: &ScheduleForecast<'_>,
+    cluster: &ClusterId,
+    candidate: Option<&Candidate>,
+    target: &DdbVersion,
+    now_ms: u64,
+) -> ClusterPlan {
+    let times = forecast.times.get(cluster);
+    let hosts_ms = pending_hosts_ms(candidate);
+    let takes_ms = hosts_ms.iter().copied().fold(0, u64::saturating_add);
+    let (mut readiness, mut text) = classify_readiness(target, candidate);
+    let mut reason = match candidate {
+        Some(Candidate::Checked(outcome)) => outcome.reason.clone(),
+        Some(Candidate::Away) | None => None,
+    };
+
+    if readiness == Readiness::Ready && forecast.is_unschedulable(cluster, hosts_ms, now_ms) {
+        let why = windows::insufficient_reason(forecast.state, cluster);
+        readiness = Readiness::Blocked;
+        text.clone_from(&why.evidence);
+        reason = Some(why);
+    } else if times.is_some_and(|times| times.is_split) {
+        text = format!("{text}; it needs more than one window, and runs both versions in between");
+    }
+
+    ClusterPlan {
+        cluster: cluster.clone(),
+        hosts: hosts_ms.len(),
+        readiness,
+        text,
+        code: reason.as_ref().map(|reason| reason.code),
+        who: who_must_act(readiness, reason.as_ref()),
+        remedy: reason.map(|reason| reason.remedy).unwrap_or_default(),
+        takes_ms: (!hosts_ms.is_empty()).then_some(takes_ms),
+        begins_ms: times.and_then(|times| times.begins_ms),
+        ends_ms: times.and_then(|times| times.ends_ms),
+        not_before_freeze: forecast.freeze_before_end(cluster, now_ms),
+    }
+}
+
+/// The distinct warnings about these clusters' calendars, sorted.
+fn calendar_warnings<'a>(
+    state: &State,
+    clusters: impl Iterator<Item = &'a ClusterId>,
+) -> Vec<String> {
+    let mut warnings: Vec<String> = clusters
+        .filter_map(|cluster| windows::inverted_calendar_warning(&state.fleet, cluster))
+        .collect();
+    warnings.sort();
+    warnings.dedup();
+    warnings
+}
+
+/// One line that counts the clusters by their readiness.
 fn readiness_summary<'a>(clusters: impl Iterator<Item = &'a ClusterPlan> + Clone) -> String {
     let count = |readiness| clusters.clone().filter(|it| it.readiness == readiness).count();
     let parts = [

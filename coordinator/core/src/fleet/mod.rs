@@ -347,22 +347,23 @@ impl View {
 }
 
 impl FleetRolloutView<'_> {
+    /// Describes an upgraded node that has gone down, with the end of its log.
+    fn node_down_reason(&self, cluster: &ClusterId, node: &NodeAlias) -> Reason {
+        let hosts = self.state.hosts_of(cluster);
+        let facts = hosts.filter_map(|enrolment| self.view.facts(&enrolment.host, cluster));
+        let mut nodes = facts.flat_map(|observed| &observed.value.nodes);
+        let exited = nodes.find(|it| it.spec.alias == *node && !it.last_words.is_empty());
+        let log_suffix = exited.map(|it| format!("; {}", it.last_words)).unwrap_or_default();
+        let text = format!(
+            "`{node}` was upgraded to {} and has gone down since{log_suffix}",
+            self.fleet_rollout.target
+        );
+        let remedy = format!("find out why (its log says more), and start `{node}`");
+        Reason::new(Code::NodeDown, node.as_str(), text, remedy)
+    }
+
     /// Finds a node that was upgraded, and has gone down since.
     fn find_failed_node(&self) -> Option<(ClusterId, Reason)> {
-        let node_failure = |cluster: &ClusterId, node: &NodeAlias| {
-            let hosts = self.state.hosts_of(cluster);
-            let facts = hosts.filter_map(|enrolment| self.view.facts(&enrolment.host, cluster));
-            let mut nodes = facts.flat_map(|observed| &observed.value.nodes);
-            let exited = nodes.find(|it| it.spec.alias == *node && !it.last_words.is_empty());
-            let log_suffix = exited.map(|it| format!("; {}", it.last_words)).unwrap_or_default();
-            let text = format!(
-                "`{node}` was upgraded to {} and has gone down since{log_suffix}",
-                self.fleet_rollout.target
-            );
-            let remedy = format!("find out why (its log says more), and start `{node}`");
-            (cluster.clone(), Reason::new(Code::NodeDown, node.as_str(), text, remedy))
-        };
-
         // Another rollout of the cluster takes its nodes down on purpose.
         let has_other_rollout = |cluster: &ClusterId| {
             let is_in_progress = self
@@ -378,7 +379,7 @@ impl FleetRolloutView<'_> {
             self.now_ms.saturating_sub(*since_ms) >= NODE_GONE_AFTER_MS
                 && !has_other_rollout(cluster)
         })?;
-        Some(node_failure(cluster, node))
+        Some((cluster.clone(), self.node_down_reason(cluster, node)))
     }
 
     /// The stage that the fleet rollout should advance to, if any.
@@ -388,19 +389,6 @@ impl FleetRolloutView<'_> {
             return None;
         }
 
-        let stage_after = |wave: usize| {
-            let next = wave.saturating_add(1);
-            if next < fleet_rollout.strategy.waves.len() {
-                return Some(FleetRolloutStage::Wave { wave: next });
-            }
-            let is_unfinished = |(cluster, member): (&ClusterId, &FleetRolloutMember)| {
-                member.state == ClusterState::Waiting
-                    || member.is_in_progress()
-                    || (member.state == ClusterState::Soaking && !self.has_soaked(cluster, member))
-            };
-            (!fleet_rollout.members.iter().any(is_unfinished))
-                .then_some(FleetRolloutStage::Finished)
-        };
         let is_soaking = |it: &FleetRolloutMember| it.state == ClusterState::Soaking;
 
         match fleet_rollout.stage {
@@ -412,23 +400,45 @@ impl FleetRolloutView<'_> {
                 if fleet_rollout.wave_members(wave).any(|(_, member)| is_soaking(member)) {
                     Some(FleetRolloutStage::Soaking { wave })
                 } else {
-                    stage_after(wave)
+                    self.stage_after(wave)
                 }
             }
-            FleetRolloutStage::Soaking { wave } => {
-                let (since_ms, soak_ms) = self.soak_period(wave);
-                let has_elapsed = self.wall_ms() >= since_ms.saturating_add(soak_ms);
-                let is_cluster_soaking =
-                    |it: &ClusterId| fleet_rollout.members.get(it).is_some_and(is_soaking);
-                let is_healthy =
-                    !self.view.fleet.down.keys().any(is_cluster_soaking) && self.is_wave_done(wave);
-                // The last wave's soak ends even if other clusters are unfinished. The stage then
-                // returns to that wave, to wait for them.
-                let next = || stage_after(wave).unwrap_or(FleetRolloutStage::Wave { wave });
-                (has_elapsed && is_healthy && self.is_reachability_known(wave)).then(next)
-            }
+            // The last wave's soak ends even if other clusters are unfinished. The stage then
+            // returns to that wave, to wait for them.
+            FleetRolloutStage::Soaking { wave } => self
+                .has_wave_soaked(wave)
+                .then(|| self.stage_after(wave).unwrap_or(FleetRolloutStage::Wave { wave })),
             FleetRolloutStage::Finished => None,
         }
+    }
+
+    /// The next wave, or the end. `None` after the last wave, while a cluster is unfinished.
+    fn stage_after(&self, wave: usize) -> Option<FleetRolloutStage> {
+        let next = wave.saturating_add(1);
+        if next < self.fleet_rollout.strategy.waves.len() {
+            return Some(FleetRolloutStage::Wave { wave: next });
+        }
+        let has_unfinished_cluster = self.fleet_rollout.members.iter().any(|(cluster, member)| {
+            member.state == ClusterState::Waiting
+                || member.is_in_progress()
+                || (member.state == ClusterState::Soaking && !self.has_soaked(cluster, member))
+        });
+        (!has_unfinished_cluster).then_some(FleetRolloutStage::Finished)
+    }
+
+    /// Whether a wave is done, its soak time is up, and no soaking cluster has a node down.
+    fn has_wave_soaked(&self, wave: usize) -> bool {
+        let (since_ms, soak_ms) = self.soak_period(wave);
+        let has_elapsed = self.wall_ms() >= since_ms.saturating_add(soak_ms);
+        let has_node_down = self
+            .view
+            .fleet
+            .down
+            .keys()
+            .filter_map(|cluster| self.fleet_rollout.members.get(cluster))
+            .any(|member| member.state == ClusterState::Soaking);
+        let is_healthy = !has_node_down && self.is_wave_done(wave);
+        has_elapsed && is_healthy && self.is_reachability_known(wave)
     }
 
     /// Whether every reachable cluster was checked and has its package. Offline and skipped

@@ -1,5 +1,7 @@
 //! Human-readable status of the fleet and its fleet rollouts.
 
+use std::cmp::Ordering;
+
 use grayfin_types::{
     ClusterId, Code,
     fleet::{
@@ -18,7 +20,7 @@ use crate::{
     },
     fleet::eligibility::{FleetRolloutView, Reachability, ScheduleForecast},
     health,
-    state::{FleetRollout, FleetRolloutMember, FleetRolloutStage, HostRun, State},
+    state::{FleetRollout, FleetRolloutMember, FleetRolloutStage, HostRun, Rollout, State},
     view::View,
 };
 
@@ -262,36 +264,52 @@ impl FleetRolloutView<'_> {
         let settled_count =
             fleet_rollout.wave_members(wave).filter(|(_, it)| it.is_settled()).count();
 
-        let state = match fleet_rollout.stage {
-            FleetRolloutStage::Checking => WaveState::Pending,
-            FleetRolloutStage::Wave { wave: current }
-                if current == wave && !fleet_rollout.is_approved(wave) =>
-            {
-                WaveState::Approval
-            }
-            FleetRolloutStage::Wave { wave: current } if current == wave => WaveState::Running,
-            FleetRolloutStage::Soaking { wave: current } if current == wave => WaveState::Soaking,
-            FleetRolloutStage::Wave { wave: current }
-            | FleetRolloutStage::Soaking { wave: current }
-                if current < wave =>
-            {
-                WaveState::Pending
-            }
-            FleetRolloutStage::Wave { .. }
-            | FleetRolloutStage::Soaking { .. }
-            | FleetRolloutStage::Finished => WaveState::Finished,
-        };
-
+        let state = self.wave_state(wave);
         let text = format!("{settled_count} of {} done", pluralize(clusters.len(), "cluster"));
         WaveStatus { name: wave_name(fleet_rollout, wave), state, text, clusters }
     }
 
-    /// `next` is the text for a cluster that only waits for others of its wave.
+    fn wave_state(&self, wave: usize) -> WaveState {
+        let stage = self.fleet_rollout.stage;
+        let current_wave = match stage {
+            FleetRolloutStage::Checking => return WaveState::Pending,
+            FleetRolloutStage::Finished => return WaveState::Finished,
+            FleetRolloutStage::Wave { wave } | FleetRolloutStage::Soaking { wave } => wave,
+        };
+        let is_soaking = matches!(stage, FleetRolloutStage::Soaking { .. });
+        match wave.cmp(&current_wave) {
+            Ordering::Less => WaveState::Finished,
+            Ordering::Equal if is_soaking => WaveState::Soaking,
+            Ordering::Equal if self.fleet_rollout.is_approved(wave) => WaveState::Running,
+            Ordering::Equal => WaveState::Approval,
+            Ordering::Greater => WaveState::Pending,
+        }
+    }
+
+    /// How to go on with a cluster whose rollout was aborted.
+    fn remedy_after_abort(&self, cluster: &ClusterId, rollout: Option<&Rollout>) -> String {
+        let target = &self.fleet_rollout.target;
+        if self.state.has_failed_hosts(cluster) {
+            format!("`{}`", grayfin_types::ways_out::repair_command(cluster))
+        } else if self.fleet_rollout.ended_ms.is_some() {
+            let request = match rollout {
+                Some(rollout) => crate::apply::operator_actions::next_request(self.state, rollout),
+                None => self.fleet_rollout.terms.plan_request(cluster, target, ""),
+            };
+            format!("`{}`", request.start_command())
+        } else if self.state.newest_blocking_failure(cluster, target).is_some() {
+            crate::gates::failures::fleet_remedy(cluster)
+        } else {
+            format!("`grayfin fleet retry {cluster}`, or `grayfin fleet skip {cluster}`")
+        }
+    }
+
+    /// `queued_text` is the text for a cluster that only waits for others of its wave.
     fn cluster_status(
         &self,
         cluster: &ClusterId,
         member: &FleetRolloutMember,
-        next: &str,
+        queued_text: &str,
     ) -> ClusterStatus {
         let (hosts_done, hosts) = self.host_counts(member);
         let target = &self.fleet_rollout.target;
@@ -312,19 +330,7 @@ impl FleetRolloutView<'_> {
         // A cluster that failed without a recorded reason had its rollout aborted.
         let abort_reason = || {
             let text = format!("its rollout was aborted; {}", progress());
-            let remedy = if self.state.has_failed_hosts(cluster) {
-                format!("`{}`", grayfin_types::ways_out::repair_command(cluster))
-            } else if self.fleet_rollout.ended_ms.is_some() {
-                let fleet_request = || self.fleet_rollout.terms.plan_request(cluster, target, "");
-                let request = rollout.map_or_else(fleet_request, |rollout| {
-                    crate::apply::operator_actions::next_request(self.state, rollout)
-                });
-                format!("`{}`", request.start_command())
-            } else if self.state.newest_blocking_failure(cluster, target).is_some() {
-                crate::gates::failures::fleet_remedy(cluster)
-            } else {
-                format!("`grayfin fleet retry {cluster}`, or `grayfin fleet skip {cluster}`")
-            };
+            let remedy = self.remedy_after_abort(cluster, rollout);
             Reason::new(Code::Aborted, cluster.as_str(), text, remedy)
         };
 
@@ -338,18 +344,21 @@ impl FleetRolloutView<'_> {
             .or_else(|| member.found.reason.clone())
             .or_else(|| (member.state == ClusterState::Failed).then(abort_reason));
 
-        let text = match (member.state, &reason, &member.skipped) {
-            (ClusterState::Skipped, _, Some(who)) => {
-                format!("left out by {}", with_quoted_reason(who))
+        let text = if member.state == ClusterState::Skipped
+            && let Some(who) = &member.skipped
+        {
+            format!("left out by {}", with_quoted_reason(who))
+        } else if matches!(member.state, ClusterState::Succeeded | ClusterState::Soaking) {
+            format!("every node runs {target}")
+        } else {
+            let is_running = member.state == ClusterState::Running;
+            match &reason {
+                Some(why) if is_running => format!("{}; {}", progress(), why.evidence),
+                Some(why) => why.evidence.clone(),
+                None if is_running => progress(),
+                None if is_waiting => queued_text.to_owned(),
+                None => "it was not begun".to_owned(),
             }
-            (ClusterState::Running, Some(why), _) => format!("{}; {}", progress(), why.evidence),
-            (ClusterState::Succeeded | ClusterState::Soaking, _, _) => {
-                format!("every node runs {target}")
-            }
-            (ClusterState::Running, None, _) => progress(),
-            (_, Some(why), _) => why.evidence.clone(),
-            (_, None, _) if is_waiting => next.to_owned(),
-            (_, None, _) => "it was not begun".to_owned(),
         };
 
         let hosts_ms = &member.found.hosts_ms;

@@ -134,7 +134,12 @@ fn lacks_majority(members: impl Iterator<Item = NodeState> + Clone) -> bool {
     count > 0 && members.filter(|it| !it.is_down()).count() <= count / 2
 }
 
+/// The symptom if the controllers, or a Raft group of data nodes, have no majority.
 fn lost_majority(facts: &HealthFacts<'_>) -> Option<Symptom> {
+    lost_controller_majority(facts).or_else(|| lost_group_majority(facts))
+}
+
+fn lost_controller_majority(facts: &HealthFacts<'_>) -> Option<Symptom> {
     let has_voted = |node: &ObservedNode<'_>| {
         facts
             .observed
@@ -149,16 +154,17 @@ fn lost_majority(facts: &HealthFacts<'_>) -> Option<Symptom> {
         |node: &ObservedNode<'_>| node.state == NodeState::Unseen && !has_voted(node);
     let states = controllers
         .map(|node| if is_unreached(node) { NodeState::Unresponsive } else { node.state });
-    if lacks_majority(states) {
-        return Some(Symptom::maybe_transient(
-            "quorum",
-            "no majority of the DolphinDB controllers answers",
-        ));
-    }
+    lacks_majority(states).then(|| {
+        Symptom::maybe_transient("quorum", "no majority of the DolphinDB controllers answers")
+    })
+}
 
-    let mut groups = facts.observed?.raft_groups.known()?.iter();
-    let id =
-        &groups.find(|group| lacks_majority(group.members.iter().map(|it| facts.state_of(it))))?.id;
+fn lost_group_majority(facts: &HealthFacts<'_>) -> Option<Symptom> {
+    let groups = facts.observed?.raft_groups.known()?;
+    let lost_group = groups
+        .iter()
+        .find(|group| lacks_majority(group.members.iter().map(|member| facts.state_of(member))))?;
+    let id = &lost_group.id;
     Some(Symptom::lasting("quorum", format!("no majority of the Raft group `{id}` is up")))
 }
 

@@ -83,6 +83,7 @@ pub(crate) struct HealthFacts<'a> {
 }
 
 impl<'a> HealthFacts<'a> {
+    /// Collects the facts about a cluster that are fresh and can be trusted.
     pub(super) fn gather(
         state: &'a State,
         view: &'a View,
@@ -117,13 +118,17 @@ impl<'a> HealthFacts<'a> {
             observed.and_then(|it| it.reads.as_ref()?.known()).filter(|it| it.rollout.is_some());
         let writes = active.and_then(|rollout| {
             let report = view.canaries.get(&rollout.id).filter(|it| is_fresh(it.at_ms))?;
+            let writer = &report.value;
             let is_writing = matches!(rollout.canary.phase, CanaryPhase::Writing { .. })
-                && report.value.epoch == rollout.canary.epoch
-                && report.value.status.state != CanaryState::Failed
-                // Ignore the canary's first error: it has not tried the other nodes yet.
-                && (report.value.status.problem.is_none() || report.value.had_problem);
-            (is_writing && view.has_canary_rows(rollout) && can_log_in(&report.value.host))
-                .then_some(&report.value.status)
+                && writer.epoch == rollout.canary.epoch
+                && writer.status.state != CanaryState::Failed;
+            // Ignore the canary's first error: it has not tried the other nodes yet.
+            let is_first_error = writer.status.problem.is_some() && !writer.had_problem;
+            let is_evidence = is_writing
+                && !is_first_error
+                && view.has_canary_rows(rollout)
+                && can_log_in(&writer.host);
+            is_evidence.then_some(&writer.status)
         });
         let fails_clients =
             |record: &&FailedHost| record.codes.iter().any(|it| verdict(*it).fails_clients());

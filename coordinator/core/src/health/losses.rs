@@ -145,23 +145,13 @@ impl<'a> LossReview<'a> {
 
     /// The nodes that a halt, a failure or a consent has told the operator about.
     fn named_nodes(&self) -> BTreeSet<NodeAlias> {
-        let rollout = self.state.latest_rollout(self.cluster);
-        // An active rollout also records failures without telling anyone, as during a halt. So
-        // while there is one, only left-down hosts and a failed start count as told.
-        let is_recording =
-            |it: &&Rollout| !it.state.is_final() && it.state != RolloutState::Aborting;
-        let recording = rollout.filter(is_recording);
-        let failed_start =
-            recording.filter(|it| it.has_failed_start()).and_then(Rollout::current_host);
-        let failed = self.state.failed_hosts(self.cluster).filter(|record| {
-            recording.is_none()
-                || record.left_down.is_some()
-                || failed_start.is_some_and(|run| run.host == record.failure.host)
-        });
-        let mut nodes = BTreeSet::from_iter(failed.flat_map(|it| it.nodes.clone()));
-        let Some(rollout) = rollout else { return nodes };
+        let latest = self.state.latest_rollout(self.cluster);
+        let ongoing =
+            latest.filter(|it| !it.state.is_final() && it.state != RolloutState::Aborting);
+        let mut nodes = self.nodes_of_announced_failures(ongoing);
+        let Some(rollout) = latest else { return nodes };
 
-        let causes = if recording.is_some() {
+        let causes = if ongoing.is_some() {
             Vec::from_iter(rollout.halted.clone())
         } else {
             rollout.standing_causes()
@@ -183,6 +173,20 @@ impl<'a> LossReview<'a> {
         );
         nodes.extend(input.accepted_down());
         nodes
+    }
+
+    /// The nodes of the failed hosts that the operator was told of. An `ongoing` rollout also
+    /// records failures without telling anyone, as during a halt. So while there is one, only
+    /// left-down hosts and a failed start count as told.
+    fn nodes_of_announced_failures(&self, ongoing: Option<&Rollout>) -> BTreeSet<NodeAlias> {
+        let failed_start =
+            ongoing.filter(|it| it.has_failed_start()).and_then(Rollout::current_host);
+        let announced = self.state.failed_hosts(self.cluster).filter(|record| {
+            ongoing.is_none()
+                || record.left_down.is_some()
+                || failed_start.is_some_and(|run| run.host == record.failure.host)
+        });
+        announced.flat_map(|record| record.nodes.clone()).collect()
     }
 
     fn describe(&self, node: &ObservedNode<'_>) -> Reason {

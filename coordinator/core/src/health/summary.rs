@@ -27,17 +27,7 @@ pub fn summarize(state: &State, view: &View, cluster: &ClusterId, now_ms: u64) -
     }
 
     if state.active_rollout(cluster).is_none() {
-        let unrepaired =
-            state.unrepaired_hosts().filter(|(it, _)| *it == cluster).map(|(_, host)| host);
-        let alarmed = state.alarms.get(cluster).into_iter().flat_map(|it| &it.hosts);
-        let down = unrepaired
-            .chain(alarmed)
-            .filter(|it| !health.facts.is_up(it) && !state.is_muted(cluster, it));
-        for host in BTreeSet::from_iter(down).into_iter().take(NAMED_MAX) {
-            let command = mute_command(state, cluster, host);
-            notes
-                .push(format!("Only if {host} is meant to stay down, end its alarms: `{command}`"));
-        }
+        notes.extend(mute_hints(state, cluster, &health));
     }
     for (host, Mute { by, reason, .. }) in state.muted_hosts.get(cluster).into_iter().flatten() {
         notes.push(format!("`{by}` has muted {host}: {reason}", reason = quoted(reason)));
@@ -51,6 +41,22 @@ pub fn summarize(state: &State, view: &View, cluster: &ClusterId, now_ms: u64) -
         alarm,
         notes,
     }
+}
+
+/// Says how to mute each unrepaired or alarmed host that is down and not muted yet.
+fn mute_hints(state: &State, cluster: &ClusterId, health: &Health<'_>) -> Vec<String> {
+    let unrepaired =
+        state.unrepaired_hosts().filter(|(it, _)| *it == cluster).map(|(_, host)| host);
+    let alarmed = state.alarms.get(cluster).into_iter().flat_map(|it| &it.hosts);
+    let down = unrepaired
+        .chain(alarmed)
+        .filter(|it| !health.facts.is_up(it) && !state.is_muted(cluster, it));
+    let mut notes = Vec::new();
+    for host in BTreeSet::from_iter(down).into_iter().take(NAMED_MAX) {
+        let command = mute_command(state, cluster, host);
+        notes.push(format!("Only if {host} is meant to stay down, end its alarms: `{command}`"));
+    }
+    notes
 }
 
 /// Among equals, one with an alarm; then the first.

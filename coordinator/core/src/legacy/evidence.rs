@@ -57,23 +57,27 @@ impl Applier<'_> {
             Vec::from_iter(unconverted.map(|(cluster, it)| (cluster.clone(), it.clone())));
 
         for (cluster, mut failures) in unconverted {
-            for record in failures.hosts.values_mut().filter(|it| it.entries.is_empty()) {
-                record.entries = expand(self.state, &cluster, &record.failure, &record.codes);
-            }
-            let versions = failures.versions.iter();
-            failures.versions =
-                versions.flat_map(|it| expand(self.state, &cluster, it, &it.other_codes)).collect();
-
-            // A version's entry named only one of the hosts that have failed with it.
-            let is_of_other_host = |entry: &&Failure| {
-                failures.versions.iter().any(|it| it.is_of(&entry.version) && it.host != entry.host)
-            };
-            let entries =
-                failures.hosts.values().flat_map(|it| &it.entries).filter(is_of_other_host);
-            let entries = Vec::from_iter(entries.cloned());
-            failures.versions.extend(entries);
+            self.expand_failures(&cluster, &mut failures);
             self.state.failures.insert(cluster, failures);
         }
+    }
+
+    /// Gives each code of a cluster's failures an entry of its own.
+    fn expand_failures(&self, cluster: &ClusterId, failures: &mut ClusterFailures) {
+        for record in failures.hosts.values_mut().filter(|it| it.entries.is_empty()) {
+            record.entries = expand(self.state, cluster, &record.failure, &record.codes);
+        }
+        let versions = failures.versions.iter();
+        failures.versions =
+            versions.flat_map(|it| expand(self.state, cluster, it, &it.other_codes)).collect();
+
+        // A version's entry named only one of the hosts that have failed with it.
+        let is_of_other_host = |entry: &&Failure| {
+            failures.versions.iter().any(|it| it.is_of(&entry.version) && it.host != entry.host)
+        };
+        let host_entries = failures.hosts.values().flat_map(|record| &record.entries);
+        let missing_entries = Vec::from_iter(host_entries.filter(is_of_other_host).cloned());
+        failures.versions.extend(missing_entries);
     }
 }
 

@@ -179,6 +179,17 @@ fn plugin_risks(input: &GateInput<'_>) -> Vec<Risk> {
         }
     }
 
+    describe_plugin_risks(input, mismatched, undecided, unknown)
+}
+
+/// Builds one risk for each kind of evidence. `undecided` are mismatched plugins that the package
+/// may still bring, because it has not been inspected.
+fn describe_plugin_risks(
+    input: &GateInput<'_>,
+    mismatched: Vec<Evidence>,
+    undecided: Vec<Evidence>,
+    unknown: Vec<Evidence>,
+) -> Vec<Risk> {
     let release = input.target.without_patch();
     let add_archives = format!(
         "`grayfin package add` the archives of these plugins for {release}; or remove them"

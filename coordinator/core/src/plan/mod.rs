@@ -109,7 +109,7 @@ pub(crate) fn build_for(
     if request.kind().starts_known_version() && state.hosts_of(&request.cluster).next().is_none() {
         return unknown_cluster(state, request);
     }
-    let (resolved, is_named) = match target {
+    let (resolved, is_version_known) = match target {
         Target::Requested => (resolve_target(state, view, request), true),
         Target::FixOf(version) => (Ok(version.clone()), false),
     };
@@ -124,7 +124,7 @@ pub(crate) fn build_for(
     let policy = effective_policy(policy, request, view);
     let overrides = overrides::requested(request);
     let (finished_hosts, pending_hosts) =
-        partition_hosts(state, view, request, is_named.then_some(&target));
+        partition_hosts(state, view, request, is_version_known.then_some(&target));
     let input = GateInput {
         state,
         view,
@@ -156,7 +156,7 @@ pub(crate) fn build_for(
     let refuse_override = |why| blocking_finding("overrides", why);
     findings.extend(overrides::invalid(request).map(refuse_override));
     findings.extend(invalid_change(request));
-    if !is_named {
+    if !is_version_known {
         findings.retain(|it| Gate::OF_VERSION.iter().all(|gate| it.gate != *gate));
         return PlanResponse {
             plan: None,
@@ -168,21 +168,33 @@ pub(crate) fn build_for(
     }
 
     let plan = assemble_plan(&input, request, &overrides, &finished_hosts, hasher);
-    findings.extend(plan.as_ref().and_then(plugins_in_script_mode));
-    let widened = plan.iter().flat_map(|plan| overrides::widened(&input, request, plan));
-    findings.extend(widened.map(refuse_override));
-    findings.extend(plan.as_ref().and_then(coverage_finding));
+    if let Some(plan) = &plan {
+        findings.extend(plugins_in_script_mode(plan));
+        for why in overrides::widened(&input, request, plan) {
+            findings.push(refuse_override(why));
+        }
+        findings.extend(coverage_finding(plan));
+    }
+    response_with_preflight(&input, plan, findings, expect_back)
+}
 
+/// Completes a plan and its findings with the assessment and the preflight.
+fn response_with_preflight(
+    input: &GateInput<'_>,
+    plan: Option<Plan>,
+    findings: Vec<Finding>,
+    expect_back: Option<String>,
+) -> PlanResponse {
     let ready = plan.is_some() && findings.iter().all(gates::allows_start);
-    let assessment = input.kind.is_upgrade().then(|| assess::assess(&input));
+    let assessment = input.kind.is_upgrade().then(|| assess::assess(input));
     let response = PlanResponse { plan, findings, ready, assessment, preflight: None };
     let mut preflight = Preflight {
-        notes: notes::describe(&input, response.plan.as_ref()),
+        notes: notes::describe(input, response.plan.as_ref()),
         expect_back,
-        ..lists::preflight_with_forecast(state, &response)
+        ..lists::preflight_with_forecast(input.state, &response)
     };
     preflight.first_stop =
-        response.plan.as_ref().and_then(|it| next_step::first_stop(&input, it, &preflight));
+        response.plan.as_ref().and_then(|plan| next_step::first_stop(input, plan, &preflight));
     append_first_stop(&mut preflight);
     PlanResponse { preflight: Some(preflight), ..response }
 }
@@ -216,7 +228,8 @@ pub fn resolve_target(
 ) -> Result<DdbVersion, Reason> {
     check_named_hosts(state, request)?;
     if request.kind().is_rollback() {
-        if request.turn.is_some() || request.restart.is_some() || !request.target.is_empty() {
+        let is_only_rollback = matches!((&request.turn, &request.restart), (None, None));
+        if !is_only_rollback || !request.target.is_empty() {
             let evidence = "a rollback has no `target`, `turn` or `restart`";
             return Err(Reason::new(
                 Code::BadRequest,
@@ -464,54 +477,7 @@ fn assemble_plan(
     finished_hosts: &[HostId],
     hasher: Hasher<'_>,
 ) -> Option<Plan> {
-    let topology = input.topology();
-    let leader = input.leader().ok();
-    let leader_host = leader.and_then(|alias| topology.host_of(alias)).cloned();
-    let mut pending_hosts: Vec<&HostId> = input.hosts.iter().collect();
-    let failing = serving::failing_old_nodes(input);
-    let fails_queries = |host: &HostId| serving::has_any(input, host, &failing);
-    let urgent_host = gates::failures::repair::most_urgent(input, input.hosts);
-    pending_hosts.sort_by_cached_key(|host| HostOrder {
-        is_not_most_urgent: urgent_host != Some(host),
-        is_up: input.accepted_exited_nodes(host).is_empty(),
-        has_not_failed: !input.is_failed_host(host),
-        is_not_chosen: input.schedule.first.as_ref() != Some(host),
-        answers_queries: !fails_queries(host),
-        has_leader: Some(*host) == leader_host.as_ref(),
-    });
-
-    let ordered: Vec<&HostId> = finished_hosts.iter().chain(pending_hosts).collect();
-    let nodes: Vec<_> =
-        ordered.iter().map(|host| input.nodes_of(host).unwrap_or_default()).collect();
-    let alive = input.live_nodes().unwrap_or_default();
-    let surviving =
-        input.chunks().map(|chunks| chunks.min_surviving_replicas(|n| alive.contains(n), &nodes));
-    let has_failed_replicas = input.has_failed_replicas();
-    let mut surviving = surviving.unwrap_or_default().into_iter();
-
-    let mut hosts = Vec::new();
-    for host in ordered {
-        let replicas = surviving.next().flatten().and_then(|count| u32::try_from(count).ok());
-        let mut host =
-            host_plan(input, host, leader, leader_host.as_ref(), finished_hosts.contains(host))?;
-        if fails_queries(&host.host)
-            && !input.is_failed_host(&host.host)
-            && input.accepted_exited_nodes(&host.host).is_empty()
-        {
-            host.reason = next_host::not_serving_reason(input, &host.host, &failing);
-        }
-
-        let uses_host_mode = request.mode_of_hosts && !input.kind.starts_known_version();
-        let mode = host.mode.filter(|mode| uses_host_mode && *mode != request.mode);
-        // The replicas of a failed node cannot be counted before its repair.
-        let replicas = replicas.filter(|_| {
-            input.is_repair(&host.host)
-                || input.has_exited_data_nodes(&host.host)
-                || !has_failed_replicas
-        });
-        let stays = RemainingCapacity { replicas_min: replicas, ..host.stays };
-        hosts.push(HostPlan { stays, mode, ..host });
-    }
+    let mut hosts = ordered_host_plans(input, request, finished_hosts)?;
     if hosts.is_empty() {
         return None;
     }
@@ -584,6 +550,71 @@ fn assemble_plan(
     rollback::add_precautions(input, &mut plan);
     plan.hash = hash(&plan, hasher);
     Some(plan)
+}
+
+/// Plans each host: the finished ones first, then the others in the order of their turns.
+/// Returns `None` if a host's facts are missing.
+fn ordered_host_plans(
+    input: &GateInput<'_>,
+    request: &PlanRequest,
+    finished_hosts: &[HostId],
+) -> Option<Vec<HostPlan>> {
+    let topology = input.topology();
+    let leader = input.leader().ok();
+    let leader_host = leader.and_then(|alias| topology.host_of(alias));
+    let failing_nodes = serving::failing_old_nodes(input);
+    let pending_hosts = order_pending_hosts(input, leader_host, &failing_nodes);
+    let ordered: Vec<&HostId> = finished_hosts.iter().chain(pending_hosts).collect();
+    let mut replica_counts = surviving_replica_counts(input, &ordered).into_iter();
+    let has_failed_replicas = input.has_failed_replicas();
+    let uses_host_mode = request.mode_of_hosts && !input.kind.starts_known_version();
+
+    let mut plans = Vec::new();
+    for host in ordered {
+        let mut plan = host_plan(input, host, leader, leader_host, finished_hosts.contains(host))?;
+        let only_fails_queries = serving::has_any(input, host, &failing_nodes)
+            && !input.is_failed_host(host)
+            && input.accepted_exited_nodes(host).is_empty();
+        if only_fails_queries {
+            plan.reason = next_host::not_serving_reason(input, host, &failing_nodes);
+        }
+        plan.mode = plan.mode.filter(|mode| uses_host_mode && *mode != request.mode);
+        // The replicas of a failed node cannot be counted before its repair.
+        plan.stays.replicas_min = replica_counts.next().flatten().filter(|_| {
+            input.is_repair(host) || input.has_exited_data_nodes(host) || !has_failed_replicas
+        });
+        plans.push(plan);
+    }
+    Some(plans)
+}
+
+/// Sorts the input's hosts into the order of their turns.
+fn order_pending_hosts<'a>(
+    input: &GateInput<'a>,
+    leader_host: Option<&HostId>,
+    failing_nodes: &BTreeSet<NodeAlias>,
+) -> Vec<&'a HostId> {
+    let mut hosts: Vec<&HostId> = input.hosts.iter().collect();
+    let urgent_host = gates::failures::repair::most_urgent(input, input.hosts);
+    hosts.sort_by_cached_key(|host| HostOrder {
+        is_not_most_urgent: urgent_host != Some(host),
+        is_up: input.accepted_exited_nodes(host).is_empty(),
+        has_not_failed: !input.is_failed_host(host),
+        is_not_chosen: input.schedule.first.as_ref() != Some(host),
+        answers_queries: !serving::has_any(input, host, failing_nodes),
+        has_leader: Some(*host) == leader_host,
+    });
+    hosts
+}
+
+/// For each host, the fewest replicas that a chunk keeps while it is down. Empty without a scan.
+fn surviving_replica_counts(input: &GateInput<'_>, hosts: &[&HostId]) -> Vec<Option<u32>> {
+    let nodes_by_host: Vec<_> =
+        hosts.iter().map(|host| input.nodes_of(host).unwrap_or_default()).collect();
+    let alive = input.live_nodes().unwrap_or_default();
+    let Ok(chunks) = input.chunks() else { return Vec::new() };
+    let counts = chunks.min_surviving_replicas(|node| alive.contains(node), &nodes_by_host);
+    counts.into_iter().map(|count| u32::try_from(count?).ok()).collect()
 }
 
 /// Returns the nodes that an operator accepts as they are.
@@ -666,22 +697,9 @@ fn host_plan(
     let facts = &input.view.facts(host, input.cluster)?.value;
     let has_leader = leader_host == Some(host);
     let reason = if already_done {
-        if !input.kind.replaces_software() || input.keeps_version(host) {
-            "it stays up".to_owned()
-        } else {
-            format!("it is on {} already: verified and skipped", input.target)
-        }
-    } else if !input.accepted_exited_nodes(host).is_empty() {
-        goes_first_reason(input, host)
-    } else if input.kind.controls_nodes() && input.is_failed_host(host) {
-        next_host::FAILED.to_owned()
-    } else if input.schedule.first.as_ref() == Some(host) {
-        next_host::CHOSEN.to_owned()
-    } else if let Some(leader) = leader {
-        let remaining = if has_leader { 1 } else { input.hosts.len() };
-        next_host::explain_position(has_leader, leader, remaining)
+        finished_host_reason(input, host)
     } else {
-        "which DolphinDB controller leads is not known now".to_owned()
+        position_reason(input, host, leader, has_leader)
     };
 
     let backup_dir = facts
@@ -717,6 +735,36 @@ fn host_plan(
             _ => None,
         },
     })
+}
+
+/// Says why the rollout does not stop a host.
+fn finished_host_reason(input: &GateInput<'_>, host: &HostId) -> String {
+    if !input.kind.replaces_software() || input.keeps_version(host) {
+        "it stays up".to_owned()
+    } else {
+        format!("it is on {} already: verified and skipped", input.target)
+    }
+}
+
+/// Says why a pending host has its place in the order.
+fn position_reason(
+    input: &GateInput<'_>,
+    host: &HostId,
+    leader: Option<&NodeAlias>,
+    has_leader: bool,
+) -> String {
+    if !input.accepted_exited_nodes(host).is_empty() {
+        goes_first_reason(input, host)
+    } else if input.kind.controls_nodes() && input.is_failed_host(host) {
+        next_host::FAILED.to_owned()
+    } else if input.schedule.first.as_ref() == Some(host) {
+        next_host::CHOSEN.to_owned()
+    } else if let Some(leader) = leader {
+        let remaining = if has_leader { 1 } else { input.hosts.len() };
+        next_host::explain_position(has_leader, leader, remaining)
+    } else {
+        "which DolphinDB controller leads is not known now".to_owned()
+    }
 }
 
 /// Explains why a host that is upgraded as it is comes first, and what is at stake there.
@@ -758,7 +806,7 @@ fn remaining_capacity(input: &GateInput<'_>, host: &HostId) -> RemainingCapacity
         (format!("{} {}", group.kind, group.id), to_u32(margin.stay), to_u32(margin.of))
     });
 
-    // `assemble_plan` fills in `replicas_min`, for all hosts at once.
+    // `ordered_host_plans` fills in `replicas_min`, for all hosts at once.
     RemainingCapacity {
         controllers,
         controllers_of,

@@ -34,6 +34,27 @@ pub(super) fn start_command(
     let reasons = gates::failures(&response.findings);
     let lacks = |code| reasons.iter().any(|why| why.code == code);
 
+    let mut completed = with_missing_consents(request, plan, preflight, lacks)?;
+
+    // The placeholder of the vendor's reference confirms nothing, so the trial needs another value.
+    let mut trial = completed.clone();
+    if lacks(Code::RollbackUnconfirmed) {
+        completed.rollback.as_mut()?.vendor_reference =
+            RollbackConsent::template(true).vendor_reference;
+        trial.rollback.as_mut()?.vendor_reference = Some(YOUR_REASON.to_owned());
+    }
+    let has_added_consent = trial != *request;
+    (has_added_consent && is_ready(&trial)).then(|| completed.start_command() + " --watch")
+}
+
+/// Returns `request` with the consent for each code that it `lacks`, except for the vendor's
+/// confirmation. Returns `None` if one of them is not safe to suggest.
+fn with_missing_consents(
+    request: &PlanRequest,
+    plan: &Plan,
+    preflight: &Preflight,
+    lacks: impl Fn(Code) -> bool,
+) -> Option<PlanRequest> {
     let mut completed = request.clone();
     completed.accept_proof |= lacks(Code::ProofNew);
     if lacks(Code::CompatRisk) {
@@ -53,16 +74,7 @@ pub(super) fn start_command(
     if let Some(consent) = completed.rollback.as_mut().filter(|it| it.reason.is_empty()) {
         YOUR_REASON.clone_into(&mut consent.reason);
     }
-
-    // The placeholder of the vendor's reference confirms nothing, so the trial needs another value.
-    let mut trial = completed.clone();
-    if lacks(Code::RollbackUnconfirmed) {
-        completed.rollback.as_mut()?.vendor_reference =
-            RollbackConsent::template(true).vendor_reference;
-        trial.rollback.as_mut()?.vendor_reference = Some(YOUR_REASON.to_owned());
-    }
-    let has_added_consent = trial != *request;
-    (has_added_consent && is_ready(&trial)).then(|| completed.start_command() + " --watch")
+    Some(completed)
 }
 
 /// Says when the first host may stop, by `--not-before`, windows and freezes. `None` if at once.
@@ -96,11 +108,16 @@ pub(super) fn first_stop(
         }
         WindowFit::Never => "No host may stop in the next two months".to_owned(),
     };
+    Some([time, describe_delay(input, earliest_ms)].join("; "))
+}
+
+/// Says why no host may stop at `earliest_ms`: a freeze, or else the windows.
+fn describe_delay(input: &GateInput<'_>, earliest_ms: u64) -> String {
+    let GateInput { state, cluster, .. } = *input;
     let freeze =
         state.fleet.freezes_of(cluster).find(|it| (it.from_ms..it.until_ms).contains(&earliest_ms));
-    let cause = match freeze {
+    match freeze {
         Some(freeze) => format!("freeze {} is in force: {}", freeze.id, quoted(&freeze.reason)),
         None => "no earlier maintenance window has time for it".to_owned(),
-    };
-    Some([time, cause].join("; "))
+    }
 }

@@ -221,15 +221,7 @@ fn setting_notes(input: &GateInput<'_>) -> Vec<String> {
         }
     }
 
-    let describe_change = |(change, nodes): (&String, &Vec<&str>)| match nodes.len() {
-        ..=4 => format!("{}: {change}", nodes.join(", ")),
-        count => format!("{}: {change}", pluralize(count, "node")),
-    };
-    let mut notes: Vec<String> = changes.iter().take(SETTINGS_MAX).map(describe_change).collect();
-    let omitted = changes.len().saturating_sub(SETTINGS_MAX);
-    if omitted > 0 {
-        notes.push(format!("{omitted} more settings change"));
-    }
+    let mut notes = describe_setting_changes(&changes);
     notes.extend(unknown.into_iter().map(|(why, hosts)| {
         format!("which settings change on {} is unknown: {why}", hosts.join(", "))
     }));
@@ -243,6 +235,20 @@ fn setting_notes(input: &GateInput<'_>) -> Vec<String> {
     }
     if input.kind.is_restart() && input.controllers().is_ok_and(|it| it.len() > 1) {
         notes.push(RAFT_HOLDS_SETTINGS.to_owned());
+    }
+    notes
+}
+
+/// One sentence for each change and its nodes, up to `SETTINGS_MAX`. The rest is only counted.
+fn describe_setting_changes(changes: &BTreeMap<String, Vec<&str>>) -> Vec<String> {
+    let describe_change = |(change, nodes): (&String, &Vec<&str>)| match nodes.len() {
+        ..=4 => format!("{}: {change}", nodes.join(", ")),
+        count => format!("{}: {change}", pluralize(count, "node")),
+    };
+    let mut notes: Vec<String> = changes.iter().take(SETTINGS_MAX).map(describe_change).collect();
+    let omitted = changes.len().saturating_sub(SETTINGS_MAX);
+    if omitted > 0 {
+        notes.push(format!("{omitted} more settings change"));
     }
     notes
 }

@@ -300,14 +300,16 @@ impl State {
             .filter_map(|host| rollouts.iter().rev().find_map(|r| r.plan.host(host)));
         let mut dead: BTreeSet<NodeAlias> =
             planned.flat_map(|host| host.nodes.iter().map(|n| n.alias.clone())).collect();
-        for (host, record) in self.joining.hosts.iter().filter(|(_, it)| !it.dead_nodes.is_empty())
-        {
-            if self.hosts.get(host).is_none_or(|it| it.gone.is_some()) {
-                dead.extend(record.dead_nodes.get(cluster).into_iter().flatten().cloned());
+        let is_alive = |host: &HostId| self.hosts.get(host).is_some_and(|it| it.gone.is_none());
+        for (host, record) in &self.joining.hosts {
+            if let Some(declared_dead) = record.dead_nodes.get(cluster)
+                && !is_alive(host)
+            {
+                dead.extend(declared_dead.iter().cloned());
             }
         }
 
-        let is_alive = |host: &HostId| self.hosts.get(host).is_some_and(|it| it.gone.is_none());
+        // Take out the nodes that have moved to a replacement machine.
         if !dead.is_empty()
             && let Some(newest) = rollouts.last()
         {

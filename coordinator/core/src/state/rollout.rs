@@ -625,17 +625,28 @@ impl CanaryRun {
             ..CanaryStatus::default()
         };
 
+        self.add_writers(&mut sum, live);
+        self.add_read_backs(&mut sum);
+        self.add_engines(&mut sum);
+        sum
+    }
+
+    /// Adds each writer's counts to `sum`. `live` replaces the record of the current writer.
+    fn add_writers(&self, sum: &mut CanaryStatus, live: Option<&CanaryStatus>) {
         let last_epoch = self.writers.last().map(|w| w.epoch);
         for writer in &self.writers {
             let is_current = Some(writer.epoch) == last_epoch && writer.epoch == self.epoch;
             let status = live.filter(|_| is_current).unwrap_or(&writer.status);
-            add_writer(&mut sum, status, is_current);
+            add_writer(sum, status, is_current);
         }
         let is_current_writer_recorded = last_epoch == Some(self.epoch);
         if !is_current_writer_recorded && let Some(status) = live {
-            add_writer(&mut sum, status, true);
+            add_writer(sum, status, true);
         }
+    }
 
+    /// Adds the results of the read-backs to `sum`, which has the writers' counts already.
+    fn add_read_backs(&self, sum: &mut CanaryStatus) {
         // Until a read-back has answered, the result of its previous round (`before`) counts.
         let mut acknowledged = 0u64;
         for result in self.checks.values().filter_map(|c| c.result.as_ref().or(c.before.as_ref())) {
@@ -650,8 +661,6 @@ impl CanaryRun {
         // A read-back may know of more rows than the writer's last report did.
         sum.acknowledged = sum.acknowledged.max(acknowledged);
         sum.sent = sum.sent.max(sum.acknowledged);
-        self.add_engines(&mut sum);
-        sum
     }
 
     /// Adds the read-back results of each storage engine.

@@ -37,21 +37,7 @@ impl UpgradeRecord {
     /// Returns the upgrade record as it is once `plan` has reached a host. A version that is known
     /// to be at fault is not chosen as the one to roll back to.
     pub(crate) fn after(state: &State, earlier: Option<Self>, plan: &Plan) -> Option<Self> {
-        let is_at_fault = |version: &&DdbVersion| {
-            state
-                .failed_version(&plan.cluster, version)
-                .is_none_or(|it| it.cause != FailureCause::Unknown)
-        };
-        let is_good = |version: &&DdbVersion| {
-            version.numbers() < plan.target.numbers()
-                && !plan
-                    .failed_versions
-                    .iter()
-                    .filter(is_at_fault)
-                    .any(|it| it.has_same_numbers(version))
-        };
-
-        let oldest = plan.hosts.iter().filter_map(|host| host.from.as_ref()).filter(is_good).min();
+        let oldest = oldest_good_version(state, plan);
         let newest = plan.target.clone();
         // The earlier record continues, unless this upgrade starts from another good version.
         let continued =
@@ -73,6 +59,21 @@ impl UpgradeRecord {
         let Some(first) = hosts.first() else { return false };
         hosts.iter().chain(self.rolled_back.keys()).any(|host| host != first)
     }
+}
+
+/// The oldest version from which `plan` upgrades a host, among those that are not at fault.
+fn oldest_good_version<'a>(state: &State, plan: &'a Plan) -> Option<&'a DdbVersion> {
+    let is_at_fault = |version: &&DdbVersion| {
+        state
+            .failed_version(&plan.cluster, version)
+            .is_none_or(|it| it.cause != FailureCause::Unknown)
+    };
+    let is_good = |version: &&DdbVersion| {
+        let mut faulty_versions = plan.failed_versions.iter().filter(is_at_fault);
+        version.numbers() < plan.target.numbers()
+            && !faulty_versions.any(|faulty| faulty.has_same_numbers(version))
+    };
+    plan.hosts.iter().filter_map(|host| host.from.as_ref()).filter(is_good).min()
 }
 
 impl State {

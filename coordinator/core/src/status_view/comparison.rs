@@ -58,7 +58,7 @@ pub(super) fn build(
     if rollout.plan.canary == CanarySpec::Off {
         return unjudged("the canary is off");
     }
-    let current = match (probes, &rollout.probes_after) {
+    let shown_probes = match (probes, &rollout.probes_after) {
         (Some(Ok(current)), _) => current,
         (Some(Err(Unjudged::Never(why))), _) => return unjudged(why),
         (_, Some(recorded)) => recorded.clone(),
@@ -66,65 +66,94 @@ pub(super) fn build(
         (_, None) => ProbeSnapshot::default(),
     };
 
-    let speeds = judge(&rollout.probes_before, &current, rollout.plan.policy.slow_factor);
-    let build_row = |alias: &NodeAlias| {
-        // An ended rollout shows its recorded figures, whatever the node's state is now.
-        let node_state =
-            health.filter(|_| live.is_some()).map_or(NodeState::Up, |it| it.facts.state_of(alias));
-        let results =
-            current.upgraded.get(alias).filter(|it| !it.is_empty() && node_state == NodeState::Up);
-        let (failed, result) = if rollout.exits.contains_key(alias) {
-            (true, "has exited".to_owned())
-        } else if node_state.is_down() {
-            (true, "does not answer".to_owned())
-        } else if node_state == NodeState::Unseen {
-            (false, "not known".to_owned())
-        } else {
-            describe_probes(alias, &current, results, speeds.get(alias).copied(), is_current)
-        };
+    // An ended rollout shows its recorded figures, whatever the node's state is now.
+    let live_health = health.filter(|_| live.is_some());
+    let mut rows = node_rows(rollout, &nodes, &shown_probes, live_health, is_current);
+    let omitted = rows.len().saturating_sub(ROWS_MAX);
+    rows.truncate(ROWS_MAX);
+    rows.extend(control_row(rollout, &shown_probes));
 
-        let before = rollout.probes_before.get(alias).and_then(latency_of);
-        ComparisonRow {
-            node: alias.to_string(),
-            before,
-            now: results.and_then(latency_of),
-            memory_before: rollout.probes_before.get(alias).and_then(|it| it.memory),
-            memory_now: results.and_then(|it| it.memory),
-            result,
-            failed,
-        }
+    let mut notes = table_notes(rollout, &shown_probes, omitted, is_current);
+    let hosts = rollout.upgraded_hosts().map(|run| &run.host);
+    notes.extend(input.and_then(|input| subscriptions::unjudged_note(&input, hosts)));
+    Some(Comparison { rows, notes })
+}
+
+/// The rows of the `upgraded` nodes and of failing old ones: failed first, fine last.
+fn node_rows(
+    rollout: &Rollout,
+    upgraded: &[&NodeAlias],
+    probes: &ProbeSnapshot,
+    health: Option<&Health<'_>>,
+    is_current: bool,
+) -> Vec<ComparisonRow> {
+    let speeds = judge(&rollout.probes_before, probes, rollout.plan.policy.slow_factor);
+    let mut rows = Vec::new();
+    for &alias in upgraded {
+        let node_state = health.map_or(NodeState::Up, |it| it.facts.state_of(alias));
+        let speed = speeds.get(alias).copied();
+        let is_fine = speed == Some(Speed::Fine);
+        rows.push((is_fine, upgraded_row(rollout, alias, node_state, probes, speed, is_current)));
+    }
+    rows.extend(failing_old_rows(rollout, probes).map(|row| (false, row)));
+    rows.sort_by_key(|(is_fine, row)| (!row.failed, *is_fine));
+    rows.into_iter().map(|(_, row)| row).collect()
+}
+
+/// Compares an upgraded node's probes with those from before the rollout.
+fn upgraded_row(
+    rollout: &Rollout,
+    alias: &NodeAlias,
+    node_state: NodeState,
+    probes: &ProbeSnapshot,
+    speed: Option<Speed>,
+    is_current: bool,
+) -> ComparisonRow {
+    let results =
+        probes.upgraded.get(alias).filter(|it| !it.is_empty() && node_state == NodeState::Up);
+    let (failed, result) = if rollout.exits.contains_key(alias) {
+        (true, "has exited".to_owned())
+    } else if node_state.is_down() {
+        (true, "does not answer".to_owned())
+    } else if node_state == NodeState::Unseen {
+        (false, "not known".to_owned())
+    } else {
+        describe_probes(alias, probes, results, speed, is_current)
     };
 
-    let mut rows: Vec<(bool, ComparisonRow)> = nodes
-        .into_iter()
-        .map(|alias| (speeds.get(alias) == Some(&Speed::Fine), build_row(alias)))
-        .collect();
-    rows.extend(failing_old_rows(rollout, &current).map(|row| (false, row)));
-    rows.sort_by_key(|(is_fine, row)| (!row.failed, *is_fine));
-    let omitted = rows.len().saturating_sub(ROWS_MAX);
-    let rows =
-        rows.into_iter().take(ROWS_MAX).map(|(_, row)| row).chain(control_row(rollout, &current));
+    let before = rollout.probes_before.get(alias).and_then(latency_of);
+    ComparisonRow {
+        node: alias.to_string(),
+        before,
+        now: results.and_then(latency_of),
+        memory_before: rollout.probes_before.get(alias).and_then(|it| it.memory),
+        memory_now: results.and_then(|it| it.memory),
+        result,
+        failed,
+    }
+}
 
-    let omitted_note = (omitted > 0).then(|| format!("not listed: {}", pluralize(omitted, "node")));
-    let is_unprobed = current.refusing_writes.is_none()
-        && !current.upgraded.is_empty()
+/// Says what the table lacks: current figures, `omitted` rows, or probes of writes.
+fn table_notes(
+    rollout: &Rollout,
+    probes: &ProbeSnapshot,
+    omitted: usize,
+    is_current: bool,
+) -> Vec<String> {
+    let mut notes = Vec::new();
+    if !is_current && rollout.probes_after.is_some() {
+        notes.push("these figures are from the last check, and not current".to_owned());
+    }
+    if omitted > 0 {
+        notes.push(format!("not listed: {}", pluralize(omitted, "node")));
+    }
+    let lacks_write_probes = probes.refusing_writes.is_none()
+        && !probes.upgraded.is_empty()
         && rollout.canary.writers.iter().all(|it| it.status.nodes.is_none());
-    let writes_note = is_unprobed
-        .then(|| format!("writes are {}", not_judged("the host agent of the canary is too old")));
-    let hosts = rollout.upgraded_hosts().map(|run| &run.host);
-    let subscriptions_note = input.and_then(|input| subscriptions::unjudged_note(&input, hosts));
-    let age_note = (!is_current && rollout.probes_after.is_some())
-        .then(|| "these figures are from the last check, and not current".to_owned());
-
-    Some(Comparison {
-        rows: rows.collect(),
-        notes: age_note
-            .into_iter()
-            .chain(omitted_note)
-            .chain(writes_note)
-            .chain(subscriptions_note)
-            .collect(),
-    })
+    if lacks_write_probes {
+        notes.push(format!("writes are {}", not_judged("the host agent of the canary is too old")));
+    }
+    notes
 }
 
 fn latency_of(results: &ProbeResults) -> Option<Latency> {

@@ -363,24 +363,8 @@ pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Optio
         choice.map(|choice| (choice.host, choice.reason))
     };
 
-    let mut waiting: Vec<_> = if rollout.state.is_final() {
-        data_loss::open_findings(rollout)
-    } else {
-        decide(state, view, now_ms).waiting.remove(id).unwrap_or_default()
-    };
-    crate::apply::dead_hosts::update_reasons(state, rollout, &mut waiting);
-    let mut waiting = crate::apply::deadlines::shown_waits(state, rollout, waiting);
-    add_obstacles(state, view, rollout, &mut waiting, now_ms);
-
-    // A node counts as down unless its host agent has reported that it runs.
-    let is_down = |host: &HostId, alias: &NodeAlias| {
-        let facts = view.facts(host, &rollout.cluster);
-        facts.is_none_or(|facts| {
-            let mut nodes = facts.value.nodes.iter();
-            !nodes
-                .any(|it| it.spec.alias == *alias && matches!(it.process, ProcessState::Running(_)))
-        })
-    };
+    let waiting = waits_and_obstacles(state, view, rollout, now_ms);
+    let is_down = |host: &HostId, alias: &NodeAlias| !is_seen_running(view, rollout, host, alias);
 
     Some(Explanation {
         rollout: id.clone(),
@@ -405,6 +389,29 @@ pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Optio
     })
 }
 
+/// Lists all that holds a rollout up, or that is left open after its end.
+fn waits_and_obstacles(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -> Vec<Reason> {
+    let mut waiting: Vec<_> = if rollout.state.is_final() {
+        data_loss::open_findings(rollout)
+    } else {
+        decide(state, view, now_ms).waiting.remove(&rollout.id).unwrap_or_default()
+    };
+    crate::apply::dead_hosts::update_reasons(state, rollout, &mut waiting);
+    let mut waiting = crate::apply::deadlines::shown_waits(state, rollout, waiting);
+    add_obstacles(state, view, rollout, &mut waiting, now_ms);
+    waiting
+}
+
+/// Whether the agent of `host` has reported that the node runs.
+fn is_seen_running(view: &View, rollout: &Rollout, host: &HostId, alias: &NodeAlias) -> bool {
+    let Some(facts) = view.facts(host, &rollout.cluster) else { return false };
+    facts
+        .value
+        .nodes
+        .iter()
+        .any(|it| it.spec.alias == *alias && matches!(it.process, ProcessState::Running(_)))
+}
+
 /// Adds the obstacles beyond what the rollout waits for: what a working host agent lacks, and what
 /// the operator's next action would wait for.
 pub(crate) fn add_obstacles(
@@ -424,34 +431,14 @@ pub(crate) fn add_obstacles(
     }
 
     if let Some(run) = current_host.filter(|_| rollout.state == RolloutState::Halted) {
-        // A read-only host agent or a lost promise holds up the operator's next action.
-        waiting.extend(operator_actions::read_only_reason(
-            state,
-            &rollout.cluster,
-            &run.host,
-            true,
-        ));
-        let lock =
-            state.lock_of(&rollout.id).filter(|_| !operator_actions::may_have_started_new(run));
-        waiting.extend(lock.map(|lock| lost_promises(state, lock)).unwrap_or_default());
+        waiting.extend(next_action_obstacles(state, rollout, run));
     }
 
     if rollout.halted.is_some() {
         waiting
             .extend(rollout.exits.values().filter(|exit| !is_halt_cause(rollout, exit)).cloned());
     }
-    for why in
-        rollout.standing_causes().into_iter().filter(|_| rollout.state == RolloutState::Halted)
-    {
-        let is_listed =
-            waiting.iter().any(|it| it.code == why.code || it.subject_key() == why.subject_key());
-        if !is_listed {
-            waiting.push(Reason {
-                remedy: grayfin_types::ways_out::halt_remedy(&rollout.cluster),
-                ..why
-            });
-        }
-    }
+    add_standing_causes(rollout, waiting);
     waiting.extend(stop_advice::for_halt(state, view, rollout, now_ms));
 
     if rollout.state.is_final() {
@@ -464,6 +451,38 @@ pub(crate) fn add_obstacles(
         let temporary = state.temporary.get(&rollout.cluster);
         if temporary.is_some_and(|it| it.rollout.as_ref() == Some(&rollout.id)) {
             waiting.extend(outstanding_settings(state, view, &rollout.cluster, None, now_ms));
+        }
+    }
+}
+
+/// What holds up the operator's next action after a halt: a read-only host agent, or lost promises.
+fn next_action_obstacles(state: &State, rollout: &Rollout, run: &HostRun) -> Vec<Reason> {
+    let mut obstacles = Vec::from_iter(operator_actions::read_only_reason(
+        state,
+        &rollout.cluster,
+        &run.host,
+        true,
+    ));
+    if let Some(lock) = state.lock_of(&rollout.id)
+        && !operator_actions::may_have_started_new(run)
+    {
+        obstacles.extend(lost_promises(state, lock));
+    }
+    obstacles
+}
+
+/// Adds the causes of a halt that still stand, unless their code or subject is listed already.
+fn add_standing_causes(rollout: &Rollout, waiting: &mut Vec<Reason>) {
+    for why in
+        rollout.standing_causes().into_iter().filter(|_| rollout.state == RolloutState::Halted)
+    {
+        let is_listed =
+            waiting.iter().any(|it| it.code == why.code || it.subject_key() == why.subject_key());
+        if !is_listed {
+            waiting.push(Reason {
+                remedy: grayfin_types::ways_out::halt_remedy(&rollout.cluster),
+                ..why
+            });
         }
     }
 }
@@ -585,6 +604,11 @@ fn describe_rollback(state: &State, rollout: &Rollout, current_host: Option<&Hos
         };
     }
 
+    describe_undo_only(rollout, current_host)
+}
+
+/// Says what can still be undone in an upgrade for which no rollback is offered.
+fn describe_undo_only(rollout: &Rollout, current_host: Option<&HostRun>) -> String {
     let upgraded: Vec<String> = rollout
         .hosts
         .iter()

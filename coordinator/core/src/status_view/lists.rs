@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     ClusterId, Code, HostId, RolloutId,
-    host::{NodeFacts, Problem, ProcessState},
+    host::{HostFacts, NodeFacts, Problem, ProcessState},
     plan::{HostPlan, PlanResponse},
     reason::{Finding, Observed, Reason, Responsible},
     rollout::{
@@ -218,22 +218,14 @@ pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
             first.health.push(health::summarize(state, view, &cluster, now_ms));
         }
 
-        let mut topology = Topology::from_view(state, view, &cluster);
-        let dead = state.dead_nodes(&cluster);
-        topology.configured.retain(|alias, _| !dead.contains(alias));
-        let observed = view.clusters.get(&cluster).and_then(|it| it.facts.as_ref());
-        if let Some(nodes) = observed.and_then(|it| it.value.nodes.known()) {
-            // The configuration files may still name a retired machine.
-            let live: BTreeSet<_> = nodes.iter().map(|it| &it.spec.alias).collect();
-            topology.configured.retain(|alias, _| live.contains(alias));
-        }
+        let topology = topology_in_use(state, view, &cluster);
 
         let agentless = topology.agentless_addresses();
-        let first =
+        let has_unjoined_servers = topology.unheard.is_empty() && !agentless.is_empty();
+        let first_connected =
             lines.iter_mut().find(|line| line.connected && line.clusters.contains(&cluster));
-        if let Some(first) = first.filter(|_| topology.unheard.is_empty() && !agentless.is_empty())
-        {
-            first.problems.push(Problem {
+        if has_unjoined_servers && let Some(line) = first_connected {
+            line.problems.push(Problem {
                 code: Code::NodeUnclaimed,
                 subject: cluster.to_string(),
                 detail: format!("some of its servers have not joined: {}", join_remedy(&agentless)),
@@ -241,6 +233,26 @@ pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
         }
     }
 
+    add_lost_rows(state, &mut lines);
+    lines
+}
+
+/// A cluster's topology without its dead and retired nodes.
+fn topology_in_use(state: &State, view: &View, cluster: &ClusterId) -> Topology {
+    let mut topology = Topology::from_view(state, view, cluster);
+    let dead = state.dead_nodes(cluster);
+    topology.configured.retain(|alias, _| !dead.contains(alias));
+    let observed = view.clusters.get(cluster).and_then(|it| it.facts.as_ref());
+    if let Some(nodes) = observed.and_then(|it| it.value.nodes.known()) {
+        // The configuration files may still name a retired machine.
+        let live: BTreeSet<_> = nodes.iter().map(|it| &it.spec.alias).collect();
+        topology.configured.retain(|alias, _| live.contains(alias));
+    }
+    topology
+}
+
+/// Makes each unacknowledged loss the first problem of its cluster's first host.
+fn add_lost_rows(state: &State, lines: &mut [HostLine]) {
     for loss in state.rollouts.values().filter_map(data_loss::unacknowledged) {
         let is_in_cluster =
             |line: &&mut HostLine| line.clusters.iter().any(|it| it.as_str() == loss.subject);
@@ -251,7 +263,6 @@ pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
             first.problems.insert(0, Problem { code, subject, detail });
         }
     }
-    lines
 }
 
 /// Removes what has failed in the other clusters of a cluster's machines.
@@ -292,47 +303,17 @@ pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> 
 fn host_line(state: &State, view: &View, enrolment: &Enrolment, now_ms: u64) -> HostLine {
     let host_view = view.hosts.get(&enrolment.host);
     let facts: Vec<_> = host_view.map(|it| it.facts.values().collect()).unwrap_or_default();
-    let mut problems: Vec<_> =
-        facts.iter().flat_map(|it| it.value.problems.iter().cloned()).collect();
-    let mut notes = facts.iter().flat_map(|it| &it.value.notes);
-    problems.extend(notes.find(|it| it.code == Code::CertificateEnds).cloned());
-
-    let host_problem = |code, detail| Problem { code, subject: enrolment.host.to_string(), detail };
-    let drift = facts.iter().filter_map(|it| describe_drift(&it.value));
-    problems.extend(drift.map(|finding| {
-        host_problem(Code::ExecutableReplaced, format!("{finding}; its upgrade would have no undo"))
-    }));
-    let skew = crate::apply::clocks::host_skew(view, &enrolment.host);
-    problems.extend(skew.map(|it| host_problem(Code::ClockSkew, it)));
-    if let Some(why) = &enrolment.stale_ledger {
-        problems.push(host_problem(Code::StaleLedger, why.clone()));
-    }
-
-    // A dead host is reported for one cluster, preferably one whose rollouts are blocked.
-    let mut clusters = Vec::from_iter(&enrolment.clusters);
-    clusters.sort_by_key(|cluster| {
-        enrolment.gone.is_none() || !dead_hosts::blocks_rollouts(state, cluster)
-    });
-    let dead_reason =
-        clusters.first().and_then(|it| dead_hosts::dead_host_reason(state, it, &enrolment.host));
-    problems.extend(dead_reason.map(to_problem));
-    let lock = clusters.iter().find_map(|it| unknown_lock(state, view, it, enrolment));
-    problems.extend(lock.map(to_problem));
-
-    for cluster in &enrolment.clusters {
-        let record = state.failed_host(cluster, &enrolment.host);
-        problems.extend(
-            record.map(|it| to_problem(failures::host_reason(state, cluster, &it.failure))),
-        );
-    }
-    for facts in facts.iter().map(|it| &it.value) {
+    let reports: Vec<&HostFacts> = facts.iter().map(|it| &it.value).collect();
+    let mut problems = machine_problems(view, enrolment, &reports);
+    problems.extend(rollout_problems(state, view, enrolment));
+    for report in reports {
         let traffic = crate::gates::workload::traffic::Traffic {
             state,
             view,
-            cluster: &facts.cluster,
+            cluster: &report.cluster,
             now_ms,
         };
-        problems.extend(traffic.note(facts).map(to_problem));
+        problems.extend(traffic.note(report).map(to_problem));
     }
 
     HostLine {
@@ -363,6 +344,48 @@ fn host_line(state: &State, view: &View, enrolment: &Enrolment, now_ms: u64) -> 
         ways_out: Vec::new(),
         health: Vec::new(),
     }
+}
+
+/// What a host agent reports, and what is wrong with its host's executables, clock or ledger.
+fn machine_problems(view: &View, enrolment: &Enrolment, reports: &[&HostFacts]) -> Vec<Problem> {
+    let mut problems: Vec<_> = reports.iter().flat_map(|it| it.problems.iter().cloned()).collect();
+    let mut notes = reports.iter().flat_map(|it| &it.notes);
+    problems.extend(notes.find(|it| it.code == Code::CertificateEnds).cloned());
+
+    let host_problem = |code, detail| Problem { code, subject: enrolment.host.to_string(), detail };
+    let drift = reports.iter().copied().filter_map(describe_drift);
+    problems.extend(drift.map(|finding| {
+        host_problem(Code::ExecutableReplaced, format!("{finding}; its upgrade would have no undo"))
+    }));
+    let skew = crate::apply::clocks::host_skew(view, &enrolment.host);
+    problems.extend(skew.map(|it| host_problem(Code::ClockSkew, it)));
+    if let Some(why) = &enrolment.stale_ledger {
+        problems.push(host_problem(Code::StaleLedger, why.clone()));
+    }
+    problems
+}
+
+/// Why a host may hold rollouts back: it is dead, has an unknown lock, or has failed.
+fn rollout_problems(state: &State, view: &View, enrolment: &Enrolment) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    // A dead host is reported for one cluster, preferably one whose rollouts are blocked.
+    let mut clusters = Vec::from_iter(&enrolment.clusters);
+    clusters.sort_by_key(|cluster| {
+        enrolment.gone.is_none() || !dead_hosts::blocks_rollouts(state, cluster)
+    });
+    let dead_reason =
+        clusters.first().and_then(|it| dead_hosts::dead_host_reason(state, it, &enrolment.host));
+    problems.extend(dead_reason.map(to_problem));
+    let lock = clusters.iter().find_map(|it| unknown_lock(state, view, it, enrolment));
+    problems.extend(lock.map(to_problem));
+
+    for cluster in &enrolment.clusters {
+        let record = state.failed_host(cluster, &enrolment.host);
+        problems.extend(
+            record.map(|it| to_problem(failures::host_reason(state, cluster, &it.failure))),
+        );
+    }
+    problems
 }
 
 /// Returns whether a node has a process, if that is known.
@@ -401,29 +424,32 @@ pub fn lock_statuses(state: &State) -> Vec<LockStatus> {
     state
         .clusters()
         .into_iter()
-        .map(|cluster| {
-            let lock = state.locks.get(&cluster);
-            let hosts_by_promise = |promised: bool| {
-                let promises = lock.into_iter().flat_map(|lock| &lock.promises);
-                let matching = promises.filter(|it| it.promised == promised);
-                let mut hosts: Vec<_> = matching.map(|it| it.host.clone()).collect();
-                hosts.dedup();
-                hosts
-            };
-            let is_asking = lock.is_some_and(|lock| lock.stage == LockStage::Asking);
-            LockStatus {
-                token: lock.map_or(state.last_token, |lock| lock.token),
-                host: lock.map(|lock| lock.host.clone()),
-                rollout: lock.map(|lock| lock.rollout.clone()),
-                state: lock.map_or("none", |lock| lock.stage.label()).to_owned(),
-                promised: hosts_by_promise(true),
-                awaited: if is_asking { hosts_by_promise(false) } else { Vec::new() },
-                debts: state.settings_to_restore(&cluster),
-                cluster,
-            }
-        })
+        .map(|cluster| cluster_lock_status(state, cluster))
         .chain(broken)
         .collect()
+}
+
+/// Describes a cluster's lock, or that it has none.
+fn cluster_lock_status(state: &State, cluster: ClusterId) -> LockStatus {
+    let lock = state.locks.get(&cluster);
+    let hosts_by_promise = |promised: bool| {
+        let promises = lock.into_iter().flat_map(|lock| &lock.promises);
+        let matching = promises.filter(|it| it.promised == promised);
+        let mut hosts: Vec<_> = matching.map(|it| it.host.clone()).collect();
+        hosts.dedup();
+        hosts
+    };
+    let is_asking = lock.is_some_and(|lock| lock.stage == LockStage::Asking);
+    LockStatus {
+        token: lock.map_or(state.last_token, |lock| lock.token),
+        host: lock.map(|lock| lock.host.clone()),
+        rollout: lock.map(|lock| lock.rollout.clone()),
+        state: lock.map_or("none", |lock| lock.stage.label()).to_owned(),
+        promised: hosts_by_promise(true),
+        awaited: if is_asking { hosts_by_promise(false) } else { Vec::new() },
+        debts: state.settings_to_restore(&cluster),
+        cluster,
+    }
 }
 
 /// Summarizes a plan response, with the estimated duration.
@@ -456,45 +482,7 @@ pub(crate) fn preflight_with_forecast(state: &State, response: &PlanResponse) ->
 /// Summarizes a plan response on its own: everything but the estimated duration.
 pub fn preflight_summary(response: &PlanResponse) -> Preflight {
     let checks = describe_checks(&response.findings);
-    let hosts = response.plan.iter().flat_map(|plan| &plan.hosts);
-    let is_done = response.plan.as_ref().is_some_and(|plan| plan.soak_first.is_empty())
-        && hosts.clone().all(|host| host.already_done);
-    let count_of = |result| checks.iter().filter(|check| check.result == result).count();
-    let blocks = count_of(CheckResult::Block);
-    let waits = count_of(CheckResult::Wait);
-    let waits_for_site_check =
-        checks.iter().any(|it| it.name == Gate::SiteCheck.name() && it.result == CheckResult::Wait);
-
-    let (outcome, text) = if is_done && let Some(plan) = &response.plan {
-        let nodes = hosts.map(|host| host.nodes.len()).sum();
-        let text = format!("Nothing to do: all {} run {}", pluralize(nodes, "node"), plan.target);
-        (PreflightOutcome::NothingToDo, text)
-    } else if response.ready && waits == 0 {
-        (PreflightOutcome::Ready, "Ready: a rollout can start now".to_owned())
-    } else if response.ready && waits_for_site_check {
-        let text = "The site check does not pass. A rollout can start, but stops no host \
-                        until it does";
-        (PreflightOutcome::Ready, text.to_owned())
-    } else if response.ready {
-        let text = "Ready: a rollout can start now; it stops no host until the waiting checks pass";
-        (PreflightOutcome::Ready, text.to_owned())
-    } else if blocks > 0 {
-        let verb = if blocks == 1 { "blocks" } else { "block" };
-        (
-            PreflightOutcome::Block,
-            format!("Not ready: {} {verb} the rollout", pluralize(blocks, "check")),
-        )
-    } else {
-        let verb = if waits == 1 { "waits" } else { "wait" };
-        let not_overridden = response.findings.iter().filter(|it| it.overridden.is_none());
-        let mut reasons = not_overridden.flat_map(|it| it.decision.reasons());
-        let text = if reasons.all(|why| is_transient(why.code)) {
-            format!("Not yet: {} {verb}, and may pass without help", pluralize(waits, "check"))
-        } else {
-            format!("Not yet: {} {verb}, and may need your help", pluralize(waits, "check"))
-        };
-        (PreflightOutcome::Wait, text)
-    };
+    let (outcome, text) = preflight_outcome(response, &checks);
 
     Preflight {
         outcome,
@@ -506,6 +494,53 @@ pub fn preflight_summary(response: &PlanResponse) -> Preflight {
         expect_back: None,
         first_stop: None,
         start_command: None,
+    }
+}
+
+/// Whether a rollout could start, and the sentence that says so.
+fn preflight_outcome(response: &PlanResponse, checks: &[Check]) -> (PreflightOutcome, String) {
+    if let Some(plan) = &response.plan
+        && plan.soak_first.is_empty()
+        && plan.hosts.iter().all(|host| host.already_done)
+    {
+        let nodes = plan.hosts.iter().map(|host| host.nodes.len()).sum();
+        let text = format!("Nothing to do: all {} run {}", pluralize(nodes, "node"), plan.target);
+        return (PreflightOutcome::NothingToDo, text);
+    }
+    if response.ready {
+        return (PreflightOutcome::Ready, describe_ready(checks).to_owned());
+    }
+
+    let count_of = |result| checks.iter().filter(|check| check.result == result).count();
+    let blocks = count_of(CheckResult::Block);
+    if blocks > 0 {
+        let verb = if blocks == 1 { "blocks" } else { "block" };
+        let text = format!("Not ready: {} {verb} the rollout", pluralize(blocks, "check"));
+        return (PreflightOutcome::Block, text);
+    }
+
+    let waits = count_of(CheckResult::Wait);
+    let verb = if waits == 1 { "waits" } else { "wait" };
+    let not_overridden = response.findings.iter().filter(|it| it.overridden.is_none());
+    let mut reasons = not_overridden.flat_map(|it| it.decision.reasons());
+    let text = if reasons.all(|why| is_transient(why.code)) {
+        format!("Not yet: {} {verb}, and may pass without help", pluralize(waits, "check"))
+    } else {
+        format!("Not yet: {} {verb}, and may need your help", pluralize(waits, "check"))
+    };
+    (PreflightOutcome::Wait, text)
+}
+
+/// Says that a rollout can start, and what it would wait for before it stops a host.
+fn describe_ready(checks: &[Check]) -> &'static str {
+    let waiting: Vec<&Check> =
+        checks.iter().filter(|check| check.result == CheckResult::Wait).collect();
+    if waiting.is_empty() {
+        "Ready: a rollout can start now"
+    } else if waiting.iter().any(|check| check.name == Gate::SiteCheck.name()) {
+        "The site check does not pass. A rollout can start, but stops no host until it does"
+    } else {
+        "Ready: a rollout can start now; it stops no host until the waiting checks pass"
     }
 }
 
@@ -544,45 +579,43 @@ pub fn describe_checks(findings: &[Finding]) -> Vec<Check> {
 /// Builds one line; `same` is an earlier check with the same reasons.
 fn describe_check(finding: &Finding, siblings: &[Finding], same: Option<&Finding>) -> Check {
     let reasons = finding.decision.reasons();
-    let first = reasons.first();
     let result = finding.outcome(siblings);
     let note = finding.note.as_deref().or_else(|| finding.why_unjudged(siblings));
 
-    let seen = match (same.filter(|_| first.is_some()), &finding.overridden) {
-        (_, Some(why)) if first.is_some() && finding.gate == Gate::HostChecks => {
-            format!("reason: {why}; {}", list_reasons(reasons))
-        }
-        (_, Some(why)) if first.is_some() => {
-            format!("reason: {why}; {}", summarize_reasons(reasons))
-        }
-        (Some(same), _) => format!("the same as {}", same.gate),
-        (None, _) if note.is_some() && first.is_none() => note.unwrap_or_default().to_owned(),
-        (None, _) if first.is_none() => Gate::from_check(&finding.gate)
-            .map_or("nothing speaks against it", Gate::pass_text)
-            .to_owned(),
-        (None, _) => summarize_reasons(reasons),
+    let seen = if reasons.is_empty() {
+        let pass_text =
+            Gate::from_check(&finding.gate).map_or("nothing speaks against it", Gate::pass_text);
+        note.unwrap_or(pass_text).to_owned()
+    } else if let Some(why) = &finding.overridden {
+        let describe =
+            if finding.gate == Gate::HostChecks { list_reasons } else { summarize_reasons };
+        format!("reason: {why}; {}", describe(reasons))
+    } else if let Some(same) = same {
+        format!("the same as {}", same.gate)
+    } else {
+        summarize_reasons(reasons)
     };
 
     let is_obstacle = matches!(result, CheckResult::Block | CheckResult::Wait);
-    let first = first.filter(|_| is_obstacle);
-    let remedy = first.filter(|_| same.is_none()).map(|first| first.remedy.clone());
+    let obstacle = reasons.first().filter(|_| is_obstacle);
+    let remedy = obstacle.filter(|_| same.is_none()).map(|why| why.remedy.clone());
     Check {
         name: finding.gate.to_string(),
         result,
         seen,
-        code: first.map(|first| first.code),
-        who: first.map(|first| match result {
-            CheckResult::Wait => first.code.responsible(),
-            // A block does not clear automatically, whatever else the code is used for.
-            CheckResult::Block
-            | CheckResult::Overridden
-            | CheckResult::NotJudged
-            | CheckResult::Pass
-            | CheckResult::Other => Some(first.code.responsible())
-                .filter(|it| *it != Responsible::Automatic)
-                .unwrap_or(Responsible::You),
-        }),
+        code: obstacle.map(|why| why.code),
+        who: obstacle.map(|why| who_clears(why.code, result)),
         remedy: remedy.unwrap_or_default(),
+    }
+}
+
+/// Who clears an obstacle. A block does not clear automatically, whatever its code.
+fn who_clears(code: Code, result: CheckResult) -> Responsible {
+    let who = code.responsible();
+    if result == CheckResult::Block && who == Responsible::Automatic {
+        Responsible::You
+    } else {
+        who
     }
 }
 

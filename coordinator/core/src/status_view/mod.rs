@@ -103,6 +103,17 @@ pub fn build(
         situation.canary = format!("{writes}; {}", situation.canary);
     }
 
+    add_elapsed_time(&leaders_view, &mut situation);
+    situation.leader = leaders_view.leader().map(|(alias, _)| alias);
+    if is_end_predictable(rollout, &situation) && rollout.plan.kind().controls_nodes() {
+        leaders_view.add_forecast(&mut situation);
+    }
+    situation
+}
+
+/// Sets when the current step or the longest wait began, and the step's time limit.
+fn add_elapsed_time(leaders_view: &LeadersView<'_>, situation: &mut StatusView) {
+    let wall_ms = leaders_view.wall_ms;
     if let Some((since_ms, limit_ms)) = leaders_view.current_step_timing() {
         situation.since_ms = Some(since_ms);
         // A time limit that has already passed is not shown.
@@ -112,18 +123,13 @@ pub fn build(
         situation.since_ms =
             situation.since_ms.map(|since_ms| since_ms.min(wall_ms.saturating_sub(waited_ms)));
     }
-    situation.leader = leaders_view.leader().map(|(alias, _)| alias);
+}
 
-    // Nobody knows when an operator acts, or how long it is until a window opens. An abort ends the
-    // rollout early.
-    let is_progressing =
-        matches!(situation.standing, RolloutHealth::Working | RolloutHealth::Waiting)
-            && !matches!(rollout.state, RolloutState::Halted | RolloutState::Aborting)
-            && !situation.waits.iter().any(|wait| is_postponement(wait.code));
-    if is_progressing && rollout.plan.kind().controls_nodes() {
-        leaders_view.add_forecast(&mut situation);
-    }
-    situation
+/// Nobody knows when an operator acts or a window opens, and an abort ends the rollout early.
+fn is_end_predictable(rollout: &Rollout, situation: &StatusView) -> bool {
+    matches!(situation.standing, RolloutHealth::Working | RolloutHealth::Waiting)
+        && !matches!(rollout.state, RolloutState::Halted | RolloutState::Aborting)
+        && !situation.waits.iter().any(|wait| is_postponement(wait.code))
 }
 
 /// Builds the view from a status alone. `wall_ms` is the current time.
@@ -221,30 +227,15 @@ fn headline(status: &RolloutStatus) -> String {
         |run: &&HostStatus| run.phase == HostPhase::Done || status.already_done.contains(&run.host);
     let finished = touched_hosts(status).filter(is_done).count();
     let current = current_host(status);
+    let is_restart = status.kind().is_restart();
+    let is_repair = !status.repair.is_empty();
 
     match status.state {
         RolloutState::Staging => {
             let is_ready = |run: &&HostStatus| run.phase != HostPhase::Waiting;
             staging_headline(touched_hosts(status).filter(is_ready).count(), total)
         }
-        RolloutState::Running | RolloutState::Paused => match current {
-            Some((position, run)) => {
-                let is_paused = status.state == RolloutState::Paused;
-                let suffix = if is_paused { "; then it pauses" } else { "" };
-                let activity = activity_phrase(run, status);
-                format!("{activity} {}, host {position} of {total}{suffix}", run.host)
-            }
-            None if status.state == RolloutState::Paused => {
-                format!("paused, {finished} of {} done", pluralize(total, "host"))
-            }
-            None if !status.waiting.is_empty() => {
-                format!(
-                    "waiting before the next host, {finished} of {} done",
-                    pluralize(total, "host")
-                )
-            }
-            None => "choosing the next host".to_owned(),
-        },
+        RolloutState::Running | RolloutState::Paused => running_headline(status, finished, total),
         RolloutState::Halted => match current {
             Some((_, run)) => format!("halted, {}", hosts::describe_halted(run, status)),
             None if status.hosts.iter().any(|run| run.phase == HostPhase::Waiting) => {
@@ -258,24 +249,20 @@ fn headline(status: &RolloutStatus) -> String {
                 |(_, run)| format!("aborting, bringing {} up first", run.host),
             )
         }
-        RolloutState::Verifying if status.kind().is_restart() || !status.repair.is_empty() => {
-            "checking every node".to_owned()
-        }
-        RolloutState::Succeeded if !status.repair.is_empty() => {
+        RolloutState::Verifying if is_restart || is_repair => "checking every node".to_owned(),
+        RolloutState::Verifying => format!("checking that every node runs {target}"),
+        RolloutState::Succeeded if is_repair => {
             let hosts = join_names(&status.repair);
             format!("done, `{hosts}` on {target}; the other hosts keep their version")
         }
-        RolloutState::Incomplete if !status.repair.is_empty() => {
-            "done, but a failed host was left out".to_owned()
-        }
-        RolloutState::Succeeded if status.kind().is_restart() => {
+        RolloutState::Succeeded if is_restart => {
             format!("done, {} restarted", pluralize(finished, "host"))
         }
-        RolloutState::Incomplete if status.kind().is_restart() => {
+        RolloutState::Succeeded => format!("done, every node runs {target}"),
+        RolloutState::Incomplete if is_repair => "done, but a failed host was left out".to_owned(),
+        RolloutState::Incomplete if is_restart => {
             format!("done, {} restarted; others were left out", pluralize(finished, "host"))
         }
-        RolloutState::Verifying => format!("checking that every node runs {target}"),
-        RolloutState::Succeeded => format!("done, every node runs {target}"),
         RolloutState::Incomplete => {
             format!("done, every node runs {target} except on hosts that were left out")
         }
@@ -283,6 +270,22 @@ fn headline(status: &RolloutStatus) -> String {
             format!("aborted, {finished} of {} done", pluralize(total, "host"))
         }
         RolloutState::Failed => "failed".to_owned(),
+    }
+}
+
+/// The headline of a running or paused rollout that has `finished` of `total` hosts.
+fn running_headline(status: &RolloutStatus, finished: usize, total: usize) -> String {
+    let is_paused = status.state == RolloutState::Paused;
+    if let Some((position, run)) = current_host(status) {
+        let suffix = if is_paused { "; then it pauses" } else { "" };
+        let activity = activity_phrase(run, status);
+        format!("{activity} {}, host {position} of {total}{suffix}", run.host)
+    } else if is_paused {
+        format!("paused, {finished} of {} done", pluralize(total, "host"))
+    } else if status.waiting.is_empty() {
+        "choosing the next host".to_owned()
+    } else {
+        format!("waiting before the next host, {finished} of {} done", pluralize(total, "host"))
     }
 }
 
@@ -340,33 +343,7 @@ pub fn describe_canary(canary: &CanaryStatus) -> String {
         return "off, so nobody checks that writes continue".to_owned();
     }
 
-    let rows_read = canary.verified.saturating_add(canary.lost);
-    let has_rows = |engine: &&EngineRows| match rows_read {
-        0 => engine.acknowledged > 0,
-        _ => engine.verified > 0 || engine.lost > 0,
-    };
-    let engines: Vec<&str> =
-        canary.engines.iter().filter(has_rows).map(|it| it.engine.as_str()).collect();
-
-    let is_only_olap = engines.iter().all(|engine| *engine == "OLAP");
-    let in_engines =
-        if is_only_olap { String::new() } else { format!(" in {}", engines.join(" and ")) };
-
-    let mut text = match (rows_read, canary.acknowledged) {
-        (0, 0) => "no row written yet".to_owned(),
-        // Rows are read back only after each host.
-        (0, written) => {
-            format!("{} rows written{in_engines}, to be read back", format_count(written))
-        }
-        (read, _) => {
-            format!(
-                "{} lost of {} rows read back{in_engines}",
-                format_count(canary.lost),
-                format_count(read)
-            )
-        }
-    };
-
+    let mut text = describe_canary_rows(canary);
     if canary.longest_gap_ms > 0 {
         text.push_str(&format!(", longest gap {}", format_duration(canary.longest_gap_ms)));
     }
@@ -393,6 +370,36 @@ pub fn describe_canary(canary: &CanaryStatus) -> String {
         text.push_str("; slowed down while the rollout waits");
     }
     text
+}
+
+/// Says how many rows were written or read back, and in which engines.
+fn describe_canary_rows(canary: &CanaryStatus) -> String {
+    let rows_read = canary.verified.saturating_add(canary.lost);
+    let has_rows = |engine: &&EngineRows| match rows_read {
+        0 => engine.acknowledged > 0,
+        _ => engine.verified > 0 || engine.lost > 0,
+    };
+    let engines: Vec<&str> =
+        canary.engines.iter().filter(has_rows).map(|it| it.engine.as_str()).collect();
+
+    let is_only_olap = engines.iter().all(|engine| *engine == "OLAP");
+    let in_engines =
+        if is_only_olap { String::new() } else { format!(" in {}", engines.join(" and ")) };
+
+    match (rows_read, canary.acknowledged) {
+        (0, 0) => "no row written yet".to_owned(),
+        // Rows are read back only after each host.
+        (0, written) => {
+            format!("{} rows written{in_engines}, to be read back", format_count(written))
+        }
+        (read, _) => {
+            format!(
+                "{} lost of {} rows read back{in_engines}",
+                format_count(canary.lost),
+                format_count(read)
+            )
+        }
+    }
 }
 
 /// What a leader sees of a rollout that has not ended.
@@ -753,9 +760,11 @@ fn is_version_suspect(rollout: &Rollout) -> bool {
     rollout.plan.kind().replaces_software() && rollout.halted.as_ref().is_some_and(is_verdict)
 }
 
+/// Says what `verb` would do to the rollout now.
 fn describe_effect(state: &State, verb: RolloutAction, rollout: &Rollout) -> String {
     let run = rollout.current_host();
     let host = run.map(|run| run.host.as_str()).unwrap_or_default();
+    let kind = rollout.plan.kind();
     match verb {
         RolloutAction::Watch => "see its progress".to_owned(),
         RolloutAction::Pause if run.is_some() => {
@@ -769,44 +778,50 @@ fn describe_effect(state: &State, verb: RolloutAction, rollout: &Rollout) -> Str
             "check again, and continue".to_owned()
         }
         RolloutAction::Resume => "continue".to_owned(),
-        RolloutAction::Retry if rollout.plan.kind().is_turn() => format!("probe {host} again"),
-        RolloutAction::Abort if rollout.plan.kind().is_turn() => {
-            "end the turn when the cluster is healthy".to_owned()
-        }
-        RolloutAction::Retry if rollout.host_lacking_objects().is_some() => {
-            format!("retry, and give up what is still missing on {host}")
-        }
-        RolloutAction::Retry if run.is_none() => "prepare the host again".to_owned(),
-        RolloutAction::Retry if rollout.plan.kind().is_restart() => format!("try {host} again"),
-        RolloutAction::RollbackHost if rollout.plan.kind().is_restart() => {
-            format!("start {host} again")
-        }
-        RolloutAction::Skip if rollout.plan.kind().is_restart() => "leave the host out".to_owned(),
-        RolloutAction::Abort if rollout.plan.kind().is_restart() && run.is_some() => {
-            format!("bring {host} up if it is down, then end the rollout")
-        }
-        RolloutAction::Retry if run.is_some_and(operator_actions::is_on_old_version) => {
-            format!("upgrade {host} again from the beginning")
-        }
-        RolloutAction::Retry if run.is_some_and(operator_actions::is_undo_impossible) => {
-            format!("finish the upgrade of {host}")
-        }
-        RolloutAction::Retry => format!("try {host} again from where it failed"),
+        RolloutAction::Retry => describe_retry(rollout, host),
+        RolloutAction::Skip if kind.is_restart() => "leave the host out".to_owned(),
         RolloutAction::Skip if run.is_some() => {
             format!("leave {host} out; it keeps the old version")
         }
         RolloutAction::Skip => "leave the host out; it keeps the old version".to_owned(),
+        RolloutAction::RollbackHost if kind.is_restart() => format!("start {host} again"),
         RolloutAction::RollbackHost => format!("bring {host} back to the old version"),
         RolloutAction::LeaveDown => {
             format!("end the rollout with {host} down, to repair it with another one")
         }
-        RolloutAction::Abort if run.is_none() && state.has_failed_hosts(&rollout.cluster) => {
-            "end the rollout; the failed host is not repaired".to_owned()
+        RolloutAction::Abort if kind.is_turn() => {
+            "end the turn when the cluster is healthy".to_owned()
         }
-        RolloutAction::Abort => run.map_or_else(
-            || "end the rollout; it stops no further host".to_owned(),
-            |run| describe_abort(run, rollout),
-        ),
+        RolloutAction::Abort => match run {
+            Some(_) if kind.is_restart() => {
+                format!("bring {host} up if it is down, then end the rollout")
+            }
+            Some(run) => describe_abort(run, rollout),
+            None if state.has_failed_hosts(&rollout.cluster) => {
+                "end the rollout; the failed host is not repaired".to_owned()
+            }
+            None => "end the rollout; it stops no further host".to_owned(),
+        },
+    }
+}
+
+/// Describes what a retry does to `host`, the current one.
+fn describe_retry(rollout: &Rollout, host: &str) -> String {
+    if rollout.plan.kind().is_turn() {
+        return format!("probe {host} again");
+    }
+    if rollout.host_lacking_objects().is_some() {
+        return format!("retry, and give up what is still missing on {host}");
+    }
+    let Some(run) = rollout.current_host() else { return "prepare the host again".to_owned() };
+    if rollout.plan.kind().is_restart() {
+        format!("try {host} again")
+    } else if operator_actions::is_on_old_version(run) {
+        format!("upgrade {host} again from the beginning")
+    } else if operator_actions::is_undo_impossible(run) {
+        format!("finish the upgrade of {host}")
+    } else {
+        format!("try {host} again from where it failed")
     }
 }
 

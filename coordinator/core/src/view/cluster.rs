@@ -102,17 +102,7 @@ impl ClusterView {
         if let Some(observer) = &mut self.observer {
             observer.heard_ms = now_ms;
         }
-        self.votes = facts
-            .leader_votes
-            .iter()
-            .map(|(voter, leader)| {
-                let since = match self.votes.get(voter) {
-                    Some((previous, since)) if previous == leader => *since,
-                    _ => now_ms,
-                };
-                (voter.clone(), (leader.clone(), since))
-            })
-            .collect();
+        self.record_votes(&facts, now_ms);
         if facts.leader.known().is_none() {
             self.leaderless_ms = Some(now_ms);
         }
@@ -133,6 +123,21 @@ impl ClusterView {
         true
     }
 
+    /// Records whom each controller names as its leader, and since when.
+    fn record_votes(&mut self, facts: &ClusterFacts, now_ms: u64) {
+        self.votes = facts
+            .leader_votes
+            .iter()
+            .map(|(voter, leader)| {
+                let since = match self.votes.get(voter) {
+                    Some((previous, since)) if previous == leader => *since,
+                    _ => now_ms,
+                };
+                (voter.clone(), (leader.clone(), since))
+            })
+            .collect();
+    }
+
     /// Stores a chunk scan. A chunk counts as stuck once it has been under construction, with the
     /// same version, for `stuck_after_ms`.
     fn record_scan(
@@ -143,18 +148,7 @@ impl ClusterView {
         stuck_after_ms: u64,
     ) {
         let scanned_ms = now_ms.saturating_sub(chunks.age_ms);
-        self.constructing = chunks
-            .unsettled
-            .iter()
-            .filter(|chunk| chunk.state == ChunkState::Constructing)
-            .map(|chunk| {
-                let first_seen_ms = match self.constructing.get(&chunk.id) {
-                    Some((version, first_seen_ms)) if *version == chunk.version => *first_seen_ms,
-                    _ => scanned_ms,
-                };
-                (chunk.id.clone(), (chunk.version, first_seen_ms))
-            })
-            .collect();
+        self.track_constructing(&chunks, scanned_ms);
 
         self.stuck = self
             .constructing
@@ -173,6 +167,22 @@ impl ClusterView {
         let seen_from = seen_from.clone();
         let facts = Arc::new(chunks);
         self.chunks = Some(ChunkScan { seen_from, scanned_ms, facts });
+    }
+
+    /// Records since when each chunk has been under construction with its present version.
+    fn track_constructing(&mut self, chunks: &ChunkFacts, scanned_ms: u64) {
+        self.constructing = chunks
+            .unsettled
+            .iter()
+            .filter(|chunk| chunk.state == ChunkState::Constructing)
+            .map(|chunk| {
+                let first_seen_ms = match self.constructing.get(&chunk.id) {
+                    Some((version, first_seen_ms)) if *version == chunk.version => *first_seen_ms,
+                    _ => scanned_ms,
+                };
+                (chunk.id.clone(), (chunk.version, first_seen_ms))
+            })
+            .collect();
     }
 
     /// Returns whether a rollout still needs host agents to list the under-replicated chunks.
@@ -251,18 +261,7 @@ impl View {
     /// host is not locked. One that falls silent is replaced by the next, so that a host with a
     /// wrong password does not blind us.
     pub(super) fn designate_observer(&mut self, state: &State, cluster: &ClusterId, now_ms: u64) {
-        let locks = state.locks.values().filter(|lock| lock.stage != LockStage::Asking);
-        let locked_hosts: BTreeSet<&HostId> = locks.map(|lock| &lock.host).collect();
-        let is_locked =
-            |host: &HostId| locked_hosts.contains(host) && !mutant_active("observer-not-held");
-        let eligible: Vec<HostId> = state
-            .hosts_of(cluster)
-            .filter(|it| {
-                it.stale_ledger.is_none() && self.is_connected(&it.host) && !is_locked(&it.host)
-            })
-            .map(|it| it.host.clone())
-            .collect();
-
+        let eligible = self.eligible_observers(state, cluster);
         let entry = self.clusters.entry(cluster.clone()).or_default();
         let rollout = state.active_rollout(cluster);
         // Keepers are the hosts that store, or are to store, the list of under-replicated chunks.
@@ -290,6 +289,21 @@ impl View {
             .and_then(|previous| candidates.iter().find(|host| *host > previous))
             .or_else(|| candidates.first());
         entry.observer = next.map(|host| Observer { host: host.clone(), heard_ms: now_ms });
+    }
+
+    /// The connected hosts of a cluster that are not locked, and whose ledger is not stale.
+    fn eligible_observers(&self, state: &State, cluster: &ClusterId) -> Vec<HostId> {
+        let locks = state.locks.values().filter(|lock| lock.stage != LockStage::Asking);
+        let locked_hosts: BTreeSet<&HostId> = locks.map(|lock| &lock.host).collect();
+        let is_locked =
+            |host: &HostId| locked_hosts.contains(host) && !mutant_active("observer-not-held");
+        state
+            .hosts_of(cluster)
+            .filter(|it| {
+                it.stale_ledger.is_none() && self.is_connected(&it.host) && !is_locked(&it.host)
+            })
+            .map(|it| it.host.clone())
+            .collect()
     }
 }
 

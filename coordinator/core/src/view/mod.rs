@@ -268,16 +268,7 @@ impl View {
             entry.ran_in.insert(cluster.clone(), facts.boot_id.clone());
         }
 
-        // Track when each node's process last changed, and forget nodes that no longer exist.
-        entry.changed_ms.retain(|(id, alias), _| {
-            *id != cluster || facts.nodes.iter().any(|it| it.spec.alias == *alias)
-        });
-        let previous_nodes = entry.facts.get(&cluster).into_iter().flat_map(|it| &it.value.nodes);
-        for (_, node) in
-            previous_nodes.zip(&facts.nodes).filter(|(old, new)| old.process != new.process)
-        {
-            entry.changed_ms.insert((cluster.clone(), node.spec.alias.clone()), now_ms);
-        }
+        track_process_changes(entry, &facts, now_ms);
         entry.facts.insert(cluster, Arc::new(Timestamped { at_ms: now_ms, value: facts }));
         true
     }
@@ -584,34 +575,44 @@ impl View {
             let id = &rollout.id;
             track_change(&mut self.stages, id, rollout.state, now_ms);
 
-            // `job_wait.value` sums the milliseconds spent waiting for jobs before the next host.
-            let job_wait =
-                self.job_waits.entry(id.clone()).or_insert(Timestamped { at_ms: now_ms, value: 0 });
-            let tick_ms = now_ms.saturating_sub(job_wait.at_ms);
-            job_wait.at_ms = now_ms;
-            let waits_for =
-                |codes: &[Code]| rollout.waiting.iter().any(|reason| codes.contains(&reason.code));
-            if waits_for(&[Code::WindowClosed])
-                || rollout.current_host().is_some_and(HostRun::is_upgraded)
-            {
-                job_wait.value = 0;
-            } else if waits_for(&[Code::JobDue, Code::MemoryLoss]) {
-                job_wait.value = job_wait.value.saturating_add(tick_ms);
-            }
-
-            let phase = rollout.current_host().map(|run| (run.host.clone(), run.phase()));
-            let previous = self.turns.get(id);
-            if previous.is_none_or(|turn| turn.phase != phase) {
-                // The start of the first phase that this leader sees is unknown.
-                let since_ms = previous.map(|_| now_ms);
-                self.turns.insert(id.clone(), ActiveHost { phase, since_ms });
-            }
+            self.track_job_wait(rollout, now_ms);
+            self.track_host_phase(rollout, now_ms);
 
             let staged_count =
                 rollout.hosts.iter().filter(|run| run.staging == StagingProgress::Done).count();
             track_change(&mut self.staged, id, (rollout.state, staged_count), now_ms);
             let canary = (rollout.canary.phase.clone(), rollout.canary.epoch);
             track_change(&mut self.canary_phases, id, canary, now_ms);
+        }
+    }
+
+    /// Sums the milliseconds that a rollout has spent waiting for jobs before its next host.
+    fn track_job_wait(&mut self, rollout: &Rollout, now_ms: u64) {
+        let id = &rollout.id;
+        let job_wait =
+            self.job_waits.entry(id.clone()).or_insert(Timestamped { at_ms: now_ms, value: 0 });
+        let tick_ms = now_ms.saturating_sub(job_wait.at_ms);
+        job_wait.at_ms = now_ms;
+        let waits_for =
+            |codes: &[Code]| rollout.waiting.iter().any(|reason| codes.contains(&reason.code));
+        if waits_for(&[Code::WindowClosed])
+            || rollout.current_host().is_some_and(HostRun::is_upgraded)
+        {
+            job_wait.value = 0;
+        } else if waits_for(&[Code::JobDue, Code::MemoryLoss]) {
+            job_wait.value = job_wait.value.saturating_add(tick_ms);
+        }
+    }
+
+    /// Tracks since when a rollout's current host has been in its phase.
+    fn track_host_phase(&mut self, rollout: &Rollout, now_ms: u64) {
+        let id = &rollout.id;
+        let phase = rollout.current_host().map(|run| (run.host.clone(), run.phase()));
+        let previous = self.turns.get(id);
+        if previous.is_none_or(|turn| turn.phase != phase) {
+            // The start of the first phase that this leader sees is unknown.
+            let since_ms = previous.map(|_| now_ms);
+            self.turns.insert(id.clone(), ActiveHost { phase, since_ms });
         }
     }
 
@@ -637,6 +638,20 @@ impl View {
             }
         }
         self.checks_since = awaited;
+    }
+}
+
+/// Tracks when each node's process last changed, and forgets nodes that no longer exist.
+fn track_process_changes(host: &mut HostView, facts: &HostFacts, now_ms: u64) {
+    let cluster = &facts.cluster;
+    host.changed_ms.retain(|(id, alias), _| {
+        id != cluster || facts.nodes.iter().any(|node| node.spec.alias == *alias)
+    });
+    let Some(previous) = host.facts.get(cluster) else { return };
+    for (old, new) in previous.value.nodes.iter().zip(&facts.nodes) {
+        if old.process != new.process {
+            host.changed_ms.insert((cluster.clone(), new.spec.alias.clone()), now_ms);
+        }
     }
 }
 

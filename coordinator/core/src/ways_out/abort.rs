@@ -92,29 +92,15 @@ impl Ending {
         let restored = undone
             .and_then(|run| Some((run.host.clone(), rollout.plan.host(&run.host)?.from.clone()?)));
 
-        let mut view = view.for_plan(state, cluster);
-        let mut host = locked.and_then(|run| view.hosts.get_mut(&run.host));
-        if let Some(host) = &mut host {
+        let mut view_after = view.for_plan(state, cluster);
+        if let Some(run) = locked
+            && let Some(host) = view_after.hosts.get_mut(&run.host)
+        {
             assume_closed(host);
+            let restored_version = restored.as_ref().map(|(_, version)| version);
+            assume_installed(host, rollout, run, restored_version);
         }
-        if let Some(facts) = host.and_then(|it| it.facts.get_mut(cluster)) {
-            let facts = &mut Arc::make_mut(facts).value;
-            if let Some((_, version)) = &restored {
-                facts.installed = Observed::Known(version.clone());
-                facts.nodes.iter_mut().for_each(|node| node.version = facts.installed.clone());
-            } else if facts.newest_version().is_none()
-                && locked.is_some_and(HostRun::has_started_target)
-            {
-                // No node has reported a version, but the host agent will identify the executable.
-                facts.installed = Observed::Known(rollout.plan.target_of(&facts.host).clone());
-            }
-        }
-
-        // Detach the read probes from the aborted rollout, so that a new plan can use them.
-        let facts = view.clusters.get_mut(cluster).and_then(|it| it.facts.as_mut());
-        if let Some(Observed::Known(reads)) = facts.and_then(|it| it.value.reads.as_mut()) {
-            reads.rollout.take_if(|it| it == id);
-        }
+        detach_read_probes(&mut view_after, rollout);
 
         let has_failed_step =
             |run: &HostRun| matches!(run.sequence(), Some(SequenceState::Failed { .. }));
@@ -128,8 +114,35 @@ impl Ending {
             starts_nodes: left_down.is_none() && locked.is_some_and(has_failed_step),
             restored,
             state: state_after,
-            view,
+            view: view_after,
         }
+    }
+}
+
+/// Detaches the read probes from the aborted rollout, so that a new plan can use them.
+fn detach_read_probes(view: &mut View, rollout: &Rollout) {
+    let Rollout { id, cluster, .. } = rollout;
+    let facts = view.clusters.get_mut(cluster).and_then(|it| it.facts.as_mut());
+    if let Some(Observed::Known(reads)) = facts.and_then(|it| it.value.reads.as_mut()) {
+        reads.rollout.take_if(|it| it == id);
+    }
+}
+
+/// Sets the version that the locked host will report after the abort.
+fn assume_installed(
+    host: &mut HostView,
+    rollout: &Rollout,
+    run: &HostRun,
+    restored: Option<&DdbVersion>,
+) {
+    let Some(facts) = host.facts.get_mut(&rollout.cluster) else { return };
+    let facts = &mut Arc::make_mut(facts).value;
+    if let Some(version) = restored {
+        facts.installed = Observed::Known(version.clone());
+        facts.nodes.iter_mut().for_each(|node| node.version = facts.installed.clone());
+    } else if facts.newest_version().is_none() && run.has_started_target() {
+        // No node has reported a version, but the host agent will identify the executable.
+        facts.installed = Observed::Known(rollout.plan.target_of(&facts.host).clone());
     }
 }
 

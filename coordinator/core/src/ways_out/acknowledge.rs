@@ -60,12 +60,7 @@ impl Situation<'_> {
         }
 
         // To clear a version, its failures on all hosts must be acknowledged.
-        let host_failures =
-            Vec::from_iter(hosts.iter().flat_map(|host| self.versions_failed_on(host)));
-        let entries = self.state.version_entries(self.cluster).iter();
-        let related =
-            entries.filter(|entry| host_failures.iter().any(|it| it.is_of(&entry.version)));
-        let version_hosts = BTreeSet::from_iter(related.map(|it| &it.host));
+        let version_hosts = self.hosts_sharing_failed_versions(&hosts);
         let failures =
             Vec::from_iter(version_hosts.iter().flat_map(|host| self.versions_failed_on(host)));
         let clears_version =
@@ -91,6 +86,16 @@ impl Situation<'_> {
         if clears_version {
             hosts.extend(version_hosts);
         }
+        Some(self.acknowledge_hosts(title, hosts, clears_version))
+    }
+
+    /// Builds the way out with one acknowledgement for each of `hosts`.
+    fn acknowledge_hosts(
+        &self,
+        title: String,
+        hosts: BTreeSet<&HostId>,
+        clears_version: bool,
+    ) -> WayOut {
         // Failed hosts go last, because acknowledging the last of them ends a repair.
         let mut hosts = Vec::from_iter(hosts);
         hosts.sort_by_key(|host| self.failed_hosts.contains(host));
@@ -103,22 +108,37 @@ impl Situation<'_> {
             acknowledgement_blocker(self.state, self.judge.view, self.cluster, host)
         };
         let way = self.judge.after_abort(WayKind::Acknowledge, title, steps);
-        Some(WayOut { lacks: hosts.iter().filter_map(blocker).collect(), notes, ..way })
+        WayOut { lacks: hosts.iter().filter_map(blocker).collect(), notes, ..way }
+    }
+
+    /// All hosts that have failed with a version with which one of `hosts` has failed.
+    fn hosts_sharing_failed_versions(&self, hosts: &BTreeSet<&HostId>) -> BTreeSet<&HostId> {
+        let host_failures =
+            Vec::from_iter(hosts.iter().flat_map(|host| self.versions_failed_on(host)));
+        let entries = self.state.version_entries(self.cluster).iter();
+        let related =
+            entries.filter(|entry| host_failures.iter().any(|it| it.is_of(&entry.version)));
+        related.map(|entry| &entry.host).collect()
     }
 
     /// Lists the acknowledge commands that no way out contains. There are none during a rollout,
     /// because they would be refused.
     pub(super) fn clearing_notes(&self, ways_out: &WaysOut) -> Vec<String> {
-        let command = |host: &HostId, clears_version| {
+        if self.active.is_some() {
+            return Vec::new();
+        }
+        let unlisted_command = |host: &HostId, clears_version| {
             let command = self.acknowledge_step(host, clears_version).command();
-            (self.active.is_none() && !ways_out.has_command(&command)).then_some(command)
+            (!ways_out.has_command(&command)).then_some(command)
         };
 
-        let hosts = self.failed_hosts.iter().filter_map(|host| command(host, false));
-        let host_notes = hosts.map(|command| format!("To let another host go first: `{command}`"));
+        let commands = self.failed_hosts.iter().filter_map(|host| unlisted_command(host, false));
+        let host_notes =
+            commands.map(|command| format!("To let another host go first: `{command}`"));
+
         let version_hosts = BTreeSet::from_iter(self.version_failures().map(|it| &it.host));
         let version_notes = version_hosts.into_iter().filter_map(|host| {
-            let command = command(host, true)?;
+            let command = unlisted_command(host, true)?;
             let versions = join_versions(&self.versions_failed_on(host));
             Some(format!(
                 "Only after a false alarm, to clear {versions} for all clusters: `{command}`"

@@ -31,7 +31,11 @@ use crate::{
         workload::memory,
     },
     state::{Failure, HostRun, Rollout, describe_entries, verdicts::verdict},
-    ways_out::{abort::abort_blocker, situation::Situation, stalled::RECOVERY},
+    ways_out::{
+        abort::{Ending, abort_blocker},
+        situation::Situation,
+        stalled::RECOVERY,
+    },
 };
 
 /// Never an empty list.
@@ -186,6 +190,7 @@ impl Situation<'_> {
         self.is_halted_by(&TIMEOUTS).then(|| RETRY_KEEPS_LIMITS.to_owned())
     }
 
+    /// Offers a retry, a new rollout for the rest, and a restart, the most promising one first.
     fn ways_to_continue(&self) -> Ways {
         let retry = self.retry();
         let restart = self.restart();
@@ -194,13 +199,8 @@ impl Situation<'_> {
             !self.is_rollback_requested() && (retry.is_none() || self.needs_new_plan());
         let finish = if offers_finish { self.finish() } else { None };
 
-        let is_down = |failure: &Failure| {
-            self.restored_version(failure).is_none()
-                && (!self.is_running(&failure.host)
-                    || self.state.is_left_down(self.cluster, &failure.host))
-        };
         let needs_restart = fails_probes
-            || self.host_failures().any(is_down)
+            || self.host_failures().any(|failure| self.stays_down(failure))
             || (retry.is_none() && self.is_rolling_back());
         // If the host failed in an earlier rollout, a retry of the active one repairs it anyway.
         let is_own_failure =
@@ -220,6 +220,14 @@ impl Situation<'_> {
         }
     }
 
+    /// Whether a failure's host is down or left down, and no undo restores its old version.
+    fn stays_down(&self, failure: &Failure) -> bool {
+        self.restored_version(failure).is_none()
+            && (!self.is_running(&failure.host)
+                || self.state.is_left_down(self.cluster, &failure.host))
+    }
+
+    /// Offers to retry or resume the halted rollout.
     fn retry(&self) -> Option<WayOut> {
         // If the canary's table has vanished, the rollout would halt again at once. A retry is then
         // offered only for a host's failed step.
@@ -233,8 +241,16 @@ impl Situation<'_> {
             return None;
         }
 
+        let title = self.retry_title(rollout);
+        let step = WayStep::Continue { rollout: rollout.id.clone(), is_retry };
+        let notes = vec![RETRY_KEEPS_LIMITS.to_owned()];
+        Some(WayOut { notes, ..WayOut::new(WayKind::Retry, title, vec![step]) })
+    }
+
+    /// Says what must hold before a retry, or what it gives up.
+    fn retry_title(&self, rollout: &Rollout) -> String {
         let causes = rollout.standing_causes();
-        let title = if let Some(host) = rollout.host_lacking_objects() {
+        if let Some(host) = rollout.host_lacking_objects() {
             self.describe_lossy_retry(rollout, host)
         } else if self.is_version_suspect() {
             "retry, only if the version is not at fault".to_owned()
@@ -248,11 +264,7 @@ impl Situation<'_> {
             "retry, once you have fixed the cause".to_owned()
         } else {
             "retry, once you have fixed the cause, such as a wrong setting".to_owned()
-        };
-
-        let step = WayStep::Continue { rollout: rollout.id.clone(), is_retry };
-        let notes = vec![RETRY_KEEPS_LIMITS.to_owned()];
-        Some(WayOut { notes, ..WayOut::new(WayKind::Retry, title, vec![step]) })
+        }
     }
 
     fn describe_lossy_retry(&self, rollout: &Rollout, host: &HostId) -> String {
@@ -354,20 +366,15 @@ impl Situation<'_> {
     /// Offers a new rollout for the rest of the request, with overrides for the failing checks.
     fn finish(&self) -> Option<WayOut> {
         let failing = self.failing_checks();
-        let mut hosts = unrestarted_hosts(self.state, self.cluster);
+        let unrestarted = unrestarted_hosts(self.state, self.cluster);
         if self.is_only_restart() && !self.failed_hosts.is_empty() && failing.is_empty() {
             return None;
         }
 
-        let (mut title, mut request) = if hosts.is_empty() {
+        let (mut title, request) = if unrestarted.is_empty() {
             self.remaining_upgrade()?
         } else {
-            // The failed hosts go first.
-            hosts.retain(|host| !self.failed_hosts.contains(host));
-            hosts.splice(..0, self.failed_hosts.clone());
-            let title = format!("restart the remaining hosts, `{}`", join_names(&hosts));
-            let repeated = self.repeat(restart_to_finish(self.state, self.cluster)?);
-            (title, PlanRequest { restart: Some(hosts), ..repeated })
+            self.remaining_restart(unrestarted)?
         };
 
         if !failing.is_empty() {
@@ -376,18 +383,29 @@ impl Situation<'_> {
             title = format!("{title}, only if the version is not at fault");
         }
 
+        if request.allow_kill {
+            title = format!("{title}, again with `--allow-kill`");
+        }
+        Some(self.finish_with_overrides(title, request, &failing))
+    }
+
+    /// Builds the way that starts `request` with an override for each of the `failing` checks.
+    /// Its risks include the consents that the request repeats.
+    fn finish_with_overrides(
+        &self,
+        title: String,
+        mut request: PlanRequest,
+        failing: &[(Gate, Reason)],
+    ) -> WayOut {
         let mut risks = repeated_consents(&request);
         let version_risk =
             risks.iter_mut().find(|it| it.consent == Consent::Override(FAILED_VERSION.to_owned()));
         if let Some(risk) = version_risk.filter(|_| self.version_failures().next().is_some()) {
             risk.text = describe_entries(self.version_failures(), Failure::describe);
         }
-        if request.allow_kill {
-            title = format!("{title}, again with `--allow-kill`");
-        }
 
         let latest_causes = self.judge.last.map(Rollout::standing_causes).unwrap_or_default();
-        for (check, why) in &failing {
+        for (check, why) in failing {
             let consent = Consent::Override(check.name().to_owned());
             // An override repeated from an earlier rollout stays limited to the nodes that it
             // covered there, unless the check has failed again in the last rollout.
@@ -400,7 +418,16 @@ impl Situation<'_> {
 
         let mut way = self.judge.start(WayKind::Finish, title, request);
         way.risks.extend(risks);
-        Some(way)
+        way
+    }
+
+    /// Returns the title and the request that restart the failed hosts, and then `hosts`.
+    fn remaining_restart(&self, mut hosts: Vec<HostId>) -> Option<(String, PlanRequest)> {
+        hosts.retain(|host| !self.failed_hosts.contains(host));
+        hosts.splice(..0, self.failed_hosts.clone());
+        let title = format!("restart the remaining hosts, `{}`", join_names(&hosts));
+        let repeated = self.repeat(restart_to_finish(self.state, self.cluster)?);
+        Some((title, PlanRequest { restart: Some(hosts), ..repeated }))
     }
 
     /// Returns the title and the request that finish the upgrade. If every host has the target
@@ -410,17 +437,7 @@ impl Situation<'_> {
         let plain_request =
             PlanRequest { target: target.to_string(), repair: Vec::new(), ..self.base_request() };
         if self.hosts_without(&target).is_empty() {
-            let can_prove = !provable_entries(self.state, self.cluster, &target).is_empty();
-            let owes_soak = self.hosts().any(|it| owes_soak(self.state, self.cluster, it));
-            let needs_recheck = can_prove || owes_soak || !self.failed_hosts.is_empty();
-            let is_due = needs_recheck
-                && self.hosts().all(|host| self.needs_no_stop(host, &target))
-                && (self.failing_checks().is_empty()
-                    || self.active.is_some()
-                    || self.is_finish_chosen());
-            let request =
-                if can_prove { plain_request.with_override(FAILED_VERSION) } else { plain_request };
-            return is_due.then(|| (format!("check {target} again, without a stop"), request));
+            return self.recheck_without_stop(&target, plain_request);
         }
 
         let same_upgrade = self
@@ -430,6 +447,26 @@ impl Situation<'_> {
             format!("upgrade the remaining hosts to {target}"),
             same_upgrade.map_or(plain_request, |it| self.repeat(it)),
         ))
+    }
+
+    /// Returns the title and the request that check `target` again, if that is needed and possible.
+    fn recheck_without_stop(
+        &self,
+        target: &DdbVersion,
+        plain_request: PlanRequest,
+    ) -> Option<(String, PlanRequest)> {
+        let can_prove = !provable_entries(self.state, self.cluster, target).is_empty();
+        let owes_soak = self.hosts().any(|it| owes_soak(self.state, self.cluster, it));
+        let needs_recheck = can_prove || owes_soak || !self.failed_hosts.is_empty();
+        if !needs_recheck || !self.hosts().all(|host| self.needs_no_stop(host, target)) {
+            return None;
+        }
+
+        let is_offered =
+            self.failing_checks().is_empty() || self.active.is_some() || self.is_finish_chosen();
+        let request =
+            if can_prove { plain_request.with_override(FAILED_VERSION) } else { plain_request };
+        is_offered.then(|| (format!("check {target} again, without a stop"), request))
     }
 
     /// A rollout's request. A failed version needs a new consent.
@@ -449,8 +486,8 @@ impl Situation<'_> {
     fn undo(&self) -> Option<WayOut> {
         let undone =
             self.host_failures().find_map(|it| Some((&it.host, self.restored_version(it)?)));
-        let restored = self.judge.ending.and_then(|it| it.restored.as_ref());
-        let title = |host: &HostId, version: &DdbVersion| {
+        let restored_by_abort = self.judge.ending.and_then(|it| it.restored.as_ref());
+        let bring_back_title = |host: &HostId, version: &DdbVersion| {
             self.with_precondition(format!("bring {version} back on {host}, without risk"))
         };
 
@@ -460,35 +497,49 @@ impl Situation<'_> {
                 repair: vec![host.clone()],
                 ..self.base_request()
             };
-            if restored.is_some() {
-                return Some(self.judge.start(WayKind::Undo, title(host, version), soak));
+            if restored_by_abort.is_some() {
+                return Some(self.judge.start(
+                    WayKind::Undo,
+                    bring_back_title(host, version),
+                    soak,
+                ));
             }
 
-            let title = format!("keep {version} on {host}, and check it without a stop");
-            if self.needs_no_stop(host, version) {
-                return Some(self.judge.start(WayKind::Undo, title, soak));
-            }
-
-            // Now the request would stop the host and install the version again, so block the way.
-            let mut lacks = self.down_nodes(host);
-            let evidence = format!("not every node is seen to run the installed {version}");
-            let remedy = "`grayfin hosts` shows its nodes";
-            lacks.push(Reason::new(Code::FactUnknown, host.as_str(), evidence, remedy));
-            let steps = vec![WayStep::Start(Box::new(soak))];
-            return Some(WayOut { lacks, ..self.judge.after_abort(WayKind::Undo, title, steps) });
+            return Some(self.keep_restored_version(host, version, soak));
         }
 
         let rollout = self
             .active
             .filter(|it| self.failed_hosts.is_empty() && it.plan.kind().replaces_software())?;
-        let title = match restored {
-            Some((host, version)) => title(host, version),
+        let title = match restored_by_abort {
+            Some((host, version)) => bring_back_title(host, version),
             None if self.hosts().any(|host| self.has_version(host, &rollout.plan.target)) => {
                 return None;
             }
             None => "end the rollout, which has changed no host's version".to_owned(),
         };
         Some(self.judge.after_abort(WayKind::Undo, title, Vec::new()))
+    }
+
+    /// Offers the `soak` of a host on which an undo has restored `version` already.
+    fn keep_restored_version(
+        &self,
+        host: &HostId,
+        version: &DdbVersion,
+        soak: PlanRequest,
+    ) -> WayOut {
+        let title = format!("keep {version} on {host}, and check it without a stop");
+        if self.needs_no_stop(host, version) {
+            return self.judge.start(WayKind::Undo, title, soak);
+        }
+
+        // Now the request would stop the host and install the version again, so block the way.
+        let mut lacks = self.down_nodes(host);
+        let evidence = format!("not every node is seen to run the installed {version}");
+        let remedy = "`grayfin hosts` shows its nodes";
+        lacks.push(Reason::new(Code::FactUnknown, host.as_str(), evidence, remedy));
+        let steps = vec![WayStep::Start(Box::new(soak))];
+        WayOut { lacks, ..self.judge.after_abort(WayKind::Undo, title, steps) }
     }
 
     /// Whether an upgrade to this version would only soak the host.
@@ -575,23 +626,33 @@ impl Situation<'_> {
         let rolled_back_from = rolled_back_from
             .filter(|from| installed.iter().any(|it| it.numbers() < from.numbers()));
 
-        let upgrade = |kind, title, version: &DdbVersion| {
-            let request = PlanRequest { target: version.to_string(), ..self.base_request() };
-            self.judge.start(kind, self.with_precondition(title), request)
-        };
-        let forward =
-            rolled_back_from.filter(|it| state.newest_blocking_failure(cluster, it).is_none()).map(
-                |from| upgrade(WayKind::Forward, format!("upgrade {names} to {from} again"), from),
-            );
+        let forward = rolled_back_from
+            .filter(|it| state.newest_blocking_failure(cluster, it).is_none())
+            .map(|from| {
+                self.upgrade_way(WayKind::Forward, format!("upgrade {names} to {from} again"), from)
+            });
 
         let requested = self.upgrade_target().filter(|_| self.failed_hosts.is_empty());
         let failed = self.host_failures().map(|it| &it.version);
         let newest = installed.iter().chain(rolled_back_from).chain(failed).chain(&requested).max();
         let newest = newest.ok_or(UNKNOWN_VERSION)?;
-        let fix = if let Some(version) =
-            self.judge.request.fix.clone().or_else(|| self.newer_patch(newest))
-        {
-            upgrade(
+        let fix = self.upgrade_to_fix(&names, newest);
+
+        let mut ways = Vec::from_iter(forward.into_iter().chain([fix]));
+        let rolled_back = self.hosts_without(newest);
+        if self.is_rollback_requested() && self.failed_hosts.is_empty() && !rolled_back.is_empty() {
+            let title = format!("upgrade {} to {newest} again", join_names(rolled_back));
+            // This way goes first, or second if the version may be at fault.
+            let position = usize::from(self.is_version_suspect());
+            ways.insert(position, self.upgrade_way(WayKind::Forward, title, newest));
+        }
+        Ok(ways)
+    }
+
+    /// Offers the requested fix, or else a patch after `newest`, or else a fix that is yet unknown.
+    fn upgrade_to_fix(&self, names: &str, newest: &DdbVersion) -> WayOut {
+        if let Some(version) = self.judge.request.fix.clone().or_else(|| self.newer_patch(newest)) {
+            self.upgrade_way(
                 WayKind::Fix,
                 format!("upgrade {names} to {version}, if that has the fix"),
                 &version,
@@ -600,17 +661,13 @@ impl Situation<'_> {
             let title =
                 self.with_precondition(format!("upgrade {names} to a version with the fix"));
             self.judge.start_unknown_fix(title, self.base_request(), newest)
-        };
-
-        let mut ways = Vec::from_iter(forward.into_iter().chain([fix]));
-        let rolled_back = self.hosts_without(newest);
-        if self.is_rollback_requested() && self.failed_hosts.is_empty() && !rolled_back.is_empty() {
-            let title = format!("upgrade {} to {newest} again", join_names(rolled_back));
-            // This way goes first, or second if the version may be at fault.
-            let position = usize::from(self.is_version_suspect());
-            ways.insert(position, upgrade(WayKind::Forward, title, newest));
         }
-        Ok(ways)
+    }
+
+    /// Builds a way out that starts an upgrade to `version`.
+    fn upgrade_way(&self, kind: WayKind, title: String, version: &DdbVersion) -> WayOut {
+        let request = PlanRequest { target: version.to_string(), ..self.base_request() };
+        self.judge.start(kind, self.with_precondition(title), request)
     }
 
     /// The newest patch that has a package. Another release is the operator's choice.
@@ -630,23 +687,7 @@ impl Situation<'_> {
     /// Offers to abort the rollout and do nothing more. The title says what that leaves behind.
     fn stop(&self) -> Result<WayOut, String> {
         let ending = self.judge.ending.ok_or("no rollout runs, so nothing changes")?;
-        let starting_host = self.failed_step().filter(|_| ending.starts_nodes).map(|run| &run.host);
-        let down_nodes = self
-            .hosts()
-            .filter(|host| Some(*host) != starting_host)
-            .flat_map(|host| self.down_nodes(host));
-        let down_names = join_names(down_nodes.map(|why| why.subject));
-
-        let effect = if self.failed_hosts.is_empty() {
-            "end the rollout, and with it the watch and its alarms"
-        } else {
-            "end the rollout; alarms continue until the failed host is repaired"
-        };
-        let mut parts = vec![effect.to_owned()];
-        parts.extend(
-            ending.restored.iter().map(|(host, version)| format!("{host} comes up with {version}")),
-        );
-        parts.extend((!down_names.is_empty()).then(|| format!("`{down_names}` will stay down")));
+        let mut parts = self.effects_of_stop(ending);
 
         // Only the locked host's agent can close the lock, so it must be connected.
         let locked = self.active.and_then(Rollout::current_host).map(|run| &run.host);
@@ -681,5 +722,27 @@ impl Situation<'_> {
             lacks: silent.map(gates::cluster::restart::unknown_host).into_iter().collect(),
             ..way
         })
+    }
+
+    /// Says what becomes of the alarms, which host comes up, and which nodes stay down.
+    fn effects_of_stop(&self, ending: &Ending) -> Vec<String> {
+        let starting_host = self.failed_step().filter(|_| ending.starts_nodes).map(|run| &run.host);
+        let down_nodes = self
+            .hosts()
+            .filter(|host| Some(*host) != starting_host)
+            .flat_map(|host| self.down_nodes(host));
+        let down_names = join_names(down_nodes.map(|why| why.subject));
+
+        let effect = if self.failed_hosts.is_empty() {
+            "end the rollout, and with it the watch and its alarms"
+        } else {
+            "end the rollout; alarms continue until the failed host is repaired"
+        };
+        let mut parts = vec![effect.to_owned()];
+        parts.extend(
+            ending.restored.iter().map(|(host, version)| format!("{host} comes up with {version}")),
+        );
+        parts.extend((!down_names.is_empty()).then(|| format!("`{down_names}` will stay down")));
+        parts
     }
 }

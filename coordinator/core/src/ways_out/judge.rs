@@ -73,10 +73,35 @@ impl Judge<'_> {
         &self,
         kind: WayKind,
         title: String,
-        mut request: PlanRequest,
+        request: PlanRequest,
         target: Target<'_>,
     ) -> WayOut {
-        let mut risks = Vec::new();
+        let request = self.with_operator_options(request);
+        let (request, mut findings, mut risks) = self.plan_with_consents(request, target);
+
+        let mut steps = Vec::new();
+        for (rollout, text) in lost_rows(self.state, &request.cluster) {
+            risks.insert(0, Risk { consent: Consent::LostRows, text });
+            steps.push(WayStep::AcknowledgeLoss { rollout: rollout.id.clone() });
+        }
+
+        let edits_note =
+            findings.iter().find(|it| it.gate == Gate::EditedFiles).and_then(|it| it.note.clone());
+        findings.retain(|it| !gates::is_passing(it) && it.gate != Gate::LostRows);
+
+        let obstacles = self.hangs_and_stalls(&request);
+        steps.push(WayStep::Start(Box::new(self.limit_consent(request))));
+        let mut way = self.after_abort(kind, title, steps);
+        way.risks.extend(risks);
+        way.lacks = obstacles;
+        way.edits_note = edits_note;
+
+        self.record_findings(&findings, target, &mut way);
+        way
+    }
+
+    /// Adds the operator's overrides and choice for edited files to `request`.
+    fn with_operator_options(&self, mut request: PlanRequest) -> PlanRequest {
         request.edited_files = self
             .request
             .edited_files
@@ -85,7 +110,16 @@ impl Judge<'_> {
         for check in &self.request.overrides {
             request = request.with_override(check);
         }
+        request
+    }
 
+    /// Returns `request` with the consents that it needs, its findings, and the consents' risks.
+    fn plan_with_consents(
+        &self,
+        mut request: PlanRequest,
+        target: Target<'_>,
+    ) -> (PlanRequest, Vec<Finding>, Vec<Risk>) {
+        let mut risks = Vec::new();
         // One consent can uncover the need for another, so plan again until none is missing.
         let mut findings = self.plan(&request, target);
         for _ in 0..ROUNDS_MAX {
@@ -109,18 +143,12 @@ impl Judge<'_> {
             let texts = [RISK.to_owned()].into_iter().chain(note);
             risks.splice(..0, texts.map(|text| Risk { consent: Consent::RollbackRisk, text }));
         }
+        (request, findings, risks)
+    }
 
-        let mut steps = Vec::new();
-        for (rollout, text) in lost_rows(self.state, &request.cluster) {
-            risks.insert(0, Risk { consent: Consent::LostRows, text });
-            steps.push(WayStep::AcknowledgeLoss { rollout: rollout.id.clone() });
-        }
-
-        let edits_note =
-            findings.iter().find(|it| it.gate == Gate::EditedFiles).and_then(|it| it.note.clone());
-        findings.retain(|it| !gates::is_passing(it) && it.gate != Gate::LostRows);
-
-        let mut obstacles = self.hung_nodes(&request);
+    /// The hung nodes that hold `request` back, and the stalled checks that it does not override.
+    fn hangs_and_stalls(&self, request: &PlanRequest) -> Vec<Reason> {
+        let mut obstacles = self.hung_nodes(request);
         let is_overridden = |check: &Gate| {
             let mut overrides = request.overrides.iter().map(|(name, _)| split_override(name));
             overrides.any(|(overridden, _)| overridden == *check)
@@ -131,16 +159,14 @@ impl Judge<'_> {
                 .filter(|(check, _)| !is_overridden(check))
                 .map(|(_, why)| why.clone()),
         );
+        obstacles
+    }
 
-        steps.push(WayStep::Start(Box::new(self.limit_consent(request))));
-        let mut way = self.after_abort(kind, title, steps);
-        way.risks.extend(risks);
-        way.lacks = obstacles;
-        way.edits_note = edits_note;
-
+    /// Adds the findings that do not pass to `way`, and a first step if it needs a package.
+    fn record_findings(&self, findings: &[Finding], target: Target<'_>, way: &mut WayOut) {
         let mut needs_package = matches!(target, Target::FixOf(_));
-        for finding in &findings {
-            needs_package |= self.record_finding(finding, &mut way);
+        for finding in findings {
+            needs_package |= self.record_finding(finding, way);
         }
         if !way.lacks.is_empty() {
             // Name the hung nodes of other hosts too: once one exits, its host may go first.
@@ -151,7 +177,6 @@ impl Judge<'_> {
             way.steps.insert(0, WayStep::AddPackage);
             way.commands.insert(0, WayStep::AddPackage.command());
         }
-        way
     }
 
     /// A command may be typed much later. Its consent to a failed version covers only the failures
@@ -275,10 +300,6 @@ impl Judge<'_> {
             return Vec::new();
         };
 
-        let risk = |consent, why: &Reason| Risk {
-            consent,
-            text: format!("{}: {}", why.subject, why.evidence),
-        };
         let reasons = finding.decision.reasons().iter();
         let override_of = |check: &str| Consent::Override(check.to_owned());
         let is_blocked = matches!(finding.decision, Decision::Block { .. });
@@ -295,26 +316,19 @@ impl Judge<'_> {
             vec![Risk { consent: override_of(REPAIR_WINDOW), text }]
         } else if gate == Gate::MemoryLoss && is_blocked {
             let lost = reasons.filter(|why| why.code == Code::MemoryLoss);
-            lost.map(|why| risk(Consent::Loss(why.subject.clone()), why)).collect()
+            lost.map(|why| risk_of(Consent::Loss(why.subject.clone()), why)).collect()
         } else if gate == Gate::SameSoftware && request.kind().replaces_software() {
-            let replaced = reasons.filter(|why| why.code == Code::ExecutableReplaced);
-            let consent =
-                |why: &Reason| Some(Consent::Loss(undo_loss_name(&why.subject.parse().ok()?)));
-            replaced.filter_map(|why| Some(risk(consent(why)?, why))).collect()
-        } else if first.code == Code::RollbackUnconfirmed {
-            vec![risk(Consent::Vendor, first)]
-        } else if first.code == Code::CompatRisk {
-            vec![risk(Consent::CompatRisk, first)]
-        } else if first.code == Code::ProofNew {
-            vec![risk(Consent::Proof, first)]
+            reasons.filter_map(lost_undo_risk).collect()
+        } else if let Some(consent) = consent_for(first.code) {
+            vec![risk_of(consent, first)]
         } else if gate == Gate::ReplicaElsewhere && self.is_last_copy_stopped(request) && is_blocked
         {
-            vec![risk(override_of(Gate::NodesUp.name()), first)]
+            vec![risk_of(override_of(Gate::NodesUp.name()), first)]
         } else if is_blocked
             && gate.is_overridable()
             && (was_overridden || gate == Gate::FailedVersion)
         {
-            reasons.map(|why| risk(override_of(gate.name()), why)).collect()
+            reasons.map(|why| risk_of(override_of(gate.name()), why)).collect()
         } else {
             Vec::new()
         };
@@ -342,6 +356,33 @@ impl Judge<'_> {
             })
         };
         !request.kind().is_rollback() && self.failed_hosts().any(has_stopped)
+    }
+}
+
+/// The risk that the operator takes with `consent`, in the words of `why`.
+fn risk_of(consent: Consent, why: &Reason) -> Risk {
+    Risk { consent, text: format!("{}: {}", why.subject, why.evidence) }
+}
+
+/// The risk of an upgrade without an undo, if `why` says that a host's executable was replaced.
+fn lost_undo_risk(why: &Reason) -> Option<Risk> {
+    if why.code != Code::ExecutableReplaced {
+        return None;
+    }
+    let loss = undo_loss_name(&why.subject.parse().ok()?);
+    Some(risk_of(Consent::Loss(loss), why))
+}
+
+/// The consent that answers `code`, whichever check has found it.
+fn consent_for(code: Code) -> Option<Consent> {
+    if code == Code::RollbackUnconfirmed {
+        Some(Consent::Vendor)
+    } else if code == Code::CompatRisk {
+        Some(Consent::CompatRisk)
+    } else if code == Code::ProofNew {
+        Some(Consent::Proof)
+    } else {
+        None
     }
 }
 

@@ -117,6 +117,11 @@ fn answer_goals(situation: &Situation<'_>, ways_out: &mut WaysOut) {
     ways_out.ways.sort_by_key(|way| order.iter().position(|goal| way.goal == Some(*goal)));
 
     let [best, ..] = order;
+    ways_out.recommended = is_recommendable(situation, ways_out, best).then_some(best);
+}
+
+/// Whether the first of the sorted ways reaches the `best` goal, and can be advised.
+fn is_recommendable(situation: &Situation<'_>, ways_out: &WaysOut, best: Goal) -> bool {
     // A rollback gets no recommendation: continuing risks more hosts, and the operator has not
     // asked for an upgrade.
     let is_rolling_back = best == Goal::Continue && situation.is_rolling_back();
@@ -127,8 +132,7 @@ fn answer_goals(situation: &Situation<'_>, ways_out: &mut WaysOut) {
     // A wait that is merely overdue may still end, and a stalled one has no safe way.
     let is_waiting = !situation.judge.stalled.is_empty()
         || (situation.failed_hosts.is_empty() && situation.active.is_some_and(Rollout::is_overdue));
-    ways_out.recommended =
-        (is_safe && !is_rolling_back && !gives_up_objects && !is_waiting).then_some(best);
+    is_safe && !is_rolling_back && !gives_up_objects && !is_waiting
 }
 
 /// Also for the ways that plan nothing.

@@ -12,7 +12,6 @@ use crate::{
         remaining::{is_restart_unfinished, unrestarted_hosts},
     },
     health,
-    state::Rollout,
     ways_out::{rollouts_of, situation::Situation},
 };
 
@@ -85,22 +84,29 @@ impl Situation<'_> {
             );
         };
 
+        match self.describe_undone(&version) {
+            Some(sentence) => (Outcome::Undone, sentence),
+            None => (Outcome::Done, self.describe_done(&version)),
+        }
+    }
+
+    /// Says how every host has come to keep `version`, if the request was given up or rolled back.
+    fn describe_undone(&self, version: &DdbVersion) -> Option<String> {
         let is_fulfilled = self.remaining_hosts().is_empty();
-        let sentence = match self.requested.map(|it| (it, it.plan.kind())) {
-            Some((Rollout { id, .. }, _))
-                if !is_fulfilled && !self.requested.is_some_and(Rollout::has_begun) =>
-            {
-                format!("Rollout {id} has ended before its first host. Every host runs {version}.")
-            }
-            Some((_, RolloutKind::Rollback)) if !is_fulfilled => {
-                format!("The rollback was given up: every host runs {version}.")
-            }
-            Some((_, kind)) if !is_fulfilled || kind.is_rollback() => {
-                format!("The upgrade was undone: every host runs {version}.")
-            }
-            Some(_) | None => return (Outcome::Done, self.describe_done(&version)),
-        };
-        (Outcome::Undone, sentence)
+        let requested = self.requested?;
+        let kind = requested.plan.kind();
+        if !is_fulfilled && !requested.has_begun() {
+            let id = &requested.id;
+            Some(format!(
+                "Rollout {id} has ended before its first host. Every host runs {version}."
+            ))
+        } else if !is_fulfilled && kind == RolloutKind::Rollback {
+            Some(format!("The rollback was given up: every host runs {version}."))
+        } else if !is_fulfilled || kind.is_rollback() {
+            Some(format!("The upgrade was undone: every host runs {version}."))
+        } else {
+            None
+        }
     }
 
     fn describe_done(&self, version: &DdbVersion) -> String {

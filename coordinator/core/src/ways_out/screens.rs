@@ -104,17 +104,10 @@ fn align_advice(rollout: &Rollout, ways_out: &WaysOut, situation: &mut StatusVie
     }
 
     if rollout.state.is_final() && ways_out.rollout.is_none() {
-        let starts = ways_out.ways.iter().filter(|way| way.kind != WayKind::Retry);
-        let action = |command: &String, effect: &String| OperatorAction {
-            command: command.clone(),
-            effect: effect.clone(),
-        };
         if !rollout.has_open_loss() {
             situation.actions.clear();
         }
-        situation
-            .actions
-            .extend(starts.filter_map(|way| Some(action(way.commands.last()?, &way.title))));
+        situation.actions.extend(start_actions(ways_out));
     } else if rollout.state.is_final() {
         situation.actions.clear();
     } else if let Some(abort) = &ways_out.abort {
@@ -130,6 +123,14 @@ fn align_advice(rollout: &Rollout, ways_out: &WaysOut, situation: &mut StatusVie
             action.command.clone_from(abort);
         }
     }
+}
+
+/// The last command of each way out but a retry, with the way's title as its effect.
+fn start_actions(ways_out: &WaysOut) -> impl Iterator<Item = OperatorAction> {
+    let starts = ways_out.ways.iter().filter(|way| way.kind != WayKind::Retry);
+    starts.filter_map(|way| {
+        Some(OperatorAction { command: way.commands.last()?.clone(), effect: way.title.clone() })
+    })
 }
 
 /// Those of the first clusters that have any. Failed hosts and halts come first.

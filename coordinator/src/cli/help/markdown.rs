@@ -123,11 +123,7 @@ fn strip_markup(text: &str) -> String {
     let mut rest = text.trim();
     while let Some((before, link)) = rest.split_once('[') {
         out.push_str(before);
-        let parts = link.split_once("](").and_then(|(name, target)| {
-            let (target, after) = target.split_once(')')?;
-            Some((name, target, after))
-        });
-        let Some((name, target, after)) = parts else {
+        let Some((name, target, after)) = split_link(link) else {
             out.push('[');
             rest = link;
             continue;
@@ -138,12 +134,24 @@ fn strip_markup(text: &str) -> String {
     }
     out.push_str(rest);
 
-    // Remove asterisks, except in code. The parts with an odd index are between backticks.
-    let parts = out.split('`').enumerate();
+    strip_emphasis(&out)
+}
+
+/// Removes asterisks, except in code.
+fn strip_emphasis(text: &str) -> String {
+    // The parts with an odd index are between backticks.
+    let parts = text.split('`').enumerate();
     let parts: Vec<String> = parts
         .map(|(index, part)| if index % 2 == 0 { part.replace('*', "") } else { part.to_owned() })
         .collect();
     parts.join("`")
+}
+
+/// Splits what follows a link's opening bracket into its name, its target, and the text after it.
+fn split_link(link: &str) -> Option<(&str, &str, &str)> {
+    let (name, rest) = link.split_once("](")?;
+    let (target, after) = rest.split_once(')')?;
+    Some((name, target, after))
 }
 
 /// Renders the link `[name](target)` for a terminal.

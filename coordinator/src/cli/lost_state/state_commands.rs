@@ -73,50 +73,54 @@ pub(crate) fn run(
     output: Output,
 ) -> Result<Exit, Error> {
     match verb {
-        StateCommand::Backup { file, config: from } => {
-            let config = load_config(from)?;
-            let backup = recover::backup(&config.state_dir, file).map_err(|e| refusal_error(&e))?;
-            let document = json!({
-                "file": file, "group": backup.group, "incarnation": backup.incarnation,
-            });
-            output.print_json_or_text(&document, || {
-                format!(
-                    "`{}` has the state of group {}, incarnation {}. Keep it as safe as the state \
+        StateCommand::Backup { file, config } => back_up_state(&load_config(config)?, file, output),
+        StateCommand::Restore { file, recover } => restore_state(common, file, recover, output),
+    }
+}
+
+/// `state backup`: copies this coordinator's state to `file`.
+fn back_up_state(config: &Config, file: &Path, output: Output) -> Result<Exit, Error> {
+    let backup = recover::backup(&config.state_dir, file).map_err(|e| refusal_error(&e))?;
+    let document = json!({
+        "file": file, "group": backup.group, "incarnation": backup.incarnation,
+    });
+    output.print_json_or_text(&document, || {
+        format!(
+            "`{}` has the state of group {}, incarnation {}. Keep it as safe as the state \
                      itself.\n",
-                    file.display(),
-                    backup.group,
-                    backup.incarnation
-                )
-            })?;
-            Ok(Exit::Done)
-        }
-        StateCommand::Restore { file, recover } => {
-            let config = load_config(&recover.config)?;
-            let operator = operator_files(common)?;
-            let warning = format!(
-                "This restores `{}`: coordinator {} starts a new group, alone. It does not know \
+            file.display(),
+            backup.group,
+            backup.incarnation
+        )
+    })?;
+    Ok(Exit::Done)
+}
+
+/// `state restore`: after a confirmation, starts a new incarnation from the backup in `file`.
+fn restore_state(
+    common: &ConnectionArgs,
+    file: &Path,
+    recover: &RecoveryArgs,
+    output: Output,
+) -> Result<Exit, Error> {
+    let config = load_config(&recover.config)?;
+    let operator = operator_files(common)?;
+    let warning = format!(
+        "This restores `{}`: coordinator {} starts a new group, alone. It does not know \
                  what happened after the backup. Rollouts that were running end. From then on, \
                  host agents refuse every other coordinator of the old group.",
-                file.display(),
-                config.id
-            );
-            confirm(recover, "restore", &warning, output)?;
+        file.display(),
+        config.id
+    );
+    confirm(recover, "restore", &warning, output)?;
 
-            let pending =
-                PendingRestore::begin(file, &config.state_dir).map_err(|e| refusal_error(&e))?;
-            // Older builds also made backups of diverged coordinators.
-            warn_if_diverged(&config, pending.dir(), output);
-            let recovery = raise_incarnation(
-                &config,
-                pending.dir(),
-                &operator,
-                GroupAction::Restore,
-                recover,
-            )?;
-            pending.commit().map_err(|e| refusal_error(&e))?;
-            print_result(GroupAction::Restore, &config, &recovery, output)
-        }
-    }
+    let pending = PendingRestore::begin(file, &config.state_dir).map_err(|e| refusal_error(&e))?;
+    // Older builds also made backups of diverged coordinators.
+    warn_if_diverged(&config, pending.dir(), output);
+    let recovery =
+        raise_incarnation(&config, pending.dir(), &operator, GroupAction::Restore, recover)?;
+    pending.commit().map_err(|e| refusal_error(&e))?;
+    print_result(GroupAction::Restore, &config, &recovery, output)
 }
 
 /// `coordinator force-recover`.

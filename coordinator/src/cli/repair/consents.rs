@@ -190,12 +190,7 @@ impl<'a> Consents<'a> {
             // Earlier consent does not cover what the note says.
             self.withdraw();
         }
-        for note in way.notes.iter().chain(&way.edits_note) {
-            if !self.printed_notes.contains(note) {
-                self.output.print_note(note);
-                self.printed_notes.push(note.clone());
-            }
-        }
+        self.print_new_notes(way);
 
         let is_new =
             |risk: &&Risk| self.accepted.as_ref().is_none_or(|it| !it.contains(&risk.consent));
@@ -213,6 +208,16 @@ impl<'a> Consents<'a> {
         }
         self.accepted.get_or_insert_default().extend(risks.iter().map(|it| it.consent.clone()));
         Ok(self.can_ask())
+    }
+
+    /// Prints the way's notes that were not printed yet, and remembers them.
+    fn print_new_notes(&mut self, way: &WayOut) {
+        for note in way.notes.iter().chain(&way.edits_note) {
+            if !self.printed_notes.contains(note) {
+                self.output.print_note(note);
+                self.printed_notes.push(note.clone());
+            }
+        }
     }
 
     fn ask(&mut self, cluster: &ClusterId, way: &WayOut, risks: &[&Risk]) -> Result<(), Error> {
@@ -277,23 +282,19 @@ impl<'a> Consents<'a> {
     /// Puts the operator's reasons in place of a request's placeholders, and adds the options that
     /// no check has asked for.
     pub(super) fn fill(&self, mut request: PlanRequest) -> PlanRequest {
-        let reason = |explicit: Option<&String>| {
+        let or_general_reason = |explicit: Option<&String>| {
             explicit.filter(|it| !it.trim().is_empty()).unwrap_or(&self.reason).clone()
         };
         for (check, text) in &mut request.overrides {
-            *text = reason(
-                self.args
-                    .overrides
-                    .iter()
-                    .find(|it| it.gate == split_override(check).0.as_str())
-                    .map(|it| &it.reason),
-            );
+            let flag =
+                self.args.overrides.iter().find(|it| it.gate == split_override(check).0.as_str());
+            *text = or_general_reason(flag.map(|flag| &flag.reason));
         }
         if let Some(text) = &mut request.accept_compat_risk {
-            *text = reason(self.args.accept_compat_risk.as_ref());
+            *text = or_general_reason(self.args.accept_compat_risk.as_ref());
         }
         if let Some(consent) = &mut request.rollback {
-            consent.reason = reason(self.args.accept_rollback_risk.as_ref());
+            consent.reason = or_general_reason(self.args.accept_rollback_risk.as_ref());
             consent.confirm = request.cluster.to_string();
             consent.vendor_reference.clone_from(&self.vendor_reference);
         }

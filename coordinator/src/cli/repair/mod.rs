@@ -16,7 +16,7 @@ use grayfin_proto::{
     v1::{ControlAction, ControlRequest},
 };
 use grayfin_types::{
-    ClusterId, Code, DdbVersion, RolloutId,
+    ClusterId, Code, DdbVersion, HostId, RolloutId,
     plan::{PlanRequest, PlanResponse},
     rollout::{RolloutState, RolloutStatus},
     text::join_names,
@@ -246,10 +246,7 @@ impl Repair<'_> {
         self.output.print_note("Checking the cluster and its packages. This can take a minute.");
         let mut deadline = Instant::now() + WAIT_MAX;
         let mut last_sent = None;
-        // A way chosen for failed hosts must end with them, or it would take the whole cluster.
-        let takes_cluster =
-            initial.failed_hosts.is_empty() || self.request.probe == Some(WayKind::Finish);
-        let starts_no_rollout = matches!(self.request.probe, Some(WayKind::Retry | WayKind::Stop));
+        let chosen = self.request.probe;
         let mut has_taken_last_step = false;
         let mut may_clear_version = true;
         // What the operator saw at the last question, until a step is taken.
@@ -260,28 +257,17 @@ impl Repair<'_> {
             if let Some(previous) = &last_shown {
                 self.ensure_unchanged(previous, current.as_ref())?;
             }
-
-            let is_open = |ways_out: &WaysOut| {
-                takes_cluster
-                    || !ways_out.failed_hosts.is_empty()
-                    || (ways_out.is_repair() && starts_no_rollout)
+            let Some(current) = current.filter(|current| has_work_left(chosen, initial, current))
+            else {
+                return Ok(None);
             };
-            let Some(current) = current.filter(is_open) else { return Ok(None) };
 
             // An acknowledged host may stay failed until its host agent confirms. Wait for that,
             // instead of acknowledging again.
             if let Some(WayStep::AcknowledgeHost { host, .. }) = &last_sent
                 && current.failed_hosts.contains(host)
             {
-                if Instant::now() > deadline {
-                    let message = format!("{host} stays failed until its host agent confirms");
-                    let error = Error::refused(Code::AgentMissing, message);
-                    return Err(Error {
-                        exit: Exit::Waiting,
-                        ..error.hint(start_agent_remedy(host))
-                    });
-                }
-                sleep(POLL_INTERVAL).await;
+                pause_or_give_up(deadline, || unconfirmed_host_error(host)).await?;
                 continue;
             }
             if has_taken_last_step {
@@ -290,12 +276,9 @@ impl Repair<'_> {
 
             let way = self.require_chosen_way(initial, &current)?;
             if let Some(why) = &way.package_wait {
-                if Instant::now() > deadline {
-                    let error =
-                        Error::from_reasons("the package is not ready", std::slice::from_ref(why));
-                    return Err(Error { exit: Exit::Waiting, ..error });
-                }
-                sleep(POLL_INTERVAL).await;
+                let not_ready =
+                    || Error::from_reasons("the package is not ready", std::slice::from_ref(why));
+                pause_or_give_up(deadline, not_ready).await?;
                 continue;
             }
 
@@ -311,10 +294,7 @@ impl Repair<'_> {
             last_sent = Some(step.clone());
             has_taken_last_step = way.steps.len() == 1 && !matches!(step, WayStep::Start(_));
             // Clear a failed version only if the way has announced that in every round.
-            may_clear_version &= way
-                .steps
-                .iter()
-                .any(|it| matches!(it, WayStep::AcknowledgeHost { clears_version: true, .. }));
+            may_clear_version &= clears_failed_version(way);
             if let Some(mut request) = self.control_request(step) {
                 request.clears_version &= may_clear_version;
                 control::request_control(self.client, &request).await?;
@@ -437,27 +417,32 @@ impl Repair<'_> {
                 return Ok(None);
             }
 
-            let numbered =
-                options.menu().find(|item| answer == item.number.to_string()).map(|item| item.way);
-            let name = answer.trim_start_matches("--way").trim();
-            let selected = numbered
-                .or_else(|| options.ways.iter().find(|way| name == way.kind.name()).map(Ok));
-            prompt = match selected {
-                // A number selects a goal. A retry cannot take plan flags, so use another way to
-                // that goal.
-                Some(Ok(way))
-                    if way.kind == WayKind::Retry
-                        && numbered.is_some()
-                        && !self.consents.args.plan_flags().is_empty() =>
-                {
-                    let other = options.other_ways().find(|it| it.goal == way.goal);
-                    return Ok(Some(other.map_or(WayKind::Finish, |it| it.kind)));
+            if let Some(item) = options.menu().find(|item| answer == item.number.to_string()) {
+                match item.way {
+                    Ok(way) => return Ok(Some(self.way_for_goal(options, way))),
+                    Err(why) => {
+                        prompt = format!("{}\n{question} ", grayfin_language::translate(why));
+                    }
                 }
-                Some(Ok(way)) => return Ok(Some(way.kind)),
-                Some(Err(why)) => format!("{}\n{question} ", grayfin_language::translate(why)),
-                None => format!("{question} "),
-            };
+                continue;
+            }
+
+            let name = answer.trim_start_matches("--way").trim();
+            if let Some(way) = options.ways.iter().find(|way| name == way.kind.name()) {
+                return Ok(Some(way.kind));
+            }
+            prompt = format!("{question} ");
         }
+    }
+
+    /// Returns the way to a goal that was selected by number. A retry cannot take plan flags, so
+    /// with those it is another way than the `listed` one.
+    fn way_for_goal(&self, options: &WaysOut, listed: &WayOut) -> WayKind {
+        if listed.kind != WayKind::Retry || self.consents.args.plan_flags().is_empty() {
+            return listed.kind;
+        }
+        let other = options.other_ways().find(|way| way.goal == listed.goal);
+        other.map_or(WayKind::Finish, |way| way.kind)
     }
 
     fn control_request(&self, step: &WayStep) -> Option<ControlRequest> {
@@ -569,25 +554,7 @@ impl Repair<'_> {
     /// is unknown, or a rollout still occupies it.
     async fn print_remaining_work(&mut self, chosen: Option<WayKind>) -> Result<Exit, Error> {
         let cluster = self.request.cluster.clone();
-        let hosts = show::fetch_hosts(self.client).await?;
-        let locks = show::fetch_locks(self.client).await?;
-        if !hosts.iter().any(|host| host.clusters.contains(&cluster)) {
-            return Err(Error::refused(
-                Code::NoSuchObject,
-                format!("there is no cluster {cluster}"),
-            )
-            .hint("`grayfin hosts` shows the clusters that are known"));
-        }
-
-        let lock_holder =
-            locks.into_iter().filter(|it| it.cluster == cluster).find_map(|it| it.rollout);
-        if let Some(id) = self.unfinished_rollout().await?.map(|it| it.id).or(lock_holder) {
-            return Err(Error::refused(
-                Code::WrongState,
-                format!("no repair is possible while rollout {id} has its cluster"),
-            )
-            .hint(format!("`grayfin explain {id}` lists what you can do now")));
-        }
+        self.ensure_known_and_free(&cluster).await?;
 
         self.request = WaysRequest::new(cluster.clone());
         let remaining = self.fetch_ways().await?;
@@ -617,4 +584,54 @@ impl Repair<'_> {
         })?;
         Ok(Exit::Done)
     }
+
+    /// Fails if the cluster is unknown, or a rollout still occupies it.
+    async fn ensure_known_and_free(&self, cluster: &ClusterId) -> Result<(), Error> {
+        let hosts = show::fetch_hosts(self.client).await?;
+        let locks = show::fetch_locks(self.client).await?;
+        if !hosts.iter().any(|host| host.clusters.contains(cluster)) {
+            return Err(Error::refused(
+                Code::NoSuchObject,
+                format!("there is no cluster {cluster}"),
+            )
+            .hint("`grayfin hosts` shows the clusters that are known"));
+        }
+
+        let lock_holder =
+            locks.into_iter().filter(|it| it.cluster == *cluster).find_map(|it| it.rollout);
+        if let Some(id) = self.unfinished_rollout().await?.map(|it| it.id).or(lock_holder) {
+            return Err(Error::refused(
+                Code::WrongState,
+                format!("no repair is possible while rollout {id} has its cluster"),
+            )
+            .hint(format!("`grayfin explain {id}` lists what you can do now")));
+        }
+        Ok(())
+    }
+}
+
+fn clears_failed_version(way: &WayOut) -> bool {
+    way.steps.iter().any(|it| matches!(it, WayStep::AcknowledgeHost { clears_version: true, .. }))
+}
+
+/// Whether the way that was chosen from `initial` still has something to do.
+fn has_work_left(chosen: Option<WayKind>, initial: &WaysOut, current: &WaysOut) -> bool {
+    // A way chosen for failed hosts must end with them, or it would take the whole cluster.
+    let takes_cluster = initial.failed_hosts.is_empty() || chosen == Some(WayKind::Finish);
+    let starts_no_rollout = matches!(chosen, Some(WayKind::Retry | WayKind::Stop));
+    takes_cluster || !current.failed_hosts.is_empty() || (current.is_repair() && starts_no_rollout)
+}
+
+/// Sleeps until the next poll. Past the deadline, fails with `error` and the exit code of a wait.
+async fn pause_or_give_up(deadline: Instant, error: impl FnOnce() -> Error) -> Result<(), Error> {
+    if Instant::now() > deadline {
+        return Err(Error { exit: Exit::Waiting, ..error() });
+    }
+    sleep(POLL_INTERVAL).await;
+    Ok(())
+}
+
+fn unconfirmed_host_error(host: &HostId) -> Error {
+    let message = format!("{host} stays failed until its host agent confirms");
+    Error::refused(Code::AgentMissing, message).hint(start_agent_remedy(host))
 }

@@ -195,13 +195,7 @@ fn join_group(
             trial,
             who: Some(Who::Coordinator(coordinator)),
         };
-        let answer = runtime.block_on(joining::request_join(&token, Some(&peer), &request));
-        let answer = answer.map_err(|e| Error::refused(Code::Unreachable, e.to_string()))?;
-        if answer.accepted {
-            return Ok(answer);
-        }
-        let code = Code::from_text(&answer.code).unwrap_or(Code::JoinRefused);
-        Err(Error::refused(code, answer.why))
+        runtime.block_on(request_admission(&token, &peer, &request))
     };
 
     // Dry run, before the user is prompted for anything more.
@@ -234,6 +228,21 @@ fn join_group(
     install_files(paths, account.as_ref(), &answer.certificate, &coordinator_csr.key)?;
     paths.write_config(answer.id, true, &address)?;
     Ok(SetupResult { access, address, id: answer.id })
+}
+
+/// Sends a join request, and turns a refusal into an error.
+async fn request_admission(
+    token: &JoinToken,
+    peer: &str,
+    request: &JoinRequest,
+) -> Result<JoinAnswer, Error> {
+    let answer = joining::request_join(token, Some(peer), request).await;
+    let answer = answer.map_err(|e| Error::refused(Code::Unreachable, e.to_string()))?;
+    if answer.accepted {
+        return Ok(answer);
+    }
+    let code = Code::from_text(&answer.code).unwrap_or(Code::JoinRefused);
+    Err(Error::refused(code, answer.why))
 }
 
 /// Parses the address given with `--join`.
@@ -328,29 +337,11 @@ fn finish(
     setup: &SetupResult,
     output: Output,
 ) -> Result<Exit, Error> {
-    let address = &setup.address;
-    let config = paths.config.display();
     if paths.service.is_none() {
-        let follow_up = next_step(args, setup);
-        let start = paths.manual_start_command();
-        let document = json!({
-            "config": paths.config, "address": address, "id": setup.id, "started": false, "start": start,
-            "access": paths.access,
-        });
-        let access_note = paths.access.as_deref().map(|folder| {
-            format!(
-                "Your other credentials stay as they are. To use this one, type in each \
-                 shell:\n\n    {}\n\n",
-                export_command(folder)
-            )
-        });
-        let access_note = access_note.unwrap_or_default();
-        output.print_json_or_text(&document, || {
-            format!("The coordinator is set up: {config}\nStart it yourself, there is no service:\n\n    {start}\n\n{access_note}Then: {follow_up}\n")
-        })?;
-        return Ok(Exit::Done);
+        return print_manual_start(paths, args, setup, output);
     }
 
+    let address = &setup.address;
     let client = Client::from_config(setup.access.clone(), output)?;
     let runtime = build_runtime()?;
     runtime.block_on(async {
@@ -362,27 +353,64 @@ fn finish(
         if args.join.is_some() {
             return add_to_group(&client, paths, setup, output).await;
         }
+        issue_first_token(&client, paths, setup, output).await
+    })
+}
 
-        let token =
-            crate::cli::joining::create_token(&client, "", false, TOKEN_VALIDITY_MS).await?;
-        let document = json!({
-            "config": paths.config, "address": address, "id": setup.id, "started": true,
-            "token": token.token, "until_ms": token.until_ms,
-        });
-        let command = crate::cli::joining::join_command(&token, false);
-        let grayfin =
-            if UnixAccount::unwritable_home().is_some() { "sudo grayfin" } else { "grayfin" };
-        output.print_json_or_text(&document, || {
-            format!(
-                "The coordinator runs at {address}, and `{grayfin}` works for you: try `{grayfin} \
+/// Prints how to start a coordinator that has no service.
+fn print_manual_start(
+    paths: &SetupPaths,
+    args: &SetupArgs,
+    setup: &SetupResult,
+    output: Output,
+) -> Result<Exit, Error> {
+    let address = &setup.address;
+    let config = paths.config.display();
+    let follow_up = next_step(args, setup);
+    let start = paths.manual_start_command();
+    let document = json!({
+        "config": paths.config, "address": address, "id": setup.id, "started": false, "start": start,
+        "access": paths.access,
+    });
+    let access_note = paths.access.as_deref().map(|folder| {
+        format!(
+            "Your other credentials stay as they are. To use this one, type in each \
+                 shell:\n\n    {}\n\n",
+            export_command(folder)
+        )
+    });
+    let access_note = access_note.unwrap_or_default();
+    output.print_json_or_text(&document, || {
+            format!("The coordinator is set up: {config}\nStart it yourself, there is no service:\n\n    {start}\n\n{access_note}Then: {follow_up}\n")
+        })?;
+    Ok(Exit::Done)
+}
+
+/// Creates a new group's first join token, and prints how a host joins with it.
+async fn issue_first_token(
+    client: &Client,
+    paths: &SetupPaths,
+    setup: &SetupResult,
+    output: Output,
+) -> Result<Exit, Error> {
+    let address = &setup.address;
+    let token = crate::cli::joining::create_token(client, "", false, TOKEN_VALIDITY_MS).await?;
+    let document = json!({
+        "config": paths.config, "address": address, "id": setup.id, "started": true,
+        "token": token.token, "until_ms": token.until_ms,
+    });
+    let command = crate::cli::joining::join_command(&token, false);
+    let grayfin = if UnixAccount::unwritable_home().is_some() { "sudo grayfin" } else { "grayfin" };
+    output.print_json_or_text(&document, || {
+        format!(
+            "The coordinator runs at {address}, and `{grayfin}` works for you: try `{grayfin} \
                  hosts`.\n\nType this on each server with DolphinDB. It restarts nothing \
                  there:\n\n    {command}\n\nIt asks for a join token. This one works once, within \
                  an hour:\n\n    {}\n\n`{grayfin} token create` makes more.\n",
-                token.token
-            )
-        })?;
-        Ok(Exit::Done)
-    })
+            token.token
+        )
+    })?;
+    Ok(Exit::Done)
 }
 
 fn next_step(args: &SetupArgs, setup: &SetupResult) -> String {
@@ -455,7 +483,7 @@ fn report_existing(paths: &SetupPaths, args: &SetupArgs, output: Output) -> Resu
     let config = Config::read(&paths.config).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
     let account = UnixAccount::invoking_user();
     let folder = paths.credentials_dir(&account);
-    let (access, is_new, missing_reason) =
+    let (mut access, mut has_new_credentials, missing_reason) =
         match ensure_credentials(paths, &config, &account, output)? {
             CallerCredentials::Kept(access) => (Some(access), false, None),
             CallerCredentials::Made(access) => (Some(access), true, None),
@@ -467,13 +495,11 @@ fn report_existing(paths: &SetupPaths, args: &SetupArgs, output: Output) -> Resu
     let greeting =
         access.as_ref().map(|access| try_handshake(access, &config, output)).transpose()?;
     let answers = matches!(greeting, Some(Ok(_)));
-    let (access, is_new) = match access {
-        Some(access) if answers => {
-            let (access, has_moved) = update_addresses(paths, access, &config, &account, output)?;
-            (Some(access), is_new || has_moved)
-        }
-        other => (other, is_new),
-    };
+    if answers && let Some(stored) = access.take() {
+        let (updated, has_moved) = update_addresses(paths, stored, &config, &account, output)?;
+        access = Some(updated);
+        has_new_credentials |= has_moved;
+    }
 
     let join_hint = pending_join_hint(&config, greeting.as_ref());
     let must_finish_join = join_hint.is_some() && args.join.is_some();
@@ -485,31 +511,12 @@ fn report_existing(paths: &SetupPaths, args: &SetupArgs, output: Output) -> Resu
         return build_runtime()?.block_on(add_to_group(&client, paths, &setup, output));
     }
 
-    let folder_text = folder.display();
-    let validity_of = |access: &ClientConfig| describe_validity(access.files.validity().ok());
     let mut lines = vec![
         format!("Coordinator {} at {}: {}", config.id, config.advertise, paths.config.display()),
         format!("Its certificate is {}.", describe_validity(config.tls.validity().ok())),
-        match (&greeting, active) {
-            (Some(Ok(_)), _) => "It runs and answers.".to_owned(),
-            (_, Some(false)) => {
-                let start =
-                    paths.service.map(|service| service.start_command()).unwrap_or_default();
-                format!("It does not run: `{start}`.")
-            }
-            (Some(Err(why)), _) => format!("It does not answer: {why}"),
-            (None, Some(true)) => "It runs.".to_owned(),
-            (None, None) => format!("You start it yourself: {}", paths.manual_start_command()),
-        },
+        describe_liveness(paths, greeting.as_ref(), active),
         match &access {
-            Some(access) if is_new => {
-                format!(
-                    "`{}` now has credentials, {}: {folder_text}",
-                    account.name,
-                    validity_of(access)
-                )
-            }
-            Some(access) => format!("Your credentials are {}: {folder_text}", validity_of(access)),
+            Some(access) => describe_credentials(access, &account, &folder, has_new_credentials),
             None => missing_reason.unwrap_or_default(),
         },
         if config.issuer_dir.is_some() {
@@ -526,16 +533,55 @@ fn report_existing(paths: &SetupPaths, args: &SetupArgs, output: Output) -> Resu
     lines.extend(ignored_option_note(args, &config, answers));
     if has_new_service {
         lines.push("Its service was missing, and was made.".to_owned());
-    } else if !is_new {
+    } else if !has_new_credentials {
         lines.push("Nothing was changed.".to_owned());
     }
 
     let document = json!({
         "config": paths.config, "address": config.advertise, "id": config.id, "active": active,
-        "answers": answers, "changed": is_new || has_new_service,
+        "answers": answers, "changed": has_new_credentials || has_new_service,
     });
     output.print_json_or_text(&document, || lines.join("\n") + "\n")?;
     Ok(Exit::Done)
+}
+
+/// Says whether the coordinator runs. `greeting` is `None` without credentials, and
+/// `is_service_active` without a service.
+fn describe_liveness(
+    paths: &SetupPaths,
+    greeting: Option<&Result<Greeting, String>>,
+    is_service_active: Option<bool>,
+) -> String {
+    match (greeting, is_service_active) {
+        (Some(Ok(_)), _) => "It runs and answers.".to_owned(),
+        (_, Some(false)) => {
+            let start = paths.service.map(|service| service.start_command()).unwrap_or_default();
+            format!("It does not run: `{start}`.")
+        }
+        (Some(Err(why)), _) => format!("It does not answer: {why}"),
+        (None, Some(true)) => "It runs.".to_owned(),
+        (None, None) => format!("You start it yourself: {}", paths.manual_start_command()),
+    }
+}
+
+/// Says where the caller's credentials are, and how long they are valid.
+fn describe_credentials(
+    access: &ClientConfig,
+    account: &UnixAccount,
+    folder: &Path,
+    is_new: bool,
+) -> String {
+    let folder_text = folder.display();
+    let validity = access.files.validity().ok();
+    if is_new {
+        format!(
+            "`{}` now has credentials, {}: {folder_text}",
+            account.name,
+            describe_validity(validity)
+        )
+    } else {
+        format!("Your credentials are {}: {folder_text}", describe_validity(validity))
+    }
 }
 
 /// Installs the service unless it exists. Returns whether it was installed.
@@ -662,19 +708,10 @@ fn ensure_credentials(
         ClientConfig::read(&folder).ok().flatten().filter(|stored| stored.files.check().is_ok());
     let is_ours =
         |stored: &ClientConfig| read(&stored.files.ca).is_ok_and(|stored_ca| stored_ca == ca);
-    let is_valid = |access: &ClientConfig| {
-        access.files.validity().is_ok_and(|it| !it.is_renewal_due(system_ms()))
-    };
     let can_issue = config.issuer_dir.as_deref() == Some(&*paths.ca);
-    let is_revoked = |access: &ClientConfig| {
-        let client = Client::from_config(access.clone(), output);
-        let result = client
-            .and_then(|client| Ok(build_runtime()?.block_on(client.is_revoked(&config.advertise))));
-        result.unwrap_or(false)
+    let needs_reissue = |access: &ClientConfig| {
+        can_issue && (!is_fresh(access) || is_known_revoked(access, config, output))
     };
-
-    let needs_reissue =
-        |access: &ClientConfig| can_issue && (!is_valid(access) || is_revoked(access));
     let addresses = match stored {
         Some(ours) if is_ours(&ours) && !needs_reissue(&ours) => {
             return Ok(CallerCredentials::Kept(ours));
@@ -698,6 +735,19 @@ fn ensure_credentials(
     let coordinators =
         if addresses.is_empty() { vec![config.advertise.clone()] } else { addresses };
     issue_credentials(paths, &coordinators, output).map(CallerCredentials::Made)
+}
+
+/// Whether the certificate is readable, and not yet due for renewal.
+fn is_fresh(access: &ClientConfig) -> bool {
+    access.files.validity().is_ok_and(|it| !it.is_renewal_due(system_ms()))
+}
+
+/// Asks the coordinator whether the certificate is revoked; `false` if it cannot be asked.
+fn is_known_revoked(access: &ClientConfig, config: &Config, output: Output) -> bool {
+    let client = Client::from_config(access.clone(), output);
+    let result = client
+        .and_then(|client| Ok(build_runtime()?.block_on(client.is_revoked(&config.advertise))));
+    result.unwrap_or(false)
 }
 
 /// Explains how a user of other coordinators switches to this one.

@@ -103,6 +103,22 @@ impl SetupPaths {
             return Ok(Some(account));
         }
 
+        // What counts is whether the account exists afterwards, whatever `useradd` says.
+        let why = self.run_useradd(name).err().unwrap_or_default();
+
+        UnixAccount::find(name).map(Some).ok_or_else(|| {
+            Error::usage(format!("cannot make the account `{name}`, which runs the coordinator"))
+                .cause(why)
+                .hint(
+                    "if `lsattr /etc/passwd` shows an `i`, somebody has locked the accounts of \
+                     this machine: have them unlocked for this",
+                )
+                .hint(format!("make the account `{name}` yourself, then run `grayfin setup` again"))
+        })
+    }
+
+    /// Creates a system account that cannot log in.
+    fn run_useradd(&self, name: &str) -> Result<(), String> {
         let nologin = ["/usr/sbin/nologin", "/sbin/nologin", "/bin/false"];
         let shell = nologin.into_iter().find(|it| Path::new(it).exists()).unwrap_or("/bin/false");
         let home = self.data.display().to_string();
@@ -117,21 +133,11 @@ impl SetupPaths {
             name,
         ];
         let result = Command::new("useradd").args(arguments).stdin(Stdio::null()).output();
-        let why = match result {
-            Ok(output) if output.status.success() => String::new(),
-            Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-            Err(error) => error.to_string(),
-        };
-
-        UnixAccount::find(name).map(Some).ok_or_else(|| {
-            Error::usage(format!("cannot make the account `{name}`, which runs the coordinator"))
-                .cause(why)
-                .hint(
-                    "if `lsattr /etc/passwd` shows an `i`, somebody has locked the accounts of \
-                     this machine: have them unlocked for this",
-                )
-                .hint(format!("make the account `{name}` yourself, then run `grayfin setup` again"))
-        })
+        let output = result.map_err(|error| error.to_string())?;
+        if output.status.success() {
+            return Ok(());
+        }
+        Err(String::from_utf8_lossy(&output.stderr).trim().to_owned())
     }
 
     /// Creates a directory that only its owner may enter.

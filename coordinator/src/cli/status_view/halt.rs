@@ -126,17 +126,7 @@ impl HaltScreen<'_> {
     ) {
         let id = self.id;
         let width = layout.width;
-        // Show every urgent cause, and up to `items_max` others.
-        let mut visible = Vec::new();
-        let mut free_slots = detail.items_max;
-        for (wait, cause) in causes {
-            if is_urgent(wait) {
-                visible.push((wait, cause));
-            } else if free_slots > 0 {
-                free_slots -= 1;
-                visible.push((wait, cause));
-            }
-        }
+        let visible = select_causes(causes, detail.items_max);
         let mut view = self.view.clone();
         view.unsent.truncate(detail.items_max);
         let omitted_notifications = self.view.unsent.len() - view.unsent.len();
@@ -176,4 +166,19 @@ impl HaltScreen<'_> {
             out.paragraph(Tone::Faint, "", &hint, width);
         }
     }
+}
+
+/// Selects every urgent cause, and up to `others_max` others.
+fn select_causes(causes: &[(Wait, String)], others_max: usize) -> Vec<(&Wait, &String)> {
+    let mut visible = Vec::new();
+    let mut free_slots = others_max;
+    for (wait, cause) in causes {
+        if is_urgent(wait) {
+            visible.push((wait, cause));
+        } else if free_slots > 0 {
+            free_slots -= 1;
+            visible.push((wait, cause));
+        }
+    }
+    visible
 }

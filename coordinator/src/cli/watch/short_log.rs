@@ -84,7 +84,8 @@ impl ShortLog {
         if let EventBody::State { state } = event.body {
             lines.extend(self.change_state(state, event.at_ms));
         }
-        if self.is_shown(event) {
+        let is_shown = self.record_event(event);
+        if is_shown {
             lines.push(self.line(event, event.at_ms));
         }
         lines
@@ -155,7 +156,8 @@ impl ShortLog {
         self.waits.remove(kind).is_some_and(|it| it.due_ms.is_none())
     }
 
-    fn is_shown(&mut self, event: &Event) -> bool {
+    /// Updates the open waits and what was last seen. Returns whether the event gets a line now.
+    fn record_event(&mut self, event: &Event) -> bool {
         match &event.body {
             EventBody::Started { .. }
             | EventBody::Granted { .. }
@@ -169,26 +171,19 @@ impl ShortLog {
             | EventBody::Promised { .. }
             | EventBody::Released { .. } => false,
             EventBody::Gates { host, findings } => match event.body.site_check() {
-                Some(finding) => {
-                    let result = (host.clone(), finding.clone());
-                    self.site_check.replace(result) != self.site_check
-                }
+                Some(finding) => self.update_site_check(host.as_ref(), finding),
                 None => {
                     findings.iter().any(|it| it.overridden.is_some() || it.is_unjudged_pipeline())
                 }
             },
             EventBody::Baseline { chunks, kept } => !chunks.is_empty() || *kept > 0,
             EventBody::Permit { allowed: true, .. } => self.release(&WaitKind::Permit),
-            EventBody::Permit { allowed: false, reasons, .. } => {
-                let keys = reasons.iter().map(reason_key).collect();
-                if std::mem::replace(&mut self.denial, keys) != self.denial {
-                    self.release(&WaitKind::Permit);
-                }
-                self.hold(WaitKind::Permit, event) && reasons.iter().any(is_warning)
-            }
+            EventBody::Permit { allowed: false, reasons, .. } => self.update_denial(reasons, event),
             EventBody::Reported { report } => self.is_report_shown(report, event.at_ms),
             EventBody::LeaderChanged { from, .. } => {
-                std::mem::replace(&mut self.has_leader, true) || from.is_some()
+                let is_change = self.has_leader || from.is_some();
+                self.has_leader = true;
+                is_change
             }
             EventBody::Waiting { reasons } => self.update_checks(reasons, event),
             EventBody::Canary { canary } => self.update_canary(canary, event),
@@ -196,6 +191,26 @@ impl ShortLog {
                 !matches!(state.as_str(), "recorded" | "in force" | "paid")
             }
         }
+    }
+
+    /// Remembers the result of a site check. Returns whether it differs from the last one.
+    fn update_site_check(&mut self, host: Option<&HostId>, finding: &Finding) -> bool {
+        let result = Some((host.cloned(), finding.clone()));
+        let has_changed = result != self.site_check;
+        self.site_check = result;
+        has_changed
+    }
+
+    /// Holds a denied permit as a wait, which begins anew if its reasons have changed. Returns
+    /// whether to show it at once.
+    fn update_denial(&mut self, reasons: &[Reason], event: &Event) -> bool {
+        let keys: Vec<ReasonKey> = reasons.iter().map(reason_key).collect();
+        if keys != self.denial {
+            self.denial = keys;
+            self.release(&WaitKind::Permit);
+        }
+        let is_unshown = self.hold(WaitKind::Permit, event);
+        is_unshown && reasons.iter().any(is_warning)
     }
 
     /// Returns whether a reason must be shown at once.

@@ -140,21 +140,35 @@ pub(super) fn column_kinds(
         && !header.has(ELSEWHERE)
         && values.iter().all(|value| Words::new(value).is_festival());
 
-    let kind_of = |value: &&str| {
-        let words = Words::new(value);
-        match (parse_flag(value), column_kind) {
-            (Some(flag), Some(column_kind)) => Some(column_kind.if_flag(flag)),
-            // Exchanges publish calendars with every day, and a flag for those that trade.
-            (Some(flag), None) => {
-                let is_trading_flag = has_only_flags && (is_mixed || expected == DayKind::Trading);
-                is_trading_flag.then(|| DayKind::Trading.if_flag(flag))
-            }
-            (None, _) if is_one_of(BLANK, value) => None,
-            (None, _) => words.kind().or_else(|| {
-                let names_holiday = column_kind == Some(DayKind::Closed) && !words.has(ELSEWHERE);
-                (names_holiday || lists_festivals).then_some(DayKind::Closed)
-            }),
+    // Exchanges publish calendars with every day, and a flag for those that trade.
+    let is_trading_flag = has_only_flags && (is_mixed || expected == DayKind::Trading);
+    let column = ColumnTraits { titled_kind: column_kind, is_trading_flag, lists_festivals };
+    values.iter().map(|value| column.kind_of(value)).collect()
+}
+
+/// What a column as a whole says about how to read its cells.
+struct ColumnTraits {
+    /// The kind of day that its title names.
+    titled_kind: Option<DayKind>,
+    is_trading_flag: bool,
+    lists_festivals: bool,
+}
+
+impl ColumnTraits {
+    /// Returns the kind of day that a cell indicates, if any.
+    fn kind_of(&self, value: &str) -> Option<DayKind> {
+        if let Some(flag) = parse_flag(value) {
+            let implied_kind = self.is_trading_flag.then_some(DayKind::Trading);
+            return self.titled_kind.or(implied_kind).map(|kind| kind.if_flag(flag));
         }
-    };
-    values.iter().map(kind_of).collect()
+        if is_one_of(BLANK, value) {
+            return None;
+        }
+
+        let words = Words::new(value);
+        words.kind().or_else(|| {
+            let names_holiday = self.titled_kind == Some(DayKind::Closed) && !words.has(ELSEWHERE);
+            (names_holiday || self.lists_festivals).then_some(DayKind::Closed)
+        })
+    }
 }

@@ -38,7 +38,7 @@ const NO_DOOR: [(&str, &[&str], &str); 13] = [
     ("joining/mod.rs", &["ensure_no_root_agent", "machine_id", "run"], "they read /etc"),
     (
         "joining/prompts.rs",
-        &["read_credentials", "set_up_credentials"],
+        &["read_credentials", "verify_or_prompt_credentials"],
         "they read what the person who joins has named",
     ),
     (

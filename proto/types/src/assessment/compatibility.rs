@@ -125,31 +125,19 @@ fn published_compatibility(from: &DdbVersion, to: &DdbVersion) -> Compatibility 
     }
 
     let steps = release_steps(from.release(), to.release());
-    let mut step_texts = Vec::new();
-    let mut level = Some(5);
-    let mut lowest = None;
-    for (name, step) in &steps {
-        match step {
-            Some(published) => {
-                step_texts.push(format!("{name}: level {published}"));
-                lowest = Some(lowest.map_or(*published, |low: u8| low.min(*published)));
-                level = level.map(|so_far: u8| so_far.min(*published));
-            }
-            None => {
-                step_texts.push(format!("{name}: no level was read"));
-                level = None;
-            }
-        }
+    if steps.is_empty() {
+        let why = "no path of published releases".to_owned();
+        return Compatibility { level: None, patch: false, why, evidence: None };
     }
 
+    let lowest_known = steps.iter().filter_map(|(_, level)| *level).fold(5, u8::min);
+    let are_all_known = steps.iter().all(|(_, level)| level.is_some());
     // Level 1 is the lowest: one such step settles the path, whatever the others are.
-    if lowest == Some(1) {
-        level = Some(1);
-    }
-    if steps.is_empty() {
-        level = None;
-        step_texts.push("no path of published releases".to_owned());
-    }
+    let level = (are_all_known || lowest_known == 1).then_some(lowest_known);
+    let step_texts = Vec::from_iter(steps.iter().map(|(name, level)| match level {
+        Some(published) => format!("{name}: level {published}"),
+        None => format!("{name}: no level was read"),
+    }));
     Compatibility { level, patch: false, why: step_texts.join(", "), evidence: None }
 }
 

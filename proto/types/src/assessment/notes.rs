@@ -93,18 +93,9 @@ fn next_unaffected_version<'a>(
         .flat_map(|entry| entry.target.iter().chain(&entry.either).flat_map(|range| &range.fixed));
 
     let is_unaffected_upgrade = |candidate: &&DdbVersion| {
-        let applies = |entry: &ReleaseNote| {
-            let may_include =
-                |range: &VersionRange| range.verdict(candidate) != VersionVerdict::Clear;
-            let in_range = entry.target.iter().chain(&entry.either).any(may_include);
-            in_range
-                && from
-                    .clone()
-                    .any(|from| path_verdict(entry, from, candidate) != VersionVerdict::Clear)
-        };
         !is_major_change(to, candidate)
             && candidate.numbers() > to.numbers()
-            && !faults.clone().any(applies)
+            && !faults.clone().any(|fault| may_affect_upgrade(fault, from.clone(), candidate))
     };
 
     fixed_versions
@@ -122,6 +113,35 @@ pub fn running_version_evidence(from: &DdbVersion, hosts: &[HostId]) -> Vec<Evid
     hosts.iter().map(host_evidence).collect()
 }
 
+/// Whether `to` may have a fault, and the upgrade from one of the running versions may meet it.
+fn may_affect_upgrade<'a>(
+    fault: &ReleaseNote,
+    mut running: impl Iterator<Item = &'a DdbVersion>,
+    to: &DdbVersion,
+) -> bool {
+    let may_include = |range: &VersionRange| range.verdict(to) != VersionVerdict::Clear;
+    let is_in_range = fault.target.iter().chain(&fault.either).any(may_include);
+    is_in_range && running.any(|from| path_verdict(fault, from, to) != VersionVerdict::Clear)
+}
+
+/// Names the version that a remedy recommends instead of the target.
+fn describe_next_version(versions: &HostsByVersion, target: &DdbVersion) -> String {
+    match next_unaffected_version(versions.keys(), target) {
+        None => "a newer version".to_owned(),
+        Some(next) if has_release_notes(next) => next.to_string(),
+        Some(next) => format!("{next} (read its notes first: Grayfin does not know them)"),
+    }
+}
+
+/// What is appended to the effect of a fault that is not confirmed for these versions.
+fn unconfirmed_caveat(versions: &HostsByVersion, target: &DdbVersion) -> &'static str {
+    if versions.keys().chain([target]).all(has_release_notes) {
+        "; the vendor's notes leave open whether your versions have this fault"
+    } else {
+        "; Grayfin has not read the notes that would say whether your versions have this"
+    }
+}
+
 /// Matches every release note against the versions and the settings.
 pub fn assess(
     settings: &ClusterNodeSettings<'_>,
@@ -129,16 +149,8 @@ pub fn assess(
     target: &DdbVersion,
     verdict_of: impl Fn(&ReleaseNote, &DdbVersion, &[HostId]) -> VersionVerdict,
 ) -> Vec<AssessedRisk> {
-    let next = match next_unaffected_version(versions.keys(), target) {
-        None => "a newer version".to_owned(),
-        Some(next) if has_release_notes(next) => next.to_string(),
-        Some(next) => format!("{next} (read its notes first: Grayfin does not know them)"),
-    };
-    let caveat = if versions.keys().chain([target]).all(has_release_notes) {
-        "; the vendor's notes leave open whether your versions have this fault"
-    } else {
-        "; Grayfin has not read the notes that would say whether your versions have this"
-    };
+    let next = describe_next_version(versions, target);
+    let caveat = unconfirmed_caveat(versions, target);
 
     let mut risks = Vec::new();
     let mut unassessed: Vec<&ReleaseNote> = Vec::new();
@@ -154,14 +166,8 @@ pub fn assess(
 
         let is_unclear = affected.iter().all(|(verdict, ..)| *verdict == VersionVerdict::Unclear);
         // A fault that the vendor does not confirm for these versions must not block a rollout.
-        let known_severity = match entry.severity {
-            Severity::Blocks if is_unclear => Severity::Risk,
-            Severity::Blocks | Severity::Unknown | Severity::Risk | Severity::Note => {
-                entry.severity
-            }
-        };
-
-        let is_downgraded = known_severity != entry.severity;
+        let is_downgraded = is_unclear && entry.severity == Severity::Blocks;
+        let known_severity = if is_downgraded { Severity::Risk } else { entry.severity };
         let (severity, mut evidence, only_if) = match settings.match_note(entry) {
             ConditionMatch::No => continue,
             ConditionMatch::Unreported if is_downgraded => continue,

@@ -174,37 +174,79 @@ fn apply_one(
             let path = UpgradePaths::parse_relative(path)?;
             let installed = paths.current_path(&path);
             let retired = paths.old.join(&path);
-            match (exists(&installed)?, exists(&retired)?) {
-                (_, true) => {
-                    create_parent_dirs(disk, &paths.old, &retired, dirty_dirs)?;
-                    dirty_dirs.record_move(&installed, &retired);
-                    Ok(())
-                }
-                (true, false) => {
-                    create_parent_dirs(disk, &paths.old, &retired, dirty_dirs)?;
-                    move_file(disk, &installed, &retired, dirty_dirs)
-                }
-                (false, false) => Err(missing_file_error(&installed)),
-            }
+            retire_file(disk, &paths.old, &installed, &retired, dirty_dirs)
         }
         Operation::Place { path, from, attributes } => {
             let staged = paths.stage.join(UpgradePaths::parse_relative(from)?);
             let installed = paths.current_path(&UpgradePaths::parse_relative(path)?);
-            match (exists(&staged)?, exists(&installed)?) {
-                (false, true) => {
-                    dirty_dirs.record_move(&staged, &installed);
-                    Ok(())
-                }
-                (true, false) => {
-                    disk.set_attributes(&staged, attributes, OwnerPolicy::WhereAllowed)
-                        .map_err(io_context("set owner and mode of", &staged))?;
-                    move_file(disk, &staged, &installed, dirty_dirs)
-                }
-                (true, true) => Err(occupied_path_error(&installed)),
-                (false, false) => Err(missing_file_error(&staged)),
+            if is_moved(&staged, &installed)? {
+                dirty_dirs.record_move(&staged, &installed);
+                return Ok(());
             }
+            disk.set_attributes(&staged, attributes, OwnerPolicy::WhereAllowed)
+                .map_err(io_context("set owner and mode of", &staged))?;
+            move_file(disk, &staged, &installed, dirty_dirs)
         }
     }
+}
+
+/// Whether a file is at `destination` instead of `source`. Fails unless exactly one of them exists.
+fn is_moved(source: &Path, destination: &Path) -> Result<bool, OperationError> {
+    let is_at_source = exists(source)?;
+    let is_at_destination = exists(destination)?;
+    if is_at_source && is_at_destination {
+        return Err(occupied_path_error(destination));
+    }
+    if !is_at_source && !is_at_destination {
+        return Err(missing_file_error(source));
+    }
+    Ok(is_at_destination)
+}
+
+/// Moves an installed file into the old tree, unless it is there already.
+fn retire_file(
+    disk: &dyn Disk,
+    old_root: &Path,
+    installed: &Path,
+    retired: &Path,
+    dirty_dirs: &mut DirtyDirs,
+) -> Result<(), OperationError> {
+    let is_installed = exists(installed)?;
+    let is_retired = exists(retired)?;
+    if !is_installed && !is_retired {
+        return Err(missing_file_error(installed));
+    }
+
+    create_parent_dirs(disk, old_root, retired, dirty_dirs)?;
+    if is_retired {
+        dirty_dirs.record_move(installed, retired);
+        return Ok(());
+    }
+    move_file(disk, installed, retired, dirty_dirs)
+}
+
+/// Moves a placed file back into the staged tree, unless it is there already or is gone.
+fn return_to_stage(
+    disk: &dyn Disk,
+    stage_root: &Path,
+    installed: &Path,
+    staged: &Path,
+    dirty_dirs: &mut DirtyDirs,
+) -> Result<(), OperationError> {
+    let is_installed = exists(installed)?;
+    let is_staged = exists(staged)?;
+    if is_staged || !is_installed {
+        dirty_dirs.record_move(installed, staged);
+        return Ok(());
+    }
+
+    if !staged.parent().is_some_and(Path::is_dir) {
+        if !stage_root.is_directory() {
+            disk.create_dir(stage_root, 0o755).map_err(io_context("create", stage_root))?;
+        }
+        create_parent_dirs(disk, stage_root, staged, dirty_dirs)?;
+    }
+    move_file(disk, installed, staged, dirty_dirs)
 }
 
 /// Undoes the operations in reverse order, skipping those that never happened. Everything is
@@ -262,36 +304,17 @@ fn undo_one(
         Operation::Place { path, from, .. } => {
             let staged = paths.stage.join(UpgradePaths::parse_relative(from)?);
             let installed = paths.current_path(&UpgradePaths::parse_relative(path)?);
-            match (exists(&installed)?, exists(&staged)?) {
-                (_, true) | (false, false) => {
-                    dirty_dirs.record_move(&installed, &staged);
-                    Ok(())
-                }
-                (true, false) => {
-                    if !staged.parent().is_some_and(Path::is_dir) {
-                        if !paths.stage.is_directory() {
-                            let root = &paths.stage;
-                            disk.create_dir(root, 0o755).map_err(io_context("create", root))?;
-                        }
-                        create_parent_dirs(disk, &paths.stage, &staged, dirty_dirs)?;
-                    }
-                    move_file(disk, &installed, &staged, dirty_dirs)
-                }
-            }
+            return_to_stage(disk, &paths.stage, &installed, &staged, dirty_dirs)
         }
         Operation::Retire { path } => {
             let path = UpgradePaths::parse_relative(path)?;
             let installed = paths.current_path(&path);
             let retired = paths.old.join(&path);
-            match (exists(&retired)?, exists(&installed)?) {
-                (false, true) => {
-                    dirty_dirs.record_move(&retired, &installed);
-                    Ok(())
-                }
-                (true, false) => move_file(disk, &retired, &installed, dirty_dirs),
-                (true, true) => Err(occupied_path_error(&installed)),
-                (false, false) => Err(missing_file_error(&retired)),
+            if is_moved(&retired, &installed)? {
+                dirty_dirs.record_move(&retired, &installed);
+                return Ok(());
             }
+            move_file(disk, &retired, &installed, dirty_dirs)
         }
         Operation::MakeFolder { path, .. } => {
             let path = paths.server.join(UpgradePaths::parse_relative(path)?);

@@ -143,19 +143,16 @@ impl DiffInput<'_> {
         for entry in self.entries {
             let Some(path) = self.installed_path(entry) else { continue };
             match self.find_obstacle(&path, entry)? {
-                None => {}
+                None => self.plan_entry(&path, entry, &mut diff)?,
                 Some(_) if is_site_owned(&path) => {
                     if entry.kind != FileKind::Folder {
                         diff.notes.kept.push(encode_path(&path));
                     }
-                    new_names.insert(path);
-                    continue;
                 }
                 Some(obstacle) => {
                     return Err(DiffError::InTheWay { path: encode_path(&path), what: obstacle });
                 }
             }
-            self.plan_entry(&path, entry, &mut diff)?;
             new_names.insert(path);
         }
 
@@ -272,16 +269,12 @@ impl DiffInput<'_> {
         new_names: &BTreeSet<PathBuf>,
         diff: &mut UpgradeDiff,
     ) -> Result<(), DiffError> {
-        let work_dir = self.work_dir.strip_prefix(&self.paths.server).ok();
         let names = new_names.iter().chain(self.old_names.into_iter().flatten());
         let package_paths: BTreeSet<&Path> = names.flat_map(|name| name.ancestors()).collect();
         let is_skipped = |path: &Path| {
-            NEVER.iter().any(|never| path == Path::new(never))
-                || work_dir == Some(path)
-                || self.site_paths.iter().any(|site_path| site_path == path)
-                || path.as_os_str().as_encoded_bytes().starts_with(OWN_PREFIX.as_bytes())
-                || *path == *self.paths.executable
-                || path.parent().is_some_and(|folder| !package_paths.contains(folder))
+            let is_in_site_dir =
+                path.parent().is_some_and(|folder| !package_paths.contains(folder));
+            self.is_never_leftover(path) || is_in_site_dir
         };
 
         // The server directory may be a link to another disk.
@@ -308,6 +301,18 @@ impl DiffInput<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Whether `path` is neither retired nor listed, whatever the packages contain.
+    fn is_never_leftover(&self, path: &Path) -> bool {
+        let work_dir = self.work_dir.strip_prefix(&self.paths.server).ok();
+        let is_reserved =
+            NEVER.iter().any(|never| path == Path::new(never)) || *path == *self.paths.executable;
+        let belongs_to_site =
+            work_dir == Some(path) || self.site_paths.iter().any(|site_path| site_path == path);
+        let belongs_to_grayfin =
+            path.as_os_str().as_encoded_bytes().starts_with(OWN_PREFIX.as_bytes());
+        is_reserved || belongs_to_site || belongs_to_grayfin
     }
 
     /// What prevents installing an entry at `path`, if anything.

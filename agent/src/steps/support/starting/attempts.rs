@@ -117,30 +117,13 @@ pub(super) async fn start_with_retries(
             }
         }
 
-        let why = match launch_error {
-            Some(why) => why,
-            None => {
-                let limit = limit.min(ctx.remaining());
-                match wait_until_responsive(host, ctx, spec, command.as_ref(), marks, limit).await?
-                {
-                    WaitOutcome::Answers => {
-                        ctx.report_node(alias, node_state::STARTED);
-                        return Ok(());
-                    }
-                    WaitOutcome::Died(why) => {
-                        format!("{why}{}", log_excerpt(host, ctx, &spec.spec).await)
-                    }
-                    WaitOutcome::Silent(why) => {
-                        let excerpt = log_excerpt(host, ctx, &spec.spec).await;
-                        let text = format!(
-                            "`{alias}` is not there after {}, the limit `start_timeout_ms`: \
-                             {why}{excerpt}",
-                            format_duration(millis(limit))
-                        );
-                        return Err(StepError::new(Code::StartFailed, text));
-                    }
-                }
-            }
+        let failure = match launch_error {
+            Some(why) => Some(why),
+            None => watch_attempt(host, ctx, spec, command.as_ref(), marks, limit).await?,
+        };
+        let Some(why) = failure else {
+            ctx.report_node(alias, node_state::STARTED);
+            return Ok(());
         };
 
         let port_owner = find_port_owner(ctx, &spec.spec).await?;
@@ -178,6 +161,45 @@ async fn wait_before_retry(
     Ok(())
 }
 
+/// Waits for the outcome of one attempt. Returns why the node died, or `None` if it responds. Fails
+/// if it stays silent, which another attempt cannot mend.
+async fn watch_attempt(
+    host: &HostSteps,
+    ctx: &Context,
+    spec: &LaunchSpec,
+    command: Option<&ProcessSession>,
+    marks: &Value,
+    limit: Duration,
+) -> Result<Option<String>, StepError> {
+    let alias = &spec.spec.alias;
+    let limit = limit.min(ctx.remaining());
+    match wait_until_responsive(host, ctx, spec, command, marks, limit).await? {
+        WaitOutcome::Answers => Ok(None),
+        WaitOutcome::Died(why) => {
+            Ok(Some(format!("{why}{}", log_excerpt(host, ctx, &spec.spec).await)))
+        }
+        WaitOutcome::Silent(why) => {
+            let excerpt = log_excerpt(host, ctx, &spec.spec).await;
+            let text = format!(
+                "`{alias}` is not there after {}, the limit `start_timeout_ms`: \
+                 {why}{excerpt}",
+                format_duration(millis(limit))
+            );
+            Err(StepError::new(Code::StartFailed, text))
+        }
+    }
+}
+
+/// Describes a start command that left no process, and reports the log's excerpt. Something else
+/// may still start the node. But its log may already show why that will fail.
+async fn report_ended_command(host: &HostSteps, ctx: &Context, spec: &LaunchSpec) -> String {
+    let excerpt = log_excerpt(host, ctx, &spec.spec).await;
+    if !excerpt.is_empty() {
+        ctx.report_node(&spec.spec.alias, &format!("is not there yet{excerpt}"));
+    }
+    format!("it has no process, and its start command has ended{excerpt}")
+}
+
 /// Polls a starting node until it responds, its start fails, or `limit` has passed.
 async fn wait_until_responsive(
     host: &HostSteps,
@@ -203,54 +225,31 @@ async fn wait_until_responsive(
         };
         let node = local_node(host, ctx, &spec.spec).await?;
 
-        match (&node.process, &last_process) {
-            (Some(process), _) => {
-                last_process = Some(process.clone());
-                let report =
-                    ctx.with_deadline(host.nodes(ctx).probe_node(ctx, &node, marks)).await?;
-                // Only a controller must finish starting here. Step `join` waits for the rest.
-                let is_up = spec.spec.role != NodeRole::Controller || has_started(&report);
-                if report.answered && is_up {
-                    return Ok(WaitOutcome::Answers);
-                }
-                match &report.version {
-                    Observed::Unknown(text) if !report.answered => why.clone_from(text),
-                    Observed::Known(_) | Observed::Unknown(_) => {
-                        "it is not ready yet".clone_into(&mut why);
-                    }
-                }
+        if let Some(process) = &node.process {
+            last_process = Some(process.clone());
+            let report = ctx.with_deadline(host.nodes(ctx).probe_node(ctx, &node, marks)).await?;
+            // Only a controller must finish starting here. Step `join` waits for the rest.
+            let is_up = spec.spec.role != NodeRole::Controller || has_started(&report);
+            if report.answered && is_up {
+                return Ok(WaitOutcome::Answers);
             }
-            (None, Some(previous)) => {
-                let text = format!("process {} exited on its own", previous.pid);
-                return Ok(WaitOutcome::Died(text));
-            }
-            (None, None) => match &pending {
-                Some(activity) => {
-                    (last_pending_at, is_reported) = (ctx.now(), false);
-                    why = format!("it has no process yet: {activity}");
-                }
-                None if has_start_failed(ctx, spec).await? => {
-                    return Ok(WaitOutcome::Died(
-                        "its start command ended with an error".to_owned(),
-                    ));
-                }
-                None if last_pending_at.elapsed() > PROCESS_APPEAR_TIMEOUT
-                    || has_failed(ctx, &node) =>
-                {
-                    return Ok(WaitOutcome::Died("no process of it appeared".to_owned()));
-                }
-                None if !is_reported => {
-                    is_reported = true;
-                    // Something else may still start the node. But its log may already show why
-                    // that will fail.
-                    let excerpt = log_excerpt(host, ctx, &spec.spec).await;
-                    why = format!("it has no process, and its start command has ended{excerpt}");
-                    if !excerpt.is_empty() {
-                        ctx.report_node(&spec.spec.alias, &format!("is not there yet{excerpt}"));
-                    }
-                }
-                None => {}
-            },
+            why = match report.version {
+                Observed::Unknown(text) if !report.answered => text,
+                Observed::Known(_) | Observed::Unknown(_) => "it is not ready yet".to_owned(),
+            };
+        } else if let Some(previous) = &last_process {
+            return Ok(WaitOutcome::Died(format!("process {} exited on its own", previous.pid)));
+        } else if let Some(activity) = &pending {
+            last_pending_at = ctx.now();
+            is_reported = false;
+            why = format!("it has no process yet: {activity}");
+        } else if has_start_failed(ctx, spec).await? {
+            return Ok(WaitOutcome::Died("its start command ended with an error".to_owned()));
+        } else if last_pending_at.elapsed() > PROCESS_APPEAR_TIMEOUT || has_failed(ctx, &node) {
+            return Ok(WaitOutcome::Died("no process of it appeared".to_owned()));
+        } else if !is_reported {
+            is_reported = true;
+            why = report_ended_command(host, ctx, spec).await;
         }
 
         if ctx.now() >= deadline {

@@ -22,7 +22,7 @@ use tracing::Instrument;
 use crate::{
     config::Installation,
     files::PathExt,
-    probe::node_control::{LocalNode, StartRequestOutcome},
+    probe::node_control::{LocalNode, NodeSelfReport, StartRequestOutcome},
     process::{LaunchSpec, ProcessSession, installation, is_alive, launch::Program},
     step_context::{Context, Key, Poller, StepError, StepSummary, process_error},
     steps::support::{
@@ -236,6 +236,78 @@ pub(in crate::steps) async fn blame_login(
     failure.map_or(error, |why| StepError::new(Code::CredentialsRefused, why))
 }
 
+/// Paces the start requests to the leading controller.
+struct LeaderRequests {
+    last_sent: Option<Instant>,
+    /// The wait before the next request.
+    delay: Duration,
+    /// Replaces `delay` once a node writes to its log.
+    delay_after_log: Duration,
+    /// The wait after an accepted request.
+    backoff: Duration,
+    /// What became of the last request, as the suffix of an error message.
+    outcome_suffix: String,
+}
+
+impl LeaderRequests {
+    const fn new() -> Self {
+        Self {
+            last_sent: None,
+            delay: REQUEST_INTERVAL,
+            delay_after_log: REQUEST_INTERVAL,
+            backoff: REQUEST_INTERVAL,
+            outcome_suffix: String::new(),
+        }
+    }
+
+    fn is_due(&self) -> bool {
+        self.last_sent.is_none_or(|at| at.elapsed() >= self.delay)
+    }
+
+    /// Requests the start of the `missing` nodes, and sets the delays by the outcome. Increments
+    /// `accepted` if the leader accepts. The first request also records and reports the starts.
+    async fn send(
+        &mut self,
+        host: &HostSteps,
+        ctx: &Context,
+        missing: &[LocalNode],
+        waiting_since: Instant,
+        accepted: &mut u32,
+    ) -> Result<(), StepError> {
+        if self.last_sent.is_none() {
+            for node in missing {
+                record_start(ctx, &node.spec.alias, None);
+                ctx.report_node(&node.spec.alias, node_state::STARTING);
+            }
+        }
+
+        let to_start: Vec<NodeSpec> = missing.iter().map(|node| node.spec.clone()).collect();
+        let outcome = ctx.with_deadline(host.nodes(ctx).request_start(ctx, &to_start)).await?;
+        self.outcome_suffix = match outcome {
+            StartRequestOutcome::Accepted => {
+                *accepted += 1;
+                self.delay = self.backoff;
+                self.delay_after_log = self.backoff;
+                "; the leading controller accepted the request".to_owned()
+            }
+            StartRequestOutcome::Rejected(text) => {
+                let pause =
+                    (waiting_since.elapsed() / REJECTED_DELAY_DIVISOR).min(REQUEST_INTERVAL);
+                self.delay = pause.max(REJECTED_DELAY_MIN);
+                self.delay_after_log = (pause / 4).max(REJECTED_DELAY_MIN);
+                format!("; the leading controller refused the request: {text}")
+            }
+            StartRequestOutcome::Unknown(text) => {
+                self.delay = REQUEST_INTERVAL;
+                self.delay_after_log = REQUEST_INTERVAL;
+                format!("; the leading controller did not answer the request: {text}")
+            }
+        };
+        self.last_sent = Some(ctx.now());
+        Ok(())
+    }
+}
+
 /// Asks the leading controller to start the nodes, and repeats the request until all of them run.
 /// `accepted` counts the requests that the leader has accepted.
 async fn start_through_leader(
@@ -247,14 +319,9 @@ async fn start_through_leader(
     let limit = Duration::from_millis(ctx.plan().policy.start_timeout_ms).min(ctx.remaining());
     let deadline = ctx.now() + limit;
     let mut progress = StartProgress::new(ctx, limit);
-    let mut requested_at: Option<Instant> = None;
-    // The wait before the next request. It becomes `delay_after_log` once a node writes to its log.
-    let mut delay = REQUEST_INTERVAL;
-    let mut delay_after_log = REQUEST_INTERVAL;
-    let mut backoff = REQUEST_INTERVAL;
+    let mut requests = LeaderRequests::new();
     let min_attempts = ctx.plan().policy.start_attempts.max(1);
     let mut schedule = RetrySchedule::new(ctx, limit);
-    let mut why = String::new();
     let mut poller = host.log_poller(ctx).await?;
     let mut up_since = None;
 
@@ -280,9 +347,10 @@ async fn start_through_leader(
         }
         up_since = None;
 
-        let is_due = requested_at.is_none_or(|at| at.elapsed() >= delay);
+        let is_due = requests.is_due();
+        let is_first_request = requests.last_sent.is_none();
         let have_all_failed =
-            is_due && requested_at.is_some() && missing.iter().all(|node| has_failed(ctx, node));
+            is_due && !is_first_request && missing.iter().all(|node| has_failed(ctx, node));
         if have_all_failed || ctx.now() >= deadline {
             let (details, taken_ports) = describe_missing(host, ctx, &missing).await?;
             let remaining = schedule.remaining(ctx, taken_ports > 0);
@@ -290,57 +358,27 @@ async fn start_through_leader(
                 ctx.has_first_start() && *accepted >= min_attempts && remaining.is_zero();
             if is_exhausted || ctx.now() >= deadline {
                 let names = format_aliases(missing.iter().map(|node| &node.spec.alias));
+                let why = &requests.outcome_suffix;
                 let text = format!("{names} did not start{why}{details}");
                 return Err(StepError::new(start_failure_code(taken_ports == missing.len()), text));
             }
 
+            let failure = details.trim_start_matches("; ");
             for node in &missing {
-                ctx.report_start_failure(
-                    &node.spec.alias,
-                    details.trim_start_matches("; "),
-                    remaining,
-                );
+                ctx.report_start_failure(&node.spec.alias, failure, remaining);
             }
-            backoff = schedule.next_delay().max(REQUEST_INTERVAL);
+            requests.backoff = schedule.next_delay().max(REQUEST_INTERVAL);
         }
 
         if is_due {
-            if requested_at.is_none() {
-                for node in &missing {
-                    record_start(ctx, &node.spec.alias, None);
-                    ctx.report_node(&node.spec.alias, node_state::STARTING);
-                }
-            }
-
-            let to_start: Vec<NodeSpec> = missing.iter().map(|node| node.spec.clone()).collect();
-            match ctx.with_deadline(host.nodes(ctx).request_start(ctx, &to_start)).await? {
-                StartRequestOutcome::Accepted => {
-                    *accepted += 1;
-                    "; the leading controller accepted the request".clone_into(&mut why);
-                    delay = backoff;
-                    delay_after_log = backoff;
-                }
-                StartRequestOutcome::Rejected(text) => {
-                    let pause = (progress.started_at.elapsed() / REJECTED_DELAY_DIVISOR)
-                        .min(REQUEST_INTERVAL);
-                    why = format!("; the leading controller refused the request: {text}");
-                    delay = pause.max(REJECTED_DELAY_MIN);
-                    delay_after_log = (pause / 4).max(REJECTED_DELAY_MIN);
-                }
-                StartRequestOutcome::Unknown(text) => {
-                    why = format!("; the leading controller did not answer the request: {text}");
-                    delay = REQUEST_INTERVAL;
-                    delay_after_log = REQUEST_INTERVAL;
-                }
-            }
-            requested_at = Some(ctx.now());
+            requests.send(host, ctx, &missing, progress.started_at, accepted).await?;
             poller.reset();
         }
 
         progress.report_if_due(ctx, missing.iter().map(|node| (node, "it has no process yet")));
         let was_log_written = poller.pause(ctx).await?;
         if was_log_written {
-            delay = delay_after_log;
+            requests.delay = requests.delay_after_log;
         }
     }
 }
@@ -402,6 +440,35 @@ async fn find_node_process(
     live_process(&local_node(host, ctx, spec).await?)
 }
 
+/// After an undo, fails if a node is known to run another version than the host's old one.
+fn ensure_no_other_version(
+    ctx: &Context,
+    node: &LocalNode,
+    report: &NodeSelfReport,
+) -> Result<(), StepError> {
+    if let Observed::Known(version) = &report.version
+        && let Some(old_version) = &ctx.host_plan().from
+        && !is_version_match(version, old_version)
+    {
+        let alias = &node.spec.alias;
+        let text = format!("`{alias}` answers with {version} after the undo");
+        return Err(StepError::new(Code::UndoFailed, text));
+    }
+    Ok(())
+}
+
+/// Returns `None` if the node tells its version and is ready.
+fn why_not_up(report: &NodeSelfReport) -> Option<String> {
+    if let Observed::Unknown(why) = &report.version {
+        return Some(why.clone());
+    }
+    match &report.ready {
+        Observed::Known(true) => None,
+        Observed::Known(false) => Some("it is not ready".to_owned()),
+        Observed::Unknown(why) => Some(why.clone()),
+    }
+}
+
 /// After an undo, waits until every node of the host reports its old version and is ready.
 pub(in crate::steps) async fn wait_for_old_version(
     host: &HostSteps,
@@ -426,23 +493,11 @@ pub(in crate::steps) async fn wait_for_old_version(
         for node in nodes {
             let report =
                 ctx.with_deadline(host.nodes(ctx).probe_node(ctx, &node, &Value::Null)).await?;
-            let alias = &node.spec.alias;
-            if let Observed::Known(version) = &report.version
-                && let Some(old_version) = &ctx.host_plan().from
-                && !is_version_match(version, old_version)
-                && !is_started_by_hand
-            {
-                let text = format!("`{alias}` answers with {version} after the undo");
-                return Err(StepError::new(Code::UndoFailed, text));
+            if !is_started_by_hand {
+                ensure_no_other_version(ctx, &node, &report)?;
             }
-            match (&report.version, &report.ready) {
-                (Observed::Known(_), Observed::Known(true)) => {}
-                (Observed::Known(_), Observed::Known(false)) => {
-                    waiting.push((node, "it is not ready".to_owned()));
-                }
-                (Observed::Unknown(why), _) | (_, Observed::Unknown(why)) => {
-                    waiting.push((node, why.clone()));
-                }
+            if let Some(why) = why_not_up(&report) {
+                waiting.push((node, why));
             }
         }
 

@@ -130,12 +130,27 @@ impl Applier<'_> {
             }
         }
 
+        self.clear_acknowledged(host, is_selected, clears_version);
+        Response::Done
+    }
+
+    /// Removes a host's failure from the selected clusters. Where the host was left down, orders
+    /// its host agent to acknowledge instead.
+    fn clear_acknowledged(
+        &mut self,
+        host: &HostId,
+        is_selected: impl Fn(&ClusterId) -> bool,
+        clears_version: bool,
+    ) {
         let has_entries = self.is_after_format_15();
         for (cluster, failures) in self.state.failures.iter_mut().filter(|(it, _)| is_selected(it))
         {
-            let left_down =
-                failures.hosts.get(host).and_then(|it| Some((it.left_down?, &it.failure.rollout)));
-            if let Some(((token, id), enrolment)) = left_down.zip(self.state.hosts.get_mut(host)) {
+            let enrolment = self.state.hosts.get_mut(host);
+            if let Some(record) = failures.hosts.get(host)
+                && let Some(token) = record.left_down
+                && let Some(enrolment) = enrolment
+            {
+                let id = &record.failure.rollout;
                 enrolment.push_order(
                     cluster,
                     token,
@@ -154,7 +169,6 @@ impl Applier<'_> {
             }
         }
         self.drop_empty_failures();
-        Response::Done
     }
 
     /// Clears a host in all its clusters.

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    ClusterId, Code, HostId, NodeAlias, RolloutId, host_sequence::SequenceState, plan::Plan,
-    reason::Reason, rollout::RolloutState, step::Step, text::truncate_foreign,
+    ClusterId, Code, HostId, NodeAlias, RolloutId, host::MemoryObject,
+    host_sequence::SequenceState, plan::Plan, reason::Reason, rollout::RolloutState, step::Step,
+    text::truncate_foreign,
 };
 
 use crate::{
@@ -231,15 +232,8 @@ impl Applier<'_> {
             return;
         }
 
-        let host_plan = rollout.plan.host(host);
-        let is_foreign = |node: &NodeAlias| {
-            host_plan.iter().flat_map(|it| &it.nodes).all(|it| it.alias != *node)
-        };
-        // Lost rows prove nothing if somebody may have dropped the canary's table.
-        let may_be_dropped_table = why.code == Code::CanaryLoss && rollout.canary.table_vanished;
-        let is_doubtful = node.as_ref().is_some_and(is_foreign)
-            || circumstance == Circumstance::CleanExit
-            || may_be_dropped_table;
+        let is_doubtful = is_cause_doubtful(rollout, host, node.as_ref(), why)
+            || circumstance == Circumstance::CleanExit;
         let failure = Failure {
             rollout: id.clone(),
             host: host.clone(),
@@ -253,12 +247,7 @@ impl Applier<'_> {
             spares_host: self.is_after_format_14() && rollout.is_old_node_down(why),
         };
 
-        let tries_version = rollout.plan.kind().is_upgrade()
-            || (self.is_after_format_15()
-                && restarts_failed_upgrade(self.state, &rollout.plan, &failure));
-        let blames_version = tries_version
-            && !spares_version(rollout, why)
-            && !(self.is_after_format_14() && only_checks_undo(self.state, &rollout.plan));
+        let blames_version = self.counts_against_version(rollout, &failure, why);
         if failure.spares_host {
             if blames_version {
                 self.insert_version_failure(&rollout.cluster.clone(), &failure);
@@ -267,6 +256,7 @@ impl Applier<'_> {
         }
 
         // A failed start counts for all nodes of the host, because the later ones were never tried.
+        let host_plan = rollout.plan.host(host);
         let unstarted = host_plan
             .filter(|_| circumstance == Circumstance::FailedStart)
             .into_iter()
@@ -276,21 +266,22 @@ impl Applier<'_> {
         // If in-memory objects were lost, record those that should have survived the restart.
         let lacks_memory = verdict(why.code).failure.is_some_and(|it| it.check == Gate::MemoryLoss);
         let mut memory =
-            host_plan.filter(|_| lacks_memory).map(|it| it.memory.clone()).unwrap_or_default();
-        memory.retain(|object| {
-            let name = object.loss_name();
-            let is_excused = |run: &HostRun| {
-                run.was_gone_before_stop(&name) || run.missing_objects.contains(&name)
-            };
-            object.provided_for
-                && !rollout.plan.accepted_losses.contains(&name)
-                && !rollout.host(host).is_some_and(is_excused)
-        });
+            if lacks_memory { objects_meant_to_survive(rollout, host) } else { Vec::new() };
 
         let record = self.insert_failure(&rollout.cluster.clone(), failure, blames_version);
         record.nodes.extend(nodes);
         memory.retain(|it| !record.memory.contains(it));
         record.memory.extend(memory);
+    }
+
+    /// Whether a failure is recorded against the version that the rollout starts.
+    fn counts_against_version(&self, rollout: &Rollout, failure: &Failure, why: &Reason) -> bool {
+        let tries_version = rollout.plan.kind().is_upgrade()
+            || (self.is_after_format_15()
+                && restarts_failed_upgrade(self.state, &rollout.plan, failure));
+        tries_version
+            && !spares_version(rollout, why)
+            && !(self.is_after_format_14() && only_checks_undo(self.state, &rollout.plan))
     }
 
     fn insert_version_failure(&mut self, cluster: &ClusterId, failure: &Failure) {
@@ -337,4 +328,34 @@ impl Applier<'_> {
         }
         record
     }
+}
+
+/// Whether a failure may have nothing to do with the host: the node is another host's, or the lost
+/// rows have another explanation.
+fn is_cause_doubtful(
+    rollout: &Rollout,
+    host: &HostId,
+    node: Option<&NodeAlias>,
+    why: &Reason,
+) -> bool {
+    let host_plan = rollout.plan.host(host);
+    let is_foreign =
+        |node: &NodeAlias| host_plan.iter().flat_map(|it| &it.nodes).all(|it| it.alias != *node);
+    // Lost rows prove nothing if somebody may have dropped the canary's table.
+    let may_be_dropped_table = why.code == Code::CanaryLoss && rollout.canary.table_vanished;
+    node.is_some_and(is_foreign) || may_be_dropped_table
+}
+
+/// A host's in-memory objects that were provided for, and whose loss is not accepted or excused.
+fn objects_meant_to_survive(rollout: &Rollout, host: &HostId) -> Vec<MemoryObject> {
+    let mut memory = rollout.plan.host(host).map(|it| it.memory.clone()).unwrap_or_default();
+    memory.retain(|object| {
+        let name = object.loss_name();
+        let is_excused =
+            |run: &HostRun| run.was_gone_before_stop(&name) || run.missing_objects.contains(&name);
+        object.provided_for
+            && !rollout.plan.accepted_losses.contains(&name)
+            && !rollout.host(host).is_some_and(is_excused)
+    });
+    memory
 }

@@ -1,6 +1,6 @@
 //! The checks of S7: the cluster is healthy again before the next host.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use grayfin_types::{
     ChunkState, Code, DdbVersion, HostId, NodeAlias,
@@ -53,19 +53,29 @@ pub(in crate::gates) fn controllers_caught_up(input: &GateInput<'_>) -> GateResu
     let leader = input.leader()?;
     let controllers = input.controllers()?;
     let needed_ms = settled_after_ms(input)?;
+    let exempt = exempt_from_catching_up(input)?;
+
     let mut verdict = GateVerdict::default();
-    let not_caught_up = |alias: &NodeAlias, evidence: String| {
-        Reason::new(
-            Code::NotCaughtUp,
-            alias.to_string(),
-            evidence,
-            "it catches up automatically; if this stays, see the log of this DolphinDB controller",
-        )
-    };
+    for alias in controllers.difference(&exempt) {
+        if let Some(evidence) = vote_problem(input, alias, leader, needed_ms) {
+            verdict.wait(not_caught_up(alias, evidence));
+        }
+    }
+    check_start_markers(input, &exempt, &mut verdict);
+    Ok(verdict)
+}
 
-    let empty = BTreeMap::new();
-    let votes = input.view.clusters.get(input.cluster).map_or(&empty, |c| &c.votes);
+fn not_caught_up(alias: &NodeAlias, evidence: String) -> Reason {
+    Reason::new(
+        Code::NotCaughtUp,
+        alias.to_string(),
+        evidence,
+        "it catches up automatically; if this stays, see the log of this DolphinDB controller",
+    )
+}
 
+/// The nodes that [`controllers_caught_up`] does not wait for.
+fn exempt_from_catching_up(input: &GateInput<'_>) -> Result<BTreeSet<NodeAlias>, Reason> {
     let mut exempt = input.state.dead_nodes(input.cluster);
     // Unstable controllers are exempt after a host. Otherwise they are exempt only if they are down
     // or on the next host, because a running controller counts for the quorum.
@@ -78,28 +88,40 @@ pub(in crate::gates) fn controllers_caught_up(input: &GateInput<'_>) -> GateResu
         exempt.extend(input.accepted_exited_nodes(host).into_keys());
     }
 
-    for alias in controllers.difference(&exempt) {
-        match votes.get(alias) {
-            None => verdict.wait(not_caught_up(alias, "it does not say who leads".to_owned())),
-            Some((voted_for, _)) if voted_for != leader => verdict.wait(not_caught_up(
-                alias,
-                format!("it names `{voted_for}` as the leader, the majority names `{leader}`"),
-            )),
-            Some((_, since_ms)) => {
-                let settled_ms = input.now_ms.saturating_sub(*since_ms);
-                if settled_ms < needed_ms {
-                    verdict.wait(not_caught_up(
-                        alias,
-                        format!(
-                            "it has named `{leader}` as the leader for {}",
-                            format_time_progress(settled_ms, needed_ms)
-                        ),
-                    ));
-                }
-            }
-        }
-    }
+    Ok(exempt)
+}
 
+/// What is wrong with a controller's vote; `None` once it has named `leader` for `needed_ms`.
+fn vote_problem(
+    input: &GateInput<'_>,
+    controller: &NodeAlias,
+    leader: &NodeAlias,
+    needed_ms: u64,
+) -> Option<String> {
+    let vote = input.view.clusters.get(input.cluster).and_then(|it| it.votes.get(controller));
+    let Some((voted_for, since_ms)) = vote else {
+        return Some("it does not say who leads".to_owned());
+    };
+    if voted_for != leader {
+        return Some(format!(
+            "it names `{voted_for}` as the leader, the majority names `{leader}`"
+        ));
+    }
+    let settled_ms = input.now_ms.saturating_sub(*since_ms);
+    (settled_ms < needed_ms).then(|| {
+        format!(
+            "it has named `{leader}` as the leader for {}",
+            format_time_progress(settled_ms, needed_ms)
+        )
+    })
+}
+
+/// Adds a wait for each controller that says it is not ready, and lacks its start marker.
+fn check_start_markers(
+    input: &GateInput<'_>,
+    exempt: &BTreeSet<NodeAlias>,
+    verdict: &mut GateVerdict,
+) {
     for enrolment in input.state.hosts_of(input.cluster) {
         let Some(observed) = input.view.facts(&enrolment.host, input.cluster) else { continue };
         let host_controllers =
@@ -122,7 +144,6 @@ pub(in crate::gates) fn controllers_caught_up(input: &GateInput<'_>) -> GateResu
             }
         }
     }
-    Ok(verdict)
 }
 
 /// No chunk is RECOVERING: the state of each one is counted. Any number of CONSTRUCTING chunks is

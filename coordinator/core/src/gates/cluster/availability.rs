@@ -180,13 +180,11 @@ pub(in crate::gates) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
 
     let mut verdict = GateVerdict::default();
     // A host under repair may hold a last copy, so it is exempt only if `nodes-up` is overridden.
-    let needs_consent =
-        |host: &HostId| input.is_repair(host) && !input.is_overridden(Gate::NodesUp);
     let may_lose_replicas = |(host, host_nodes): &(&HostId, BTreeSet<NodeAlias>)| {
         let exited = input.exited_nodes(host);
         host_nodes.is_empty()
             || input.kind.is_rollback()
-            || needs_consent(host)
+            || repair_needs_consent(input, host)
             || host_nodes.iter().any(|node| !exited.contains_key(node))
     };
 
@@ -194,45 +192,9 @@ pub(in crate::gates) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
         outage_hosts(input, &mut verdict).into_iter().filter(may_lose_replicas).unzip();
     let losses = chunks.replica_losses(|node| alive.contains(node), &nodes);
     for (host, loss) in hosts.into_iter().zip(losses) {
-        let mut remedy = "copy a replica to another host (`copyReplicas`), or start the data \
-                          nodes that are down; this has no override"
-            .to_owned();
-        let can_stop = can_stop_remaining(input, host, &alive, &loss);
-        if input.kind.is_rollback() && input.has_exited_data_nodes(host) {
-            remedy = format!(
-                "start the data nodes that are down, or upgrade to a version with the fix. A \
-                 rollback could damage the only copy on `{host}`, so this has no override"
-            );
-        } else if can_stop && needs_consent(host) {
-            let commands = input.override_commands(Gate::NodesUp);
-            let warning = last_copy_warning(input, host);
-            remedy = format!(
-                "start the data nodes that are down. If only this rollout can start those of \
-                 `{host}`, end all its nodes, then {commands}. {warning}"
-            );
-        } else if can_stop {
-            remedy.push_str(&format!(
-                ". If those of `{host}` cannot start before it is upgraded, end its other nodes \
-                 too: then this check passes for it, and `{}` says how it is upgraded next",
-                Gate::NodesUp.name()
-            ));
-        }
-
+        let remedy = last_replica_remedy(input, host, &alive, &loss);
         for placement in loss.lost {
-            let holders: Vec<_> = placement.current_on.iter().map(|n| format!("`{n}`")).collect();
-            let holders =
-                if holders.is_empty() { "no node".to_owned() } else { holders.join(", ") };
-            let why = Reason::new(
-                Code::ReplicaAtRisk,
-                placement.example.clone(),
-                format!(
-                    "{} chunk(s) like this one have current replicas on {holders} only: with \
-                     `{host}` down, no live node would have one",
-                    placement.chunks
-                ),
-                remedy.clone(),
-            );
-            verdict.block_at_start(input, why);
+            verdict.block_at_start(input, last_replica_reason(host, placement, &remedy));
         }
         verdict.add_omitted(loss.more);
 
@@ -285,6 +247,59 @@ pub(crate) fn last_copy_warning(input: &GateInput<'_>, host: &HostId) -> String 
          Once {} has started there, there is no rollback",
         input.target
     )
+}
+
+/// Whether a host is under repair, and the operator has not overridden `nodes-up`.
+fn repair_needs_consent(input: &GateInput<'_>, host: &HostId) -> bool {
+    input.is_repair(host) && !input.is_overridden(Gate::NodesUp)
+}
+
+/// Describes chunks that would have no current replica on a live node while `host` is down.
+fn last_replica_reason(host: &HostId, placement: &Placement, remedy: &str) -> Reason {
+    let holders: Vec<_> = placement.current_on.iter().map(|n| format!("`{n}`")).collect();
+    let holders = if holders.is_empty() { "no node".to_owned() } else { holders.join(", ") };
+    let evidence = format!(
+        "{} chunk(s) like this one have current replicas on {holders} only: with `{host}` down, \
+         no live node would have one",
+        placement.chunks
+    );
+    Reason::new(Code::ReplicaAtRisk, placement.example.clone(), evidence, remedy)
+}
+
+/// What the operator can do about the chunks that stopping `host` would leave without a replica.
+fn last_replica_remedy(
+    input: &GateInput<'_>,
+    host: &HostId,
+    alive: &BTreeSet<NodeAlias>,
+    loss: &ReplicaLoss<'_>,
+) -> String {
+    let can_stop = can_stop_remaining(input, host, alive, loss);
+    if input.kind.is_rollback() && input.has_exited_data_nodes(host) {
+        return format!(
+            "start the data nodes that are down, or upgrade to a version with the fix. A rollback \
+             could damage the only copy on `{host}`, so this has no override"
+        );
+    }
+    if can_stop && repair_needs_consent(input, host) {
+        let commands = input.override_commands(Gate::NodesUp);
+        let warning = last_copy_warning(input, host);
+        return format!(
+            "start the data nodes that are down. If only this rollout can start those of \
+             `{host}`, end all its nodes, then {commands}. {warning}"
+        );
+    }
+
+    let mut remedy = "copy a replica to another host (`copyReplicas`), or start the data nodes \
+                      that are down; this has no override"
+        .to_owned();
+    if can_stop {
+        remedy.push_str(&format!(
+            ". If those of `{host}` cannot start before it is upgraded, end its other nodes too: \
+             then this check passes for it, and `{}` says how it is upgraded next",
+            Gate::NodesUp.name()
+        ));
+    }
+    remedy
 }
 
 /// Enough data nodes stay up for new partitions: as many as the replication factor, and on as many

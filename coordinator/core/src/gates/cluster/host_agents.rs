@@ -4,6 +4,7 @@ use std::{cell::LazyCell, collections::BTreeSet};
 
 use grayfin_types::{
     CheckName, Code, HostId, NodeAlias, RolloutKind,
+    cluster::ClusterNode,
     host::{Problem, ProcessState},
     ids::NodeRole,
     packages::parse_name,
@@ -452,32 +453,43 @@ pub(crate) fn unaccepted_down_nodes(input: &GateInput<'_>) -> Result<Vec<DownNod
 
 /// Lists the nodes that are not proven to be up.
 pub(crate) fn nodes_down(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason> {
-    let (mut down, mut isolated): (Vec<DownNode>, Vec<DownNode>) = Default::default();
-    let mut report = |alias: &NodeAlias, role: NodeRole, evidence: String| {
-        down.push(DownNode { alias: alias.clone(), role, evidence, isolated: false });
-    };
+    let (mut isolated, mut down): (Vec<DownNode>, Vec<DownNode>) =
+        input.nodes()?.iter().filter_map(observed_as_down).partition(|node| node.isolated);
+    add_nodes_without_process(input, &isolated, &mut down);
 
-    for node in input.nodes()? {
-        let alias = &node.spec.alias;
-        let role = node.spec.role;
-        let leader_sees_node = node.up;
-        if leader_sees_node && mutant_active("node-answers-itself") {
-            continue;
-        }
-        match (leader_sees_node, &node.answers) {
-            (false, Observed::Known(true)) => isolated.push(DownNode {
-                alias: alias.clone(),
-                role,
-                evidence: "runs and answers, but the leading controller does not see it".to_owned(),
-                isolated: true,
-            }),
-            (false, _) => report(alias, role, "is down, says the leading controller".to_owned()),
-            (true, Observed::Known(true)) => {}
-            (true, Observed::Known(false)) => report(alias, role, "does not answer".to_owned()),
-            (true, Observed::Unknown(why)) => report(alias, role, format!("may not answer: {why}")),
-        }
+    isolated.retain(|node| down.iter().all(|listed| listed.alias != node.alias));
+    down.append(&mut isolated);
+    Ok(down)
+}
+
+/// Describes a node as down, unless the leading controller sees it and it answers the observer.
+fn observed_as_down(node: &ClusterNode) -> Option<DownNode> {
+    let leader_sees_node = node.up;
+    if leader_sees_node && mutant_active("node-answers-itself") {
+        return None;
     }
 
+    let isolated = !leader_sees_node && node.answers == Observed::Known(true);
+    let evidence = if leader_sees_node {
+        match &node.answers {
+            Observed::Known(true) => return None,
+            Observed::Known(false) => "does not answer".to_owned(),
+            Observed::Unknown(why) => format!("may not answer: {why}"),
+        }
+    } else if isolated {
+        "runs and answers, but the leading controller does not see it".to_owned()
+    } else {
+        "is down, says the leading controller".to_owned()
+    };
+    Some(DownNode { alias: node.spec.alias.clone(), role: node.spec.role, evidence, isolated })
+}
+
+/// Adds to `down` the nodes whose own host agent does not see their process.
+fn add_nodes_without_process(
+    input: &GateInput<'_>,
+    isolated: &[DownNode],
+    down: &mut Vec<DownNode>,
+) {
     for enrolment in input.state.hosts_of(input.cluster) {
         let Some(observed) = input.view.facts(&enrolment.host, input.cluster) else { continue };
         if mutant_active("node-answers-itself") {
@@ -495,7 +507,7 @@ pub(crate) fn nodes_down(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason>
                     format!("has {}", node.no_process_message())
                 }
                 ProcessState::Unknown(_)
-                    if down.iter().chain(&isolated).any(|it| it.alias == *alias) =>
+                    if down.iter().chain(isolated).any(|it| it.alias == *alias) =>
                 {
                     continue;
                 }
@@ -504,10 +516,6 @@ pub(crate) fn nodes_down(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason>
             down.push(DownNode { alias: alias.clone(), role, evidence, isolated: false });
         }
     }
-
-    isolated.retain(|it| down.iter().all(|listed| listed.alias != it.alias));
-    down.append(&mut isolated);
-    Ok(down)
 }
 
 fn start_node_remedy(alias: &NodeAlias) -> String {

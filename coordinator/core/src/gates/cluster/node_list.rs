@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, HostId, NodeAlias,
+    cluster::ClusterNode,
     host::{HostFacts, NodeSpec},
     ids::NodeRole,
     reason::{Observed, Reason},
@@ -41,44 +42,58 @@ pub(in crate::gates) fn needed_edits<'a>(input: &GateInput<'a>) -> Vec<(&'a Host
     let hosts = Vec::from_iter(hosts.filter_map(|it| input.host_facts(&it.host).ok()));
     let claimed: BTreeSet<_> =
         hosts.iter().flat_map(|it| &it.nodes).map(|it| identity(&it.spec)).collect();
-    let specs = || nodes.iter().map(|it| &it.spec);
-    let unclaimed = Vec::from_iter(specs().filter(|it| !claimed.contains(&identity(it))));
+    let specs = nodes.iter().map(|node| &node.spec);
+    let unclaimed = Vec::from_iter(specs.filter(|spec| !claimed.contains(&identity(spec))));
 
-    let edits_for = |facts: &'a HostFacts| {
-        let mut listed = Vec::from_iter(facts.nodes.iter().map(|it| &it.spec));
-        let mut add: BTreeSet<&NodeSpec> = if reads_cluster_nodes(facts) {
+    let mut edits_by_host = Vec::new();
+    for facts in hosts {
+        let mut listed = Vec::from_iter(facts.nodes.iter().map(|node| &node.spec));
+        if reads_cluster_nodes(facts) {
             // Suggest no edits for a file that could not be read.
-            facts.nodes_digest.known()?;
+            if facts.nodes_digest.known().is_none() {
+                continue;
+            }
             listed.extend(&facts.configured);
-            // If the file names no controllers, `configured` has at most the host's own one.
-            let names_controllers =
-                facts.configured.iter().filter(|it| it.role == NodeRole::Controller).count() > 1;
-            specs()
-                .filter(|spec| {
-                    spec.role != NodeRole::Controller
-                        || names_controllers
-                        || unclaimed.contains(spec)
-                })
-                .collect()
-        } else {
-            // Only the host agent reads this file, to find the host's own nodes.
-            let is_local = |spec: &&NodeSpec| listed.iter().any(|it| it.address == spec.address);
-            unclaimed
-                .iter()
-                .copied()
-                .filter(is_local)
-                .filter(|_| facts.nodes_file.is_some())
-                .collect()
-        };
+        }
 
         let in_file: BTreeSet<_> = listed.iter().copied().map(identity).collect();
-        add.retain(|it| !in_file.contains(&identity(it)));
-        let remove = listed.into_iter().filter(|it| !live.contains(&identity(it))).collect();
+        let mut add = nodes_to_list(facts, nodes, &unclaimed);
+        add.retain(|spec| !in_file.contains(&identity(spec)));
+        let remove = listed.into_iter().filter(|spec| !live.contains(&identity(spec))).collect();
         let edits = Edits { add, remove };
-        (edits != Edits::default()).then_some((facts, edits))
-    };
+        if edits != Edits::default() {
+            edits_by_host.push((facts, edits));
+        }
+    }
+    edits_by_host
+}
 
-    hosts.into_iter().filter_map(edits_for).collect()
+/// The live nodes that a host's `cluster.nodes` must name. No host agent claims the `unclaimed`.
+fn nodes_to_list<'a>(
+    facts: &HostFacts,
+    live: &'a [ClusterNode],
+    unclaimed: &[&'a NodeSpec],
+) -> BTreeSet<&'a NodeSpec> {
+    if reads_cluster_nodes(facts) {
+        // If the file names no controllers, `configured` has at most the host's own one.
+        let names_controllers =
+            facts.configured.iter().filter(|spec| spec.role == NodeRole::Controller).count() > 1;
+        return live
+            .iter()
+            .map(|node| &node.spec)
+            .filter(|spec| {
+                spec.role != NodeRole::Controller || names_controllers || unclaimed.contains(spec)
+            })
+            .collect();
+    }
+    if facts.nodes_file.is_none() {
+        return BTreeSet::new();
+    }
+
+    // Only the host agent reads this file, to find the host's own nodes.
+    let is_local =
+        |spec: &&NodeSpec| facts.nodes.iter().any(|node| node.spec.address == spec.address);
+    unclaimed.iter().copied().filter(is_local).collect()
 }
 
 /// Tells the operator how to correct each `cluster.nodes`. Hosts with the same edits are grouped.
@@ -146,6 +161,21 @@ fn two_clusters_reason(input: &GateInput<'_>) -> Option<Reason> {
     })
 }
 
+/// The digest of a host's `cluster.nodes`; `None` if only its host agent reads that file.
+fn nodes_file_digest<'a>(
+    input: &GateInput<'a>,
+    host: &HostId,
+) -> Result<Option<&'a String>, Reason> {
+    let facts = input.host_facts(host)?;
+    if !reads_cluster_nodes(facts) {
+        return Ok(None);
+    }
+    match &facts.nodes_digest {
+        Observed::Known(digest) => Ok(Some(digest)),
+        Observed::Unknown(why) => Err(GateInput::unknown_host_fact(host, "cluster.nodes", why)),
+    }
+}
+
 /// Each `cluster.nodes` matches the live list of nodes, and has the same digest as the first one.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of all checks")]
 pub(in crate::gates) fn config_equal(input: &GateInput<'_>) -> GateResult {
@@ -157,26 +187,28 @@ pub(in crate::gates) fn config_equal(input: &GateInput<'_>) -> GateResult {
 
     let mut first: Option<(&HostId, &String)> = None;
     for host in input.state.hosts_of(input.cluster).map(|it| &it.host) {
-        let digest =
-            input.host_facts(host).map(|it| reads_cluster_nodes(it).then_some(&it.nodes_digest));
-        match (digest, first) {
-            (Err(why), _) => verdict.wait(why),
-            (Ok(Some(Observed::Unknown(why))), _) => {
-                verdict.wait(GateInput::unknown_host_fact(host, "cluster.nodes", why));
+        let digest = match nodes_file_digest(input, host) {
+            Ok(Some(digest)) => digest,
+            Ok(None) => continue,
+            Err(why) => {
+                verdict.wait(why);
+                continue;
             }
-            (Ok(Some(Observed::Known(digest))), None) => first = Some((host, digest)),
-            (Ok(Some(Observed::Known(digest))), Some((other, expected))) if digest != expected => {
-                if let Some(reason) = two_clusters_reason(input) {
-                    verdict.block_at_start(input, reason);
-                    break;
-                }
-                let evidence = format!("its cluster.nodes is not the same as on `{other}`");
-                let remedy =
-                    "write the lines of `getClusterNodesCfg()` into both files, below the header";
-                let reason = Reason::new(Code::NodesDiffer, host.as_str(), evidence, remedy);
+        };
+        let Some((other, expected)) = first else {
+            first = Some((host, digest));
+            continue;
+        };
+        if digest != expected {
+            if let Some(reason) = two_clusters_reason(input) {
                 verdict.block_at_start(input, reason);
+                break;
             }
-            (Ok(Some(Observed::Known(_)) | None), _) => {}
+            let evidence = format!("its cluster.nodes is not the same as on `{other}`");
+            let remedy =
+                "write the lines of `getClusterNodesCfg()` into both files, below the header";
+            let reason = Reason::new(Code::NodesDiffer, host.as_str(), evidence, remedy);
+            verdict.block_at_start(input, reason);
         }
     }
 

@@ -14,11 +14,6 @@ use crate::{
 /// No other lock is open, and no other host is left down, in any cluster that the hosts serve.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of all checks")]
 pub(in crate::gates) fn locks_closed(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = GateVerdict::default();
-    let rollout_lock = input
-        .rollout
-        .and_then(|r| input.state.lock_of(&r.id))
-        .map(|lock| (lock.host.clone(), lock.token));
     // Only clusters of the hosts in question count. Other machines may be held for their own
     // clusters.
     let hosts = input.hosts.iter();
@@ -26,12 +21,25 @@ pub(in crate::gates) fn locks_closed(input: &GateInput<'_>) -> GateResult {
         hosts.flat_map(|host| locks::covered_clusters(input.state, host, input.cluster)).collect();
     covered.insert(input.cluster.clone());
 
-    for cluster in &covered {
+    let mut verdict = GateVerdict::default();
+    check_reported_locks(input, &covered, &mut verdict);
+    check_left_down_hosts(input, &covered, &mut verdict);
+    check_conflicting_lock(input, &covered, &mut verdict);
+    Ok(verdict)
+}
+
+/// Adds to `verdict` the locks that host agents report as open, except this rollout's own.
+fn check_reported_locks(
+    input: &GateInput<'_>,
+    covered: &BTreeSet<ClusterId>,
+    verdict: &mut GateVerdict,
+) {
+    let rollout_lock = input.rollout.and_then(|rollout| input.state.lock_of(&rollout.id));
+    for cluster in covered {
         for enrolment in input.state.hosts_of(cluster) {
             let Some(token) = input.view.open_lock(&enrolment.host, cluster) else { continue };
-            let is_rollout_lock = rollout_lock
-                .as_ref()
-                .is_some_and(|(host, lock_token)| *host == enrolment.host && *lock_token == token);
+            let is_rollout_lock =
+                rollout_lock.is_some_and(|lock| lock.host == enrolment.host && lock.token == token);
             if is_rollout_lock {
                 continue;
             }
@@ -48,8 +56,15 @@ pub(in crate::gates) fn locks_closed(input: &GateInput<'_>) -> GateResult {
             }
         }
     }
+}
 
-    for (cluster, record) in input.state.left_down_hosts(&covered) {
+/// Adds to `verdict` the hosts that are left down, and do not go next.
+fn check_left_down_hosts(
+    input: &GateInput<'_>,
+    covered: &BTreeSet<ClusterId>,
+    verdict: &mut GateVerdict,
+) {
+    for (cluster, record) in input.state.left_down_hosts(covered) {
         let is_next = input.hosts.contains(&record.failure.host)
             && (cluster == input.cluster || input.hosts.len() == 1);
         if !is_next && !mutant_active("left-down-host-first") {
@@ -61,8 +76,15 @@ pub(in crate::gates) fn locks_closed(input: &GateInput<'_>) -> GateResult {
             verdict.block_at_start(input, why);
         }
     }
+}
 
-    if let Some(other) = locks::conflicting_lock(input.state, input.cluster, &covered)
+/// Adds a wait if another rollout has locked a host that serves one of the `covered` clusters.
+fn check_conflicting_lock(
+    input: &GateInput<'_>,
+    covered: &BTreeSet<ClusterId>,
+    verdict: &mut GateVerdict,
+) {
+    if let Some(other) = locks::conflicting_lock(input.state, input.cluster, covered)
         && input.phase != GatePhase::Start
     {
         let shared = covered.intersection(&other.covers).next().unwrap_or(input.cluster);
@@ -80,7 +102,6 @@ pub(in crate::gates) fn locks_closed(input: &GateInput<'_>) -> GateResult {
             ),
         ));
     }
-    Ok(verdict)
 }
 
 fn describe_lock(cluster: &ClusterId, token: Token) -> String {

@@ -48,52 +48,23 @@ pub(in crate::gates) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
     // The baseline names the chunks that lacked replicas before the rollout. It is stored in the
     // rollout, or in lists on the hosts. A host's other clusters have an empty baseline: there,
     // each chunk needs all of its replicas.
-    let recorded = match input.rollout {
-        Some(rollout) if rollout.cluster != *input.cluster => Some((None, &[][..])),
-        Some(rollout) => {
-            let rollout_with_lists = Some(rollout).filter(|it| !it.lists.is_empty());
-            rollout.baseline.as_deref().map(|baseline| (rollout_with_lists, baseline))
-        }
-        None => None,
+    let is_other_cluster = input.rollout.is_some_and(|rollout| rollout.cluster != *input.cluster);
+    let baseline: Option<&[UnsettledChunk]> = if is_other_cluster {
+        Some(&[])
+    } else {
+        input.rollout.and_then(|rollout| rollout.baseline.as_deref())
     };
-    let Some((rollout_with_lists, baseline)) = recorded else {
+    let Some(baseline) = baseline else {
         check_before_baseline(input, chunks, factor, &mut verdict);
         return Ok(verdict);
     };
 
     let remedy = remedy(input);
-    let is_within_baseline = |chunk: &UnsettledChunk| {
-        baseline.iter().any(|b| b.id == chunk.id && b.replica_count <= chunk.replica_count)
-    };
-    let excused_count = if let Some(rollout) = rollout_with_lists {
-        let comparison = baseline_comparison(input, rollout, chunks)?;
-        for chunk in &comparison.examples {
-            verdict.wait(missing_replicas_reason(
-                &chunk.path,
-                &chunk.id,
-                chunk.replicas,
-                chunk.needed,
-                &remedy,
-            ));
-        }
-        let example_count = comparison.examples.len();
-        verdict.add_omitted(
-            usize::try_from(comparison.fewer).unwrap_or(usize::MAX).saturating_sub(example_count),
-        );
-        // Each under-replicated chunk is either within the baseline, or was reported above.
-        chunks.short.as_ref().map_or(0, |short| short.complete)
-    } else {
-        for chunk in short_chunks.iter().filter(|c| !is_within_baseline(c)) {
-            let baseline_entry = baseline.iter().find(|b| b.id == chunk.id);
-            let needed = baseline_entry.map_or(factor, |b| b.replica_count);
-            let id = &chunk.id;
-            let replica_count = chunk.replica_count;
-            verdict.wait(missing_replicas_reason(&chunk.path, id, replica_count, needed, &remedy));
-        }
-        short_chunks
-            .iter()
-            .filter(|c| c.state == ChunkState::Complete && is_within_baseline(c))
-            .count() as u64
+    let rollout_with_lists =
+        input.rollout.filter(|rollout| !is_other_cluster && !rollout.lists.is_empty());
+    let excused_count = match rollout_with_lists {
+        Some(rollout) => check_against_host_lists(input, rollout, chunks, &remedy, &mut verdict)?,
+        None => check_against_baseline(&short_chunks, baseline, factor, &remedy, &mut verdict),
     };
 
     // Nodes may have gone down since the scan. This can only find more under-replicated chunks.
@@ -181,6 +152,62 @@ fn missing_replicas_reason(
         format!("chunk {id} has {replicas} replica(s); {needed} are needed"),
         remedy,
     )
+}
+
+/// Adds waits for the chunks with fewer replicas than the lists on the hosts allow. Returns how
+/// many under-replicated chunks are accounted for.
+fn check_against_host_lists<'a>(
+    input: &GateInput<'a>,
+    rollout: &Rollout,
+    chunks: &'a ChunkFacts,
+    remedy: &str,
+    verdict: &mut GateVerdict,
+) -> Result<u64, Reason> {
+    let comparison = baseline_comparison(input, rollout, chunks)?;
+    for chunk in &comparison.examples {
+        verdict.wait(missing_replicas_reason(
+            &chunk.path,
+            &chunk.id,
+            chunk.replicas,
+            chunk.needed,
+            remedy,
+        ));
+    }
+    let worsened_count = usize::try_from(comparison.fewer).unwrap_or(usize::MAX);
+    verdict.add_omitted(worsened_count.saturating_sub(comparison.examples.len()));
+    // Each under-replicated chunk is either within the baseline, or was reported above.
+    Ok(chunks.short.as_ref().map_or(0, |short| short.complete))
+}
+
+/// Adds waits for the chunks with fewer replicas than `baseline` allows. Returns how many complete
+/// chunks it excuses.
+fn check_against_baseline(
+    short_chunks: &[&UnsettledChunk],
+    baseline: &[UnsettledChunk],
+    factor: u32,
+    remedy: &str,
+    verdict: &mut GateVerdict,
+) -> u64 {
+    let is_within_baseline = |chunk: &UnsettledChunk| {
+        baseline
+            .iter()
+            .any(|entry| entry.id == chunk.id && entry.replica_count <= chunk.replica_count)
+    };
+    for chunk in short_chunks.iter().filter(|chunk| !is_within_baseline(chunk)) {
+        let baseline_entry = baseline.iter().find(|entry| entry.id == chunk.id);
+        let needed = baseline_entry.map_or(factor, |entry| entry.replica_count);
+        verdict.wait(missing_replicas_reason(
+            &chunk.path,
+            &chunk.id,
+            chunk.replica_count,
+            needed,
+            remedy,
+        ));
+    }
+    short_chunks
+        .iter()
+        .filter(|chunk| chunk.state == ChunkState::Complete && is_within_baseline(chunk))
+        .count() as u64
 }
 
 /// Chunks that are already under-replicated need no more replicas than they have, but it must be

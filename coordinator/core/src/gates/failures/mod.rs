@@ -277,7 +277,6 @@ fn disproves(
 
 /// Whether a check has judged the hosts of `input` during a soak, and passes.
 fn has_passed(input: &GateInput<'_>, gate: Gate, findings: &[Finding]) -> bool {
-    let has_probes = || serving::probed_nodes(input).is_ok();
     if input.is_overridden(gate) {
         return false;
     }
@@ -288,22 +287,32 @@ fn has_passed(input: &GateInput<'_>, gate: Gate, findings: &[Finding]) -> bool {
         return *input.canary != CanarySpec::Off;
     }
     if gate == Gate::OldNodesServe {
-        return has_probes() && serving::failing_old_nodes(input).is_empty();
+        return has_probes(input) && serving::failing_old_nodes(input).is_empty();
     }
 
-    let cannot_judge = if gate == Gate::Subscriptions {
-        subscriptions::unjudged_note(input, input.hosts).is_some()
-    } else if gate == Gate::StreamGraphs {
-        !crate::gates::workload::pipelines::Kind::Graphs.has_recovered(input)
-    } else if Gate::PROBES.contains(&gate) {
-        !has_probes()
-            || (gate == Gate::Latency && crate::gates::new_version::latency::may_be_slow(input))
-    } else {
-        gate.spec().needs_every_node && input.has_failed_replicas()
-    };
-
     // Evaluate the check again for these hosts: `findings` may come from another host's soak.
-    !cannot_judge
-        && findings.iter().any(|it| it.gate == gate)
+    can_judge(input, gate)
+        && findings.iter().any(|finding| finding.gate == gate)
         && (gate == Gate::SiteCheck || gate.evaluate(input).is_pass())
+}
+
+fn has_probes(input: &GateInput<'_>) -> bool {
+    serving::probed_nodes(input).is_ok()
+}
+
+/// Whether a check has what it needs to judge the hosts, so that its pass proves something.
+fn can_judge(input: &GateInput<'_>, gate: Gate) -> bool {
+    if gate == Gate::Subscriptions {
+        return subscriptions::unjudged_note(input, input.hosts).is_none();
+    }
+    if gate == Gate::StreamGraphs {
+        return crate::gates::workload::pipelines::Kind::Graphs.has_recovered(input);
+    }
+    if Gate::PROBES.contains(&gate) {
+        let is_speed_in_doubt =
+            || gate == Gate::Latency && crate::gates::new_version::latency::may_be_slow(input);
+        return has_probes(input) && !is_speed_in_doubt();
+    }
+    let lacks_nodes = gate.spec().needs_every_node && input.has_failed_replicas();
+    !lacks_nodes
 }

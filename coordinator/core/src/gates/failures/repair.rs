@@ -85,17 +85,18 @@ impl<'a> GateInput<'a> {
 
         let down: BTreeSet<NodeAlias> =
             gates::nodes_down(self).into_iter().flatten().map(|it| it.alias).collect();
-        let may_crash_loop = |node: &NodeAlias| {
-            let mut hosts = self
-                .state
-                .failed_hosts(self.cluster)
-                .filter_map(|it| self.view.hosts.get(&it.failure.host));
-            let changed_ms =
-                hosts.find_map(|host| host.changed_ms.get(&(self.cluster.clone(), node.clone())));
-            changed_ms.is_some_and(|at_ms| self.now_ms.saturating_sub(*at_ms) < CRASH_LOOP_MS)
-        };
-        nodes.retain(|node| down.contains(node) || may_crash_loop(node));
+        nodes.retain(|node| down.contains(node) || self.may_crash_loop(node));
         nodes
+    }
+
+    /// Whether a node of a failed host has changed within the last [`CRASH_LOOP_MS`].
+    fn may_crash_loop(&self, node: &NodeAlias) -> bool {
+        let key = (self.cluster.clone(), node.clone());
+        self.state
+            .failed_hosts(self.cluster)
+            .filter_map(|record| self.view.hosts.get(&record.failure.host))
+            .find_map(|host| host.changed_ms.get(&key))
+            .is_some_and(|at_ms| self.now_ms.saturating_sub(*at_ms) < CRASH_LOOP_MS)
     }
 
     /// Whether chunks may lack replicas, or be copied, because of a failed data node.

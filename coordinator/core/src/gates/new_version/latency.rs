@@ -54,49 +54,93 @@ pub fn judge<'a>(
     snapshot: &'a ProbeSnapshot,
     factor: u32,
 ) -> BTreeMap<&'a NodeAlias, Speed> {
-    let baseline =
-        |alias: &NodeAlias| before.get(alias).filter(|it| it.successes >= BASELINE_PROBES);
-    let metrics: [fn(Latency) -> u64; 2] = [|it| it.query_us, |it| it.ping_us];
+    let controls = [
+        MetricControl::measure(|latency| latency.query_us, before, snapshot),
+        MetricControl::measure(|latency| latency.ping_us, before, snapshot),
+    ];
+    let awaits_old_node = snapshot
+        .old
+        .iter()
+        .any(|(alias, results)| results.is_empty() && usable_baseline(before, alias).is_some());
 
-    // The old nodes are the control group: their median slowdown shows load that all nodes share.
-    // It is measured against the lower quartile of their short baseline, because a cold start or a
-    // spike there would hide that load.
-    let control = metrics.map(|metric| {
-        let old = snapshot.old.iter().filter(|(_, results)| results.successes > 0);
-        let old = old.filter_map(|(alias, results)| {
-            Some((baseline(alias)?.lower_quartile, results.latency))
-        });
-        median(old.map(|(before, current)| slowdown(metric(before), metric(current))))
-    });
-    let is_control_due =
-        snapshot.old.iter().any(|(alias, results)| results.is_empty() && baseline(alias).is_some());
-
-    let judge_node = |alias: &NodeAlias, results: &ProbeResults| {
-        let Some(before) = baseline(alias).map(|it| it.latency).filter(|_| results.successes > 0)
-        else {
-            return Speed::NotJudged("too few samples");
-        };
-
-        let slow_metric = |current: Latency| {
-            metrics.iter().zip(control).find(|(metric, control)| {
-                let limit = control.unwrap_or(UNCHANGED).saturating_mul(factor.into());
-                slowdown(metric(before), metric(current)) > limit
-            })
-        };
-        let lasting = slow_metric(results.lower_quartile).filter(|_| results.successes >= WINDOW);
-        match (slow_metric(results.latency), lasting) {
-            (None, _) => Speed::Fine,
-            // Slow, but no old node is or will be there to compare with.
-            (Some((_, None)), _) if !is_control_due => Speed::NotJudged(NO_CONTROL),
-            // Slow over a full window of samples, also in comparison with the old nodes.
-            (_, Some((metric, Some(_)))) => {
-                Speed::Slow { before_us: metric(before), now_us: metric(results.latency) }
+    let mut speeds = BTreeMap::new();
+    for (alias, results) in &snapshot.upgraded {
+        let speed = match usable_baseline(before, alias) {
+            Some(baseline) if results.successes > 0 => {
+                judge_node(baseline.latency, results, &controls, factor, awaits_old_node)
             }
-            (Some(_), _) => Speed::Suspect,
-        }
-    };
+            Some(_) | None => Speed::NotJudged("too few samples"),
+        };
+        speeds.insert(alias, speed);
+    }
+    speeds
+}
 
-    snapshot.upgraded.iter().map(|(alias, results)| (alias, judge_node(alias, results))).collect()
+/// A node's probes from before the rollout, if enough of them succeeded.
+fn usable_baseline<'a>(
+    before: &'a BTreeMap<NodeAlias, ProbeResults>,
+    alias: &NodeAlias,
+) -> Option<&'a ProbeResults> {
+    before.get(alias).filter(|results| results.successes >= BASELINE_PROBES)
+}
+
+/// One measure of latency, with the old nodes as its control group.
+struct MetricControl {
+    metric: fn(Latency) -> u64,
+    /// Their median slowdown, which shows load that all nodes share. `None` without samples.
+    old_slowdown: Option<u64>,
+}
+
+impl MetricControl {
+    /// Compares the old nodes with the lower quartile of their short baseline, because a cold start
+    /// or a spike there would hide the shared load.
+    fn measure(
+        metric: fn(Latency) -> u64,
+        before: &BTreeMap<NodeAlias, ProbeResults>,
+        snapshot: &ProbeSnapshot,
+    ) -> Self {
+        let answering = snapshot.old.iter().filter(|(_, results)| results.successes > 0);
+        let slowdowns = answering.filter_map(|(alias, results)| {
+            let baseline = usable_baseline(before, alias)?;
+            Some(slowdown(metric(baseline.lower_quartile), metric(results.latency)))
+        });
+        Self { metric, old_slowdown: median(slowdowns) }
+    }
+
+    /// Whether a node has slowed down over `factor` times as much as the old nodes.
+    fn is_exceeded(&self, baseline: Latency, current: Latency, factor: u32) -> bool {
+        let metric = self.metric;
+        let limit = self.old_slowdown.unwrap_or(UNCHANGED).saturating_mul(factor.into());
+        slowdown(metric(baseline), metric(current)) > limit
+    }
+}
+
+/// Judges one upgraded node. `awaits_old_node` says that an old node's first samples are due.
+fn judge_node(
+    baseline: Latency,
+    results: &ProbeResults,
+    controls: &[MetricControl],
+    factor: u32,
+    awaits_old_node: bool,
+) -> Speed {
+    let first_exceeded = |current: Latency| {
+        controls.iter().find(|control| control.is_exceeded(baseline, current, factor))
+    };
+    let Some(exceeded) = first_exceeded(results.latency) else { return Speed::Fine };
+    // Slow, but no old node is or will be there to compare with.
+    if exceeded.old_slowdown.is_none() && !awaits_old_node {
+        return Speed::NotJudged(NO_CONTROL);
+    }
+
+    // Slow over a full window of samples, also in comparison with the old nodes.
+    if results.successes >= WINDOW
+        && let Some(control) = first_exceeded(results.lower_quartile)
+        && control.old_slowdown.is_some()
+    {
+        let metric = control.metric;
+        return Speed::Slow { before_us: metric(baseline), now_us: metric(results.latency) };
+    }
+    Speed::Suspect
 }
 
 /// Whether a node of the input's hosts is slower than before, and no old node shows whether the

@@ -155,30 +155,11 @@ pub(in crate::gates) fn serves(input: &GateInput<'_>) -> GateResult {
             continue;
         };
 
-        let failed_before = input.rollout.is_some_and(|it| it.failed_before(node.alias));
-        let evidence = if failed_before {
-            format!(
-                "queries through this {} fail, as they did before the rollout: {}",
-                node.role, streak.error
-            )
-        } else if !input.kind.is_upgrade() {
-            format!("queries through this restarted {} fail: {}", node.role, streak.error)
-        } else {
-            format!("queries through this upgraded {} fail: {}", node.role, streak.error)
-        };
-
+        let evidence = failed_queries_evidence(input, node, streak);
         // A plan queries each node only once, so a single failure counts there.
         let is_confirmed = input.rollout.is_none() || node.now.failing().is_some();
         if is_required && is_confirmed {
-            let remedy = if failed_before {
-                format!(
-                    "see its log. If this rollout was to mend it, it has not: abort. If the fault \
-                     is this node's alone: {}",
-                    input.override_commands(Gate::Serves)
-                )
-            } else {
-                failure_remedy(input, Gate::Serves)
-            };
+            let remedy = failed_queries_remedy(input, node.alias);
             let why = Reason::new(Code::NotServing, node.alias.as_str(), evidence, remedy);
             if any_serves && has_lasted(input, streak) {
                 verdict.block(why);
@@ -248,6 +229,35 @@ pub(in crate::gates) fn probing_reason(
     };
     let remedy = format!("it continues when the probes pass; only if this stays: {commands}");
     Reason::new(Code::NodeProbed, subject, evidence, remedy)
+}
+
+fn failed_queries_evidence(
+    input: &GateInput<'_>,
+    node: &ProbedNode<'_>,
+    streak: &FailureStreak,
+) -> String {
+    if input.rollout.is_some_and(|rollout| rollout.failed_before(node.alias)) {
+        format!(
+            "queries through this {} fail, as they did before the rollout: {}",
+            node.role, streak.error
+        )
+    } else if input.kind.is_upgrade() {
+        format!("queries through this upgraded {} fail: {}", node.role, streak.error)
+    } else {
+        format!("queries through this restarted {} fail: {}", node.role, streak.error)
+    }
+}
+
+fn failed_queries_remedy(input: &GateInput<'_>, node: &NodeAlias) -> String {
+    if input.rollout.is_some_and(|rollout| rollout.failed_before(node)) {
+        format!(
+            "see its log. If this rollout was to mend it, it has not: abort. If the fault is this \
+             node's alone: {}",
+            input.override_commands(Gate::Serves)
+        )
+    } else {
+        failure_remedy(input, Gate::Serves)
+    }
 }
 
 /// The host does not have the last data node that answers queries.
@@ -348,29 +358,37 @@ pub(crate) fn baseline_probes(
     let to_record =
         nodes.iter().filter(|node| !node.upgraded && (!has_begun || node.before.is_none()));
 
-    // If an earlier rollout made a node slow, reuse that rollout's baseline for all nodes. The fix
-    // is then compared with the time before the slowdown.
-    let mut slow_hosts = input
-        .state
+    let healthy_probes = probes_before_slowdown(input);
+    let unstable = input.unstable_nodes();
+    let mut baseline = BTreeMap::new();
+    for node in to_record {
+        let lacks_samples = node.now.successes < BASELINE_PROBES;
+        if lacks_samples && unstable.contains(node.alias) {
+            continue;
+        }
+        if lacks_samples && node.now.failing().is_none() {
+            let evidence = "it is probed before its restart, for comparison";
+            let remedy = "it continues automatically within seconds";
+            return Err(Reason::new(Code::NodeProbed, node.alias.as_str(), evidence, remedy));
+        }
+        let earlier = healthy_probes
+            .and_then(|probes| probes.get(node.alias))
+            .filter(|earlier| earlier.serves() && node.now.serves());
+        baseline.insert(node.alias.clone(), earlier.unwrap_or(node.now).clone());
+    }
+    Ok(baseline)
+}
+
+/// The baseline of an earlier rollout that made a node slow. It is reused for all nodes, so that
+/// the fix is compared with the time before the slowdown.
+fn probes_before_slowdown<'a>(
+    input: &GateInput<'a>,
+) -> Option<&'a BTreeMap<NodeAlias, ProbeResults>> {
+    let state = input.state;
+    let rollout = state
         .failed_hosts(input.cluster)
         .flat_map(crate::state::FailedHost::entries)
-        .filter(|it| it.code == Code::NodeSlow);
-    let healthy_probes =
-        slow_hosts.find_map(|it| Some(&input.state.rollouts.get(&it.rollout)?.probes_before));
-
-    let unstable = input.unstable_nodes();
-    let to_record = to_record
-        .filter(|node| !unstable.contains(node.alias) || node.now.successes >= BASELINE_PROBES);
-    let baseline = to_record.map(|node| {
-        if node.now.successes >= BASELINE_PROBES || node.now.failing().is_some() {
-            let earlier = healthy_probes
-                .and_then(|it| it.get(node.alias))
-                .filter(|it| it.serves() && node.now.serves());
-            return Ok((node.alias.clone(), earlier.unwrap_or(node.now).clone()));
-        }
-        let evidence = "it is probed before its restart, for comparison";
-        let remedy = "it continues automatically within seconds";
-        Err(Reason::new(Code::NodeProbed, node.alias.as_str(), evidence, remedy))
-    });
-    baseline.collect()
+        .filter(|failure| failure.code == Code::NodeSlow)
+        .find_map(|failure| state.rollouts.get(&failure.rollout))?;
+    Some(&rollout.probes_before)
 }

@@ -86,13 +86,10 @@ pub(crate) fn process_changes<'a>(
 fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, Reason> {
     let host = &run.host;
     let facts = input.host_facts(&run.host)?;
-    // Ledger positions show whether the facts are older than the record. Use the lower one,
-    // because a replaced ledger counts from the start again.
-    let committed = input.state.hosts.get(host).map_or(0, |it| it.committed_position);
-    let min_position = run.watched.as_ref().map_or(committed, |it| it.position.min(committed));
     let position = facts.standing.ledger_position;
     let mut running = facts.running_processes();
-    if position < min_position && run.watched.as_ref().is_none_or(|it| it.processes != running) {
+    let are_facts_outdated = position < min_ledger_position(input, run);
+    if are_facts_outdated && run.watched.as_ref().is_none_or(|it| it.processes != running) {
         let evidence = "waiting for news from its host agent";
         return Err(Reason::new(
             Code::FactUnknown,
@@ -120,9 +117,12 @@ fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, 
         if running.nodes.get(alias) == Some(key) {
             continue;
         }
-        let mut clean_exits =
-            facts.nodes.iter().filter(|it| it.spec.alias == *alias).flat_map(|it| &it.clean_exit);
-        let is_clean = clean_exits.any(|process| process.key(&facts.boot_id) == *key);
+        let is_clean = facts
+            .nodes
+            .iter()
+            .filter(|node| node.spec.alias == *alias)
+            .flat_map(|node| &node.clean_exit)
+            .any(|process| process.key(&facts.boot_id) == *key);
         match find_exit(input, host, facts, alias, is_clean) {
             Ok(exit) => {
                 changes.exits.insert(alias.clone(), exit);
@@ -140,6 +140,13 @@ fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, 
         changes.watched = Some(WatchedProcesses { processes: running, position });
     }
     Ok(changes)
+}
+
+/// The ledger position below which a host's facts are older than its recorded processes. The lower
+/// of two positions counts, because a replaced ledger counts from the start again.
+fn min_ledger_position(input: &GateInput<'_>, run: &HostRun) -> u64 {
+    let committed = input.state.hosts.get(&run.host).map_or(0, |it| it.committed_position);
+    run.watched.as_ref().map_or(committed, |watched| watched.position.min(committed))
 }
 
 /// Describes the exit of a node whose recorded process is not seen, or why it is not known to have

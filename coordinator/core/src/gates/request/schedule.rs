@@ -17,6 +17,14 @@ pub(in crate::gates) fn first_host(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
+/// Why a host should go early. Fields compare from the top, so exited nodes are the most urgent.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+struct HostUrgency {
+    has_exited_nodes: bool,
+    has_failed: bool,
+    fails_queries: bool,
+}
+
 /// Says why a host must not go first, if there is a reason.
 fn first_host_blocker(input: &GateInput<'_>, first: &HostId) -> Result<Option<String>, Reason> {
     if !input.hosts.contains(first) {
@@ -24,12 +32,10 @@ fn first_host_blocker(input: &GateInput<'_>, first: &HostId) -> Result<Option<St
     }
 
     let failing = serving::failing_old_nodes(input);
-    // Tuples compare from left to right, so exited nodes are the most urgent.
-    let urgency = |host: &HostId| {
-        let has_exited_nodes = !input.accepted_exited_nodes(host).is_empty();
-        let has_failed = input.is_failed_host(host);
-        let fails_queries = serving::has_any(input, host, &failing);
-        (has_exited_nodes, has_failed, fails_queries)
+    let urgency = |host: &HostId| HostUrgency {
+        has_exited_nodes: !input.accepted_exited_nodes(host).is_empty(),
+        has_failed: input.is_failed_host(host),
+        fails_queries: serving::has_any(input, host, &failing),
     };
     if let Some(other) = input.hosts.iter().find(|host| urgency(host) > urgency(first)) {
         if input.is_failed_host(other) {
@@ -41,7 +47,7 @@ fn first_host_blocker(input: &GateInput<'_>, first: &HostId) -> Result<Option<St
     }
 
     let leader = input.leader()?;
-    let is_forced = input.hosts.len() == 1 || urgency(first) != (false, false, false);
+    let is_forced = input.hosts.len() == 1 || urgency(first) != HostUrgency::default();
     let has_leader = input.topology().host_of(leader) == Some(first);
     Ok((has_leader && !is_forced).then(|| {
         format!(

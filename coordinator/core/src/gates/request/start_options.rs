@@ -34,38 +34,44 @@ pub(in crate::gates) fn lost_rows(input: &GateInput<'_>) -> GateResult {
         verdict.waits.extend(data_loss::rest_obstacle(rollout));
     }
 
-    // The event log of the rollout that lost the rows is closed, so the next one's records who
-    // acknowledged them.
-    let previous =
-        input.state.newest_rollout(Some(input.cluster)).filter(|_| input.rollout.is_none());
-    let unverified = data_loss::unverified_rollout(input.state, input.cluster);
-    if let Some(id) = unverified.filter(|_| input.rollout.is_none()).map(|it| &it.id) {
-        verdict.set_note(format!(
+    if input.rollout.is_none()
+        && let Some(note) = earlier_rows_note(input)
+    {
+        verdict.set_note(note);
+    }
+    Ok(verdict)
+}
+
+/// What a plan says about the unverified or lost rows of an earlier rollout.
+fn earlier_rows_note(input: &GateInput<'_>) -> Option<String> {
+    if let Some(unverified) = data_loss::unverified_rollout(input.state, input.cluster) {
+        let id = &unverified.id;
+        return Some(format!(
             "the canary's rows of rollout {id} are unverified: the next rollout with a canary \
              reads them back first"
         ));
-    } else if let Some(rollout) = previous
-        && let Some(loss) = &rollout.loss
+    }
+
+    // The event log of the rollout that lost the rows is closed, so the next one's records who
+    // acknowledged them.
+    let previous = input.state.newest_rollout(Some(input.cluster))?;
+    if let Some(loss) = &previous.loss
         && let Some(acknowledgement) = &loss.acknowledged
     {
-        verdict.set_note(format!(
+        return Some(format!(
             "{} acknowledged the lost rows of rollout {}: {}",
             acknowledgement.by,
-            rollout.id,
-            quoted(&acknowledgement.reason)
-        ));
-    } else if let Some(rollout) = previous
-        && let Some(acknowledgement) =
-            rollout.unverified.as_ref().and_then(|it| it.acknowledged.as_ref())
-    {
-        verdict.set_note(format!(
-            "{} acknowledged the unverified rows of rollout {}: {}",
-            acknowledgement.by,
-            rollout.id,
+            previous.id,
             quoted(&acknowledgement.reason)
         ));
     }
-    Ok(verdict)
+    let acknowledgement = previous.unverified.as_ref()?.acknowledged.as_ref()?;
+    Some(format!(
+        "{} acknowledged the unverified rows of rollout {}: {}",
+        acknowledgement.by,
+        previous.id,
+        quoted(&acknowledgement.reason)
+    ))
 }
 
 pub(in crate::gates) fn recovery_wait(input: &GateInput<'_>) -> GateResult {
@@ -99,37 +105,17 @@ fn check_recovery_space(input: &GateInput<'_>) -> GateResult {
         return Ok(verdict);
     }
 
-    let volumes = |host: &HostId| {
-        let facts = input.host_facts(host)?;
-        let has_data_nodes = facts.nodes.iter().any(|node| node.spec.role == NodeRole::DataNode);
-        let data_volumes: Vec<&VolumeFacts> =
-            facts.volumes.iter().filter(|volume| volume.purpose == VolumePurpose::Data).collect();
-        if has_data_nodes && data_volumes.is_empty() {
-            let why = "its host agent does not report it";
-            return Err(GateInput::unknown_host_fact(
-                host,
-                "the free space on the volumes of its data nodes",
-                why,
-            ));
-        }
-        Ok(data_volumes)
-    };
-
-    let floor = input.policy.free_floor_bytes;
-    let usable_bytes = |host: &HostId| -> Result<u64, Reason> {
-        let free = volumes(host)?.into_iter().map(|it| it.free_bytes.saturating_sub(floor));
-        Ok(free.fold(0, u64::saturating_add))
-    };
     let mut cluster_usable_bytes = 0u64;
     for enrolment in input.state.hosts_of(input.cluster) {
-        cluster_usable_bytes = cluster_usable_bytes.saturating_add(usable_bytes(&enrolment.host)?);
+        cluster_usable_bytes =
+            cluster_usable_bytes.saturating_add(usable_bytes(input, &enrolment.host)?);
     }
 
     for host in input.hosts {
         let used_bytes =
             |volume: &&VolumeFacts| volume.total_bytes.saturating_sub(volume.free_bytes);
-        let needed = volumes(host)?.iter().map(used_bytes).fold(0, u64::saturating_add);
-        let free = cluster_usable_bytes.saturating_sub(usable_bytes(host)?);
+        let needed = data_volumes(input, host)?.iter().map(used_bytes).fold(0, u64::saturating_add);
+        let free = cluster_usable_bytes.saturating_sub(usable_bytes(input, host)?);
         if free < needed {
             verdict.block(Reason::new(
                 Code::RecoveryWait,
@@ -147,6 +133,31 @@ fn check_recovery_space(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
+/// The volumes of a host's data nodes. Fails if it has data nodes, and reports no such volume.
+fn data_volumes<'a>(input: &GateInput<'a>, host: &HostId) -> Result<Vec<&'a VolumeFacts>, Reason> {
+    let facts = input.host_facts(host)?;
+    let has_data_nodes = facts.nodes.iter().any(|node| node.spec.role == NodeRole::DataNode);
+    let volumes: Vec<&VolumeFacts> =
+        facts.volumes.iter().filter(|volume| volume.purpose == VolumePurpose::Data).collect();
+    if has_data_nodes && volumes.is_empty() {
+        let why = "its host agent does not report it";
+        return Err(GateInput::unknown_host_fact(
+            host,
+            "the free space on the volumes of its data nodes",
+            why,
+        ));
+    }
+    Ok(volumes)
+}
+
+/// The free space on a host's data volumes, less what must stay free on each.
+fn usable_bytes(input: &GateInput<'_>, host: &HostId) -> Result<u64, Reason> {
+    let floor = input.policy.free_floor_bytes;
+    let volumes = data_volumes(input, host)?;
+    Ok(volumes.iter().map(|it| it.free_bytes.saturating_sub(floor)).fold(0, u64::saturating_add))
+}
+
+/// No host would be down for so long that DolphinDB begins to copy its replicas.
 fn check_predicted_downtime(input: &GateInput<'_>) -> GateResult {
     let facts = input.cluster_facts()?;
     let wait_ms = *input.require_known(&facts.recovery_wait_ms, "dfsRecoveryWaitTime")?;
@@ -247,88 +258,105 @@ pub(in crate::gates) fn canary(input: &GateInput<'_>) -> GateResult {
         }
     };
 
-    let mut verdict = GateVerdict::default();
-    let Some(rollout) = input.rollout else {
-        if rate == 0 || rate > CANARY_RATE_MAX {
-            verdict.block(Reason::new(
-                Code::BadRequest,
-                "canary",
-                format!("{rate} rows a second cannot be written"),
-                format!("choose a rate of 1 to {CANARY_RATE_MAX}, or `--canary off`"),
-            ));
-        }
-        if matches!(input.canary, CanarySpec::New { .. })
-            && let Some(why) = canary_placement_risk(input)
-        {
-            verdict.block(why);
-        }
-        return Ok(verdict);
-    };
-
-    let canary_down = |evidence: String| {
-        Reason::new(
-            Code::CanaryDown,
-            rollout.canary.phase.host().map_or_else(|| "canary".to_owned(), HostId::to_string),
-            evidence,
-            "Grayfin starts it again automatically; if this stays, see `journalctl -u \
-             grayfin-agent` on that host",
-        )
-    };
-    match &rollout.canary.phase {
-        CanaryPhase::Off => return Ok(GateVerdict::unjudged("the canary is off")),
-        CanaryPhase::Idle | CanaryPhase::Starting { .. } | CanaryPhase::Stopping { .. } => {
-            let refusals = rollout.canary.refused.iter();
-            let refusals: Vec<_> =
-                refusals.map(|(host, why)| format!("`{host}` refused: {why}")).collect();
-            let mut why = canary_down("the canary is about to start or to move".to_owned());
-            if !refusals.is_empty() {
-                let id = &rollout.id;
-                why.evidence = refusals.join("; ");
-                why.remedy = format!(
-                    "fix what is named there; then `grayfin rollout pause {id}` and `grayfin \
-                     rollout resume {id}` try it again"
-                );
-            }
-            return Err(why);
-        }
-        CanaryPhase::Ended => return Err(canary_down("the canary has ended".to_owned())),
-        CanaryPhase::Writing { host } => {
-            if input.host() == Some(host) {
-                verdict.wait(canary_down(format!("it writes from `{host}`, which goes down next")));
-            }
-        }
+    if let Some(rollout) = input.rollout {
+        return check_running_canary(input, rollout);
     }
 
-    let latest = input.view.canaries.get(&rollout.id);
-    let current_report = latest.filter(|s| s.value.epoch == rollout.canary.epoch);
-    match current_report {
-        None => {
-            verdict.wait(canary_down(
-                "its host agent has not told yet whether rows arrive".to_owned(),
-            ));
-        }
-        Some(report) => {
-            let age_ms = input.now_ms.saturating_sub(report.at_ms);
-            if age_ms > input.policy.fact_age_max_ms {
-                verdict.wait(canary_down(format!(
-                    "its last report is {} old",
-                    format_duration(age_ms)
-                )));
-            } else if let Some(problem) = &report.value.status.problem {
-                verdict.wait(canary_down(problem.clone()));
-            } else if report.value.status.acknowledged == 0 {
-                verdict.wait(canary_down("no row was acknowledged yet".to_owned()));
-            } else if input.host().is_some() && is_ramping_up(input, rollout, &report.value) {
-                let mut why =
-                    canary_down("the canary is about to write at its full rate".to_owned());
-                // A stalled disk delays the new rate: the host agent first writes it to its ledger.
-                "if that lasts, see whether the disk with its host agent's state answers"
-                    .clone_into(&mut why.remedy);
-                verdict.wait(why);
-            }
-        }
+    let mut verdict = GateVerdict::default();
+    if rate == 0 || rate > CANARY_RATE_MAX {
+        verdict.block(Reason::new(
+            Code::BadRequest,
+            "canary",
+            format!("{rate} rows a second cannot be written"),
+            format!("choose a rate of 1 to {CANARY_RATE_MAX}, or `--canary off`"),
+        ));
+    }
+    if matches!(input.canary, CanarySpec::New { .. })
+        && let Some(why) = canary_placement_risk(input)
+    {
+        verdict.block(why);
     }
     Ok(verdict)
+}
+
+fn canary_down(rollout: &Rollout, evidence: String) -> Reason {
+    Reason::new(
+        Code::CanaryDown,
+        rollout.canary.phase.host().map_or_else(|| "canary".to_owned(), HostId::to_string),
+        evidence,
+        "Grayfin starts it again automatically; if this stays, see `journalctl -u \
+             grayfin-agent` on that host",
+    )
+}
+
+/// The rollout's canary writes successfully from a host that stays up.
+fn check_running_canary(input: &GateInput<'_>, rollout: &Rollout) -> GateResult {
+    let host = match &rollout.canary.phase {
+        CanaryPhase::Off => return Ok(GateVerdict::unjudged("the canary is off")),
+        CanaryPhase::Idle | CanaryPhase::Starting { .. } | CanaryPhase::Stopping { .. } => {
+            return Err(canary_not_started_reason(rollout));
+        }
+        CanaryPhase::Ended => return Err(canary_down(rollout, "the canary has ended".to_owned())),
+        CanaryPhase::Writing { host } => host,
+    };
+
+    let mut verdict = GateVerdict::default();
+    if input.host() == Some(host) {
+        verdict
+            .wait(canary_down(rollout, format!("it writes from `{host}`, which goes down next")));
+    }
+    if let Some(why) = canary_report_problem(input, rollout) {
+        verdict.wait(why);
+    }
+    Ok(verdict)
+}
+
+/// Why the canary does not write yet: it is on its way, or hosts have refused to run it.
+fn canary_not_started_reason(rollout: &Rollout) -> Reason {
+    let refusals: Vec<_> = rollout
+        .canary
+        .refused
+        .iter()
+        .map(|(host, why)| format!("`{host}` refused: {why}"))
+        .collect();
+    let mut why = canary_down(rollout, "the canary is about to start or to move".to_owned());
+    if !refusals.is_empty() {
+        let id = &rollout.id;
+        why.evidence = refusals.join("; ");
+        why.remedy = format!(
+            "fix what is named there; then `grayfin rollout pause {id}` and `grayfin rollout \
+             resume {id}` try it again"
+        );
+    }
+    why
+}
+
+/// Why the canary's latest report does not show that it writes as it should; `None` if it does.
+fn canary_report_problem(input: &GateInput<'_>, rollout: &Rollout) -> Option<Reason> {
+    let latest = input.view.canaries.get(&rollout.id);
+    let Some(report) = latest.filter(|report| report.value.epoch == rollout.canary.epoch) else {
+        let evidence = "its host agent has not told yet whether rows arrive".to_owned();
+        return Some(canary_down(rollout, evidence));
+    };
+
+    let age_ms = input.now_ms.saturating_sub(report.at_ms);
+    if age_ms > input.policy.fact_age_max_ms {
+        let evidence = format!("its last report is {} old", format_duration(age_ms));
+        return Some(canary_down(rollout, evidence));
+    }
+    if let Some(problem) = &report.value.status.problem {
+        return Some(canary_down(rollout, problem.clone()));
+    }
+    if report.value.status.acknowledged == 0 {
+        return Some(canary_down(rollout, "no row was acknowledged yet".to_owned()));
+    }
+    if input.host().is_some() && is_ramping_up(input, rollout, &report.value) {
+        let evidence = "the canary is about to write at its full rate".to_owned();
+        // A stalled disk delays the new rate: the host agent first writes it to its ledger.
+        let remedy = "if that lasts, see whether the disk with its host agent's state answers";
+        return Some(Reason { remedy: remedy.to_owned(), ..canary_down(rollout, evidence) });
+    }
+    None
 }
 
 fn pass_unless(blocker: Option<Reason>) -> GateResult {

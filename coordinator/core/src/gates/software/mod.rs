@@ -15,7 +15,7 @@ use grayfin_types::{
         compatibility::{ROLLING_LEVEL, WHOLE_CLUSTER, is_major_change, is_same_release},
         risks::{CHOOSE_NEWER, NAME_VARIANT, variant_mismatch},
     },
-    host::{BackupClass, HostFacts, PackageFacts, VolumeFacts},
+    host::{BackupClass, HostFacts, LicenceFacts, PackageFacts, VolumeFacts},
     packages::{Platform, TransferState, parse_added_name, parse_name},
     plan::UPGRADE_FALLBACK,
     reason::{Observed, Reason},
@@ -254,6 +254,7 @@ pub(crate) fn package_of<'a>(
         .min_by(|a, b| a.file.cmp(&b.file))
 }
 
+/// Every host has the target's package, intact and with the same checksum.
 pub(super) fn check_package(input: &GateInput<'_>) -> GateVerdict {
     let mut verdict = check_each_host(input, |host, facts, verdict| {
         let Some(package) = package_of(facts, input.target) else {
@@ -264,32 +265,7 @@ pub(super) fn check_package(input: &GateInput<'_>) -> GateVerdict {
         match &package.intact {
             Observed::Known(true) => {}
             Observed::Known(false) => {
-                // Report the specific problem: a package can be the wrong one without being
-                // damaged.
-                let problem = facts.problems.iter().find(|problem| {
-                    matches!(problem.code, Code::PackageCorrupt | Code::PackageWrongVersion)
-                        && parse_name(&problem.subject) == parse_name(&package.file)
-                });
-                let (code, evidence) = problem.map_or(
-                    (Code::PackageCorrupt, "reading it through failed: the zip is damaged"),
-                    |problem| (problem.code, problem.detail.as_str()),
-                );
-
-                let file = &package.file;
-                // A copy of another size is not the one that was added.
-                let added = input.state.packages.get(file);
-                let remedy = if added.is_some_and(|added| added.bytes == package.bytes) {
-                    format!(
-                        "`grayfin package remove {file}`; then download it again, compare its \
-                         checksum with the vendor's, and `grayfin package add` it"
-                    )
-                } else {
-                    format!(
-                        "replace it on `{host}` with the vendor's zip as it was downloaded, and \
-                         compare checksums"
-                    )
-                };
-                verdict.block(Reason::new(code, format!("{host}: {file}"), evidence, remedy));
+                verdict.block(invalid_package_reason(input, host, facts, package));
                 return Ok(());
             }
             Observed::Unknown(why) => {
@@ -314,6 +290,46 @@ pub(super) fn check_package(input: &GateInput<'_>) -> GateVerdict {
         Ok(())
     });
 
+    check_same_package(input, &mut verdict);
+    verdict
+}
+
+/// Says what is wrong with a package that is not intact, and how to replace it.
+fn invalid_package_reason(
+    input: &GateInput<'_>,
+    host: &HostId,
+    facts: &HostFacts,
+    package: &PackageFacts,
+) -> Reason {
+    let file = &package.file;
+    // Report the specific problem: a package can be the wrong one without being damaged.
+    let problem = facts.problems.iter().find(|problem| {
+        matches!(problem.code, Code::PackageCorrupt | Code::PackageWrongVersion)
+            && parse_name(&problem.subject) == parse_name(file)
+    });
+    let (code, evidence) = match problem {
+        Some(problem) => (problem.code, problem.detail.as_str()),
+        None => (Code::PackageCorrupt, "reading it through failed: the zip is damaged"),
+    };
+
+    // A copy of another size is not the one that was added.
+    let added = input.state.packages.get(file);
+    let remedy = if added.is_some_and(|added| added.bytes == package.bytes) {
+        format!(
+            "`grayfin package remove {file}`; then download it again, compare its checksum with \
+             the vendor's, and `grayfin package add` it"
+        )
+    } else {
+        format!(
+            "replace it on `{host}` with the vendor's zip as it was downloaded, and compare \
+             checksums"
+        )
+    };
+    Reason::new(code, format!("{host}: {file}"), evidence, remedy)
+}
+
+/// Blocks if the hosts' packages differ in their checksums.
+fn check_same_package(input: &GateInput<'_>, verdict: &mut GateVerdict) {
     let mut digests: BTreeMap<&str, &HostId> = BTreeMap::new();
     let mut files = BTreeSet::new();
     for host in input.hosts {
@@ -343,7 +359,6 @@ pub(super) fn check_package(input: &GateInput<'_>) -> GateVerdict {
             remedy,
         ));
     }
-    verdict
 }
 
 /// A package that was put on a host by hand must be the one that was added, if one was.
@@ -379,100 +394,134 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
     let omits_should = input.is_overridden(CheckName::BackupShould);
     let lowest_class = if omits_should { BackupClass::Must } else { BackupClass::Should };
     Ok(check_each_host(input, |host, facts, verdict| {
-        let package = package_of(facts, input.target).filter(|_| !input.kind.is_restart());
-        let unpacked_bytes = match package.map(|p| &p.unpacked_bytes) {
-            Some(Observed::Known(bytes)) => *bytes,
-            // Check `package` reports that it is invalid.
-            Some(Observed::Unknown(_))
-                if package.is_some_and(|p| p.intact == Observed::Known(false)) =>
-            {
-                0
-            }
-            Some(Observed::Unknown(why)) => {
-                return Err(GateInput::unknown_host_fact(host, "the package's unpacked size", why));
-            }
-            // Check `package` reports that it is missing.
-            None => 0,
-        };
+        let unpacked_bytes = unpacked_bytes(input, host, facts)?;
+        let backup = BackupBytes::sum(host, facts, lowest_class)?;
+        let needs = needs_by_device(facts, backup.total, unpacked_bytes);
 
-        let mut backup_bytes = 0u64;
-        let mut should_bytes = 0u64;
-        for part in facts.backup.iter().filter(|p| p.class <= lowest_class) {
-            match &part.bytes {
-                Observed::Known(bytes) => {
-                    let bytes = bytes.unwrap_or(0);
-                    backup_bytes = backup_bytes.saturating_add(bytes);
-                    if part.class == BackupClass::Should {
-                        should_bytes = should_bytes.saturating_add(bytes);
-                    }
-                }
-                Observed::Unknown(why) => {
-                    return Err(GateInput::unknown_host_fact(
-                        host,
-                        &format!("the size of `{}`", part.path),
-                        why,
-                    ));
-                }
-            }
-        }
-
-        let mut needs_by_device: BTreeMap<u64, (u64, &VolumeFacts)> = BTreeMap::new();
-        for volume in facts.volumes.iter().filter(|v| v.purpose != VolumePurpose::Data) {
-            let bytes = match volume.purpose {
-                VolumePurpose::Backup => backup_bytes,
-                VolumePurpose::Installation => unpacked_bytes,
-                VolumePurpose::Ledger => SPARE_BYTES,
-                VolumePurpose::Package | VolumePurpose::Data | VolumePurpose::Other(_) => 0,
-            };
-            let (needed, _) = needs_by_device.entry(volume.device).or_insert((0, volume));
-            let skips_sum = mutant_active("room-adds-up");
-            *needed = if skips_sum { bytes.max(*needed) } else { needed.saturating_add(bytes) };
-        }
-
-        for purpose in [VolumePurpose::Backup, VolumePurpose::Installation] {
-            if !facts.volumes.iter().any(|v| v.purpose == purpose) {
-                let fact = format!("the free space on the {purpose} volume");
-                verdict.wait(GateInput::unknown_host_fact(
-                    host,
-                    &fact,
-                    "the host agent did not report it",
-                ));
-            }
-        }
-
-        for (bytes, volume) in needs_by_device.values() {
-            let floor = input.policy.free_floor_bytes;
-            let required_bytes = bytes.saturating_add(floor);
-            let missing_bytes = required_bytes.saturating_sub(volume.free_bytes);
-            if missing_bytes > 0 {
-                let smaller_backup_hint =
-                    if volume.purpose == VolumePurpose::Backup && should_bytes >= missing_bytes {
-                        format!(
-                            ", or leave out persisted streams and redo logs: `--override \
-                             {WITHOUT_SHOULD}=REASON`"
-                        )
-                    } else {
-                        String::new()
-                    };
-                verdict.block(Reason::new(
-                    Code::DiskTooSmall,
-                    format!("{host}: {}", volume.path),
-                    format!(
-                        "{} are free; backup and upgrade need {}, and {} must stay free",
-                        text::format_bytes(volume.free_bytes),
-                        text::format_bytes(*bytes),
-                        text::format_bytes(floor)
-                    ),
-                    format!(
-                        "free {} there, or point `backup_dir` to another \
-                         volume{smaller_backup_hint}",
-                        text::format_bytes(missing_bytes)
-                    ),
-                ));
+        check_volumes_reported(host, facts, verdict);
+        for (needed_bytes, volume) in needs.into_values() {
+            if let Some(why) = space_shortage(input, host, volume, needed_bytes, backup.optional) {
+                verdict.block(why);
             }
         }
         Ok(())
     }))
+}
+
+/// The space that unpacking the target's package takes on a host. A restart unpacks nothing.
+fn unpacked_bytes(input: &GateInput<'_>, host: &HostId, facts: &HostFacts) -> Result<u64, Reason> {
+    let package = package_of(facts, input.target).filter(|_| !input.kind.is_restart());
+    // Check `package` reports one that is missing or invalid.
+    let Some(package) = package else { return Ok(0) };
+    match &package.unpacked_bytes {
+        Observed::Known(bytes) => Ok(*bytes),
+        Observed::Unknown(_) if package.intact == Observed::Known(false) => Ok(0),
+        Observed::Unknown(why) => {
+            Err(GateInput::unknown_host_fact(host, "the package's unpacked size", why))
+        }
+    }
+}
+
+/// The size of a host's backup.
+struct BackupBytes {
+    total: u64,
+    /// The part of `total` that an override can leave out.
+    optional: u64,
+}
+
+impl BackupBytes {
+    /// Adds up the backup's parts down to `lowest_class`. Fails if the size of one is unknown.
+    fn sum(host: &HostId, facts: &HostFacts, lowest_class: BackupClass) -> Result<Self, Reason> {
+        let mut sum = Self { total: 0, optional: 0 };
+        for part in facts.backup.iter().filter(|part| part.class <= lowest_class) {
+            let bytes = match &part.bytes {
+                Observed::Known(bytes) => bytes.unwrap_or(0),
+                Observed::Unknown(why) => {
+                    let fact = format!("the size of `{}`", part.path);
+                    return Err(GateInput::unknown_host_fact(host, &fact, why));
+                }
+            };
+            sum.total = sum.total.saturating_add(bytes);
+            if part.class == BackupClass::Should {
+                sum.optional = sum.optional.saturating_add(bytes);
+            }
+        }
+        Ok(sum)
+    }
+}
+
+/// For each device, the bytes that would be written to it, and the first volume on it.
+fn needs_by_device(
+    facts: &HostFacts,
+    backup_bytes: u64,
+    unpacked_bytes: u64,
+) -> BTreeMap<u64, (u64, &VolumeFacts)> {
+    let mut needs_by_device: BTreeMap<u64, (u64, &VolumeFacts)> = BTreeMap::new();
+    for volume in facts.volumes.iter().filter(|v| v.purpose != VolumePurpose::Data) {
+        let bytes = match volume.purpose {
+            VolumePurpose::Backup => backup_bytes,
+            VolumePurpose::Installation => unpacked_bytes,
+            VolumePurpose::Ledger => SPARE_BYTES,
+            VolumePurpose::Package | VolumePurpose::Data | VolumePurpose::Other(_) => 0,
+        };
+        let (needed, _) = needs_by_device.entry(volume.device).or_insert((0, volume));
+        let skips_sum = mutant_active("room-adds-up");
+        *needed = if skips_sum { bytes.max(*needed) } else { needed.saturating_add(bytes) };
+    }
+    needs_by_device
+}
+
+/// Adds a wait if the volume of the backup or of the installation is not reported.
+fn check_volumes_reported(host: &HostId, facts: &HostFacts, verdict: &mut GateVerdict) {
+    for purpose in [VolumePurpose::Backup, VolumePurpose::Installation] {
+        if !facts.volumes.iter().any(|v| v.purpose == purpose) {
+            let fact = format!("the free space on the {purpose} volume");
+            verdict.wait(GateInput::unknown_host_fact(
+                host,
+                &fact,
+                "the host agent did not report it",
+            ));
+        }
+    }
+}
+
+/// The reason to block if `needed_bytes` do not fit on a volume.
+fn space_shortage(
+    input: &GateInput<'_>,
+    host: &HostId,
+    volume: &VolumeFacts,
+    needed_bytes: u64,
+    optional_backup_bytes: u64,
+) -> Option<Reason> {
+    let floor = input.policy.free_floor_bytes;
+    let missing_bytes = needed_bytes.saturating_add(floor).saturating_sub(volume.free_bytes);
+    if missing_bytes == 0 {
+        return None;
+    }
+
+    let would_smaller_backup_fit =
+        volume.purpose == VolumePurpose::Backup && optional_backup_bytes >= missing_bytes;
+    let smaller_backup_hint = if would_smaller_backup_fit {
+        format!(
+            ", or leave out persisted streams and redo logs: `--override {WITHOUT_SHOULD}=REASON`"
+        )
+    } else {
+        String::new()
+    };
+    Some(Reason::new(
+        Code::DiskTooSmall,
+        format!("{host}: {}", volume.path),
+        format!(
+            "{} are free; backup and upgrade need {}, and {} must stay free",
+            text::format_bytes(volume.free_bytes),
+            text::format_bytes(needed_bytes),
+            text::format_bytes(floor)
+        ),
+        format!(
+            "free {} there, or point `backup_dir` to another volume{smaller_backup_hint}",
+            text::format_bytes(missing_bytes)
+        ),
+    ))
 }
 
 /// What is known to keep the target from starting with this configuration.
@@ -480,6 +529,7 @@ pub(super) fn start_blockers(input: &GateInput<'_>) -> GateResult {
     Ok(GateVerdict { blocks: known_problems::blockers(input), ..GateVerdict::default() })
 }
 
+/// Each host's licence has not expired, and covers the target.
 pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
     Ok(check_each_host(input, |host, facts, verdict| {
         let is_hung_repair = || {
@@ -499,56 +549,74 @@ pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
             }
         };
 
-        // Waiting does not help with an unreadable answer, so the remedy offers an override.
-        let unreadable = |fact: &str, why: &str| {
-            let commands = input.override_commands(Gate::Licence);
-            let remedy = format!(
-                "read `license()` on its nodes. Only if that is valid for the target: {commands}"
-            );
-            Reason { remedy, ..GateInput::unknown_host_fact(host, fact, why) }
-        };
-        match &licence.days_left {
-            Observed::Known(days) if *days > 0 => {}
-            Observed::Known(days) => verdict.block(Reason::new(
-                Code::LicenceExpired,
-                host.to_string(),
-                format!(
-                    "it expired on {} ({days} days left): a node that is stopped would not start \
-                     again",
-                    licence.expires.known().map_or("an unknown day", String::as_str)
-                ),
-                "put a new dolphindb.lic in place first (`updateLicense()` on each node)",
-            )),
-            Observed::Unknown(why) => {
-                verdict.block_at_start(input, unreadable("the licence's expiry", why));
-            }
-        }
-
-        match &licence.version_cap {
-            Observed::Known(None) => {}
-            Observed::Known(Some(cap)) => match input.target_of(host).is_covered_by(cap) {
-                Some(true) => {}
-                Some(false) => verdict.block(Reason::new(
-                    Code::LicenceCap,
-                    host.to_string(),
-                    format!(
-                        "it covers versions up to {cap}, the target is {}",
-                        input.target_of(host)
-                    ),
-                    "ask the vendor for a licence that covers the target",
-                )),
-                None => {
-                    let why = format!("`{cap}` is not a version");
-                    verdict
-                        .block_at_start(input, unreadable("the licence's highest version", &why));
-                }
-            },
-            Observed::Unknown(why) => {
-                verdict.block_at_start(input, unreadable("the licence's highest version", why));
-            }
-        }
+        check_licence_expiry(input, host, licence, verdict);
+        check_licence_cap(input, host, licence, verdict);
         Ok(())
     }))
+}
+
+/// Waiting does not help with an unreadable answer, so the remedy offers an override.
+fn unreadable_licence(input: &GateInput<'_>, host: &HostId, fact: &str, why: &str) -> Reason {
+    let commands = input.override_commands(Gate::Licence);
+    let remedy =
+        format!("read `license()` on its nodes. Only if that is valid for the target: {commands}");
+    Reason { remedy, ..GateInput::unknown_host_fact(host, fact, why) }
+}
+
+fn check_licence_expiry(
+    input: &GateInput<'_>,
+    host: &HostId,
+    licence: &LicenceFacts,
+    verdict: &mut GateVerdict,
+) {
+    match &licence.days_left {
+        Observed::Known(days) if *days > 0 => {}
+        Observed::Known(days) => verdict.block(Reason::new(
+            Code::LicenceExpired,
+            host.to_string(),
+            format!(
+                "it expired on {} ({days} days left): a node that is stopped would not start \
+                     again",
+                licence.expires.known().map_or("an unknown day", String::as_str)
+            ),
+            "put a new dolphindb.lic in place first (`updateLicense()` on each node)",
+        )),
+        Observed::Unknown(why) => {
+            verdict.block_at_start(
+                input,
+                unreadable_licence(input, host, "the licence's expiry", why),
+            );
+        }
+    }
+}
+
+/// Checks that the licence's highest version, if it has one, covers the host's target.
+fn check_licence_cap(
+    input: &GateInput<'_>,
+    host: &HostId,
+    licence: &LicenceFacts,
+    verdict: &mut GateVerdict,
+) {
+    let unreadable =
+        |why: &str| unreadable_licence(input, host, "the licence's highest version", why);
+    let cap = match &licence.version_cap {
+        Observed::Known(Some(cap)) => cap,
+        Observed::Known(None) => return,
+        Observed::Unknown(why) => {
+            verdict.block_at_start(input, unreadable(why));
+            return;
+        }
+    };
+    match input.target_of(host).is_covered_by(cap) {
+        Some(true) => {}
+        Some(false) => verdict.block(Reason::new(
+            Code::LicenceCap,
+            host.to_string(),
+            format!("it covers versions up to {cap}, the target is {}", input.target_of(host)),
+            "ask the vendor for a licence that covers the target",
+        )),
+        None => verdict.block_at_start(input, unreadable(&format!("`{cap}` is not a version"))),
+    }
 }
 
 /// For display; packages are a few hundred MiB.
@@ -601,7 +669,18 @@ fn report_missing_package(
         ));
         return;
     };
+    report_transfer(input, host, file, added, transfer, verdict);
+}
 
+/// Adds to `verdict` how far the transfer of an added package to a host has come.
+fn report_transfer(
+    input: &GateInput<'_>,
+    host: &HostId,
+    file: &str,
+    added: &PackageRecord,
+    transfer: TransferState,
+    verdict: &mut GateVerdict,
+) {
     let subject = format!("{host}: {file}");
     let in_transit = |evidence: String, remedy: &str| {
         Reason::new(Code::PackageTravels, subject.clone(), evidence, remedy)

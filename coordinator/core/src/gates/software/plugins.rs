@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use grayfin_types::{
     Code, HostId, ObjectKind,
     assessment::compatibility::{is_of_release, version_numbers},
-    host::{HostFacts, MemoryObject},
+    host::{HostFacts, MemoryObject, PackageFacts},
     packages::{Platform, PluginArchiveName, TransferState, is_plugin_dir, parse_name},
     plan::Package,
     reason::{Observed, Reason},
@@ -28,19 +28,6 @@ fn cluster_platform(input: &GateInput<'_>) -> Platform {
 /// unless the package or a host has a newer one.
 pub(crate) fn archives(input: &GateInput<'_>) -> Vec<(PluginArchiveName, Package)> {
     let platform = cluster_platform(input);
-    let is_outdated = |name: &PluginArchiveName| {
-        let facts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
-        let mut plugins = facts.flat_map(|facts| {
-            let bundled = package_of(facts, input.target).map(|it| &it.plugins);
-            facts.plugins.known().into_iter().chain(bundled).flatten()
-        });
-        plugins.any(|(plugin, version)| {
-            plugin.eq_ignore_ascii_case(&name.plugin)
-                && is_of_release(version, input.target.release())
-                && version_numbers(version) > name.numbers
-        })
-    };
-
     let mut fitting: Vec<(PluginArchiveName, Package)> = Vec::new();
     for (file, added) in &input.state.packages {
         if let Some(name) = PluginArchiveName::parse(file)
@@ -58,7 +45,21 @@ pub(crate) fn archives(input: &GateInput<'_>) -> Vec<(PluginArchiveName, Package
         .into_iter()
         .map(|(name, package)| (name.plugin.to_ascii_lowercase(), (name, package)))
         .collect();
-    newest.into_values().filter(|(name, _)| !is_outdated(name)).collect()
+    newest.into_values().filter(|(name, _)| !is_superseded(input, name)).collect()
+}
+
+/// Whether a host or its package has a newer version of an archive's plugin that fits the target.
+fn is_superseded(input: &GateInput<'_>, archive: &PluginArchiveName) -> bool {
+    let hosts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
+    let mut plugins = hosts.flat_map(|facts| {
+        let bundled = package_of(facts, input.target).map(|package| &package.plugins);
+        facts.plugins.known().into_iter().chain(bundled).flatten()
+    });
+    plugins.any(|(plugin, version)| {
+        plugin.eq_ignore_ascii_case(&archive.plugin)
+            && is_of_release(version, input.target.release())
+            && version_numbers(version) > archive.numbers
+    })
 }
 
 pub(in crate::gates) fn package_and_archives(input: &GateInput<'_>) -> GateResult {
@@ -191,6 +192,7 @@ fn restarted_plugins(input: &GateInput<'_>) -> GateVerdict {
     })
 }
 
+/// Every installed plugin fits the target, or the rollout replaces it with one that does.
 pub(in crate::gates) fn plugins(input: &GateInput<'_>) -> GateResult {
     if input.kind.is_restart() {
         return Ok(restarted_plugins(input));
@@ -209,43 +211,50 @@ pub(in crate::gates) fn plugins(input: &GateInput<'_>) -> GateResult {
         // An uninspected package's plugins are unknown; the check that needs the package reports
         // that.
         let is_inspected = package.is_some_and(|package| package.sha256.known().is_some());
-        let mismatched = mismatched_plugins(input, host, facts);
-        for (name, version) in mismatched.filter(|(_, version)| is_inspected || !version.is_empty())
-        {
-            let version_text = match version {
-                "" => "its description names no version".to_owned(),
-                version => format!("installed is {version}"),
-            };
-
-            let is_bundled = package.is_some_and(|it| it.plugins.iter().any(|(it, _)| it == name));
-            let archive = PluginArchiveName::pattern(name, cluster_platform(input), input.target);
-            // The name includes a path if the plugin is outside the installation's `plugins`.
-            let remedy = if name.contains('/') {
-                "have the matching plugin ready and install it with the new version, then \
-                 `--override plugins=REASON`; or remove the plugin"
-                    .to_owned()
-            } else if is_bundled {
-                format!(
-                    "the package brings it with an older number too: `grayfin package add \
-                     {archive}`; if no node loads it, `--override plugins=REASON` continues"
-                )
-            } else {
-                format!(
-                    "no archive was added for it: `grayfin package add {archive}`; if no node \
-                     loads it, `--override plugins=REASON` continues"
-                )
-            };
-
-            verdict.block(Reason::new(
-                Code::PluginMismatch,
-                format!("{host}: {name}"),
-                format!(
-                    "{version_text}; its first three numbers must be those of {}",
-                    input.target
-                ),
-                remedy,
-            ));
+        for (name, version) in mismatched_plugins(input, host, facts) {
+            let names_version = !version.is_empty();
+            if is_inspected || names_version {
+                verdict.block(mismatch_reason(input, host, package, name, version));
+            }
         }
         Ok(())
     }))
+}
+
+/// Describes a plugin that does not fit the target. `version` is empty if the plugin names none.
+fn mismatch_reason(
+    input: &GateInput<'_>,
+    host: &HostId,
+    package: Option<&PackageFacts>,
+    name: &str,
+    version: &str,
+) -> Reason {
+    let version_text = if version.is_empty() {
+        "its description names no version".to_owned()
+    } else {
+        format!("installed is {version}")
+    };
+    let evidence =
+        format!("{version_text}; its first three numbers must be those of {}", input.target);
+
+    let is_bundled =
+        package.is_some_and(|package| package.plugins.iter().any(|(bundled, _)| bundled == name));
+    let archive = PluginArchiveName::pattern(name, cluster_platform(input), input.target);
+    // The name includes a path if the plugin is outside the installation's `plugins`.
+    let remedy = if name.contains('/') {
+        "have the matching plugin ready and install it with the new version, then `--override \
+         plugins=REASON`; or remove the plugin"
+            .to_owned()
+    } else if is_bundled {
+        format!(
+            "the package brings it with an older number too: `grayfin package add {archive}`; if \
+             no node loads it, `--override plugins=REASON` continues"
+        )
+    } else {
+        format!(
+            "no archive was added for it: `grayfin package add {archive}`; if no node loads it, \
+             `--override plugins=REASON` continues"
+        )
+    };
+    Reason::new(Code::PluginMismatch, format!("{host}: {name}"), evidence, remedy)
 }

@@ -247,7 +247,11 @@ fn check_note(input: &GateInput<'_>, consent: Option<&ExpectedBack>) -> Option<S
             format!("stayed missing from memory: {names}", names = describe_objects(missing))
         });
     }
+    expected_objects_note(input, consent)
+}
 
+/// Before a restart: the objects whose loss is accepted, and those whose return is only assumed.
+fn expected_objects_note(input: &GateInput<'_>, consent: Option<&ExpectedBack>) -> Option<String> {
     let (lost, others): (Vec<_>, Vec<_>) =
         objects(input).partition(|it| input.accepted_losses.contains(&it.loss_name()));
     let mut notes = Vec::new();

@@ -195,45 +195,40 @@ pub(crate) fn plan_notes(input: &GateInput<'_>, kind: Kind) -> Vec<String> {
 
     let is_broken =
         |it: &&Pipeline| matches!(it.health, PipelineHealth::Stalled | PipelineHealth::Broken(_));
-    let note = |pipeline: &Pipeline| {
-        let name = describe(&pipeline.id);
-        let why = describe_health(Some(&pipeline.health));
-        if baseline(input).any(|id| *id == pipeline.id) {
-            format!("{name} has stopped in an earlier rollout, so healthy hosts wait for it: {why}")
-        } else {
-            format!("{name} is broken already, so it holds no host back: {why}")
-        }
-    };
+    let pipelines = || kind.known(input).iter();
+    let unread_orca = unread_orca_note(input).filter(|_| kind == Kind::Graphs);
+    let unread_state = pipelines().filter(|it| it.is_volatility_unknown).map(unread_state_note);
+    let unjudged = unread_orca.into_iter().chain(unread_state).map(|text| not_judged(&text));
+    let broken = pipelines().filter(is_broken).map(|pipeline| broken_note(input, pipeline));
+    let unconfirmed =
+        pipelines().filter(|it| it.health == PipelineHealth::Unconfirmed).map(backlog_note);
+    unjudged.chain(broken).chain(unconfirmed).take(crate::gates::REASONS_MAX).collect()
+}
 
-    let unconfirmed = kind
-        .known(input)
-        .iter()
-        .filter(|pipeline| pipeline.health == PipelineHealth::Unconfirmed)
-        .map(|pipeline| {
-            format!(
-                "{what} has a backlog, and was not seen to advance yet. If it stands still for \
-                 two minutes, it counts as broken already",
-                what = describe(&pipeline.id)
-            )
-        });
-    let unread = kind.known(input).iter().filter(|pipeline| pipeline.is_volatility_unknown).map(
-        |pipeline| {
-            format!(
-                "whether a restart loses the state of {what}: its checkpoints or engines cannot \
-                 be read",
-                what = describe(&pipeline.id)
-            )
-        },
-    );
-    let unjudged =
-        unread_orca_note(input).filter(|_| kind == Kind::Graphs).into_iter().chain(unread);
+/// Says whether a pipeline that is broken before the rollout holds hosts back.
+fn broken_note(input: &GateInput<'_>, pipeline: &Pipeline) -> String {
+    let name = describe(&pipeline.id);
+    let why = describe_health(Some(&pipeline.health));
+    if baseline(input).any(|id| *id == pipeline.id) {
+        format!("{name} has stopped in an earlier rollout, so healthy hosts wait for it: {why}")
+    } else {
+        format!("{name} is broken already, so it holds no host back: {why}")
+    }
+}
 
-    unjudged
-        .map(|text| not_judged(&text))
-        .chain(kind.known(input).iter().filter(is_broken).map(note))
-        .chain(unconfirmed)
-        .take(crate::gates::REASONS_MAX)
-        .collect()
+fn backlog_note(pipeline: &Pipeline) -> String {
+    format!(
+        "{what} has a backlog, and was not seen to advance yet. If it stands still for two \
+         minutes, it counts as broken already",
+        what = describe(&pipeline.id)
+    )
+}
+
+fn unread_state_note(pipeline: &Pipeline) -> String {
+    format!(
+        "whether a restart loses the state of {what}: its checkpoints or engines cannot be read",
+        what = describe(&pipeline.id)
+    )
 }
 
 /// Waits for the pipelines of one kind that worked before and do not now, or are unconfirmed.
@@ -330,32 +325,42 @@ fn unread_orca_note(input: &GateInput<'_>) -> Option<String> {
     })
 }
 
-/// Names the nodes that run with Orca on, and would start with it off in the target version.
-fn orca_off_reason(input: &GateInput<'_>) -> Option<Reason> {
-    let mut places: BTreeMap<&str, Vec<&NodeAlias>> = BTreeMap::new();
+/// The nodes that run with Orca on and would start with it off, by the place of their setting.
+fn nodes_losing_orca<'a>(input: &GateInput<'a>) -> BTreeMap<&'a str, Vec<&'a NodeAlias>> {
+    let mut nodes_by_place: BTreeMap<&str, Vec<&NodeAlias>> = BTreeMap::new();
     for (node, setting) in orca_nodes(input) {
-        if let Some(OrcaSetting { node: alias, running, next, place }) = setting
-            && running.unwrap_or_else(|| node.version.known().is_none_or(is_orca_on_by_default))
-            && !next.unwrap_or_else(|| is_orca_on_by_default(input.target))
-        {
-            places.entry(place).or_default().push(alias);
+        let Some(setting) = setting else { continue };
+        let is_on_now = setting
+            .running
+            .unwrap_or_else(|| node.version.known().is_none_or(is_orca_on_by_default));
+        let is_on_after_start = setting.next.unwrap_or_else(|| is_orca_on_by_default(input.target));
+        if is_on_now && !is_on_after_start {
+            nodes_by_place.entry(&setting.place).or_default().push(&setting.node);
         }
     }
+    nodes_by_place
+}
 
-    let step = |(place, nodes): (&str, Vec<&NodeAlias>)| {
-        format!("write `enableORCA=true` into {place}, for `{nodes}`", nodes = join_names(nodes))
-    };
-    let steps = Vec::from_iter(places.into_iter().map(step)).join("; ");
-    (!steps.is_empty()).then(|| {
-        let target = input.target;
-        let commands = input.override_commands(Gate::StreamGraphs);
-        let evidence = format!("stream graphs run, and {target} would start with Orca off");
-        let remedy = format!(
-            "{steps}; `grayfin preflight` reads the settings again. To upgrade without the \
-             graphs: {commands}"
-        );
-        Reason::new(Code::StartBlocked, input.cluster.as_str(), evidence, remedy)
-    })
+/// Names the nodes that run with Orca on, and would start with it off in the target version.
+fn orca_off_reason(input: &GateInput<'_>) -> Option<Reason> {
+    let mut edits = Vec::new();
+    for (place, nodes) in nodes_losing_orca(input) {
+        let nodes = join_names(nodes);
+        edits.push(format!("write `enableORCA=true` into {place}, for `{nodes}`"));
+    }
+    if edits.is_empty() {
+        return None;
+    }
+
+    let steps = edits.join("; ");
+    let target = input.target;
+    let commands = input.override_commands(Gate::StreamGraphs);
+    let evidence = format!("stream graphs run, and {target} would start with Orca off");
+    let remedy = format!(
+        "{steps}; `grayfin preflight` reads the settings again. To upgrade without the graphs: \
+         {commands}"
+    );
+    Some(Reason::new(Code::StartBlocked, input.cluster.as_str(), evidence, remedy))
 }
 
 /// The graphs whose state would go down with the hosts of the input.

@@ -119,13 +119,7 @@ pub(in crate::gates) fn jobs_due(input: &GateInput<'_>) -> GateResult {
 
     // The forecast counts from the grant of the lock, so the time since then is subtracted. A gap
     // between jobs must still include that time, because a second attempt would need it again.
-    let granted_ms = rollout
-        .host(host)
-        .and_then(|run| run.started_ms)
-        .filter(|_| input.phase == GatePhase::FirstPermit);
-    let elapsed_ms = granted_ms
-        .map_or(0, |at_ms| input.view.fleet.wall_ms.saturating_sub(at_ms))
-        .min(FREQUENT_WAIT_MS);
+    let elapsed_ms = time_since_grant_ms(input, host).min(FREQUENT_WAIT_MS);
     let forecast_ms =
         with_margin(Forecast::new(input.state, &rollout.plan, Some(rollout)).work_ms(host_plan));
     let remaining_ms = forecast_ms.saturating_sub(elapsed_ms).max(downtime_ms(&host_plan.backup));
@@ -144,21 +138,49 @@ pub(in crate::gates) fn jobs_due(input: &GateInput<'_>) -> GateResult {
             continue;
         };
 
-        let name = quoted(&job.id);
-        let time = job.format_time(at_ms);
-        let downtime = format_estimate(remaining_ms);
-        let commands = input.override_commands(Gate::JobsDue);
-        verdict.wait(Reason::new(
-            Code::JobDue,
-            job.node.as_str(),
-            format!(
-                "the scheduled job {name} is due at {time}, and {host} would be down for about \
-                 {downtime}"
-            ),
-            format!("it continues after that run. To miss it instead: {commands}"),
-        ));
+        verdict.wait(job_due_reason(input, host, job, at_ms, remaining_ms));
     }
     Ok(verdict)
+}
+
+/// How long a host that asks for its first permit has had its lock; 0 in the other phases.
+fn time_since_grant_ms(input: &GateInput<'_>, host: &HostId) -> u64 {
+    if input.phase != GatePhase::FirstPermit {
+        return 0;
+    }
+    let granted_ms = input.rollout.and_then(|rollout| rollout.host(host)?.started_ms);
+    granted_ms.map_or(0, |at_ms| input.view.fleet.wall_ms.saturating_sub(at_ms))
+}
+
+fn job_due_reason(
+    input: &GateInput<'_>,
+    host: &HostId,
+    job: &ScheduledJob,
+    due_at_ms: u64,
+    down_for_ms: u64,
+) -> Reason {
+    let name = quoted(&job.id);
+    let time = job.format_time(due_at_ms);
+    let downtime = format_estimate(down_for_ms);
+    let commands = input.override_commands(Gate::JobsDue);
+    Reason::new(
+        Code::JobDue,
+        job.node.as_str(),
+        format!(
+            "the scheduled job {name} is due at {time}, and {host} would be down for about \
+             {downtime}"
+        ),
+        format!("it continues after that run. To miss it instead: {commands}"),
+    )
+}
+
+/// When the maintenance windows and the plan's schedule first let a host go.
+fn earliest_start_ms(input: &GateInput<'_>, plan: &Plan, first_host_ms: u64) -> u64 {
+    let opening_ms = match next_opening(input.state, input.view, input.cluster, first_host_ms) {
+        Some(WindowFit::From(at_ms)) if !plan.is_overridden(Gate::Window) => at_ms,
+        Some(_) | None => input.view.fleet.wall_ms,
+    };
+    plan.schedule.not_before.as_ref().map_or(opening_ms, |it| it.at_ms.max(opening_ms))
 }
 
 /// Lists the jobs that are due between the rollout's earliest start and its predicted end.
@@ -168,12 +190,7 @@ pub(crate) fn plan_notes(input: &GateInput<'_>, plan: &Plan) -> Vec<String> {
     let duration_ms = with_margin(forecast.estimate_remaining(hosts(), 0).ms)
         .saturating_add(plan.policy.stage_watch_ms);
     let first_host_ms = hosts().next().map_or(0, |host| forecast.host_ms(host));
-    let opening_ms = match next_opening(input.state, input.view, input.cluster, first_host_ms) {
-        Some(WindowFit::From(at_ms)) if !plan.is_overridden(Gate::Window) => at_ms,
-        Some(_) | None => input.view.fleet.wall_ms,
-    };
-    let start_ms =
-        plan.schedule.not_before.as_ref().map_or(opening_ms, |it| it.at_ms.max(opening_ms));
+    let start_ms = earliest_start_ms(input, plan, first_host_ms);
 
     let mut notes = Vec::new();
     for host_plan in hosts() {

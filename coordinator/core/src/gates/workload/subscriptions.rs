@@ -126,6 +126,7 @@ pub(crate) fn unjudged_note<'a>(
     })
 }
 
+/// Subscriptions that were healthy still are, after the upgrade of either end.
 pub(in crate::gates) fn subscriptions(input: &GateInput<'_>) -> GateResult {
     let Some(rollout) = input.rollout else { return Ok(GateVerdict::default()) };
     if input.phase != GatePhase::After && input.host().is_some_and(|host| input.is_repair(host)) {

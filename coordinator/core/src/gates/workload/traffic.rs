@@ -90,7 +90,6 @@ impl<'a> Traffic<'a> {
     /// Whether a host should be admitted to the load balancer or withdrawn; `None` for no change.
     fn verdict(self, facts: &'a HostFacts) -> Option<TrafficHook> {
         let host = &facts.host;
-        let failure = self.own_failure(facts);
         if self.run(host).is_some_and(is_at_work) {
             return None;
         }
@@ -99,16 +98,31 @@ impl<'a> Traffic<'a> {
             !matches!(rollout.state, RolloutState::Staging | RolloutState::Aborting)
                 && rollout.upgraded_hosts().any(|run| run.host == *host)
         });
-        let Some(rollout) = judging_rollout else {
-            let is_held_back = self.state.failed_host(self.cluster, host).is_some()
-                || self.run(host).is_some_and(HostRun::is_current);
-            let may_serve = !is_held_back && workers(facts).all(answers);
-            if failure.is_some() {
-                return Some(TrafficHook::Withdraw);
-            }
-            return may_serve.then_some(TrafficHook::Admit);
-        };
+        match judging_rollout {
+            Some(rollout) => self.verdict_after_upgrade(rollout, facts),
+            None => self.verdict_from_records(facts),
+        }
+    }
 
+    /// The verdict on a host that no rollout judges now.
+    fn verdict_from_records(self, facts: &'a HostFacts) -> Option<TrafficHook> {
+        if self.own_failure(facts).is_some() {
+            return Some(TrafficHook::Withdraw);
+        }
+        let host = &facts.host;
+        let is_held_back = self.state.failed_host(self.cluster, host).is_some()
+            || self.run(host).is_some_and(HostRun::is_current);
+        let may_serve = !is_held_back && workers(facts).all(answers);
+        may_serve.then_some(TrafficHook::Admit)
+    }
+
+    /// The verdict on a host that `rollout` has upgraded.
+    fn verdict_after_upgrade(
+        self,
+        rollout: &'a Rollout,
+        facts: &'a HostFacts,
+    ) -> Option<TrafficHook> {
+        let failure = self.own_failure(facts);
         let is_halted = rollout.state == RolloutState::Halted;
         // After a repair or a resume, the failure stays on record until the soak has passed. It
         // keeps the host out only while its rollout is halted, or if a node has exited.
@@ -134,7 +148,9 @@ impl<'a> Traffic<'a> {
     /// is judged.
     fn passes_probes(self, rollout: &'a Rollout, facts: &'a HostFacts) -> bool {
         let input = self.input(rollout, Some(&facts.host));
-        let (Ok(live), down) = (input.live_nodes(), input.accepted_down()) else { return false };
+        let live = input.live_nodes();
+        let accepted_down = input.accepted_down();
+        let Ok(live) = live else { return false };
         // The probes begin with the canary's first row. If there will be no probes, a failed host
         // passes only if this rollout has restarted it.
         let are_probes_due = *input.canary != CanarySpec::Off && !input.is_overridden(Gate::Canary);
@@ -146,7 +162,8 @@ impl<'a> Traffic<'a> {
         }
 
         let is_up = |node: &NodeFacts| {
-            (answers(node) && live.contains(&node.spec.alias)) || down.contains(&node.spec.alias)
+            (answers(node) && live.contains(&node.spec.alias))
+                || accepted_down.contains(&node.spec.alias)
         };
         let other_nodes = || {
             rollout.plan.hosts.iter().filter(|it| it.host != facts.host).flat_map(|it| &it.nodes)
@@ -207,25 +224,32 @@ impl<'a> Traffic<'a> {
             return Vec::new();
         }
 
-        let note = |host: &HostId| {
-            let Some(facts) = self.view.facts(host, self.cluster).map(|it| &it.value) else {
-                let is_in_doubt = last_state(host) != Some(&TrafficState::Admitted)
-                    || self.state.failed_host(self.cluster, host).is_some()
-                    || self.run(host).is_some_and(HostRun::is_current);
-                return is_in_doubt.then(|| {
-                    format!(
-                        "whether {host} gets clients is unknown: its host agent does not report"
-                    )
-                });
-            };
-            self.note(facts).map(|it| it.evidence).or_else(|| {
-                let is_unjudged = facts.traffic.is_some()
-                    && self.rollout().is_none()
-                    && unfinished_soak(self.state, self.cluster, host).is_some();
-                is_unjudged.then(|| format!("{host} is admitted, but has not passed its soak"))
-            })
+        let note = |host: &HostId| match self.view.facts(host, self.cluster) {
+            Some(facts) => self.reporting_host_note(host, &facts.value),
+            None => self.silent_host_note(host, last_state(host).copied()),
         };
         hosts().filter_map(note).collect()
+    }
+
+    /// The note on a host without facts, unless it was admitted and nothing has put that in doubt.
+    fn silent_host_note(self, host: &HostId, last_state: Option<TrafficState>) -> Option<String> {
+        let is_in_doubt = last_state != Some(TrafficState::Admitted)
+            || self.state.failed_host(self.cluster, host).is_some()
+            || self.run(host).is_some_and(HostRun::is_current);
+        is_in_doubt.then(|| {
+            format!("whether {host} gets clients is unknown: its host agent does not report")
+        })
+    }
+
+    /// The text of [`Self::note`], or else that the host gets clients without a finished soak.
+    fn reporting_host_note(self, host: &HostId, facts: &'a HostFacts) -> Option<String> {
+        if let Some(why) = self.note(facts) {
+            return Some(why.evidence);
+        }
+        let lacks_soak = facts.traffic.is_some()
+            && self.rollout().is_none()
+            && unfinished_soak(self.state, self.cluster, host).is_some();
+        lacks_soak.then(|| format!("{host} is admitted, but has not passed its soak"))
     }
 
     /// Describes a host that is not admitted, is still to be withdrawn, or whose hook warns.
@@ -331,15 +355,18 @@ pub(in crate::gates) fn admitted(input: &GateInput<'_>) -> GateResult {
     let traffic = Traffic::of(input);
     let mut verdict = GateVerdict::default();
     let other_hosts = || traffic.hosts().filter(|it| Some(&it.host) != next_host);
-    for facts in other_hosts()
-        .filter(|it| !is_admitted(it) && traffic.verdict(it) == Some(TrafficHook::Admit))
-    {
-        verdict.waits.extend(facts.traffic.iter().map(|it| admit_reason(&facts.host, it)));
+
+    // Wait for each host whose hook `admit` is due.
+    for facts in other_hosts() {
+        if !is_admitted(facts) && traffic.verdict(facts) == Some(TrafficHook::Admit) {
+            verdict.waits.extend(facts.traffic.iter().map(|it| admit_reason(&facts.host, it)));
+        }
     }
 
-    let with_workers = || other_hosts().filter(|it| workers(it).next().is_some());
-    if next_host.is_some() && verdict.waits.is_empty() && !with_workers().any(is_admitted) {
-        verdict.waits.extend(with_workers().filter_map(|facts| traffic.note(facts)));
+    // Stop the next host only if another one with data or compute nodes gets traffic.
+    let other_backends = || other_hosts().filter(|facts| workers(facts).next().is_some());
+    if next_host.is_some() && verdict.waits.is_empty() && !other_backends().any(is_admitted) {
+        verdict.waits.extend(other_backends().filter_map(|facts| traffic.note(facts)));
     }
     Ok(verdict)
 }
