@@ -239,11 +239,13 @@ fn secret_keyword_end(lower: &str) -> Option<usize> {
     keyword_ends.min()
 }
 
-/// The offset of `user` if the line's first URL is like `https://user:password@host`.
+/// The offset of `user` in the first URL that is like `https://user:password@host`.
 fn url_credentials_start(line: &str) -> Option<usize> {
-    let start = line.find("://")? + 3;
-    let authority = line.get(start..)?.split([' ', '/']).next()?;
-    authority.contains('@').then_some(start)
+    let has_credentials = |start: &usize| {
+        let authority = line.get(*start..).and_then(|rest| rest.split([' ', '/']).next());
+        authority.is_some_and(|it| it.contains('@'))
+    };
+    line.match_indices("://").map(|(index, mark)| index + mark.len()).find(has_credentials)
 }
 
 // The start marker in a controller's log. The log is followed by inode and offset, so that each

@@ -94,6 +94,7 @@ fn secrets_are_hidden_in_quoted_log_lines() {
         ("s3SecretAccessKey=abc is wrong", "s3Secret (the rest is hidden)"),
         ("login(`admin, \"123456\")", "login( (the rest is hidden)"),
         ("open https://me:abc@host/x", "open https:// (the rest is hidden)"),
+        ("copy dfs://db to ftp://me:abc@host", "copy dfs://db to ftp:// (the rest is hidden)"),
         ("open https://host/a@b", "open https://host/a@b"),
         ("wrong user name or password", "wrong user name or password"),
         (
