@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use integration_tests::ddb::{PASSWORD, USER};
-use integration_tests::suite::{self, FROM, TO, print_line};
+use integration_tests::lab::lived_in::{FROM, TO};
+use integration_tests::suite::{self, print_line};
 use integration_tests::{Lab, Options, Target};
 use standin::config::Role;
 use standin::package::{BESIDE_SERVER, Release};
@@ -36,13 +37,7 @@ fn readme_lines(address: &str, folder: &str) -> Vec<String> {
     let code = README.lines().skip_while(|line| !line.starts_with("deploy/package")).skip(1);
     let code = code.take_while(|line| !line.starts_with("```"));
     let typed = code.map(|line| line.split("  #").next().unwrap_or_default().trim());
-    let own = [
-        ("sudo ", ""),
-        ("db1:7430", address),
-        ("2.00.8.10", FROM),
-        ("2.00.8.12", TO),
-        ("DIR", folder),
-    ];
+    let own = [("sudo ", ""), ("db1:7430", address), ("3.00.4.3", TO), ("DIR", folder)];
     let here =
         |line: &str| own.iter().fold(line.to_owned(), |line, (from, to)| line.replace(from, to));
     typed.map(here).collect()
@@ -119,10 +114,16 @@ async fn follow_the_readme(lab: &Lab, tarball: &Path) -> anyhow::Result<()> {
         put(lab, 1, &zip, &fs::read(download)?)?;
     }
     lab.run_interactive(desk, add, &[], LINE_LIMIT).await?;
-    lab.run_interactive(desk, preflight, &[], LINE_LIMIT).await?;
-    let start = format!("grayfin rollout start --to {TO} --watch");
-    let said = lab.run_interactive(desk, &start, &[("[y/N]", "y")], LINE_LIMIT).await?;
-    ensure!(said.contains(&format!("trade to {TO}: done")), "{said}");
+
+    // Preflight misses the waiver, and ends with the command that gives it.
+    let refused = format!("NO_COLOR=1 {preflight}; test $? = 1");
+    let screen = lab.run_interactive(desk, &refused, &[], LINE_LIMIT).await?;
+    let start = screen.trim_end().lines().last().unwrap_or_default().trim();
+    ensure!(start.starts_with("grayfin rollout start"), "{screen}");
+
+    let answers = [("Type the real value", "tested on staging"), ("[y/N]", "y")];
+    let screen = lab.run_interactive(desk, start, &answers, LINE_LIMIT).await?;
+    ensure!(screen.contains(&format!("trade to {TO}: done")), "{screen}");
     Ok(())
 }
 

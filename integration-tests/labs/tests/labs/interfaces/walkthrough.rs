@@ -4,22 +4,29 @@
 use std::{fs, path::Path, sync::LazyLock};
 
 use anyhow::{Context, ensure};
-use integration_tests::suite::{self, FROM, ROLLOUT_LIMIT, TO};
+use integration_tests::{
+    Options,
+    demo::site,
+    lab::lived_in::{FROM, TO},
+    suite::{self, ROLLOUT_LIMIT},
+};
 use regex::{Captures, Regex};
 use standin::{config::Role, faults::Kind};
 
-use crate::repairs::{
-    goals::ensure_healthy,
-    repair::{FIX, options},
-};
+use crate::{repairs::goals::ensure_healthy, rollouts::lived_in::add_packages};
+
+/// The version of the second night, with which no controller starts.
+const BAD: &str = "3.00.5";
 
 static ANSWER: LazyLock<Regex> = LazyLock::new(|| regex("‹(.*?)›"));
+/// The digest of the objects in memory, whose names include the lab's addresses.
+static CONSENT: LazyLock<Regex> = LazyLock::new(|| regex("--expect-back [0-9a-f]{8}"));
 static ESCAPE: LazyLock<Regex> = LazyLock::new(|| regex(r"\x1b\[[0-9;?]*[a-zA-Z]|\r"));
 
 /// A version, which must match; or an id or a number with its unit, which differ between runs.
 static NUMBER: LazyLock<Regex> = LazyLock::new(|| {
     regex(
-        r"(\d\.00\.\d+\.\d+|GF\d{4})|[0-9a-f]{8,}|(\d+(m|\s*分)\s+)?\d[\d.,]*(\s*(ms\b|s\b|[KMG]iB|毫秒|秒))?",
+        r"(\d\.00(?:\.\d+)+|GF\d{4})|[0-9a-f]{8,}|(\d+(m|\s*分)\s+)?\d[\d.,]*(\s*(ms\b|s\b|[KMG]iB|毫秒|秒))?",
     )
 });
 
@@ -48,15 +55,22 @@ fn first_mismatch<'a>(excerpt: &'a str, screen: &str) -> Option<&'a str> {
 
 async fn replay(page: &str, language: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(page);
-    suite::in_lab(&options(), async |lab| {
+    let options =
+        Options { lived_in: true, version: FROM.to_owned(), ..crate::repairs::repair::options() };
+    suite::in_lab(&options, async |lab| {
         let text = fs::read_to_string(&path)?;
         lab.cluster()
             .with_role(Role::Controller)
-            .try_for_each(|node| lab.inject_fault(node.alias(), Kind::RefuseStartVersion, TO))?;
-        lab.wait_ready(TO, &[]).await?;
+            .try_for_each(|node| lab.inject_fault(node.alias(), Kind::RefuseStartVersion, BAD))?;
+        site::create_databases(lab, &lab.alias(1, Role::DataNode)?, "").await?;
+        add_packages(lab, [FROM, TO]).await?;
+        add_packages(lab, [TO, BAD]).await?;
+
         let mut mismatches = Vec::new();
+        let mut printed_consent = String::new();
         for block in text.split("```\n").filter_map(|it| it.strip_prefix("$ grayfin ")) {
             let (command, excerpt) = block.split_once('\n').context("a command has a line")?;
+            let command = CONSENT.replace(command, &printed_consent);
             let arguments: Vec<_> =
                 ["--lang", language].into_iter().chain(command.split(' ')).collect();
             let answers: String =
@@ -65,12 +79,12 @@ async fn replay(page: &str, language: &str) {
             let screen = ESCAPE.replace_all(&output.out, "");
             suite::print_line(&format!("$ grayfin {command}\n{screen}"));
             mismatches.extend(first_mismatch(excerpt, &screen));
-            if command.starts_with("rollout repair") {
-                ensure_healthy(lab, FROM).await?;
+            if let Some(consent) = CONSENT.find(&screen) {
+                consent.as_str().clone_into(&mut printed_consent);
             }
         }
         ensure!(mismatches.is_empty(), "{page} is out of date:\n{}", mismatches.join("\n…\n"));
-        ensure_healthy(lab, FIX).await
+        ensure_healthy(lab, TO).await
     })
     .await;
 }
