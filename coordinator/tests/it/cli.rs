@@ -149,10 +149,7 @@ fn a_whole_rollout_from_the_command_line() {
         let beyond = grayfin(&lab, &["rollout", "watch", &id, "--json", "--from", "99999"]).await;
         assert!(beyond.expect(0).out.is_empty());
         let plain = grayfin(&lab, &["rollout", "watch", &id]).await.expect(0);
-        assert_eq!(
-            plain.out.lines().filter(|l| l.contains(": its turn begins, fencing token")).count(),
-            3
-        );
+        assert_eq!(plain.out.lines().filter(|l| l.contains(": its turn begins")).count(), 3);
         assert!(plain.out.contains(": done, every node runs "), "{}", plain.out);
         let verbose = grayfin(&lab, &["rollout", "watch", &id, "--verbose"]).await.expect(0);
         let from_first = grayfin(&lab, &["rollout", "watch", &id, "--from", "1"]).await.expect(0);

@@ -115,7 +115,8 @@ pub fn words(command: &str) -> Vec<String> {
     words.retain(|word| !word.is_empty());
     let filled = |part: &str| {
         let name = part.trim_end_matches(".md");
-        let own = name.is_empty() || !name.chars().all(|letter| letter.is_ascii_uppercase());
+        let own = name.is_empty()
+            || !name.chars().all(|letter| letter.is_ascii_uppercase() || letter == '_');
         if own { part.to_owned() } else { "7".to_owned() }
     };
     let of_word = |word: &String| -> String {
