@@ -671,7 +671,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let site = installation(dir.path());
         fs::create_dir_all(&site.work_dir).unwrap();
-        fs::copy("/bin/sh", site.executable_path()).unwrap();
+        // Another process copies it. A child that a parallel test forks would inherit the open
+        // file, and nobody can run a file that is open for writing (`ETXTBSY`).
+        let copy = Command::new("cp").arg("/bin/sh").arg(site.executable_path()).status();
+        assert!(copy.unwrap().success());
+
         // Words that only these children have in their arguments.
         let word = format!("grayfinTest{}", std::process::id());
         let mut node = waits(&site.executable_path(), &format!("{word}Ours"));
