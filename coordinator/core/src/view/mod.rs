@@ -648,8 +648,9 @@ fn track_process_changes(host: &mut HostView, facts: &HostFacts, now_ms: u64) {
         id != cluster || facts.nodes.iter().any(|node| node.spec.alias == *alias)
     });
     let Some(previous) = host.facts.get(cluster) else { return };
-    for (old, new) in previous.value.nodes.iter().zip(&facts.nodes) {
-        if old.process != new.process {
+    for new in &facts.nodes {
+        let old = previous.value.nodes.iter().find(|old| old.spec.alias == new.spec.alias);
+        if old.is_some_and(|old| old.process != new.process) {
             host.changed_ms.insert((cluster.clone(), new.spec.alias.clone()), now_ms);
         }
     }

@@ -366,6 +366,24 @@ fn recovery_is_waited_for_once_a_failed_data_node_has_stayed_up() {
     assert_eq!(world.granted(), []);
 }
 
+/// A node moves in its host's list when another one is added or removed.
+#[test]
+fn a_node_that_only_moves_in_the_list_is_in_no_crash_loop() {
+    let mut world = leave_down(World::new(3));
+    repair_by_hand(&mut world);
+    world.steps(5);
+    world.now_ms += 600_000;
+
+    let mut facts = world.view.facts(&host(2), &cluster()).unwrap().value.clone();
+    facts.nodes.rotate_left(1);
+    world.view.ingest_host_facts(&world.state, facts, world.now_ms);
+
+    world.model.recovery_tasks = 9;
+    assert!(world.start_next(&fix()).ready);
+    world.until_waiting(Code::RecoveryRunning);
+    assert_eq!(world.granted(), []);
+}
+
 #[test]
 fn the_time_of_a_halt_is_in_no_forecast() {
     let mut world = World::started(3, CANARY);
