@@ -99,7 +99,13 @@ impl FileTransaction {
         let old_metadata = fs::metadata(file).ok();
         let is_first_write = self.files.iter().all(|(path, _)| path != file);
         if is_first_write {
-            let original = fs::read(file).ok().zip(old_metadata.clone());
+            let original = match fs::read(file) {
+                Ok(bytes) => old_metadata.clone().map(|metadata| (bytes, metadata)),
+                Err(e) if e.kind() == io::ErrorKind::NotFound => None,
+                Err(e) => {
+                    return Err(usage_error(crate::files::Error::with_context("read", file)(e)));
+                }
+            };
             self.files.push((file.to_owned(), original));
         }
 

@@ -148,6 +148,19 @@ fn files_that_are_not_kept_are_as_before() {
     assert!(!key.exists());
 }
 
+#[test]
+fn a_file_that_could_not_be_restored_is_not_replaced() {
+    let folder = tempfile::tempdir().unwrap();
+    let key = folder.path().join("agent.key");
+    // Not even root can read a directory as a file.
+    std::os::unix::fs::symlink(folder.path(), &key).unwrap();
+
+    let result = FileTransaction::default().write_secret(&key, "secret");
+
+    assert!(key.is_symlink());
+    assert!(result.unwrap_err().message.contains("agent.key"));
+}
+
 /// Hardened servers give root one that closes new files to others.
 #[test]
 fn restored_files_keep_their_mode_under_a_strict_umask() {
