@@ -685,6 +685,11 @@ struct Watcher {
 
 impl Watcher {
     async fn run(mut self) -> Result<(), Status> {
+        // Created once: each new wait takes a lock that all watchers share.
+        let ctx = Arc::clone(&self.ctx);
+        let mut leaderless = std::pin::pin!(wait_until_leaderless(&ctx));
+        let mut stopped = std::pin::pin!(ctx.stopped());
+
         loop {
             self.subscriber.mark_seen();
             let expects_more = self.send_new().await?;
@@ -694,10 +699,10 @@ impl Watcher {
             tokio::select! {
                 () = self.subscriber.changed() => {}
                 () = self.out.closed() => return Ok(()),
-                () = wait_until_leaderless(&self.ctx) => {
+                () = &mut leaderless => {
                     return Err(Status::unavailable("cut off: nobody is known to lead here"));
                 }
-                () = self.ctx.stopped() => {
+                () = &mut stopped => {
                     return Err(Status::unavailable("the coordinator stops: watch on another one"));
                 }
             }
