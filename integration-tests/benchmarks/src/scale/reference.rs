@@ -41,6 +41,8 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(11);
 pub(super) struct Recording {
     /// Each host's encoded welcome, which says how often it probes and pings.
     pub(super) welcomes: BTreeMap<String, Vec<u8>>,
+    /// The earlier events, which each watcher gets when it attaches.
+    pub(super) history: Vec<Vec<u8>>,
     /// The events that followed each pause or resume.
     pub(super) events: VecDeque<Vec<Vec<u8>>>,
 }
@@ -54,6 +56,7 @@ pub struct Arguments {
 
 struct Reference {
     recording: Mutex<Recording>,
+    history: &'static [Vec<u8>],
     events: broadcast::Sender<Document>,
 }
 
@@ -65,10 +68,14 @@ pub async fn serve(arguments: &Arguments) -> anyhow::Result<()> {
     let read = |name| fs::read(arguments.dir.join(name));
     let identity = Identity::from_pem(read("pki/coordinator.pem")?, read("pki/coordinator.key")?);
     let ca = Certificate::from_pem(read("pki/ca.pem")?);
-    let recording = Mutex::new(serde_json::from_reader(std::io::BufReader::new(fs::File::open(
-        arguments.dir.join(RECORDING_FILE),
-    )?))?);
-    let reference = Arc::new(Reference { recording, events: broadcast::Sender::new(64) });
+
+    let file = fs::File::open(arguments.dir.join(RECORDING_FILE))?;
+    let mut recording: Recording = serde_json::from_reader(std::io::BufReader::new(file))?;
+    let reference = Arc::new(Reference {
+        history: std::mem::take(&mut recording.history).leak(),
+        recording: Mutex::new(recording),
+        events: broadcast::Sender::new(64),
+    });
 
     let service = service_fn(move |request| {
         let reference = Arc::clone(&reference);
@@ -103,7 +110,8 @@ impl Reference {
             "/grayfin.v1.Operator/Watch" => {
                 let watch = |_: Request<WatchRequest>| async {
                     let events = BroadcastStream::new(self.events.subscribe());
-                    Ok(Response::new(events.map_while(Result::ok).map(Ok)))
+                    let history = tokio_stream::iter(self.history.iter().cloned().map(document));
+                    Ok(Response::new(history.chain(events.map_while(Result::ok)).map(Ok)))
                 };
                 grpc().server_streaming(service_fn(watch), request).await
             }
@@ -137,9 +145,13 @@ impl Reference {
     fn replay_events(&self) {
         let events = self.recording.lock().events.pop_front().unwrap_or_default();
         for json in events {
-            self.events.send(Document { schema: grayfin_types::SCHEMA, json }).ok();
+            self.events.send(document(json)).ok();
         }
     }
+}
+
+const fn document(json: Vec<u8>) -> Document {
+    Document { schema: grayfin_types::SCHEMA, json }
 }
 
 fn grpc<T: Message + 'static, U: Message + Default + 'static>() -> Grpc<SmallBufferCodec<T, U>> {

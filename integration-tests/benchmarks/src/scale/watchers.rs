@@ -1,5 +1,6 @@
 //! How soon the last of many watchers has an event.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -25,6 +26,8 @@ const ATTACHING: usize = 64;
 /// After each event. Only then is read what has arrived: that takes the processor from the coordinator, on the same
 /// machine. And whatever else follows from an event is over before the next one.
 const QUIET: Duration = Duration::from_millis(150);
+/// After this long without an event, all watchers have the rollout's history.
+const HISTORY_QUIET: Duration = Duration::from_secs(1);
 
 pub(super) async fn measure(
     arguments: &Arguments,
@@ -83,6 +86,18 @@ pub(super) async fn start(site: &CoordinatorProcess, cluster: &str) -> anyhow::R
 /// A raw event with its arrival time. It is decoded later, see [`QUIET`].
 type ReceivedEvent = (Instant, Vec<u8>);
 
+/// Waits until the watchers have all earlier events. Returns each of them once, in order.
+async fn receive_history(arrived: &mut mpsc::UnboundedReceiver<ReceivedEvent>) -> Vec<Vec<u8>> {
+    let mut history = Vec::new();
+    let mut known = BTreeSet::new();
+    while let Ok(Some((_, event))) = tokio::time::timeout(HISTORY_QUIET, arrived.recv()).await {
+        if known.insert(event.clone()) {
+            history.push(event);
+        }
+    }
+    history
+}
+
 /// Connects this many watchers, each over its own connection, and pauses and resumes the rollout.
 async fn measure_watchers(
     site: &CoordinatorProcess,
@@ -120,13 +135,13 @@ async fn measure_watchers(
             }
         }
     }
-    // What came before is told first.
-    let told =
-        async { while let Ok(Some(_)) = tokio::time::timeout(QUIET, arrived.recv()).await {} };
-    tokio::time::timeout(ANSWER_MAX, told).await.context("what came before has no end")?;
+
+    let history = tokio::time::timeout(ANSWER_MAX, receive_history(&mut arrived)).await;
+    let history = history.context("the rollout's history has no end")?;
+
     let mut operator = site.operator()?;
     let mut times = Vec::new();
-    let mut recording = Recording::default();
+    let mut recording = Recording { history, ..Recording::default() };
     let cpu_before = idle::cpu_time_ms(site.process()?)?;
     for number in 0..events {
         let reason = format!("event {number} for {watchers}");
