@@ -51,6 +51,16 @@ const GROUP: [Target; 3] = [COORDINATOR, Target::Coordinator(2), Target::Coordin
 /// Runs a test in a lab in which these parts are of the older build, with as many coordinators as are
 /// named, one at least. Changes to the cluster as a whole are made and undone in each turn.
 async fn in_mixed_lab(older: &[Target], test: impl AsyncFnOnce(&Lab, &Path) -> anyhow::Result<()>) {
+    in_mixed_lab_with(Options::default(), older, test).await;
+}
+
+/// A test of a failed start passes [`repair::options`]: an older host agent may wait for the whole
+/// start timeout.
+async fn in_mixed_lab_with(
+    base: Options,
+    older: &[Target],
+    test: impl AsyncFnOnce(&Lab, &Path) -> anyhow::Result<()>,
+) {
     let Some(build) = std::env::var_os(OLDER).map(PathBuf::from) else {
         suite::skip(format!("{OLDER} names no directory with an older build"));
         return;
@@ -62,7 +72,7 @@ async fn in_mixed_lab(older: &[Target], test: impl AsyncFnOnce(&Lab, &Path) -> a
         controller_cfg: suite::restart_interval(),
         other_build: Some(build.clone()),
         other: older.to_vec(),
-        ..Options::default()
+        ..base
     };
     suite::in_lab(&options, async |lab| {
         keep_only_the_server(lab)?;
@@ -335,7 +345,8 @@ async fn has_leave_down(build: &Path) -> anyhow::Result<bool> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_host_that_an_older_build_has_trapped_is_freed() {
-    in_mixed_lab(&[&AGENTS[..], &[COORDINATOR]].concat(), async |lab, older| {
+    let parts = [&AGENTS[..], &[COORDINATOR]].concat();
+    in_mixed_lab_with(repair::options(), &parts, async |lab, older| {
         let (id, host) = repair::fail_to_start(lab, Role::DataNode).await?;
         for (part, advice) in
             [(COORDINATOR, "coordinators are too old"), (Target::Agent(host), "upgrade it")]
@@ -356,7 +367,7 @@ async fn a_host_that_an_older_build_has_trapped_is_freed() {
 /// The older build halts at a node of this role, and then every part of Grayfin is upgraded.
 async fn after_an_older_halt(role: Role, test: impl AsyncFnOnce(&Lab) -> anyhow::Result<()>) {
     let parts = [&AGENTS[..], &[COORDINATOR]].concat();
-    in_mixed_lab(&parts, async |lab, _| {
+    in_mixed_lab_with(repair::options(), &parts, async |lab, _| {
         repair::fail_to_start(lab, role).await?;
         for part in &parts {
             lab.replace(part, &lab.paths().bin_dir()).await?;
