@@ -33,6 +33,9 @@ pub const JOINED_PROCESSES: &str = "joined-processes";
 /// The journal key under which `quiesce` and `join` record the memory-only objects that are absent.
 pub const MISSING_OBJECTS: &str = "missing-objects";
 
+/// The journal key under which `join` records the nodes whose failed startup script it accepts.
+pub const FAILED_SCRIPTS: &str = "failed-scripts";
+
 /// The newest entry format version; this build reads it and older ones. Each entry is written in
 /// the oldest version that can represent it ([`EntryBody::version`]).
 ///
@@ -353,6 +356,9 @@ pub enum Event {
         /// What the step recorded under [`MISSING_OBJECTS`].
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         missing_objects: Vec<String>,
+        /// What the step recorded under [`FAILED_SCRIPTS`].
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        failed_scripts: Vec<String>,
     },
     /// The step refused or failed.
     Failed { step: Step, code: Code, message: String },
@@ -494,6 +500,7 @@ fn sequence_report(event: &Event) -> Option<ReportContent> {
             units_down,
             processes,
             missing_objects,
+            failed_scripts,
         } => {
             let kind = ReportKind::Finished {
                 took_ms: *took_ms,
@@ -501,6 +508,7 @@ fn sequence_report(event: &Event) -> Option<ReportContent> {
                 units_down: units_down.clone(),
                 processes: processes.clone(),
                 missing_objects: missing_objects.clone(),
+                failed_scripts: failed_scripts.clone(),
             };
             ReportContent::of_step(*step, kind).with_summary(summary.clone())
         }

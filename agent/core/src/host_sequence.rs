@@ -18,7 +18,9 @@ use grayfin_types::{
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::entries::{BACKUP_TAKEN, Event, JOINED_PROCESSES, MISSING_OBJECTS, UNITS_DOWN};
+use crate::entries::{
+    BACKUP_TAKEN, Event, FAILED_SCRIPTS, JOINED_PROCESSES, MISSING_OBJECTS, UNITS_DOWN,
+};
 
 /// An open lock: the right, and the duty, to complete this host's sequence.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -778,7 +780,16 @@ fn record_result(
             let missing_objects = journaled_names(MISSING_OBJECTS);
             let StepSuccess { seen, took_ms } = success.clone();
             let processes = joined_processes(lock, step);
-            Event::Finished { step, seen, took_ms, backup, units_down, processes, missing_objects }
+            Event::Finished {
+                step,
+                seen,
+                took_ms,
+                backup,
+                units_down,
+                processes,
+                missing_objects,
+                failed_scripts: journaled_names(FAILED_SCRIPTS),
+            }
         }
         Err(failure) => {
             Event::Failed { step, code: failure.code, message: failure.message.clone() }

@@ -224,6 +224,7 @@ impl coordinator_client::Canary for Canaries {
                 tracing::error!(%cluster, rollout = %order.rollout, reason = %why, "the canary's writer could not start");
                 let status = CanaryStatus {
                     state: CanaryState::Failed,
+                    writer_broken: true,
                     host: Some(self.host.clone()),
                     problem: Some(why),
                     ..CanaryStatus::default()
@@ -794,6 +795,7 @@ pub fn merge_status(total: &mut CanaryStatus, status: &CanaryStatus) {
 
     total.sent += status.sent;
     total.table_vanished |= status.table_vanished;
+    total.writer_broken |= status.writer_broken;
     total.acknowledged += status.acknowledged;
     total.unknown += status.unknown;
     total.verified += status.verified;

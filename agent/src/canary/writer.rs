@@ -17,6 +17,7 @@ use grayfin_types::{
     plan::{CanaryOrder, CanarySpec},
     reason::Observed,
     rollout::{CanaryStatus, EngineRows},
+    serving::WriterProgress,
     text::millis,
 };
 use parking_lot::{Mutex, MutexGuard};
@@ -59,8 +60,6 @@ const REFUSALS_MAX: u32 = 3;
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// A longer delay counts as an outage of the writer, not of the cluster.
 const LATE: Duration = Duration::from_millis(250);
-/// After this long without an acknowledgement the writer reports that it has failed.
-const FAILED_AFTER: Duration = Duration::from_secs(10);
 
 /// The mode that a writer task is to be in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -163,16 +162,12 @@ impl SharedWriterState {
         tally.record_gap(gap.unwrap_or(0));
 
         let since_ack = state.last_ack.map_or(state.started, |(at, _)| at).elapsed();
-        let is_ack_overdue = since_ack > FAILED_AFTER && !state.resting;
-        let state_name = if state.broken || is_ack_overdue {
-            CanaryState::Failed
-        } else if state.last_ack.is_none() {
-            CanaryState::Starting
-        } else if state.idle {
-            CanaryState::Idle
-        } else {
-            CanaryState::Writing
+        let progress = WriterProgress {
+            ack_wait_ms: if state.resting { 0 } else { millis(since_ack) },
+            has_written: state.last_ack.is_some(),
+            is_idle: state.idle,
         };
+        let state_name = if state.broken { CanaryState::Failed } else { progress.state() };
 
         let status = tally.status(state_name);
         let unknown = status.unknown.saturating_sub(state.in_flight);
@@ -180,6 +175,7 @@ impl SharedWriterState {
             unknown,
             problem: state.problem.clone(),
             table_vanished: state.table_vanished,
+            writer_broken: state.broken,
             ..status
         }
     }

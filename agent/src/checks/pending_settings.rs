@@ -1,7 +1,7 @@
 //! Compares the settings that a node runs with and those of its next start.
 //!
 //! A running node also reports defaults, so a key that only it has may be a default or a removed
-//! line. Such a key is listed only if the node's identity depends on it.
+//! line. Such a key is listed only if the node's identity depends on it, or a version refuses it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,15 +9,19 @@ use std::{
 };
 
 use grayfin_types::{
+    DdbVersion,
     host::{PendingSetting, SettingCaveat},
     ids::NodeRole,
+    known_problems::{
+        FORMER_STREAM_LOG_DIR, STREAM_LOG_DIR, has_renamed_stream_log, must_be_removed,
+    },
 };
 
 use crate::{
     checks::start_command::is_same_value,
     host::{
         config_files::{NodeAddress, effective_settings, expand_alias, is_secret},
-        state_dirs::{NodeSource, is_documented_default, state_locations},
+        state_dirs::{NodeSource, former_stream_log_dir, is_documented_default, state_locations},
     },
 };
 
@@ -62,6 +66,39 @@ pub(crate) fn compare(
             next: next_values.get(key).map(String::as_str),
         };
         pending.extend(compare_key(node, key, values, place, &locations));
+    }
+    pending
+}
+
+/// The same for a data or compute node of this version. Its Raft log of stream tables is one
+/// directory, whose key depends on the version. If that is unknown, neither key may change.
+pub(crate) fn compare_worker(
+    node: &NodeSource,
+    lines: &[(String, String)],
+    place: &str,
+    version: Option<&DdbVersion>,
+) -> Vec<PendingSetting> {
+    let mut pending = compare(node, lines, place, &[]);
+    let Some(is_renamed) = version.map(has_renamed_stream_log) else { return pending };
+    let unread_key = if is_renamed { FORMER_STREAM_LOG_DIR } else { STREAM_LOG_DIR };
+    pending.retain(|it| !it.key.eq_ignore_ascii_case(unread_key));
+
+    // The old version ignores the new key, but the new one will look for the log there.
+    let mut values = configured_values(node, lines).into_iter();
+    let next = values.find(|(key, _)| key.eq_ignore_ascii_case(STREAM_LOG_DIR));
+    let in_use = former_stream_log_dir(node).filter(|_| !is_renamed);
+    if let Some(((key, next), in_use)) = next.zip(in_use) {
+        let moves = resolve(&node.home.join(&next)) != resolve(&in_use);
+        let is_listed = moves || !node.config.contains_key(&key);
+        pending.extend(is_listed.then(|| PendingSetting {
+            node: node.spec.alias.clone(),
+            running: moves.then(|| masked(&key, &in_use.to_string_lossy())),
+            next: Some(masked(&key, &next)),
+            key,
+            place: place.to_owned(),
+            changes_identity: moves,
+            caveat: None,
+        }));
     }
     pending
 }
@@ -138,7 +175,8 @@ fn compare_key(
 
     setting.changes_identity =
         moves_state(node, locations, key, next) || is_identity_change(node, key, running, next);
-    (setting.changes_identity || is_configured).then_some(setting)
+    let is_remedy = must_be_removed(key) && running.is_some_and(|it| !it.is_empty());
+    (setting.changes_identity || is_configured || is_remedy).then_some(setting)
 }
 
 /// A server may leave a secret out, blank it or mask it.
@@ -238,6 +276,29 @@ mod tests {
         let config = pairs(running).into_iter().collect();
         let arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
         compare(&NodeSource { spec, home: "/no/n1".into(), config }, &pairs(next), "f", &arguments)
+    }
+
+    #[test]
+    fn the_stream_log_is_one_directory_whose_key_depends_on_the_version() {
+        for (version, running, next, moves) in [
+            ("3.00.4.3", "", "streamingHALogDir=/no/<ALIAS>/log/streamLog", false),
+            ("3.00.4.3", "", "streamingHALogDir=log/streamingHALog", true),
+            ("3.00.4.3", "streamingHALogDir=/b", "streamingHALogDir=/b", true),
+            ("2.00.17", "streamingHADir=/a", "streamingHADir=/a streamingHALogDir=/a", false),
+            ("2.00.17", "streamingHADir=/a", "streamingHALogDir=/a", true),
+            ("3.00.5", "streamingHADir=/a streamingHALogDir=/a", "streamingHALogDir=/a", false),
+            ("2.00.18", "", "streamingHALogDir=log/streamLog", true),
+        ] {
+            let with_group = |text| pairs(&format!("streamingRaftGroups=2:n1:n2:n3 {text}"));
+            let node = NodeSource {
+                spec: NodeAddress::parse("db1:8902:n1").unwrap().to_spec(NodeRole::DataNode),
+                home: "/no/n1".into(),
+                config: with_group(running).into_iter().collect(),
+            };
+            let pending =
+                compare_worker(&node, &with_group(next), "f", Some(&version.parse().unwrap()));
+            assert_eq!(pending.iter().any(|it| it.changes_identity), moves, "{version}: {next}");
+        }
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! Node logs: the last error or line of a node, and the marker that shows that a controller has
 //! started.
 
+pub mod scripts;
+
 use std::{
     collections::HashMap,
     fmt,
@@ -436,23 +438,6 @@ pub fn has_grown(log: &Path, since: Option<LogPosition>) -> std::io::Result<bool
         Some(previous) if previous.file == end.file => end.bytes != previous.bytes,
         Some(_) | None => end.bytes > 0,
     })
-}
-
-/// Whether a node is still running a startup script, judged by its log after a position. A failed
-/// script logs an error; if that does not mention a script, the next stage of the start shows that
-/// it is over.
-pub fn is_running_script(log: &Path, since: Option<LogPosition>) -> std::io::Result<bool> {
-    let mut is_running = false;
-    let has_failed = |line: &str| line.contains("<ERROR>") && line.contains(" script");
-    read_since(log, since, &mut |line| {
-        if SCRIPT_BEGINS.iter().any(|phrase| line.contains(phrase)) {
-            is_running = true;
-        } else if line.contains(SCRIPT_ENDS) || has_failed(line) || is_marker(line) {
-            is_running = false;
-        }
-        false
-    })?;
-    Ok(is_running)
 }
 
 /// Passes each complete line after a position to `on_line`, until it returns true. Returns the

@@ -90,6 +90,9 @@ pub(crate) fn tree_size(root: &Path, is_excluded: &dyn Fn(&Path) -> bool) -> Res
 /// Where a volume stores the rows themselves.
 pub(crate) const CHUNKS: &str = "CHUNKS";
 
+/// The default of `streamingHADir`.
+const FORMER_STREAM_LOG: &str = "log/streamLog";
+
 /// Settings for directories that hold software or user files, and no node state.
 const NO_STATE: [&str; 7] =
     ["home", "workDir", "pluginDir", "moduleDir", "webRoot", "jiebaDictDir", "marketHolidayDir"];
@@ -109,7 +112,7 @@ const WORKING_NODES: [StateDirSpec; 10] = [
         "Raft log of stream tables",
     ),
     // Before 2.00.18 and 3.00.5.
-    ("streamingHA", Should, "streamingHADir", &["log/streamLog"], "Raft log of stream tables"),
+    ("streamingHA", Should, "streamingHADir", &[FORMER_STREAM_LOG], "Raft log of stream tables"),
     ("mvccHA", Should, "mvccTableHADir", &["log/mvccHA"], "Raft log of MVCC tables"),
     // The manual names both places.
     ("recoverLog", Should, "recoverLogDir", &["recoverLog", "log/recoverLog"], "recovery log"),
@@ -193,6 +196,13 @@ pub(crate) fn state_locations(node: &NodeSource) -> BTreeMap<String, PathBuf> {
         }
     }
     locations
+}
+
+/// Where a node before 2.00.18 or 3.00.5 keeps the Raft log of its stream tables. `None` in a
+/// cluster without such tables.
+pub(crate) fn former_stream_log_dir(node: &NodeSource) -> Option<PathBuf> {
+    setting(node, "streamingRaftGroups")?;
+    Some(dir_setting(node, "streamingHADir").unwrap_or_else(|| node.home.join(FORMER_STREAM_LOG)))
 }
 
 /// Whether a node reports for this key one of the defaults that the manual names.

@@ -232,6 +232,12 @@ impl DiscoveredInstallation {
         addresses.filter(|address| !local_addresses.contains(address)).collect()
     }
 
+    /// Without a real `cluster.nodes`, a host knows only the controllers and its DolphinDB agent.
+    pub fn knows_all_nodes(&self) -> bool {
+        let has_role = |role| self.nodes.iter().any(|node| node.role == role);
+        has_role(NodeRole::DataNode) || !has_role(NodeRole::DdbAgent)
+    }
+
     /// `host:port:alias` of each controller, which identifies the cluster.
     pub fn controller_sites(&self) -> BTreeSet<String> {
         let controllers = self.nodes.iter().filter(|node| node.role == NodeRole::Controller);

@@ -585,7 +585,13 @@ fn print_summary(
     }
 
     let missing_hosts = unjoined_hosts(&plan.installations, known_clusters);
-    if !missing_hosts.is_empty() {
+    if !plan.installations.iter().all(|it| it.discovered.knows_all_nodes()) {
+        writeln!(
+            out,
+            "\nLet every other server of the cluster join too. `grayfin preflight --to VERSION` \
+             names the nodes that still lack a host agent."
+        )?;
+    } else if !missing_hosts.is_empty() {
         print_join_instructions(out, settings, &missing_hosts, coordinator)?;
     } else if !plan.installations.is_empty() {
         writeln!(

@@ -334,7 +334,7 @@ fn describe_installation(installation: &DiscoveredInstallation) -> String {
     }
 
     let peers = installation.peer_addresses();
-    if !installation.nodes.is_empty() {
+    if !installation.nodes.is_empty() && installation.knows_all_nodes() {
         let nodes = installation.nodes.len();
         let machines = peers.len() + 1;
         text.push_str(&format!("\n  its cluster has {nodes} nodes on {machines} machines"));

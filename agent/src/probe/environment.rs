@@ -11,7 +11,7 @@ use grayfin_types::{
     Code, DdbVersion, VolumePurpose,
     host::{NodeSpec, PackageFacts, Problem, VolumeFacts},
     ids::NodeRole,
-    known_problems::{SettingValue, SettingsFacts, setting_names},
+    known_problems::{FORMER_STREAM_LOG_DIR, SettingValue, SettingsFacts, setting_names},
     reason::Observed,
 };
 use parking_lot::Mutex;
@@ -21,6 +21,7 @@ use crate::{
     files::{DiskSpace, HangGuard, IoControl, RealDisk, find_untrusted_dir},
     host::config_files::{DdbConfig, Properties, effective_settings},
     host::software::{FileId, file_id},
+    host::state_dirs::former_stream_log_dir,
     packages::{self, Inspection, PackageFile, Plugin},
     probe::node::NodeSettings,
 };
@@ -387,7 +388,24 @@ pub(super) fn local_settings(nodes: &[NodeSettings], configured: &DdbConfig) -> 
             Some(setting_value(spec, name, value, place))
         }));
     }
+    add_stream_log_dirs(nodes, &mut values);
     SettingsFacts::from_values(values)
+}
+
+/// A node may not report the default of `streamingHADir`, which the remedy of its renaming needs.
+fn add_stream_log_dirs(nodes: &[NodeSettings], values: &mut Vec<SettingValue>) {
+    for NodeSettings { source, .. } in nodes.iter().filter(|node| node.running) {
+        let node = &source.spec.alias;
+        let is_worker = matches!(source.spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
+        let Some(dir) = former_stream_log_dir(source).filter(|_| is_worker) else { continue };
+        values.retain(|it| it.node != *node || it.key != FORMER_STREAM_LOG_DIR);
+        values.push(SettingValue {
+            node: node.clone(),
+            key: FORMER_STREAM_LOG_DIR.to_owned(),
+            value: dir.display().to_string(),
+            place: String::new(),
+        });
+    }
 }
 
 /// What the live `cluster.cfg` says for each data and compute node.
@@ -475,7 +493,8 @@ mod tests {
             subscribeTable(tableName=`trades, actionName=`agg, handler=f)\n\
             try { loadPlugin(\"zip\") } catch(e) {}\n";
         let preload = vec!["plugins::mysql".to_owned()];
-        let startup = StartupScripts { text: strip_comments(script), preload };
+        let startup =
+            StartupScripts { text: strip_comments(script), preload, ..StartupScripts::default() };
         assert!(startup.recreates("stream_table", "trades"));
         assert!(!startup.recreates("stream_table", "trade"), "only whole words");
         assert!(!startup.recreates("shared_table", "quotes"));

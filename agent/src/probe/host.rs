@@ -262,6 +262,9 @@ impl Prober {
             // batch job. Clear the cache, so that the next probe lists it.
             self.0.host_cache.state().memory = None;
         }
+        if self.lists_absent_topic(&facts) {
+            self.0.host_cache.state().memory = None;
+        }
         HostFacts { workload: Some(workload), ..facts }
     }
 
@@ -434,13 +437,15 @@ impl Prober {
             running.iter().map(with_startup).collect();
         let inventories = self.fan_out(specs, |prober, (spec, startup)| async move {
             let timeout = prober.0.options.probe;
-            let is_recreated = |kind: &str, name: &str| startup.recreates(kind, name);
+            let is_recreated =
+                |kind: &str, name: &str| startup.recreates_on(&spec.alias, kind, name);
             let call = CallOptions::urgent(timeout);
             memory::list_objects(&prober.0.pool, &spec, &call, &is_recreated).await
         });
 
-        let memory =
+        let mut memory =
             self.merge_subscriptions(topology, inventories.await, &running, &startup, full).await;
+        memory::add_publisher_peers(&mut memory, &startup.stream_groups);
         self.0.host_cache.state().memory = Some((Instant::now(), identities, memory.clone()));
         Ok(memory)
     }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use grayfin_proto::documents;
-use grayfin_types::{Code, DdbVersion, host::Problem, reason::Observed};
+use grayfin_types::{Code, DdbVersion, NodeAlias, host::Problem, host::job_stem, reason::Observed};
 
 use crate::{
     config::Installation,
@@ -159,6 +159,10 @@ fn redact_values(line: &str) -> String {
 pub(crate) struct StartupScripts {
     pub(super) text: String,
     pub(super) preload: Vec<String>,
+    /// The scripts of each node that submit jobs.
+    pub(super) job_scripts: BTreeMap<NodeAlias, String>,
+    /// `streamingRaftGroups`: a script may subscribe to whichever member leads.
+    pub(super) stream_groups: String,
 }
 
 /// A script's file, and the home directory of the node that runs it.
@@ -234,7 +238,26 @@ impl StartupScripts {
             let modules = node.get("preloadModules").unwrap_or_default();
             preload.extend(modules.split(',').map(|module| module.trim().to_ascii_lowercase()));
         }
-        Self { text, preload }
+
+        let mut job_scripts = BTreeMap::new();
+        for node in nodes.iter().filter(|_| text.contains("submitJob")) {
+            let scripts = entry_scripts(installation, std::slice::from_ref(node));
+            job_scripts
+                .insert(node.source.spec.alias.clone(), read_with_includes(installation, scripts));
+        }
+        job_scripts.retain(|_, text| text.contains("submitJob"));
+
+        let mut groups = nodes.iter().filter_map(|node| node.get("streamingRaftGroups"));
+        let stream_groups = groups.find(|it| !it.is_empty()).unwrap_or_default();
+        Self { text, preload, job_scripts, stream_groups }
+    }
+
+    /// The same as [`Self::recreates`], and for batch jobs: only their own node's scripts count.
+    pub(super) fn recreates_on(&self, node: &NodeAlias, kind: &str, name: &str) -> bool {
+        if kind == "batch_job" {
+            return self.job_scripts.get(node).is_some_and(|text| names_job(text, name));
+        }
+        self.recreates(kind, name)
     }
 
     /// Whether an object is recreated on start: a preloaded plugin, or an object that the scripts
@@ -264,9 +287,30 @@ impl StartupScripts {
     }
 }
 
+/// Whether a script submits a job with this ID. The script or DolphinDB may append digits to it.
+fn names_job(script: &str, id: &str) -> bool {
+    let mut names = script.split("submitJob").skip(1).filter_map(|call| {
+        let arguments = call.split_once(['(', '{'])?.1.trim_start();
+        let literal = arguments.trim_start_matches("jobId").trim_start_matches([' ', '=']);
+        literal.strip_prefix(['"', '\'', '`'])?.split(['"', '\'', ',', '+', ' ']).next()
+    });
+    names.any(|name| !name.is_empty() && id.starts_with(name) && job_stem(id) == job_stem(name))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_job_is_named_only_by_the_id_that_a_script_submits() {
+        let script = r#"submitJob("plc1", "load data", backfill); submitJob(`opc, "", read, `t)"#;
+        for id in ["plc1", "plc120270103001", "opc", "opc000"] {
+            assert!(names_job(script, id), "{id}");
+        }
+        for id in ["plc", "plc2", "op", "load", "backfill", "t", "7", ""] {
+            assert!(!names_job(script, id), "{id}");
+        }
+    }
 
     const OLD: &str = "// 2.00.8.10\ndef covarp(x) {\n  return x\n}\n";
     const NEW: &str = "// 2.00.8.12\r\ndef covarp(x, y) {\r\n  return x\r\n}\r\n";
@@ -303,7 +347,11 @@ mod tests {
             ("/* \" */ x = 1 /*\nshare t as positions */", false),
             ("/*/ share t as positions", false),
         ] {
-            let scripts = StartupScripts { text: strip_comments(script), preload: Vec::new() };
+            let scripts = StartupScripts {
+                text: strip_comments(script),
+                preload: Vec::new(),
+                ..StartupScripts::default()
+            };
             assert_eq!(scripts.recreates("shared_table", "positions"), is_made, "{script}");
         }
     }

@@ -5,8 +5,9 @@ use std::{collections::BTreeSet, net::ToSocketAddrs, time::Instant};
 use grayfin_proto::client::error_chain;
 use grayfin_types::{
     NodeAlias, ObjectKind,
-    host::{MemoryGap, MemoryInventory, MemoryObject, NodeSpec, ProcessIdentity},
+    host::{MemoryGap, MemoryInventory, MemoryObject, NodeSpec, ProcessIdentity, job_stem},
     ids::NodeRole,
+    subscriptions::publisher_peers,
 };
 
 use crate::{
@@ -217,6 +218,11 @@ impl ObjectCollector<'_> {
         let jobs = self.ask(&GET_SCHEDULED_JOBS, &[]).await;
         let jobs = jobs.map_err(|e| describe_failure(self.spec, &GET_SCHEDULED_JOBS, &e))?;
         let names = names_where(as_table(&GET_SCHEDULED_JOBS, &jobs)?, "jobId", |_| true);
+        // A script that schedules a job names it too, but brings no interrupted run back.
+        for job in self.inventory.objects.iter_mut().filter(|it| it.is_batch_job()) {
+            let is_scheduled = names.iter().any(|name| job_stem(name) == job_stem(&job.name));
+            job.provided_for = !is_scheduled && (self.is_recreated)("batch_job", &job.name);
+        }
         self.add_persisted("scheduled_job", names);
         Ok(())
     }
@@ -326,6 +332,9 @@ fn unfinished_jobs(spec: &NodeSpec, jobs: &Table) -> Vec<MemoryObject> {
             name,
             provided_for: false,
             user: text("userID", row),
+            // A clock that was set back makes the age unknown.
+            age_ms: jobs.column("ageMs").and_then(|it| u64::try_from(it.integer(row)?).ok()),
+            publisher_peers: Vec::new(),
         })
     };
     let is_running =
@@ -486,6 +495,8 @@ impl ObjectCollector<'_> {
             name,
             provided_for,
             user: None,
+            age_ms: None,
+            publisher_peers: Vec::new(),
         });
     }
 
@@ -556,6 +567,14 @@ fn engine_names(stat: &Value) -> Vec<String> {
         .filter_map(|index| dictionary.values.value(index).and_then(Value::table))
         .flat_map(|engines| names_where(engines, "name", |_| true))
         .collect()
+}
+
+/// Tells each subscription to which nodes its publisher may move. `groups` is the setting
+/// `streamingRaftGroups`.
+pub(super) fn add_publisher_peers(inventory: &mut MemoryInventory, groups: &str) {
+    for object in inventory.objects.iter_mut().filter(|it| it.kind == ObjectKind::Subscription) {
+        object.publisher_peers = publisher_peers(&object.name, groups);
+    }
 }
 
 // Subscriptions of nodes that do not report them: from 3.00.5 on, a node with publishing off, which
@@ -636,6 +655,8 @@ impl Prober {
                 name,
                 provided_for,
                 user: None,
+                age_ms: None,
+                publisher_peers: Vec::new(),
             })
         };
 

@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use crate::{
     checks::is_hard_blocker,
     ddb::{CallOptions, catalogue::count_own_chunks},
+    host::logs::scripts::{ScriptRun, read_runs},
     host::{logs, software::file_id, state_dirs::NodeSource},
     packages::Inspection,
     probe::{CommandError, Prober, Topology, cluster::LiveSettings, run_blocking},
@@ -168,10 +169,14 @@ pub trait NodeControl: Send + Sync + 'static {
         nodes: &'a [LocalNode],
     ) -> Boxed<'a, Result<Value, StepError>>;
 
-    /// Whether a node's log shows that it still runs a startup script of the site. `marks` is what
-    /// [`Self::mark_logs`] returned.
-    fn is_running_script<'a>(&'a self, _node: &'a LocalNode, _marks: &'a Value) -> Boxed<'a, bool> {
-        Box::pin(std::future::ready(false))
+    /// What a node's log shows of the site's startup scripts. `marks` is what [`Self::mark_logs`]
+    /// returned.
+    fn script_runs<'a>(
+        &'a self,
+        _node: &'a LocalNode,
+        _marks: &'a Value,
+    ) -> Boxed<'a, Vec<ScriptRun>> {
+        Box::pin(std::future::ready(Vec::new()))
     }
 
     /// Whether a node has written to its log since it was marked.
@@ -679,12 +684,15 @@ impl NodeControl for ProbedNodes {
         Box::pin(run_blocking(move || mark_all(&nodes)))
     }
 
-    fn is_running_script<'a>(&'a self, node: &'a LocalNode, marks: &'a Value) -> Boxed<'a, bool> {
+    fn script_runs<'a>(
+        &'a self,
+        node: &'a LocalNode,
+        marks: &'a Value,
+    ) -> Boxed<'a, Vec<ScriptRun>> {
         let (node, marks) = (node.clone(), marks.clone());
         Box::pin(run_blocking(move || {
             let position = marked_position(&node, &marks);
-            position
-                .is_some_and(|(log, since)| logs::is_running_script(&log, since).unwrap_or(false))
+            position.and_then(|(log, since)| read_runs(&log, since).ok()).unwrap_or_default()
         }))
     }
 

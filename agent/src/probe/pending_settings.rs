@@ -7,7 +7,7 @@ use std::{
 };
 
 use grayfin_types::{
-    Code,
+    Code, DdbVersion, NodeAlias,
     host::{LIVE_CONFIG, PendingSetting, Problem, ProcessIdentity, SettingCaveat, UncomparedNode},
     ids::NodeRole,
     pipelines::{ENABLE_ORCA, OrcaSetting},
@@ -18,12 +18,15 @@ use grayfin_types::{
 use crate::{
     checks::{
         changed_since,
-        pending_settings::compare,
+        pending_settings::{compare, compare_worker},
         preloads,
         start_command::{config_file, read_settings},
     },
     config::Installation,
-    host::{config_files::effective_settings, state_dirs::NodeSource},
+    host::{
+        config_files::effective_settings,
+        state_dirs::{NodeSource, former_stream_log_dir},
+    },
     probe::{LocalFacts, Prober, node::NodeSettings, run_blocking},
     process::{self, installation::option_value},
 };
@@ -73,8 +76,27 @@ impl Prober {
             true => self.complete_live_settings().await,
             false => Ok(Vec::new()),
         };
+        let versions = self.stream_node_versions(&running).await;
         let installation = Arc::clone(&self.0.installation);
-        run_blocking(move || compare_all(&installation, &running, live_settings.as_deref())).await
+        run_blocking(move || {
+            compare_all(&installation, &running, live_settings.as_deref(), &versions)
+        })
+        .await
+    }
+
+    /// The versions of the nodes that know of Raft groups for stream tables.
+    async fn stream_node_versions(
+        &self,
+        running: &[(NodeSettings, ProcessIdentity)],
+    ) -> BTreeMap<NodeAlias, DdbVersion> {
+        let sources = running.iter().filter(|(node, _)| node.running).map(|(node, _)| &node.source);
+        let mut versions = BTreeMap::new();
+        for NodeSource { spec, .. } in sources.filter(|it| former_stream_log_dir(it).is_some()) {
+            if let Ok(Observed::Known(version)) = self.query_version(spec).await {
+                versions.insert(spec.alias.clone(), version);
+            }
+        }
+        versions
     }
 
     /// The same on fresh facts. A failed node that does not answer counts as down.
@@ -133,6 +155,7 @@ fn compare_all(
     installation: &Installation,
     running: &[(NodeSettings, ProcessIdentity)],
     live: Result<&[(String, String)], &String>,
+    versions: &BTreeMap<NodeAlias, DdbVersion>,
 ) -> NextConfig {
     let mut pending = Vec::new();
     let mut config = NextConfig::default();
@@ -167,7 +190,7 @@ fn compare_all(
         match lines {
             Ok(lines) => pending.extend(match file {
                 Some(file) => compare_file(source, identity, &file, &lines),
-                None => compare(source, &lines, LIVE_CONFIG, &[]),
+                None => compare_worker(source, &lines, LIVE_CONFIG, versions.get(alias)),
             }),
             Err(why) => config.uncompared.push(uncompared(why)),
         }

@@ -11,7 +11,8 @@ use grayfin_types::{
     ids::NodeRole,
     reason::Observed,
     subscriptions::{
-        SubscriptionCounters, SubscriptionHealth, SubscriptionStatus, SubscriptionTracker,
+        FlowTracker, SubscriptionCounters, SubscriptionHealth, SubscriptionStatus,
+        SubscriptionTracker,
     },
     text::{ellipsize, millis},
 };
@@ -37,7 +38,10 @@ pub(super) struct NodeWorkload {
     created: Instant,
     next_sample: Instant,
     last_sample: Instant,
-    subscriptions: BTreeMap<String, (SubscriptionTracker, SubscriptionStatus)>,
+    subscriptions: BTreeMap<String, ((SubscriptionTracker, FlowTracker), SubscriptionStatus)>,
+    /// The topics that the last sample lacked. They are still looked for, because the list of
+    /// memory objects shows their return only half a minute later.
+    absent_topics: BTreeSet<String>,
     next_job_query: Instant,
     jobs: JobList,
 }
@@ -51,6 +55,7 @@ impl NodeWorkload {
             next_sample: now,
             last_sample: now,
             subscriptions: BTreeMap::new(),
+            absent_topics: BTreeSet::new(),
             next_job_query: now,
             jobs: JobList::default(),
         }
@@ -78,9 +83,10 @@ impl NodeWorkload {
                 continue;
             }
 
-            let mut tracker =
-                previous.remove(topic).map(|(tracker, _)| tracker).unwrap_or_default();
-            let health = tracker.record(counters, millis(self.created.elapsed()));
+            let (mut health_tracker, mut flow_tracker) =
+                previous.remove(topic).map(|(trackers, _)| trackers).unwrap_or_default();
+            let now_ms = millis(self.created.elapsed());
+            let health = health_tracker.record(counters, now_ms);
             let last_error = if health == SubscriptionHealth::Healthy {
                 String::new()
             } else {
@@ -91,9 +97,17 @@ impl NodeWorkload {
                 topic: topic.to_owned(),
                 health,
                 last_error,
+                flow: Some(flow_tracker.record(counters, now_ms)),
             };
-            self.subscriptions.insert(topic.to_owned(), (tracker, status));
+            self.subscriptions.insert(topic.to_owned(), ((health_tracker, flow_tracker), status));
         }
+
+        // An unreadable row may be any topic's.
+        let listed =
+            BTreeSet::from_iter(rows().flat_map(|row| row.topic.split(',')).map(str::trim));
+        let is_readable = rows().count() == workers.rows;
+        let absent = topics.iter().filter(|it| is_readable && !listed.contains(it.as_str()));
+        self.absent_topics = absent.take(TOPICS_MAX).cloned().collect();
         self.last_sample = Instant::now();
     }
 }
@@ -197,7 +211,8 @@ impl Prober {
             let workload = workloads
                 .entry(alias.clone())
                 .or_insert_with(|| NodeWorkload::new(node.process.clone()));
-            let topics = topics_of(facts, alias);
+            let mut topics = topics_of(facts, alias);
+            topics.extend(workload.subscriptions.keys().chain(&workload.absent_topics).cloned());
             let is_sample_due =
                 !topics.is_empty() && take_turn(&mut workload.next_sample, INTERVAL);
             let are_jobs_due = take_turn(&mut workload.next_job_query, SLOW) || full;
@@ -228,20 +243,25 @@ impl Prober {
         }
     }
 
+    /// Whether the list of memory objects has a subscription that its node no longer shows. Only a
+    /// new list tells whether it is gone, or has moved.
+    pub(super) fn lists_absent_topic(&self, facts: &HostFacts) -> bool {
+        let workloads = self.0.workloads.lock();
+        workloads.iter().any(|(node, it)| !it.absent_topics.is_disjoint(&topics_of(facts, node)))
+    }
+
     fn cached_workload(&self, facts: &HostFacts) -> WorkloadFacts {
         let workloads = self.0.workloads.lock();
         let mut result = WorkloadFacts::default();
         for node in facts.nodes.iter().filter(|node| node.spec.role != NodeRole::DdbAgent) {
             let alias = &node.spec.alias;
             let workload = workloads.get(alias);
-            let sample =
-                workload.filter(|it| it.last_sample.elapsed() < SLOW).map(|it| &it.subscriptions);
-            result
-                .subscriptions
-                .extend(sample.into_iter().flatten().map(|(_, (_, status))| status.clone()));
+            let sample = workload.filter(|it| it.last_sample.elapsed() < SLOW);
+            let sampled = sample.into_iter().flat_map(|it| it.subscriptions.values());
+            result.subscriptions.extend(sampled.map(|(_, status)| status.clone()));
             let has_unread_topic = topics_of(facts, alias)
                 .iter()
-                .any(|topic| sample.is_none_or(|it| !it.contains_key(topic)));
+                .any(|topic| sample.is_none_or(|it| !it.subscriptions.contains_key(topic)));
             if has_unread_topic {
                 result.unread_subscriptions.insert(alias.clone());
             }

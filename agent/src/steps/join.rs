@@ -21,6 +21,7 @@ use grayfin_types::{
 use tokio::time::Instant;
 
 use crate::{
+    host::logs::scripts::ScriptState,
     probe::node_control::{LocalNode, NodeSelfReport},
     step_context::{Context, Key, Poller, StepError, StepSummary},
     steps::support::{
@@ -34,6 +35,7 @@ use crate::{
         node_identity::ensure_same_nodes,
         start_logs::{StartProgress, describe_waiting, log_excerpt, log_marks},
         starting::{blame_login, is_version_match, runs_installed_executable},
+        startup_scripts::{ScriptVerdict, judge_scripts, read_script_runs},
         systemd::{move_into_scopes, start_dependent_units},
     },
 };
@@ -75,13 +77,13 @@ impl HostStep for JoinStep {
         let mut poller = host.log_poller(ctx).await?;
         let mut progress = StartProgress::new(ctx, ctx.remaining());
         let mut ready = BTreeSet::new();
-        let mut waiting_since = BTreeMap::new();
+        let mut script_waits = BTreeMap::new();
         let scopes = move_into_scopes(host, ctx).await;
         let mut unreadable_since = None;
 
         loop {
             let JoinRound { waiting, unreadable_count, may_lack_login } =
-                poll_nodes(host, ctx, &mut ready, &mut waiting_since).await?;
+                poll_nodes(host, ctx, &mut ready, &mut script_waits).await?;
             if waiting.is_empty() {
                 break;
             }
@@ -147,7 +149,7 @@ async fn poll_nodes(
     host: &HostSteps,
     ctx: &Context,
     ready: &mut BTreeSet<NodeAlias>,
-    waiting_since: &mut BTreeMap<NodeAlias, Instant>,
+    script_waits: &mut BTreeMap<NodeAlias, ScriptWait>,
 ) -> Result<JoinRound, StepError> {
     let mut round = JoinRound { waiting: Vec::new(), unreadable_count: 0, may_lack_login: true };
     for node in host.local_nodes(ctx, |_| true).await? {
@@ -162,7 +164,7 @@ async fn poll_nodes(
                 round.unreadable_count += 1;
             }
             round.waiting.push((node, why));
-        } else if is_loading(host, ctx, &node, &probe, waiting_since).await? {
+        } else if is_loading(host, ctx, &node, &probe, script_waits).await? {
             round.waiting.push((node, "its startup script has not run yet".to_owned()));
         } else {
             let is_newly_ready = ready.insert(node.spec.alias.clone());
@@ -191,13 +193,31 @@ async fn finish_join(
     // Units and hooks may recreate shared tables and subscriptions, so check for losses last.
     let dependent_units = start_dependent_units(ctx).await?;
     let in_service = put_into_service(host, ctx).await?;
-    let missing = ensure_nothing_lost(host, ctx).await?;
+    let missing = ensure_nothing_lost(host, ctx).await;
+    let (missing, scripts) = match (missing, judge_scripts(host, ctx).await) {
+        (Ok(missing), Ok(ScriptVerdict::Accepted(warning))) => (missing, warning),
+        // One halt names the loss and its cause, so that one retry accepts both.
+        (Err(loss), Ok(ScriptVerdict::Failed(script))) => {
+            return Err(StepError::new(loss.code, format!("{}; {}", loss.message, script.message)));
+        }
+        (Err(error), _) | (Ok(_), Ok(ScriptVerdict::Failed(error)) | Err(error)) => {
+            return Err(error);
+        }
+    };
 
     let ready = format!("{} nodes run {} and are ready", ready_nodes.len(), ctx.plan().target);
     let pending =
         ctx.with_deadline(host.nodes(ctx).pending_settings(ctx)).await.unwrap_or_default();
     let unapplied = describe_unapplied(&pending).unwrap_or_default();
-    Ok(join_summaries([ready, scopes_summary, dependent_units, in_service, missing, unapplied]))
+    Ok(join_summaries([
+        ready,
+        scopes_summary,
+        dependent_units,
+        in_service,
+        missing,
+        scripts,
+        unapplied,
+    ]))
 }
 
 /// Returns why a node has not joined yet, `None` if it has; fails if waiting cannot help.
@@ -264,27 +284,41 @@ async fn is_loading(
     ctx: &Context,
     node: &LocalNode,
     probe: &NodeSelfReport,
-    waiting_since: &mut BTreeMap<NodeAlias, Instant>,
+    script_waits: &mut BTreeMap<NodeAlias, ScriptWait>,
 ) -> Result<bool, StepError> {
     let is_loading = probe.start_marker == Observed::Known(false) && is_worker_role(node.spec.role);
     if !is_loading || ctx.remaining() < TELLS_MEMORY * 2 {
         return Ok(false);
     }
 
-    let alias = &node.spec.alias;
-    if ctx.with_deadline(host.nodes(ctx).is_running_script(node, &log_marks(ctx)?)).await? {
-        waiting_since.remove(alias);
-        return Ok(true);
+    let runs = read_script_runs(host, ctx, node).await?;
+    let wait =
+        script_waits.entry(node.spec.alias.clone()).or_insert_with(|| ScriptWait::Since(ctx.now()));
+    if runs.iter().any(|run| run.state == ScriptState::Running) {
+        *wait = ScriptWait::Running;
+    } else if *wait == ScriptWait::Running && !runs.is_empty() {
+        *wait = ScriptWait::Since(ctx.now());
     }
-    let since = *waiting_since.entry(alias.clone()).or_insert_with(|| ctx.now());
-    Ok(ctx.now().duration_since(since) < STARTUP_SCRIPT_WAIT)
+    Ok(match *wait {
+        ScriptWait::Running => true,
+        ScriptWait::Since(since) => ctx.now().duration_since(since) < STARTUP_SCRIPT_WAIT,
+    })
+}
+
+/// The wait for a node's start marker.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ScriptWait {
+    /// No script is known to run since then.
+    Since(Instant),
+    /// A script has begun. That still holds when its line is lost with a truncated log.
+    Running,
 }
 
 /// S13: every memory-only object is back, or its loss was accepted by name, or by a retry after it
 /// was reported. Returns a summary of what stays missing.
 async fn ensure_nothing_lost(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
     let expected = expected_objects(ctx)?;
-    if expected.is_empty() && ctx.host_plan().memory.iter().all(MemoryObject::is_batch_job) {
+    if expected.is_empty() && ctx.host_plan().memory.iter().all(MemoryObject::is_one_off_job) {
         return Ok(String::new());
     }
 
@@ -380,10 +414,13 @@ async fn is_script_running(
     ctx: &Context,
     progress: &mut StartProgress,
 ) -> Result<bool, StepError> {
-    let marks = log_marks(ctx)?;
     let mut busy_nodes = Vec::new();
     for node in host.local_nodes(ctx, is_worker_role).await? {
-        if ctx.with_deadline(host.nodes(ctx).is_running_script(&node, &marks)).await? {
+        if read_script_runs(host, ctx, &node)
+            .await?
+            .iter()
+            .any(|it| it.state == ScriptState::Running)
+        {
             busy_nodes.push(node);
         }
     }
@@ -446,6 +483,8 @@ mod tests {
             name: name.into(),
             provided_for: false,
             user: None,
+            age_ms: None,
+            publisher_peers: Vec::new(),
         };
         let before = [object("a"), object("b"), object("c")];
         let accepted = ["node43/stream_table/b".to_owned()];
@@ -466,6 +505,8 @@ mod tests {
             name: name.into(),
             provided_for: false,
             user: None,
+            age_ms: None,
+            publisher_peers: Vec::new(),
         };
         let before = [
             subscription("10.0.0.1:8902:node43/trades/agg"),

@@ -128,6 +128,7 @@ fn at_quiesce(folder: &std::path::Path) -> impl Fn(Event) + use<> {
             backup: None,
             units_down: Vec::new(),
             missing_objects: Vec::new(),
+            failed_scripts: Vec::new(),
             processes: None,
         });
     }

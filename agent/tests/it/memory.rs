@@ -12,7 +12,15 @@ use crate::common::{Host, within_some_limit};
 
 fn table(name: &str) -> MemoryObject {
     let (node, kind) = ("node43".parse().unwrap(), "stream_table".into());
-    MemoryObject { node, kind, name: name.into(), provided_for: false, user: None }
+    MemoryObject {
+        node,
+        kind,
+        name: name.into(),
+        provided_for: false,
+        user: None,
+        age_ms: None,
+        publisher_peers: Vec::new(),
+    }
 }
 
 fn job(name: &str) -> MemoryObject {

@@ -521,6 +521,8 @@ async fn join_detects_a_wrong_version_a_changed_home_and_a_lost_table() {
         name: name.into(),
         provided_for: name == "dear",
         user: None,
+        age_ms: None,
+        publisher_peers: Vec::new(),
     };
     let group = RaftGroup {
         kind: "streaming".into(),

@@ -26,7 +26,15 @@ fn vouch(host: &Host, fact: VouchedFact) {
 
 fn table() -> MemoryObject {
     let (node, kind, name) = ("node43".parse().unwrap(), "stream_table".into(), "dear".into());
-    MemoryObject { node, kind, name, provided_for: true, user: None }
+    MemoryObject {
+        node,
+        kind,
+        name,
+        provided_for: true,
+        user: None,
+        age_ms: None,
+        publisher_peers: Vec::new(),
+    }
 }
 
 #[tokio::test]

@@ -10,6 +10,7 @@ use grayfin_coordinator_core::{apply::data_loss, state::Rollout};
 use grayfin_language::translate;
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutId, RolloutKind,
+    caveats::Caveats,
     host::PendingSetting,
     legacy::text::split_name_and_reason,
     pipelines::describe_unjudged,
@@ -61,6 +62,8 @@ pub(super) struct Summary {
     missed_jobs: Vec<MissedRuns>,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     unjudged_checks: BTreeSet<String>,
+    #[serde(skip_serializing_if = "Caveats::is_empty")]
+    caveats: Caveats,
     /// The rollouts whose failed hosts it has taken.
     repairs: Vec<RolloutId>,
     /// The rollouts that have taken its failed hosts.
@@ -335,6 +338,7 @@ impl Summary {
             halts: timeline.halts.iter().map(summarize_halt).collect(),
             waivers: waivers(rollout, timeline),
             missed_jobs: status.missed_jobs.clone(),
+            caveats: status.caveats.clone(),
             unjudged_checks: status.unjudged_checks.clone(),
             changed_settings: rollout
                 .plan
@@ -407,6 +411,7 @@ impl Summary {
             @for it in self.hosts.iter().filter(|it| !it.missing_objects.is_empty()) {
                 p.note.bad { (label("Stayed missing from memory")) (it.host) ": " (it.missing_objects.join(", ")) }
             }
+            @for text in self.caveats.describe() { p.note.bad { (LocalizedText(&text)) } }
             @if let Some(text) = describe_unjudged(&self.unjudged_checks) { p.note.bad { (LocalizedText(&text)) } }
             @for it in &self.missed_jobs { p.note.bad { (label("Scheduled job, probably missed")) (it.describe()) } }
             @if let Some(names) = hosts_where(|it| it.skipped) { p.note.bad { (label("Skipped hosts")) (names) } }

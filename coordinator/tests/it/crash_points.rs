@@ -24,7 +24,15 @@ use crate::{
 };
 
 /// Kinds that nothing here commits, each with the reason.
-const ELSEWHERE: [(&str, &str); 16] = [
+const ELSEWHERE: [(&str, &str); 18] = [
+    (
+        "record_losses",
+        "a feed has stopped; this comes before the lock closes, so the next leader judges it again",
+    ),
+    (
+        "record_failure",
+        "writes fail in an abort; this comes before the canary stops, so the next leader sees that again",
+    ),
     ("version_proven", "a failed version passes its last soak; the next leader repeats the soak"),
     ("record_halt_cause", "only logs of format 14 have it"),
     ("record_halt_causes", "the cause of a halt comes or goes; the next leader sees that again"),

@@ -91,6 +91,7 @@ fn the_first_screen_has_what_a_ticket_needs_and_bad_news_first() {
             "{summary}"
         );
         let in_order = [
+            "not checked: accepts-writes, serves (the canary is off)",
             "Halted at",
             "node2: a node is down (GF0207)",
             "Ignored check: licence: 续期中",

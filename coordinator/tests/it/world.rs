@@ -355,6 +355,7 @@ fn package(version: &str) -> PackageFacts {
 /// So that every rollout records a workload.
 fn one_subscription() -> WorkloadFacts {
     let status = SubscriptionStatus {
+        flow: None,
         node: "subscriber".parse().unwrap(),
         topic: "trades/sums".to_owned(),
         health: SubscriptionHealth::Healthy,

@@ -13,7 +13,8 @@ use crate::{Lab, wait};
 const MAKE: &str = "db = database(\"dfs://site\", VALUE, 1..12); \
     t = table(1:0, [`part, `x], [INT, INT]); \
     db.createPartitionedTable(t, `rows, `part)";
-const WRITE: &str =
+/// Adds a row to each partition.
+pub const WRITE: &str =
     "tableInsert(loadTable(\"dfs://site\", \"rows\"), table(1..12 as part, 1..12 as x))";
 /// Between two rows of a partition: a node that is down misses some of each.
 const PAUSE: Duration = Duration::from_millis(500);

@@ -179,18 +179,7 @@ impl Lab {
 
     /// Waits until a rollout is in a final state, within a limit.
     pub async fn wait_rollout(&self, id: &str, limit: Duration) -> anyhow::Result<RolloutStatus> {
-        wait::until(&format!("rollout {id} to end"), limit, || async {
-            let status = self.rollout_status(id).await.map_err(|e| format!("{e:#}"))?;
-            if status.state.is_final() {
-                Ok(status)
-            } else {
-                Err(format!(
-                    "{}: {:?} waiting for {:?}",
-                    status.state, status.hosts, status.waiting
-                ))
-            }
-        })
-        .await
+        self.wait_status_within(id, "to end", limit, |status| status.state.is_final()).await
     }
 
     /// Runs a command and hands every line of its output on as it comes; returns the exit code.

@@ -6,19 +6,21 @@ use std::fmt;
 use std::fs;
 use std::io::Write;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, ensure};
 use grayfin_types::{
     Code,
     plan::{Plan, PlanResponse},
     rollout::{RolloutState, RolloutStatus},
 };
+use parking_lot::Mutex;
 
 use crate::lab::Query;
 use crate::observer::{Observer, Report};
 use crate::processes::ProcessId;
 use crate::rollout::CliOutput;
+use crate::verdict::MaybeFlaky;
 use crate::{Lab, Target, wait};
 
 pub use crate::file_override::FileOverride;
@@ -50,6 +52,8 @@ pub fn short_recovery_wait() -> String {
 
 /// A rollout over three hosts takes half a minute; this is for a machine that is very busy.
 pub const ROLLOUT_LIMIT: Duration = Duration::from_secs(420);
+/// A halt that nobody ends for this long was not expected.
+const HALT_LIMIT: Duration = Duration::from_secs(30);
 /// For something that Grayfin notices by itself.
 pub const NOTICE_LIMIT: Duration = Duration::from_secs(90);
 
@@ -261,23 +265,44 @@ impl Lab {
         what: &str,
         wanted: impl Fn(&RolloutStatus) -> bool,
     ) -> anyhow::Result<RolloutStatus> {
-        let waited = format!("rollout {id} {what}");
-        let found = wait::until(&waited, ROLLOUT_LIMIT, || async {
+        self.wait_status_within(id, what, ROLLOUT_LIMIT, wanted).await
+    }
+
+    /// The same with a limit. It also fails soon after a halt that no wanted status can have. The
+    /// lab may then run again, because load can cause a halt.
+    pub(crate) async fn wait_status_within(
+        &self,
+        id: &str,
+        what: &str,
+        limit: Duration,
+        wanted: impl Fn(&RolloutStatus) -> bool,
+    ) -> anyhow::Result<RolloutStatus> {
+        let goal = format!("rollout {id} {what}");
+        let halted_since = Mutex::new(None::<Instant>);
+        let outcome = wait::until(&goal, limit, || async {
             let status = self.rollout_status(id).await.map_err(|error| format!("{error:#}"))?;
             if wanted(&status) {
-                Ok(Ok(status))
-            } else if status.state.is_final() {
-                Ok(Err(status))
-            } else {
-                Err(summary(&status))
+                return Ok(Ok(status));
             }
+            let text = summary(&status);
+            if status.state.is_final() {
+                return Ok(Err(anyhow!("waited for {goal}, but it ended: {text}")));
+            }
+
+            // Some labs wait in a halt, for an alarm or an undo. They want no other state.
+            let wants = |state| wanted(&RolloutStatus { state, ..status.clone() });
+            let is_stuck = status.state == RolloutState::Halted
+                && [RolloutState::Succeeded, RolloutState::Paused, RolloutState::Aborted]
+                    .into_iter()
+                    .any(wants);
+            let mut since = halted_since.lock();
+            *since = is_stuck.then(|| since.unwrap_or_else(Instant::now));
+            if since.is_some_and(|it| it.elapsed() >= HALT_LIMIT) {
+                return Ok(Err(MaybeFlaky(format!("waited for {goal}, but it is {text}")).into()));
+            }
+            Err(text)
         });
-        match found.await? {
-            Ok(status) => Ok(status),
-            Err(ended) => {
-                bail!("waited for rollout {id} {what}, but it ended: {}", summary(&ended))
-            }
-        }
+        outcome.await?
     }
 
     /// The rollout ended with everything proven: state, versions asked of each node directly, and

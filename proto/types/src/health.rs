@@ -8,7 +8,7 @@ use crate::ClusterId;
 #[serde(rename_all = "snake_case")]
 pub enum HealthLevel {
     Serves,
-    /// It serves, but a node, a host agent or a copy is missing, or a node fails its clients.
+    /// It serves, but a node, a host agent or a copy is missing, or something that worked fails.
     Degraded,
     Outage,
     /// Too little is seen. A level that this reader does not know counts as this one.

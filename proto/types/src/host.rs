@@ -216,6 +216,12 @@ pub struct MemoryObject {
     /// Who submitted it, if it is a batch job and the node says so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
+    /// How long ago a batch job was submitted, if the node says so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub age_ms: Option<u64>,
+    /// For a subscription: the nodes that share a Raft group with its publisher.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub publisher_peers: Vec<String>,
 }
 
 impl MemoryObject {
@@ -224,26 +230,65 @@ impl MemoryObject {
         format!("{}/{}/{}", self.node, self.kind, self.name)
     }
 
-    /// Whether it is a running batch job: that ends by itself, and no script brings it back.
     pub fn is_batch_job(&self) -> bool {
         self.kind == ObjectKind::BatchJob
     }
 
-    /// The objects of `before` that are not in `now`.
+    /// Whether it is a batch job that no script brings back.
+    pub fn is_one_off_job(&self) -> bool {
+        self.is_batch_job() && !self.provided_for
+    }
+
+    /// Whether it is a batch job that may well end while its host agent waits for it.
+    pub fn is_young_job(&self, job_wait_ms: u64) -> bool {
+        self.age_ms.is_some_and(|age_ms| age_ms < job_wait_ms)
+    }
+
+    /// Prepares it for a stored list. A young job is awaited, even if a script names it. The age
+    /// is dropped, so that two lists of the same objects are equal.
+    pub fn settle_age(&mut self, job_wait_ms: u64) {
+        self.provided_for &= !self.is_young_job(job_wait_ms);
+        self.age_ms = None;
+    }
+
+    /// The objects of `before` that are not in `now`. A new name stands in for only one old one.
     pub fn missing<'a>(before: impl IntoIterator<Item = &'a Self>, now: &[Self]) -> Vec<&'a Self> {
-        let present: BTreeSet<_> = now.iter().map(|it| (&it.node, &it.kind, &it.name)).collect();
-        let is_absent =
-            |object: &&Self| !present.contains(&(&object.node, &object.kind, &object.name));
-        let is_renamed = |object: &Self| now.iter().any(|other| object.is_renamed(other));
-        before.into_iter().filter(is_absent).filter(|object| !is_renamed(object)).collect()
+        let mut missing = Vec::from_iter(before);
+        let earlier = BTreeSet::from_iter(missing.iter().map(|it| it.key()));
+        let mut present = BTreeSet::from_iter(now.iter().map(Self::key));
+        let mut new_objects = Vec::from_iter(now.iter().filter(|it| !earlier.contains(&it.key())));
+
+        for &object in &missing {
+            if !present.contains(&object.key())
+                && let Some(index) = new_objects.iter().position(|it| object.is_renamed(it))
+            {
+                new_objects.swap_remove(index);
+                present.insert(object.key());
+            }
+        }
+        missing.retain(|object| !present.contains(&object.key()));
+        missing
+    }
+
+    fn key(&self) -> (&NodeAlias, &ObjectKind, &str) {
+        (&self.node, &self.kind, &self.name)
     }
 
     fn is_renamed(&self, other: &Self) -> bool {
+        if self.kind != other.kind || self.node != other.node {
+            return false;
+        }
+        if self.is_batch_job() {
+            return job_stem(&self.name) == job_stem(&other.name);
+        }
         self.kind == ObjectKind::Subscription
-            && self.kind == other.kind
-            && self.node == other.node
-            && is_same_topic(&self.name, &other.name)
+            && is_same_topic(&self.name, &other.name, &other.publisher_peers)
     }
+}
+
+/// A job's ID without the digits that DolphinDB appends to make it unique.
+pub fn job_stem(id: &str) -> &str {
+    id.trim_end_matches(|letter: char| letter.is_ascii_digit())
 }
 
 /// The subscriptions and scheduled jobs of a host's nodes.

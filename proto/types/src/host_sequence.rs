@@ -117,6 +117,9 @@ pub enum ReportKind {
         /// after the start.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         missing_objects: Vec<String>,
+        /// The nodes whose failed startup script `join` has accepted.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        failed_scripts: Vec<String>,
     },
     Failed {
         /// The error code, which has a page.
@@ -174,6 +177,7 @@ impl ReportKind {
             units_down: Vec::new(),
             processes: None,
             missing_objects: Vec::new(),
+            failed_scripts: Vec::new(),
         }
     }
 }
@@ -223,9 +227,11 @@ impl Report {
             ReportKind::Progress { unit: text, .. }
             | ReportKind::Failed { message: text, .. }
             | ReportKind::Node { state: text, .. } => texts.push(text),
-            ReportKind::Finished { backup, units_down, missing_objects, .. } => {
+            ReportKind::Finished {
+                backup, units_down, missing_objects, failed_scripts, ..
+            } => {
                 texts.extend(backup.iter_mut().map(|backup| &mut backup.name).chain(units_down));
-                texts.extend(missing_objects);
+                texts.extend(missing_objects.iter_mut().chain(failed_scripts));
             }
             ReportKind::State { state } => texts.extend(state.message_mut()),
             ReportKind::LeftDown { mark } => texts.extend(mark.failure.message_mut()),

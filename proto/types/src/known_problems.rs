@@ -10,6 +10,29 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClusterId, DdbVersion, HostId, NodeAlias, ids::NodeRole, proofs::Compatibility};
 
+/// The directory of the Raft log of stream tables, from 2.00.18 and 3.00.5 on.
+pub const STREAM_LOG_DIR: &str = "streamingHALogDir";
+
+/// The same in earlier versions.
+pub const FORMER_STREAM_LOG_DIR: &str = "streamingHADir";
+
+/// The ID of the release note about these two.
+pub const STREAM_LOG_NOTE: &str = "streaming-ha-log-folder";
+
+/// Whether a version reads [`STREAM_LOG_DIR`].
+pub fn has_renamed_stream_log(version: &DdbVersion) -> bool {
+    let mut notes = release_notes().entry.iter();
+    notes.any(|note| note.id == STREAM_LOG_NOTE && includes_change(&note.change, version))
+}
+
+/// Whether a version refuses this setting, so that its removal is a remedy.
+pub fn must_be_removed(key: &str) -> bool {
+    release_notes().entry.iter().any(|note| {
+        note.severity == Severity::Blocks
+            && matches!(&*note.when, [only] if only.key == key && only.is == SettingPredicate::Set)
+    })
+}
+
 /// The settings of some nodes: exactly those that a release note names, so that an upgrade path can
 /// be assessed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

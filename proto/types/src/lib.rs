@@ -8,6 +8,7 @@
 
 pub mod assessment;
 pub mod calendar;
+pub mod caveats;
 pub mod cluster;
 pub mod edited_files;
 pub mod events;

@@ -219,6 +219,8 @@ codes! {
     HostOut = "GF0444", You, "a host is out of the load balancer, or a failed one is not";
     ReplicationStopped = "GF0445", DatabaseAdmin, "replication between clusters has stopped";
     GraphStopped = "GF0446", DatabaseAdmin, "a stream graph does not run again";
+    WritesFail = "GF0447", DatabaseAdmin, "no data node accepts the canary's writes";
+    FeedStopped = "GF0448", You, "a subscription is gone, or gets no messages any more";
     StepTimeout = "GF0501", You, "a step took longer than its limit";
     StopFailed = "GF0502", You, "a process did not end";
     ProcessAppeared = "GF0503", You, "a DolphinDB process appeared while none may run";
@@ -236,6 +238,8 @@ codes! {
     VolumeSilent = "GF0515", HostAdmin, "a step waits for a volume that does not answer";
     WrongAccount = "GF0516", HostAdmin, "something else has started a node under another account";
     StartObstructed = "GF0517", HostAdmin, "something on the host keeps a node from starting";
+    StartupScriptRegressed = "GF0518", You, "a startup script fails that completed before";
+    StartupScriptFailed = "GF0519", You, "a startup script fails, and may have failed before";
     HookFailed = "GF0521", You, "a hook of the site failed";
     PromiseMissing = "GF0601", Automatic, "a host agent has not promised the fencing token";
     TokenStale = "GF0602", You, "an order or a command is out of date";

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     CanaryState, ClusterId, DdbVersion, HostId, NodeAlias, RolloutId, RolloutKind, Seq, Token,
+    caveats::Caveats,
     host::PendingSetting,
     host_sequence::SequenceState,
     plan::MaintenanceTurn,
@@ -196,6 +197,17 @@ pub struct CanaryStatus {
     /// writer reports that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub table_vanished: bool,
+    /// The writer itself has failed, for example at its journal. That says nothing of DolphinDB.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub writer_broken: bool,
+}
+
+impl CanaryStatus {
+    /// Why no row is acknowledged now. An insert that hangs has no error yet.
+    pub fn write_problem(&self) -> Option<&str> {
+        let timeout = (self.state == CanaryState::Failed).then_some("an insert gets no answer");
+        self.problem.as_deref().or(timeout)
+    }
 }
 
 /// What the canary did in one storage engine.
@@ -290,6 +302,8 @@ pub struct RolloutStatus {
     /// The checks that could read their pipelines before a host, and no longer can.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unjudged_checks: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "Caveats::is_empty")]
+    pub caveats: Caveats,
     /// The hosts that a restart, a rollback or a repair does not stop.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub untouched_hosts: Vec<HostId>,

@@ -4,13 +4,39 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeAlias, RolloutId, text::truncate_foreign};
+use crate::{CanaryState, NodeAlias, RolloutId, text::truncate_foreign};
 
 /// How many of a node's latest successful probes its medians are taken over.
 pub const WINDOW: usize = 9;
 
 /// So many probes must fail in a row before a node counts as failing.
 pub const FAILURE_THRESHOLD: u32 = 3;
+
+/// After this long without an acknowledgement, the canary's writer has failed.
+pub const ACK_TIMEOUT_MS: u64 = 10_000;
+
+/// What the state of a canary's writer follows from. Test doubles use the same rule.
+#[derive(Debug, Clone, Copy)]
+pub struct WriterProgress {
+    /// How long an acknowledgement has been awaited; 0 while no row is due.
+    pub ack_wait_ms: u64,
+    pub has_written: bool,
+    pub is_idle: bool,
+}
+
+impl WriterProgress {
+    pub const fn state(self) -> CanaryState {
+        if self.ack_wait_ms > ACK_TIMEOUT_MS {
+            CanaryState::Failed
+        } else if !self.has_written {
+            CanaryState::Starting
+        } else if self.is_idle {
+            CanaryState::Idle
+        } else {
+            CanaryState::Writing
+        }
+    }
+}
 
 /// The results of the read probes of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

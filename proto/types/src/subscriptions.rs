@@ -14,6 +14,12 @@ pub const WINDOW_MS: u64 = 30_000;
 /// The number of samples that must show new failures.
 const FAILING_SAMPLES: u32 = 3;
 
+/// The number of samples with new messages that make a flow steady.
+const STEADY_SAMPLES: u32 = 3;
+
+/// A shorter time without messages is no gap. A rollout samples more often than many feeds tick.
+const GAP_MS: u64 = 5_000;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SubscriptionHealth {
@@ -26,6 +32,20 @@ pub enum SubscriptionHealth {
     Stuck,
 }
 
+/// Whether messages arrive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Flow {
+    /// In every sample of the last [`WINDOW_MS`].
+    Steady,
+    /// In the last sample.
+    Active,
+    /// Not in the last sample.
+    Quiet,
+    /// In no sample of the last [`WINDOW_MS`].
+    Silent,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscriptionStatus {
     pub node: NodeAlias,
@@ -35,17 +55,37 @@ pub struct SubscriptionStatus {
     /// Empty while it is healthy.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub last_error: String,
+    /// `None` from older host agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub flow: Option<Flow>,
 }
 
-/// From 2.00.18 and 3.00.5 on, a subscription to a table of a Raft group is named after the group,
-/// `cluster_group/table/action`, and no longer after one of its nodes,
-/// `host:port:alias/table/action`.
-pub fn is_same_topic(topic: &str, other: &str) -> bool {
-    let is_node = |publisher: &str| publisher.contains(':');
-    topic == other
-        || topic.split_once('/').zip(other.split_once('/')).is_some_and(|(parts, other_parts)| {
-            parts.1 == other_parts.1 && is_node(parts.0) != is_node(other_parts.0)
-        })
+/// Whether `topic` may be a later name of the subscription `earlier`. `peers` are the nodes that
+/// share a Raft group with its publisher: a subscription follows the group's leader.
+///
+/// From 2.00.18 and 3.00.5 on, it is named after the group, `cluster_group/table/action`, and no
+/// longer after one of its nodes, `host:port:alias/table/action`.
+pub fn is_same_topic(earlier: &str, topic: &str, peers: &[String]) -> bool {
+    let Some(((_, earlier_action), (_, action))) =
+        earlier.split_once('/').zip(topic.split_once('/'))
+    else {
+        return earlier == topic;
+    };
+    let has_moved = match (publisher_alias(earlier), publisher_alias(topic)) {
+        (Some(publisher), Some(_)) => peers.iter().any(|peer| peer == publisher),
+        (Some(_), None) | (None, Some(_)) => true,
+        (None, None) => false,
+    };
+    earlier == topic || (has_moved && earlier_action == action)
+}
+
+/// The nodes that share a Raft group with a topic's publisher. `groups` is the setting
+/// `streamingRaftGroups`, such as `2:node1:node2:node3,3:node4:node5:node6`.
+pub fn publisher_peers(topic: &str, groups: &str) -> Vec<String> {
+    let Some(publisher) = publisher_alias(topic) else { return Vec::new() };
+    let groups = groups.split(',').map(|group| group.split(':').skip(1).map(str::trim));
+    let members = groups.filter(|members| members.clone().any(|it| it == publisher)).flatten();
+    members.filter(|it| *it != publisher).map(str::to_owned).collect()
 }
 
 /// The alias of the node that publishes a topic; `None` if a Raft group does.
@@ -149,5 +189,42 @@ impl SubscriptionTracker {
         self.failures.is_some_and(|Failures { first_ms, last_ms, samples }| {
             samples >= FAILING_SAMPLES && last_ms.saturating_sub(first_ms) >= WINDOW_MS
         })
+    }
+}
+
+/// Follows the arrival of one subscription's messages within one process.
+#[derive(Debug, Clone, Default)]
+pub struct FlowTracker {
+    /// The count of messages, and when it was first seen.
+    last_change: Option<(u64, u64)>,
+    last_gap_ms: Option<u64>,
+    active_samples: u32,
+}
+
+impl FlowTracker {
+    /// Records a sample. `now_ms` is from a monotonic clock.
+    pub fn record(&mut self, counters: SubscriptionCounters, now_ms: u64) -> Flow {
+        let count = counters.processed.saturating_add(counters.failed);
+        let (previous, changed_ms) = self.last_change.get_or_insert((count, now_ms));
+        // A lower count is no message: somebody has subscribed anew.
+        if count > std::mem::replace(previous, count) {
+            *changed_ms = now_ms;
+            self.active_samples = self.active_samples.saturating_add(1);
+        }
+
+        let quiet_ms = now_ms.saturating_sub(*changed_ms);
+        if quiet_ms >= GAP_MS {
+            self.last_gap_ms = Some(now_ms);
+        }
+        let had_gap = self.last_gap_ms.is_some_and(|it| now_ms.saturating_sub(it) < WINDOW_MS);
+        if quiet_ms >= WINDOW_MS {
+            Flow::Silent
+        } else if quiet_ms >= GAP_MS || self.active_samples == 0 {
+            Flow::Quiet
+        } else if had_gap || self.active_samples < STEADY_SAMPLES {
+            Flow::Active
+        } else {
+            Flow::Steady
+        }
     }
 }

@@ -520,7 +520,8 @@ pub(super) const MEMORY: &[&Function] = &[
 
 /// The ids and users of batch jobs that have not ended.
 pub fn running_jobs() -> Script {
-    let source = "select jobId, userID from getRecentJobs() where isNull(endTime)";
+    let source = "select jobId, userID, now() - receivedTime as ageMs from getRecentJobs() \
+                  where isNull(endTime)";
     Script::new(&GET_RECENT_JOBS, &[], source)
 }
 

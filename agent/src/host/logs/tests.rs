@@ -130,30 +130,6 @@ fn stamp_as(form: &str, ms: i64) -> String {
     at.to_zoned(TimeZone::system()).strftime(form).to_string()
 }
 
-#[test]
-fn a_startup_script_runs_until_the_log_says_that_it_is_over() {
-    let dir = tempfile::tempdir().unwrap();
-    let log = dir.path().join("node43.log");
-    let mut text = String::new();
-    for (line, runs) in [
-        ("ChunkMgmt initialization completed.", false),
-        ("Executing the startup script: /ddb/startup.dos", true),
-        ("<ERROR> :The subscription failed.", true),
-        ("The startup script: /ddb/startup.dos execution completed.", false),
-        ("Executing the startup script: /ddb/startup.dos", true),
-        (NEW, false),
-        ("Executing the post start script: /ddb/postStart.dos", true),
-        ("<ERROR> :Failed to run the script: the table t does not exist.", false),
-        ("Executing the post start script: /ddb/postStart.dos", true),
-    ] {
-        text.push_str(&format!("{line}\n"));
-        std::fs::write(&log, &text).unwrap();
-        assert_eq!(is_running_script(&log, None).unwrap(), runs, "{line}");
-    }
-    let end = LogPosition::end_of(&log).unwrap();
-    assert!(!is_running_script(&log, end).unwrap(), "that was its last life");
-}
-
 struct Log {
     _dir: tempfile::TempDir,
     path: PathBuf,

@@ -52,6 +52,7 @@ fn back_up(ledger: &Ledger, digest: &str) -> Token {
             backup: None,
             units_down,
             missing_objects: Vec::new(),
+            failed_scripts: Vec::new(),
             processes: None,
         });
     }

@@ -52,6 +52,9 @@ pub(in crate::steps) async fn memory_objects(
     let mut poller = Poller::default();
     loop {
         let mut result = ctx.with_deadline(host.nodes(ctx).memory_objects(ctx)).await?;
+        for object in result.iter_mut().flat_map(|inventory| &mut inventory.objects) {
+            object.settle_age(ctx.plan().job_wait_ms());
+        }
         if let (Ok(inventory), Some(consent)) = (&mut result, &ctx.plan().expected_back) {
             consent.mark(&mut inventory.objects);
         }
@@ -195,7 +198,9 @@ pub(in crate::steps) fn record_missing(
     expected: &[MemoryObject],
     inventory: Option<&MemoryInventory>,
 ) -> Result<(), StepError> {
-    let objects = ctx.host_plan().memory.iter().chain(expected).filter(|it| !it.is_batch_job());
+    // The plan may list an expected object under an older name.
+    let planned = MemoryObject::missing(&ctx.host_plan().memory, expected);
+    let objects = planned.into_iter().chain(expected).filter(|it| !it.is_one_off_job());
     let missing = inventory.map(|it| it.missing(objects)).unwrap_or_default();
     let mut names = Vec::from_iter(missing.into_iter().map(MemoryObject::loss_name));
     names.sort();
@@ -226,10 +231,10 @@ pub(in crate::steps) fn describe_losses(ctx: &Context) -> Result<String, StepErr
     Ok(join_summaries(summaries).0)
 }
 
-/// What must be there again after the start. Batch jobs were awaited or named.
+/// What must be there again after the start. One-off jobs were awaited or named.
 pub(in crate::steps) fn expected_objects(ctx: &Context) -> Result<Vec<MemoryObject>, StepError> {
     let mut objects: Vec<MemoryObject> = match recorded_list(ctx)? {
-        Some(objects) => objects.into_iter().filter(|it| !it.is_batch_job()).collect(),
+        Some(objects) => objects.into_iter().filter(|it| !it.is_one_off_job()).collect(),
         None => legacy::captured_memory(ctx)?,
     };
     let mut inherited = unfinished_join(ctx)?.memory;

@@ -27,6 +27,7 @@ pub(super) mod site_paths;
 pub(super) mod software;
 pub(super) mod start_logs;
 pub(super) mod starting;
+pub(super) mod startup_scripts;
 pub(super) mod stopping;
 pub(super) mod systemd;
 pub(super) mod traffic;

@@ -228,6 +228,8 @@ impl Applier<'_> {
             rollout.accepted_old_nodes.extend(failing.map(|(alias, _)| alias.clone()));
         }
 
+        rollout.accept_pending_losses();
+
         // An earlier release recorded a loss only in the checks, which are cleared below.
         rollout.loss = rollout.data_loss();
         rollout.canary.refused.clear();

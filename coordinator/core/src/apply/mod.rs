@@ -7,6 +7,7 @@
 //! duplicate. A command that no longer applies gets [`Response::Ignored`] and changes nothing.
 
 pub(crate) mod alarms;
+mod caveats;
 pub mod clocks;
 pub mod cluster_names;
 pub(crate) mod control;
@@ -163,6 +164,11 @@ impl<'a> Applier<'a> {
             Cmd::RecordWorkload { rollout, host, baseline } => {
                 self.record_workload(rollout, host, baseline)
             }
+            Cmd::RecordCaveats { rollout, caveats } => self.record_caveats(rollout, caveats),
+            Cmd::RecordLosses { rollout, losses, pause } => {
+                self.record_losses(rollout, losses, pause.as_ref())
+            }
+            Cmd::RecordFailure { rollout, reason } => self.record_abort_failure(rollout, reason),
             Cmd::RecordPipelines { rollout, healthy, unjudged } => {
                 self.record_pipelines(rollout, healthy, unjudged)
             }

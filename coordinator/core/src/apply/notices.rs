@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use grayfin_types::{
     Code, HostId, RolloutId, RolloutKind,
+    caveats::Caveats,
     fleet::{ClusterState, FleetRolloutState},
     host::{PendingSetting, describe_unapplied},
     notices::{NOTICE_FORM, Notice, NoticeKind},
@@ -198,6 +199,10 @@ pub(crate) fn unjudged_suffix(checks: &BTreeSet<String>) -> String {
     describe_unjudged(checks).map(|text| format!("; {text}")).unwrap_or_default()
 }
 
+pub(crate) fn caveats_suffix(caveats: &Caveats) -> String {
+    caveats.describe().iter().flat_map(|phrase| ["; ", phrase]).collect()
+}
+
 /// Finds a failed host of the plan that the rollout has not brought back.
 fn unrepaired_host(rollout: &Rollout) -> Option<&HostId> {
     rollout
@@ -221,6 +226,9 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
             let runs: Vec<_> = rollout.hosts.iter().filter(is_affected).collect();
             let ended_count = runs.iter().filter(|run| run.has_ended()).count();
             format!("{subject} is paused as requested, after {ended_count} of {} hosts", runs.len())
+        }
+        NoticeKind::Waiting if reason.is_some_and(|why| why.code == Code::FeedStopped) => {
+            format!("{subject} has paused and needs you{cause}")
         }
         NoticeKind::Waiting => format!("{subject} does not continue{cause}"),
         NoticeKind::Ended | NoticeKind::Resolved | NoticeKind::Test => {
@@ -259,7 +267,7 @@ fn cause_suffix(reason: &Reason) -> String {
 fn ending_text(rollout: &Rollout, subject: &str, reason: Option<&Reason>) -> String {
     let cause = reason.map_or_else(String::new, cause_suffix);
     let missed = missed_suffix(&rollout.missed_jobs());
-    let suffix = caveats_suffix(rollout, &missed);
+    let suffix = ending_suffix(rollout, &missed);
     match rollout.state {
         RolloutState::Succeeded => success_text(rollout, subject, &suffix),
         RolloutState::Incomplete => {
@@ -308,7 +316,7 @@ fn success_text(rollout: &Rollout, subject: &str, suffix: &str) -> String {
 }
 
 /// Lists what an operator should know after a rollout. `missed` is the part about missed jobs.
-fn caveats_suffix(rollout: &Rollout, missed: &str) -> String {
+fn ending_suffix(rollout: &Rollout, missed: &str) -> String {
     let units =
         units_down_suffix(rollout.hosts.iter().map(|run| (&run.host, run.units_down.as_slice())));
     let with_vouches = rollout.hosts.iter().filter(|run| !run.vouches.is_empty());
@@ -318,6 +326,7 @@ fn caveats_suffix(rollout: &Rollout, missed: &str) -> String {
         + &unapplied_suffix(&rollout.unapplied_settings)
         + missed
         + &unjudged_suffix(&rollout.unjudged_checks)
+        + &caveats_suffix(&rollout.caveats)
         + crate::apply::data_loss::unverified_suffix(rollout.unverified.as_ref())
 }
 

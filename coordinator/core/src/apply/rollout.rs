@@ -137,6 +137,8 @@ impl Applier<'_> {
             probes_after: None,
             healthy_pipelines: BTreeSet::new(),
             unjudged_checks: BTreeSet::new(),
+            caveats: self.inherited_caveats(&start.plan),
+            pending_losses: BTreeMap::new(),
             baseline_ms: None,
             workloads: crate::apply::workload::inherited(self.state, &start.plan),
             site_check: None,
@@ -533,6 +535,7 @@ impl Applier<'_> {
         }
 
         self.record_reported_workload(rollout, report);
+        self.record_failed_scripts(rollout, report);
         if let ReportKind::Finished { missing_objects, .. } = &report.happened
             && !report.undo
             && self.is_after_format_15()
@@ -586,6 +589,16 @@ impl Applier<'_> {
             && let Some(host_plan) = plan.host(host)
         {
             workload.record_report(report, &host_plan.nodes);
+        }
+    }
+
+    fn record_failed_scripts(&mut self, rollout: &RolloutId, report: &Report) {
+        if let ReportKind::Finished { failed_scripts, .. } = &report.happened
+            && let Some(Rollout { caveats, plan, .. }) = self.state.rollouts.get_mut(rollout)
+            && let Some(host_plan) = plan.host(&report.host)
+        {
+            let nodes = host_plan.nodes.iter().map(|node| node.alias.to_string());
+            caveats.failed_scripts.extend(nodes.filter(|node| failed_scripts.contains(node)));
         }
     }
 

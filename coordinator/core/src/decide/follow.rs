@@ -126,7 +126,9 @@ impl<'a> RolloutDecider<'a> {
         let findings =
             gates::evaluate_after_host(self.state, self.view, self.rollout, &run.host, self.now_ms);
         let Some(soaked_ms) = self.check_soak(run, soak, &findings) else {
-            self.enforce_recovery_timeout(run, soak);
+            if !self.halt_for_owed_objects(&run.host) {
+                self.enforce_recovery_timeout(run, soak);
+            }
             return;
         };
         if !self.verify_rows_of_soak(soak) {
@@ -135,6 +137,9 @@ impl<'a> RolloutDecider<'a> {
 
         self.clear_recovered_hosts(&findings);
         self.record_unjudged_pipelines();
+        self.record_caveats(std::slice::from_ref(&run.host), &findings);
+        // Before the close, so that a new leader cannot miss a silent feed in between.
+        self.watch_feeds(GatePhase::After);
         self.commands.push(Cmd::Close {
             rollout: self.rollout.id.clone(),
             host: run.host.clone(),
@@ -269,7 +274,7 @@ impl<'a> RolloutDecider<'a> {
         }
 
         let is_restored = self.state.requested_settings(cluster).changes.is_empty();
-        let has_canary_ended = self.end_canary();
+        let has_canary_ended = self.record_failing_writes() && self.end_canary();
         if !has_canary_ended {
             return;
         }

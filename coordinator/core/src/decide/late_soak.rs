@@ -40,6 +40,7 @@ impl RolloutDecider<'_> {
 
         self.clear_recovered_hosts(&findings);
         self.record_unjudged_pipelines();
+        self.record_caveats(&self.rollout.plan.soak_first, &findings);
         self.commands.extend(self.rollout.unsoaked_hosts().map(|run| Cmd::SkipDone {
             rollout: self.rollout.id.clone(),
             host: run.host.clone(),
@@ -48,5 +49,6 @@ impl RolloutDecider<'_> {
                 self.rollout.plan.target_of(&run.host)
             ),
         }));
+        self.watch_feeds(GatePhase::After);
     }
 }

@@ -13,7 +13,7 @@
 //!    which [`crate::permit()`] grants or denies.
 //! 5. **Verify** the host once it is up: the checks must pass for the entire soak time, and every
 //!    canary row must be present. Then the host agent closes the lock. Back to 2.
-//! 6. **End** when every node reports the target version.
+//! 6. **End** when all that worked before still does, and every node reports the target version.
 //!
 //! An unmet condition becomes a reason, and the rollout waits. A timeout halts it, and an operator
 //! decides. A paused rollout continues with 4 and 5 and begins no other host. All the while the
@@ -36,6 +36,7 @@
 mod alarms;
 pub(crate) mod canary;
 mod deadlines;
+mod evidence;
 mod final_settings;
 mod follow;
 mod halt_causes;
@@ -258,6 +259,7 @@ impl<'a> RolloutDecider<'a> {
                 None => {
                     self.idle_canary(None);
                     self.report_failing_nodes();
+                    self.watch_feeds(GatePhase::Grant);
                     self.wait(self.pause_reason());
                 }
             },
@@ -325,6 +327,10 @@ impl<'a> RolloutDecider<'a> {
     /// Adds this rollout's commands and wait reasons to the decision.
     fn finish(mut self, decision: &mut Decision) {
         self.report_login_failures();
+        if self.waiting.iter().any(|why| why.code == Code::WritesFail) {
+            // The check `canary` reports the same, and promises an automatic end.
+            self.waiting.retain(|why| why.code != Code::CanaryDown);
+        }
         self.waiting.truncate(REASONS_MAX);
         let is_advancing = !self.commands.is_empty();
         self.record_transient();

@@ -34,10 +34,16 @@ impl RolloutDecider<'_> {
             return;
         }
 
+        if self.watch_feeds(GatePhase::Grant) {
+            return;
+        }
+
         let choice = match choose_next_host(self.state, self.view, self.rollout, self.now_ms) {
             Ok(Some(choice)) => choice,
             Ok(None) => {
-                self.commands.push(Cmd::Verify { rollout: self.rollout.id.clone() });
+                if self.confirm_success() {
+                    self.commands.push(Cmd::Verify { rollout: self.rollout.id.clone() });
+                }
                 return;
             }
             Err(reasons) => {

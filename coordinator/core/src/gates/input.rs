@@ -94,7 +94,7 @@ impl<'a> GateInput<'a> {
         self.overridden_nodes(gate).is_none_or(|nodes| nodes.iter().any(|node| why.is_about(node)))
     }
 
-    pub(super) fn is_overridden_for(&self, gate: Gate, node: &NodeAlias) -> bool {
+    pub(crate) fn is_overridden_for(&self, gate: Gate, node: &NodeAlias) -> bool {
         self.is_overridden(gate)
             && self.overridden_nodes(gate).is_none_or(|nodes| nodes.contains(node))
     }

@@ -5,6 +5,7 @@
 //! them, which defines when each runs.
 
 pub(crate) mod cluster;
+pub(crate) mod evidence;
 pub(crate) mod failures;
 mod input;
 pub mod new_version;
@@ -25,12 +26,13 @@ use grayfin_types::{
 
 use self::{
     cluster::{after_host, availability, host_agents, node_list, replicas, restart},
+    evidence::checks,
     failures::failed_hosts,
     input::GatePhase::{After, End, FirstPermit, Grant, Permit, Start},
-    new_version::{latency, old_nodes, serving, site_check, stays_up, writes},
+    new_version::{latency, old_nodes, serving, site_check, stays_up},
     request::{schedule, start_options, window},
     software::{edited_files, plugins, rollback, same_software},
-    workload::{memory, pipelines, scheduled_jobs, subscriptions, traffic},
+    workload::{memory, pipelines, scheduled_jobs, traffic},
 };
 use crate::{
     state::{Rollout, State},
@@ -568,15 +570,15 @@ gates! {
     StaysUp: "no restarted node has exited"
         => row("S7", &[Grant, FirstPermit, After, End], stays_up::stays_up).for_rollouts(),
     Serves: "every restarted node answers queries"
-        => row("S7", &[Start, Grant, FirstPermit, After], serving::serves).overridable().for_rollouts(),
+        => row("S7", &[Start, Grant, FirstPermit, After], checks::serves).overridable().for_rollouts(),
     AcceptsWrites: "every restarted data node accepts writes"
-        => row("S7", &[Grant, FirstPermit, After], writes::accepts_writes).overridable().for_rollouts(),
+        => row("S7", &[Grant, FirstPermit, After], checks::accepts_writes).overridable().for_rollouts(),
     Admitted: "every host that works is admitted"
         => row("S7", &[Grant, After], traffic::admitted).overridable().only(GateScope::TrafficHooks),
     Latency: "no restarted node is much slower than before"
         => row("S7", &[Grant, After], latency::latency).overridable().for_rollouts(),
     Subscriptions: "no subscription of a restarted node has begun to fail"
-        => row("S7", &[Grant, FirstPermit, After], subscriptions::subscriptions).overridable().for_rollouts(),
+        => row("S7", &[Grant, FirstPermit, After], checks::subscriptions).overridable().for_rollouts(),
     Replication: "replication between clusters has not stopped"
         => row("S7", &[Start, Grant, After], pipelines::replication).overridable().only(GateScope::Replication),
     StreamGraphs: "no stream graph has stopped"

@@ -4,11 +4,8 @@ use grayfin_types::serving::ProbeSnapshot;
 
 use crate::gates::{
     GateInput,
-    new_version::{
-        serving::{Unjudged, probed_nodes},
-        writes::write_results,
-    },
-    workload::subscriptions,
+    evidence::{subscriptions, writes::write_results},
+    new_version::serving::{Unjudged, probed_nodes},
 };
 
 pub(crate) fn snapshot(input: &GateInput<'_>) -> Result<ProbeSnapshot, Unjudged> {

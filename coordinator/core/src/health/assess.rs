@@ -3,13 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ChunkState, NodeAlias,
+    ChunkState, Code, NodeAlias,
     health::HealthLevel,
     ids::NodeRole,
     reason::{Observed, Reason},
 };
 
-use crate::health::facts::{HealthFacts, NodeState, ObservedNode};
+use crate::{
+    gates::evidence::{EvidenceState, standing::StandingFailure},
+    health::facts::{HealthFacts, NodeState, ObservedNode},
+    state::verdicts::verdict,
+};
 
 /// Why the database may not serve.
 #[derive(Debug, Clone)]
@@ -37,6 +41,8 @@ pub(crate) struct Health<'a> {
     pub(crate) symptom: Option<Symptom>,
     /// A node that runs, and fails its clients.
     pub(crate) client_failure: Option<String>,
+    /// Anything else that worked before, and is urgent: a subscription, an engine, a script.
+    pub(crate) workload_failure: Option<String>,
     /// Chunks are being recovered, or have fewer copies than the baseline.
     pub(super) lacks_copies: bool,
     pub(crate) facts: HealthFacts<'a>,
@@ -51,7 +57,7 @@ impl Health<'_> {
         let canary = Reason::new(reason.code, CANARY, "", "");
         reason.subject_key() == canary.subject_key()
             && self.symptom.is_none()
-            && self.facts.writes.is_none()
+            && !self.facts.do_writes_work()
     }
 }
 
@@ -72,6 +78,9 @@ pub(super) fn assess(facts: HealthFacts<'_>) -> Health<'_> {
     let blind_spot = blind_spot(&facts, leader);
 
     let client_failure = client_failure(&facts);
+    let workload_failure =
+        standing_failures(&facts).find(|it| !fails_clients(it)).map(|it| it.text.clone());
+    let has_failure = client_failure.is_some() || workload_failure.is_some();
     let lacks_copies = lacks_copies(&facts);
     let is_all_up = facts.nodes.values().all(|node| node.state == NodeState::Up)
         && facts.hosts.values().all(Option::is_some);
@@ -79,12 +88,17 @@ pub(super) fn assess(facts: HealthFacts<'_>) -> Health<'_> {
     let level = match (&outage, &blind_spot) {
         (Some(_), _) => HealthLevel::Outage,
         (None, Some(_)) => HealthLevel::Unknown,
-        (None, None) if !is_all_up || lacks_copies || client_failure.is_some() => {
-            HealthLevel::Degraded
-        }
+        (None, None) if !is_all_up || lacks_copies || has_failure => HealthLevel::Degraded,
         (None, None) => HealthLevel::Serves,
     };
-    Health { level, symptom: outage.or(blind_spot), client_failure, lacks_copies, facts }
+    Health {
+        level,
+        symptom: outage.or(blind_spot),
+        client_failure,
+        workload_failure,
+        lacks_copies,
+        facts,
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -194,8 +208,8 @@ fn lost_chunk(facts: &HealthFacts<'_>) -> Option<Symptom> {
 
 /// The canary tries every data node in turn.
 fn failing_everywhere(facts: &HealthFacts<'_>) -> Option<Symptom> {
-    if let Some(problem) = facts.writes.and_then(|it| it.problem.as_ref()) {
-        return Some(Symptom::maybe_transient(CANARY, format!("test writes fail: {problem}")));
+    if let Some(why) = facts.writes.as_ref().and_then(EvidenceState::failure) {
+        return Some(Symptom::maybe_transient(CANARY, &why.evidence));
     }
     let reads = &facts.reads?.nodes;
     let all_fail = !reads.is_empty() && reads.values().all(|it| it.failing().is_some());
@@ -241,19 +255,19 @@ fn client_failure(facts: &HealthFacts<'_>) -> Option<String> {
         return Some(format!("queries through `{}` fail", node.as_str()));
     }
 
-    let mut writes = facts.writes.into_iter().flat_map(|it| &it.nodes).flatten();
-    if let Some((node, _)) =
-        writes.find(|(node, results)| is_up(node) && results.failing().is_some())
-    {
-        return Some(format!("writes through `{node}` fail"));
-    }
+    standing_failures(facts).find(|it| fails_clients(it)).map(|it| it.text.clone())
+}
 
-    if facts.reads.is_some() {
-        return None;
-    }
-    // Without probes, a running node that is recorded as failing its clients still counts as such.
-    let record = facts.failing_hosts.iter().find(|it| it.nodes.iter().any(is_up))?;
-    Some(record.describe())
+fn fails_clients(failure: &StandingFailure) -> bool {
+    verdict(failure.code).fails_clients() || failure.code == Code::WritesFail
+}
+
+/// Clients fail over from a node that is down, so it no longer fails them.
+fn standing_failures<'f>(facts: &'f HealthFacts<'_>) -> impl Iterator<Item = &'f StandingFailure> {
+    facts.failures.iter().filter(|failure| {
+        let is_down = failure.node.as_ref().is_some_and(|node| facts.state_of(node).is_down());
+        !(is_down && fails_clients(failure))
+    })
 }
 
 fn lacks_copies(facts: &HealthFacts<'_>) -> bool {

@@ -3,17 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    CanaryState, ClusterId, HostId, NodeAlias,
+    ClusterId, HostId, NodeAlias,
     cluster::{ChunkFacts, ClusterFacts},
     host::{HostFacts, NodeFacts, NodeSpec, ProcessState},
     ids::NodeRole,
     reason::Observed,
-    rollout::CanaryStatus,
     serving::ReadFacts,
 };
 
 use crate::{
-    state::{CanaryPhase, FailedHost, Rollout, State, verdicts::verdict},
+    gates::{
+        GateInput, GatePhase,
+        evidence::{
+            self, Aspect, EvidenceState,
+            standing::{StandingFailure, urgent_failures},
+        },
+    },
+    state::{Rollout, State},
     view::{View, cluster::reads_cluster_nodes},
 };
 
@@ -76,10 +82,9 @@ pub(crate) struct HealthFacts<'a> {
     /// How many chunks lacked copies before Grayfin stopped anything.
     pub(super) baseline_chunks: Option<u64>,
     pub(super) reads: Option<&'a ReadFacts>,
-    /// A canary that rests, moves or is silent proves nothing, and is left out.
-    pub(super) writes: Option<&'a CanaryStatus>,
-    /// The hosts whose nodes were last seen to fail their clients.
-    pub(super) failing_hosts: Vec<&'a FailedHost>,
+    /// What the canary shows. `None` if the cluster has had no rollout.
+    pub(super) writes: Option<EvidenceState>,
+    pub(super) failures: Vec<StandingFailure>,
 }
 
 impl<'a> HealthFacts<'a> {
@@ -116,22 +121,9 @@ impl<'a> HealthFacts<'a> {
         // Only a rollout's probes count: a plan's probe may query a table that does not exist.
         let reads =
             observed.and_then(|it| it.reads.as_ref()?.known()).filter(|it| it.rollout.is_some());
-        let writes = active.and_then(|rollout| {
-            let report = view.canaries.get(&rollout.id).filter(|it| is_fresh(it.at_ms))?;
-            let writer = &report.value;
-            let is_writing = matches!(rollout.canary.phase, CanaryPhase::Writing { .. })
-                && writer.epoch == rollout.canary.epoch
-                && writer.status.state != CanaryState::Failed;
-            // Ignore the canary's first error: it has not tried the other nodes yet.
-            let is_first_error = writer.status.problem.is_some() && !writer.had_problem;
-            let is_evidence = is_writing
-                && !is_first_error
-                && view.has_canary_rows(rollout)
-                && can_log_in(&writer.host);
-            is_evidence.then_some(&writer.status)
-        });
-        let fails_clients =
-            |record: &&FailedHost| record.codes.iter().any(|it| verdict(*it).fails_clients());
+        let input = latest
+            .map(|it| GateInput::for_rollout(state, view, it, GatePhase::Grant, None, now_ms));
+        let writes = input.and_then(|it| evidence::assess(&it, Aspect::ClusterWrites).pop());
 
         let mut facts = Self {
             hosts,
@@ -140,8 +132,8 @@ impl<'a> HealthFacts<'a> {
             chunks: scan.map(|it| &*it.facts),
             baseline_chunks: latest.and_then(count_baseline),
             reads,
-            writes,
-            failing_hosts: state.failed_hosts(cluster).filter(fails_clients).collect(),
+            writes: writes.map(|it| it.evidence),
+            failures: input.as_ref().map(urgent_failures).unwrap_or_default(),
         };
         facts.add_local_nodes();
         facts.add_observed_nodes();
@@ -218,6 +210,10 @@ impl<'a> HealthFacts<'a> {
                 }
             }
         }
+    }
+
+    pub(super) fn do_writes_work(&self) -> bool {
+        self.writes == Some(EvidenceState::Works)
     }
 
     pub(crate) fn state_of(&self, node: &NodeAlias) -> NodeState {

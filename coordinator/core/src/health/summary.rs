@@ -105,8 +105,11 @@ impl Health<'_> {
                 format!("Whether the database serves is not known: {why}.")
             }
             Some(why) => format!("The database may not serve: {why}."),
+            None if let Some(why) = &self.workload_failure => {
+                format!("The database serves, but not everything works: {why}.")
+            }
             None => {
-                let proof = if self.facts.writes.is_some_and(|it| it.acknowledged > 0) {
+                let proof = if self.facts.do_writes_work() {
                     "test writes continue"
                 } else {
                     "its controllers have a leader (no test rows are being written)"

@@ -55,8 +55,11 @@ pub(crate) fn too_old_for_option(host: &HostId, option: &str) -> Reason {
 /// Needed up to format 15.
 pub(crate) fn report_for_event(report: &Report) -> Report {
     let mut stripped = report.clone();
-    if let ReportKind::Finished { processes, missing_objects, .. } = &mut stripped.happened {
+    if let ReportKind::Finished { processes, missing_objects, failed_scripts, .. } =
+        &mut stripped.happened
+    {
         missing_objects.clear();
+        failed_scripts.clear();
         *processes = None;
     } else if let ReportKind::LeftDown { .. } = stripped.happened {
         stripped.happened = ReportKind::State { state: SequenceState::Closed };

@@ -819,10 +819,15 @@ fn remaining_capacity(input: &GateInput<'_>, host: &HostId) -> RemainingCapacity
 
 /// What lives only in memory on a host. Another tool takes the nodes of all its clusters down.
 fn memory_objects(input: &GateInput<'_>, facts: &HostFacts) -> Vec<MemoryObject> {
-    match input.view.hosts.get(&facts.host).filter(|_| input.kind.is_turn()) {
+    let mut objects = match input.view.hosts.get(&facts.host).filter(|_| input.kind.is_turn()) {
         Some(host_view) => {
             host_view.facts.values().flat_map(|it| it.value.known_memory()).cloned().collect()
         }
         None => facts.known_memory().to_vec(),
-    }
+    };
+    // Young jobs come and go, so a plan that lists them could never be confirmed.
+    let job_wait_ms = input.policy.job_wait_ms;
+    objects.retain(|it| input.kind.is_turn() || !it.is_young_job(job_wait_ms));
+    objects.iter_mut().for_each(|it| it.settle_age(job_wait_ms));
+    objects
 }

@@ -17,10 +17,11 @@ use crate::{
     apply::windows::inverted_calendar_warning,
     gates::{
         GateInput,
+        evidence::subscriptions,
         failures::{other_cluster_notes, repair, rollback_note},
         new_version::serving,
         software::edited_files,
-        workload::{memory, pipelines, scheduled_jobs, subscriptions},
+        workload::{memory, pipelines, scheduled_jobs},
     },
     plan::{overrides, rollback},
 };

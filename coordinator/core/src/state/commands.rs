@@ -156,6 +156,17 @@ pub enum Cmd {
     },
     /// The subscriptions and scheduled jobs of a host that is not upgraded yet.
     RecordWorkload { rollout: RolloutId, host: HostId, baseline: super::workload::WorkloadBaseline },
+    /// Adds what a soak has not checked, or has found given up.
+    RecordCaveats { rollout: RolloutId, caveats: grayfin_types::caveats::Caveats },
+    /// Replaces the losses that a resume accepts.
+    RecordLosses {
+        rollout: RolloutId,
+        losses: super::workload::PendingLosses,
+        /// Pauses the rollout for this reason, and notifies the site.
+        pause: Option<Reason>,
+    },
+    /// A failure that has shown during an abort.
+    RecordFailure { rollout: RolloutId, reason: Reason },
     /// The replication and the stream graphs that work before a host.
     RecordPipelines {
         rollout: RolloutId,
@@ -350,6 +361,9 @@ kinds! {
     WatchProcesses => "watch_processes",
     RecordProbes => "record_probes",
     RecordWorkload => "record_workload",
+    RecordCaveats => "record_caveats",
+    RecordLosses => "record_losses",
+    RecordFailure => "record_failure",
     RecordPipelines => "record_pipelines",
     AllotToken => "allot_token",
     AbandonToken => "abandon_token",

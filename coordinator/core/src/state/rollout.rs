@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     CanaryState, ClusterId, Code, DdbVersion, HostId, NodeAlias, OrderNumber, RolloutId, Seq,
+    caveats::Caveats,
     cluster::{BaselineRef, UnsettledChunk},
     host::{NodeSpec, PendingSetting},
     host_sequence::SequenceState,
@@ -25,7 +26,7 @@ use crate::{
         deadlines::{Milestone, WaitClass, WaitClocks},
         host_run::{HostRun, StagingProgress},
         verdicts::verdict,
-        workload::HostWorkload,
+        workload::{HostWorkload, PendingLosses},
     },
 };
 
@@ -129,6 +130,11 @@ pub struct Rollout {
     /// The checks that could not read them when they were last needed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unjudged_checks: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "Caveats::is_empty")]
+    pub caveats: Caveats,
+    /// The losses for which it has paused or halted. A resume accepts them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pending_losses: PendingLosses,
     /// The last result of the site check that is in the events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site_check: Option<(CheckMoment, CheckVerdict)>,
@@ -290,9 +296,25 @@ impl Rollout {
 
     /// The host on which a retry would give up memory-only objects.
     pub(crate) fn host_lacking_objects(&self) -> Option<&HostId> {
-        let is_lacking = self.has_failed_start()
+        let is_lacking = (self.has_failed_start() || !self.pending_losses.is_empty())
             && self.standing_causes().iter().any(|why| why.code == Code::MemoryLoss);
         self.current_host().filter(|_| is_lacking).map(|run| &run.host)
+    }
+
+    /// Whether a retry would accept a failed startup script.
+    pub(crate) fn is_halted_by_startup_script(&self) -> bool {
+        let code = self.halted.as_ref().map(|why| why.code);
+        matches!(code, Some(Code::StartupScriptRegressed | Code::StartupScriptFailed))
+    }
+
+    /// Whether it goes back, stops only failed hosts, or has yet to repair one.
+    pub(crate) fn is_repairing(&self) -> bool {
+        let plan = &self.plan;
+        let to_stop = || self.hosts.iter().filter(|run| run.staging != StagingProgress::NotNeeded);
+        let has_failed = |run: &HostRun| plan.failed_hosts.contains(&run.host);
+        plan.kind().is_rollback()
+            || (!plan.failed_hosts.is_empty() && to_stop().all(has_failed))
+            || to_stop().any(|run| has_failed(run) && !run.is_upgraded() && !run.has_ended())
     }
 
     /// The reason of its halt, if an abort is to record it. What keeps a host from being prepared,

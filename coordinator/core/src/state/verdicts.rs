@@ -8,6 +8,7 @@ use grayfin_types::Code;
 use self::{
     FleetStop::{AfterStart, Always, Never},
     Recording::{AfterReadBack, AtAbort, AtAbortOfHalt, AtFailedStart, AtHalt, AtOnce},
+    Urgency::{CanWait, Urgent},
 };
 use crate::state::gate::Gate;
 
@@ -54,6 +55,15 @@ pub enum FleetStop {
     Always,
 }
 
+/// Whether somebody must get up for a failure that stands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Urgency {
+    /// Clients fail or data is lost, even though every node may be up.
+    Urgent,
+    /// Any harm shows in the cluster's health. Beside a cluster that serves, it can wait.
+    CanWait,
+}
+
 /// How a failure is recorded and cleared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FailureRule {
@@ -66,6 +76,7 @@ pub struct FailureRule {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Verdict {
     pub cause: Cause,
+    pub urgency: Urgency,
     /// `None` if it fails nothing.
     pub failure: Option<FailureRule>,
     pub fleet_stop: FleetStop,
@@ -76,29 +87,36 @@ pub struct Verdict {
     pub offers_rollback: bool,
 }
 
-const fn harmless(cause: Cause, fleet_stop: FleetStop) -> Verdict {
-    Verdict { cause, failure: None, fleet_stop, is_probe_result: false, offers_rollback: false }
+const fn blameless(cause: Cause, urgency: Urgency, fleet_stop: FleetStop) -> Verdict {
+    Verdict {
+        cause,
+        urgency,
+        failure: None,
+        fleet_stop,
+        is_probe_result: false,
+        offers_rollback: false,
+    }
 }
 
-const fn unknown(check: Gate) -> Verdict {
+const fn unknown(check: Gate, urgency: Urgency) -> Verdict {
     let failure = Some(FailureRule { recording: AtAbortOfHalt, check });
-    Verdict { failure, ..harmless(Cause::Unknown, AfterStart) }
+    Verdict { failure, ..blameless(Cause::Unknown, urgency, AfterStart) }
 }
 
-const fn node(check: Gate) -> Verdict {
-    Verdict { cause: Cause::Node, fleet_stop: Always, ..unknown(check) }
+const fn node(check: Gate, urgency: Urgency) -> Verdict {
+    Verdict { cause: Cause::Node, fleet_stop: Always, ..unknown(check, urgency) }
 }
 
-const fn site() -> Verdict {
-    harmless(Cause::Site, Never)
+const fn site(urgency: Urgency) -> Verdict {
+    blameless(Cause::Site, urgency, Never)
 }
 
-const fn own() -> Verdict {
-    harmless(Cause::Own, AfterStart)
+const fn own(urgency: Urgency) -> Verdict {
+    blameless(Cause::Own, urgency, AfterStart)
 }
 
-const fn wait() -> Verdict {
-    harmless(Cause::Wait, AfterStart)
+const fn wait(urgency: Urgency) -> Verdict {
+    blameless(Cause::Wait, urgency, AfterStart)
 }
 
 impl Verdict {
@@ -158,52 +176,59 @@ impl Verdict {
     }
 }
 
-/// Classifies an error code: its cause, its check, when it is recorded as a failure, and whether
-/// it stops a fleet rollout.
+/// Classifies an error code: its cause, its check, its urgency, when it is recorded as a failure,
+/// and whether it stops a fleet rollout.
 #[expect(clippy::too_many_lines, reason = "one table, grouped by cause")]
 pub const fn verdict(code: Code) -> Verdict {
     match code {
         // An upgraded node does not work.
-        Code::NodeExited => node(Gate::StaysUp).recorded(AtOnce).probed(),
-        Code::NotServing => node(Gate::Serves).recorded(AtHalt).probed(),
-        Code::WritesRefused => node(Gate::AcceptsWrites).recorded(AtHalt).probed(),
-        Code::NodeSlow => node(Gate::Latency).recorded(AtAbort).probed().offers_rollback(),
+        Code::NodeExited => node(Gate::StaysUp, CanWait).recorded(AtOnce).probed(),
+        Code::NotServing => node(Gate::Serves, Urgent).recorded(AtHalt).probed(),
+        Code::WritesRefused => node(Gate::AcceptsWrites, Urgent).recorded(AtHalt).probed(),
+        Code::NodeSlow => node(Gate::Latency, CanWait).recorded(AtAbort).probed().offers_rollback(),
         Code::SubscriptionFails => {
-            node(Gate::Subscriptions).recorded(AtAbort).probed().offers_rollback()
+            node(Gate::Subscriptions, Urgent).recorded(AtAbort).probed().offers_rollback()
         }
         // An old node may hang too, in its stop.
-        Code::NodeHung => node(Gate::StaysUp).recorded(AtAbort).stops_fleet(AfterStart),
+        Code::NodeHung => node(Gate::StaysUp, CanWait).recorded(AtAbort).stops_fleet(AfterStart),
         Code::StartFailed | Code::JoinFailed | Code::VersionNotReached => {
-            node(Gate::Versions).recorded(AtFailedStart)
+            node(Gate::Versions, CanWait).recorded(AtFailedStart)
         }
+        Code::StartupScriptRegressed => node(Gate::Versions, Urgent),
         // These also hold a host back before its first start.
-        Code::StepTimeout => node(Gate::Versions).recorded(AtFailedStart).stops_fleet(AfterStart),
-        Code::MemoryLoss => node(Gate::MemoryLoss).stops_fleet(AfterStart),
-        Code::CanaryLoss => node(Gate::Canary).recorded(AfterReadBack),
+        Code::StepTimeout => {
+            node(Gate::Versions, CanWait).recorded(AtFailedStart).stops_fleet(AfterStart)
+        }
+        Code::MemoryLoss => node(Gate::MemoryLoss, Urgent).stops_fleet(AfterStart),
+        Code::CanaryLoss => node(Gate::Canary, Urgent).recorded(AfterReadBack),
 
         // The cluster does not work, and nobody knows why.
         Code::SiteCheckFailed => {
-            unknown(Gate::SiteCheck).recorded(AtHalt).probed().stops_fleet(Always)
+            unknown(Gate::SiteCheck, Urgent).recorded(AtHalt).probed().stops_fleet(Always)
+        }
+        Code::WritesFail => {
+            unknown(Gate::AcceptsWrites, Urgent).recorded(AtAbort).probed().offers_rollback()
         }
         // The cause is the host's, but the new version has not shown that it starts.
-        Code::StartObstructed => unknown(Gate::Versions).recorded(AtFailedStart),
-        Code::OldNodeFails => unknown(Gate::OldNodesServe).stops_fleet(Always).offers_rollback(),
-        Code::ChunksRecovering => unknown(Gate::ChunksSettled),
-        Code::ReplicasMissing | Code::ReplicaAtRisk => unknown(Gate::ReplicasWhole),
-        Code::RecoveryRunning => unknown(Gate::RecoveryIdle),
-        Code::LeaderUnclear => unknown(Gate::LeaderClear),
-        Code::NotCaughtUp | Code::QuorumAtRisk => unknown(Gate::ControllersCaughtUp),
-        Code::GroupBehind | Code::GroupAtRisk => unknown(Gate::GroupsCaughtUp),
-        Code::GraphStopped => unknown(Gate::StreamGraphs),
-        Code::NodeDown | Code::NodeLost | Code::PossibleOutage | Code::PartitionCapacity => {
-            unknown(Gate::NodesUp)
+        Code::StartObstructed => unknown(Gate::Versions, CanWait).recorded(AtFailedStart),
+        Code::OldNodeFails => {
+            unknown(Gate::OldNodesServe, Urgent).stops_fleet(Always).offers_rollback()
         }
+        Code::ChunksRecovering => unknown(Gate::ChunksSettled, CanWait),
+        Code::ReplicasMissing | Code::ReplicaAtRisk => unknown(Gate::ReplicasWhole, CanWait),
+        Code::RecoveryRunning => unknown(Gate::RecoveryIdle, CanWait),
+        Code::LeaderUnclear => unknown(Gate::LeaderClear, CanWait),
+        Code::NotCaughtUp | Code::QuorumAtRisk => unknown(Gate::ControllersCaughtUp, CanWait),
+        Code::GroupBehind | Code::GroupAtRisk => unknown(Gate::GroupsCaughtUp, CanWait),
+        Code::GraphStopped => unknown(Gate::StreamGraphs, Urgent),
+        Code::NodeLost | Code::PossibleOutage => unknown(Gate::NodesUp, Urgent),
+        Code::NodeDown | Code::PartitionCapacity => unknown(Gate::NodesUp, CanWait),
         Code::ScriptFailed
         | Code::UpgradeFailed
         | Code::StopFailed
         | Code::GuardRefused
         | Code::StartBlocked
-        | Code::PluginMismatch => unknown(Gate::Versions),
+        | Code::PluginMismatch => unknown(Gate::Versions, CanWait),
 
         // The site has to mend it, whatever the version.
         Code::AgentMissing
@@ -218,12 +243,14 @@ pub const fn verdict(code: Code) -> Verdict {
         | Code::BackupIncomplete
         | Code::BackupSourceChanged
         | Code::Aborted
-        | Code::LossUnacknowledged => site(),
+        | Code::LossUnacknowledged => site(CanWait),
         // Nothing of the new version has run yet, but the same package goes to every cluster.
-        Code::StagingDisturbed => site().stops_fleet(Always),
+        Code::StagingDisturbed => site(CanWait).stops_fleet(Always),
         // Any downtime can stop replication. After an abort the host must still pass a soak, so
         // the next rollout waits for replication too.
-        Code::ReplicationStopped => site().stops_fleet(AfterStart),
+        Code::ReplicationStopped => site(Urgent).stops_fleet(AfterStart),
+        // Nothing shows that the version has caused these.
+        Code::FeedStopped | Code::StartupScriptFailed => site(Urgent).stops_fleet(AfterStart),
         Code::ConfigUnreadable
         | Code::NodesDiffer
         | Code::BadIdentity
@@ -262,11 +289,11 @@ pub const fn verdict(code: Code) -> Verdict {
         | Code::TurnInDoubt
         | Code::TurnLost
         | Code::NoticeFailed
-        | Code::RestoreUnfinished => site().stops_fleet(AfterStart),
+        | Code::RestoreUnfinished => site(CanWait).stops_fleet(AfterStart),
 
         // The cause is in Grayfin itself.
         // A fault in Grayfin would reach every cluster.
-        Code::Internal => own().stops_fleet(Always),
+        Code::Internal => own(CanWait).stops_fleet(Always),
         Code::NoPermit
         | Code::UndoFailed
         | Code::UndoImpossible
@@ -278,11 +305,11 @@ pub const fn verdict(code: Code) -> Verdict {
         | Code::StoreDamaged
         | Code::GroupChange
         | Code::CoordinatorRefused
-        | Code::TooManyHosts => own(),
+        | Code::TooManyHosts => own(CanWait),
 
         // Nothing has failed: a wait, a refused request, or advice.
-        Code::LastServing => wait().probed().stops_fleet(Always),
-        Code::CanaryDown => wait().stops_fleet(Never),
+        Code::LastServing => wait(CanWait).probed().stops_fleet(Always),
+        Code::CanaryDown => wait(CanWait).stops_fleet(Never),
         Code::FactUnknown
         | Code::FactStale
         | Code::UnknownVersion
@@ -330,6 +357,6 @@ pub const fn verdict(code: Code) -> Verdict {
         | Code::FleetRolloutHeld
         | Code::TurnToCome
         | Code::ApprovalMissing
-        | Code::RowsUnverified => wait(),
+        | Code::RowsUnverified => wait(CanWait),
     }
 }

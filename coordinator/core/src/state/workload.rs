@@ -16,6 +16,9 @@ use serde::{Deserialize, Serialize};
 pub struct WorkloadBaseline {
     /// The topics of each node's healthy subscriptions.
     pub subscriptions: BTreeMap<NodeAlias, BTreeSet<String>>,
+    /// Those of them that had a steady flow of messages before the last stop of any host.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub flowing: BTreeSet<(NodeAlias, String)>,
     pub jobs: Vec<ScheduledJob>,
     /// The nodes whose jobs are from an earlier record, because they no longer answer.
     pub silent_nodes: BTreeSet<NodeAlias>,
@@ -33,6 +36,17 @@ pub struct HostWorkload {
     counted_until_ms: u64,
     pub missed: Vec<MissedRuns>,
 }
+
+/// What has become of an object that worked before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LossKind {
+    Gone,
+    Silent,
+}
+
+/// By the objects' names, `NODE/KIND/NAME`.
+pub type PendingLosses = BTreeMap<String, LossKind>;
 
 impl HostWorkload {
     /// What a later rollout needs of a host that it cannot observe as it was. A downtime may still

@@ -12,12 +12,12 @@ use grayfin_types::{
 use crate::{
     gates::{
         GateInput, GatePhase,
+        evidence::subscriptions,
         new_version::{
             latency::{Speed, judge},
             serving::{Unjudged, not_judged},
         },
         snapshot,
-        workload::subscriptions,
     },
     health::{Health, NodeState},
     state::{Rollout, State},
@@ -60,7 +60,7 @@ pub(super) fn build(
     }
     let shown_probes = match (probes, &rollout.probes_after) {
         (Some(Ok(current)), _) => current,
-        (Some(Err(Unjudged::Never(why))), _) => return unjudged(why),
+        (Some(Err(Unjudged::Never(why))), _) => return unjudged(why.describe()),
         (_, Some(recorded)) => recorded.clone(),
         (_, None) if rollout.state.is_final() => return unjudged("no node was probed"),
         (_, None) => ProbeSnapshot::default(),

@@ -62,6 +62,7 @@ pub fn for_cluster(
         (has_ended || view.duties.contains_key(cluster)) && !review.unexpected_losses().is_empty();
     let is_urgent = health.level.may_not_serve()
         || health.client_failure.is_some()
+        || health.workload_failure.is_some()
         || has_loss
         || !state.alarm_reasons(cluster).is_empty();
     if is_urgent {
@@ -76,6 +77,7 @@ pub fn for_cluster(
     };
     let is_all_done = rollout_state == Some(RolloutState::Succeeded)
         && !is_degraded
+        && !rollout.is_some_and(|it| it.caveats.needs_follow_up())
         && !has_work_left(state, view, cluster);
     let urgency = if is_all_done {
         "Nothing is to be done.".to_owned()

@@ -158,6 +158,7 @@ fn build_status(
         repair: rollout.plan.repair.clone(),
         unapplied_settings: rollout.unapplied_settings.clone(),
         missed_jobs: rollout.missed_jobs(),
+        caveats: rollout.caveats.clone(),
         unjudged_checks: rollout.unjudged_checks.clone(),
         already_done: rollout
             .plan
@@ -598,7 +599,7 @@ fn describe_check(finding: &Finding, siblings: &[Finding], same: Option<&Finding
 
     let is_obstacle = matches!(result, CheckResult::Block | CheckResult::Wait);
     let obstacle = reasons.first().filter(|_| is_obstacle);
-    let remedy = obstacle.filter(|_| same.is_none()).map(|why| why.remedy.clone());
+    let remedy = obstacle.filter(|_| same.is_none()).map(|_| merged_remedies(reasons));
     Check {
         name: finding.gate.to_string(),
         result,
@@ -607,6 +608,18 @@ fn describe_check(finding: &Finding, siblings: &[Finding], same: Option<&Finding
         who: obstacle.map(|why| who_clears(why.code, result)),
         remedy: remedy.unwrap_or_default(),
     }
+}
+
+/// Each distinct remedy of the reasons that [`summarize_reasons`] merges into one line.
+fn merged_remedies(reasons: &[Reason]) -> String {
+    let Some(first) = reasons.first() else { return String::new() };
+    let mut remedies: Vec<&str> = Vec::new();
+    for reason in reasons.iter().filter(|reason| reason.code == first.code) {
+        if !remedies.iter().any(|listed| listed.ends_with(&reason.remedy)) {
+            remedies.push(&reason.remedy);
+        }
+    }
+    remedies.join("; ")
 }
 
 /// Who clears an obstacle. A block does not clear automatically, whatever its code.

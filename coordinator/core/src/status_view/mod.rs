@@ -153,7 +153,8 @@ pub fn from_status(status: &RolloutStatus, wall_ms: u64) -> StatusView {
             + &vouched_suffix(status)
             + &notices::unapplied_suffix(&status.unapplied_settings)
             + &notices::missed_suffix(&status.missed_jobs)
-            + &notices::unjudged_suffix(&status.unjudged_checks),
+            + &notices::unjudged_suffix(&status.unjudged_checks)
+            + &final_caveats_suffix(status),
         since_ms: status.waiting_since_ms.filter(|_| is_idle),
         limit_ms: None,
         left: None,
@@ -299,6 +300,10 @@ fn vouched_suffix(status: &RolloutStatus) -> String {
     notices::vouched_suffix(hosts.map(|run| &run.host).filter(|_| status.state.is_final()))
 }
 
+fn final_caveats_suffix(status: &RolloutStatus) -> String {
+    if status.state.is_final() { notices::caveats_suffix(&status.caveats) } else { String::new() }
+}
+
 fn units_down_suffix(status: &RolloutStatus) -> String {
     notices::units_down_suffix(
         status.hosts.iter().map(|run| (&run.host, run.units_down.as_slice())),
@@ -350,7 +355,7 @@ pub fn describe_canary(canary: &CanaryStatus) -> String {
     if canary.duplicates > 0 {
         text.push_str(&format!(", {} found twice", format_count(canary.duplicates)));
     }
-    if let Some(problem) = &canary.problem {
+    if let Some(problem) = canary.write_problem() {
         text = format!("cannot write: {problem}; {text}");
     }
 
@@ -439,7 +444,7 @@ impl LeadersView<'_> {
     /// to know that first. A canary that cannot write reports that itself.
     fn describe_writes(&self, canary: &CanaryStatus) -> Option<String> {
         let is_halted = self.rollout.state == RolloutState::Halted;
-        if !is_halted || canary.acknowledged == 0 || canary.problem.is_some() {
+        if !is_halted || canary.acknowledged == 0 || canary.write_problem().is_some() {
             return None;
         }
 
@@ -812,6 +817,9 @@ fn describe_retry(rollout: &Rollout, host: &str) -> String {
     }
     if rollout.host_lacking_objects().is_some() {
         return format!("retry, and give up what is still missing on {host}");
+    }
+    if rollout.is_halted_by_startup_script() {
+        return "retry, and accept that the startup script has failed".to_owned();
     }
     let Some(run) = rollout.current_host() else { return "prepare the host again".to_owned() };
     if rollout.plan.kind().is_restart() {

@@ -46,7 +46,12 @@ pub(super) fn describe_effect(action: RolloutAction, rollout: &Rollout) -> Optio
     let is_starting =
         matches!(run.phase(), HostPhase::Working { step } if step.is_past_first_start());
     match action {
-        RolloutAction::Retry if rollout.host_lacking_objects().is_some() => None,
+        RolloutAction::Retry
+            if rollout.host_lacking_objects().is_some()
+                || rollout.is_halted_by_startup_script() =>
+        {
+            None
+        }
         RolloutAction::Retry => Some(format!("try {host} again")),
         RolloutAction::RollbackHost => Some(format!("install {from} on {host} again")),
         RolloutAction::Abort if !may_have_started_new(run) && !is_starting => {

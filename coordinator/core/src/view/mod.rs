@@ -124,6 +124,8 @@ pub struct LiveCanary {
     pub status: CanaryStatus,
     /// Its report before this one had a problem.
     pub had_problem: bool,
+    /// When a report last showed a new acknowledgement.
+    pub acked_ms: Option<u64>,
 }
 
 /// The phase of the host that a rollout is working on.
@@ -328,9 +330,12 @@ impl View {
             return;
         }
 
-        let had_problem =
-            self.canaries.get(rollout).is_some_and(|it| it.value.status.problem.is_some());
-        let value = LiveCanary { host: host.clone(), epoch, status, had_problem };
+        let previous = self.canaries.get(rollout).map(|it| &it.value);
+        let had_problem = previous.is_some_and(|it| it.status.problem.is_some());
+        let acked_ms = previous.filter(|it| it.epoch == epoch).and_then(|it| {
+            (status.acknowledged > it.status.acknowledged).then_some(now_ms).or(it.acked_ms)
+        });
+        let value = LiveCanary { host: host.clone(), epoch, status, had_problem, acked_ms };
         self.canaries.insert(rollout.clone(), Timestamped { at_ms: now_ms, value });
     }
 

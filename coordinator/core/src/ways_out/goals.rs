@@ -26,9 +26,9 @@ use crate::{
     },
     gates::{
         self, Gate, GateInput, GatePhase,
+        evidence::memory,
         failures::{clearing_checks, provable_entries},
         is_target,
-        workload::memory,
     },
     state::{Failure, HostRun, Rollout, describe_entries, verdicts::verdict},
     ways_out::{
@@ -200,6 +200,7 @@ impl Situation<'_> {
         let finish = if offers_finish { self.finish() } else { None };
 
         let needs_restart = fails_probes
+            || self.host_entries().any(|it| it.code == Code::StartupScriptRegressed)
             || self.host_failures().any(|failure| self.stays_down(failure))
             || (retry.is_none() && self.is_rolling_back());
         // If the host failed in an earlier rollout, a retry of the active one repairs it anyway.
@@ -252,6 +253,8 @@ impl Situation<'_> {
         let causes = rollout.standing_causes();
         if let Some(host) = rollout.host_lacking_objects() {
             self.describe_lossy_retry(rollout, host)
+        } else if rollout.is_halted_by_startup_script() {
+            "retry, and accept that the startup script has failed".to_owned()
         } else if self.is_version_suspect() {
             "retry, only if the version is not at fault".to_owned()
         } else if causes.iter().any(|it| it.code == Code::StartObstructed) {
@@ -569,6 +572,7 @@ impl Situation<'_> {
     /// start.
     fn repeats_failed_step(&self) -> bool {
         self.judge.ending.is_some_and(|it| it.starts_nodes)
+            && !self.active.is_some_and(Rollout::is_halted_by_startup_script)
             && matches!(
                             self.failed_step().and_then(HostRun::sequence),
                             Some(SequenceState::Failed { step, code, .. })

@@ -128,7 +128,9 @@ fn is_recommendable(situation: &Situation<'_>, ways_out: &WaysOut, best: Goal) -
     let is_safe =
         ways_out.ways.first().is_some_and(|way| way.goal == Some(best) && !risks_data(way));
     let gives_up_objects = best == Goal::Continue
-        && situation.active.and_then(Rollout::host_lacking_objects).is_some();
+        && situation.active.is_some_and(|it| {
+            it.host_lacking_objects().is_some() || it.is_halted_by_startup_script()
+        });
     // A wait that is merely overdue may still end, and a stalled one has no safe way.
     let is_waiting = !situation.judge.stalled.is_empty()
         || (situation.failed_hosts.is_empty() && situation.active.is_some_and(Rollout::is_overdue));

@@ -163,27 +163,23 @@ impl<'a> Consents<'a> {
         self.accepted = None;
     }
 
-    fn check_unused_flags(&self, way: &WayOut) -> Result<(), Error> {
-        let flags = join_names(self.args.plan_flags());
-        if way.kind == WayKind::Retry && !flags.is_empty() {
-            return Err(Error::usage(format!(
-                "a retry keeps its rollout's options, so it cannot take `{flags}`"
-            ))
-            .hint("take a way that starts a new rollout, such as `--way finish`"));
-        }
-
+    fn warn_of_unused_flags(&self, way: &WayOut) {
         let flags = join_names(self.args.unused_flags(way));
-        if !flags.is_empty() {
+        if way.kind == WayKind::Retry && !self.args.plan_flags().is_empty() {
+            self.output.print_warning(&format!(
+                "a retry keeps its rollout's options, so it ignores `{flags}`. `--way finish` \
+                 takes new ones"
+            ));
+        } else if !flags.is_empty() {
             self.output.print_warning(&format!("this way does not need `{flags}`"));
         }
-        Ok(())
     }
 
     /// Obtains consent to every risk of the way, by prompt or from flags. A later call asks again
     /// only if the way has a new risk or note. Returns whether the operator was prompted.
     pub(super) fn obtain(&mut self, cluster: &ClusterId, way: &WayOut) -> Result<bool, Error> {
         if self.accepted.is_none() {
-            self.check_unused_flags(way)?;
+            self.warn_of_unused_flags(way);
         }
         let has_new_note = way.notes.iter().any(|it| !self.printed_notes.contains(it));
         if has_new_note {

@@ -137,6 +137,7 @@ pub(crate) fn status() -> RolloutStatus {
         unapplied_settings: Vec::new(),
         missed_jobs: Vec::new(),
         unjudged_checks: [].into(),
+        caveats: grayfin_types::caveats::Caveats::default(),
         already_done: Vec::new(),
         untouched_hosts: Vec::new(),
         change: None,

@@ -191,6 +191,8 @@ fn a_plan_always_shows_overrides_and_accepted_losses() {
         name: "quotes".to_owned(),
         provided_for: false,
         user: None,
+        age_ms: None,
+        publisher_peers: Vec::new(),
     });
     let text = plan::draw_plan(&answer(sample), false, 80).render(false);
     assert_screen("plans-accepted_risks", &text);

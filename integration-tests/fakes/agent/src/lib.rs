@@ -25,12 +25,13 @@ use grayfin_proto::{
     v1::{self, FromHost, OrderKind, ToHost, from_host, to_host},
 };
 use grayfin_types::{
-    ClusterId, Code, DdbVersion, HostId, NodeAlias, OrderNumber, Token,
+    CanaryState, ClusterId, Code, DdbVersion, HostId, NodeAlias, OrderNumber, Token,
     cluster::ClusterFacts,
     host::HostFacts,
     known_problems::SettingValue,
     plan::{CanaryOrder, Plan},
     rollout::CanaryStatus,
+    serving::WriterProgress,
     step::{Effect, Step},
     temporary_settings::TemporarySettings,
 };
@@ -428,7 +429,9 @@ impl<W: World> Agent<W> {
     /// Reports on the canary, unsolicited or in reply to an order.
     async fn report_canary(&self, canary: &CanaryOrder, order: u64, out: &Outbound) {
         let lost = self.lost.load(Ordering::SeqCst);
+        let progress = WriterProgress { ack_wait_ms: 0, has_written: true, is_idle: canary.idle };
         let status = CanaryStatus {
+            state: if order == 0 { progress.state() } else { CanaryState::Ended },
             sent: 100,
             acknowledged: 100,
             verified: 100 - lost,

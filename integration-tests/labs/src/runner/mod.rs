@@ -245,7 +245,7 @@ async fn run_lab(
     let out = File::create(&log).with_context(|| format!("write `{}`", log.display()))?;
     let (variable, value) = Verdict::env_var(verdict.clone());
     let began = Instant::now();
-    let status = tokio::process::Command::new(program)
+    let mut child = tokio::process::Command::new(program)
         .args([&test, "--exact", "--ignored", "--nocapture"])
         .env(variable, value)
         .env(binaries::NO_BUILD, "1")
@@ -254,15 +254,21 @@ async fn run_lab(
         .stdout(out.try_clone()?)
         .stderr(out)
         .kill_on_drop(true)
-        .status()
-        .await
+        .spawn()
         .with_context(|| format!("run `{name}`"))?;
+    let failed = match crate::wait::within("the lab", LAB_LIMIT, child.wait()).await {
+        Ok(status) => (!status?.success()).then(|| Verdict::read(&verdict)),
+        Err(timeout) => Some(Verdict::Wrong(timeout.to_string())),
+    };
+
     let seconds = began.elapsed().as_secs();
-    let failed = (!status.success()).then(|| Verdict::read(&verdict));
     let said = fs::read(&log).unwrap_or_default();
     let skipped = skip_reason(&String::from_utf8_lossy(&said));
     Ok(LabRun { test, name, log, seconds, failed, skipped })
 }
+
+/// Ends a lab that has no limit of its own. The longest ones build packages.
+const LAB_LIMIT: std::time::Duration = std::time::Duration::from_mins(90);
 
 /// Why a lab could not run, as its log says.
 fn skip_reason(log: &str) -> Option<String> {

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use grayfin_coordinator_core::state::commands::CanaryReported;
-use grayfin_types::{OrderNumber, RolloutId, plan::CanaryOrder, rollout::CanaryStatus};
+use grayfin_types::{
+    OrderNumber, RolloutId, plan::CanaryOrder, rollout::CanaryStatus, serving::WriterProgress,
+};
 
 use crate::cluster::Cluster;
 
@@ -21,6 +23,8 @@ pub struct Writer {
     /// How many rows the last reading back accounted for, of how many.
     pub read: Option<(u64, u64)>,
     epoch_rows: u64,
+    /// The first and the last failed write since an acknowledgement.
+    failing_ms: Option<(u64, u64)>,
 }
 
 impl Writer {
@@ -29,6 +33,7 @@ impl Writer {
         self.runs = Some(number);
         if !self.order.replace(order.clone()).is_some_and(|it| it.is_same_writer(order)) {
             self.epoch_rows = 0;
+            self.failing_ms = None;
         }
     }
 
@@ -44,12 +49,17 @@ impl Writer {
         &mut self,
         cluster: &mut Cluster,
         chunk: usize,
+        now_ms: u64,
     ) -> Option<(CanaryOrder, CanaryStatus)> {
         let order = self.order.clone()?;
         if cluster.write(chunk) {
             self.epoch_rows += 1;
             let row = (chunk, cluster.chunks[chunk].version);
             self.rows.entry(order.rollout.clone()).or_default().push(row);
+            self.failing_ms = None;
+        } else {
+            let first_ms = self.failing_ms.map_or(now_ms, |(first_ms, _)| first_ms);
+            self.failing_ms = Some((first_ms, now_ms));
         }
         let status = self.status(&order.rollout, cluster);
         Some((order, status))
@@ -62,9 +72,13 @@ impl Writer {
 
     /// Says how far it is.
     pub fn status(&self, _: &RolloutId, _: &Cluster) -> CanaryStatus {
-        let idle = self.order.as_ref().is_some_and(|order| order.idle);
+        let progress = WriterProgress {
+            ack_wait_ms: self.failing_ms.map_or(0, |(first_ms, last_ms)| last_ms - first_ms),
+            has_written: self.epoch_rows > 0,
+            is_idle: self.order.as_ref().is_some_and(|order| order.idle),
+        };
         CanaryStatus {
-            state: if idle { "idle" } else { "writing" }.into(),
+            state: progress.state(),
             sent: self.epoch_rows,
             acknowledged: self.epoch_rows,
             ..CanaryStatus::default()

@@ -91,6 +91,9 @@ impl World {
             | Cmd::WatchProcesses { .. }
             | Cmd::RecordProbes { .. }
             | Cmd::RecordWorkload { .. }
+            | Cmd::RecordCaveats { .. }
+            | Cmd::RecordLosses { .. }
+            | Cmd::RecordFailure { .. }
             | Cmd::RecordPipelines { .. }
             | Cmd::AllotToken { .. }
             | Cmd::AbandonToken { .. }

@@ -51,6 +51,9 @@ impl World {
             | Cmd::WatchProcesses { rollout, .. }
             | Cmd::RecordProbes { rollout, .. }
             | Cmd::RecordWorkload { rollout, .. }
+            | Cmd::RecordCaveats { rollout, .. }
+            | Cmd::RecordLosses { rollout, .. }
+            | Cmd::RecordFailure { rollout, .. }
             | Cmd::RecordPipelines { rollout, .. }
             | Cmd::AllotToken { rollout, .. }
             | Cmd::AbandonToken { rollout, .. }

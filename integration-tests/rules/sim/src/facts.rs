@@ -231,6 +231,8 @@ fn memory_objects(cluster: &Cluster, host: usize) -> Vec<MemoryObject> {
         name: name.to_owned(),
         provided_for,
         user: None,
+        age_ms: None,
+        publisher_peers: Vec::new(),
     };
     let quotes = cluster.hosts[host].memory_there.then(|| object("quotes", true));
     let scratch = cluster.unrecreated_object(host).map(|_| object("scratch", false));

@@ -303,7 +303,7 @@ impl World {
             let writes = self.agents[h].up && self.thaws_in(h) == 0;
             if writes && self.agents[h].writer.runs.is_some() && self.dice.percent(30) {
                 let chunk = self.dice.index(self.cluster.chunks.len());
-                let said = self.agents[h].writer.write(&mut self.cluster, chunk);
+                let said = self.agents[h].writer.write(&mut self.cluster, chunk, self.now_ms);
                 if let Some((order, status)) = said {
                     let report = grayfin_coordinator_core::state::commands::CanaryReported {
                         rollout: order.rollout,

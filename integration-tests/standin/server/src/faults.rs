@@ -37,6 +37,8 @@ pub enum Kind {
     RefuseStartVersion,
     /// Refuses the `tableInsert` of clients if its version is the argument.
     RefuseInserts,
+    /// Answers no `tableInsert` of a client until the fault is cleared, and then refuses it.
+    HangInserts,
     /// From its next start, a controller refuses writes to a chunk that lacks a replica.
     RefuseDegradedWrites,
     /// Dies so many milliseconds after its start was complete. With a version after the number, only in that one.
@@ -79,7 +81,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::Hang,
         Self::SlowStop,
         Self::IgnoreSigterm,
@@ -87,6 +89,7 @@ impl Kind {
         Self::CrashAfterApply,
         Self::RefuseStartVersion,
         Self::RefuseInserts,
+        Self::HangInserts,
         Self::RefuseDegradedWrites,
         Self::StartThenDie,
         Self::ReportOldVersion,
@@ -116,6 +119,7 @@ impl Kind {
             Self::CrashAfterApply => "crash_after_apply",
             Self::RefuseStartVersion => "refuse_start_version",
             Self::RefuseInserts => "refuse_inserts",
+            Self::HangInserts => "hang_inserts",
             Self::RefuseDegradedWrites => "refuse_degraded_writes",
             Self::StartThenDie => "start_then_die",
             Self::ReportOldVersion => "report_old_version",

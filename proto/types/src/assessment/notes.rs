@@ -9,8 +9,10 @@ use crate::{
         settings::{ClusterNodeSettings, ConditionMatch},
     },
     known_problems::{
-        Evidence, ReleaseNote, Risk, Severity, VersionRange, VersionVerdict, release_notes,
+        Evidence, ReleaseNote, Risk, STREAM_LOG_NOTE, Severity, VersionRange, VersionVerdict,
+        release_notes,
     },
+    text::quoted,
 };
 
 /// Offline, a version has no hosts.
@@ -124,6 +126,16 @@ fn may_affect_upgrade<'a>(
     is_in_range && running.any(|from| path_verdict(fault, from, to) != VersionVerdict::Clear)
 }
 
+fn describe_remedy(entry: &ReleaseNote, settings: &ClusterNodeSettings<'_>, next: &str) -> String {
+    let remedy = entry.remedy.replace("{next}", next);
+    let lines = if entry.id == STREAM_LOG_NOTE { settings.stream_log_lines() } else { Vec::new() };
+    if lines.is_empty() {
+        return remedy;
+    }
+    let lines = quoted(&lines.join(" "));
+    format!("{remedy}. Add on the page Nodes Config: {lines}")
+}
+
 /// Names the version that a remedy recommends instead of the target.
 fn describe_next_version(versions: &HostsByVersion, target: &DdbVersion) -> String {
     match next_unaffected_version(versions.keys(), target) {
@@ -195,7 +207,7 @@ pub fn assess(
                 what: entry.what.clone(),
                 effect,
                 evidence,
-                remedy: entry.remedy.replace("{next}", &next),
+                remedy: describe_remedy(entry, settings, &next),
                 source: entry.source_for(target).to_owned(),
                 unconfirmed: is_unclear,
                 only_if,

@@ -7,8 +7,8 @@ use crate::{
     host::NodeSpec,
     ids::NodeRole,
     known_problems::{
-        Condition, ConditionResult, Evidence, MEMORY, ReleaseNote, SettingPredicate, SettingValue,
-        SettingsFacts, release_notes,
+        Condition, ConditionResult, Evidence, FORMER_STREAM_LOG_DIR, MEMORY, ReleaseNote,
+        STREAM_LOG_DIR, SettingPredicate, SettingValue, SettingsFacts, release_notes,
     },
 };
 
@@ -91,6 +91,24 @@ impl<'a> ClusterNodeSettings<'a> {
     /// Offline, the files of some roles may be missing. Conditions on them stay open.
     pub fn add_unread(&mut self, roles: &[NodeRole]) {
         self.unread_roles.extend(roles);
+    }
+
+    /// The lines of `cluster.cfg` that keep each node's Raft log of stream tables where it is.
+    pub(super) fn stream_log_lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        let mut templates = BTreeSet::new();
+        for NodeWithSettings { spec, host_settings, .. } in &self.nodes {
+            let alias = &spec.alias;
+            let mut values = host_settings.values.iter();
+            if let Some(dir) =
+                values.find(|it| it.node == *alias && it.key == FORMER_STREAM_LOG_DIR)
+            {
+                let line = format!("{STREAM_LOG_DIR}={}", dir.value);
+                templates.insert(line.replace(alias.as_str(), "<ALIAS>"));
+                lines.push(format!("{alias}.{line}"));
+            }
+        }
+        if templates.len() == 1 { Vec::from_iter(templates) } else { lines }
     }
 
     fn is_unread(&self, condition: &Condition) -> bool {

@@ -76,6 +76,14 @@ impl Applier<'_> {
         Response::Done
     }
 
+    pub(crate) fn record_abort_failure(&mut self, id: &RolloutId, why: &Reason) -> Response {
+        if self.state_of(id) != Some(RolloutState::Aborting) {
+            return Response::ignored("there is no such unfinished rollout");
+        }
+        self.record_standing(id, why);
+        Response::Done
+    }
+
     /// Updates the halt causes before a rollout changes its state. If the rollout is aborted or
     /// fails, they are recorded as failures.
     pub(super) fn update_halt_causes(&mut self, id: &RolloutId, new_state: RolloutState) {
@@ -89,7 +97,9 @@ impl Applier<'_> {
             let is_about_node = |why: &&Reason| {
                 rollout.plan.hosts.iter().flat_map(|it| &it.nodes).any(|it| why.is_about(&it.alias))
             };
-            symptoms.filter(is_about_node).for_each(|why| add_cause(&mut causes, why.clone()));
+            let symptoms =
+                symptoms.filter(|why| is_about_node(why) || why.code == Code::WritesFail);
+            symptoms.for_each(|why| add_cause(&mut causes, why.clone()));
         } else if !is_given_up && is_halted && rollout.has_failed_start() {
             // The start is retried, and fails again if the cause remains.
             causes.clear();

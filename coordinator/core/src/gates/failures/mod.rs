@@ -18,7 +18,9 @@ use crate::{
         rollback::rollbacks_from,
     },
     gates::{
-        Gate, GateInput, GateResult, GateVerdict, new_version::serving, workload::subscriptions,
+        Gate, GateInput, GateResult, GateVerdict,
+        evidence::{self, subscriptions},
+        new_version::serving,
     },
     state::{
         FailedHost, Failure, FailureCause, HostRun, Rollout, State, describe_entries,
@@ -179,7 +181,8 @@ pub(crate) fn has_recovered(
 ) -> bool {
     let input = GateInput { hosts: std::slice::from_ref(&record.failure.host), ..*input };
     let mut reasons = findings.iter().flat_map(|finding| finding.decision.reasons());
-    clearing_checks(record).all(|gate| has_passed(&input, gate, findings))
+    record.codes.iter().all(|code| is_retested(&input, *code))
+        && clearing_checks(record).all(|gate| has_passed(&input, gate, findings))
         && !reasons.any(|why| record.nodes.iter().any(|node| why.is_about(node)))
 }
 
@@ -199,7 +202,14 @@ pub(crate) fn ended_codes(
     let input = GateInput { hosts: std::slice::from_ref(&record.failure.host), ..*input };
     let mut codes = record.codes.clone();
     codes.retain(|code| verdict(*code).check().is_some_and(|it| has_passed(&input, it, findings)));
+    codes.retain(|code| is_retested(&input, *code));
     (!codes.is_empty() && codes != record.codes).then_some(codes)
+}
+
+/// No soak runs a startup script. Only a new start of the input's host shows whether it works.
+fn is_retested(input: &GateInput<'_>, code: Code) -> bool {
+    let run = input.rollout.zip(input.host()).and_then(|(rollout, host)| rollout.host(host));
+    code != Code::StartupScriptRegressed || run.is_some_and(HostRun::has_started_target)
 }
 
 /// Whether an operator has cleared the host of a failure.
@@ -229,8 +239,28 @@ fn is_provable(state: &State, failure: &Failure) -> bool {
     let needs_baseline = |gate| {
         matches!(gate, Gate::MemoryLoss | Gate::Subscriptions | Gate::Latency | Gate::ReplicasWhole)
     };
+    if failure.code == Code::StartupScriptRegressed {
+        return has_script_completed_since(state, failure);
+    }
     !is_acknowledged(state, failure)
         || !failure.codes().filter_map(|it| verdict(it).check()).any(needs_baseline)
+}
+
+/// Whether a later rollout has started a host with the failed version, and no script has failed.
+fn has_script_completed_since(state: &State, failure: &Failure) -> bool {
+    let Some(origin) = state.rollouts.get(&failure.rollout) else { return false };
+    state.rollouts.values().any(|rollout| {
+        let has_proof = |run: &HostRun| {
+            run.has_started_target()
+                && run.is_upgraded()
+                && failure.is_of(rollout.plan.target_of(&run.host))
+        };
+        rollout.cluster == origin.cluster
+            && rollout.started_ms > origin.started_ms
+            && rollout.plan.kind().controls_nodes()
+            && rollout.caveats.failed_scripts.is_empty()
+            && rollout.host(&failure.host).is_some_and(has_proof)
+    })
 }
 
 /// Whether this is the last soak of an upgrade, and passes every check with which its version has
@@ -263,6 +293,7 @@ fn disproves(
         .accepted_losses
         .iter()
         .chain(missing_objects)
+        .chain(&rollout.caveats.given_up)
         .any(|it| earlier_losses.is_none_or(|losses| !losses.contains(it)));
 
     let hosts = Vec::from_iter(rollout.hosts.iter().map(|run| run.host.clone()));
@@ -302,16 +333,17 @@ fn has_probes(input: &GateInput<'_>) -> bool {
 
 /// Whether a check has what it needs to judge the hosts, so that its pass proves something.
 fn can_judge(input: &GateInput<'_>, gate: Gate) -> bool {
+    if !evidence::is_proven(input, gate) {
+        return false;
+    }
     if gate == Gate::Subscriptions {
         return subscriptions::unjudged_note(input, input.hosts).is_none();
     }
     if gate == Gate::StreamGraphs {
         return crate::gates::workload::pipelines::Kind::Graphs.has_recovered(input);
     }
-    if Gate::PROBES.contains(&gate) {
-        let is_speed_in_doubt =
-            || gate == Gate::Latency && crate::gates::new_version::latency::may_be_slow(input);
-        return has_probes(input) && !is_speed_in_doubt();
+    if gate == Gate::Latency {
+        return has_probes(input) && !crate::gates::new_version::latency::may_be_slow(input);
     }
     let lacks_nodes = gate.spec().needs_every_node && input.has_failed_replicas();
     !lacks_nodes

@@ -5,4 +5,3 @@ pub(crate) mod old_nodes;
 pub(crate) mod serving;
 pub(crate) mod site_check;
 pub(super) mod stays_up;
-pub(crate) mod writes;

@@ -19,7 +19,7 @@ pub(crate) fn newly_failing<'a>(input: &GateInput<'a>) -> impl Iterator<Item = P
 pub(in crate::gates) fn old_nodes_serve(input: &GateInput<'_>) -> GateResult {
     match probed_nodes(input) {
         Ok(_) => {}
-        Err(Unjudged::Never(why)) => return Ok(GateVerdict::unjudged(why)),
+        Err(Unjudged::Never(why)) => return Ok(GateVerdict::unjudged(why.describe())),
         // The check `serves` waits for the probes.
         Err(Unjudged::NotYet(why)) => return Ok(GateVerdict::unjudged(&why.evidence)),
     }

@@ -1,10 +1,10 @@
-//! The checks that upgraded nodes answer queries (S7), and that a data node which does stays up
-//! (S4).
+//! The results of the read probes, and the check that a data node which answers stays up (S4).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, HostId, NodeAlias, RolloutKind,
+    caveats::Exemption,
     cluster::ClusterNode,
     ids::NodeRole,
     plan::{CanarySpec, PlanRequest},
@@ -37,7 +37,7 @@ pub(crate) struct ProbedNode<'a> {
 #[derive(Debug)]
 pub(crate) enum Unjudged {
     /// No results will come. That blocks nothing.
-    Never(&'static str),
+    Never(Exemption),
     NotYet(Reason),
 }
 
@@ -50,7 +50,7 @@ impl From<Reason> for Unjudged {
 impl From<Unjudged> for GateResult {
     fn from(unjudged: Unjudged) -> Self {
         match unjudged {
-            Unjudged::Never(why) => Ok(GateVerdict::unjudged(why)),
+            Unjudged::Never(why) => Ok(GateVerdict::unjudged(why.describe())),
             Unjudged::NotYet(why) => Err(why),
         }
     }
@@ -63,10 +63,10 @@ pub(crate) fn not_judged(why: &str) -> String {
 /// Fails unless the canary has a table to probe nodes with.
 pub(in crate::gates) fn require_canary(input: &GateInput<'_>) -> Result<(), Unjudged> {
     if *input.canary == CanarySpec::Off {
-        return Err(Unjudged::Never("the canary is off"));
+        return Err(Unjudged::Never(Exemption::CanaryOff));
     }
     if input.rollout.is_some_and(|rollout| !input.view.has_canary_rows(rollout)) {
-        return Err(Unjudged::Never("the canary has written no row yet"));
+        return Err(Unjudged::Never(Exemption::NoCanaryRows));
     }
     Ok(())
 }
@@ -88,7 +88,7 @@ pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'
     static NONE: ProbeResults = ProbeResults::NONE;
     require_canary(input)?;
     let Some(reads) = &input.cluster_facts()?.reads else {
-        return Err(Unjudged::Never("the host agent that probes the cluster is too old"));
+        return Err(Unjudged::Never(Exemption::OldObserver));
     };
 
     let id = input.rollout.map(|rollout| &rollout.id);
@@ -97,15 +97,18 @@ pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'
         // Probes pause once a host begins to stop, so the permit phases do not wait for them. The
         // host has passed the check before.
         Observed::Known(_) | Observed::Unknown(_) => {
-            let why = "no node was queried yet";
+            let why = Exemption::NotProbed;
             return Err(match input.phase {
                 GatePhase::Start | GatePhase::FirstPermit | GatePhase::Permit => {
                     Unjudged::Never(why)
                 }
-                GatePhase::Grant | GatePhase::After | GatePhase::End => {
-                    probing_reason(input, Gate::Serves, input.cluster.as_str(), why.to_owned())
-                        .into()
-                }
+                GatePhase::Grant | GatePhase::After | GatePhase::End => probing_reason(
+                    input,
+                    Gate::Serves,
+                    input.cluster.as_str(),
+                    why.describe().to_owned(),
+                )
+                .into(),
             });
         }
     };
@@ -129,50 +132,6 @@ pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'
         })
     };
     Ok(input.nodes()?.iter().filter_map(to_probed_node).collect())
-}
-
-/// Every upgraded node answers, if it did before or an old node does.
-pub(in crate::gates) fn serves(input: &GateInput<'_>) -> GateResult {
-    let nodes = match probed_nodes(input) {
-        Ok(nodes) => nodes,
-        Err(why) => return why.into(),
-    };
-
-    let old_nodes = || nodes.iter().filter(|node| !node.upgraded);
-    let old_serves = old_nodes().any(|node| node.now.serves());
-    // If all nodes fail, the cause may be elsewhere: an election, or the observer's own network.
-    let any_serves = nodes.iter().any(|node| node.now.serves());
-    let mut verdict = GateVerdict { note: failing_before_note(input), ..GateVerdict::default() };
-
-    for node in nodes.iter().filter(|node| node.upgraded && !node.now.serves()) {
-        let is_required = old_serves || node.before.is_some_and(|it| it.successes > 0);
-        let may_be_required = is_required || old_nodes().any(|node| node.now.is_empty());
-        let Some(streak) = &node.now.failure else {
-            if input.rollout.is_some() && input.phase != GatePhase::FirstPermit {
-                let evidence = "it has not answered a query yet".to_owned();
-                verdict.wait(probing_reason(input, Gate::Serves, node.alias.as_str(), evidence));
-            }
-            continue;
-        };
-
-        let evidence = failed_queries_evidence(input, node, streak);
-        // A plan queries each node only once, so a single failure counts there.
-        let is_confirmed = input.rollout.is_none() || node.now.failing().is_some();
-        if is_required && is_confirmed {
-            let remedy = failed_queries_remedy(input, node.alias);
-            let why = Reason::new(Code::NotServing, node.alias.as_str(), evidence, remedy);
-            if any_serves && has_lasted(input, streak) {
-                verdict.block(why);
-            } else {
-                verdict.wait(why);
-            }
-        } else if !may_be_required {
-            verdict.set_note(not_judged("no old node answers queries either"));
-        } else if holds_back(input, node.now) {
-            verdict.wait(probing_reason(input, Gate::Serves, node.alias.as_str(), evidence));
-        }
-    }
-    Ok(verdict)
 }
 
 /// Whether a failure below the threshold holds the rollout back. It does not restart the soak of a
@@ -229,35 +188,6 @@ pub(in crate::gates) fn probing_reason(
     };
     let remedy = format!("it continues when the probes pass; only if this stays: {commands}");
     Reason::new(Code::NodeProbed, subject, evidence, remedy)
-}
-
-fn failed_queries_evidence(
-    input: &GateInput<'_>,
-    node: &ProbedNode<'_>,
-    streak: &FailureStreak,
-) -> String {
-    if input.rollout.is_some_and(|rollout| rollout.failed_before(node.alias)) {
-        format!(
-            "queries through this {} fail, as they did before the rollout: {}",
-            node.role, streak.error
-        )
-    } else if input.kind.is_upgrade() {
-        format!("queries through this upgraded {} fail: {}", node.role, streak.error)
-    } else {
-        format!("queries through this restarted {} fail: {}", node.role, streak.error)
-    }
-}
-
-fn failed_queries_remedy(input: &GateInput<'_>, node: &NodeAlias) -> String {
-    if input.rollout.is_some_and(|rollout| rollout.failed_before(node)) {
-        format!(
-            "see its log. If this rollout was to mend it, it has not: abort. If the fault is this \
-             node's alone: {}",
-            input.override_commands(Gate::Serves)
-        )
-    } else {
-        failure_remedy(input, Gate::Serves)
-    }
 }
 
 /// The host does not have the last data node that answers queries.

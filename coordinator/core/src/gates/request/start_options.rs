@@ -344,8 +344,8 @@ fn canary_report_problem(input: &GateInput<'_>, rollout: &Rollout) -> Option<Rea
         let evidence = format!("its last report is {} old", format_duration(age_ms));
         return Some(canary_down(rollout, evidence));
     }
-    if let Some(problem) = &report.value.status.problem {
-        return Some(canary_down(rollout, problem.clone()));
+    if let Some(problem) = report.value.status.write_problem() {
+        return Some(canary_down(rollout, problem.to_owned()));
     }
     if report.value.status.acknowledged == 0 {
         return Some(canary_down(rollout, "no row was acknowledged yet".to_owned()));

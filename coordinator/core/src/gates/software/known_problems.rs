@@ -11,7 +11,7 @@ use grayfin_types::{
     host::HostFacts,
     known_problems::{
         Condition, Evidence, MEMORY, ReleaseNote, Risk, SettingPredicate, Severity, VersionVerdict,
-        includes_change,
+        includes_change, must_be_removed,
     },
     plan::PlanRequest,
     proofs::{self, Compatibility, EvidenceKind},
@@ -159,7 +159,9 @@ fn read_settings<'a>(input: &GateInput<'a>) -> ClusterNodeSettings<'a> {
         };
 
         for pending in input.pending_settings(host) {
-            if let Some(value) = &pending.next {
+            // An empty value counts as unset.
+            let removed = must_be_removed(&pending.key).then_some("");
+            if let Some(value) = pending.next.as_deref().or(removed) {
                 settings.add_pending(&pending.node, &pending.key, value, &pending.place);
             }
         }

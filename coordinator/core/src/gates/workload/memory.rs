@@ -10,16 +10,14 @@ use grayfin_types::{
     memory::{ExpectedBack, UNGROUPED_MAX, describe_objects, is_shared_kind},
     plan::{HostPlan, Plan, PlanRequest},
     reason::{Decision, Finding, Observed, Reason},
-    rollout::RolloutState,
     rule::check_rule,
     text::pluralize,
     vouch::VouchedFact,
 };
 
 use crate::{
-    apply::failures::acknowledge_target,
     gates::{
-        Gate, GateInput, GatePhase, GateResult, GateVerdict, check_each_host,
+        Gate, GateInput, GatePhase, GateResult, GateVerdict, check_each_host, evidence,
         new_version::serving::not_judged, remedies::accept_loss_remedy, workload::pipelines,
     },
     legacy,
@@ -28,9 +26,7 @@ use crate::{
 pub(in crate::gates) fn memory_loss(input: &GateInput<'_>) -> GateResult {
     let consent = consent(input);
     let mut verdict = check_each_host(input, |host, facts, verdict| {
-        if input.phase == GatePhase::After {
-            check_restored(input, facts, verdict);
-        } else {
+        if input.phase != GatePhase::After {
             check_at_risk(input, facts, consent.as_deref(), verdict);
         }
         ensure_listed(input, host, facts)
@@ -38,6 +34,10 @@ pub(in crate::gates) fn memory_loss(input: &GateInput<'_>) -> GateResult {
 
     if input.phase == GatePhase::Start {
         verdict.list_all();
+    } else if input.phase == GatePhase::After {
+        let restored = evidence::verdict(input, Gate::MemoryLoss);
+        verdict.blocks.extend(restored.blocks);
+        verdict.waits.splice(..0, restored.waits);
     }
     verdict.note = check_note(input, consent.as_deref());
     pipelines::check_graph_state(input, &mut verdict);
@@ -131,7 +131,10 @@ fn check_at_risk(
     consent: Option<&ExpectedBack>,
     verdict: &mut GateVerdict,
 ) {
-    for object in facts.known_memory().iter().filter(|it| !is_expected(it, consent)) {
+    // The host agent waits for young jobs just before the stop. By then they have other IDs.
+    let objects =
+        facts.known_memory().iter().filter(|it| !it.is_young_job(input.policy.job_wait_ms));
+    for object in objects.filter(|it| !is_expected(it, consent)) {
         if !check_rule("loss-accepted", input.accepted_losses.contains(&object.loss_name())) {
             verdict.block_at_start(input, at_risk_reason(input, object));
         }
@@ -157,7 +160,9 @@ fn at_risk_reason(input: &GateInput<'_>, object: &MemoryObject) -> Reason {
             || "this batch job is running: a restart ends it".to_owned(),
             |user| format!("this batch job of `{user}` is running: a restart ends it"),
         );
-        let remedy = format!("wait for its end, or accept the loss with {accept}");
+        let remedy = format!(
+            "wait for its end, have startup.dos submit it, or accept the loss with {accept}"
+        );
         return Reason::new(Code::MemoryLoss, name, evidence, remedy);
     }
 
@@ -289,58 +294,4 @@ pub(crate) fn plan_note(plan: &Plan) -> Option<String> {
         let names = describe_objects(names);
         format!("the rollout expects {count} back in memory, and compares after each host: {names}")
     })
-}
-
-/// The objects that a restarted host must have again, and lacks.
-pub(crate) fn missing_objects<'a>(
-    input: &GateInput<'a>,
-    facts: &HostFacts,
-) -> Vec<&'a MemoryObject> {
-    let run = input.rollout.and_then(|it| it.host(&facts.host));
-    let owed = owed_objects(input, &facts.host);
-    let planned = input
-        .rollout
-        .and_then(|it| it.plan.host(&facts.host))
-        .into_iter()
-        .flat_map(|it| &it.memory);
-    let expected = planned
-        .filter(|it| it.provided_for && !owed.contains(it))
-        .filter(|it| !run.is_some_and(|run| run.was_gone_before_stop(&it.loss_name())))
-        .chain(owed);
-
-    let mut missing = match (&facts.memory, &facts.partial_memory) {
-        (Observed::Known(current), _) => MemoryObject::missing(expected, current),
-        (Observed::Unknown(_), Some(partial)) => partial.missing(expected),
-        (Observed::Unknown(_), None) => Vec::new(),
-    };
-
-    // An abort goes on without the objects too, but accepts no loss.
-    let is_aborting = input.rollout.is_some_and(|it| it.state == RolloutState::Aborting);
-    missing.retain(|object| {
-        let name = object.loss_name();
-        let is_given_up = !is_aborting && run.is_some_and(|it| it.missing_objects.contains(&name));
-        !check_rule("memory-there-again", is_given_up || input.accepted_losses.contains(&name))
-    });
-    missing
-}
-
-/// What a failed host had. No later plan lists what it has lost.
-fn owed_objects<'a>(input: &GateInput<'a>, host: &HostId) -> &'a [MemoryObject] {
-    input.state.failed_host(input.cluster, host).map_or(&[], |it| &it.memory)
-}
-
-fn check_restored(input: &GateInput<'_>, facts: &HostFacts, verdict: &mut GateVerdict) {
-    for object in missing_objects(input, facts) {
-        let remedy = if owed_objects(input, &facts.host).contains(object) {
-            let target = acknowledge_target(input.state, input.cluster, &facts.host);
-            format!(
-                "create it by hand; the node's log has the errors of startup.dos. Only if you \
-                 give up what is missing: `grayfin host acknowledge {target} --reason REASON`"
-            )
-        } else {
-            "create it by hand; the node's log has the errors of startup.dos".to_owned()
-        };
-        let evidence = "it was there before the restart, and is missing now";
-        verdict.wait(Reason::new(Code::MemoryLoss, object.loss_name(), evidence, remedy));
-    }
 }

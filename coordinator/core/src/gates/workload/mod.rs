@@ -3,5 +3,4 @@
 pub(crate) mod memory;
 pub(crate) mod pipelines;
 pub(crate) mod scheduled_jobs;
-pub(crate) mod subscriptions;
 pub(crate) mod traffic;

@@ -142,7 +142,7 @@ fn writes_that_are_no_longer_tried_are_not_called_mended() {
 
     let text = &site.notices().last().unwrap().text;
     assert!(text.ends_with("no longer watched: canary: test writes fail: read-only"), "{text}");
-    assert_eq!(site.world.probes, []);
+    assert!(site.world.impact().urgent);
 }
 
 #[test]

@@ -134,8 +134,12 @@ impl Cell {
     fn pass_deadline(self, site: &mut Site) -> Checked {
         if matches!(self.situation, Situation::NotBefore | Situation::BetweenWindows) {
             site.wait_minutes(17);
-            let needs_person =
-                !matches!(self.loss, Loss::Nothing | Loss::Writes | Loss::StuckRecovery);
+            let needs_person = match self.loss {
+                Loss::Nothing | Loss::StuckRecovery => false,
+                // No row is written before the first host.
+                Loss::Writes => self.situation == Situation::BetweenWindows,
+                _ => true,
+            };
             require(
                 site.overdue_notices() == usize::from(needs_person),
                 "only a wait for a person is overdue before the window",

@@ -1,6 +1,7 @@
 //! How the new version is judged.
 
 pub(crate) mod data_loss;
+pub(crate) mod feeds;
 pub(crate) mod latency;
 pub(crate) mod pipelines;
 pub(crate) mod serving;

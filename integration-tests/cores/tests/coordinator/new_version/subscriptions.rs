@@ -8,7 +8,7 @@ use grayfin_types::{
     plan::{PauseAfter, PlanRequest},
     rollout::{HostPhase, RolloutState},
     subscriptions::{
-        SubscriptionCounters,
+        Flow, SubscriptionCounters,
         SubscriptionHealth::{self, Failing, Healthy, Stuck, Suspect},
         SubscriptionStatus, SubscriptionTracker,
     },
@@ -85,6 +85,7 @@ fn subscribe(facts: &mut HostFacts, old: SubscriptionHealth, new: SubscriptionHe
         topic: "db1:1:node1/trades/sums".to_owned(),
         health,
         last_error: "no such column".to_owned(),
+        flow: Some(Flow::Silent),
     };
     facts.workload.get_or_insert_default().subscriptions.push(status);
 }
@@ -196,7 +197,13 @@ fn a_failure_after_the_grant_turns_the_next_host_back() {
 fn subscribe_to(facts: &mut HostFacts, publisher: &str, health: SubscriptionHealth) {
     let address = if publisher.starts_with("node") { "db:1:" } else { "" };
     let (node, topic) = (alias("node1"), format!("{address}{publisher}/trades/sums"));
-    let status = SubscriptionStatus { node, topic, health, last_error: String::new() };
+    let status = SubscriptionStatus {
+        node,
+        topic,
+        health,
+        last_error: String::new(),
+        flow: Some(Flow::Silent),
+    };
     let own = (facts.host == host(1)).then_some(status);
     facts.workload.get_or_insert_default().subscriptions.extend(own);
 }
@@ -250,4 +257,15 @@ fn a_raft_group_publishes_from_its_first_upgraded_member_on() {
     world.control(ControlAction::Resume);
     assert_eq!(world.until_waiting(Code::SubscriptionFails).subject, "node1");
     assert_eq!(world.granted(), [host(2)]);
+}
+
+#[test]
+fn a_failing_subscription_is_urgent_and_keeps_failing_when_its_counters_vanish() {
+    let mut world = start(NEW_FAILS, PauseAfter::Never);
+    world.until_waiting(Code::SubscriptionFails);
+    world.tamper = |facts| {
+        facts.workload.get_or_insert_default().unread_subscriptions.insert(alias("node2"));
+    };
+    world.steps(300);
+    assert_eq!((world.granted(), world.impact().urgent), (vec![host(2)], true));
 }

@@ -3,7 +3,8 @@
 use grayfin_coordinator_core::state::{commands::ControlAction, verdicts::verdict};
 use grayfin_types::{
     Code, RolloutId,
-    plan::PlanRequest,
+    health::HealthLevel,
+    plan::{PauseAfter, PlanRequest},
     rollout::{HostPhase, RolloutState},
 };
 
@@ -11,8 +12,8 @@ use crate::{
     new_version::serving::{CANARY, note, started},
     operators::printed_commands::overriding,
     support::{
-        model::{NEW, Node, alias, host, version},
-        probes::{FAST, WriteProber},
+        model::{Model, NEW, Node, alias, host, version},
+        probes::{FAST, ReadProber, WriteProber},
         world::{World, request},
     },
 };
@@ -92,4 +93,117 @@ fn with_an_older_host_agent_writes_are_not_judged() {
     assert_eq!(note(&world, "accepts-writes").as_deref(), Some(why));
     world.finish(RolloutState::Succeeded);
     assert_eq!(world.screen().comparison.unwrap().notes[1..], [format!("writes are {why}")]);
+}
+
+/// The ways in which no node accepts a write, each with its switch.
+const OUTAGES: [fn(&mut Model, bool); 2] =
+    [|model, is_on| model.refuses_writes = is_on, |model, is_on| model.writes_hang = is_on];
+
+fn with_long_soak(pause_after: PauseAfter) -> World {
+    let mut world = World::new(3);
+    world.policy.recover_timeout_ms = 40_000;
+    world.reads = Some(ReadProber::new(|_| FAST));
+    world.writes = Some(WriteProber::default());
+    let request = PlanRequest { soak_ms: Some(15_000), pause_after, ..request(CANARY) };
+    assert!(world.start(&request).ready);
+    world
+}
+
+#[test]
+fn a_cluster_that_accepts_no_write_in_a_pause_raises_an_alarm() {
+    for set_outage in OUTAGES {
+        let mut world = with_long_soak(PauseAfter::First);
+        world.until_state(RolloutState::Paused);
+        set_outage(&mut world.model, true);
+        world.until_waiting(Code::PossibleOutage);
+        assert_eq!(world.impact().health, Some(HealthLevel::Outage));
+        assert!(world.screen().canary.starts_with("cannot write"));
+
+        world.control(ControlAction::Resume);
+        world.steps(50);
+        assert_eq!((world.granted(), world.screen().left), (vec![host(2)], None));
+        set_outage(&mut world.model, false);
+        world.finish(RolloutState::Succeeded);
+    }
+}
+
+#[test]
+fn writes_that_fail_in_the_last_soak_halt_the_rollout_however_late_they_begin() {
+    for (set_outage, soaked_ms) in OUTAGES.into_iter().flat_map(|it| [(it, 1_000), (it, 14_000)]) {
+        let mut world = with_long_soak(PauseAfter::Never);
+        world.until_phase(1, HostPhase::Recovering);
+        world.until("it soaks", |it| it.view.soaks[&it.id].soaked_ms() >= Some(soaked_ms));
+        set_outage(&mut world.model, true);
+        let why = world.until_halted();
+        assert!(why.evidence.contains("test writes fail") && world.impact().urgent, "{why:?}");
+
+        set_outage(&mut world.model, false);
+        world.follow_remedy(&why, ControlAction::Resume);
+        world.finish(RolloutState::Succeeded);
+    }
+}
+
+#[test]
+fn an_abort_sends_no_all_clear_while_writes_fail() {
+    let mut on_one_node = refusing(&["node2"]);
+    on_one_node.until_halted();
+    let mut everywhere = with_long_soak(PauseAfter::First);
+    everywhere.until_state(RolloutState::Paused);
+    everywhere.model.refuses_writes = true;
+    everywhere.steps(120);
+
+    for mut world in [on_one_node, everywhere] {
+        world.control(ControlAction::Abort);
+        for _ in 0..100 {
+            world.step();
+            let impact = world.impact();
+            assert!(impact.urgent && impact.health != Some(HealthLevel::Serves), "{impact:?}");
+        }
+        assert_eq!(world.rollout_state(), Some(RolloutState::Aborted));
+    }
+}
+
+#[test]
+fn a_resume_after_the_last_host_succeeds_only_once_writes_work() {
+    let mut world = with_long_soak(PauseAfter::Never);
+    world.until_phase(1, HostPhase::Recovering);
+    world.control(ControlAction::Pause);
+    world.until_phase(1, HostPhase::Done);
+    world.model.writes_hang = true;
+    world.steps(10);
+
+    world.control(ControlAction::Resume);
+    world.steps(200);
+    assert_eq!(world.rollout_state(), Some(RolloutState::Running));
+    world.model.writes_hang = false;
+    world.finish(RolloutState::Succeeded);
+}
+
+#[test]
+fn a_canary_that_falls_silent_clears_no_failure_of_writes() {
+    let mut world = with_long_soak(PauseAfter::First);
+    world.until_state(RolloutState::Paused);
+    world.model.refuses_writes = true;
+    world.steps(120);
+    let writer = world.state.rollouts[&world.id].canary.phase.host().unwrap().clone();
+    world.disconnect(&writer);
+    for _ in 0..200 {
+        world.step();
+        assert_eq!(world.impact().health, Some(HealthLevel::Outage));
+    }
+}
+
+#[test]
+fn a_host_agent_that_cannot_probe_writes_clears_no_host_that_refused_them() {
+    let mut world = refusing(&["node2"]);
+    world.until_halted();
+    world.abort();
+    world.writes = None;
+    assert!(world.start_next(&overriding("failed-version", request(CANARY))).ready);
+    world.finish(RolloutState::Succeeded);
+    assert_eq!(crate::repairs::failures::records(&world), (vec![host(2)], true));
+
+    let caveat = "not checked: `accepts-writes` (the host agent of the canary is too old)";
+    assert!(world.screen().now.ends_with(caveat), "{}", world.screen().now);
+    assert!(world.state.notices.pending.back().unwrap().text.ends_with(caveat));
 }

@@ -67,7 +67,8 @@ fn a_rollout_says_at_every_moment_what_happens_and_how_far_it_is() {
             assert!(said.contains(&wanted), "no `{wanted}` in {said:?}");
         }
     }
-    assert_eq!(said.last().unwrap(), &format!("done, every node runs {NEW}"));
+    let caveat = "not checked: `accepts-writes, serves` (the canary is off)";
+    assert_eq!(said.last().unwrap(), &format!("done, every node runs {NEW}; {caveat}"));
     let soaks = |text: &String| {
         text.starts_with("Checking db2 after its restart: healthy for ")
             && text.ends_with(" of 2.0 s")

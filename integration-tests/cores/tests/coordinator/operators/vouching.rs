@@ -69,7 +69,7 @@ fn each_host_needs_its_own_vouch_which_its_agent_gets_under_its_lock() {
         let logged = |body: &&EventBody| matches!(body, EventBody::Operator { action, reason } if action.contains("???") && reason == "checked by hand");
         assert_eq!(world.bodies().filter(logged).count(), 3);
         let now = lists::describe(&world.state, rollout, None, 0).situation.unwrap().now;
-        assert!(now.ends_with("; an operator vouched for db2, db3, db1"), "{now}");
+        assert!(now.contains("; an operator vouched for db2, db3, db1;"), "{now}");
     }
 }
 
@@ -165,7 +165,15 @@ fn a_vouch_for_memory_covers_only_what_was_unreadable() {
     assert_eq!(vouch(&mut world, &db2, "memory-loss"), Response::Done);
     let object = |kind: &str, provided_for| {
         let (node, kind, name) = (alias("node2"), kind.to_owned(), "x".to_owned());
-        MemoryObject { node, kind: kind.into(), name, provided_for, user: None }
+        MemoryObject {
+            node,
+            kind: kind.into(),
+            name,
+            provided_for,
+            user: None,
+            age_ms: None,
+            publisher_peers: Vec::new(),
+        }
     };
     let plan = &mut world.state.rollouts.get_mut(&world.id).unwrap().plan;
     let planned = plan.hosts.iter_mut().find(|it| it.host == db2).unwrap();

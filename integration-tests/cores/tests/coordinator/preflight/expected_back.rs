@@ -37,6 +37,8 @@ fn add_object(facts: &mut HostFacts, kind: &str, name: &str) {
         name: name.into(),
         provided_for: false,
         user: None,
+        age_ms: None,
+        publisher_peers: Vec::new(),
     });
 }
 
@@ -263,4 +265,103 @@ fn a_fleet_takes_the_digests_and_losses_of_several_clusters() {
     });
     assert!(response.ready);
     assert_eq!(response.plan.unwrap().accepted_losses, ["node2/engine/bars", topic]);
+}
+
+#[test]
+fn a_lost_engine_is_urgent_until_it_is_back_also_after_an_abort() {
+    let mut world = started(new_version_drops_engine, request(CANARY));
+    fail_join(&mut world, 2, Code::MemoryLoss);
+    assert!(world.impact().urgent);
+    report_engine_missing(&mut world, Step::Join);
+    world.abort();
+    world.steps(30);
+    assert!(world.impact().urgent);
+
+    world.tamper = with_feed;
+    world.steps(30);
+    assert!(!world.impact().urgent);
+}
+
+fn halted_in_fix_with_same_fault() -> World {
+    let mut world = started(new_version_drops_engine, request(CANARY));
+    fail_join(&mut world, 2, Code::MemoryLoss);
+    report_engine_missing(&mut world, Step::Join);
+    world.abort();
+
+    world.missing_objects.clear();
+    world.tamper = db2_lacks_engine;
+    type_command(&mut world, "grayfin rollout start trade --to FIXED_VERSION --host db2", FIX);
+    let why = world.until_halted();
+    assert!(why.evidence.contains("node2/engine/bars") && world.impact().urgent, "{why:?}");
+    world.steps(30);
+    world
+}
+
+#[test]
+fn a_fix_with_the_same_fault_halts_and_fails_as_the_first_version_did() {
+    let mut world = halted_in_fix_with_same_fault();
+    world.abort();
+    assert!(world.state.failed_version(&cluster(), &version(FIX)).is_some());
+}
+
+#[test]
+fn a_retry_of_such_a_fix_gives_the_objects_up_and_names_them() {
+    let mut world = halted_in_fix_with_same_fault();
+    assert!(ways(&world).way(WayKind::Retry).unwrap().title.contains("give up 1 object"));
+    assert_eq!(world.control(ControlAction::Resume), Response::Done);
+    world.finish(RolloutState::Succeeded);
+    assert!(world.screen().now.contains("given up: «node2/engine/bars»"));
+    assert_eq!(records(&world).0, []);
+}
+
+fn add_job(facts: &mut HostFacts, id: &str, age_ms: u64, is_in_script: bool) {
+    add_object(facts, "batch_job", id);
+    let Observed::Known(memory) = &mut facts.memory else { return };
+    let job = memory.last_mut().unwrap();
+    job.age_ms = Some(age_ms);
+    job.provided_for = is_in_script;
+}
+
+#[test]
+fn young_jobs_hold_nothing_back_and_old_ones_do() {
+    let mut world = site(|facts| add_job(facts, &format!("bars{}", facts.look), 5_000, false));
+    assert!(world.start(&request(CANARY)).ready);
+    world.finish(RolloutState::Succeeded);
+
+    let world = site(|facts| add_job(facts, "backfill", 3_600_000, false));
+    assert_eq!(refusals(&world.plan(&request(CANARY))), [Code::MemoryLoss; 3]);
+}
+
+#[test]
+fn an_old_job_of_a_startup_script_needs_no_consent_and_is_back_under_any_suffix() {
+    let mut world = site(|facts| add_job(facts, "collect20270103", 3_600_000, true));
+    let before = world.start(&request(CANARY)).plan.unwrap().hosts.remove(0).memory;
+    world.finish(RolloutState::Succeeded);
+
+    for (id, missing) in [("collect20270104001", 0), ("collector", 1)] {
+        let job = MemoryObject { name: id.to_owned(), ..before[0].clone() };
+        assert_eq!(MemoryObject::missing(&before, &[job]).len(), missing);
+    }
+}
+
+#[test]
+fn a_failed_startup_script_is_urgent_and_blames_the_version_only_if_it_completed_before() {
+    for (code, is_blamed) in
+        [(Code::StartupScriptRegressed, true), (Code::StartupScriptFailed, false)]
+    {
+        let mut world = World::started(3, CANARY);
+        fail_join(&mut world, 2, code);
+        world.steps(30);
+        assert!(world.impact().urgent);
+        world.agents.get_mut(&host(2)).unwrap().fault = None;
+        world.abort();
+        assert_eq!(records(&world).1, is_blamed);
+
+        // A soak without a start shows nothing about the script.
+        let request =
+            crate::operators::printed_commands::overriding("failed-version", request(CANARY));
+        assert!(world.start_next(&request).ready);
+        world.finish(RolloutState::Succeeded);
+        assert_eq!(records(&world).0.len(), usize::from(is_blamed));
+    }
 }

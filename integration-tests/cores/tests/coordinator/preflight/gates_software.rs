@@ -24,6 +24,8 @@ fn memory_loss_is_accepted_by_name_only() {
         name: "ticks".to_owned(),
         provided_for: false,
         user: None,
+        age_ms: None,
+        publisher_peers: Vec::new(),
     };
     bench.host(2).memory = Observed::Known(vec![table.clone()]);
     bench.stops(Gate::MemoryLoss, Code::MemoryLoss, "node2/stream_table/ticks");
@@ -48,13 +50,15 @@ fn a_batch_job_is_named_with_its_user_and_is_to_be_waited_for() {
         name,
         provided_for: false,
         user: Some("etl".to_owned()),
+        age_ms: None,
+        publisher_peers: Vec::new(),
     };
     bench.host(2).memory = Observed::Known(vec![job]);
     bench.stops(Gate::MemoryLoss, Code::MemoryLoss, "node2/batch_job/import");
     let why = bench.ask(Gate::MemoryLoss).reasons()[0].clone();
     assert!(why.evidence.contains("`etl`"), "{why:?}");
     assert!(
-        why.remedy.starts_with("wait for its end") && !why.remedy.contains("startup"),
+        why.remedy.starts_with("wait for its end") && why.remedy.contains("startup.dos submit"),
         "{why:?}"
     );
 }
@@ -173,6 +177,8 @@ fn a_bundled_plugin_that_lags_behind_blocks_unless_it_is_known_to_be_unused() {
             name,
             provided_for: true,
             user: None,
+            age_ms: None,
+            publisher_peers: Vec::new(),
         };
         host.memory = Observed::Known(vec![loaded]);
         bench.ask(Gate::Plugins).is_pass()

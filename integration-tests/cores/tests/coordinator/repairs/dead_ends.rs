@@ -340,6 +340,7 @@ fn the_printed_commands_lead_out_of_every_row_of_the_table() {
         let case =
             format!("{code:?} on db{number}, {kind:?}, closed {is_closed}, shared {is_shared}");
         let mut world = started(&request(CANARY), |_| FAST);
+        world.writes.get_or_insert_default();
         let graph = Pipeline::new(PipelineId::Graph("bars".to_owned()), PipelineHealth::Healthy);
         world.pipelines.graphs = Some(Observed::Known(vec![graph]));
         if is_shared {

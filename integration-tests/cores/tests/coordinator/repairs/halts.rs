@@ -163,8 +163,15 @@ fn a_repeated_rollback_does_not_succeed_without_the_chunks() {
 fn with_table(facts: &mut HostFacts) {
     let node = facts.nodes.iter().find(|it| it.spec.role == NodeRole::DataNode).unwrap();
     let (node, kind, name) = (node.spec.alias.clone(), "stream_table".into(), "ticks".into());
-    facts.memory =
-        Observed::Known(vec![MemoryObject { node, kind, name, provided_for: true, user: None }]);
+    facts.memory = Observed::Known(vec![MemoryObject {
+        node,
+        kind,
+        name,
+        provided_for: true,
+        user: None,
+        age_ms: None,
+        publisher_peers: Vec::new(),
+    }]);
 }
 
 fn with_table_in_the_old_version(facts: &mut HostFacts) {

@@ -20,16 +20,18 @@ fn the_verdicts_that_stored_commands_depend_on_are_pinned() {
         "VersionNotReached StepTimeout StartFailed JoinFailed StartObstructed"
     );
     assert_eq!(recorded(Recording::AtHalt), "NotServing WritesRefused SiteCheckFailed");
-    assert_eq!(recorded(Recording::AtAbort), "NodeSlow NodeHung SubscriptionFails");
+    assert_eq!(recorded(Recording::AtAbort), "NodeSlow NodeHung SubscriptionFails WritesFail");
     assert_eq!(codes(Verdict::fails_clients), "NotServing WritesRefused");
     assert_eq!(
         codes(|it| it.is_probe_result),
-        "NodeExited NotServing LastServing NodeSlow WritesRefused SiteCheckFailed SubscriptionFails"
+        "NodeExited NotServing LastServing NodeSlow WritesRefused SiteCheckFailed SubscriptionFails \
+         WritesFail"
     );
     assert_eq!(
         codes(|it| it.fleet_stop == FleetStop::Always),
         "StagingDisturbed VersionNotReached NodeExited NotServing LastServing NodeSlow WritesRefused \
-         SiteCheckFailed OldNodeFails SubscriptionFails StartFailed JoinFailed CanaryLoss Internal"
+         SiteCheckFailed OldNodeFails SubscriptionFails StartFailed JoinFailed StartupScriptRegressed \
+         CanaryLoss Internal"
     );
     assert_eq!(
         codes(|it| it.fleet_stop == FleetStop::Never),

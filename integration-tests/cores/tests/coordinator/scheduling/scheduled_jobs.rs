@@ -114,7 +114,7 @@ fn the_override_misses_the_run_and_the_last_notification_says_so() {
     world.follow_override(&reason);
     world.finish(RolloutState::Succeeded);
     let text = &world.state.notices.pending.back().unwrap().text;
-    assert!(text.ends_with("probably missed: «node2/pnl (2023-11-15T06:13+08:00)»"), "{text}");
+    assert!(text.contains("probably missed: «node2/pnl (2023-11-15T06:13+08:00)»"), "{text}");
 }
 
 #[test]

@@ -21,6 +21,7 @@ use grayfin_types::{
     plan::{CanaryOrder, Plan},
     reason::Observed,
     rollout::{CanaryStatus, EngineRows},
+    serving::WriterProgress,
     step::{Effect, Step},
     temporary_settings::{TemporaryFacts, TemporarySetting, TemporarySettings, merge_changes},
 };
@@ -106,6 +107,8 @@ pub(crate) struct FakeHostAgent {
     /// What its writer was told last.
     pub(crate) canary: Option<CanaryOrder>,
     acked: BTreeMap<u64, u64>,
+    /// Since when the writer of an epoch has awaited an acknowledgement.
+    unacked_since_ms: BTreeMap<u64, u64>,
     requests: u64,
     pub(crate) out: Vec<Said>,
 }
@@ -143,6 +146,7 @@ impl FakeHostAgent {
             runs: 0,
             rows_lost: 0,
             write_problem: None,
+            unacked_since_ms: BTreeMap::new(),
             table_vanished: false,
             rows_unread: 0,
             read_back_hangs: false,
@@ -384,7 +388,7 @@ impl FakeHostAgent {
     pub(crate) fn work(&mut self, model: &mut Model, connected: bool, now_ms: u64) {
         self.set_controller(model);
         self.core.stage(&cluster());
-        self.write_canary(model);
+        self.write_canary(model, now_ms);
         while let Some(call) = self.core.advance()
             && let Some(result) = self.poll(call, model, connected, now_ms)
         {
@@ -395,19 +399,25 @@ impl FakeHostAgent {
         self.send_reports();
     }
 
-    fn write_canary(&mut self, model: &Model) {
+    fn write_canary(&mut self, model: &Model, now_ms: u64) {
         let Some(CanaryOrder { rollout, epoch, idle, .. }) = &self.canary else { return };
         let rows = self.acked.entry(*epoch).or_default();
-        if model.write_error().is_none() {
+        let problem = self.write_problem.clone().or_else(|| model.write_error());
+        let ack_wait_ms = if problem.is_some() || model.writes_hang {
+            now_ms - *self.unacked_since_ms.entry(*epoch).or_insert(now_ms)
+        } else {
             *rows = if *idle { (*rows).max(1) } else { *rows + 20 };
-        }
+            self.unacked_since_ms.clear();
+            0
+        };
+
         let status = CanaryStatus {
             table_vanished: self.table_vanished,
-            state: if *idle { "idle" } else { "writing" }.into(),
+            state: WriterProgress { ack_wait_ms, has_written: *rows > 0, is_idle: *idle }.state(),
             host: Some(self.host.clone()),
             sent: *rows,
             acknowledged: *rows,
-            problem: self.write_problem.clone().or_else(|| model.write_error()),
+            problem,
             ..CanaryStatus::default()
         };
         self.out.push(Said::Canary(CanaryReported {

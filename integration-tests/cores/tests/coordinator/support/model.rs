@@ -81,6 +81,8 @@ pub(crate) struct Model {
     pub(crate) election_ms: u64,
     /// Every node does.
     pub(crate) refuses_writes: bool,
+    /// Inserts get no answer, and so no error either.
+    pub(crate) writes_hang: bool,
     pub(crate) chunks: Vec<Chunk>,
     pub(crate) factor: u32,
     pub(crate) recovery_tasks: u64,
@@ -155,6 +157,7 @@ impl Model {
             elect_at: None,
             election_ms: 800,
             refuses_writes: false,
+            writes_hang: false,
             chunks,
             factor: 2,
             recovery_tasks: 0,

@@ -85,14 +85,16 @@ impl WriteProber {
         named: Vec<NodeAlias>,
         now_ms: u64,
     ) -> BTreeMap<NodeAlias, ProbeResults> {
-        self.nodes.retain(|alias, _| named.contains(alias));
+        // The writer probes no node while it retries a batch, so its results grow old.
+        let is_retrying = model.write_error().is_some() || model.writes_hang;
+        self.nodes.retain(|alias, _| is_retrying || named.contains(alias));
         let before = self
             .nodes
             .iter()
             .map(|(alias, (_, window))| (alias.clone(), window.results()))
             .collect();
-        for alias in named {
-            let refuses = self.refusing.contains(&alias) || !model.has_quorum();
+        for alias in named.into_iter().filter(|_| !is_retrying) {
+            let refuses = self.refusing.contains(&alias);
             let (last_ms, window) = self.nodes.entry(alias).or_default();
             if now_ms - *last_ms >= 1_000 {
                 *last_ms = now_ms;

@@ -15,6 +15,7 @@ use grayfin_coordinator_core::{
         commands::{Control, ControlAction, Enrol},
         rollout::RolloutStart,
     },
+    status_view::impact::{self, ImpactSummary},
     status_view::lists::describe,
     view::{AgentConnection, Fence, timers::SiteLimits},
     ways_out,
@@ -741,6 +742,11 @@ impl World {
     pub(crate) fn abort(&mut self) {
         assert_eq!(self.control(ControlAction::Abort), Response::Done);
         self.finish(RolloutState::Aborted);
+    }
+
+    /// What a notification would say now.
+    pub(crate) fn impact(&self) -> ImpactSummary {
+        impact::for_rollout(&self.state, &self.view, &self.state.rollouts[&self.id], self.now_ms)
     }
 
     /// The status, as screens and pages show it.

@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-fn notices(file: &Path, words: &str) -> Vec<Value> {
+pub(crate) fn notices(file: &Path, words: &str) -> Vec<Value> {
     let text = fs::read_to_string(file).unwrap_or_default();
     text.lines()
         .filter(|line| line.contains(words))

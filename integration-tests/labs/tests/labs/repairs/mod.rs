@@ -8,4 +8,6 @@ pub(crate) mod repair;
 pub(crate) mod rollback;
 pub(crate) mod site_check;
 pub(crate) mod starts;
+pub(crate) mod startup_scripts;
+pub(crate) mod sweep;
 pub(crate) mod transient_failures;

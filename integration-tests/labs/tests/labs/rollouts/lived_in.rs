@@ -72,7 +72,7 @@ fn ensure_edits_kept(lab: &Lab) -> anyhow::Result<()> {
 }
 
 /// Runs a preflight, and returns its last line.
-async fn printed_command(lab: &Lab, options: &[&str]) -> anyhow::Result<String> {
+pub(crate) async fn printed_command(lab: &Lab, options: &[&str]) -> anyhow::Result<String> {
     let screen = lab.cli(&[&["preflight"], options].concat()).await?.ensure_answered()?.out;
     suite::print_line(&screen);
     let command = screen.lines().last().unwrap_or_default().trim();
@@ -84,7 +84,7 @@ async fn printed_command(lab: &Lab, options: &[&str]) -> anyhow::Result<String> 
 }
 
 /// Pastes a command into a terminal, and answers its questions. Returns the rollout that it has started.
-async fn paste(lab: &Lab, command: &str, answers: &str) -> anyhow::Result<String> {
+pub(crate) async fn paste(lab: &Lab, command: &str, answers: &str) -> anyhow::Result<String> {
     let earlier = lab.rollout_ids().await?;
     let output = lab
         .cli_at_terminal(&Vec::from_iter(command.split(' ').skip(1)), answers, ROLLOUT_LIMIT)

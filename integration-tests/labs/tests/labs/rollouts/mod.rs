@@ -4,6 +4,7 @@ pub(crate) mod clocks;
 pub(crate) mod fleets;
 pub(crate) mod footprint;
 pub(crate) mod ignored_sigterm;
+pub(crate) mod industrial;
 pub(crate) mod lived_in;
 pub(crate) mod other_tools;
 pub(crate) mod quirks;

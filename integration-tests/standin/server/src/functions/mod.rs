@@ -245,8 +245,13 @@ impl Caller {
             .faults
             .get(Kind::StrangeAnswer)
             .is_some_and(|which| which == name || which == format!("{name}@{}", shared.version));
-        let refuses = name == "tableInsert"
+        let mut refuses = name == "tableInsert"
             && shared.faults.get(Kind::RefuseInserts) == Some(shared.version.to_string());
+        while name == "tableInsert" && shared.faults.get(Kind::HangInserts).is_some() {
+            refuses = true;
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+
         let change =
             is_strange.then_some(Change::Unreadable).or_else(|| refuses.then_some(Change::Refused));
         let mut call = Call { caller: self, node: &self.node, session, name, args };

@@ -22,7 +22,7 @@ pub struct Release {
 
 /// Version and date of each modelled release. Only the dates of 2.00.7.4, 2.00.8.12, 3.00.4 and
 /// 3.00.5 are documented; the others are plausible.
-const MODELLED: [(&str, &str); 12] = [
+const MODELLED: [(&str, &str); 13] = [
     ("2.00.7.4", "2022.12.08"),
     ("2.00.8.10", "2022.12.28"),
     ("2.00.8.12", "2023.01.10"),
@@ -33,6 +33,7 @@ const MODELLED: [(&str, &str); 12] = [
     ("3.00.2.4", "2025.01.21"),
     ("3.00.4", "2025.09.09"),
     ("3.00.4.1", "2025.10.20"),
+    ("3.00.4.3", "2025.12.15"),
     ("3.00.5", "2026.02.11"),
     ("3.00.5.1", "2026.03.20"),
 ];

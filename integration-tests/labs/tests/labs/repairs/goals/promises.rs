@@ -110,8 +110,8 @@ async fn continuing_takes_a_new_consent() {
 
         let screen = run(lab, &["explain"], 0).await?;
         let name = screen.split([' ', '`']).find(|it| it.ends_with("/late")).context("its name")?;
-        let refusal = repair(lab, &format!("retry --accept-loss {name}"), 2).await?;
-        ensure!(refusal.contains("--way finish"));
+        let output = repair(lab, &format!("retry --accept-loss {name}"), 5).await?;
+        ensure!(output.contains("it ignores `--accept-loss`. `--way finish`"));
         repair(lab, &format!("finish --accept-loss {name}"), 0).await?;
         ensure_healthy(lab, TO).await
     })
@@ -150,7 +150,6 @@ async fn a_retry_says_that_it_keeps_the_limits() {
         lab.wait_halted(&lab.start_rollout(TO, &CANARY).await?, &["GF0502"]).await?;
 
         ensure!(run(lab, &["explain"], 0).await?.contains("A retry keeps the limits"));
-        repair(lab, "retry --allow-kill", 2).await?;
         let command = ["rollout", "repair", "--allow-kill"];
         let output = lab.cli_at_terminal(&command, "1\ntried\n", suite::ROLLOUT_LIMIT).await?;
         ensure!(output.code == Some(0), "{}", output.out);

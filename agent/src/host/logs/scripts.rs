@@ -1,0 +1,174 @@
+//! What a node's log says about its startup scripts.
+//!
+//! The vendor documents the lines before and after a script, but not the error of one that fails.
+//! So a script has failed if an error follows its first line, and its last line does not.
+
+use std::{io, path::Path};
+
+use super::{
+    LogLine, LogPosition, SCAN_BYTES_MAX, SCRIPT_BEGINS, SCRIPT_ENDS, is_error, is_marker,
+    quote_line, read_lines, read_since,
+};
+use crate::files::open_file;
+
+/// `startup.dos` and `postStart.dos` as the log names them, in the order of [`SCRIPT_BEGINS`].
+const NAMES: [&str; 2] = ["startup script", "post start script"];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ScriptState {
+    Running,
+    /// An error names some script or statement, which may be a client's.
+    Doubtful,
+    Completed,
+    Failed,
+    /// The start went on without a word about the script.
+    Unknown,
+}
+
+/// The newest run of a script.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ScriptRun {
+    pub state: ScriptState,
+    pub error: Option<LogLine>,
+    /// The runs before the marked position, oldest first. Read only if there is an error.
+    pub history: Vec<ScriptState>,
+}
+
+#[derive(Debug)]
+struct LoggedRun {
+    /// An index into [`NAMES`].
+    script: usize,
+    state: ScriptState,
+    error: Option<String>,
+}
+
+fn read_line(runs: &mut Vec<LoggedRun>, line: &str) {
+    if let Some(script) = SCRIPT_BEGINS.iter().position(|it| line.contains(it)) {
+        if script == 0 {
+            runs.iter_mut().rev().take(NAMES.len()).for_each(LoggedRun::end_with_process);
+        }
+        runs.push(LoggedRun { script, state: ScriptState::Running, error: None });
+    } else if let Some(run) = runs.last_mut() {
+        run.read_line(line);
+    }
+}
+
+impl LoggedRun {
+    fn read_line(&mut self, line: &str) {
+        let is_named = NAMES.get(self.script).is_some_and(|name| line.contains(name));
+        let is_open = matches!(self.state, ScriptState::Running | ScriptState::Doubtful);
+        // The start marker follows `startup.dos`, and precedes `postStart.dos`.
+        let ends_at_marker = self.script == 0;
+
+        if line.contains(SCRIPT_ENDS) && line.contains(" script") {
+            self.state = ScriptState::Completed;
+            self.error = None;
+        } else if is_open && is_error(line) {
+            let names_script = line.contains(" script");
+            if names_script || self.error.as_ref().is_none_or(|it| !it.contains(" script")) {
+                self.error = Some(line.to_owned());
+            }
+            if is_named {
+                self.state = ScriptState::Failed;
+            } else if (names_script || line.contains(" => ")) && !ends_at_marker {
+                self.state = ScriptState::Doubtful;
+            }
+        } else if is_open && is_marker(line) {
+            if ends_at_marker && self.error.is_some() {
+                self.state = ScriptState::Failed;
+            }
+            self.end_with_process();
+        }
+    }
+
+    fn end_with_process(&mut self) {
+        if self.state == ScriptState::Running {
+            self.state = ScriptState::Unknown;
+        }
+    }
+}
+
+/// The newest run of each script after a position.
+pub fn read_runs(log: &Path, since: Option<LogPosition>) -> io::Result<Vec<ScriptRun>> {
+    let mut runs = Vec::new();
+    read_since(log, since, &mut |line| {
+        read_line(&mut runs, line);
+        false
+    })?;
+
+    let newest = (0..NAMES.len()).filter_map(|script| runs.iter().rfind(|it| it.script == script));
+    let describe = |run: &LoggedRun| {
+        let has_failed = matches!(run.state, ScriptState::Failed | ScriptState::Doubtful);
+        let error = run.error.as_ref().filter(|_| has_failed);
+        let history = since.filter(|_| has_failed).and_then(|it| read_history(log, it, run.script));
+        ScriptRun {
+            state: run.state,
+            // DolphinDB writes `STATEMENT => CAUSE`, and the statement may have a password.
+            error: error.map(|line| quote_line(log, line.rsplit(" => ").next().unwrap_or(line))),
+            history: history.unwrap_or_default(),
+        }
+    };
+    Ok(newest.map(describe).collect())
+}
+
+/// `None` if the log was rotated or truncated, or cannot be read.
+fn read_history(log: &Path, mark: LogPosition, script: usize) -> Option<Vec<ScriptState>> {
+    LogPosition::end_of(log)
+        .ok()?
+        .filter(|end| end.file == mark.file && end.bytes >= mark.bytes)?;
+    let mut runs = Vec::new();
+    let from = mark.bytes.saturating_sub(SCAN_BYTES_MAX);
+    read_lines(&mut open_file(log).ok()?, from, mark.bytes, &mut Vec::new(), &mut |line| {
+        read_line(&mut runs, line);
+        false
+    })
+    .ok()?;
+    Some(runs.iter().filter(|it| it.script == script).map(|it| it.state).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ScriptState::*, *};
+
+    const BEGINS: &str = "Executing the startup script: /ddb/startup.dos";
+    const ENDS: &str = "The startup script: /ddb/startup.dos execution completed.";
+    const POST_BEGINS: &str = "Executing the post start script: /ddb/postStart.dos";
+    const MARKER: &str = "Job scheduler initialization completed.";
+    const ERROR: &str = "<ERROR> :subscribe(`hush) => No such table.";
+    const SCRIPT_ERROR: &str = "<ERROR> :Failed to run the script: no such table.";
+    const NAMED_ERROR: &str = "<ERROR> :Failed to run the startup script: no such table.";
+
+    fn last_run(before: &[&str], after: &[&str]) -> Option<ScriptRun> {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("node.log");
+        std::fs::write(&log, [before, &[""]].concat().join("\n")).unwrap();
+        let mark = LogPosition::end_of(&log).unwrap();
+        std::fs::write(&log, [before, after, &[""]].concat().join("\n")).unwrap();
+        read_runs(&log, mark).unwrap().pop()
+    }
+
+    #[test]
+    fn a_script_has_failed_only_with_an_error_and_without_its_completion() {
+        for (lines, state) in [
+            (&[BEGINS, ERROR, SCRIPT_ERROR][..], Running),
+            (&[BEGINS, NAMED_ERROR, ENDS, ERROR, MARKER], Completed),
+            (&[BEGINS, NAMED_ERROR], Failed),
+            (&[BEGINS, ERROR, MARKER], Failed),
+            (&[BEGINS, MARKER, ERROR], Unknown),
+            (&[BEGINS, ERROR, MARKER, BEGINS, ENDS], Completed),
+            (&[MARKER, POST_BEGINS, "<ERROR> :Lost a peer."], Running),
+            (&[MARKER, POST_BEGINS, ERROR], Doubtful),
+            (&[MARKER, POST_BEGINS, SCRIPT_ERROR], Doubtful),
+        ] {
+            assert_eq!(last_run(&[], lines).unwrap().state, state, "{lines:?}");
+        }
+        assert_eq!(last_run(&[BEGINS], &[ERROR, MARKER]), None);
+    }
+
+    #[test]
+    fn a_failure_has_its_cause_and_the_earlier_runs() {
+        let run = last_run(&[BEGINS, NAMED_ERROR, BEGINS, ENDS], &[BEGINS, ERROR, MARKER]).unwrap();
+        assert_eq!(run.history, [Failed, Completed]);
+        assert_eq!(run.error.unwrap().line, "No such table.");
+    }
+}

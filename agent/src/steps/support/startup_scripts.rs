@@ -1,0 +1,119 @@
+//! Judges the site's startup scripts after a start (S13). A node skips the rest of a script that
+//! fails, and starts all the same.
+
+use std::time::Duration;
+
+use grayfin_agent_core::entries::FAILED_SCRIPTS;
+use grayfin_types::{Code, NodeAlias};
+
+use crate::{
+    host::logs::scripts::{ScriptRun, ScriptState},
+    probe::node_control::LocalNode,
+    step_context::{Context, Key, Poller, StepError},
+    steps::support::{common::is_worker_role, host::HostSteps, start_logs::log_marks},
+};
+
+/// `postStart.dos` may run for ever, so its end is awaited only for this long.
+const END_WAIT: Duration = Duration::from_secs(30);
+
+/// The nodes whose failure was reported to an operator.
+const REPORTED: Key<Vec<NodeAlias>> = Key::new("reported-scripts");
+
+const ACCEPTED: Key<Vec<NodeAlias>> = Key::new(FAILED_SCRIPTS);
+
+pub(in crate::steps) enum ScriptVerdict {
+    /// With a warning, or an empty text.
+    Accepted(String),
+    Failed(StepError),
+}
+
+struct ScriptFailure {
+    node: NodeAlias,
+    /// `None` if it is only a warning.
+    code: Option<Code>,
+    text: String,
+}
+
+pub(in crate::steps) async fn read_script_runs(
+    host: &HostSteps,
+    ctx: &Context,
+    node: &LocalNode,
+) -> Result<Vec<ScriptRun>, StepError> {
+    ctx.with_deadline(host.nodes(ctx).script_runs(node, &log_marks(ctx)?)).await
+}
+
+/// A failure is accepted if the previous start had it too, or by a retry after it was reported.
+pub(in crate::steps) async fn judge_scripts(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<ScriptVerdict, StepError> {
+    let failures = find_failures(host, ctx).await?;
+    let read_nodes = |key: &Key<Vec<NodeAlias>>| {
+        ctx.read_journal(ctx.step(), key).map(|mut it| it.pop().unwrap_or_default())
+    };
+    let accepted: Vec<NodeAlias> = read_nodes(&ACCEPTED)?;
+    let reported = read_nodes(&REPORTED)?;
+    let is_accepted =
+        |node: &NodeAlias| accepted.contains(node) || (ctx.is_ordered() && reported.contains(node));
+
+    let nodes = Vec::from_iter(failures.iter().map(|it| it.node.clone()));
+    let text = Vec::from_iter(failures.iter().map(|it| it.text.as_str())).join("; ");
+    let codes = failures.iter().filter(|it| !is_accepted(&it.node)).filter_map(|it| it.code);
+    if let Some(code) = codes.max_by_key(|code| *code == Code::StartupScriptRegressed) {
+        ctx.append_journal(&REPORTED, &nodes)?;
+        let remedy = "Run the rest of it by hand, then retry. A retry accepts the failure, on \
+                      this host only";
+        return Ok(ScriptVerdict::Failed(StepError::new(code, format!("{text}. {remedy}"))));
+    }
+
+    if nodes != accepted {
+        ctx.append_journal(&ACCEPTED, &nodes)?;
+    }
+    Ok(ScriptVerdict::Accepted(text))
+}
+
+async fn find_failures(host: &HostSteps, ctx: &Context) -> Result<Vec<ScriptFailure>, StepError> {
+    let deadline = ctx.now() + END_WAIT.min(ctx.remaining() / 4);
+    let is_open =
+        |run: &ScriptRun| matches!(run.state, ScriptState::Running | ScriptState::Doubtful);
+    let is_repair = ctx.plan().failed_hosts.contains(&ctx.host_plan().host);
+
+    let mut failures = Vec::new();
+    let mut poller = Poller::default();
+    for node in host.local_nodes(ctx, is_worker_role).await? {
+        let mut runs = read_script_runs(host, ctx, &node).await?;
+        while runs.iter().any(is_open) && ctx.now() < deadline {
+            poller.pause(ctx).await?;
+            runs = read_script_runs(host, ctx, &node).await?;
+        }
+        failures.extend(runs.iter().filter_map(|run| classify(&node.spec.alias, run, is_repair)));
+    }
+    Ok(failures)
+}
+
+fn classify(node: &NodeAlias, run: &ScriptRun, is_repair: bool) -> Option<ScriptFailure> {
+    let error = run.error.as_ref()?;
+    // On a failed host, the previous start was that of the failed version. It excuses nothing.
+    let previous = if is_repair {
+        let earlier = run.history.iter().rev().nth(1);
+        run.history.iter().find(|it| **it == ScriptState::Completed).or(earlier)
+    } else {
+        run.history.last()
+    };
+
+    let (code, text) = match previous {
+        Some(ScriptState::Completed) => (
+            Some(Code::StartupScriptRegressed),
+            format!("a startup script of `{node}` has failed, and completed before: {error}"),
+        ),
+        Some(ScriptState::Failed | ScriptState::Doubtful) => (
+            None,
+            format!("a startup script of `{node}` has failed, as at its previous start: {error}"),
+        ),
+        Some(ScriptState::Running | ScriptState::Unknown) | None => (
+            Some(Code::StartupScriptFailed),
+            format!("a startup script of `{node}` has failed, and may have failed before: {error}"),
+        ),
+    };
+    Some(ScriptFailure { node: node.clone(), code, text })
+}

@@ -1,0 +1,119 @@
+//! What a host held only in memory is there again (S13).
+
+use grayfin_types::{
+    Code, HostId,
+    caveats::Exemption,
+    host::{HostFacts, MemoryObject},
+    reason::{Observed, Reason},
+    rollout::{HostPhase, RolloutState},
+    rule::check_rule,
+};
+
+use crate::{
+    apply::failures::acknowledge_target,
+    gates::{
+        GateInput,
+        evidence::{EvidenceState, Outcome, Reaction},
+    },
+};
+
+/// How long after its host is up an object may be missing: a host agent caches its list for 30 s.
+const GRACE_MS: u64 = 45_000;
+
+pub(super) fn assess<'a>(input: &GateInput<'a>) -> Vec<Outcome<'a>> {
+    let mut outcomes = Vec::new();
+    for host in input.hosts {
+        // The check `memory-loss` waits for an unreadable list, unless an operator vouches.
+        let facts = input.host_facts(host).ok();
+        let is_listed = facts.is_some_and(|it| it.memory.known().is_some());
+        let missing = facts.map(|it| missing_objects(input, it)).unwrap_or_default();
+        if !is_listed {
+            outcomes.push(Outcome::overall(EvidenceState::NotChecked(Exemption::Unreadable)));
+        } else if missing.is_empty() {
+            outcomes.push(Outcome::overall(EvidenceState::Works));
+        }
+
+        outcomes.extend(missing.into_iter().map(|object| Outcome {
+            object: Some(object.loss_name()),
+            ..Outcome::of_node(&object.node, judge_missing(input, host, object))
+        }));
+        let run = input.rollout.and_then(|rollout| rollout.host(host));
+        outcomes.extend(run.into_iter().flat_map(|it| &it.missing_objects).map(|name| Outcome {
+            object: Some(name.clone()),
+            ..Outcome::overall(EvidenceState::GivenUp)
+        }));
+    }
+    outcomes
+}
+
+fn judge_missing(input: &GateInput<'_>, host: &HostId, object: &MemoryObject) -> EvidenceState {
+    let is_owed = owed_objects(input, host).contains(object);
+    let remedy = if is_owed {
+        let target = acknowledge_target(input.state, input.cluster, host);
+        format!(
+            "create it by hand; the node's log has the errors of startup.dos. Only if you give up \
+             what is missing: `grayfin host acknowledge {target} --reason REASON`"
+        )
+    } else {
+        "create it by hand; the node's log has the errors of startup.dos".to_owned()
+    };
+    let evidence = "it was there before the restart, and is missing now";
+    let why = Reason::new(Code::MemoryLoss, object.loss_name(), evidence, remedy);
+
+    let soak = input.rollout.and_then(|rollout| input.view.soaks.get(&rollout.id));
+    if soak.is_none_or(|it| input.now_ms.saturating_sub(it.began_ms) < GRACE_MS) {
+        return EvidenceState::Pending(why);
+    }
+    // The host agent halts for what it saw before the stop. It never saw what was lost earlier.
+    let run = input.rollout.and_then(|rollout| rollout.host(host));
+    let was_restarted = run.is_some_and(|it| it.phase() == HostPhase::Recovering);
+    EvidenceState::Fails(
+        why,
+        if is_owed && was_restarted { Reaction::Halt } else { Reaction::Wait },
+    )
+}
+
+/// The objects that a restarted host must have again, and lacks.
+pub(crate) fn missing_objects<'a>(
+    input: &GateInput<'a>,
+    facts: &HostFacts,
+) -> Vec<&'a MemoryObject> {
+    let run = input.rollout.and_then(|it| it.host(&facts.host));
+    let owed = owed_objects(input, &facts.host);
+    let planned = input
+        .rollout
+        .and_then(|it| it.plan.host(&facts.host))
+        .into_iter()
+        .flat_map(|it| &it.memory);
+    // The plan may list an owed object under a newer name.
+    let expected = MemoryObject::missing(planned, owed)
+        .into_iter()
+        // The host agent has seen the jobs come back. They may end during the soak.
+        .filter(|it| it.provided_for && !it.is_batch_job())
+        .filter(|it| !run.is_some_and(|run| run.was_gone_before_stop(&it.loss_name())))
+        .chain(owed);
+
+    let mut missing = match (&facts.memory, &facts.partial_memory) {
+        (Observed::Known(current), _) => MemoryObject::missing(expected, current),
+        (Observed::Unknown(_), Some(partial)) => partial.missing(expected),
+        (Observed::Unknown(_), None) => Vec::new(),
+    };
+
+    // An abort goes on without the objects too, but accepts no loss.
+    let is_aborting = input
+        .rollout
+        .is_some_and(|it| matches!(it.state, RolloutState::Aborting | RolloutState::Aborted));
+    missing.retain(|object| {
+        let name = object.loss_name();
+        let is_given_up = (!is_aborting
+            && run.is_some_and(|it| it.missing_objects.contains(&name)))
+            || input.rollout.is_some_and(|it| it.caveats.given_up.contains(&name));
+        !check_rule("memory-there-again", is_given_up || input.accepted_losses.contains(&name))
+    });
+    missing
+}
+
+/// What a failed host had. No later plan lists what it has lost.
+fn owed_objects<'a>(input: &GateInput<'a>, host: &HostId) -> &'a [MemoryObject] {
+    input.state.failed_host(input.cluster, host).map_or(&[], |it| &it.memory)
+}

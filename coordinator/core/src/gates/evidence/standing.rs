@@ -1,0 +1,126 @@
+//! The urgent failures that stand: those that are seen now, and those on record that no fresh
+//! result has ended.
+
+use grayfin_types::{Code, HostId, NodeAlias, reason::Reason, rollout::HostPhase};
+
+use crate::{
+    gates::{
+        Gate, GateInput,
+        evidence::{Aspect, EvidenceState, Reaction, assess},
+    },
+    state::{
+        Rollout,
+        verdicts::{Urgency, verdict},
+    },
+};
+
+/// For how long after its end the feeds that paused a rollout are still judged.
+const FEED_WATCH_MS: u64 = 3_600_000;
+
+#[derive(Debug)]
+pub(crate) struct StandingFailure {
+    pub(crate) code: Code,
+    pub(crate) node: Option<NodeAlias>,
+    pub(crate) text: String,
+}
+
+impl StandingFailure {
+    fn new(why: &Reason, node: Option<&NodeAlias>) -> Self {
+        let text = match node {
+            Some(node) if why.code == Code::WritesRefused => {
+                format!("writes through `{node}` fail")
+            }
+            Some(_) | None => format!("{}: {}", why.subject, why.evidence),
+        };
+        Self { code: why.code, node: node.cloned(), text }
+    }
+}
+
+/// The rollout of `input` is the latest of its cluster, and may have ended.
+pub(crate) fn urgent_failures(input: &GateInput<'_>) -> Vec<StandingFailure> {
+    let Some(rollout) = input.rollout else { return Vec::new() };
+    let mut failures = seen_failures(input, rollout);
+    failures.extend(halt_failures(input, rollout));
+
+    for record in input.state.failed_hosts(input.cluster) {
+        for entry in record.entries() {
+            let node = entry.node.as_ref();
+            let codes = entry.codes().filter(|code| stands(input, *code, Some(&entry.host), node));
+            failures.extend(codes.map(|code| StandingFailure {
+                code,
+                node: node.cloned(),
+                text: entry.describe(),
+            }));
+        }
+    }
+    failures
+}
+
+fn seen_failures(input: &GateInput<'_>, rollout: &Rollout) -> Vec<StandingFailure> {
+    // After a rollout, the site changes its subscriptions as it likes.
+    let has_ended = rollout.state.is_final();
+    let is_recent =
+        |ended_ms: u64| input.view.fleet.wall_ms.saturating_sub(ended_ms) < FEED_WATCH_MS;
+    let has_stopped_feeds =
+        !rollout.pending_losses.is_empty() && rollout.ended_ms.is_some_and(is_recent);
+    if !rollout.plan.kind().controls_nodes() || (has_ended && !has_stopped_feeds) {
+        return Vec::new();
+    }
+    let soaking = rollout.current_host().filter(|run| run.phase() == HostPhase::Recovering);
+    let hosts = soaking.map_or(&[][..], |run| std::slice::from_ref(&run.host));
+    let input = GateInput { hosts, ..*input };
+
+    let aspects = [Aspect::NodeWrites, Aspect::Subscriptions, Aspect::Memory];
+    let outcomes = aspects.into_iter().flat_map(|aspect| assess(&input, aspect));
+    outcomes
+        .filter(|it| {
+            let is_pending = matches!(it.evidence, EvidenceState::Fails(_, Reaction::Pause(_)))
+                && it.object.as_ref().is_some_and(|name| rollout.pending_losses.contains_key(name));
+            !has_ended || is_pending
+        })
+        .filter_map(|it| Some(StandingFailure::new(it.evidence.failure()?, it.node)))
+        .collect()
+}
+
+fn halt_failures(input: &GateInput<'_>, rollout: &Rollout) -> Vec<StandingFailure> {
+    if rollout.state.is_final() {
+        return Vec::new();
+    }
+    // A reason that fails no host is never among the causes.
+    let mut causes = rollout.standing_causes();
+    causes.extend(rollout.halted.clone().filter(|why| verdict(why.code).failure.is_none()));
+
+    let nodes = || rollout.plan.hosts.iter().flat_map(|it| &it.nodes).map(|it| &it.alias);
+    // After a failed step, only the host agent knows what is missing.
+    let host = rollout.last_started_host().filter(|_| !rollout.has_failed_start());
+    let failures = causes.iter().filter_map(|why| {
+        let node = nodes().find(|node| why.is_about(node));
+        stands(input, why.code, host, node).then(|| StandingFailure::new(why, node))
+    });
+    failures.collect()
+}
+
+/// Whether a failure on record is urgent, and its own probe has not shown that it is over.
+fn stands(
+    input: &GateInput<'_>,
+    code: Code,
+    host: Option<&HostId>,
+    node: Option<&NodeAlias>,
+) -> bool {
+    let verdict = verdict(code);
+    // Lost rows are urgent until they are acknowledged, which their own record tells.
+    if verdict.urgency == Urgency::CanWait || verdict.check() == Some(Gate::Canary) {
+        return false;
+    }
+
+    let input = GateInput { hosts: host.map_or(&[], std::slice::from_ref), ..*input };
+    // The cluster's writes fail over, so they say nothing about one node.
+    let aspect = if code == Code::WritesRefused {
+        Some(Aspect::NodeWrites)
+    } else {
+        verdict.check().and_then(|check| Aspect::of(check).next())
+    };
+    let mut outcomes = aspect.map(|it| assess(&input, it)).unwrap_or_default();
+    outcomes.retain(|it| it.node.is_none() || node.is_none() || it.node == node);
+    outcomes.is_empty() || !outcomes.iter().all(|it| it.evidence.is_resolved())
+}

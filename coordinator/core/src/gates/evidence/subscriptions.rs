@@ -1,0 +1,386 @@
+//! Subscriptions that were healthy still are, once their node or their publisher is upgraded.
+//! Those that had a steady flow of messages get some again.
+
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use grayfin_types::{
+    Code, HostId, NodeAlias, ObjectKind, RaftGroupKind,
+    caveats::Exemption,
+    host::{HostFacts, ProcessState},
+    ids::NodeRole,
+    reason::Reason,
+    rollout::HostPhase,
+    subscriptions::{
+        Flow, SubscriptionHealth, SubscriptionStatus, WINDOW_MS, is_same_topic, publisher_alias,
+        publisher_group,
+    },
+    text::{quoted, truncate_foreign},
+};
+
+use crate::{
+    gates::{
+        Gate, GateInput,
+        evidence::{EvidenceState, Outcome, Reaction, soak_end_ms, verdict_due_ms},
+        remedies::override_verdict,
+    },
+    state::{
+        HostRun, Rollout,
+        workload::{LossKind, WorkloadBaseline},
+    },
+};
+
+/// What another host's downtime has caused may show for this long after its end.
+const SETTLE_MS: u64 = WINDOW_MS + 15_000;
+
+/// A suspicion extends a soak by at most this time: among many subscriptions, one may always have
+/// failed lately.
+const EXTENSION_MAX_MS: u64 = 4 * WINDOW_MS;
+
+/// Whether a subscription's publisher is upgraded. If that is a Raft group, one upgraded member is
+/// enough. If its members are unknown, any upgraded data or compute node is.
+pub(crate) fn has_upgraded_publisher(input: &GateInput<'_>, topic: &str) -> bool {
+    let mut upgraded = input.rollout.into_iter().flat_map(Rollout::upgraded_nodes);
+    if let Some(publisher) = publisher_alias(topic) {
+        return upgraded.any(|node| node.alias.as_str() == publisher);
+    }
+
+    let groups = input.cluster_facts().ok().and_then(|facts| facts.raft_groups.known());
+    let group = groups.into_iter().flatten().find(|group| {
+        group.kind == RaftGroupKind::Streaming && publisher_group(topic) == Some(group.id.as_str())
+    });
+    upgraded.any(|node| match group {
+        Some(group) => group.members.contains(&node.alias),
+        None => matches!(node.role, NodeRole::DataNode | NodeRole::ComputeNode),
+    })
+}
+
+/// Finds the present status of each of a node's earlier `topics`, also under a new name.
+pub(crate) fn find_statuses<'t, 'f>(
+    facts: &'f HostFacts,
+    node: &NodeAlias,
+    topics: &'t BTreeSet<String>,
+) -> BTreeMap<&'t str, &'f SubscriptionStatus> {
+    let mut found = BTreeMap::new();
+    let mut new_statuses = Vec::new();
+    let statuses = facts.workload.iter().flat_map(|it| &it.subscriptions);
+    for status in statuses.filter(|it| it.node == *node) {
+        match topics.get(&status.topic) {
+            Some(topic) => found.extend([(topic.as_str(), status)]),
+            None => new_statuses.push(status),
+        }
+    }
+
+    for status in new_statuses {
+        let object = facts.known_memory().iter().find(|it| it.name == status.topic);
+        let peers = object.map_or(&[][..], |it| &it.publisher_peers);
+        let mut unmatched = topics.iter().filter(|it| !found.contains_key(it.as_str()));
+        if let Some(topic) = unmatched.find(|it| is_same_topic(it, &status.topic, peers)) {
+            found.insert(topic.as_str(), status);
+        }
+    }
+    found
+}
+
+fn is_running(facts: &HostFacts, node: &NodeAlias) -> bool {
+    facts.nodes.iter().any(|it| it.spec.alias == *node && it.process != ProcessState::Absent)
+}
+
+/// Whether the facts have all subscriptions of a node, so that any other is gone.
+pub(crate) fn are_all_listed(facts: &HostFacts, node: &NodeAlias) -> bool {
+    let is_in_inventory = facts.memory.known().is_some()
+        || facts.partial_memory.as_ref().is_some_and(|inventory| {
+            !inventory.gaps.iter().any(|it| it.node == *node && it.kind == ObjectKind::Subscription)
+        });
+    let is_sampled =
+        facts.workload.as_ref().is_some_and(|it| !it.unread_subscriptions.contains(node));
+    is_running(facts, node) && is_in_inventory && is_sampled
+}
+
+pub(super) fn assess<'a>(input: &GateInput<'a>) -> Vec<Outcome<'a>> {
+    let Some(rollout) = input.rollout else { return Vec::new() };
+    let mut outcomes = Vec::new();
+    for (host, workload) in &rollout.workloads {
+        let Some(run) = rollout.host(host) else { continue };
+        let baseline = &workload.baseline;
+        for (node, topics) in &baseline.subscriptions {
+            let subscriber = Subscriber {
+                input,
+                rollout,
+                run,
+                node,
+                baseline,
+                is_settled: OnceCell::new(),
+                is_market_closed: OnceCell::new(),
+            };
+            outcomes.extend(subscriber.assess(topics));
+        }
+    }
+    outcomes
+}
+
+/// A node that had healthy subscriptions.
+struct Subscriber<'i, 'a> {
+    input: &'i GateInput<'a>,
+    rollout: &'a Rollout,
+    run: &'a HostRun,
+    node: &'a NodeAlias,
+    baseline: &'a WorkloadBaseline,
+    is_settled: OnceCell<bool>,
+    is_market_closed: OnceCell<bool>,
+}
+
+impl<'a> Subscriber<'_, 'a> {
+    fn assess(&self, topics: &BTreeSet<String>) -> Vec<Outcome<'a>> {
+        let Self { input, node, run, .. } = *self;
+        let is_upgraded = self.rollout.upgraded_hosts().any(|it| it.host == run.host);
+        let is_judged = |topic: &&String| {
+            (is_upgraded || has_upgraded_publisher(input, topic))
+                && !run.was_gone_before_stop(&self.object_name(topic))
+        };
+        let facts = input.host_facts(&run.host);
+        let statuses = facts.as_ref().map(|it| find_statuses(it, node, topics)).unwrap_or_default();
+        let judged = Vec::from_iter(
+            topics.iter().filter(is_judged).map(|it| (it, statuses.get(it.as_str()).copied())),
+        );
+
+        let is_broken = |status: &SubscriptionStatus| {
+            matches!(status.health, SubscriptionHealth::Failing | SubscriptionHealth::Stuck)
+        };
+        let broken = Vec::from_iter(judged.iter().filter_map(|it| it.1).filter(|it| is_broken(it)));
+        let failure = failure_reason(input, &broken).filter(|_| self.is_settled());
+
+        let judge = |topic: &str, status: Option<&SubscriptionStatus>| match (status, &failure) {
+            (None, _) => self.judge_unlisted(topic, &facts),
+            (Some(status), Some(why)) if is_broken(status) => {
+                EvidenceState::Fails(why.clone(), Reaction::Wait)
+            }
+            (Some(status), _) if status.health == SubscriptionHealth::Healthy => {
+                self.judge_flow(topic, status.flow)
+            }
+            (Some(status), _) => self.suspect(&status.topic),
+        };
+        let outcomes = judged.into_iter().map(|(topic, status)| Outcome {
+            object: Some(self.object_name(topic)),
+            ..Outcome::of_node(node, judge(topic, status))
+        });
+        outcomes.collect()
+    }
+
+    fn object_name(&self, topic: &str) -> String {
+        format!("{}/{}/{topic}", self.node, ObjectKind::Subscription)
+    }
+
+    fn is_settled(&self) -> bool {
+        *self.is_settled.get_or_init(|| is_settled(self.input, &self.run.host))
+    }
+
+    fn judge_unlisted(&self, topic: &str, facts: &Result<&HostFacts, Reason>) -> EvidenceState {
+        let Self { input, rollout, run, node, .. } = *self;
+        let name = self.object_name(topic);
+        let is_given_up = rollout.caveats.given_up.contains(&name)
+            || run.missing_objects.contains(&name)
+            || input.accepted_losses.contains(&name);
+        let is_dead = input.state.hosts.get(&run.host).is_none_or(|it| it.gone.is_some());
+        if is_dead || run.may_be_down() || facts.as_ref().is_ok_and(|it| !is_running(it, node)) {
+            return EvidenceState::NotChecked(Exemption::NodeUnavailable);
+        }
+
+        match facts {
+            Ok(facts) if are_all_listed(facts, node) && is_given_up => EvidenceState::GivenUp,
+            Ok(facts) if are_all_listed(facts, node) => self.judge_gone(topic),
+            // Counters that vanish end no failure.
+            _ if let Some(failure) = self.reported_failure(topic) => failure,
+            Ok(_) => EvidenceState::NotChecked(Exemption::Unreadable),
+            Err(why) => EvidenceState::Suspect(why.clone()),
+        }
+    }
+
+    fn reported_failure(&self, topic: &str) -> Option<EvidenceState> {
+        if let Some(kind) = self.rollout.pending_losses.get(&self.object_name(topic)) {
+            return Some(self.stopped(topic, *kind));
+        }
+        let mut reasons =
+            self.rollout.waiting.iter().chain(self.rollout.halt_causes.iter().flatten());
+        let why =
+            reasons.find(|it| it.code == Code::SubscriptionFails && it.is_about(self.node))?;
+        Some(EvidenceState::Fails(why.clone(), Reaction::Wait))
+    }
+
+    fn judge_gone(&self, topic: &str) -> EvidenceState {
+        let Self { input, rollout, run, .. } = *self;
+        // An inherited baseline may be weeks old. It is renewed before the first host.
+        let is_outdated = !rollout.has_begun() && !rollout.plan.soak_first.contains(&run.host);
+        if is_outdated || rollout.is_repairing() {
+            return EvidenceState::NotChecked(Exemption::ToleratedSilence);
+        }
+
+        // During its own host's soak, a startup script may still create it.
+        let is_soaking = run.phase() == HostPhase::Recovering && soak_end_ms(input).is_none();
+        let is_reported = rollout.pending_losses.contains_key(&self.object_name(topic));
+        if is_reported || (!is_soaking && self.is_settled()) {
+            self.stopped(topic, LossKind::Gone)
+        } else {
+            self.suspect(topic)
+        }
+    }
+
+    /// Silence counts only at the end of a soak. At any other time, no restart explains it.
+    fn judge_flow(&self, topic: &str, flow: Option<Flow>) -> EvidenceState {
+        let Self { input, rollout, .. } = *self;
+        let was_flowing = self.baseline.flowing.contains(&(self.node.clone(), topic.to_owned()));
+        let is_reported =
+            was_flowing && rollout.pending_losses.contains_key(&self.object_name(topic));
+        let is_current = rollout.has_begun() || rollout.plan.soak_first.contains(&self.run.host);
+        let is_due = is_current && soak_end_ms(input).is_some() && was_flowing;
+        let is_market_closed =
+            || *self.is_market_closed.get_or_init(|| have_unrelated_feeds_stopped(input, rollout));
+
+        match flow {
+            Some(Flow::Steady | Flow::Active) => EvidenceState::Works,
+            Some(Flow::Quiet | Flow::Silent) | None if is_reported => {
+                self.stopped(topic, LossKind::Silent)
+            }
+            Some(Flow::Quiet | Flow::Silent) | None if !is_due => EvidenceState::Works,
+            None => EvidenceState::NotChecked(Exemption::Unreadable),
+            Some(_) if rollout.is_repairing() => {
+                EvidenceState::NotChecked(Exemption::ToleratedSilence)
+            }
+            Some(Flow::Silent) if is_market_closed() => {
+                EvidenceState::NotChecked(Exemption::ToleratedSilence)
+            }
+            Some(Flow::Silent) if self.is_settled() => self.stopped(topic, LossKind::Silent),
+            Some(Flow::Quiet | Flow::Silent) => self.suspect(topic),
+        }
+    }
+
+    fn suspect(&self, topic: &str) -> EvidenceState {
+        let extension_ms =
+            verdict_due_ms(self.input).map(|ms| self.input.now_ms.saturating_sub(ms));
+        if extension_ms >= Some(EXTENSION_MAX_MS) {
+            return EvidenceState::NotChecked(Exemption::Inconclusive);
+        }
+
+        let topic = quoted(topic);
+        let evidence = format!(
+            "the subscription {topic} has just failed or stalled, so it is watched for longer"
+        );
+        let remedy = "that takes two minutes at most";
+        EvidenceState::Suspect(Reason::new(Code::NodeProbed, self.node.as_str(), evidence, remedy))
+    }
+
+    fn stopped(&self, topic: &str, kind: LossKind) -> EvidenceState {
+        let topic = quoted(topic);
+        let id = &self.rollout.id;
+        let evidence = match kind {
+            LossKind::Gone => format!("the subscription {topic} was healthy before, and is gone"),
+            LossKind::Silent => {
+                format!(
+                    "the subscription {topic} got messages until the restart, and gets none now"
+                )
+            }
+        };
+        let remedy = format!(
+            "start its feed, or subscribe again. Then `grayfin rollout resume {id}`, which \
+             accepts what is still gone or silent"
+        );
+        let why = Reason::new(Code::FeedStopped, self.node.as_str(), evidence, remedy);
+        EvidenceState::Fails(why, Reaction::Pause(kind))
+    }
+}
+
+/// Whether at least half of the steady feeds have stopped whose two ends this rollout has not
+/// touched. Then the source has, as when a market closes.
+fn have_unrelated_feeds_stopped(input: &GateInput<'_>, rollout: &Rollout) -> bool {
+    let is_untouched = |host: &HostId| rollout.upgraded_hosts().all(|run| run.host != *host);
+    let mut flows = Vec::new();
+    for (host, workload) in rollout.workloads.iter().filter(|(host, _)| is_untouched(host)) {
+        let statuses = input.workload(host).into_iter().flat_map(|it| &it.subscriptions);
+        // A host may publish what it has got from an upgraded one.
+        if statuses.clone().any(|it| has_upgraded_publisher(input, &it.topic)) {
+            continue;
+        }
+        let unrelated = statuses
+            .filter(|it| workload.baseline.flowing.contains(&(it.node.clone(), it.topic.clone())));
+        flows.extend(unrelated.filter_map(|it| it.flow));
+    }
+
+    let stopped = flows.iter().filter(|it| matches!(it, Flow::Quiet | Flow::Silent)).count();
+    stopped > 0 && stopped >= flows.len().div_ceil(2)
+}
+
+/// Whether no node of another host is down, or was until a moment ago. An election is shorter than
+/// [`WINDOW_MS`].
+fn is_settled(input: &GateInput<'_>, host: &HostId) -> bool {
+    let is_other_host_down = input.rollout.is_some_and(|rollout| {
+        let since_ms = input.view.turns.get(&rollout.id).and_then(|it| it.since_ms);
+        let is_recent =
+            since_ms.is_some_and(|at_ms| input.now_ms.saturating_sub(at_ms) < SETTLE_MS);
+        let other = rollout.current_host().filter(|run| run.host != *host);
+        other.is_some_and(|run| {
+            run.may_be_down() || run.phase() == HostPhase::Recovering && is_recent
+        })
+    });
+    !is_other_host_down && Gate::NodesUp.evaluate(input).is_pass()
+}
+
+pub(in crate::gates) fn failing_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAlias> {
+    let failing = assess(input).into_iter().filter(|it| it.evidence.failure().is_some());
+    failing.filter_map(|it| it.node.cloned()).collect()
+}
+
+/// Names the nodes of these hosts that have subscriptions, and do not report their counters.
+pub(crate) fn unjudged_note<'a>(
+    input: &GateInput<'_>,
+    hosts: impl IntoIterator<Item = &'a HostId>,
+) -> Option<String> {
+    let mut nodes = BTreeSet::new();
+    for facts in hosts.into_iter().filter_map(|host| input.host_facts(host).ok()) {
+        let subscribers = facts
+            .known_memory()
+            .iter()
+            .filter(|it| it.kind == ObjectKind::Subscription)
+            .map(|it| &it.node);
+        let is_unread = |node: &&NodeAlias| {
+            facts.workload.as_ref().is_none_or(|it| it.unread_subscriptions.contains(*node))
+        };
+        nodes.extend(subscribers.filter(is_unread).map(NodeAlias::as_str));
+    }
+    let nodes = Vec::from_iter(nodes).join(", ");
+    (!nodes.is_empty()).then(|| {
+        format!(
+            "the subscriptions of `{nodes}` are not judged: their counters cannot be read, or the \
+             host agent is too old"
+        )
+    })
+}
+
+fn failure_reason(input: &GateInput<'_>, statuses: &[&SubscriptionStatus]) -> Option<Reason> {
+    let (status, others) = statuses.split_first()?;
+    let topic = quoted(&status.topic);
+    let mut evidence = vec![if status.health == SubscriptionHealth::Stuck {
+        format!(
+            "the subscription {topic} was healthy before, and is stuck: its queue has grown, and \
+             it processes nothing"
+        )
+    } else {
+        format!("the subscription {topic} was healthy before, and keeps failing")
+    }];
+    if !status.last_error.is_empty() {
+        let error = quoted(&truncate_foreign(&status.last_error));
+        evidence.push(format!("its last error is {error}"));
+    }
+    let omitted = others.len();
+    if omitted > 0 {
+        evidence.push(format!("and {omitted} more like this"));
+    }
+
+    let commands = override_verdict(input, Gate::Subscriptions);
+    let remedy = format!(
+        "see `getStreamingStat().subWorkers` on that node; it continues when the subscription \
+         works again. {commands}"
+    );
+    Some(Reason::new(Code::SubscriptionFails, status.node.as_str(), evidence.join("; "), remedy))
+}

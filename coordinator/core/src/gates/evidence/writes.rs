@@ -1,0 +1,194 @@
+//! The cluster accepts the canary's writes, and so does each upgraded data node.
+
+use std::collections::BTreeMap;
+
+use grayfin_types::{
+    CanaryState, Code, NodeAlias, RolloutKind,
+    caveats::Exemption,
+    ids::NodeRole,
+    reason::Reason,
+    rollout::RolloutState,
+    serving::{ACK_TIMEOUT_MS, ProbeResults},
+};
+
+use crate::{
+    gates::{
+        Gate, GateInput,
+        evidence::{EvidenceState, Outcome, Reaction, verdict_due_ms},
+        new_version::serving::{
+            Unjudged, failure_remedy, has_lasted, holds_back, probed_nodes, probing_reason,
+            require_canary,
+        },
+    },
+    state::{CanaryPhase, Rollout},
+    view::LiveCanary,
+};
+
+fn require_writer<'a>(input: &GateInput<'a>) -> Result<&'a Rollout, Unjudged> {
+    require_canary(input)?;
+    let rollout = input.rollout.filter(|it| it.canary.phase != CanaryPhase::Ended);
+    rollout.ok_or(Unjudged::Never(Exemption::CanaryEnded))
+}
+
+fn fresh_report<'a>(input: &GateInput<'a>) -> Option<&'a LiveCanary> {
+    let rollout = input.rollout?;
+    let report = input.view.canaries.get(&rollout.id)?;
+    let is_fresh = input.now_ms.saturating_sub(report.at_ms) <= input.policy.fact_age_max_ms;
+    (is_fresh && report.value.epoch == rollout.canary.epoch).then_some(&report.value)
+}
+
+/// The canary tries every data node in turn, so its failure is that of the cluster.
+pub(super) fn assess_cluster(input: &GateInput<'_>) -> EvidenceState {
+    let rollout = match require_writer(input) {
+        Ok(rollout) => rollout,
+        Err(why) => return why.into(),
+    };
+    let is_writing = matches!(rollout.canary.phase, CanaryPhase::Writing { .. });
+    let writer = fresh_report(input).filter(|_| is_writing);
+    let problem = writer.and_then(|it| it.status.write_problem());
+    if problem.is_none() && writer.is_some_and(|it| it.status.acknowledged > 0) {
+        return EvidenceState::Works;
+    }
+    // Only an acknowledged row ends a failure: a writer that moves or falls silent does not.
+    if let Some(why) = reported_failure(rollout) {
+        return EvidenceState::Fails(why, Reaction::Wait);
+    }
+
+    let canary_down = |evidence: &str| {
+        let remedy = "it continues when a test row is acknowledged";
+        Reason::new(Code::CanaryDown, "canary", evidence, remedy)
+    };
+    let Some((writer, problem)) = writer.filter(|it| shows_failure(input, it)).zip(problem) else {
+        return EvidenceState::Suspect(canary_down(
+            problem.unwrap_or("no row was acknowledged yet"),
+        ));
+    };
+
+    let evidence = format!("test writes fail: {problem}");
+    if writer.status.state == CanaryState::Failed && is_unexplained(input, rollout) {
+        let remedy = "see the logs and the free space of the data nodes; it continues when a \
+                      test row is acknowledged";
+        EvidenceState::Fails(
+            Reason::new(Code::WritesFail, "canary", evidence, remedy),
+            Reaction::Wait,
+        )
+    } else {
+        EvidenceState::Fails(canary_down(&evidence), Reaction::RestartSoak)
+    }
+}
+
+/// Whether a writer's problem is that of the database.
+fn shows_failure(input: &GateInput<'_>, writer: &LiveCanary) -> bool {
+    // At its first error, the writer has not tried the other nodes yet.
+    let is_repeated = writer.had_problem || writer.status.state == CanaryState::Failed;
+    let lacks_login = input.host_facts(&writer.host).is_ok_and(|it| it.login_failure.is_some());
+    is_repeated && !lacks_login && !writer.status.writer_broken
+}
+
+/// Whether a host was restarted, and neither an election nor a missing node explains the failure.
+fn is_unexplained(input: &GateInput<'_>, rollout: &Rollout) -> bool {
+    let leaderless_ms = input.view.clusters.get(input.cluster).and_then(|it| it.leaderless_ms);
+    rollout.last_started_host().is_some()
+        && leaderless_ms.is_none_or(|at_ms| input.now_ms.saturating_sub(at_ms) > ACK_TIMEOUT_MS)
+        && Gate::NodesUp.evaluate(input).is_pass()
+}
+
+fn reported_failure(rollout: &Rollout) -> Option<Reason> {
+    // The waits of a halt stay listed after their cause has ended.
+    let is_halted = rollout.state == RolloutState::Halted;
+    let reasons = if is_halted { rollout.halt_causes.as_ref()? } else { &rollout.waiting };
+    reasons.iter().find(|why| why.code == Code::WritesFail).cloned()
+}
+
+/// The canary's latest results for the nodes that it was to write through.
+pub(crate) fn write_results<'a>(
+    input: &GateInput<'a>,
+) -> Result<&'a BTreeMap<NodeAlias, ProbeResults>, Unjudged> {
+    static NONE: BTreeMap<NodeAlias, ProbeResults> = BTreeMap::new();
+    let rollout = require_writer(input)?;
+    let nodes = match fresh_report(input) {
+        Some(report) => report.status.nodes.as_ref(),
+        None => {
+            // No results yet. The last writer's status shows whether its host agent reports any.
+            rollout.canary.writers.last().and_then(|it| it.status.nodes.as_ref()).map(|_| &NONE)
+        }
+    };
+    nodes.ok_or(Unjudged::Never(Exemption::OldWriter))
+}
+
+/// A node that fails queries fails writes too. The check `serves` judges it, so that one override
+/// covers it.
+fn left_to_serves<'a>(input: &GateInput<'a>) -> Vec<&'a NodeAlias> {
+    let nodes = probed_nodes(input).unwrap_or_default();
+    let any_serves = nodes.iter().any(|node| node.now.serves());
+    let is_judged = |alias| any_serves || input.is_overridden_for(Gate::Serves, alias);
+    let failing = nodes.iter().filter(|node| is_judged(node.alias) && node.now.failure.is_some());
+    failing.map(|node| node.alias).collect()
+}
+
+pub(super) fn assess_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<Outcome<'a>>, Unjudged> {
+    let results = write_results(input)?;
+    let live_nodes = input.live_nodes()?;
+    let failing_queries = left_to_serves(input);
+    // The writer probes no node while it retries a batch, or waits for an answer.
+    let are_current = fresh_report(input).is_some_and(|writer| {
+        writer.status.write_problem().is_none() && writer.acked_ms >= verdict_due_ms(input)
+    });
+
+    let nodes = input.rollout.into_iter().flat_map(Rollout::upgraded_nodes);
+    let outcomes = nodes.filter(|spec| spec.role == NodeRole::DataNode).map(|spec| {
+        let node = &spec.alias;
+        let evidence = if !live_nodes.contains(node) || failing_queries.contains(&node) {
+            EvidenceState::NotChecked(Exemption::NodeUnavailable)
+        } else {
+            judge_node(input, node, results.get(node), are_current)
+        };
+        Outcome::of_node(node, evidence)
+    });
+    Ok(outcomes.collect())
+}
+
+/// A failure counts against the node, because another one has acknowledged the rows before it.
+fn judge_node(
+    input: &GateInput<'_>,
+    node: &NodeAlias,
+    results: Option<&ProbeResults>,
+    are_current: bool,
+) -> EvidenceState {
+    let gate = Gate::AcceptsWrites;
+    let probing = |evidence: &str| probing_reason(input, gate, node.as_str(), evidence.to_owned());
+    let Some(results) = results.filter(|it| !it.is_empty()) else {
+        return EvidenceState::Pending(probing("it has not accepted a write yet"));
+    };
+    let streak = match &results.failure {
+        Some(streak) => streak,
+        None if are_current => return EvidenceState::Works,
+        None => {
+            let remedy = "it continues when a test row is acknowledged";
+            let host = input.host().map_or(input.cluster.as_str(), |host| host.as_str());
+            let evidence = "one more test write must succeed";
+            return EvidenceState::Suspect(Reason::new(Code::Soaking, host, evidence, remedy));
+        }
+    };
+
+    let evidence = match input.kind {
+        RolloutKind::Restart | RolloutKind::Rollback => {
+            format!("writes through this restarted data node fail: {}", streak.error)
+        }
+        RolloutKind::Upgrade | RolloutKind::Turn => {
+            format!("writes through this upgraded data node fail: {}", streak.error)
+        }
+    };
+    if results.failing().is_some() {
+        let remedy = failure_remedy(input, gate);
+        let why = Reason::new(Code::WritesRefused, node.as_str(), evidence, remedy);
+        EvidenceState::Fails(
+            why,
+            if has_lasted(input, streak) { Reaction::Halt } else { Reaction::Wait },
+        )
+    } else if holds_back(input, results) {
+        EvidenceState::Pending(probing(&evidence))
+    } else {
+        EvidenceState::Suspect(probing(&evidence))
+    }
+}

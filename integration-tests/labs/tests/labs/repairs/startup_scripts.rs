@@ -1,0 +1,115 @@
+//! A startup script that fails halts the rollout, although its node starts.
+
+use std::{fs, time::Duration};
+
+use anyhow::ensure;
+use grayfin_types::rollout::RolloutState;
+use integration_tests::{
+    Lab, Target,
+    suite::{self, CANARY, TO},
+    wait,
+};
+use standin::config::Role;
+
+use crate::repairs::{
+    goals::ensure_healthy,
+    repair::{options, run},
+};
+
+const WORKS: &str = "x = 1";
+const FAILS: &str = r#"run("feed.dos")"#;
+
+fn write_script(lab: &Lab, host: u8, script: &str) -> anyhow::Result<()> {
+    let server_dir = lab.paths().server(&lab.host(host)?.name, lab.cluster());
+    Ok(fs::write(server_dir.join("startup.dos"), script)?)
+}
+
+fn log_file(lab: &Lab, host: u8) -> anyhow::Result<std::path::PathBuf> {
+    let server_dir = lab.paths().server(&lab.host(host)?.name, lab.cluster());
+    Ok(server_dir.join(format!("clusterDemo/log/{}.log", lab.alias(host, Role::DataNode)?)))
+}
+
+/// Leaves a run of this script in the log of the host's data node.
+async fn start_with_script(lab: &Lab, host: u8, script: &str) -> anyhow::Result<()> {
+    write_script(lab, host, script)?;
+    let node = Target::Node(lab.alias(host, Role::DataNode)?);
+    lab.kill(&node).await?;
+    lab.restart(&node).await?;
+    lab.wait_healthy().await
+}
+
+async fn repair(lab: &Lab, way: &str, code: i32) -> anyhow::Result<String> {
+    run(lab, &["rollout", "repair", "--yes", "--reason", "tried", "--way", way], code).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_failure_halts_unless_the_previous_start_had_it_and_a_retry_accepts_it() {
+    suite::in_lab(&options(), async |lab| {
+        let hosts = lab.host_order().await?;
+        start_with_script(lab, hosts[0], FAILS).await?;
+        start_with_script(lab, hosts[1], WORKS).await?;
+        hosts.iter().try_for_each(|host| write_script(lab, *host, FAILS))?;
+
+        let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
+        for (host, code, exit_code) in [(hosts[1], "GF0518", 5), (hosts[2], "GF0519", 0)] {
+            let node = lab.alias(host, Role::DataNode)?;
+            lab.wait_halted(&id, &[code, &node, "Cannot open the script file"]).await?;
+            run(lab, &["explain", "--lang", "zh"], 0).await?;
+            ensure!(run(lab, &["explain"], 0).await?.contains("It cannot wait"));
+            repair(lab, "retry", exit_code).await?;
+        }
+
+        let caveat = "a startup script has failed on";
+        ensure!(run(lab, &["rollout", "status", &id], 0).await?.contains(caveat));
+        ensure!(lab.rollout_status(&id).await?.caveats.failed_scripts.len() == 3);
+        let report = lab.paths().root().join("report.html").display().to_string();
+        run(lab, &["rollout", "report", &id, "--output", &report], 0).await?;
+        ensure!(fs::read_to_string(report)?.contains(caveat));
+        ensure_healthy(lab, TO).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_failure_outlives_an_abort_until_the_script_has_completed() {
+    suite::in_lab(&options(), async |lab| {
+        let hosts = lab.host_order().await?;
+        start_with_script(lab, hosts[0], WORKS).await?;
+        write_script(lab, hosts[0], FAILS)?;
+        let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
+        lab.wait_halted(&id, &["GF0518"]).await?;
+        ensure!(repair(lab, "restart", 5).await?.contains("GF0518"));
+
+        write_script(lab, hosts[0], WORKS)?;
+        repair(lab, "restart", 0).await?;
+        crate::repairs::goals::choose(lab, "1", &["Nothing is left to do"]).await?;
+        ensure_healthy(lab, TO).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_truncated_log_does_not_end_the_wait_for_a_script() {
+    suite::in_lab(&integration_tests::Options::default(), async |lab| {
+        write_script(lab, 1, "sleep(55000)\nshare table(1..3 as id) as loaded")?;
+        let id = lab.start_restart(&["--host", &lab.host(1)?.name]).await?;
+        let log = log_file(lab, 1)?;
+        wait::until_true("the script to begin", suite::NOTICE_LIMIT, async || {
+            fs::read_to_string(&log).is_ok_and(|text| text.contains("Executing the startup"))
+        })
+        .await?;
+        lab.wait_status(&id, "to join", |it| suite::summary(it).contains("Join")).await?;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        fs::write(&log, "")?;
+
+        lab.wait_state(&id, RolloutState::Succeeded).await?;
+        ensure!(
+            lab.ddb(&lab.alias(1, Role::DataNode)?)?.texts("objs(true).name").await? == ["loaded"]
+        );
+        Ok(())
+    })
+    .await;
+}

@@ -1,0 +1,255 @@
+//! Faults against moments, with the real programs. The lab's own client says what is true. The
+//! status, the exit code of `watch` and the last notification must not contradict it.
+//!
+//! A cluster serves several cells: the first upgrades it, and the others restart two of its hosts.
+
+mod faults;
+
+use std::{path::Path, process::Stdio, time::Duration};
+
+use anyhow::{Context, ensure};
+use grayfin_types::{
+    Code,
+    health::HealthLevel,
+    rollout::{RolloutState, RolloutStatus},
+};
+use integration_tests::{
+    Lab, Options,
+    suite::{self, CANARY, TO},
+    wait,
+};
+use serde_json::Value;
+use standin::config::Role;
+
+use self::faults::Fault;
+use crate::{
+    installation::packages::tell,
+    repairs::{alarms::notices, repair::run},
+};
+
+/// Longer than the timeout of a soak, which is the slowest way to a notification.
+const NOTIFICATION_LIMIT: Duration = Duration::from_secs(100);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Moment {
+    FirstSoak,
+    Pause,
+    LastSoak,
+    BeforeAbort,
+}
+
+struct Cell<'a> {
+    lab: &'a Lab,
+    moment: Moment,
+    rollout: String,
+    notice_file: &'a Path,
+    earlier_notices: usize,
+}
+
+fn started_hosts(status: &RolloutStatus) -> usize {
+    status.hosts.iter().filter(|it| it.started_ms.is_some()).count()
+}
+
+fn health(status: &RolloutStatus) -> Option<HealthLevel> {
+    Some(status.situation.as_ref()?.health.as_ref()?.level)
+}
+
+impl<'a> Cell<'a> {
+    async fn start(lab: &'a Lab, notice_file: &'a Path, moment: Moment) -> anyhow::Result<Self> {
+        let earlier_notices = notices(notice_file, "").len();
+        let mut flags = [&CANARY[..], &["--soak", "12s"]].concat();
+        if matches!(moment, Moment::Pause | Moment::BeforeAbort) {
+            flags.extend(["--pause-after", "first"]);
+        }
+
+        let rollout = if lab.rollout_ids().await?.is_empty() {
+            lab.start_rollout(TO, &flags).await?
+        } else {
+            flags.extend(["--host", &lab.host(1)?.name, "--host", &lab.host(2)?.name]);
+            lab.start_restart(&flags).await?
+        };
+        Ok(Self { lab, moment, rollout, notice_file, earlier_notices })
+    }
+
+    fn notices(&self) -> Vec<Value> {
+        notices(self.notice_file, "").split_off(self.earlier_notices)
+    }
+
+    async fn status(&self) -> anyhow::Result<RolloutStatus> {
+        self.lab.cli_json(&["rollout", "status", &self.rollout, "--json"]).await
+    }
+
+    async fn reach_moment(&self) -> anyhow::Result<RolloutStatus> {
+        let is_reached = |status: &RolloutStatus| {
+            let is_soaking = status.waiting.iter().any(|why| why.code == Code::Soaking);
+            let host_count = status.hosts.len() - status.untouched_hosts.len();
+            match self.moment {
+                Moment::FirstSoak => is_soaking && started_hosts(status) == 1,
+                Moment::LastSoak => is_soaking && started_hosts(status) == host_count,
+                Moment::Pause | Moment::BeforeAbort => status.state == RolloutState::Paused,
+            }
+        };
+        self.lab.wait_status(&self.rollout, "to reach its moment", is_reached).await
+    }
+
+    /// Returns what contradicts the truth.
+    async fn play(&self, fault: Fault) -> anyhow::Result<Vec<&'static str>> {
+        let before = self.reach_moment().await?;
+        let host = before.hosts.iter().max_by_key(|it| it.started_ms).context("a host")?;
+        let node = self.lab.alias(self.lab.host_number(&host.host)?, Role::DataNode)?;
+        fault.inject(self.lab, &node).await?;
+        let mut watch = self.lab.grayfin(["rollout", "watch", &self.rollout]);
+        let mut watch = watch.stdout(Stdio::null()).kill_on_drop(true).spawn()?;
+
+        let notice = self.await_notice().await?;
+        let status = self.status().await?;
+        run(self.lab, &["rollout", "status", &self.rollout], 0).await?;
+        suite::print_line(&format!("notified: {notice}"));
+        ensure!(!fault.spares_clients(self.lab, &node).await?, "{fault:?} has no effect");
+
+        // Clients fail over from a node that has exited.
+        let is_urgent = fault != Fault::NodeExits;
+        let contradictions = [
+            (status.state == RolloutState::Succeeded, "it succeeds"),
+            (started_hosts(&status) > started_hosts(&before), "it stops another host"),
+            (health(&status) == Some(HealthLevel::Serves), "the status says `serves`"),
+            (watch.try_wait()?.is_some_and(|it| it.success()), "`watch` exits with 0"),
+            (notice.is_null(), "nobody is notified"),
+            (notice["health"] == "serves", "the notification says `serves`"),
+            (is_urgent && notice["urgent"] == false, "the notification is not urgent"),
+        ];
+
+        fault.remove(self.lab, &node).await?;
+        wait::until_true("clients to be served", suite::NOTICE_LIMIT, async || {
+            fault.spares_clients(self.lab, &node).await.unwrap_or(false)
+        })
+        .await?;
+        self.finish().await?;
+        Ok(contradictions.into_iter().filter_map(|(holds, text)| holds.then_some(text)).collect())
+    }
+
+    async fn play_without_fault(&self) -> anyhow::Result<Vec<&'static str>> {
+        self.reach_moment().await?;
+        self.finish().await?;
+        let notice = self.await_notice().await?;
+        let is_quiet = self.notices().len() == 1 && notice["urgent"] == false;
+        Ok(Vec::from_iter((!is_quiet).then_some("it wakes somebody")))
+    }
+
+    /// The last notification after the fault, or after the abort. Null if none comes.
+    async fn await_notice(&self) -> anyhow::Result<Value> {
+        let aborts = self.moment == Moment::BeforeAbort;
+        if aborts {
+            wait::until_true("the fault to show", NOTIFICATION_LIMIT, async || {
+                self.status().await.is_ok_and(|it| health(&it) != Some(HealthLevel::Serves))
+            })
+            .await?;
+            self.lab.steer("abort", &self.rollout).await?;
+        }
+
+        let has_come = async || self.notices().iter().any(|it| !aborts || it["event"] == "ended");
+        wait::until_true("a notification", NOTIFICATION_LIMIT, has_come).await.ok();
+        Ok(self.notices().pop().unwrap_or_default())
+    }
+
+    /// Types the printed commands until the cluster is healthy, and its alarm has ended.
+    async fn finish(&self) -> anyhow::Result<()> {
+        let Self { lab, rollout, .. } = self;
+        let has_stopped = |it: &RolloutStatus| {
+            it.state.is_final() || matches!(it.state, RolloutState::Paused | RolloutState::Halted)
+        };
+        while !lab.wait_status(rollout, "to stop", has_stopped).await?.state.is_final() {
+            lab.steer("resume", rollout).await?;
+        }
+        if run(lab, &["hosts"], 0).await?.contains("GF0437") {
+            run(lab, &["rollout", "repair", "--yes", "--reason", "x", "--way", "restart"], 0)
+                .await?;
+        }
+
+        let rollouts = lab.rollout_ids().await?.len();
+        wait::until_true("the last notifications", suite::ROLLOUT_LIMIT, async || {
+            notices(self.notice_file, "-alarm-").last().is_none_or(|it| it["event"] == "resolved")
+                && notices(self.notice_file, "\"ended\"").len() >= rollouts
+        })
+        .await?;
+        ensure!(!run(lab, &["hosts"], 0).await?.contains("GF0437"));
+        lab.wait_healthy().await
+    }
+}
+
+async fn sweep(cells: &[(Option<Fault>, Moment)]) {
+    let options = Options {
+        cluster_cfg: vec!["maxPubConnections=64".to_owned()],
+        policy_cfg: vec!["recover_timeout_ms=60000".to_owned()],
+        ..Options::default()
+    };
+    suite::in_lab(&options, async |lab| {
+        faults::start_feeds(lab).await?;
+        let notice_file = tell(lab).await?;
+        drop(lab.write_rows().await?);
+
+        let mut failed_cells = Vec::new();
+        for (fault, moment) in cells {
+            let cell = Cell::start(lab, &notice_file, *moment).await?;
+            let contradictions = match fault {
+                Some(fault) => Box::pin(cell.play(*fault)).await?,
+                None => Box::pin(cell.play_without_fault()).await?,
+            };
+            let line = format!("cell {fault:?} in {moment:?}: {contradictions:?}");
+            suite::print_line(&line);
+            failed_cells.extend((!contradictions.is_empty()).then_some(line));
+        }
+        ensure!(failed_cells.is_empty(), "{}", failed_cells.join("\n"));
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn writes_that_every_node_refuses_are_reported() {
+    sweep(&[
+        (Some(Fault::WritesRefused), Moment::LastSoak),
+        (Some(Fault::WritesRefused), Moment::FirstSoak),
+        (Some(Fault::WritesRefused), Moment::Pause),
+        (Some(Fault::WritesRefused), Moment::BeforeAbort),
+    ])
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn writes_that_one_node_refuses_are_reported() {
+    sweep(&[
+        (Some(Fault::NodeRefusesWrites), Moment::FirstSoak),
+        (Some(Fault::NodeRefusesWrites), Moment::Pause),
+        (Some(Fault::NodeRefusesWrites), Moment::LastSoak),
+        (Some(Fault::NodeRefusesWrites), Moment::BeforeAbort),
+    ])
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn hangs_failing_queries_and_exits_are_reported() {
+    sweep(&[
+        (None, Moment::Pause),
+        (Some(Fault::WritesHang), Moment::LastSoak),
+        (Some(Fault::NodeExits), Moment::LastSoak),
+        (Some(Fault::QueriesFail), Moment::LastSoak),
+        (Some(Fault::QueriesFail), Moment::BeforeAbort),
+    ])
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn subscriptions_that_stop_are_reported() {
+    sweep(&[
+        (Some(Fault::SubscriptionSilent), Moment::LastSoak),
+        (Some(Fault::SubscriptionFails), Moment::FirstSoak),
+        (Some(Fault::SubscriptionGone), Moment::Pause),
+        (Some(Fault::SubscriptionSilent), Moment::FirstSoak),
+    ])
+    .await;
+}

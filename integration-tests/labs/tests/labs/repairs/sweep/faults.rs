@@ -1,0 +1,90 @@
+//! The faults of the sweep, and how a client notices each.
+
+use std::time::Duration;
+
+use integration_tests::{Lab, Target, load, suite::TO};
+use standin::{config::Role, faults::Kind};
+
+const SUBSCRIBE: &str = r#"subscribeTable("", "trades", "save")"#;
+const UNSUBSCRIBE: &str = r#"unsubscribeTable("", "trades", "save")"#;
+const PROCESSED: &str = r#"t = getStreamingStat("subWorkers"); exec sum(processedMsgCount) from t"#;
+const QUERY: &str = r#"exec sum(x) from loadTable("dfs://site", "rows")"#;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fault {
+    WritesRefused,
+    NodeRefusesWrites,
+    WritesHang,
+    QueriesFail,
+    NodeExits,
+    SubscriptionFails,
+    SubscriptionGone,
+    SubscriptionSilent,
+}
+
+/// Gives each data node a subscription that flows, and that its startup script creates.
+pub(super) async fn start_feeds(lab: &Lab) -> anyhow::Result<()> {
+    let script = format!("share streamTable(1:0, [`x], [INT]) as trades\n{SUBSCRIBE}\n");
+    for node in lab.cluster().with_role(Role::DataNode) {
+        lab.inject_fault(node.alias(), Kind::StreamTraffic, "save=flowing")?;
+        lab.ddb(node.alias())?.run(&script).await?;
+        tokio::fs::write(lab.home(node)?.join("startup.dos"), &script).await?;
+    }
+    Ok(())
+}
+
+async fn inject_everywhere(lab: &Lab, kind: Kind) -> anyhow::Result<()> {
+    for node in lab.cluster().with_role(Role::DataNode) {
+        lab.inject_fault(node.alias(), kind, &lab.version_of(node).await?)?;
+    }
+    Ok(())
+}
+
+impl Fault {
+    /// `node` is the data node that was restarted last.
+    pub(super) async fn inject(self, lab: &Lab, node: &str) -> anyhow::Result<()> {
+        match self {
+            Self::WritesRefused => inject_everywhere(lab, Kind::RefuseInserts).await,
+            Self::NodeRefusesWrites => lab.inject_fault(node, Kind::RefuseInserts, TO),
+            Self::WritesHang => inject_everywhere(lab, Kind::HangInserts).await,
+            Self::QueriesFail => lab.inject_fault(node, Kind::StrangeAnswer, "loadTable"),
+            Self::NodeExits => lab.kill(&Target::Node(node.to_owned())).await,
+            Self::SubscriptionFails => lab.inject_fault(node, Kind::StreamTraffic, "save=failing"),
+            Self::SubscriptionGone => lab.ddb(node)?.run(UNSUBSCRIBE).await.map(drop),
+            Self::SubscriptionSilent => lab.clear_fault(node, Kind::StreamTraffic),
+        }
+    }
+
+    pub(super) async fn remove(self, lab: &Lab, node: &str) -> anyhow::Result<()> {
+        let clear = |kind| {
+            let mut nodes = lab.cluster().with_role(Role::DataNode);
+            nodes.try_for_each(|it| lab.clear_fault(it.alias(), kind))
+        };
+        match self {
+            Self::WritesRefused | Self::NodeRefusesWrites => clear(Kind::RefuseInserts),
+            Self::WritesHang => clear(Kind::HangInserts),
+            Self::QueriesFail => clear(Kind::StrangeAnswer),
+            Self::NodeExits => lab.restart(&Target::Node(node.to_owned())).await,
+            Self::SubscriptionGone => lab.ddb(node)?.run(SUBSCRIBE).await.map(drop),
+            Self::SubscriptionFails | Self::SubscriptionSilent => {
+                lab.inject_fault(node, Kind::StreamTraffic, "save=flowing")
+            }
+        }
+    }
+
+    /// Whether the lab's own client can do what this fault prevents.
+    pub(super) async fn spares_clients(self, lab: &Lab, node: &str) -> anyhow::Result<bool> {
+        let client = lab.ddb(node)?.with_timeout(Duration::from_secs(3));
+        Ok(match self {
+            Self::WritesRefused | Self::WritesHang => {
+                load::run_on_any(&lab.data_nodes()?, load::WRITE).await.is_ok()
+            }
+            Self::NodeRefusesWrites => client.run(load::WRITE).await.is_ok(),
+            Self::QueriesFail | Self::NodeExits => client.run(QUERY).await.is_ok(),
+            Self::SubscriptionFails | Self::SubscriptionGone | Self::SubscriptionSilent => {
+                let before = client.number(PROCESSED).await.ok();
+                client.number(PROCESSED).await.ok() > before
+            }
+        })
+    }
+}

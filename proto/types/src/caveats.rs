@@ -1,0 +1,107 @@
+//! What a rollout's success does not vouch for.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{memory::describe_objects, text::join_names};
+
+/// Every reason for which something may go unchecked without holding a rollout back (S9).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Exemption {
+    CanaryOff,
+    NoCanaryRows,
+    CanaryEnded,
+    OldObserver,
+    OldWriter,
+    /// Probes pause while a host is down.
+    NotProbed,
+    FailedBefore,
+    /// The check `nodes-up` or `serves` judges that node.
+    NodeUnavailable,
+    Unreadable,
+    Inconclusive,
+    Overridden,
+    /// A feed has stopped in a repair or a rollback, or together with unrelated ones.
+    ToleratedSilence,
+    #[serde(other)]
+    Other,
+}
+
+impl Exemption {
+    pub const fn describe(self) -> &'static str {
+        match self {
+            Self::CanaryOff => "the canary is off",
+            Self::NoCanaryRows => "the canary has written no row yet",
+            Self::CanaryEnded => "the canary has ended",
+            Self::OldObserver => "the host agent that probes the cluster is too old",
+            Self::OldWriter => "the host agent of the canary is too old",
+            Self::NotProbed => "no node was queried yet",
+            Self::FailedBefore => "no old node answers queries either",
+            Self::NodeUnavailable => "a node is down, or fails queries",
+            Self::Unreadable => "an answer cannot be read, or a host agent is too old",
+            Self::Inconclusive => "the results kept changing",
+            Self::Overridden => "an operator has overridden it",
+            Self::ToleratedSilence => "no message arrives",
+            Self::Other => "this version does not know why",
+        }
+    }
+}
+
+/// Objects are named `NODE/KIND/NAME`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Caveats {
+    /// The objects whose loss an operator has accepted.
+    pub given_up: BTreeSet<String>,
+    /// The subscriptions that had messages before a stop, and none after it.
+    pub silent_feeds: BTreeSet<String>,
+    /// The nodes on which a startup script has failed.
+    pub failed_scripts: BTreeSet<String>,
+    /// The checks that could not judge everything in a soak, by reason.
+    pub not_checked: BTreeMap<Exemption, BTreeSet<String>>,
+}
+
+impl Caveats {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Whether data may have stopped arriving.
+    pub fn needs_follow_up(&self) -> bool {
+        !self.silent_feeds.is_empty() || !self.failed_scripts.is_empty()
+    }
+
+    pub fn merge(&mut self, other: Self) {
+        let Self { given_up, silent_feeds, failed_scripts, not_checked } = other;
+        self.given_up.extend(given_up);
+        self.silent_feeds.extend(silent_feeds);
+        self.failed_scripts.extend(failed_scripts);
+        for (exemption, checks) in not_checked {
+            self.not_checked.entry(exemption).or_default().extend(checks);
+        }
+    }
+
+    /// One phrase for each kind.
+    pub fn describe(&self) -> Vec<String> {
+        let mut phrases = Vec::new();
+        if !self.given_up.is_empty() {
+            phrases.push(format!("given up: {names}", names = describe_objects(&self.given_up)));
+        }
+        if !self.silent_feeds.is_empty() {
+            let names = describe_objects(&self.silent_feeds);
+            phrases.push(format!("got no messages after a restart: {names}"));
+        }
+        if !self.failed_scripts.is_empty() {
+            let nodes = join_names(&self.failed_scripts);
+            phrases.push(format!("a startup script has failed on `{nodes}`"));
+        }
+
+        for (exemption, checks) in &self.not_checked {
+            let checks = join_names(checks);
+            phrases.push(format!("not checked: `{checks}` ({why})", why = exemption.describe()));
+        }
+        phrases
+    }
+}
