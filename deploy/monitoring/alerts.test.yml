@@ -64,3 +64,14 @@ tests:
         eval_time: 14m
         exp_samples:
           - {labels: '{alertname="GrayfinHostAgentAway",host="dead"}', value: 1}
+  - name: a locked host has time for a reboot, and is reported if it stays away
+    interval: 1m
+    input_series:
+      - {series: 'grayfin_coordinator_leader{instance="a"}', values: 1x30}
+      - {series: 'grayfin_host_locked{cluster="c",host="h"}', values: 1x30}
+      - {series: 'grayfin_host_connected{cluster="c",host="h"}', values: 1x2 0x28}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 15m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 22m
+        exp_samples: [{labels: '{alertname="GrayfinHostAgentAway"}', value: 1}]

@@ -62,8 +62,11 @@ groups:
           summary: "{{ $labels.node }} of {{ $labels.cluster }} is down, and not for an upgrade"
           description: "Type: grayfin hosts"
       # A dead host has no `grayfin_node_up`. With scrapes and evaluations every minute, this fires within five.
+      # A locked host gets 15 minutes more: a turn may reboot it.
       - alert: GrayfinHostAgentAway
-        expr: grayfin_host_connected == 0
+        expr: |
+          grayfin_host_connected == 0
+          unless on (host) (grayfin_host_locked == 1 and on (host) max_over_time(grayfin_host_connected[15m]) == 1)
         for: 2m30s
         labels: {severity: warning}
         annotations:

@@ -1,4 +1,4 @@
-# Optional rules for Prometheus. With alertmanager.yml, they silence your own alerts for the host that Grayfin has locked.
+# Optional rules for Prometheus. With alertmanager.yml, they silence your "node is down" alerts for the locked host.
 # Add the route of alertmanager.yml first: otherwise this alert goes to your default receiver.
 # `promtool test rules maintenance.test.yml` tests them.
 groups:

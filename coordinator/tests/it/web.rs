@@ -316,6 +316,8 @@ fn metrics_are_for_viewers_and_have_what_the_rules_and_the_board_name() {
         for name in words.filter(|word| word.starts_with("grayfin_")) {
             assert!(source.contains(&format!("\"{name}\"")), "there is no {name}");
         }
+        let inhibition = include_str!("../../../deploy/monitoring/alertmanager.yml");
+        assert!(!inhibition.contains("matchers:"), "Alertmanager 0.21 refuses that key");
         running.stop().await.unwrap();
     });
 }
