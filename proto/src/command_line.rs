@@ -5,13 +5,16 @@ mod wrap;
 
 use std::{
     env,
-    io::{self, IsTerminal, Write},
+    io::{self, BufRead, IsTerminal, Write},
     path::{Path, PathBuf},
 };
 
 use clap::Args;
 use grayfin_language::{Language, locale, translate};
-use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+use rustix::{
+    process::{Signal, kill_current_process_group},
+    termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr},
+};
 
 pub use self::man_pages::{Shell, completion_script, write_manual};
 pub use self::wrap::{
@@ -112,17 +115,29 @@ pub fn prompt_secret(question: &str) -> io::Result<String> {
     let mut no_echo = original.clone();
     no_echo.local_modes.remove(LocalModes::ECHO);
     no_echo.local_modes.insert(LocalModes::ECHONL);
+    // Ctrl-C only ends the line, so that the echo is on again before its signal ends the program.
+    let interrupt = original.special_codes[SpecialCodeIndex::VINTR];
+    no_echo.special_codes[SpecialCodeIndex::VINTR] = 0;
+    no_echo.special_codes[SpecialCodeIndex::VEOL] = interrupt;
     // `Flush` discards pending input. It must precede the prompt, or a script's immediate answer
     // would be lost.
     tcsetattr(io::stdin(), OptionalActions::Flush, &no_echo)?;
 
     write!(stderr, "{}", sanitize(&translate(question)))?;
     stderr.flush()?;
-    let mut answer = String::new();
-    let result = io::stdin().read_line(&mut answer);
-
+    // A terminal gives one whole line for each read.
+    let mut stdin = io::stdin().lock();
+    let line = stdin.fill_buf().map(<[u8]>::to_vec);
     tcsetattr(io::stdin(), OptionalActions::Drain, &original)?;
-    result?;
+    let line = line?;
+    stdin.consume(line.len());
+
+    if line.last() == Some(&interrupt) {
+        writeln!(stderr)?;
+        kill_current_process_group(Signal::INT)?;
+        return Err(io::ErrorKind::Interrupted.into());
+    }
+    let answer = String::from_utf8(line).map_err(|_not_utf8| io::ErrorKind::InvalidData)?;
     Ok(answer.trim_end_matches(['\r', '\n']).to_owned())
 }
 

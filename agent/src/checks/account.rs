@@ -181,21 +181,30 @@ pub(super) fn check_root_scripts(
         }
     };
 
-    let root_nodes = nodes.iter().filter(|node| runs_as_root(node));
-    let start_scripts = root_nodes.filter_map(|node| {
-        let command = start_script(installation, node)?;
-        Some((node.alias().to_owned(), command.clone()))
-    });
-    let all_as_root = !nodes.is_empty() && nodes.iter().all(runs_as_root);
-    let site_scripts_run_as_root = is_root_configured.unwrap_or(all_as_root);
-    let other_scripts = site_scripts(installation).into_iter().filter(|_| site_scripts_run_as_root);
-
-    let problems = start_scripts.chain(other_scripts).filter_map(|(subject, command)| {
+    let check = |subject: String, command: &[String]| {
         let (code, detail) =
-            root_objection(installation, is_root_configured == Some(true), &command)?;
+            root_objection(installation, is_root_configured == Some(true), command)?;
         Some(Problem { code, subject, detail })
-    });
-    problems.collect()
+    };
+    let mut problems = Vec::new();
+    for node in nodes.iter().filter(|node| runs_as_root(node)) {
+        let script = start_script(installation, node);
+        let Some(mut problem) = script.and_then(|it| check(node.alias().to_owned(), it)) else {
+            continue;
+        };
+        problem.detail.push_str(
+            ". If it was started as root by mistake, `user` does not help: end it, give its files \
+             back to DolphinDB's account with `chown`, and start it as that account",
+        );
+        problems.push(problem);
+    }
+
+    let all_as_root = !nodes.is_empty() && nodes.iter().all(runs_as_root);
+    if is_root_configured.unwrap_or(all_as_root) {
+        let scripts = site_scripts(installation).into_iter();
+        problems.extend(scripts.filter_map(|(key, command)| check(key, &command)));
+    }
+    problems
 }
 
 fn runs_as_root(node: &RunningNode) -> bool {

@@ -1,6 +1,7 @@
 //! Offline inspection of a server directory: nodes, settings, plugins, and errors in the files.
 
 mod assess;
+mod locate;
 
 use std::{
     collections::BTreeMap,
@@ -15,23 +16,20 @@ use grayfin_types::{
     host::{NodeSpec, Problem},
     ids::NodeRole,
     reason::Observed,
+    text::join_names,
 };
 use serde::Serialize;
 
+use self::locate::{Location, cfg_files};
 use crate::{
     doctor, files,
     host::config_files::{
-        BadLine, ConfigPaths, DdbConfig, FILE_MAX, Properties, SeenSites, is_local_address,
-        is_secret, shared_host_problem, single_controller_warning,
+        BadLine, DdbConfig, FILE_MAX, Properties, SeenSites, is_local_address, is_secret,
+        shared_host_problem, single_controller_warning,
     },
     packages::{self, Plugin},
 };
 
-/// Where the configuration may be, relative to the given directory: the vendor's default, and
-/// locations that sites choose.
-const CONFIG: [&str; 5] =
-    ["clusterDemo/config", "server/clusterDemo/config", "config", "server/config", ""];
-const CLUSTER_FILES: [&str; 4] = ["cluster.nodes", "controller.cfg", "agent.cfg", "cluster.cfg"];
 /// Where plugins may be, each in its own directory or all in one.
 const PLUGINS: [&str; 3] = ["plugins", "server/plugins", ""];
 
@@ -80,6 +78,8 @@ pub struct ConfigProblem {
 /// The result of inspecting a server directory offline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DirInspection {
+    /// The directory whose configuration files were read.
+    config_dir: String,
     nodes: Vec<ConfiguredNode>,
     /// Keys and values by file.
     settings: BTreeMap<String, BTreeMap<String, String>>,
@@ -106,11 +106,12 @@ pub fn read_for_upgrade(
 ) -> Result<DirInspection, Error> {
     ensure_readable_dir(folder)?;
 
-    let config_dir = find_config_dir(folder);
-    let paths = ConfigPaths::for_config_dir(&config_dir);
-    let mut config = DdbConfig::load(&paths);
+    let location = locate::find(folder);
+    let paths = &location.paths;
+    let mut config = DdbConfig::load(paths);
     // On the host itself, a file copied from another host can be detected.
-    config.reconcile_with_processes(&paths, &SeenSites::new(), &is_local_address);
+    config.reconcile_with_processes(paths, &SeenSites::new(), &is_local_address);
+    config.problems.extend(unclear_controller_problem(&location));
 
     let nodes = config.all_nodes();
     let mut problems: Vec<ConfigProblem> =
@@ -122,7 +123,7 @@ pub fn read_for_upgrade(
             .map(|problem| ConfigProblem::from_node_problem(&paths.nodes, problem)),
     );
 
-    let (settings, setting_problems) = read_used_cfg_files(&config_dir, &config);
+    let (settings, setting_problems) = read_used_cfg_files(&location, &config);
     problems.extend(setting_problems);
     let (plugins, plugin_problems) = find_plugins(folder);
     problems.extend(plugin_problems);
@@ -132,12 +133,34 @@ pub fn read_for_upgrade(
     }
 
     let is_single = is_single_node(&nodes, &settings);
-    let assessment =
-        versions.map(|it| assess::assess(&config, &plugins, is_single, it)).transpose()?;
-    let remarks = collect_remarks(&config, &nodes, &settings);
+    let assessment = versions
+        .map(|it| assess::assess(&location, &config, &plugins, is_single, it))
+        .transpose()?;
+    let remarks = collect_remarks(&location, &config, &nodes, &settings);
+    let config_dir = location.dir.display().to_string();
     let nodes = nodes.iter().map(|spec| ConfiguredNode::from_spec(spec, is_local(spec))).collect();
     let unused = config.unused.iter().map(|path| file_name(path)).collect();
-    Ok(DirInspection { nodes, settings, plugins, problems, unused, remarks, assessment })
+    Ok(DirInspection {
+        config_dir,
+        nodes,
+        settings,
+        plugins,
+        problems,
+        unused,
+        remarks,
+        assessment,
+    })
+}
+
+fn unclear_controller_problem(location: &Location) -> Option<BadLine> {
+    let names = join_names(location.unclear_controllers.iter().map(|path| file_name(path)));
+    (!names.is_empty()).then(|| {
+        let why = format!(
+            "it is unclear which of `{names}` is in use: copy that one and the other files into a \
+             directory, and name that"
+        );
+        BadLine::unreadable_file(&location.paths.controller, why)
+    })
 }
 
 fn ensure_readable_dir(folder: &Path) -> Result<(), Error> {
@@ -156,42 +179,22 @@ fn ensure_readable_dir(folder: &Path) -> Result<(), Error> {
 
 /// Returns the settings by file name, and the bad lines that `config` does not report already.
 fn read_used_cfg_files(
-    config_dir: &Path,
+    Location { dir, paths, .. }: &Location,
     config: &DdbConfig,
 ) -> (BTreeMap<String, BTreeMap<String, String>>, Vec<ConfigProblem>) {
     let mut settings = BTreeMap::new();
     let mut problems = Vec::new();
-    for path in cfg_files(config_dir) {
+    for path in cfg_files(dir) {
         if config.unused.contains(&path) {
             continue;
         }
         let (values, bad_lines) = read_settings(&path);
         settings.insert(file_name(&path), values);
-        if !CLUSTER_FILES.contains(&&*file_name(&path)) {
+        if ![&paths.controller, &paths.ddb_agent, &paths.cluster].contains(&&path) {
             problems.extend(bad_lines.iter().map(ConfigProblem::from_bad_line));
         }
     }
     (settings, problems)
-}
-
-/// The directory with the cluster's files; else the first one with any `.cfg`, else the given one.
-fn find_config_dir(folder: &Path) -> PathBuf {
-    let candidates = || CONFIG.iter().map(|subdir| folder.join(subdir));
-    let has_cluster_files =
-        |dir: &PathBuf| CLUSTER_FILES.iter().any(|file| dir.join(file).is_file());
-    let cluster_dir = candidates().find(has_cluster_files);
-    let config_dir = cluster_dir.or_else(|| candidates().find(|dir| !cfg_files(dir).is_empty()));
-    config_dir.unwrap_or_else(|| folder.to_owned())
-}
-
-fn cfg_files(folder: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
-    let mut files: Vec<PathBuf> = entries
-        .map(|entry| entry.path())
-        .filter(|path| path.extension().is_some_and(|it| it == "cfg") && path.is_file())
-        .collect();
-    files.sort();
-    files
 }
 
 fn read_settings(path: &Path) -> (BTreeMap<String, String>, Vec<BadLine>) {
@@ -207,7 +210,10 @@ fn read_settings(path: &Path) -> (BTreeMap<String, String>, Vec<BadLine>) {
 fn find_plugins(folder: &Path) -> (Vec<Plugin>, Vec<ConfigProblem>) {
     let mut all_plugins = Vec::new();
     let mut problems = Vec::new();
-    for dir in PLUGINS.iter().map(|dir| folder.join(dir)) {
+    // A directory `config` lies in the server directory, or one level deeper.
+    let parents = folder.ancestors().skip(1).take(2).filter(|_| folder.ends_with("config"));
+    let beside_config = parents.map(|it| it.join("plugins")).find(|it| it.is_dir());
+    for dir in PLUGINS.iter().map(|dir| folder.join(dir)).chain(beside_config) {
         let in_subdirs =
             if dir == folder { Ok(Vec::new()) } else { packages::list_installed_plugins(&dir) };
         for listing in [packages::read_plugin_descriptions(&dir), in_subdirs] {
@@ -255,6 +261,8 @@ impl ConfigProblem {
 impl DirInspection {
     /// Prints human-readable tables.
     pub fn print(&self, out: &mut impl Write) -> io::Result<()> {
+        let dir = &self.config_dir;
+        writeln!(out, "{}\n", translate(&format!("The configuration in `{dir}`")))?;
         self.print_nodes(out)?;
         self.print_settings(out)?;
         self.print_plugins(out)?;
@@ -340,6 +348,7 @@ impl DirInspection {
 
 /// Collects hints for the operator. `nodes` are all configured nodes, `files` all settings by file.
 fn collect_remarks(
+    location: &Location,
     config: &DdbConfig,
     nodes: &[NodeSpec],
     files: &BTreeMap<String, BTreeMap<String, String>>,
@@ -350,13 +359,21 @@ fn collect_remarks(
     let separator_remarks = cfg_files.into_iter().flat_map(volume_separator_remarks);
     // Without the node list, the files do not name all nodes.
     let has_node_list = matches!(config.nodes, Observed::Known(Some(_)));
-    let topology = topology_remark(nodes, files, has_node_list);
+    // A line that was not read may name the nodes that seem to be missing.
+    let is_list_read = assess::is_read(config, &location.paths.nodes);
+    let topology = topology_remark(nodes, files, has_node_list).filter(|_| is_list_read);
+    let other_dirs = location.other_dirs.iter().map(|dir| {
+        format!(
+            "`{}` may have the files in use, and was not judged: name it to judge those",
+            dir.display()
+        )
+    });
 
     // A single controller prevents a rolling upgrade anyway, so other layout risks are left out.
-    let risks = assess::layout(config, nodes).risks().into_iter();
+    let risks = assess::layout(location, config, nodes).risks().into_iter();
     let risks = risks.filter(|_| single_controller_warning(nodes).is_none());
     let layout = risks.map(|it| [it.what, it.effect, it.remedy].join("; "));
-    copied_file.into_iter().chain(separator_remarks).chain(topology).chain(layout).collect()
+    other_dirs.chain(copied_file).chain(separator_remarks).chain(topology).chain(layout).collect()
 }
 
 /// Remarks on `volumes` that seem to separate directories with colons, as in `PATH`, or with other

@@ -524,7 +524,7 @@ fn parse_node(fields: &[&str], used_aliases: &BTreeSet<NodeAlias>) -> Result<Nod
 
 /// Whether this is the address of the package's example files. No node on another machine can have
 /// it.
-fn is_example_address(address: &str) -> bool {
+pub(crate) fn is_example_address(address: &str) -> bool {
     address.eq_ignore_ascii_case("localhost") || address == "127.0.0.1"
 }
 
@@ -654,7 +654,7 @@ impl BadLine {
         Self { file: file.to_owned(), line: Some(line), why: why.into() }
     }
 
-    fn unreadable_file(file: &Path, why: String) -> Self {
+    pub(crate) fn unreadable_file(file: &Path, why: String) -> Self {
         Self { file: file.display().to_string(), line: None, why }
     }
 

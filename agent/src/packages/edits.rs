@@ -2,6 +2,7 @@
 //! package.
 //!
 //! Files are compared by size and CRC-32. A zip's directory has both, so no package is unpacked.
+//! Before that, calendars are compared by their dates.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +16,7 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     DdbVersion,
-    edited_files::{CPP_RUNTIME, EditKind, EditedFiles},
+    edited_files::{CALENDARS, CPP_RUNTIME, EditKind, EditedFiles},
     packages::PluginArchiveName,
 };
 use parking_lot::Mutex;
@@ -25,12 +26,13 @@ use crate::{
     config::Installation,
     files::{self, BLOCK, Disk, FileStamp, PathExt, RealDisk, encode_path},
     packages::{
-        BINARY, Error, NEVER, PluginOverlay, find, list, open_package, plugins::PLUGINS,
+        BINARY, Error, NEVER, PluginOverlay,
+        calendars::{self, DateComparison},
+        find, list, open_package,
+        plugins::PLUGINS,
         read_plugin_descriptions,
     },
 };
-
-const CALENDARS: &str = "marketHoliday";
 
 /// What these directories hold works with any version.
 const DATA_DIRS: [&str; 4] = [CALENDARS, "modules", "dict", "tzdb"];
@@ -191,19 +193,38 @@ impl EditScan<'_> {
             }
         };
 
-        let mut files = BTreeMap::new();
+        let base = base.filter(|_| old_package.is_some()).cloned();
+        let mut edits = EditedFiles::new(base, target.clone(), BTreeMap::new());
         for path in paths.iter().filter(|path| self.is_compared(path)) {
             let Some(on_disk) = self.cache.get(&server_dir.join(path))? else { continue };
             if new_package.checksum(path) == Some(on_disk) {
                 continue;
             }
-            let kind = match &mut old_package {
-                Some(old_package) => self.classify(path, on_disk, old_package, &new_package),
-                None => Some(self.classify_calendar(path, &mut new_package)),
+
+            let name = encode_path(path);
+            let dates = self.compare_dates(path, &mut new_package);
+            let kind = match (&dates, &mut old_package) {
+                (Some(DateComparison::Equal), _) => None,
+                (Some(DateComparison::PackageIsNewer), _) => Some(EditKind::Superseded),
+                (Some(DateComparison::InstalledIsNewer), _) => {
+                    edits.newer_calendars.insert(name.clone());
+                    Some(EditKind::SiteOnly)
+                }
+                (Some(DateComparison::Diverged(_)) | None, Some(old_package)) => {
+                    self.classify(path, on_disk, old_package, &new_package)
+                }
+                // Without the old package, any other difference may be the site's.
+                (Some(DateComparison::Diverged(_)) | None, None) => Some(EditKind::Conflict),
             };
-            files.extend(kind.map(|kind| (encode_path(path), kind)));
+
+            if let (Some(EditKind::Conflict), Some(DateComparison::Diverged(conflict))) =
+                (kind, dates)
+            {
+                edits.date_conflicts.insert(name.clone(), conflict);
+            }
+            edits.files.extend(kind.map(|kind| (name, kind)));
         }
-        Ok(EditedFiles { base: old_package.and(base).cloned(), target: target.clone(), files })
+        Ok(edits)
     }
 
     fn is_compared(&self, path: &Path) -> bool {
@@ -248,18 +269,14 @@ impl EditScan<'_> {
         })
     }
 
-    /// Without the old package, a date that only one side has counts as the site's, unless it
-    /// extends the calendar.
-    fn classify_calendar(&self, path: &Path, new_package: &mut PackageIndex) -> EditKind {
-        let on_disk = files::read_text(&self.installation.server_dir.join(path), TEXT_BYTES_MAX);
-        let (Ok(Some(on_disk)), Some(shipped)) = (on_disk, new_package.read_text(path)) else {
-            return EditKind::Conflict;
-        };
-
-        let mut shipped_dates = shipped.split_whitespace();
-        let is_prefix =
-            on_disk.text.split_whitespace().all(|date| shipped_dates.next() == Some(date));
-        if is_prefix { EditKind::Superseded } else { EditKind::Conflict }
+    /// `None` unless the file is a calendar, and both copies can be read.
+    fn compare_dates(&self, path: &Path, new_package: &mut PackageIndex) -> Option<DateComparison> {
+        if !path.starts_with(CALENDARS) {
+            return None;
+        }
+        let file = self.installation.server_dir.join(path);
+        let installed = files::read_text(&file, TEXT_BYTES_MAX).ok()??;
+        calendars::compare(&installed.text, &new_package.read_text(path)?)
     }
 
     /// Whether an earlier upgrade or a hotfix has left the file behind.

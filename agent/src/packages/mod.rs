@@ -2,6 +2,7 @@
 //!
 //! `grayfin_proto::packages` validates the zip, for the command line as well.
 
+mod calendars;
 mod download;
 pub mod edits;
 mod libc;

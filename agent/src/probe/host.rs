@@ -1,6 +1,8 @@
 //! Probes this host: all the facts that coordinators receive about it.
 
+mod placement;
 mod start_checks;
+mod start_command;
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -23,14 +25,14 @@ use grayfin_types::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinError;
 
-use self::start_checks::AccountFileMtimes;
+use self::{start_checks::AccountFileMtimes, start_command::StartCommandCache};
 use crate::{
     checks::{LoginSwitch, StartChecks},
     ddb::CallOptions,
     host::{
         NodeProcess, RunningNode,
         config_files::{BadLine, DdbConfig, shared_host_problem},
-        logs, moved, other_tools, site_paths,
+        logs, other_tools, site_paths,
         software::FileId,
         state_dirs::{BackupSource, measure_sizes},
     },
@@ -55,6 +57,7 @@ pub(crate) struct Cache {
     pub(super) packages: Packages,
     volumes: Volumes,
     edits: EditProbe,
+    start_commands: StartCommandCache,
     state: Mutex<HostCache>,
     /// Held by the cheap probe that reads files. On an unresponsive volume it hangs, and
     /// concurrent ones would too.
@@ -83,6 +86,8 @@ pub(crate) struct HostCache {
     next_start: (Vec<Problem>, Vec<Problem>),
     /// From the last full probe.
     next_config: NextConfig,
+    /// From the last full probe.
+    nodes_without_script: Option<BTreeSet<NodeAlias>>,
     /// Accounts that root could switch to with `su`, with the modification times of the account
     /// files at that time.
     pub(crate) logins: HashMap<LoginSwitch, (Instant, AccountFileMtimes)>,
@@ -112,6 +117,7 @@ struct FileSystemFacts {
     /// From each local node's log: whether a controller's start marker is there, and the error
     /// that a node exited with.
     logs: Vec<(Option<Observed<bool>>, String)>,
+    start_commands: HashMap<NodeAlias, String>,
     installed: Observed<DdbVersion>,
     replaced_files: BTreeSet<String>,
     volumes: Vec<grayfin_types::host::VolumeFacts>,
@@ -181,6 +187,11 @@ impl Prober {
                 lan_cluster: node::lan_cluster(&settings, spec),
                 last_words: exit_error,
                 clean_exit: self.0.exits.clean_exit(&spec.alias),
+                start_command: file_facts
+                    .start_commands
+                    .get(&spec.alias)
+                    .cloned()
+                    .unwrap_or_default(),
             })
             .collect();
 
@@ -217,6 +228,7 @@ impl Prober {
             plugins: file_facts.plugins,
             memory,
             partial_memory,
+            nodes_without_script: self.0.host_cache.state().nodes_without_script.clone(),
             settings: Observed::Known(environment::local_settings(&settings, &local.configured)),
             pending_settings: Some(config.pending),
             uncompared_nodes: config.uncompared,
@@ -234,18 +246,6 @@ impl Prober {
         };
 
         self.with_workload(facts, is_full).await
-    }
-
-    /// Reports processes that are no configured node, nodes that run from another directory, and a
-    /// host without nodes.
-    fn placement_problems(&self, local: &LocalFacts, topology: &Topology) -> Vec<Problem> {
-        let mut problems: Vec<Problem> =
-            topology.unclaimed_processes.iter().map(unclaimed_process_problem).collect();
-        problems.extend(moved::problems(&self.0.installation, &local.moved));
-        if topology.local_nodes.is_empty() && local.moved.is_empty() {
-            problems.push(no_local_nodes_problem(&self.0.installation.server_dir));
-        }
-        problems
     }
 
     /// The systemd unit that was `found` for a node, or else the configured one; empty if none.
@@ -266,20 +266,6 @@ impl Prober {
             self.0.host_cache.state().memory = None;
         }
         HostFacts { workload: Some(workload), ..facts }
-    }
-
-    async fn find_moved_nodes(&self, local: &mut LocalFacts, topology: &Topology) {
-        let is_absent = |spec: &&NodeSpec| local.processes.for_node(spec).is_none();
-        let mut absent = Vec::from_iter(topology.local_nodes.iter().filter(is_absent).cloned());
-        if topology.local_nodes.is_empty() {
-            // The files that name them have moved too.
-            let sites = self.0.lock_cache().seen_sites.clone();
-            absent.extend(sites.into_iter().filter_map(|(role, site)| Some(site?.to_spec(role))));
-        }
-        if !absent.is_empty() {
-            let installation = Arc::clone(&self.0.installation);
-            local.moved = run_blocking(move || moved::find(&installation, &absent)).await;
-        }
     }
 
     /// Refreshes the cached `volumes` setting of the running data nodes. Settings are cached for
@@ -549,6 +535,7 @@ impl Prober {
         let subject = self.0.installation.server_dir.display().to_string();
         FileSystemFacts {
             logs: topology.local_nodes.iter().map(unknown_log).collect(),
+            start_commands: HashMap::new(),
             installed: Observed::Unknown(why.clone()),
             replaced_files: BTreeSet::new(),
             volumes: vec![],
@@ -629,6 +616,8 @@ impl Inner {
                 notes.extend(environment::exposed_backups(&self.installation));
             }
             self.host_cache.state().next_start = (blockers, notes);
+            let nodes = init_script::nodes_without_script(&self.installation, settings);
+            self.host_cache.state().nodes_without_script = Some(nodes);
 
             let processes = local.processes.all.iter().flatten().cloned();
             let site_paths = site_paths::find(&self.installation, &sources, processes);
@@ -651,8 +640,11 @@ impl Inner {
         problems.extend(init_script::shadowing_scripts(&self.installation, settings));
         problems.extend(software::linked_executable(&self.installation));
         let other_tools = other_tools::running_tools(Path::new("/"), wall_ms());
+        let start_command =
+            |spec: &NodeSpec| Some((spec.alias.clone(), self.start_command(local, spec)?));
         FileSystemFacts {
             logs,
+            start_commands: local_nodes.iter().filter_map(start_command).collect(),
             installed,
             replaced_files: self.replaced_files(local).into_values().flatten().collect(),
             volumes,
@@ -733,29 +725,6 @@ fn memory_facts(
             Some(why) => (Observed::Unknown(why.to_owned()), Some(inventory)),
             None => (Observed::Known(inventory.objects), None),
         },
-    }
-}
-
-fn unclaimed_process_problem(process: &NodeProcess) -> Problem {
-    Problem {
-        code: Code::NodeUnclaimed,
-        subject: process.describe(),
-        detail: "it runs from this installation, and cluster.nodes does not list it. If it \
-                 belongs to the cluster, `grayfin preflight` prints the line to add; otherwise it \
-                 needs an installation of its own"
-            .to_owned(),
-    }
-}
-
-fn no_local_nodes_problem(server_dir: &Path) -> Problem {
-    Problem {
-        code: Code::NodeUnclaimed,
-        subject: server_dir.display().to_string(),
-        detail: "no node of the cluster is this host's: no process of the installation runs, and \
-                 no configured node has the address of its `controller.cfg` or `agent.cfg`. Start \
-                 DolphinDB here, or correct these files. If this machine is retired: `sudo \
-                 grayfin-agent leave`"
-            .to_owned(),
     }
 }
 

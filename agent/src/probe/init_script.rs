@@ -8,7 +8,9 @@ use std::{
 };
 
 use grayfin_proto::documents;
-use grayfin_types::{Code, DdbVersion, NodeAlias, host::Problem, host::job_stem, reason::Observed};
+use grayfin_types::{
+    Code, DdbVersion, NodeAlias, host::Problem, host::job_stem, ids::NodeRole, reason::Observed,
+};
 
 use crate::{
     config::Installation,
@@ -226,6 +228,19 @@ fn read_with_includes(installation: &Installation, mut unread: Vec<NodeScript<'_
         );
     }
     texts.into_values().collect()
+}
+
+/// Finds the data and compute nodes that have no startup script, or only one of comments.
+pub(super) fn nodes_without_script(
+    installation: &Installation,
+    nodes: &[NodeSettings],
+) -> BTreeSet<NodeAlias> {
+    let lacks_script = |node: &&NodeSettings| {
+        let scripts = entry_scripts(installation, std::slice::from_ref(node));
+        matches!(node.source.spec.role, NodeRole::DataNode | NodeRole::ComputeNode)
+            && read_with_includes(installation, scripts).trim().is_empty()
+    };
+    nodes.iter().filter(lacks_script).map(|node| node.source.spec.alias.clone()).collect()
 }
 
 impl StartupScripts {

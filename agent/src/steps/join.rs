@@ -33,6 +33,7 @@ use crate::{
         },
         node_accounts::ensure_same_accounts,
         node_identity::ensure_same_nodes,
+        room::blame_full_volume,
         start_logs::{StartProgress, describe_waiting, log_excerpt, log_marks},
         starting::{blame_login, is_version_match, runs_installed_executable},
         startup_scripts::{ScriptVerdict, judge_scripts, read_script_runs},
@@ -103,6 +104,7 @@ impl HostStep for JoinStep {
             progress.report_if_due(ctx, waiting.iter().map(|(node, why)| (node, why.as_str())));
             if let Err(error) = poller.pause(ctx).await {
                 let error = join_error(&error, &describe_waiting(host, ctx, &waiting).await);
+                let error = blame_full_volume(host, ctx, error).await;
                 return Err(if may_lack_login {
                     blame_login(host, ctx, error).await
                 } else {
@@ -231,7 +233,7 @@ async fn check_node(
     let Some(process) = &node.process else {
         let excerpt = log_excerpt(host, ctx, &node.spec).await;
         let message = format!("`{alias}` has ended after its start{excerpt}");
-        return Err(StepError::new(Code::JoinFailed, message));
+        return Err(blame_full_volume(host, ctx, StepError::new(Code::JoinFailed, message)).await);
     };
     if !runs_installed_executable(ctx, node) {
         let message = format!(
@@ -416,11 +418,7 @@ async fn is_script_running(
 ) -> Result<bool, StepError> {
     let mut busy_nodes = Vec::new();
     for node in host.local_nodes(ctx, is_worker_role).await? {
-        if read_script_runs(host, ctx, &node)
-            .await?
-            .iter()
-            .any(|it| it.state == ScriptState::Running)
-        {
+        if read_script_runs(host, ctx, &node).await?.iter().any(|it| it.state.is_open()) {
             busy_nodes.push(node);
         }
     }

@@ -32,6 +32,7 @@ use crate::{
         copying::has_backup,
         edited_files::{ensure_edits_named, ensure_init_script_unedited},
         host::{HostStep, HostSteps, Precheck, VerifiedStage},
+        room::script_requirement,
         site_paths::find_site_paths,
         software::{OLD_PREFIX, dry_run_native, dry_run_script},
         unpacking::{
@@ -212,14 +213,7 @@ async fn check_disk_space(
                 bytes,
             ));
         }
-        if ctx.mode() == UpgradeMode::Script {
-            // The script needs room for a copy of the package, the unpacked tree and a copy of that
-            // tree. A tree of unknown size is estimated at three times the package.
-            let package_bytes = ctx.plan().package.bytes;
-            let tree_bytes = unpacked_bytes.unwrap_or_else(|| package_bytes.saturating_mul(3));
-            let bytes = package_bytes.saturating_add(tree_bytes.saturating_mul(2));
-            requirements.push(space_requirement(&installation.server_dir, "upgrade script", bytes));
-        }
+        requirements.extend(script_requirement(ctx, unpacked_bytes));
 
         ensure_space(&host, ctx, &requirements)?;
         Ok(backup.map_or_else(

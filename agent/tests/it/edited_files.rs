@@ -79,8 +79,7 @@ fn remove_old_package(host: &Host) {
 }
 
 fn name_edits(plan: &mut Plan, choice: EditChoice, files: &[File]) {
-    let edits =
-        EditedFiles { base: OLD.parse().ok(), target: plan.target.clone(), files: kinds(files) };
+    let edits = EditedFiles::new(OLD.parse().ok(), plan.target.clone(), kinds(files));
     plan.edits = Some(EditPlan {
         choice: Some(choice),
         hosts: [(plan.hosts[0].host.clone(), edits)].into(),
@@ -152,18 +151,42 @@ fn software_that_a_hotfix_has_left_behind_is_no_edit() {
     assert_eq!(scan(&host).files, kinds(&files));
 }
 
+// As the vendor writes them, with the newest date first.
+const TO_2024: &str = "holidayDate\n2024.10.07\n";
+const TO_2025: &str = "holidayDate\n2025.10.08\n2024.10.07\n";
+const TO_2026: &str = "holidayDate\n2026.10.07\n2025.10.08\n2024.10.07\n";
+/// The site has added a day, and saved the file with Excel.
+const SITES_2025: &str = "\u{feff}holidayDate\r\n2025/10/8\r\n2024/10/7\r\n2025/12/31\r\n";
+
 #[test]
-fn without_the_old_package_calendars_are_still_named() {
-    let files = [
-        (CALENDAR, ["2026", "2026\n2027", "2026"], Some(Conflict)),
-        ("marketHoliday/XSHE.csv", ["2026", "\u{feff}2026\r\n", "2026\n2027"], Some(Superseded)),
-        ("marketHoliday/CCFX.csv", ["1\n2\n3", "1\n3", "1\n2\n3"], Some(Conflict)),
+fn a_calendar_that_only_adds_later_dates_wins_with_or_without_the_old_package() {
+    let mut files = vec![
+        ("marketHoliday/upgraded.csv", [TO_2025, TO_2025, TO_2026], Some(Superseded)),
+        ("marketHoliday/rolled_back.csv", [TO_2026, TO_2026, TO_2025], Some(SiteOnly)),
+        ("marketHoliday/copied.csv", [TO_2024, TO_2025, TO_2026], Some(Superseded)),
+        ("marketHoliday/extended.csv", [TO_2024, SITES_2025, TO_2025], Some(SiteOnly)),
+        ("marketHoliday/saved.csv", [TO_2024, "holidayDate\r\n2024-10-07\r\n", TO_2024], None),
+        ("marketHoliday/both.csv", [TO_2025, SITES_2025, TO_2026], Some(Conflict)),
+        ("marketHoliday/damaged.csv", [TO_2024, "2024.10.07\nclosed\n", TO_2026], Some(Conflict)),
+        ("marketHoliday/corrected.csv", [TO_2025, TO_2025, "2025.10.09\n2024.10.07\n"], None),
         (MODULE, ["old", "old", "new"], None),
     ];
     let host = host_with(&files);
+    assert_eq!(scan(&host).files, kinds(&files));
+
+    // Only the old package tells the vendor's correction from an edit.
     remove_old_package(&host);
+    files[7].2 = Some(Conflict);
     let edits = scan(&host);
     assert_eq!((edits.base, edits.files), (None, kinds(&files)));
+}
+
+#[tokio::test]
+async fn an_older_calendar_replaces_no_newer_one_whatever_was_chosen() {
+    let mut host = host_with(&[(CALENDAR, [TO_2026, TO_2026, TO_2025], None)]);
+    host.adjust_plan = |plan| name_edits(plan, EditChoice::Replace, &[]);
+    host.run_to(Step::Upgrade).await;
+    assert_eq!(fs::read_to_string(host.installation.server_dir.join(CALENDAR)).unwrap(), TO_2026);
 }
 
 #[tokio::test]
@@ -226,6 +249,19 @@ async fn an_edit_after_the_plan_holds_the_stop_or_is_kept() {
     host.run(Step::Backup).await.unwrap();
     host.run(Step::Upgrade).await.unwrap();
     assert_eq!(contents(&host), ["2026\n2027", "ours", "late", "new"]);
+}
+
+#[tokio::test]
+async fn the_halt_for_a_late_edit_proposes_to_keep_no_calendar() {
+    for (file, is_proposed) in [(MODULE, true), (CALENDAR, false)] {
+        let mut host = host_with(&[(file, [TO_2025, SITES_2025, TO_2026], None)]);
+        host.adjust_plan = |plan| {
+            name_edits(plan, EditChoice::Keep, &[]);
+            plan.edits.as_mut().unwrap().choice = None;
+        };
+        let message = host.run(Step::Stage).await.unwrap_err().message;
+        assert_eq!(message.contains("--edited-files keep"), is_proposed, "{message}");
+    }
 }
 
 #[tokio::test]

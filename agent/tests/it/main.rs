@@ -28,6 +28,7 @@ mod plugins;
 mod power;
 mod process;
 mod programs;
+mod prompts;
 mod queries;
 mod reboot;
 mod repacked;

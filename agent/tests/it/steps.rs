@@ -457,6 +457,36 @@ async fn a_node_that_does_not_start_says_why() {
 }
 
 #[tokio::test]
+async fn a_volume_that_fills_during_the_stop_keeps_the_old_software() {
+    for (floor_bytes, free_bytes) in [(0, 4_096), (1 << 30, 1 << 29)] {
+        let mut host = Host::still("testnode");
+        let software = host.software();
+        host.run_to(Step::Backup).await;
+        host.policy.free_floor_bytes = floor_bytes;
+
+        let (result, operations) = host.run_with(Fault::Full(free_bytes), Step::Upgrade).await;
+        assert_eq!((result.unwrap_err().code, operations), (Code::DiskTooSmall, 0));
+        host.undo(Step::Upgrade).await.unwrap();
+        host.undo(Step::Backup).await.unwrap();
+        assert!(host.software() == software);
+    }
+}
+
+#[tokio::test]
+async fn a_start_that_fails_on_a_full_volume_blames_the_host() {
+    let mut host = Host::up().await;
+    host.run_to(Step::Upgrade).await;
+    let error = "echo \"$(date '+%Y-%m-%d %H:%M:%S.%N') <ERROR> :Cannot write.\" >> ctl43.log";
+    fs::write(host.work_file("startController.sh"), format!("sleep 0.1\n{error}\n")).unwrap();
+    host.double.set_first_start(true);
+    host.policy.start_attempts = 1;
+
+    let error = host.run_with(Fault::Full(4_096), Step::Start).await.0.unwrap_err();
+    assert_eq!(error.code, Code::StartObstructed, "{error}");
+    assert!(error.message.contains("is full"), "{error}");
+}
+
+#[tokio::test]
 async fn a_setting_that_is_saved_after_staging_is_told_once() {
     let mut host = Host::up().await;
     host.run_to(Step::Guard).await;

@@ -344,8 +344,13 @@ fn append_assessment(text: &mut Text, answer: &PlanResponse, width: usize) {
 }
 
 fn append_start_command(text: &mut Text, response: &PlanResponse, width: usize) {
-    if let Some(command) = response.preflight.as_ref().and_then(|it| it.start_command.as_ref()) {
+    if let Some(preflight) = &response.preflight
+        && let Some(command) = &preflight.start_command
+    {
         text.blank_line();
+        if let Some(warning) = &preflight.start_warning {
+            text.paragraph(Tone::Wait, "", warning, width);
+        }
         text.paragraph(
             Tone::Title,
             "",

@@ -375,8 +375,13 @@ pub(crate) fn draw_explanation(explanation: &Explanation, width: usize) -> Text 
     }
     draw_waits(&mut out, &view.waits, StatusLayout::full(width));
     status_view::draw_traffic(&mut out, view, width);
+    let has_alarm = view.health.as_ref().is_some_and(|it| it.alarm);
     match explanation.ways_out.as_ref().filter(|it| it.is_repair()) {
-        Some(ways) => ways_out::draw_impact(&mut out, ways, width),
+        Some(ways) => {
+            ways_out::draw_impact(&mut out, ways, width);
+            let notes = view.health.iter().filter(|_| has_alarm).flat_map(|it| &it.notes);
+            notes.for_each(|note| out.paragraph(Tone::Plain, "", note, width));
+        }
         None => status_view::draw_rollout_health(&mut out, view, true, width),
     }
     draw_failed_notifications(&mut out, view, width);

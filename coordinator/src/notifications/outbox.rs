@@ -3,10 +3,16 @@
 //! A channel with a rate limit sends one message per interval, so a new leader needs no history to
 //! keep below it. The most urgent notification goes first, and queued successes share a message.
 //! Nothing here is replicated.
+//!
+//! A receiver closes its incident at `resolved`. So that never arrives before its alarm, nor after
+//! the next one. An alarm itself waits for no other notification.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use grayfin_coordinator_core::apply::notices::{is_pause, is_success};
+use grayfin_coordinator_core::{
+    apply::notices::{is_pause, is_success},
+    state::alarms::is_alarm,
+};
 use grayfin_proto::backoff::Backoff;
 use grayfin_types::{
     Code,
@@ -43,6 +49,7 @@ pub(super) struct DeliveryContext<'a> {
 /// The order on a channel with a rate limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Priority {
+    Alarm,
     UrgentFailure,
     /// A rollout has succeeded, but its nodes are down now, or not known to be up.
     UrgentSuccess,
@@ -55,6 +62,7 @@ enum Priority {
 impl Priority {
     fn of(Message { notice, outlook, .. }: &Message) -> Self {
         match (outlook.urgent, is_success(notice)) {
+            _ if notice.code.is_some_and(is_alarm) => Self::Alarm,
             (true, false) => Self::UrgentFailure,
             (true, true) => Self::UrgentSuccess,
             (false, true) => Self::Success,
@@ -84,11 +92,19 @@ struct Delivery {
     backoff: Backoff,
     /// The recipients who have it already.
     reached: Vec<String>,
+    /// It ends an alarm, and the cluster has had another one since.
+    is_obsolete: bool,
 }
 
 impl Delivery {
     const fn new(now: Instant) -> Self {
-        Self { state: DeliveryState::Due(now), attempts: 0, backoff: BACKOFF, reached: Vec::new() }
+        Self {
+            state: DeliveryState::Due(now),
+            attempts: 0,
+            backoff: BACKOFF,
+            reached: Vec::new(),
+            is_obsolete: false,
+        }
     }
 
     /// Records the result of an attempt on the channel named `way`, and schedules any retry.
@@ -120,6 +136,13 @@ impl Delivery {
             }
         }
     }
+}
+
+/// Whether `end` says that an alarm has ended, and `alarm` raises one for the same cluster.
+fn is_end_and_alarm(end: &Notice, alarm: &Notice) -> bool {
+    end.event == NoticeKind::Resolved
+        && alarm.code.is_some_and(is_alarm)
+        && alarm.cluster == end.cluster
 }
 
 fn are_all_finished(deliveries: &[Delivery]) -> bool {
@@ -159,6 +182,7 @@ impl Outbox {
             self.record(ctx, joined, now);
         }
         self.sync_entries(pending, channels.len(), now);
+        self.drop_obsolete_ends(pending);
 
         for (index, channel) in channels.iter().enumerate() {
             if self.free_at.get(&index).is_none_or(|at| *at <= now) {
@@ -188,6 +212,35 @@ impl Outbox {
             let new_entry = || (notice.clone(), vec![Delivery::new(now); channel_count]);
             self.entries.entry(notice.id.clone()).or_insert_with(new_entry);
         }
+    }
+
+    /// Gives up the end of an alarm once the next alarm is queued. One that is in flight is only
+    /// not retried.
+    fn drop_obsolete_ends(&mut self, pending: &[Notice]) {
+        let mut later = pending.iter();
+        while let Some(notice) = later.next() {
+            let is_obsolete = notice.event == NoticeKind::Resolved
+                && later.clone().any(|alarm| is_end_and_alarm(notice, alarm));
+            let deliveries = self.entries.get_mut(&notice.id).into_iter().flat_map(|(_, it)| it);
+            for delivery in deliveries {
+                delivery.is_obsolete |= is_obsolete;
+                if delivery.is_obsolete && matches!(delivery.state, DeliveryState::Due(_)) {
+                    delivery.state = DeliveryState::Finished;
+                }
+            }
+        }
+    }
+
+    fn delivery(&self, notice: &Notice, channel_index: usize) -> Option<&Delivery> {
+        self.entries.get(&notice.id)?.1.get(channel_index)
+    }
+
+    /// Whether a notification ends an alarm that a channel has yet to deliver.
+    fn awaits_alarm(&self, notice: &Notice, pending: &[Notice], channel_index: usize) -> bool {
+        let alarms = pending.iter().filter(|alarm| is_end_and_alarm(notice, alarm));
+        let mut deliveries = alarms.filter_map(|alarm| self.delivery(alarm, channel_index));
+        notice.event == NoticeKind::Resolved
+            && deliveries.any(|delivery| delivery.state != DeliveryState::Finished)
     }
 
     /// Records the result of a finished task in every delivery that it carried. Delays the channel
@@ -225,9 +278,9 @@ impl Outbox {
         now: Instant,
     ) {
         let due_message = |notice: &Notice| {
-            let (_, deliveries) = self.entries.get(&notice.id)?;
-            let delivery = deliveries.get(index)?;
-            let is_due = matches!(delivery.state, DeliveryState::Due(at) if at <= now);
+            let delivery = self.delivery(notice, index)?;
+            let is_due = matches!(delivery.state, DeliveryState::Due(at) if at <= now)
+                && !self.awaits_alarm(notice, pending, index);
             is_due.then(|| ((ctx.message)(notice), delivery.reached.clone()))
         };
         let mut batch: Vec<(Message, Vec<String>)> =

@@ -89,7 +89,7 @@ fn two_versions_are_assessed_without_any_set_up() {
         ("3.00.5", "3.00.4.3", IMPOSSIBLE, 1),
         ("2.00.16", "3.00.5", IMPOSSIBLE, 1),
         ("3.00.4.3 2025.12.01 LINUX x86_64", "V3.00.4.4", PATCH, 0),
-        ("'3.00.4.3 2025.12.01 LINUX_JIT x86_64'", "3.00.4.4", IMPOSSIBLE, 1),
+        ("'3.00.4.3 2025.12.01 LINUX_JIT x86_64'", "3.00.4.4", PATCH, 1),
     ] {
         let result: OfflineAssessment = offline(from, to, "--json").expect(code).document();
         assert_eq!(
@@ -119,6 +119,10 @@ fn an_assessment_says_what_it_has_not_read_or_judged() {
 
     let stubborn = offline("3.00.4.1", "3.00.4.3", "--lang=en").out;
     assert!(stubborn.contains("settings, it needs `--override controllers-end"), "{stubborn}");
+    assert_eq!(stubborn.matches("controllers-end").count(), stubborn.matches("SIGKILL").count());
+
+    let build = offline("3.00.2.4_JIT", "3.00.4.3", "--lang=en").expect(1).out;
+    assert!(build.contains("only after you have fixed"), "{build}");
 
     let twin = offline("2.00.14.4", "2.00.16.5", "--lang=en").out;
     assert!(twin.contains("unconfirmed") && !twin.contains("published"), "{twin}");

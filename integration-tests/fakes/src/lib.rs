@@ -61,6 +61,7 @@ pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
         plugins: Observed::Known(Vec::new()),
         memory: Observed::Known(Vec::new()),
         partial_memory: None,
+        nodes_without_script: Some([].into()),
         settings: Observed::Known(SettingsFacts::from_values(Vec::new())),
         pending_settings: Some(Observed::Known(Vec::new())),
         uncompared_nodes: Vec::new(),
@@ -93,6 +94,7 @@ pub fn node(spec: NodeSpec) -> NodeFacts {
         lan_cluster: None,
         clean_exit: None,
         last_words: String::new(),
+        start_command: String::new(),
     }
 }
 

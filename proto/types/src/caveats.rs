@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{memory::describe_objects, text::join_names};
+use crate::{HostId, edited_files::list_files, memory::describe_objects, text::join_names};
 
 /// Every reason for which something may go unchecked without holding a rollout back (S9).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -61,6 +61,28 @@ pub struct Caveats {
     pub failed_scripts: BTreeSet<String>,
     /// The checks that could not judge everything in a soak, by reason.
     pub not_checked: BTreeMap<Exemption, BTreeSet<String>>,
+    /// In a rollback: the edits that its upgrade has replaced.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub replaced_edits: BTreeSet<ReplacedEdits>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ReplacedEdits {
+    pub host: HostId,
+    pub files: Vec<String>,
+    /// The directory with the site's copies, as a pattern for a shell.
+    pub copies: String,
+}
+
+impl ReplacedEdits {
+    pub fn describe(&self) -> String {
+        let Self { host, copies, .. } = self;
+        let files = list_files(&self.files);
+        format!(
+            "the upgrade has replaced your edits on {host}, and a rollback does not restore them: \
+             {files}; your copies are in `{copies}`"
+        )
+    }
 }
 
 impl Caveats {
@@ -68,16 +90,19 @@ impl Caveats {
         *self == Self::default()
     }
 
-    /// Whether data may have stopped arriving.
+    /// Whether data may have stopped arriving, or files must be copied back.
     pub fn needs_follow_up(&self) -> bool {
-        !self.silent_feeds.is_empty() || !self.failed_scripts.is_empty()
+        !self.silent_feeds.is_empty()
+            || !self.failed_scripts.is_empty()
+            || !self.replaced_edits.is_empty()
     }
 
     pub fn merge(&mut self, other: Self) {
-        let Self { given_up, silent_feeds, failed_scripts, not_checked } = other;
+        let Self { given_up, silent_feeds, failed_scripts, not_checked, replaced_edits } = other;
         self.given_up.extend(given_up);
         self.silent_feeds.extend(silent_feeds);
         self.failed_scripts.extend(failed_scripts);
+        self.replaced_edits.extend(replaced_edits);
         for (exemption, checks) in not_checked {
             self.not_checked.entry(exemption).or_default().extend(checks);
         }
@@ -97,6 +122,7 @@ impl Caveats {
             let nodes = join_names(&self.failed_scripts);
             phrases.push(format!("a startup script has failed on `{nodes}`"));
         }
+        phrases.extend(self.replaced_edits.iter().map(ReplacedEdits::describe));
 
         for (exemption, checks) in &self.not_checked {
             let checks = join_names(checks);

@@ -119,6 +119,10 @@ pub struct NodeFacts {
     /// Its last process that has ended, if the log shows a clean shutdown of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clean_exit: Option<ProcessIdentity>,
+    /// For a controller or DolphinDB agent without a process: the command with which root starts
+    /// it, in any directory. Empty if its account is unknown, and from older host agents.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub start_command: String,
 }
 
 impl NodeFacts {
@@ -439,6 +443,10 @@ pub struct HostFacts {
     /// What was read all the same, if `memory` is unknown. Older host agents discard it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partial_memory: Option<MemoryInventory>,
+    /// The data and compute nodes that run no startup script, as of the last full probe. `None`
+    /// from older host agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nodes_without_script: Option<BTreeSet<NodeAlias>>,
     /// What this host's nodes are configured with, as far as upgrades depend on it.
     #[serde(default = "SettingsFacts::not_reported")]
     pub settings: Observed<SettingsFacts>,

@@ -332,4 +332,7 @@ pub struct Preflight {
     /// If only consents are missing: the command that starts the rollout with them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_command: Option<String>,
+    /// What that command may lose.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_warning: Option<String>,
 }

@@ -1,6 +1,9 @@
 //! Assesses an upgrade against a server directory.
 
-use std::io::{self, Write};
+use std::{
+    io::{self, Write},
+    path::Path,
+};
 
 use grayfin_language::translate;
 use grayfin_proto::command_line::{terminal_width, wrap};
@@ -16,6 +19,7 @@ use grayfin_types::{
     reason::Observed,
 };
 
+use super::locate::Location;
 use crate::{host::config_files::DdbConfig, packages::Plugin, probe::environment::file_settings};
 
 const FACTOR: &str = "dfsReplicationFactor";
@@ -26,14 +30,29 @@ const WORKERS: [NodeRole; 2] = [NodeRole::DataNode, NodeRole::ComputeNode];
 /// Of the output, unless a terminal is narrower.
 const WIDTH: usize = 100;
 
-pub(super) fn layout<'a>(config: &DdbConfig, nodes: &'a [NodeSpec]) -> Layout<'a> {
+/// Whether a file is absent, or was read to its last line.
+pub(super) fn is_read(config: &DdbConfig, file: &Path) -> bool {
+    config.problems.iter().all(|it| Path::new(&it.file) != file)
+}
+
+/// Leaves out what a line that was not read could change.
+pub(super) fn layout<'a>(
+    location: &Location,
+    config: &DdbConfig,
+    nodes: &'a [NodeSpec],
+) -> Layout<'a> {
     let cfg = &config.controller_cfg;
     let has_zones = cfg.pairs().iter().any(|(key, _)| key.ends_with(&format!(".{FACTOR}")));
-    let factor = cfg.get(FACTOR).map_or(Some(DEFAULT_FACTOR), |it| it.parse().ok());
+    let default_factor = is_read(config, &location.paths.controller).then_some(DEFAULT_FACTOR);
+    let factor = cfg.get(FACTOR).map_or(default_factor, |it| it.parse().ok());
     let level = cfg.get("dfsReplicaReliabilityLevel").and_then(|it| it.parse().ok());
+
+    let is_file_clear = location.unclear_controllers.is_empty();
+    let has_list =
+        matches!(config.nodes, Observed::Known(Some(_))) && is_read(config, &location.paths.nodes);
     Layout {
-        nodes: if matches!(config.nodes, Observed::Known(Some(_))) { nodes } else { &[] },
-        replication_factor: factor.filter(|_| !cfg.is_empty() && !has_zones),
+        nodes: if has_list && is_file_clear { nodes } else { &[] },
+        replication_factor: factor.filter(|_| !cfg.is_empty() && !has_zones && is_file_clear),
         reliability_level: level.unwrap_or_default(),
         is_single_node: false,
     }
@@ -41,19 +60,25 @@ pub(super) fn layout<'a>(config: &DdbConfig, nodes: &'a [NodeSpec]) -> Layout<'a
 
 /// Assesses an upgrade from this host's files alone, and lists what the files cannot tell.
 pub(super) fn assess(
+    location: &Location,
     config: &DdbConfig,
     plugins: &[Plugin],
     is_single_node: bool,
     [from, to]: [&DdbVersion; 2],
 ) -> Result<OfflineAssessment, SameVersion> {
     let nodes = config.all_nodes();
-    let layout = Layout { is_single_node, ..layout(config, &nodes) };
+    let layout = Layout { is_single_node, ..layout(location, config, &nodes) };
     let controller = config.controller.as_ref().map(|it| it.to_spec(NodeRole::Controller));
     let workers = layout.nodes.iter().filter(|it| WORKERS.contains(&it.role));
     let controller_settings = file_settings("controller.cfg", &config.controller_cfg, &controller);
     let worker_settings = file_settings("cluster.cfg", &config.cluster_cfg, workers.clone());
 
-    let mut site = SiteFiles { layout, ..SiteFiles::default() };
+    let mut site = SiteFiles {
+        layout,
+        config_dir: Some(location.dir.display().to_string()),
+        is_partly_unread: !config.problems.is_empty(),
+        ..SiteFiles::default()
+    };
     let mut gaps = vec![
         "other hosts' files, and the live settings, which may differ: an HA cluster reads \
          cluster.cfg and cluster.nodes only at its first start",

@@ -25,6 +25,13 @@ pub enum ScriptState {
     Unknown,
 }
 
+impl ScriptState {
+    /// Whether the script may still complete.
+    pub const fn is_open(self) -> bool {
+        matches!(self, Self::Running | Self::Doubtful)
+    }
+}
+
 /// The newest run of a script.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScriptRun {
@@ -50,13 +57,18 @@ fn read_line(runs: &mut Vec<LoggedRun>, line: &str) {
         runs.push(LoggedRun { script, state: ScriptState::Running, error: None });
     } else if let Some(run) = runs.last_mut() {
         run.read_line(line);
+    } else if is_error(line)
+        && let Some(script) = NAMES.iter().position(|name| line.contains(name))
+    {
+        // The log was truncated after the script's first line.
+        runs.push(LoggedRun { script, state: ScriptState::Failed, error: Some(line.to_owned()) });
     }
 }
 
 impl LoggedRun {
     fn read_line(&mut self, line: &str) {
         let is_named = NAMES.get(self.script).is_some_and(|name| line.contains(name));
-        let is_open = matches!(self.state, ScriptState::Running | ScriptState::Doubtful);
+        let is_open = self.state.is_open();
         // The start marker follows `startup.dos`, and precedes `postStart.dos`.
         let ends_at_marker = self.script == 0;
 
@@ -163,6 +175,11 @@ mod tests {
             assert_eq!(last_run(&[], lines).unwrap().state, state, "{lines:?}");
         }
         assert_eq!(last_run(&[BEGINS], &[ERROR, MARKER]), None);
+    }
+
+    #[test]
+    fn an_error_that_names_the_script_counts_when_its_first_line_was_truncated() {
+        assert_eq!(last_run(&[], &[NAMED_ERROR, MARKER]).map(|it| it.state), Some(Failed));
     }
 
     #[test]

@@ -90,6 +90,7 @@ impl Prober {
         let config = self.pending_settings(local, settings).await;
         self.0.host_cache.state().next_config = config;
         let next_start = self.check_next_start(local, topology, settings).await;
+        self.0.host_cache.start_commands.record_units(&next_start.nodes);
         let dependent_units = self.dependent_units(&next_start.nodes).await;
         NextStart { dependent_units, ..next_start }
     }

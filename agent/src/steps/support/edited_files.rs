@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use grayfin_types::{
     Code,
-    edited_files::{EditChoice, EditKind, EditedFiles, list_files},
+    edited_files::{EditChoice, EditKind, EditedFiles, is_risky_conflict, list_files},
     reason::Observed,
     step::Step,
 };
@@ -57,23 +57,26 @@ fn scan(
     let cache = &ChecksumCache::default();
     let scan = EditScan { installation: ctx.installation(), site_paths, cache, only_keepable };
 
-    let mut files = match scan.run(base.as_ref(), &ctx.plan().target) {
+    let target = &ctx.plan().target;
+    let mut edits = match scan.run(base.as_ref(), target) {
         Ok(edits) if edits.base.is_some() => return Ok(edits.files),
-        Ok(edits) => edits.files,
+        Ok(edits) => edits,
         Err(error @ Error::Files(_)) => return Err(package_error(ctx, &error)),
-        Err(Error::Missing { .. } | Error::Invalid(_) | Error::Differs { .. }) => BTreeMap::new(),
+        Err(Error::Missing { .. } | Error::Invalid(_) | Error::Differs { .. }) => {
+            EditedFiles::new(None, target.clone(), BTreeMap::new())
+        }
     };
     let planned_files = planned.into_iter().flat_map(|it| it.files.clone());
-    files.extend(planned_files.filter(|(_, kind)| *kind != EditKind::Superseded));
+    edits.inherit(planned_files.filter(|(_, kind)| *kind != EditKind::Superseded));
 
     // The plan lacked the old package, which may have arrived since. Use it only to find more edits
     // to keep, because the plan has said that edits are not checked.
     if base.is_none()
-        && let Ok(edits) = scan.run(ctx.host_plan().from.as_ref(), &ctx.plan().target)
+        && let Ok(three_way) = scan.run(ctx.host_plan().from.as_ref(), target)
     {
-        files.extend(edits.files.into_iter().filter(|(_, kind)| kind.is_kept(choice(ctx))));
+        edits.inherit(three_way.files.into_iter().filter(|(_, kind)| kind.is_kept(choice(ctx))));
     }
-    Ok(files)
+    Ok(edits.files)
 }
 
 /// Fails if an edit would be lost that the plan does not name. Returns the files that are to be
@@ -87,16 +90,21 @@ pub(in crate::steps) fn ensure_edits_named(
     let edits = scan(ctx, site_paths, only_keepable)?;
     let (kept_files, replaced_files): (Vec<_>, Vec<_>) =
         edits.into_iter().partition(|(_, kind)| kind.is_kept(choice(ctx)));
-    let unnamed = replaced_files.iter().filter(|(path, kind)| !may_replace(ctx, path, *kind));
-    let unnamed = Vec::from_iter(unnamed.map(|(path, _)| path));
+    let mut unnamed = replaced_files;
+    unnamed.retain(|(path, kind)| !may_replace(ctx, path, *kind));
     if unnamed.is_empty() {
         return Ok(kept_files.iter().filter_map(|(path, _)| decode_path(path)).collect());
     }
 
     let rollout = &ctx.input().rollout;
     let mut request = ctx.plan().repeat_request(rollout).as_of(grayfin_proto::clock::wall_ms());
-    request.edited_files.get_or_insert(EditChoice::Keep);
-    let files = list_files(&unnamed);
+    if unnamed.iter().any(|(path, kind)| is_risky_conflict(path, *kind)) {
+        // That start is refused, and says what either choice loses.
+        request.edited_files = None;
+    } else {
+        request.edited_files.get_or_insert(EditChoice::Keep);
+    }
+    let files = list_files(&Vec::from_iter(unnamed.iter().map(|(path, _)| path)));
     let commands = request.replace_commands(rollout);
     let message = format!(
         "the package would replace edits that the plan does not name: {files}. Undo them and \
@@ -175,11 +183,17 @@ pub(in crate::steps) fn describe_edits(
 ) -> Result<String, StepError> {
     let kept_files = recorded_files(ctx)?;
     let mut summaries = Vec::new();
-    if !kept_files.is_empty() {
+    let is_newer_calendar =
+        |path: &&String| planned_edits(ctx).is_some_and(|it| it.newer_calendars.contains(*path));
+    let (calendars, edits): (Vec<_>, Vec<_>) = kept_files.keys().partition(is_newer_calendar);
+    if !calendars.is_empty() {
         summaries.push(format!(
-            "edits that are kept: {files}",
-            files = list_files(&Vec::from_iter(kept_files.keys()))
+            "newer calendars that are kept: {files}",
+            files = list_files(&calendars)
         ));
+    }
+    if !edits.is_empty() {
+        summaries.push(format!("edits that are kept: {files}", files = list_files(&edits)));
     }
 
     let planned = planned_edits(ctx).into_iter().flat_map(|it| &it.files);

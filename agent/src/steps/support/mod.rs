@@ -22,6 +22,7 @@ pub(super) mod queries;
 pub(super) mod records;
 pub(super) mod release;
 pub(super) mod replacement;
+pub(super) mod room;
 pub(super) mod running_software;
 pub(super) mod site_paths;
 pub(super) mod software;

@@ -74,15 +74,13 @@ pub(in crate::steps) async fn judge_scripts(
 
 async fn find_failures(host: &HostSteps, ctx: &Context) -> Result<Vec<ScriptFailure>, StepError> {
     let deadline = ctx.now() + END_WAIT.min(ctx.remaining() / 4);
-    let is_open =
-        |run: &ScriptRun| matches!(run.state, ScriptState::Running | ScriptState::Doubtful);
     let is_repair = ctx.plan().failed_hosts.contains(&ctx.host_plan().host);
 
     let mut failures = Vec::new();
     let mut poller = Poller::default();
     for node in host.local_nodes(ctx, is_worker_role).await? {
         let mut runs = read_script_runs(host, ctx, &node).await?;
-        while runs.iter().any(is_open) && ctx.now() < deadline {
+        while runs.iter().any(|run| run.state.is_open()) && ctx.now() < deadline {
             poller.pause(ctx).await?;
             runs = read_script_runs(host, ctx, &node).await?;
         }
@@ -91,17 +89,25 @@ async fn find_failures(host: &HostSteps, ctx: &Context) -> Result<Vec<ScriptFail
     Ok(failures)
 }
 
+/// On a failed host, the previous start was that of the failed version, and excuses nothing. `None`
+/// if it is unclear since which version the script fails.
+fn state_before_failed_version(run: &ScriptRun) -> Option<&ScriptState> {
+    match run.history.iter().rev().position(|it| *it == ScriptState::Completed) {
+        Some(0 | 1) => Some(&ScriptState::Completed),
+        Some(_) => None,
+        None => run.history.iter().rev().nth(1),
+    }
+}
+
 fn classify(node: &NodeAlias, run: &ScriptRun, is_repair: bool) -> Option<ScriptFailure> {
     let error = run.error.as_ref()?;
-    // On a failed host, the previous start was that of the failed version. It excuses nothing.
-    let previous = if is_repair {
-        let earlier = run.history.iter().rev().nth(1);
-        run.history.iter().find(|it| **it == ScriptState::Completed).or(earlier)
-    } else {
-        run.history.last()
-    };
+    let previous = if is_repair { state_before_failed_version(run) } else { run.history.last() };
 
     let (code, text) = match previous {
+        Some(ScriptState::Completed) if run.state == ScriptState::Doubtful => (
+            Some(Code::StartupScriptFailed),
+            format!("a startup script of `{node}` has not completed, and may have failed: {error}"),
+        ),
         Some(ScriptState::Completed) => (
             Some(Code::StartupScriptRegressed),
             format!("a startup script of `{node}` has failed, and completed before: {error}"),
@@ -116,4 +122,34 @@ fn classify(node: &NodeAlias, run: &ScriptRun, is_repair: bool) -> Option<Script
         ),
     };
     Some(ScriptFailure { node: node.clone(), code, text })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ScriptState::*, *};
+    use crate::host::logs::scripts::read_runs;
+
+    #[test]
+    fn a_version_is_blamed_only_for_a_sure_failure_of_a_script_that_completed_before_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("node.log");
+        let lines = "Executing the startup script: a.dos\n<ERROR> :The startup script failed.\n";
+        std::fs::write(&log, lines).unwrap();
+        let failed_run = read_runs(&log, None).unwrap().remove(0);
+
+        let blamed = Some(Code::StartupScriptRegressed);
+        let unblamed = Some(Code::StartupScriptFailed);
+        for (state, history, is_repair, code) in [
+            (Failed, &[Completed][..], false, blamed),
+            (Failed, &[Completed, Failed], false, None),
+            (Doubtful, &[Completed], false, unblamed),
+            (Failed, &[Completed, Failed], true, blamed),
+            (Failed, &[Completed, Failed, Failed], true, unblamed),
+            (Failed, &[Failed, Failed], true, None),
+        ] {
+            let run = ScriptRun { state, history: history.to_vec(), ..failed_run.clone() };
+            let failure = classify(&"n1".parse().unwrap(), &run, is_repair).unwrap();
+            assert_eq!(failure.code, code, "{state:?} after {history:?}");
+        }
+    }
 }

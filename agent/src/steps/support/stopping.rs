@@ -260,12 +260,17 @@ async fn kill_survivors(ctx: &Context, survivors: &[StopTarget]) -> Result<Strin
     for target in survivors {
         process::send_signal(&target.identity, process::StopSignal::Kill).map_err(signal_error)?;
     }
-    let names = target_names(survivors);
     let unkillable = wait_for_targets(ctx, survivors, KILL_MARGIN).await?;
+    describe_kill(survivors, &unkillable)
+}
+
+fn describe_kill(killed: &[StopTarget], unkillable: &[StopTarget]) -> Result<String, StepError> {
     if unkillable.is_empty() {
+        let names = target_names(killed);
         return Ok(format!("{names} ended with SIGKILL, as the plan allows"));
     }
 
+    let names = target_names(unkillable);
     let text = format!(
         "{names} do not even end with SIGKILL: they wait for a disk or a network volume that does \
          not answer. See to that, or restart the machine, and retry"
@@ -406,6 +411,15 @@ mod tests {
 
     use super::*;
     use crate::{process::identify, step_context::Canceller, testing};
+
+    #[test]
+    fn only_the_processes_that_outlive_sigkill_are_named() {
+        let identity = identify(std::process::id()).unwrap().unwrap();
+        let killed = ["ended", "stuck"]
+            .map(|node| StopTarget { node: node.parse().unwrap(), identity: identity.clone() });
+        let message = describe_kill(&killed, &killed[1..]).unwrap_err().message;
+        assert!(message.contains("stuck") && !message.contains("ended"), "{message}");
+    }
 
     /// The clock runs ahead as soon as everybody waits.
     #[tokio::test(start_paused = true)]

@@ -192,8 +192,16 @@ pub(in crate::steps) fn ensure_space(
     ctx: &Context,
     requirements: &[SpaceRequirement],
 ) -> Result<(), StepError> {
-    let floor = ctx.plan().policy.free_floor_bytes;
-    let shortages = find_shortages(&*host.disk, requirements, floor)
+    ensure_space_above(host, ctx, requirements, ctx.plan().policy.free_floor_bytes)
+}
+
+pub(super) fn ensure_space_above(
+    host: &HostSteps,
+    ctx: &Context,
+    requirements: &[SpaceRequirement],
+    floor_bytes: u64,
+) -> Result<(), StepError> {
+    let shortages = find_shortages(&*host.disk, requirements, floor_bytes)
         .map_err(|e| file_error(ctx, Code::DiskTooSmall, &e))?;
     if shortages.is_empty() {
         return Ok(());

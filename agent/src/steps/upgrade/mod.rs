@@ -33,6 +33,7 @@ use crate::{
                 },
                 plan::{DiffNotes, expected_entries},
             },
+            room::ensure_room_to_upgrade,
             site_paths::captured_site_paths,
             software::{compare_with_backup, old_tree, plan_operations, upgrade_paths},
             stopping::wait_for_server_volume,
@@ -96,7 +97,11 @@ impl HostStep for UpgradeStep {
         let owned_host = host.clone();
         ctx.run_blocking(move |ctx| {
             let has_begun = has_operations(&owned_host, ctx)? || has_script_started(ctx)?;
-            if has_begun { Ok(()) } else { record_kept_files(ctx) }
+            if has_begun {
+                return Ok(());
+            }
+            ensure_room_to_upgrade(&owned_host, ctx)?;
+            record_kept_files(ctx)
         })
         .await?;
 

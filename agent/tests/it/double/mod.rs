@@ -225,6 +225,7 @@ impl FactSource for Looker {
             plugins: Observed::Unknown(unknown()),
             memory: Observed::Unknown(unknown()),
             partial_memory: None,
+            nodes_without_script: Some([].into()),
             settings: Observed::Unknown(unknown()),
             ..fakes::host(cluster, &HOST.parse().unwrap())
         }

@@ -1,10 +1,10 @@
 //! Stores alarms and muted hosts, and notifies the site of each change that matters.
 
 use grayfin_types::{
-    ClusterId, Code, HostId,
+    ClusterId, Code, HostId, RolloutId,
     notices::{Notice, NoticeKind},
     reason::Reason,
-    text::truncate_foreign,
+    text::{join_names, truncate_foreign},
 };
 
 use crate::{
@@ -16,9 +16,46 @@ use crate::{
     },
 };
 
-pub(crate) fn mute_command(state: &State, cluster: &ClusterId, host: &HostId) -> String {
+/// How many remedies a notification has. They must fit a chat's 2,048 bytes in any language.
+const REMEDIES_MAX: usize = 4;
+
+pub(crate) fn mute_hint(state: &State, cluster: &ClusterId, host: &HostId) -> String {
     let target = acknowledge_target(state, cluster, host);
-    format!("grayfin host mute {target} --reason REASON")
+    let command = format!("grayfin host mute {target} --reason REASON");
+    format!("Only if {host} is meant to stay down, end its alarms: `{command}`")
+}
+
+/// The remedies of an open alarm, and where to find those that it lacks: a further node of the
+/// same host is not notified again.
+fn describe_steps(state: &State, cluster: &ClusterId, rollout: Option<&RolloutId>) -> String {
+    let Some(alarm) = state.alarms.get(cluster) else { return String::new() };
+    let mut steps: Vec<String> = Vec::new();
+    for why in &alarm.reasons {
+        let step = if why.code == Code::NodeLost {
+            format!("{}: {}", why.subject, why.remedy)
+        } else {
+            why.remedy.clone()
+        };
+        if steps.len() < REMEDIES_MAX && !steps.contains(&step) {
+            steps.push(step);
+        }
+    }
+    let has_lost_hosts = !alarm.hosts.is_empty();
+    if let Some(id) = rollout.filter(|_| has_lost_hosts) {
+        steps.push(format!("`grayfin rollout status {id}` has every step that is left"));
+    }
+
+    // A mute ends no outage.
+    let sole_host = alarm.hosts.first().filter(|_| alarm.hosts.len() == 1 && !alarm.is_outage);
+    let hint = sole_host.map(|host| mute_hint(state, cluster, host));
+    Vec::from_iter([steps.join("; ")].into_iter().chain(hint)).join(". ")
+}
+
+/// Says that an alarm ends although its hosts have not recovered.
+fn describe_muted_end(state: &State, cluster: &ClusterId, alarm: &Alarm) -> Option<String> {
+    let hosts = join_names(alarm.hosts.iter().filter(|host| state.is_muted(cluster, host)));
+    (!hosts.is_empty())
+        .then(|| format!("The alarm for {cluster} ends only because `{hosts}` is muted"))
 }
 
 /// Returns the notification text for a changed alarm, with the reason that it names. Returns `None`
@@ -81,7 +118,11 @@ impl Applier<'_> {
         }
 
         if let Some((text, reason)) = describe_change(cluster, previous.as_ref(), alarm) {
-            self.notify_alarm(cluster, text, reason);
+            let ended = previous
+                .as_ref()
+                .filter(|it| alarm.is_none() && it.reasons.is_empty() && self.is_after_format_16());
+            let muted_end = ended.and_then(|it| describe_muted_end(self.state, cluster, it));
+            self.notify_alarm(cluster, muted_end.unwrap_or(text), reason);
         }
 
         if previous.unwrap_or_default().reasons != self.state.alarm_reasons(cluster) {
@@ -104,9 +145,17 @@ impl Applier<'_> {
         // A lost node and the outage that follows from it may be stamped in the same millisecond.
         let id = format!("{cluster}-alarm-{}-{}", self.at_ms, state.alarm_reasons(cluster).len());
 
+        let remedy = match reason {
+            Some(_) if self.is_after_format_16() => {
+                describe_steps(state, cluster, rollout.map(|it| &it.id))
+            }
+            Some(why) => why.remedy.clone(),
+            None => String::new(),
+        };
+
         let notice = Notice {
             event: if reason.is_some() { NoticeKind::Waiting } else { NoticeKind::Resolved },
-            remedy: reason.map(|why| why.remedy.clone()).unwrap_or_default(),
+            remedy,
             code: reason.map(|why| why.code),
             cluster: Some(cluster.clone()),
             rollout: rollout.map(|it| it.id.clone()),

@@ -1,8 +1,16 @@
 //! Stores what a rollout has not checked, and the losses that an operator accepts by resuming it.
 
+use std::collections::BTreeSet;
+
 use grayfin_types::{
-    Code, RolloutId, caveats::Caveats, notices::NoticeKind, plan::Plan, reason::Reason,
+    ClusterId, Code, DdbVersion, HostId, RolloutId,
+    caveats::{Caveats, ReplacedEdits},
+    edited_files::EditPlan,
+    notices::NoticeKind,
+    plan::Plan,
+    reason::Reason,
     rollout::RolloutState,
+    text::shell_quote,
 };
 
 use crate::{
@@ -11,7 +19,7 @@ use crate::{
         notices::{enqueue, rollout_notice},
     },
     state::{
-        Rollout,
+        HostRun, Rollout, State,
         commands::Response,
         workload::{LossKind, PendingLosses},
     },
@@ -32,8 +40,60 @@ impl Rollout {
     }
 }
 
+/// For a rollback: the edits that its hosts have lost in the upgrades since its target.
+pub(crate) fn replaced_edits(state: &State, plan: &Plan) -> BTreeSet<ReplacedEdits> {
+    let hosts = plan.hosts.iter().filter(|it| plan.kind().is_rollback() && !it.already_done);
+    let hosts = Vec::from_iter(hosts.map(|it| it.host.clone()));
+    edits_lost_since(state, &plan.cluster, &plan.target, &hosts, plan.edits.as_ref())
+}
+
+/// The edits that hosts have lost in upgrades to later versions, and that are not `present` again.
+pub(crate) fn edits_lost_since(
+    state: &State,
+    cluster: &ClusterId,
+    version: &DdbVersion,
+    hosts: &[HostId],
+    present: Option<&EditPlan>,
+) -> BTreeSet<ReplacedEdits> {
+    let is_later = |upgrade: &&Rollout| {
+        upgrade.cluster == *cluster
+            && upgrade.plan.kind().is_upgrade()
+            && upgrade.plan.target.numbers() > version.numbers()
+    };
+    let mut lost = BTreeSet::new();
+    for upgrade in state.rollouts.values().filter(is_later) {
+        let runs = hosts.iter().filter_map(|host| upgrade.host(host));
+        lost.extend(runs.filter_map(|run| edits_lost_in(upgrade, run, present)));
+    }
+    lost
+}
+
+fn edits_lost_in(
+    upgrade: &Rollout,
+    run: &HostRun,
+    present: Option<&EditPlan>,
+) -> Option<ReplacedEdits> {
+    let host = &run.host;
+    let has_software = upgrade.installed_version(host) == Some(&upgrade.plan.target);
+    let token = run.token.filter(|_| has_software)?;
+
+    // A file that is edited now was restored by hand. The check `edited-files` names it.
+    let present_edits = present.and_then(|it| it.hosts.get(host));
+    let is_lost = |path: &&String| {
+        present_edits.is_none_or(|it| !it.files.contains_key(*path) || it.is_decided_by_dates(path))
+    };
+    let replaced = upgrade.plan.edits.as_ref()?.replaced_files(host);
+    let files = Vec::from_iter(replaced.filter(is_lost).cloned());
+
+    // Only the host agent knows the time in a backup's name.
+    let backup_dir = shell_quote(&upgrade.plan.host(host)?.backup_dir);
+    let copies = format!("{backup_dir}/{}-*-hold{token}/tree/software", upgrade.cluster);
+    (!files.is_empty()).then(|| ReplacedEdits { host: host.clone(), files, copies })
+}
+
 impl Applier<'_> {
-    /// An upgrade that finishes an aborted one names the feeds for which that had paused.
+    /// An upgrade that finishes an aborted one names the feeds for which that had paused. A
+    /// rollback names the edits that its upgrade has replaced.
     pub(super) fn inherited_caveats(&self, plan: &Plan) -> Caveats {
         let aborted = self.state.latest_rollout(&plan.cluster).filter(|rollout| {
             plan.kind().is_upgrade()
@@ -41,7 +101,11 @@ impl Applier<'_> {
                 && rollout.plan.target == plan.target
         });
         let feeds = aborted.into_iter().flat_map(|rollout| rollout.pending_losses.keys());
-        Caveats { silent_feeds: feeds.cloned().collect(), ..Caveats::default() }
+        let mut caveats = Caveats { silent_feeds: feeds.cloned().collect(), ..Caveats::default() };
+        if self.is_after_format_16() {
+            caveats.replaced_edits = replaced_edits(self.state, plan);
+        }
+        caveats
     }
 
     pub(super) fn record_caveats(&mut self, id: &RolloutId, caveats: &Caveats) -> Response {
@@ -59,9 +123,11 @@ impl Applier<'_> {
         losses: &PendingLosses,
         pause: Option<&Reason>,
     ) -> Response {
-        let is_running =
-            |it: &&mut Rollout| matches!(it.state, RolloutState::Running | RolloutState::Paused);
-        let Some(rollout) = self.state.rollouts.get_mut(id).filter(is_running) else {
+        let accepts = |it: &&mut Rollout| {
+            matches!(it.state, RolloutState::Running | RolloutState::Paused)
+                || (it.state == RolloutState::Halted && pause.is_none())
+        };
+        let Some(rollout) = self.state.rollouts.get_mut(id).filter(accepts) else {
             return Response::ignored("the rollout does not run");
         };
         rollout.pending_losses.clone_from(losses);

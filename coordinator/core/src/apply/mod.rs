@@ -7,7 +7,7 @@
 //! duplicate. A command that no longer applies gets [`Response::Ignored`] and changes nothing.
 
 pub(crate) mod alarms;
-mod caveats;
+pub(crate) mod caveats;
 pub mod clocks;
 pub mod cluster_names;
 pub(crate) mod control;

@@ -24,16 +24,21 @@ use crate::{
 /// Says how to start a node that nothing may restart.
 pub(crate) fn start_now_remedy(host: &HostId, node: &NodeFacts) -> String {
     let NodeSpec { role, address, port, .. } = &node.spec;
-    let command = match role {
-        _ if !node.unit.is_empty() => format!("systemctl start {}", node.unit),
-        NodeRole::Controller => "sh startController.sh".to_owned(),
-        NodeRole::DdbAgent => "sh startAgent.sh".to_owned(),
+    let as_root = |command: &str| format!("start it now, as root on {host}: `{command}`");
+    let script = match role {
+        _ if !node.unit.is_empty() => return as_root(&format!("systemctl start {}", node.unit)),
+        _ if !node.start_command.is_empty() => return as_root(&node.start_command),
+        NodeRole::Controller => "startController.sh",
+        NodeRole::DdbAgent => "startAgent.sh",
         NodeRole::DataNode | NodeRole::ComputeNode => {
             let call = format!("startDataNode([\"{address}:{port}\"])");
             return format!("start it now: `{call}` on the leading DolphinDB controller");
         }
     };
-    format!("start it now: `{command}` on {host}")
+    format!(
+        "start it now on {host}, as DolphinDB's account and not as root: run your `{script}` in \
+         its own directory"
+    )
 }
 
 /// Says how a host gets a certificate in place of one that has expired. A higher generation would

@@ -189,13 +189,11 @@ fn awaits_reconnecting_agents(review: &LossReview<'_>) -> bool {
 /// Marks an alarm as an outage, and adds the symptom to its reasons.
 fn add_outage(alarm: &mut Alarm, health: &Health<'_>, is_outage_seen: bool) {
     let Some(symptom) = &health.symptom else { return };
-    let remedy = "call whoever is responsible for DolphinDB now; `grayfin hosts` shows \
-                          which nodes are down";
     alarm.reasons.push(Reason::new(
         Code::PossibleOutage,
         symptom.subject,
         &symptom.evidence,
-        remedy,
+        symptom.remedy,
     ));
     // An alarm is blind if it comes from missing facts, and no outage was seen since.
     alarm.is_blind = if alarm.is_outage {

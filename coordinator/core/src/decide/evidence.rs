@@ -3,6 +3,7 @@
 
 use grayfin_types::{
     CanaryState, Code, HostId,
+    host::MemoryObject,
     memory::describe_objects,
     reason::{Finding, Reason},
     rollout::RolloutState,
@@ -19,10 +20,14 @@ use crate::{
     state::{
         CanaryPhase,
         commands::Cmd,
+        verdicts::verdict,
         workload::{LossKind, PendingLosses},
     },
     view::live_canary_status,
 };
+
+/// An abort waits this long at most for a failed probe to be repeated: a node may flap for ever.
+const CONFIRMATION_MS: u64 = 20_000;
 
 impl RolloutDecider<'_> {
     /// Called when `hosts` have passed their soak with these findings.
@@ -98,6 +103,26 @@ impl RolloutDecider<'_> {
         true
     }
 
+    /// In that halt, forgets the objects that were created by hand, so that a retry does not give
+    /// them up.
+    pub(super) fn forget_restored_objects(&mut self) {
+        let rollout = self.rollout;
+        let input = self.gate_input(GatePhase::After, None);
+        let facts = rollout.current_host().and_then(|run| input.host_facts(&run.host).ok());
+        let Some(facts) = facts.filter(|_| !rollout.pending_losses.is_empty()) else { return };
+
+        let mut losses = rollout.pending_losses.clone();
+        for name in facts.known_memory().iter().map(MemoryObject::loss_name) {
+            if losses.get(&name) == Some(&LossKind::Gone) {
+                losses.remove(&name);
+            }
+        }
+        if losses != rollout.pending_losses {
+            let rollout = rollout.id.clone();
+            self.commands.push(Cmd::RecordLosses { rollout, losses, pause: None });
+        }
+    }
+
     /// Whether everything still works after the last host. A pause may lie between its soak and
     /// the final check, in which the canary no longer writes.
     pub(super) fn confirm_success(&mut self) -> bool {
@@ -111,10 +136,7 @@ impl RolloutDecider<'_> {
         let findings = gates::evaluate_gates(checks, &self.gate_input(GatePhase::Grant, None));
         let blockers = gates::failures(&findings);
         if blockers.is_empty() {
-            // After a halt in the final check, the canary does not start again.
-            if rollout.canary.phase == CanaryPhase::Ended {
-                self.record_caveats(&[], &findings);
-            }
+            self.record_caveats(&[], &findings);
             return true;
         }
         self.run_canary(None);
@@ -122,24 +144,35 @@ impl RolloutDecider<'_> {
         false
     }
 
-    /// In an abort, records failing writes before the canary ends: nothing shows them afterwards.
-    /// Returns false for the seconds in which the writer has errors, and has not failed yet.
-    pub(super) fn record_failing_writes(&mut self) -> bool {
+    /// In an abort, records failing queries and writes before the canary ends: nothing shows them
+    /// afterwards. Returns false for the seconds in which a probe has errors, and has not failed
+    /// yet.
+    pub(super) fn record_failing_probes(&mut self) -> bool {
         let rollout = self.rollout;
         let is_writing = matches!(rollout.canary.phase, CanaryPhase::Writing { .. });
-        let input = self.gate_input(GatePhase::Grant, None);
-        let outcome = evidence::assess(&input, Aspect::ClusterWrites).pop();
-        let failure = outcome.as_ref().and_then(|it| it.evidence.failure());
-        let Some(reason) = failure.filter(|_| is_writing && rollout.has_judged_hosts()) else {
-            return true;
-        };
-
-        if reason.code == Code::WritesFail {
-            let reason = reason.clone();
-            self.commands.push(Cmd::RecordFailure { rollout: rollout.id.clone(), reason });
+        if !is_writing || !rollout.has_judged_hosts() {
             return true;
         }
-        live_canary_status(rollout, Some(self.view)).state == CanaryState::Failed
+
+        let input = self.gate_input(GatePhase::Grant, None);
+        let cluster_writes = evidence::assess(&input, Aspect::ClusterWrites).pop();
+        let write_failure = cluster_writes.as_ref().and_then(|it| it.evidence.failure());
+        let is_writer_retrying = write_failure.is_some_and(|why| why.code != Code::WritesFail)
+            && live_canary_status(rollout, Some(self.view)).state != CanaryState::Failed;
+        let since_ms = self.view.stages.get(&rollout.id).map_or(self.now_ms, |it| it.at_ms);
+        let awaits_node = self.now_ms.saturating_sub(since_ms) < CONFIRMATION_MS
+            && evidence::has_unconfirmed_failure(&input);
+        if is_writer_retrying || awaits_node {
+            return false;
+        }
+
+        let findings = gates::evaluate_gates([Gate::Serves, Gate::AcceptsWrites], &input);
+        let mut failures = gates::failures(&findings);
+        failures.retain(|why| verdict(why.code).fails_clients());
+        failures.extend(write_failure.filter(|why| why.code == Code::WritesFail).cloned());
+        let record = |reason| Cmd::RecordFailure { rollout: rollout.id.clone(), reason };
+        self.commands.extend(failures.into_iter().map(record));
+        true
     }
 }
 

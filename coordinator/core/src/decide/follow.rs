@@ -274,7 +274,7 @@ impl<'a> RolloutDecider<'a> {
         }
 
         let is_restored = self.state.requested_settings(cluster).changes.is_empty();
-        let has_canary_ended = self.record_failing_writes() && self.end_canary();
+        let has_canary_ended = self.record_failing_probes() && self.end_canary();
         if !has_canary_ended {
             return;
         }

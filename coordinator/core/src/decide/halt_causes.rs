@@ -3,6 +3,8 @@
 
 use grayfin_types::{
     Code,
+    host::MemoryObject,
+    memory::describe_objects,
     reason::{Decision, Reason},
     rollout::{HostPhase, RolloutState},
     status_view::CheckResult,
@@ -11,7 +13,7 @@ use grayfin_types::{
 use crate::{
     apply::failures::halt_causes::{add_cause, follows_from_exit, is_node_symptom},
     decide::RolloutDecider,
-    gates::{self, Gate, GateInput, GatePhase},
+    gates::{self, Gate, GateInput, GatePhase, evidence::memory::missing_objects},
     state::{commands::Cmd, verdicts::verdict},
 };
 
@@ -38,6 +40,7 @@ impl RolloutDecider<'_> {
         let mut causes = Vec::from_iter(to_recheck.filter_map(|why| self.recheck(&input, why)));
         if is_halted {
             self.new_causes(&input).into_iter().for_each(|why| add_cause(&mut causes, why));
+            merge_missing_objects(&input, &mut causes);
         }
 
         let (rollout, seq) = (rollout.id.clone(), rollout.last_seq);
@@ -119,4 +122,21 @@ impl RolloutDecider<'_> {
         }));
         causes
     }
+}
+
+/// Each missing object has a reason of its own, with its name as the subject. A failure keeps only
+/// the evidence of one reason, so that must name them all.
+fn merge_missing_objects(input: &GateInput<'_>, causes: &mut Vec<Reason>) {
+    let Some(position) = causes.iter().position(|why| why.code == Code::MemoryLoss) else { return };
+    let Some(facts) = input.host().and_then(|host| input.host_facts(host).ok()) else { return };
+    let missing = missing_objects(input, facts);
+    if missing.is_empty() {
+        return;
+    }
+
+    let names = describe_objects(missing.into_iter().map(MemoryObject::loss_name));
+    let evidence = format!("missing from memory since the restart: {names}");
+    let remedy = causes.remove(position).remedy;
+    causes.retain(|why| why.code != Code::MemoryLoss);
+    causes.insert(position, Reason::new(Code::MemoryLoss, facts.host.as_str(), evidence, remedy));
 }

@@ -263,7 +263,10 @@ impl<'a> RolloutDecider<'a> {
                     self.wait(self.pause_reason());
                 }
             },
-            RolloutState::Halted => self.watch_halt(),
+            RolloutState::Halted => {
+                self.forget_restored_objects();
+                self.watch_halt();
+            }
             RolloutState::Aborting => self.drive_abort(current_run),
             RolloutState::Verifying => self.drive_final_check(),
             RolloutState::Succeeded

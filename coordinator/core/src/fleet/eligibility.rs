@@ -546,7 +546,8 @@ fn expect_back_hint(
 
     (digests.len() > terms.expect_back.len().max(1)).then(|| {
         format!(
-            "if the listed objects come back in every cluster: `--expect-back {digests}`",
+            "objects that were made by hand are lost in a restart. Only if startup scripts create \
+             the listed ones in every cluster: `--expect-back {digests}`",
             digests = digests.join(",")
         )
     })

@@ -10,7 +10,10 @@ use grayfin_types::{
 };
 
 use crate::{
-    gates::evidence::{EvidenceState, standing::StandingFailure},
+    gates::{
+        cluster::host_agents::LOGIN_REMEDY,
+        evidence::{EvidenceState, standing::StandingFailure},
+    },
     health::facts::{HealthFacts, NodeState, ObservedNode},
     state::verdicts::verdict,
 };
@@ -22,11 +25,14 @@ pub(crate) struct Symptom {
     pub(crate) evidence: String,
     /// It follows from the nodes that are down: no election or reconnect ends it.
     pub(crate) is_lasting: bool,
+    pub(crate) remedy: &'static str,
 }
 
 impl Symptom {
     fn lasting(subject: &'static str, evidence: impl Into<String>) -> Self {
-        Self { subject, evidence: evidence.into(), is_lasting: true }
+        let remedy = "call whoever is responsible for DolphinDB now; `grayfin hosts` shows which \
+                      nodes are down";
+        Self { subject, evidence: evidence.into(), is_lasting: true, remedy }
     }
 
     fn maybe_transient(subject: &'static str, evidence: impl Into<String>) -> Self {
@@ -219,13 +225,15 @@ fn failing_everywhere(facts: &HealthFacts<'_>) -> Option<Symptom> {
 /// Why it cannot be told whether the database serves, if that is so.
 fn blind_spot(facts: &HealthFacts<'_>, leader: Leadership) -> Option<Symptom> {
     if leader == Leadership::Unseen {
-        let is_refused = facts.hosts.values().flatten().any(|it| it.login_failure.is_some());
-        let evidence = if is_refused {
-            "DolphinDB refuses the login of the host agents"
-        } else {
-            "too few host agents report"
+        let refusal = facts.hosts.values().flatten().find_map(|it| it.login_failure.as_ref());
+        let Some(refusal) = refusal else {
+            return Some(Symptom::maybe_transient("quorum", "too few host agents report"));
         };
-        return Some(Symptom::maybe_transient("quorum", evidence));
+        let evidence = format!("DolphinDB refuses the login of the host agents; {refusal}");
+        return Some(Symptom {
+            remedy: LOGIN_REMEDY,
+            ..Symptom::maybe_transient("quorum", evidence)
+        });
     }
 
     let missing = facts.with_role(NodeRole::DataNode).filter(|it| it.state != NodeState::Up);
@@ -237,12 +245,11 @@ fn blind_spot(facts: &HealthFacts<'_>, leader: Leadership) -> Option<Symptom> {
     let is_up = |node: &NodeAlias| facts.state_of(node) == NodeState::Up;
     let is_covered =
         facts.chunks.is_some_and(|it| matches!(it.count_under_replicated(1, is_up), Ok((0, _))));
+    let evidence =
+        "data nodes of several hosts are missing, and may have the only copies of a chunk";
     (!is_covered).then(|| Symptom {
-        subject: "chunks",
-        evidence: "data nodes of several hosts are missing, and may have the only copies of a \
-                   chunk"
-            .to_owned(),
         is_lasting: missing.clone().all(|it| it.state.is_down()),
+        ..Symptom::lasting("chunks", evidence)
     })
 }
 

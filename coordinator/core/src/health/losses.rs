@@ -12,7 +12,7 @@ use crate::{
     gates::{GateInput, GatePhase},
     health::{self, Health, NodeState, facts::ObservedNode},
     state::{
-        Rollout, State,
+        FailedHost, Rollout, State,
         commands::{Response, wrong_state},
     },
     view::View,
@@ -37,10 +37,12 @@ pub(crate) struct LossReview<'a> {
 
 impl<'a> LossReview<'a> {
     pub(crate) fn unexpected_losses(&self) -> Vec<Loss<'a>> {
-        let missing = Vec::from_iter(self.missing_nodes());
+        let mut missing = Vec::from_iter(self.missing_nodes());
         if missing.is_empty() {
             return Vec::new();
         }
+        // The remedies are typed in this order: a DolphinDB agent starts the data nodes.
+        missing.sort_by_key(|node| node.spec.role);
 
         let dead = self.state.dead_nodes(self.cluster);
         let reported_nodes = self.named_nodes();
@@ -149,6 +151,7 @@ impl<'a> LossReview<'a> {
         let ongoing =
             latest.filter(|it| !it.state.is_final() && it.state != RolloutState::Aborting);
         let mut nodes = self.nodes_of_announced_failures(ongoing);
+        nodes.extend(ongoing.into_iter().flat_map(|it| self.exits_before_halt(it)));
         let Some(rollout) = latest else { return nodes };
 
         let causes = if ongoing.is_some() {
@@ -173,6 +176,17 @@ impl<'a> LossReview<'a> {
         );
         nodes.extend(input.accepted_down());
         nodes
+    }
+
+    /// A halt has one exit as its reason, and its status and notification list the others.
+    fn exits_before_halt(&self, rollout: &Rollout) -> Vec<NodeAlias> {
+        let halted_ms = rollout.halted_ms.filter(|_| rollout.state == RolloutState::Halted);
+        let entries = self.state.failed_hosts(self.cluster).flat_map(FailedHost::entries);
+        entries
+            .filter(|it| it.rollout == rollout.id && Some(it.at_ms) <= halted_ms)
+            .filter(|it| it.code == Code::NodeExited)
+            .filter_map(|it| it.node.clone().filter(|node| rollout.exits.contains_key(node)))
+            .collect()
     }
 
     /// The nodes of the failed hosts that the operator was told of. An `ongoing` rollout also

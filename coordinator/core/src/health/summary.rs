@@ -10,7 +10,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::alarms::mute_command,
+    apply::alarms::mute_hint,
     health::{self, Health, NodeState},
     state::{State, alarms::Mute},
     view::View,
@@ -26,9 +26,7 @@ pub fn summarize(state: &State, view: &View, cluster: &ClusterId, now_ms: u64) -
         notes.push("Stop nothing else: a second host that fails may stop the database.".to_owned());
     }
 
-    if state.active_rollout(cluster).is_none() {
-        notes.extend(mute_hints(state, cluster, &health));
-    }
+    notes.extend(mute_hints(state, cluster, &health));
     for (host, Mute { by, reason, .. }) in state.muted_hosts.get(cluster).into_iter().flatten() {
         notes.push(format!("`{by}` has muted {host}: {reason}", reason = quoted(reason)));
     }
@@ -45,18 +43,16 @@ pub fn summarize(state: &State, view: &View, cluster: &ClusterId, now_ms: u64) -
 
 /// Says how to mute each unrepaired or alarmed host that is down and not muted yet.
 fn mute_hints(state: &State, cluster: &ClusterId, health: &Health<'_>) -> Vec<String> {
+    // During a rollout, an unrepaired host is its business.
+    let is_idle = state.active_rollout(cluster).is_none();
     let unrepaired =
-        state.unrepaired_hosts().filter(|(it, _)| *it == cluster).map(|(_, host)| host);
+        state.unrepaired_hosts().filter(|(it, _)| is_idle && *it == cluster).map(|(_, host)| host);
     let alarmed = state.alarms.get(cluster).into_iter().flat_map(|it| &it.hosts);
     let down = unrepaired
         .chain(alarmed)
         .filter(|it| !health.facts.is_up(it) && !state.is_muted(cluster, it));
-    let mut notes = Vec::new();
-    for host in BTreeSet::from_iter(down).into_iter().take(NAMED_MAX) {
-        let command = mute_command(state, cluster, host);
-        notes.push(format!("Only if {host} is meant to stay down, end its alarms: `{command}`"));
-    }
-    notes
+    let hosts = BTreeSet::from_iter(down).into_iter().take(NAMED_MAX);
+    hosts.map(|host| mute_hint(state, cluster, host)).collect()
 }
 
 /// Among equals, one with an alarm; then the first.

@@ -31,6 +31,14 @@ impl Applier<'_> {
         self.form > 15
     }
 
+    /// A command of an earlier format notifies only one remedy of an alarm, and no mute as the
+    /// cause of its end. It names no edits in a rollback.
+    ///
+    /// Needed up to format 16.
+    pub(crate) const fn is_after_format_16(&self) -> bool {
+        self.form > 16
+    }
+
     /// The refusal of `rollback-host` after the first start. `None` for a command of a later
     /// format.
     ///

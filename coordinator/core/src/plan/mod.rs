@@ -88,9 +88,10 @@ pub fn build(
     };
     let mut response = build_plan(request);
 
-    let command = next_step::start_command(request, &response, |it| build_plan(it).ready);
-    if let Some(preflight) = &mut response.preflight {
-        preflight.start_command = command;
+    let start = next_step::start_command(view, request, &response, |it| build_plan(it).ready);
+    if let Some((preflight, start)) = response.preflight.as_mut().zip(start) {
+        preflight.start_command = Some(start.command);
+        preflight.start_warning = start.warning;
     }
     response
 }

@@ -2,7 +2,9 @@
 
 use grayfin_types::{
     CheckName, Code,
-    edited_files::{EditChoice, EditKind},
+    edited_files::EditChoice,
+    host::{HostFacts, MemoryObject},
+    memory::{describe_objects, is_shared_kind},
     plan::{Plan, PlanRequest, PlanResponse},
     rollback::RollbackConsent,
     start_command::YOUR_REASON,
@@ -12,17 +14,25 @@ use grayfin_types::{
 
 use crate::{
     apply::windows::{WindowFit, clock_reason, closed_reason, first_fit, with_margin},
-    gates::{self, Gate, GateInput},
+    gates::{self, Gate, GateInput, workload::memory},
+    view::View,
 };
+
+pub(super) struct StartCommand {
+    pub(super) command: String,
+    /// What it may lose.
+    pub(super) warning: Option<String>,
+}
 
 /// Returns the start command with the missing consents added, if `is_ready` accepts the request
 /// with them. A request with an override or an accepted loss gets no command to paste, because
 /// those switch a check off.
 pub(super) fn start_command(
+    view: &View,
     request: &PlanRequest,
     response: &PlanResponse,
     is_ready: impl Fn(&PlanRequest) -> bool,
-) -> Option<String> {
+) -> Option<StartCommand> {
     if !request.overrides.is_empty() || !request.accept_losses.is_empty() {
         return None;
     }
@@ -34,6 +44,13 @@ pub(super) fn start_command(
     let reasons = gates::failures(&response.findings);
     let lacks = |code| reasons.iter().any(|why| why.code == code);
 
+    let pending_hosts = plan.hosts.iter().filter(|it| !it.already_done);
+    let reports = pending_hosts.filter_map(|it| view.facts(&it.host, &plan.cluster));
+    let hosts = Vec::from_iter(reports.map(|it| &it.value));
+    if lacks(Code::MemoryLoss) && !hosts.iter().copied().all(may_recreate_objects) {
+        return None;
+    }
+
     let mut completed = with_missing_consents(request, plan, preflight, lacks)?;
 
     // The placeholder of the vendor's reference confirms nothing, so the trial needs another value.
@@ -44,7 +61,32 @@ pub(super) fn start_command(
         trial.rollback.as_mut()?.vendor_reference = Some(YOUR_REASON.to_owned());
     }
     let has_added_consent = trial != *request;
-    (has_added_consent && is_ready(&trial)).then(|| completed.start_command() + " --watch")
+    (has_added_consent && is_ready(&trial)).then(|| StartCommand {
+        command: completed.start_command() + " --watch",
+        warning: (!completed.expect_back.is_empty()).then(|| loss_warning(&hosts)),
+    })
+}
+
+/// Whether each node is known to have a startup script, if it has objects that none mentions.
+fn may_recreate_objects(host: &HostFacts) -> bool {
+    match host.nodes_without_script {
+        Some(_) => memory::nodes_without_script(host).next().is_none(),
+        None => !host.known_memory().iter().any(memory::is_unmentioned),
+    }
+}
+
+fn loss_warning(hosts: &[&HostFacts]) -> String {
+    let objects = hosts.iter().flat_map(|it| it.known_memory());
+    let shared = objects.filter(|it| memory::is_unmentioned(it) && is_shared_kind(&it.kind));
+    let names = Vec::from_iter(shared.map(MemoryObject::loss_name));
+    if names.is_empty() {
+        return "With `--expect-back`, objects that were made by hand will be lost.".to_owned();
+    }
+    let names = describe_objects(names);
+    format!(
+        "Shared tables that were made by hand will be lost. No startup script mentions these: \
+         {names}"
+    )
 }
 
 /// Returns `request` with the consent for each code that it `lacks`, except for the vendor's
@@ -64,12 +106,9 @@ fn with_missing_consents(
         completed.expect_back = preflight.expect_back.iter().cloned().collect();
     }
     if lacks(Code::FilesEdited) {
-        // Without the old package a calendar may be unedited, and neither choice is safe to
-        // suggest.
-        let edits = plan.edits.as_ref().filter(|it| !it.has_doubtful_conflicts())?;
-        let conflicts = edits.describe(|kind| kind == EditKind::Conflict);
-        completed.edited_files =
-            Some(if conflicts.is_some() { EditChoice::Keep } else { EditChoice::Replace });
+        // Never `replace`: a repair would inherit that for files that nobody has seen.
+        plan.edits.as_ref().filter(|it| !it.has_risky_conflicts())?;
+        completed.edited_files = Some(EditChoice::Keep);
     }
     if let Some(consent) = completed.rollback.as_mut().filter(|it| it.reason.is_empty()) {
         YOUR_REASON.clone_into(&mut consent.reason);

@@ -14,7 +14,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::windows::inverted_calendar_warning,
+    apply::{caveats::replaced_edits, windows::inverted_calendar_warning},
     gates::{
         GateInput,
         evidence::subscriptions,
@@ -54,6 +54,8 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
     notes.extend(inverted_calendar_warning(&input.state.fleet, input.cluster));
 
     notes.extend(rollback::warnings(input));
+    let lost_edits = plan.into_iter().flat_map(|it| replaced_edits(input.state, it));
+    notes.extend(lost_edits.map(|it| it.describe()));
     notes.extend(plan.and_then(no_undo_note));
     notes.extend(plan.and_then(mixed_note));
     notes.extend(plan.and_then(soak_note));

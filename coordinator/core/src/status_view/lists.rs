@@ -495,6 +495,7 @@ pub fn preflight_summary(response: &PlanResponse) -> Preflight {
         expect_back: None,
         first_stop: None,
         start_command: None,
+        start_warning: None,
     }
 }
 

@@ -49,6 +49,13 @@ impl Sender {
         });
     }
 
+    /// An alarm, or without a code its end.
+    fn queue_alarm(&mut self, cluster: &str, id: &str, code: Option<Code>) {
+        let event = if code.is_some() { NoticeKind::Waiting } else { NoticeKind::Resolved };
+        let notice = Notice::for_test(id.to_owned(), id.to_owned(), 0);
+        self.pending.push(Notice { event, code, cluster: cluster.parse().ok(), ..notice });
+    }
+
     /// Lets time pass once at most `hanging` deliveries are in flight.
     async fn tick(&mut self, time: Duration, hanging: usize) {
         let message = &|notice: &Notice| Message::for_test(notice.clone());
@@ -186,6 +193,47 @@ async fn only_the_channel_that_failed_is_retried_and_not_for_ever() {
         sender.drain(Duration::from_secs(60)).await;
         assert_eq!((once.lock().len(), often.lock().len()), (1, attempts));
     }
+}
+
+/// The ID of each document that a webhook has got.
+fn posted_ids(requests: &Requests) -> Vec<String> {
+    let id = |body: &str| serde_json::from_str::<Notice>(body).unwrap().id;
+    requests.lock().iter().map(|(_, body)| id(body)).collect()
+}
+
+#[tokio::test]
+async fn the_end_of_an_alarm_overtakes_no_alarm_of_its_cluster_and_follows_no_later_one() {
+    let fails_once: Handler = |all| if all.len() == 1 { ("500 Broken", "") } else { ACCEPTED };
+    for (next_alarm, expected) in [
+        (None, ["first", "other", "first", "end"]),
+        (Some("next"), ["first", "other", "next", "first"]),
+    ] {
+        let elapsed = Arc::default();
+        let (url, requests) = serve(&elapsed, fails_once).await;
+        let mut sender = Sender::new(&format!("url = {url}"), elapsed);
+        sender.queue_alarm("trade", "first", Some(Code::NodeLost));
+        sender.tick(TICK, 0).await;
+        sender.queue_alarm("trade", "end", None);
+        sender.queue_alarm("risk", "other", None);
+        sender.tick(TICK, 0).await;
+
+        if let Some(id) = next_alarm {
+            sender.queue_alarm("trade", id, Some(Code::NodeLost));
+        }
+        sender.drain(TICK).await;
+        assert_eq!(posted_ids(&requests), expected);
+    }
+}
+
+#[tokio::test]
+async fn an_alarm_goes_before_all_else_on_a_channel_with_a_rate_limit() {
+    let elapsed = Arc::default();
+    let (url, requests) = serve(&elapsed, |_| ACCEPTED).await;
+    let mut sender = Sender::new(&format!("wecom.url = {url}"), elapsed);
+    sender.queue("risk", RolloutState::Halted);
+    sender.queue_alarm("trade", "alarm", Some(Code::NodeLost));
+    sender.drain(TICK).await;
+    assert!(requests.lock()[0].1.contains("trade needs you"), "{:?}", requests.lock());
 }
 
 #[tokio::test]

@@ -5,18 +5,18 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use standin::config::Role;
+use standin::{config::Role, package::calendar};
 
 use super::Lab;
 
 pub const FROM: &str = "3.00.2.4";
 pub const TO: &str = "3.00.4.1";
 
-/// The lines that the site has added to shipped files. All packages have the same calendar, and each its own module.
-pub const EDITS: [(&str, &str); 2] = [
-    ("marketHoliday/XSHG.csv", "2027-01-01\n"),
-    ("modules/ta.dos", "def siteFee(x){ return x * 2 }\n"),
-];
+/// The site has copied the vendor's calendar of this year, which is later than any package's.
+pub const EDITED_CALENDAR: (&str, u16) = ("marketHoliday/XSHG.csv", 2027);
+
+/// The line that the site has added to a module. Each package has another one.
+pub const EDITED_MODULE: (&str, &str) = ("modules/ta.dos", "def siteFee(x){ return x * 2 }\n");
 
 const STARTUP: &str = r#"loadPlugin("zip")
 go
@@ -43,7 +43,8 @@ pub fn downloads(lab: &Lab) -> PathBuf {
 pub(super) fn write_files(server_dir: &Path) -> anyhow::Result<()> {
     fs::write(server_dir.join("startup.dos"), STARTUP)?;
     fs::write(server_dir.join("feed.dos"), FEED)?;
-    EDITS.iter().try_for_each(|(file, line)| append(&server_dir.join(file), line))
+    fs::write(server_dir.join(EDITED_CALENDAR.0), calendar(EDITED_CALENDAR.1))?;
+    append(&server_dir.join(EDITED_MODULE.0), EDITED_MODULE.1)
 }
 
 pub fn append(file: &Path, text: &str) -> anyhow::Result<()> {

@@ -28,8 +28,11 @@ pub struct Layout<'a> {
 impl Layout<'_> {
     /// Their ids are the names of the checks that would refuse a rollout.
     pub fn risks(&self) -> Vec<Risk> {
-        let replicas = self.replica_risk().or_else(|| self.capacity_risk());
-        self.quorum_risk().into_iter().chain(replicas).collect()
+        let replicas = match self.replica_risk() {
+            Some(blocker) => [Some(blocker), None],
+            None => [self.shared_host_risk(), self.capacity_risk()],
+        };
+        self.quorum_risk().into_iter().chain(replicas.into_iter().flatten()).collect()
     }
 
     fn aliases(&self, is_selected: impl Fn(&NodeSpec) -> bool) -> BTreeSet<NodeAlias> {
@@ -88,6 +91,24 @@ impl Layout<'_> {
         let has_all =
             |outage: Outage<'_>| !data_nodes.is_empty() && data_nodes.is_subset(outage.gone);
         risk("one host has all data nodes").with_evidence(self.needed_hosts(has_all))
+    }
+
+    /// Only a running cluster knows where the replicas are, so this blocks nothing.
+    fn shared_host_risk(&self) -> Option<Risk> {
+        let factor = self.replication_factor.filter(|_| self.reliability_level == 0)?;
+        let data_nodes = self.aliases(|it| it.role == NodeRole::DataNode);
+        let may_have_all =
+            |outage: Outage<'_>| data_nodes.intersection(outage.gone).count() >= factor;
+
+        Risk::new(
+            "replica-elsewhere",
+            Severity::Risk,
+            "with dfsReplicaReliabilityLevel=0, the default, all replicas of a chunk may share a host",
+            "if they do, no rollout starts, and no waiver changes that",
+            "look for such chunks with `getClusterChunksStatus()`, and move a replica of each with \
+             `moveReplicas`; set `dfsReplicaReliabilityLevel=1` for new ones",
+        )
+        .with_evidence(self.needed_hosts(may_have_all))
     }
 
     fn capacity_risk(&self) -> Option<Risk> {

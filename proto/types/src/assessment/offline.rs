@@ -28,6 +28,9 @@ pub struct SiteFiles<'a> {
     pub plugins: Vec<(&'a str, &'a str)>,
     /// What these files leave open.
     pub not_judged: Vec<String>,
+    pub config_dir: Option<String>,
+    /// A file or a line of the configuration could not be read.
+    pub is_partly_unread: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,8 +39,15 @@ pub struct OfflineAssessment {
     pub from: Vec<DdbVersion>,
     pub to: DdbVersion,
     pub compatibility: Compatibility,
-    /// Versions and layout allow a rolling upgrade. A setting may have to be changed first.
+    /// Versions and layout allow a rolling upgrade. A setting or the build may have to be changed
+    /// first.
     pub can_roll: bool,
+    /// Nothing that was read speaks against it, but not all could be read. `can_roll` is false then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unknown: bool,
+    /// The directory whose files were judged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub config_dir: Option<String>,
     /// The flags that it would need.
     pub waivers: Vec<String>,
     /// Those that it needs with some settings, which were not read.
@@ -74,25 +84,32 @@ pub fn assess(
 
     let mut risks = version_obstacles(from, to);
     risks.extend(site.layout.risks());
-    let can_roll = !risks.iter().any(Risk::is_blocking);
+    let may_roll = !risks.iter().any(Risk::is_blocking);
+    let wrong_variant = variant_obstacle(from, to);
+    let is_patch =
+        is_same_release(from, to) || (wrong_variant.is_some() && from.release() == to.release());
+    risks.extend(wrong_variant);
+    risks.extend(site.is_partly_unread.then(unread_configuration));
     if from.numbers() < to.numbers() {
         risks.extend(upgrade_risks(from, to, &compatibility, &site));
     }
     risks.sort_by_key(|it| (it.severity, !it.only_if.is_empty()));
 
-    let may_need_kill = can_roll && stop_faults(&risks).any(|it| !it.only_if.is_empty());
+    let may_need_kill = may_roll && stop_faults(&risks).any(|it| !it.only_if.is_empty());
     let is_open = |it: &Risk| it.severity <= Severity::Unknown && !it.is_blocking();
     Ok(OfflineAssessment {
         from: vec![from.clone()],
         to: to.clone(),
-        can_roll,
-        waivers: if can_roll { waivers(&compatibility, &risks) } else { Vec::new() },
+        can_roll: may_roll && !site.is_partly_unread,
+        is_unknown: may_roll && site.is_partly_unread,
+        config_dir: site.config_dir,
+        waivers: if may_roll { waivers(&compatibility, &risks) } else { Vec::new() },
         possible_waivers: if may_need_kill {
             vec![KILL_CONTROLLERS.to_owned()]
         } else {
             Vec::new()
         },
-        has_rollback: can_roll && is_same_release(from, to),
+        has_rollback: may_roll && is_patch,
         complete: !risks.iter().any(is_open),
         last_read: last_read(to),
         not_judged: site.not_judged,
@@ -111,10 +128,21 @@ fn without_files(from: &DdbVersion, to: &DdbVersion) -> SiteFiles<'static> {
     site
 }
 
+fn unread_configuration() -> Risk {
+    Risk::new(
+        "config-unread",
+        Severity::Unknown,
+        "a file or a line of the configuration could not be read",
+        "the layout and the settings may be other than they seem",
+        "correct what is listed above, or run this as DolphinDB's account",
+    )
+}
+
+fn obstacle(check: &str, code: Code, effect: &str, remedy: &str) -> Risk {
+    Risk::new(check, Severity::Blocks, code.title(), effect, remedy)
+}
+
 fn version_obstacles(from: &DdbVersion, to: &DdbVersion) -> Vec<Risk> {
-    let obstacle = |check, code: Code, effect: &str, remedy| {
-        Risk::new(check, Severity::Blocks, code.title(), effect, remedy)
-    };
     if to.numbers() < from.numbers() {
         let remedy = if is_same_release(from, to) {
             "Grayfin takes back only a patch that it has installed itself: `grayfin help rollback`"
@@ -123,11 +151,15 @@ fn version_obstacles(from: &DdbVersion, to: &DdbVersion) -> Vec<Risk> {
         };
         return vec![obstacle("downgrade", Code::Downgrade, "no rollout starts", remedy)];
     }
+    Vec::from_iter(is_major_change(from, to).then(|| risks::major_line(to)))
+}
 
+/// Naming the right build mends it, so it does not rule the upgrade out.
+fn variant_obstacle(from: &DdbVersion, to: &DdbVersion) -> Option<Risk> {
     // As in a preflight without the package, the processor may be ARM64.
-    let variant = risks::variant_mismatch(from, to, true)
-        .map(|effect| obstacle("variant", Code::VariantMismatch, &effect, risks::NAME_VARIANT));
-    is_major_change(from, to).then(|| risks::major_line(to)).into_iter().chain(variant).collect()
+    let effect = risks::variant_mismatch(from, to, true)?;
+    (from.numbers() <= to.numbers())
+        .then(|| obstacle("variant", Code::VariantMismatch, &effect, risks::NAME_VARIANT))
 }
 
 fn upgrade_risks(
@@ -183,11 +215,23 @@ fn waivers(compatibility: &Compatibility, risks: &[Risk]) -> Vec<String> {
     flags.into_iter().filter(|(_, is_needed)| *is_needed).map(|(flag, _)| flag.to_owned()).collect()
 }
 
+/// What a waiver's name does not say, as a sentence suffix.
+fn effect(flag: &str) -> &'static str {
+    if flag == KILL_CONTROLLERS {
+        "; that allows SIGKILL for controllers that do not end"
+    } else {
+        ""
+    }
+}
+
 impl OfflineAssessment {
     /// The answers come last, where a terminal still shows them.
     pub fn lines(&self) -> Vec<Line> {
         let mut lines = vec![Line::Plain(screen::upgrade_path(&self.from, &self.to))];
         lines.extend(screen::details(&self.compatibility, self.last_read.as_ref(), &self.risks));
+        lines.extend(
+            self.config_dir.iter().map(|dir| Line::Plain(format!("Judged: the files in `{dir}`"))),
+        );
         lines.extend(self.not_judged.iter().map(|what| Line::Plain(format!("Not judged: {what}"))));
 
         lines.push(Line::Blank);
@@ -197,20 +241,22 @@ impl OfflineAssessment {
     }
 
     fn answers(&self) -> Vec<String> {
-        if !self.can_roll {
+        if !self.can_roll && !self.is_unknown {
             return vec!["Rolling upgrade: not possible, and no waiver changes that".to_owned()];
         }
 
         let rolling = if self.risks.iter().any(Risk::is_blocking) {
             "Rolling upgrade: only after you have fixed what blocks it"
+        } else if self.is_unknown {
+            "Rolling upgrade: unknown, because not all of the configuration could be read"
         } else {
             "Rolling upgrade: possible, by what was judged"
         };
-        let needed = self.waivers.iter().map(|flag| format!("Waiver: it needs `{flag}`"));
-        let possible = self
-            .possible_waivers
-            .iter()
-            .map(|flag| format!("Waiver: depending on your settings, it needs `{flag}`"));
+        let needed =
+            self.waivers.iter().map(|flag| format!("Waiver: it needs `{flag}`") + effect(flag));
+        let possible = self.possible_waivers.iter().map(|flag| {
+            format!("Waiver: depending on your settings, it needs `{flag}`") + effect(flag)
+        });
         let mut waivers = Vec::from_iter(needed.chain(possible));
         if waivers.is_empty() {
             waivers.push("Waiver: these versions need none".to_owned());

@@ -119,14 +119,16 @@ pub(crate) fn duplicates(input: &GateInput<'_>) -> impl Iterator<Item = Reason> 
     })
 }
 
+pub(crate) const LOGIN_REMEDY: &str =
+    "correct the credentials file on every host; the host agents notice that";
+
 /// The host agents that cannot log in to DolphinDB. Before the start, `host-checks` names them.
 pub(crate) fn login_failures(input: &GateInput<'_>) -> Vec<Reason> {
     let is_needed = input.rollout.is_some() && input.kind.controls_nodes();
     let hosts = input.state.hosts_of(input.cluster).filter(|_| is_needed).map(|it| &it.host);
     let failure = |host: &HostId| {
         let evidence = input.view.facts(host, input.cluster)?.value.login_failure.as_ref()?;
-        let remedy = "correct the credentials file on every host; the host agents notice that";
-        Some(Reason::new(Code::CredentialsRefused, host.as_str(), evidence, remedy))
+        Some(Reason::new(Code::CredentialsRefused, host.as_str(), evidence, LOGIN_REMEDY))
     };
     hosts.filter_map(failure).collect()
 }

@@ -20,7 +20,7 @@ use grayfin_types::{
 use crate::{
     gates::{
         Gate, GateInput, GatePhase, GateVerdict,
-        new_version::serving::{Unjudged, not_judged},
+        new_version::serving::{Unjudged, not_judged, probed_nodes},
     },
     state::workload::LossKind,
 };
@@ -199,6 +199,14 @@ pub(super) fn verdict(input: &GateInput<'_>, check: Gate) -> GateVerdict {
     verdict
 }
 
+/// Whether the latest probe of an upgraded node has failed, but too few in a row to judge it.
+pub(crate) fn has_unconfirmed_failure(input: &GateInput<'_>) -> bool {
+    let nodes = probed_nodes(input).unwrap_or_default();
+    let reads = nodes.iter().filter(|node| node.upgraded).map(|node| node.now);
+    let writes = writes::write_results(input).into_iter().flat_map(|it| it.values());
+    reads.chain(writes).any(|results| results.failure.is_some() && results.failing().is_none())
+}
+
 /// Whether all that a check expects of the input's hosts works, or is given up.
 pub(super) fn is_proven(input: &GateInput<'_>, check: Gate) -> bool {
     let mut nodes = Vec::new();
@@ -241,6 +249,10 @@ pub(crate) fn caveats(input: &GateInput<'_>, findings: &[Finding]) -> Caveats {
                 | EvidenceState::Works => {}
             }
         }
+    }
+
+    if subscriptions::has_unjudged(input) {
+        unchecked.push((Exemption::Unreadable, Gate::Subscriptions.name().to_owned()));
     }
 
     for (exemption, check) in unchecked {

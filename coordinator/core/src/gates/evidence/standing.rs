@@ -1,7 +1,12 @@
 //! The urgent failures that stand: those that are seen now, and those on record that no fresh
 //! result has ended.
 
-use grayfin_types::{Code, HostId, NodeAlias, reason::Reason, rollout::HostPhase};
+use grayfin_types::{
+    Code, HostId, NodeAlias,
+    reason::Reason,
+    rollout::{HostPhase, RolloutState},
+    text::join_names,
+};
 
 use crate::{
     gates::{
@@ -14,8 +19,9 @@ use crate::{
     },
 };
 
-/// For how long after its end the feeds that paused a rollout are still judged.
-const FEED_WATCH_MS: u64 = 3_600_000;
+/// For how long after an abort a stopped feed or a failed script stays urgent. No host has failed
+/// by them, so nothing that an operator types would end that.
+const WATCH_MS: u64 = 3_600_000;
 
 #[derive(Debug)]
 pub(crate) struct StandingFailure {
@@ -41,6 +47,7 @@ pub(crate) fn urgent_failures(input: &GateInput<'_>) -> Vec<StandingFailure> {
     let Some(rollout) = input.rollout else { return Vec::new() };
     let mut failures = seen_failures(input, rollout);
     failures.extend(halt_failures(input, rollout));
+    failures.extend(aborted_script_failure(input, rollout));
 
     for record in input.state.failed_hosts(input.cluster) {
         for entry in record.entries() {
@@ -56,13 +63,25 @@ pub(crate) fn urgent_failures(input: &GateInput<'_>) -> Vec<StandingFailure> {
     failures
 }
 
+fn is_watched(input: &GateInput<'_>, rollout: &Rollout) -> bool {
+    rollout.ended_ms.is_none_or(|at_ms| input.view.fleet.wall_ms.saturating_sub(at_ms) < WATCH_MS)
+}
+
+/// An abort ends the halt for a startup script, but does not run the rest of that script.
+fn aborted_script_failure(input: &GateInput<'_>, rollout: &Rollout) -> Option<StandingFailure> {
+    let is_aborted = matches!(rollout.state, RolloutState::Aborting | RolloutState::Aborted);
+    let nodes = join_names(&rollout.caveats.failed_scripts);
+    let has_halted = rollout.halted_ms.is_some();
+    (is_aborted && has_halted && !nodes.is_empty() && is_watched(input, rollout)).then(|| {
+        let text = format!("a startup script has failed on `{nodes}`");
+        StandingFailure { code: Code::StartupScriptFailed, node: None, text }
+    })
+}
+
 fn seen_failures(input: &GateInput<'_>, rollout: &Rollout) -> Vec<StandingFailure> {
     // After a rollout, the site changes its subscriptions as it likes.
     let has_ended = rollout.state.is_final();
-    let is_recent =
-        |ended_ms: u64| input.view.fleet.wall_ms.saturating_sub(ended_ms) < FEED_WATCH_MS;
-    let has_stopped_feeds =
-        !rollout.pending_losses.is_empty() && rollout.ended_ms.is_some_and(is_recent);
+    let has_stopped_feeds = !rollout.pending_losses.is_empty() && is_watched(input, rollout);
     if !rollout.plan.kind().controls_nodes() || (has_ended && !has_stopped_feeds) {
         return Vec::new();
     }

@@ -331,6 +331,14 @@ pub(in crate::gates) fn failing_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAli
     failing.filter_map(|it| it.node.cloned()).collect()
 }
 
+/// Whether the input's hosts have subscriptions whose counters or flow are not reported. These
+/// never enter a baseline, so no outcome speaks of them.
+pub(super) fn has_unjudged(input: &GateInput<'_>) -> bool {
+    let workloads = input.hosts.iter().filter_map(|host| input.workload(host));
+    workloads.flat_map(|it| &it.subscriptions).any(|it| it.flow.is_none())
+        || unjudged_note(input, input.hosts).is_some()
+}
+
 /// Names the nodes of these hosts that have subscriptions, and do not report their counters.
 pub(crate) fn unjudged_note<'a>(
     input: &GateInput<'_>,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, HostId, SCHEMA_SITE_STATE, VolumePurpose,
+    caveats::ReplacedEdits,
     edited_files::{CPP_RUNTIME, EditChoice, EditKind, EditPlan, EditedFiles},
     host::HostFacts,
     packages::TransferState,
@@ -12,6 +13,7 @@ use grayfin_types::{
 };
 
 use crate::{
+    apply::caveats::edits_lost_since,
     gates::{
         GateInput, GateResult, check_each_host, is_target,
         new_version::serving::not_judged,
@@ -36,7 +38,13 @@ pub(in crate::gates) fn edited_files(input: &GateInput<'_>) -> GateResult {
     if plan.choice.is_none() && verdict.waits.is_empty() {
         verdict.blocks.extend(choice_reason(input, &plan));
     }
-    verdict.note = note(input, &plan);
+
+    let hosts = if input.kind.is_rollback() { input.hosts } else { &[] };
+    let lost = edits_lost_since(input.state, input.cluster, input.target, hosts, Some(&plan));
+    let notes = Vec::from_iter(
+        note(input, &plan).into_iter().chain(lost.iter().map(ReplacedEdits::describe)),
+    );
+    verdict.note = (!notes.is_empty()).then(|| notes.join("; "));
     Ok(verdict)
 }
 
@@ -65,7 +73,7 @@ pub(crate) fn plan_edits(input: &GateInput<'_>) -> EditPlan {
         if edits.base.is_none() {
             for plan in earlier_plans() {
                 let files = plan.hosts.get(host).into_iter().flat_map(|it| it.files.clone());
-                edits.files.extend(files.filter(|(_, kind)| kind.is_kept(plan.choice)));
+                edits.inherit(files.filter(|(_, kind)| kind.is_kept(plan.choice)));
             }
         }
         // The check `same-software` names the libraries beside the executable, and has its own
@@ -112,7 +120,9 @@ fn choice_reason(input: &GateInput<'_>, plan: &EditPlan) -> Option<Reason> {
     let version_bound = plan.describe(|kind| kind == EditKind::VersionBound);
     let remedy = match (&conflicts, &version_bound) {
         (None, None) => return None,
-        (None, Some(_)) => "undo the edits, or add `--edited-files replace`",
+        (None, Some(_)) => {
+            "undo the edits, or add `--edited-files keep`, which replaces these files too"
+        }
         (Some(_), _) => {
             "choose for all hosts: `--edited-files keep` leaves your copies, without the vendor's \
              changes, and `--edited-files replace` installs the vendor's"
@@ -120,9 +130,11 @@ fn choice_reason(input: &GateInput<'_>, plan: &EditPlan) -> Option<Reason> {
     };
 
     let has_runtime = plan.hosts.values().any(|it| it.files.contains_key(CPP_RUNTIME));
+    let dates = plan.describe_date_conflicts();
     let evidence = [
         conflicts
             .map(|files| format!("the package has other content for these edited files: {files}")),
+        (!dates.is_empty()).then(|| dates.join("; ")),
         version_bound.map(|files| {
             format!("these edited files belong to one version, and are always replaced: {files}")
         }),
@@ -162,10 +174,17 @@ pub(crate) fn note(input: &GateInput<'_>, plan: &EditPlan) -> Option<String> {
     if let Some(files) = plan.describe(is_replaced) {
         notes.extend([format!("edits that are replaced: {files}"), describe_backups(input)]);
     }
-    if let Some(files) = plan.describe(|kind| kind == EditKind::Superseded) {
+    if plan.choice.is_some() {
+        notes.extend(plan.describe_date_conflicts());
+    }
+    if let Some(files) = plan.describe_superseded_calendars() {
         notes.push(format!(
-            "these calendars differ from the package's, which have all their dates and replace \
-             them: {files}"
+            "the package adds later dates to these calendars, and replaces them: {files}"
+        ));
+    }
+    if let Some(files) = plan.describe_newer_calendars() {
+        notes.push(format!(
+            "these calendars have all dates of the package's and later ones, and are kept: {files}"
         ));
     }
     (!notes.is_empty()).then(|| notes.join("; "))

@@ -5,13 +5,13 @@
 use std::{borrow::Cow, collections::BTreeSet};
 
 use grayfin_types::{
-    Code, HostId, ObjectKind, SCHEMA_SITE_STATE,
+    Code, HostId, NodeAlias, ObjectKind, SCHEMA_SITE_STATE,
     host::{HostFacts, MemoryObject},
     memory::{ExpectedBack, UNGROUPED_MAX, describe_objects, is_shared_kind},
     plan::{HostPlan, Plan, PlanRequest},
     reason::{Decision, Finding, Observed, Reason},
     rule::check_rule,
-    text::pluralize,
+    text::{join_names, pluralize},
     vouch::VouchedFact,
 };
 
@@ -67,11 +67,24 @@ fn objects<'a>(input: &GateInput<'a>) -> impl Iterator<Item = &'a MemoryObject> 
     facts.flat_map(|it| it.value.known_memory())
 }
 
+/// Whether `--expect-back` is for this object.
+pub(crate) fn is_unmentioned(object: &MemoryObject) -> bool {
+    !object.provided_for && !object.is_batch_job()
+}
+
+/// The nodes that have such objects, and no startup script that could create them.
+pub(crate) fn nodes_without_script(facts: &HostFacts) -> impl Iterator<Item = &NodeAlias> {
+    let has_objects = |node: &&NodeAlias| {
+        facts.known_memory().iter().any(|it| it.node == **node && is_unmentioned(it))
+    };
+    facts.nodes_without_script.iter().flatten().filter(has_objects)
+}
+
 /// The list that a new consent would cover. Accepted losses stay in it, so that they do not change
 /// its digest.
 fn current_list(input: &GateInput<'_>) -> ExpectedBack {
-    let unprovided = objects(input).filter(|it| !it.provided_for && !it.is_batch_job());
-    let names: BTreeSet<String> = unprovided.map(MemoryObject::loss_name).collect();
+    let unmentioned = objects(input).filter(|it| is_unmentioned(it));
+    let names: BTreeSet<String> = unmentioned.map(MemoryObject::loss_name).collect();
 
     // It tells a changed list, and is no secret.
     let mut hasher = crc32fast::Hasher::new();
@@ -228,6 +241,15 @@ fn describe_offer(input: &GateInput<'_>, digest: &str) -> String {
             PlanRequest { expect_back: vec![digest.to_owned()], ..request }.start_command();
         format!("your digest is of another list, so start with `{command}`")
     };
+
+    let facts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
+    let nodes = join_names(facts.flat_map(nodes_without_script));
+    if !nodes.is_empty() {
+        return format!(
+            "there is no startup script on `{nodes}`, so a restart loses these objects. Only if \
+             a hook or a unit of yours creates them all, {action}"
+        );
+    }
     format!(
         "check the names, above all of shared tables: a mistake loses one host's objects, and \
          then the rollout halts. If your scripts create them all, {action}"

@@ -1,7 +1,9 @@
 //! What raises no alarm, what raises a second one, and how the duty ends.
 
 use grayfin_coordinator_core::{health::review_mute, state::commands::ControlAction};
-use grayfin_types::{Code, events::EventBody, host::Problem, rollout::RolloutState};
+use grayfin_types::{
+    Code, events::EventBody, host::Problem, reason::Observed, rollout::RolloutState,
+};
 
 use super::site::{Loss, Site, Situation};
 use crate::support::{
@@ -229,4 +231,57 @@ fn a_mute_excuses_no_outage_in_a_rollout_and_ends_when_the_host_is_back() {
     site.control(ControlAction::Resume);
     site.world.finish(RolloutState::Succeeded);
     assert!(site.world.state.muted_hosts.is_empty());
+}
+
+fn crash_all(site: &mut Site, nodes: &[&str]) {
+    for node in nodes {
+        site.world.model.set_up(&alias(node), false, site.world.now_ms);
+    }
+}
+
+#[test]
+fn an_alarm_has_each_start_in_order_and_the_way_to_mute_it() {
+    let mut site = Site::new(Situation::Pause);
+    crash_all(&mut site, &["ctl3", "agent3", "node3"]);
+    site.wait(60);
+
+    let remedy = &site.notices().last().unwrap().remedy;
+    let steps = ["startController", "startAgent", "startDataNode", "rollout status", "mute db3"];
+    let positions = steps.map(|it| remedy.find(it));
+    assert!(positions[0].is_some() && positions.is_sorted(), "{remedy}");
+    assert!(site.world.screen().health.unwrap().notes.concat().contains("host mute db3"));
+
+    site.control(ControlAction::MuteHost { host: host(3), cluster: None });
+    site.wait(90);
+    let text = &site.notices().last().unwrap().text;
+    assert!(text.ends_with("only because `db3` is muted"), "{text}");
+}
+
+#[test]
+fn nodes_that_had_exited_before_a_halt_raise_no_alarm() {
+    let mut site = Site::new(Situation::Soak);
+    crash_all(&mut site, &["ctl2", "node2"]);
+    site.world.until_halted();
+    for _ in 0..90 {
+        site.wait(1);
+        assert!(!site.world.impact().urgent);
+    }
+
+    crash_all(&mut site, &["agent2"]);
+    site.wait(10);
+    assert_eq!(site.alarms(), 1);
+}
+
+#[test]
+fn the_alarm_for_a_refused_login_names_the_credentials_file() {
+    let mut site = Site::new(Situation::Pause);
+    site.world.tamper = |facts| {
+        facts.login_failure = Some("refused: correct `/etc/grayfin/credentials`".to_owned());
+        facts.nodes.iter_mut().for_each(|it| it.ready = Observed::Unknown("refused".to_owned()));
+    };
+    site.wait(60);
+
+    let alarm = site.notices().last().unwrap();
+    assert!(alarm.text.contains("/etc/grayfin/credentials"), "{alarm:?}");
+    assert!(alarm.remedy.starts_with("correct the credentials file"), "{alarm:?}");
 }

@@ -215,3 +215,20 @@ fn a_subscription_is_present_if_it_has_moved_within_its_raft_group() {
         start(tamper, &request(CANARY)).until_waiting(Code::MemoryLoss);
     }
 }
+
+#[test]
+fn feeds_that_an_older_host_agent_cannot_judge_are_named_as_not_checked() {
+    let without_flow: fn(&mut HostFacts) = |facts| {
+        flowing(facts);
+        facts.workload.as_mut().unwrap().subscriptions[0].flow = None;
+    };
+    let without_counters: fn(&mut HostFacts) = |facts| {
+        flowing(facts);
+        facts.workload = None;
+    };
+    for tamper in [without_flow, without_counters] {
+        let mut world = start(tamper, &request(CANARY));
+        world.finish(RolloutState::Succeeded);
+        assert!(world.screen().now.contains("subscriptions` (an answer cannot be read"));
+    }
+}

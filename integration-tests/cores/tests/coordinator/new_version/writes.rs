@@ -9,7 +9,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    new_version::serving::{CANARY, note, started},
+    new_version::serving::{CANARY, behave, new_fails, note, started},
     operators::printed_commands::overriding,
     support::{
         model::{Model, NEW, Node, alias, host, version},
@@ -206,4 +206,21 @@ fn a_host_agent_that_cannot_probe_writes_clears_no_host_that_refused_them() {
     let caveat = "not checked: `accepts-writes` (the host agent of the canary is too old)";
     assert!(world.screen().now.ends_with(caveat), "{}", world.screen().now);
     assert!(world.state.notices.pending.back().unwrap().text.ends_with(caveat));
+}
+
+#[test]
+fn an_abort_records_a_node_whose_probes_have_only_begun_to_fail() {
+    let faults: [fn(&mut World); 2] = [
+        |world| behave(world, new_fails),
+        |world| world.writes.as_mut().unwrap().refusing.push(alias("node2")),
+    ];
+    for inject in faults {
+        let mut world = with_long_soak(PauseAfter::First);
+        world.until_state(RolloutState::Paused);
+        inject(&mut world);
+        world.steps(1_500 / usize::try_from(world.step_ms).unwrap());
+        world.abort();
+        assert_eq!(crate::repairs::failures::records(&world).0, [host(2)]);
+        assert!(world.impact().urgent);
+    }
 }

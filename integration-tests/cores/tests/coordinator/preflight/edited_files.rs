@@ -7,6 +7,7 @@ use grayfin_types::{
     host::HostFacts,
     plan::PlanRequest,
     reason::Observed,
+    rollout::RolloutState,
     status_view::{Check, CheckResult},
 };
 
@@ -19,6 +20,7 @@ use crate::{
     repairs::{
         failures::{FIX, restart},
         halts::fail_join,
+        rollback::rollback,
     },
     support::{
         model::{NEW, OLD, host, version},
@@ -26,13 +28,15 @@ use crate::{
     },
 };
 
-fn report(facts: &mut HostFacts, base: Option<&str>, target: &str, files: &[(&str, EditKind)]) {
+pub(crate) fn report(
+    facts: &mut HostFacts,
+    base: Option<&str>,
+    target: &str,
+    files: &[(&str, EditKind)],
+) {
     let files = files.iter().map(|(path, kind)| ((*path).to_owned(), *kind)).collect();
-    facts.edited_files = Some(Observed::Known(EditedFiles {
-        base: base.map(version),
-        target: version(target),
-        files,
-    }));
+    facts.edited_files =
+        Some(Observed::Known(EditedFiles::new(base.map(version), version(target), files)));
 }
 
 pub(crate) fn with_edits(facts: &mut HostFacts) {
@@ -133,4 +137,41 @@ fn a_repair_inherits_the_choice_and_does_not_wait_for_the_old_package() {
             .kept_files(&host(2))
             .eq(["XSHG.csv", "modules/ta.dos"])
     );
+}
+
+#[test]
+fn a_rollback_names_the_edits_that_its_upgrade_replaced() {
+    for (choice, is_named) in [(EditChoice::Replace, true), (EditChoice::Keep, false)] {
+        let mut world =
+            site(|facts| report(facts, Some(OLD), NEW, &[("modules/ta.dos", EditKind::Conflict)]));
+        assert!(world.start(&choosing(choice)).ready);
+        fail_join(&mut world, 2, Code::JoinFailed);
+        world.agents.get_mut(&host(2)).unwrap().fault = None;
+        world.abort();
+
+        world.model.target = OLD;
+        world.tamper = |_| {};
+        let notes = world.start_next(&rollback(None)).preflight.unwrap().notes.concat();
+        world.finish(RolloutState::Succeeded);
+        let notice = &world.state.notices.pending.back().unwrap().text;
+        for text in [&notes, &world.screen().now, notice] {
+            assert_eq!(text.contains("«modules/ta.dos»; your copies are in"), is_named, "{text}");
+            assert!(!text.contains("edits on db3"), "{text}");
+        }
+    }
+}
+
+#[test]
+fn a_repair_takes_a_calendar_that_extends_the_one_that_was_kept() {
+    const CALENDAR: &str = "marketHoliday/XSHG.csv";
+    let mut world = site(|facts| report(facts, Some(OLD), NEW, &[(CALENDAR, EditKind::SiteOnly)]));
+    assert!(world.start(&request(CANARY)).ready);
+    fail_join(&mut world, 2, Code::JoinFailed);
+    world.agents.get_mut(&host(2)).unwrap().fault = None;
+    world.abort();
+
+    world.model.target = FIX;
+    world.tamper = |facts| report(facts, None, FIX, &[(CALENDAR, EditKind::Superseded)]);
+    let repair = PlanRequest { target: FIX.to_owned(), repair: vec![host(2)], ..request(CANARY) };
+    assert!(!world.start_next(&repair).plan.unwrap().edits.unwrap().keeps_files());
 }

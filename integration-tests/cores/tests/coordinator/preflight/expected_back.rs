@@ -52,7 +52,7 @@ fn without_engine(facts: &mut HostFacts) {
     (1..=12).for_each(|number| add_object(facts, "stream_table", &format!("ticks{number}")));
 }
 
-fn with_manual_table(facts: &mut HostFacts) {
+pub(crate) fn with_manual_table(facts: &mut HostFacts) {
     with_feed(facts);
     if facts.host == host(3) {
         add_object(facts, "shared_table", "manual");
@@ -312,6 +312,40 @@ fn a_retry_of_such_a_fix_gives_the_objects_up_and_names_them() {
     world.finish(RolloutState::Succeeded);
     assert!(world.screen().now.contains("given up: «node2/engine/bars»"));
     assert_eq!(records(&world).0, []);
+}
+
+#[test]
+fn objects_that_are_created_by_hand_in_such_a_halt_are_not_given_up() {
+    let mut world = halted_in_fix_with_same_fault();
+    world.tamper = with_feed;
+    world.steps(30);
+    assert_eq!(world.control(ControlAction::Resume), Response::Done);
+    world.finish(RolloutState::Succeeded);
+    assert!(world.status().caveats.given_up.is_empty());
+}
+
+#[test]
+fn a_failed_host_is_described_with_the_objects_that_it_lacks() {
+    for is_seen_by_host_agent in [true, false] {
+        let mut world = site(with_feed);
+        world.policy.recover_timeout_ms = 60_000;
+        assert!(world.start(&with_consent(&world, request(CANARY))).ready);
+        world.tamper = |facts| {
+            if !facts.running_versions().contains(&version(NEW)) {
+                with_feed(facts);
+            }
+        };
+        if is_seen_by_host_agent {
+            fail_join(&mut world, 2, Code::MemoryLoss);
+            world.agents.get_mut(&host(2)).unwrap().fault = None;
+        }
+        world.until_halted();
+        world.steps(30);
+        world.abort();
+
+        let text = world.state.failed_host(&cluster(), &host(2)).unwrap().describe();
+        assert!(text.contains("bars") && text.contains("ticks12"), "{text}");
+    }
 }
 
 fn add_job(facts: &mut HostFacts, id: &str, age_ms: u64, is_in_script: bool) {

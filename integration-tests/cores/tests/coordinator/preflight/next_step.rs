@@ -2,7 +2,9 @@
 
 use grayfin_coordinator_core::view::OpenWindow;
 use grayfin_types::{
+    edited_files::EditKind::{Conflict, VersionBound},
     events::EventBody,
+    host::HostFacts,
     plan::{CanarySpec, PauseAfter, PlanRequest, StartTime},
     rollout::RolloutState,
     status_view::CheckResult,
@@ -12,12 +14,12 @@ use grayfin_types::{
 use crate::{
     new_version::serving::CANARY,
     preflight::{
-        edited_files::with_edits,
-        expected_back::{site, with_feed},
+        edited_files::{report, with_edits},
+        expected_back::{site, with_feed, with_manual_table},
     },
     scheduling::windows::{freeze, tell},
     support::{
-        model::{NEW, alias},
+        model::{NEW, OLD, alias},
         typing::type_command,
         world::{World, request},
     },
@@ -57,6 +59,45 @@ fn no_command_is_printed_if_nothing_or_more_than_a_consent_is_missing() {
     world.model.set_up(&alias("node3"), false, world.now_ms);
     world.look_around(NEW);
     assert_eq!(start_command(&world, &request(CANARY)), None);
+}
+
+#[test]
+fn the_command_never_replaces_edits_so_that_a_repair_inherits_no_such_choice() {
+    let world = site(|facts| report(facts, Some(OLD), NEW, &[("web/index.html", VersionBound)]));
+    assert!(start_command(&world, &request(CANARY)).unwrap().contains("--edited-files keep"));
+}
+
+#[test]
+fn no_command_chooses_between_two_calendars_or_two_libraries() {
+    let calendar: fn(&mut HostFacts) =
+        |facts| report(facts, Some(OLD), NEW, &[("marketHoliday/XSHG.csv", Conflict)]);
+    let library: fn(&mut HostFacts) =
+        |facts| report(facts, Some(OLD), NEW, &[("libstdc++.so.6", Conflict)]);
+    for tamper in [calendar, library] {
+        assert_eq!(start_command(&site(tamper), &request(CANARY)), None);
+    }
+}
+
+#[test]
+fn no_command_expects_objects_back_on_a_node_that_may_have_no_startup_script() {
+    let without_script: fn(&mut HostFacts) = |facts| {
+        with_feed(facts);
+        facts.nodes_without_script = Some([alias("node3")].into());
+    };
+    let older_host_agent: fn(&mut HostFacts) = |facts| {
+        with_feed(facts);
+        facts.nodes_without_script = None;
+    };
+    for tamper in [without_script, older_host_agent] {
+        let preflight = site(tamper).plan(&request(CANARY)).preflight.unwrap();
+        assert!(preflight.start_command.is_none() && preflight.expect_back.is_some());
+    }
+}
+
+#[test]
+fn the_command_comes_with_the_shared_tables_that_it_may_lose() {
+    let preflight = site(with_manual_table).plan(&request(CANARY)).preflight.unwrap();
+    assert!(preflight.start_warning.unwrap().ends_with("«node3/shared_table/manual»"));
 }
 
 #[test]

@@ -115,7 +115,7 @@ fn is_urgent(world: &World) -> bool {
 fn a_further_failure_during_a_halt_is_shown_and_notified_until_it_is_fixed() {
     for (node, command, outage) in [
         ("node3", "`startDataNode(", "no node that is up has a current copy"),
-        ("ctl3", "`sh startController.sh` on db3", "no majority"),
+        ("ctl3", "on db3, as DolphinDB's account", "no majority"),
     ] {
         let mut world = World::started(3, CANARY);
         world.model.nodes.iter_mut().for_each(|it| it.fails_in = vec![version(NEW)]);

@@ -433,11 +433,11 @@ impl Model {
                 path: "/ddb/raft".to_owned(),
                 bytes: Observed::Known(Some(1 << 20)),
             }],
-            edited_files: Some(Observed::Known(EditedFiles {
-                base: Some(on_disk),
-                target: version(self.target),
-                files: BTreeMap::new(),
-            })),
+            edited_files: Some(Observed::Known(EditedFiles::new(
+                Some(on_disk),
+                version(self.target),
+                BTreeMap::new(),
+            ))),
             ..fakes::host(&cluster(), host)
         }
     }

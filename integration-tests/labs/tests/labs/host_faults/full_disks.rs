@@ -10,6 +10,11 @@ use anyhow::ensure;
 use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
 use integration_tests::{Lab, Options, Target, wait};
 
+use crate::repairs::{
+    goals::{choose, ensure_healthy},
+    repair::run,
+};
+
 /// What `preflight` wants to be free for the ledger (64 MiB), and some more.
 const STATE_KIB: u64 = 80 << 10;
 fn state(lab: &Lab, host: u8) -> anyhow::Result<PathBuf> {
@@ -150,6 +155,46 @@ async fn a_full_disk_at_unpacking_or_under_the_ledger_of_a_lock_leaves_nothing_h
         .await?;
         lab.free_space(hosts[2], &state(lab, hosts[2])?).await?;
         lab.ensure_eventual_success(&id, TO, observer).await.map(drop)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn an_installation_that_fills_up_while_its_host_is_down_blames_no_version() {
+    let policy_cfg = vec!["start_timeout_ms=20000".to_owned()];
+    let options = Options { version: FROM.to_owned(), policy_cfg, ..Options::default() };
+    suite::in_lab(&options, async |lab| {
+        let host = lab.host_order().await?[0];
+        let volume = beside(lab, host)?;
+        boot_on_a_volume(lab, host).await?;
+        let places = "act.execute.upgrade.before,act.execute.start.before";
+        lab.kill(&Target::Agent(host)).await?;
+        lab.restart_agent_with_stops(host, &[places.to_owned()]).await?;
+        lab.wait_hosts_connected().await?;
+        let flags = [&CANARY[..], &["--first", &lab.host(host)?.name]].concat();
+        lab.wait_ready(TO, &flags).await?;
+        let id = lab.start_rollout(TO, &flags).await?;
+
+        // The old version has room to start again, but the floor is not free.
+        lab.wait_agent_stopped(host).await?;
+        lab.fill(host, &volume).await?;
+        lab.shell(host, &format!("truncate -s -900K {}/filler", volume.display())).await?;
+        lab.resume_agent(host).await?;
+        lab.wait_halted(&id, &["GF0307"]).await?;
+        lab.wait_host_version(host, FROM).await?;
+        run(lab, &["rollout", "status"], 0).await?;
+        lab.free_space(host, &volume).await?;
+        lab.retry(&id).await?;
+
+        lab.wait_agent_stopped(host).await?;
+        lab.fill(host, &volume).await?;
+        lab.resume_agent(host).await?;
+        lab.wait_halted(&id, &["GF0517", "is full"]).await?;
+        run(lab, &["rollout", "status"], 0).await?;
+        lab.free_space(host, &volume).await?;
+        choose(lab, "1", &["removed the cause on the host", "Nothing is left to do"]).await?;
+        ensure_healthy(lab, TO).await
     })
     .await;
 }

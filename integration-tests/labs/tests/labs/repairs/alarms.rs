@@ -190,3 +190,37 @@ async fn a_host_that_is_left_down_is_watched_until_it_is_muted() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn root_types_the_commands_of_an_alarm_in_another_directory() {
+    suite::in_lab(&options(), async |lab| {
+        let file = tell(lab).await?;
+        let (id, _, host) = pause_after_first(lab).await?;
+        for role in [Role::DdbAgent, Role::DataNode, Role::Controller] {
+            lab.kill(&Target::Node(lab.alias(host, role)?)).await?;
+        }
+
+        let alarm = wait_for_notice(&file, "needs you now").await?;
+        run(lab, &["rollout", "status"], 0).await?;
+        run(lab, &["--lang", "zh", "explain"], 0).await?;
+        let remedy = alarm["remedy"].as_str().context("no remedy")?;
+        let [controller, agent, data_node, ..] =
+            Vec::from_iter(remedy.split('`').skip(1).step_by(2))[..]
+        else {
+            anyhow::bail!("steps are missing: {remedy}");
+        };
+        for command in [controller, agent] {
+            lab.shell(host, &format!("cd /; {command}")).await?;
+        }
+        let leader = lab.ddb(lab.leader(lab.cluster()).await?.alias())?;
+        let has_started = async || leader.run(data_node).await.is_ok();
+        wait::until_true(data_node, suite::NOTICE_LIMIT, has_started).await?;
+
+        lab.wait_healthy().await?;
+        lab.steer("resume", &id).await?;
+        lab.wait_state(&id, RolloutState::Succeeded).await?;
+        ensure_healthy(lab, TO).await
+    })
+    .await;
+}

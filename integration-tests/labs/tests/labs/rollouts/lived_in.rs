@@ -8,14 +8,16 @@ use anyhow::{Context, ensure};
 use grayfin_types::rollout::RolloutState;
 use integration_tests::{
     Lab, Options,
-    lab::lived_in::{self, EDITS, FROM, TO},
+    lab::lived_in::{self, EDITED_CALENDAR, EDITED_MODULE, FROM, TO},
     suite::{self, CANARY, ROLLOUT_LIMIT},
 };
-use standin::{config::Role, faults::Kind};
+use standin::{config::Role, faults::Kind, package::calendar};
 
 use crate::{
     clients::official_client::{Client, python},
+    installation::packages::tell,
     repairs::{
+        alarms::wait_for_notice,
         goals::{choose, ensure_healthy},
         repair::run,
     },
@@ -60,15 +62,18 @@ fn printed_digest(screen: &str) -> anyhow::Result<&str> {
         .context("no consent is offered")
 }
 
-fn ensure_edits_kept(lab: &Lab) -> anyhow::Result<()> {
+/// Fails unless a file ends with `text` on every host.
+fn ensure_ending(lab: &Lab, file: &str, text: &str) -> anyhow::Result<()> {
     for host in &lab.topology().hosts {
-        for (file, line) in EDITS {
-            let content =
-                fs::read_to_string(lab.paths().server(&host.name, lab.cluster()).join(file))?;
-            ensure!(content.ends_with(line), "{file} on {} has lost its edit", host.name);
-        }
+        let content = fs::read_to_string(lab.paths().server(&host.name, lab.cluster()).join(file))?;
+        ensure!(content.ends_with(text), "{file} on {} is: {content}", host.name);
     }
     Ok(())
+}
+
+fn ensure_edits_kept(lab: &Lab) -> anyhow::Result<()> {
+    ensure_ending(lab, EDITED_CALENDAR.0, &calendar(EDITED_CALENDAR.1))?;
+    ensure_ending(lab, EDITED_MODULE.0, EDITED_MODULE.1)
 }
 
 /// Runs a preflight, and returns its last line.
@@ -165,6 +170,8 @@ async fn the_vendors_script_and_a_rollback_keep_every_object_and_edit() {
         ensure!(
             run(lab, &["package", "remove", OLD], 0).await?.contains("a rollback of `trade` needs")
         );
+        // The package of the rollback ends a year earlier.
+        ensure_ending(lab, "marketHoliday/XSHE.csv", &calendar(2025))?;
         ensure_edits_kept(lab)
     })
     .await;
@@ -233,6 +240,62 @@ async fn a_retry_gives_up_a_table_on_the_last_host_and_what_was_dropped_in_a_pau
         ensure!(status.hosts.iter().flat_map(|it| &it.missing_objects).eq([&table]));
         ensure!(show(lab, &["rollout", "status"]).await?.contains("1 object stayed missing"));
         ensure_healthy(lab, FROM).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn no_printed_command_loses_anything_and_a_rollback_names_the_replaced_edits() {
+    const OLD: &str = "3.00.2.1";
+    const READY: &str = "Only your consent";
+    suite::in_lab(&options(OLD), async |lab| {
+        let notice_file = tell(lab).await?;
+        add_packages(lab, [OLD, FROM]).await?;
+        let server = lab.paths().server(&lab.host(2)?.name, lab.cluster());
+        let node = lab.ddb(&lab.alias(2, Role::DataNode)?)?;
+        let preflight = async || run(lab, &["preflight", "--to", FROM], 1).await;
+
+        node.run("share table(1..3 as x) as positions").await?;
+        printed_command(lab, &["--to", FROM]).await?;
+        let screen = preflight().await?;
+        let warning = screen.split_once(READY).and_then(|(above, _)| above.rsplit("\n\n").next());
+        ensure!(warning.is_some_and(|it| it.contains("positions") && it.contains("lost")));
+
+        for (file, content, words) in [
+            ("startup.dos", "// Nothing.\n", "no startup script"),
+            ("marketHoliday/XSHE.csv", "holidayDate\n2024.12.31\n", "2024-12-31"),
+            ("libstdc++.so.6", "another one", "may not start with a libstdc++"),
+        ] {
+            let original = fs::read(server.join(file))?;
+            fs::write(server.join(file), content)?;
+            let screen = Vec::from_iter(preflight().await?.split_whitespace()).join(" ");
+            ensure!(screen.contains(words) && !screen.contains(READY), "{file}");
+            fs::write(server.join(file), original)?;
+        }
+        node.run(r#"undef("positions", SHARED)"#).await?;
+
+        for node in &lab.cluster().nodes {
+            lab.inject_fault(node.alias(), Kind::ReadNewerPatch, "")?;
+            lab.inject_fault(node.alias(), Kind::RefuseInserts, FROM)?;
+        }
+        let screen = preflight().await?;
+        let consents = ["--edited-files", "replace", "--expect-back", printed_digest(&screen)?];
+        let id = lab.start_rollout(FROM, &[&consents[..], &CANARY].concat()).await?;
+        lab.wait_halted(&id, &[]).await?;
+        let way = ["rollout", "repair", "--yes", "--reason", "no fix", "--way", "rollback"];
+        let consent = ["--accept-rollback-risk", "no fix", "--confirm", "trade"];
+        let screen = run(lab, &[&way[..], &consent].concat(), 0).await?;
+        ensure!(screen.matches(EDITED_MODULE.0).count() == 2, "before and after the rollback");
+
+        let notice = wait_for_notice(&notice_file, "The rollback of").await?;
+        ensure!(notice["urgency"] != "Nothing is to be done.");
+        let copies = notice["text"].as_str().and_then(|it| it.rsplit('`').nth(1));
+        let command = format!("cat {}/{}", copies.context("no copies")?, EDITED_MODULE.0);
+        let host = lab.rollout_status(&id).await?.hosts.remove(0).host;
+        let copy = lab.shell(lab.host_number(&host)?, &command).await?;
+        ensure!(copy.contains(EDITED_MODULE.1.trim()), "{copy}");
+        ensure_healthy(lab, OLD).await
     })
     .await;
 }

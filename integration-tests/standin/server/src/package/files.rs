@@ -112,12 +112,25 @@ fn add_content(release: &Release, add: &mut impl FnMut(&str, u32, Vec<u8>)) {
     add(&format!("web/{script}"), PLAIN, noise(version, "main.js", 3_000));
     if version.parse::<Version>().is_ok_and(|it| it.is_at_least([2, 0, 9, 0])) {
         for market in ["XSHE", "XSHG"] {
-            let holidays = b"date\n2025-01-01\n2026-01-01\n".to_vec();
+            let holidays = calendar(last_calendar_year(release)).into_bytes();
             add(&format!("marketHoliday/{market}.csv"), PLAIN, holidays);
         }
     }
     add("dict/jieba.dict.utf8", PLAIN, b"\xe5\xbc\x80\xe6\xba\x90 3 n\n".to_vec());
     add("dict/user.dict.utf8", PLAIN, b"\xe5\x88\x86\xe5\x8c\xba 5 n\n".to_vec());
+}
+
+/// A file of `marketHoliday`. The vendor lists the newest date first.
+pub fn calendar(last_year: u16) -> String {
+    let dates = (2020..=last_year).rev().map(|year| format!("{year}.10.01\n{year}.01.01\n"));
+    format!("holidayDate\n{}", String::from_iter(dates))
+}
+
+/// The vendor adds the next year each December.
+fn last_calendar_year(release: &Release) -> u16 {
+    let mut numbers = release.date.split('.').filter_map(|it| it.parse::<u16>().ok());
+    let year = numbers.next().unwrap_or_default();
+    year + u16::from(numbers.next() == Some(12))
 }
 
 /// `clusterDemo`: scripts and sample configuration.

@@ -12,6 +12,6 @@ pub mod trailer;
 pub mod unzip;
 
 pub use build::{Builder, Error, write_executable};
-pub use files::{BESIDE_SERVER, CLUSTER_SCRIPTS, Content, PROGRAM, PackageFile, files};
+pub use files::{BESIDE_SERVER, CLUSTER_SCRIPTS, Content, PROGRAM, PackageFile, calendar, files};
 pub use license::License;
 pub use release::Release;
