@@ -113,25 +113,32 @@ pub(crate) async fn run(
     request.set_action(action);
     request.request_id = args.request_id.clone().unwrap_or_else(new_request_id);
     request.reason.clone_from(&args.reason);
-    change_group(client, &request).await?;
+    let warning = change_group(client, &request).await?;
+    // A number that was read from a file has no typing error.
+    let is_typed = matches!(verb, CoordinatorCommand::Revoke { certificate, .. } if !Path::new(certificate).exists());
+    if is_typed && !warning.is_empty() {
+        output.print_note(&warning);
+    }
 
     let (group, _) = query_group(client).await?;
     output.print_view(&group_json(&group, &[]), |width| render_list(&group, &[], width))?;
     Ok(Exit::Done)
 }
 
-/// Requests a change to the group.
+/// Requests a change to the group. Returns the coordinator's warning, or an empty text.
 pub(crate) async fn change_group(
     client: &Client,
     request: &CoordinatorsRequest,
-) -> Result<(), Error> {
+) -> Result<String, Error> {
     let answer = client
         .call(CHANGE_MAX, async |channel| {
             operator_client(channel).change_coordinators(request.clone()).await
         })
         .await?;
+    let warning = answer.why.clone();
     ensure_accepted(answer, "the group of coordinators was not changed")
-        .map_err(|error| error.hint("`grayfin coordinator status` shows the group"))
+        .map_err(|error| error.hint("`grayfin coordinator status` shows the group"))?;
+    Ok(warning)
 }
 
 /// `coordinator repair`. Diverged coordinators forward the request, so it reaches one that has the

@@ -194,6 +194,9 @@ pub(crate) async fn change_group(
         require_leader(ctx).await?;
     }
 
+    let is_revocation = request.action() == CoordinatorsAction::Revoke;
+    let warning =
+        if is_revocation { unknown_serial_warning(ctx, &request.certificate).await } else { None };
     let result = match request.action() {
         CoordinatorsAction::Add => add_member(ctx, request, operator).await,
         CoordinatorsAction::Remove => remove_member(ctx, request, operator).await,
@@ -206,7 +209,9 @@ pub(crate) async fn change_group(
     };
 
     match result {
-        Ok(()) => Ok(control_answer(Response::Done)),
+        Ok(()) => {
+            Ok(ControlAnswer { why: warning.unwrap_or_default(), ..control_answer(Response::Done) })
+        }
         Err(StoreRefusal::Group(why)) => {
             Ok(control_answer(Response::Refused { code: Code::GroupChange, why }))
         }
@@ -413,6 +418,27 @@ fn is_already_transferred(state: &State, local_id: u64, request_id: &str) -> boo
         grayfin_coordinator_core::apply::requests::transfer_digest(&crate::raft::sha256_hex);
     state.request_digests.get(request_id) == Some(&digest)
         && last_transfer.is_some_and(|record| record.id != local_id)
+}
+
+/// A mistyped number would be revoked in silence, and its holder would keep the access. It is not
+/// refused: a certificate that was never used, or only for reading, leaves no record.
+async fn unknown_serial_warning(ctx: &CoordinatorContext, serial: &str) -> Option<String> {
+    let serial = certificates::normalize_serial(serial)?;
+    let state = ctx.store.state();
+    let mut fleet_acts = state.fleet.fleet_rollouts.values().flat_map(|it| &it.acts);
+    let is_in_state = state.coordinators.acts.iter().any(|it| it.signed_with == serial)
+        || fleet_acts.any(|it| it.signed_with == serial);
+    if is_in_state {
+        return None;
+    }
+
+    let warning = format!(
+        "{serial} is revoked, but Grayfin has no record that an operator has used it. Check the \
+         number: `grayfin help security.md` says how to find it"
+    );
+    let store = Arc::clone(&ctx.store);
+    let search = tokio::task::spawn_blocking(move || store.has_event_signed_with(&serial));
+    (!matches!(search.await, Ok(Ok(true)))).then_some(warning)
 }
 
 /// Revokes a certificate. Every coordinator refuses it from then on, and host agents learn of it at

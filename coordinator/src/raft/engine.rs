@@ -330,6 +330,10 @@ impl Store for ReplicatedStore {
         self.machine.events_from(rollout, from, max)
     }
 
+    fn has_event_signed_with(&self, serial: &str) -> Result<bool, Error> {
+        self.machine.has_event_signed_with(serial)
+    }
+
     fn changes(&self) -> watch::Receiver<u64> {
         self.machine.changes()
     }

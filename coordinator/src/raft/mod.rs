@@ -269,6 +269,9 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     /// Reads up to `max` events of a rollout from `from` on, in order.
     fn events_from(&self, rollout: &RolloutId, from: Seq, max: usize) -> Result<Vec<Event>, Error>;
 
+    /// Whether a stored event names this certificate as its author's. Reads every event.
+    fn has_event_signed_with(&self, serial: &str) -> Result<bool, Error>;
+
     /// Fires after each applied entry, on leader and followers.
     fn changes(&self) -> watch::Receiver<u64>;
 

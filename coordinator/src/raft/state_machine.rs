@@ -237,6 +237,17 @@ impl StateMachine {
         self.violations.subscribe()
     }
 
+    /// Whether a stored event names this certificate as its author's. Reads every event.
+    pub(crate) fn has_event_signed_with(&self, serial: &str) -> Result<bool, Error> {
+        let query =
+            "SELECT EXISTS(SELECT 1 FROM events WHERE json_extract(body, '$.signed_with') = ?1)";
+        self.file.read(|connection| {
+            connection
+                .query_row(query, [serial], |row| row.get(0))
+                .map_err(|e| self.file.sql_error(e))
+        })
+    }
+
     /// Reads events of a rollout in order, as they were stored.
     pub(crate) fn events_from(
         &self,

@@ -58,6 +58,10 @@ impl Store for Doubtful {
         self.inner.events_from(rollout, from, max)
     }
 
+    fn has_event_signed_with(&self, serial: &str) -> Result<bool, Error> {
+        self.inner.has_event_signed_with(serial)
+    }
+
     fn changes(&self) -> watch::Receiver<u64> {
         self.inner.changes()
     }

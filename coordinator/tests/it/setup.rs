@@ -7,11 +7,12 @@ use std::{
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::Arc,
+    time::Duration,
 };
 
 use grayfin_proto::{
-    certificate_files::TlsFiles,
-    certificates::Identity,
+    certificate_files::{TlsFiles, read_identity},
+    certificates::{CertParams, Identity, issue_with_params},
     client::Connector,
     command_line::TOKEN,
     v1::{Empty, admission_client::AdmissionClient},
@@ -200,5 +201,69 @@ fn a_command_that_runs_keeps_its_access_and_setup_gives_back_one_that_was_lost()
         let again = ran(site.setup(&[])).expect(0).out;
         assert!(again.contains(" now has credentials, "), "{again}");
         site.run(["hosts"]).expect(0);
+    });
+}
+
+/// A site whose operator has a certificate that is due for renewal. Returns its files.
+async fn with_old_certificate(site: &mut Machine) -> TlsFiles {
+    let output = ran(site.setup(&[])).expect(0).out;
+    site.start(&output);
+    until("it to lead", || site.coordinators()).await;
+
+    let access = site.dir().join("access");
+    let cert = access.join("operator.pem");
+    let files = TlsFiles { ca: access.join("ca.pem"), key: access.join("operator.key"), cert };
+    let identity = read_identity(&files.cert).unwrap();
+    [&files.cert, &files.key].into_iter().for_each(|file| fs::remove_file(file).unwrap());
+    let params = CertParams { identity: &identity, clusters: &[], life: Duration::from_mins(10) };
+    issue_with_params(&site.dir().join("ca"), &params, &access.join("operator")).unwrap();
+    files
+}
+
+#[test]
+fn revoking_a_renewed_certificate_ends_the_access_of_a_copy_from_before() {
+    let mut site = Machine::new();
+    common::process(async {
+        let files = with_old_certificate(&mut site).await;
+        let laptop = files.connector().unwrap();
+        let is_laptop_accepted = async || {
+            let channel = laptop.channel_with_revoked(&site.address, Arc::default()).unwrap();
+            AdmissionClient::new(channel).greet(Empty {}).await.is_ok()
+        };
+        let old_serial = files.serial().unwrap();
+        let old_certificate = fs::read(&files.cert).unwrap();
+
+        ran(site.setup(&[])).expect(0);
+        assert_ne!(fs::read(&files.cert).unwrap(), old_certificate);
+        assert!(is_laptop_accepted().await);
+
+        site.run(["coordinator", "revoke", &files.cert.to_string_lossy(), "--reason", "has left"]);
+        until("the certificate to be refused", || (site.run(["hosts"]).code != 0).then_some(()))
+            .await;
+        assert!(!is_laptop_accepted().await);
+
+        // A key that is revoked is not renewed.
+        fs::write(&files.cert, old_certificate).unwrap();
+        ran(site.setup(&[])).expect(0);
+        assert_ne!(files.serial().unwrap(), old_serial);
+        site.run(["hosts"]).expect(0);
+    });
+}
+
+#[test]
+fn a_serial_number_without_a_record_is_revoked_with_a_warning() {
+    let mut site = Machine::new();
+    common::process(async {
+        with_old_certificate(&mut site).await;
+        let revoke = |serial| site.run(["coordinator", "revoke", serial, "--reason", "has left"]);
+        let warning = revoke("3F:2A").expect(0).err;
+        assert!(warning.contains("no record") && warning.contains("3f2a"), "{warning}");
+
+        // As the manual says, the history has the number of whoever did that.
+        let status: Value = site.run(["coordinator", "status", "--json"]).expect(0).document();
+        let act = &status["acts"][0];
+        assert_eq!(act["certificate"], "3f2a");
+        let warning = revoke(act["signed_with"].as_str().unwrap()).err;
+        assert!(!warning.contains("no record"), "{warning}");
     });
 }

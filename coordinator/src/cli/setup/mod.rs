@@ -14,7 +14,7 @@ use std::{
 use clap::Args;
 use grayfin_proto::{
     WIRE,
-    certificate_files::{Validity, format_day},
+    certificate_files::{Validity, format_day, read_identity},
     certificates::{self, Identity},
     client,
     clock::system_ms,
@@ -716,7 +716,10 @@ fn ensure_credentials(
         Some(ours) if is_ours(&ours) && !needs_reissue(&ours) => {
             return Ok(CallerCredentials::Kept(ours));
         }
-        // A renewed certificate keeps the known coordinator addresses.
+        Some(ours) if is_ours(&ours) && renew(&ours, paths, config, output) => {
+            return Ok(CallerCredentials::Made(ours));
+        }
+        // A new certificate keeps the known coordinator addresses.
         Some(ours) if is_ours(&ours) => ours.addresses,
         Some(others) if can_issue && is_any_reachable(&others, output).unwrap_or(false) => {
             return Ok(CallerCredentials::None(switch_hint(&others, &folder)));
@@ -735,6 +738,16 @@ fn ensure_credentials(
     let coordinators =
         if addresses.is_empty() { vec![config.advertise.clone()] } else { addresses };
     issue_credentials(paths, &coordinators, output).map(CallerCredentials::Made)
+}
+
+/// Renews an operator's certificate with its key and serial number, so that one revocation ends
+/// the access of every copy. Returns false if it needs a new key.
+fn renew(access: &ClientConfig, paths: &SetupPaths, config: &Config, output: Output) -> bool {
+    let is_operator = matches!(read_identity(&access.files.cert), Ok(Identity::Operator(_)));
+    // The revocation is checked last: an expired certificate is refused as that, revoked or not.
+    is_operator
+        && access.files.renew_with_ca(&paths.ca).is_ok()
+        && !is_known_revoked(access, config, output)
 }
 
 /// Whether the certificate is readable, and not yet due for renewal.
