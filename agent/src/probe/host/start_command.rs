@@ -80,9 +80,9 @@ impl Inner {
 }
 
 /// A login gives the node its account's limits. That account may have no shell, and an expired
-/// password, which `su` would refuse.
+/// password, which `su` would refuse. After a plain `su`, root's `PATH` lacks `/sbin`.
 fn as_account(account: &str, dir: &str, words: &[String]) -> String {
     let words = Vec::from_iter(words.iter().map(|word| shell_quote(word))).join(" ");
     let script = format!("cd {} && {words}", shell_quote(dir));
-    format!("runuser -l -s /bin/bash {} -c {}", shell_quote(account), shell_quote(&script))
+    format!("/sbin/runuser -l -s /bin/bash {} -c {}", shell_quote(account), shell_quote(&script))
 }

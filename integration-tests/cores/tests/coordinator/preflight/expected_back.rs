@@ -1,10 +1,11 @@
 //! `--expect-back` permits a stop, and excuses no absence (S13). The order of hosts is db2, db3, db1.
 
 use grayfin_coordinator_core::{
-    Response, fleet, gates::failures, state::commands::ControlAction, ways_out,
+    Cmd, Response, fleet, gates::failures, state::commands::ControlAction, ways_out,
 };
 use grayfin_types::{
     Code, SCHEMA_REPAIR,
+    caveats::Caveats,
     fleet::RolloutOptions,
     host::{HostFacts, MemoryObject},
     ids::NodeRole,
@@ -398,4 +399,18 @@ fn a_failed_startup_script_is_urgent_and_blames_the_version_only_if_it_completed
         world.finish(RolloutState::Succeeded);
         assert_eq!(records(&world).0.len(), usize::from(is_blamed));
     }
+}
+
+#[test]
+fn an_abort_gives_no_all_clear_for_a_failed_script_that_blames_nobody() {
+    let mut world = World::started(3, CANARY);
+    fail_join(&mut world, 2, Code::StartupScriptFailed);
+    world.agents.get_mut(&host(2)).unwrap().fault = None;
+    // The host agent reports this when the abort has finished its host.
+    let caveats = Caveats { failed_scripts: ["node2".to_owned()].into(), ..Caveats::default() };
+    world.apply(Cmd::RecordCaveats { rollout: world.id.clone(), caveats });
+
+    world.abort();
+    world.steps(30);
+    assert_eq!((records(&world), world.impact().urgent), ((vec![], false), true));
 }
