@@ -18,6 +18,7 @@ use crate::{
         goals::{choose, ensure_healthy},
         repair::{FIX, fail_to_start, leave_down, options, run},
     },
+    rollouts::units,
 };
 
 pub(crate) fn notices(file: &Path, words: &str) -> Vec<Value> {
@@ -194,33 +195,54 @@ async fn a_host_that_is_left_down_is_watched_until_it_is_muted() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn root_types_the_commands_of_an_alarm_in_another_directory() {
-    suite::in_lab(&options(), async |lab| {
-        let file = tell(lab).await?;
-        let (id, _, host) = pause_after_first(lab).await?;
-        for role in [Role::DdbAgent, Role::DataNode, Role::Controller] {
-            lab.kill(&Target::Node(lab.alias(host, role)?)).await?;
-        }
+    suite::in_lab(&options(), async |lab| follow_alarm(lab, "/sbin/runuser ").await).await;
+}
 
-        let alarm = wait_for_notice(&file, "needs you now").await?;
-        run(lab, &["rollout", "status"], 0).await?;
-        run(lab, &["--lang", "zh", "explain"], 0).await?;
-        let remedy = alarm["remedy"].as_str().context("no remedy")?;
-        let [controller, agent, data_node, ..] =
-            Vec::from_iter(remedy.split('`').skip(1).step_by(2))[..]
-        else {
-            anyhow::bail!("steps are missing: {remedy}");
-        };
-        for command in [controller, agent] {
-            lab.shell(host, &format!("cd /; {command}")).await?;
-        }
-        let leader = lab.ddb(lab.leader(lab.cluster()).await?.alias())?;
-        let has_started = async || leader.run(data_node).await.is_ok();
-        wait::until_true(data_node, suite::NOTICE_LIMIT, has_started).await?;
-
-        lab.wait_healthy().await?;
-        lab.steer("resume", &id).await?;
-        lab.wait_state(&id, RolloutState::Succeeded).await?;
-        ensure_healthy(lab, TO).await
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn root_types_the_commands_of_an_alarm_for_nodes_with_units() {
+    let options = Options { installation_cfg: units::options().installation_cfg, ..options() };
+    suite::in_lab(&options, async |lab| {
+        units::install_without_restarts(lab).await?;
+        follow_alarm(lab, "systemctl start db-").await
     })
     .await;
+}
+
+/// Kills a host's nodes in a pause, and types every command of the alarm. Those that start a
+/// controller or a DolphinDB agent must begin with `start_prefix`.
+async fn follow_alarm(lab: &Lab, start_prefix: &str) -> anyhow::Result<()> {
+    let file = tell(lab).await?;
+    let (id, _, host) = pause_after_first(lab).await?;
+    for role in [Role::DdbAgent, Role::DataNode, Role::Controller] {
+        lab.kill(&Target::Node(lab.alias(host, role)?)).await?;
+    }
+
+    let alarm = wait_for_notice(&file, "needs you now").await?;
+    run(lab, &["--lang", "zh", "explain"], 0).await?;
+    let remedy = alarm["remedy"].as_str().context("no remedy")?;
+    let [controller, agent, data_node, status, mute] =
+        Vec::from_iter(remedy.split('`').skip(1).step_by(2))[..]
+    else {
+        anyhow::bail!("steps are missing: {remedy}");
+    };
+    let screen = run(lab, &Vec::from_iter(status.split(' ').skip(1)), 0).await?;
+    ensure!([controller, agent, data_node].iter().all(|step| screen.contains(step)), "{screen}");
+    run(lab, &Vec::from_iter(mute.split(' ').skip(1)), 0).await?;
+    wait_for_notice(&file, "ends only because").await?;
+
+    let systemctl_dir = units::home(lab, host)?;
+    for command in [controller, agent] {
+        ensure!(command.starts_with(start_prefix), "{remedy}");
+        lab.shell(host, &format!("PATH={}:$PATH; cd /; {command}", systemctl_dir.display()))
+            .await?;
+    }
+    let leader = lab.ddb(lab.leader(lab.cluster()).await?.alias())?;
+    let has_started = async || leader.run(data_node).await.is_ok();
+    wait::until_true(data_node, suite::NOTICE_LIMIT, has_started).await?;
+
+    lab.wait_healthy().await?;
+    lab.steer("resume", &id).await?;
+    lab.wait_state(&id, RolloutState::Succeeded).await?;
+    ensure_healthy(lab, TO).await
 }

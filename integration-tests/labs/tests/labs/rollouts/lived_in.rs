@@ -299,3 +299,25 @@ async fn no_printed_command_loses_anything_and_a_rollback_names_the_replaced_edi
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_printed_keep_replaces_a_file_that_belongs_to_one_version() {
+    const OLD: &str = "3.00.2.1";
+    suite::in_lab(&options(OLD), async |lab| {
+        for host in &lab.topology().hosts {
+            let server = lab.paths().server(&host.name, lab.cluster());
+            let module = server.join(EDITED_MODULE.0);
+            fs::write(&module, fs::read_to_string(&module)?.replace(EDITED_MODULE.1, ""))?;
+            lived_in::append(&server.join("web/index.html"), "<!-- ours -->\n")?;
+        }
+        add_packages(lab, [OLD, FROM]).await?;
+
+        let command = printed_command(lab, &["--to", FROM]).await?;
+        ensure!(command.contains("--edited-files keep"), "{command}");
+        paste(lab, &command, "y\n").await?;
+        ensure_ending(lab, "web/index.html", "</script>\n")?;
+        ensure_healthy(lab, FROM).await
+    })
+    .await;
+}

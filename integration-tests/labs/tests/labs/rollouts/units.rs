@@ -78,12 +78,22 @@ pub(crate) fn options() -> Options {
     }
 }
 
-fn home(lab: &Lab, host: u8) -> anyhow::Result<PathBuf> {
+/// The directory with a host's `systemctl` and its units.
+pub(crate) fn home(lab: &Lab, host: u8) -> anyhow::Result<PathBuf> {
     Ok(lab.paths().machine(&lab.host(host)?.name).join("manager"))
 }
 
 /// Installs the service manager on every host.
 pub(crate) async fn install(lab: &Lab) -> anyhow::Result<()> {
+    install_without_restarts(lab).await?;
+    for host in &lab.topology().hosts {
+        begin(lab, host.number, "later").await?;
+    }
+    Ok(())
+}
+
+/// Installs units with `Restart=no` on every host.
+pub(crate) async fn install_without_restarts(lab: &Lab) -> anyhow::Result<()> {
     let text = include_str!("../../../../../agent/tests/it/stand_in_systemctl.sh");
     for host in &lab.topology().hosts {
         let home = home(lab, host.number)?;
@@ -107,7 +117,6 @@ pub(crate) async fn install(lab: &Lab) -> anyhow::Result<()> {
         let units = "[installation.units]\n";
         ensure!(text.contains(units), "no units in `{}`: {text}", config.display());
         fs::write(&config, text.replace(units, &format!("{units}systemctl = \"{program}\"\n")))?;
-        begin(lab, host.number, "later").await?;
         lab.restart_agent(host.number).await?;
     }
     lab.wait_hosts_connected().await
