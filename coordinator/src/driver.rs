@@ -15,6 +15,7 @@ use grayfin_coordinator_core::{
     decide,
     decide::{DesiredRequests, ProbeDemand},
     state::{HostRun, Rollout, StagingProgress},
+    view::CoordinatorFacts,
 };
 use grayfin_types::{
     ClusterId, Code, Incarnation, RolloutId, Term,
@@ -219,11 +220,13 @@ async fn run_round(
     let state = ctx.store.state();
     let openings = windows.refresh_if_stale(&state);
     let look_interval = ctx.config.look_interval;
+    let coordinator = coordinator_facts(ctx);
     let (Decision { commands, requests: desired, waiting }, intervals) =
         ctx.view.update_silently(|view| {
             let now = monotonic_ms();
             windows::update_view(view, clock, openings);
             view.limits = ctx.config.site_limits();
+            view.coordinator = coordinator;
             view.tick(&state, now);
             view.track_down_nodes(&state, now);
             let mut decision = decide(&state, view, now);
@@ -255,6 +258,14 @@ async fn run_round(
         tokio::time::sleep(TICK).await;
     }
     Ok(None)
+}
+
+fn coordinator_facts(ctx: &CoordinatorContext) -> CoordinatorFacts {
+    let config_file = std::path::absolute(&ctx.config.file);
+    CoordinatorFacts {
+        config_file: config_file.as_ref().unwrap_or(&ctx.config.file).display().to_string(),
+        has_peers: ctx.store.members().len() > 1,
+    }
 }
 
 /// Reads the clock into `last_clock`. In the first round and after a jump, also resets the

@@ -376,7 +376,17 @@ fn no_such_rollout(name: &str) -> Status {
     auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why)
 }
 
-fn no_rollout_yet(cluster: Option<&ClusterId>) -> Status {
+/// The answer about a missing rollout from a coordinator that has gone back in time.
+fn maybe_forgotten() -> Status {
+    let why = "the coordinator runs on an older copy of its state, and may have forgotten \
+               rollouts: `grayfin hosts` says what to do";
+    auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, why)
+}
+
+fn no_rollout_yet(state: &State, cluster: Option<&ClusterId>) -> Status {
+    if cluster.map_or(!state.history.rewinds.is_empty(), |it| state.is_rewound(it)) {
+        return maybe_forgotten();
+    }
     let qualifier = cluster.map(|cluster| format!(" of `{cluster}`")).unwrap_or_default();
     let why = format!("there was no rollout{qualifier} yet: `grayfin rollout start` begins one");
     auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why)
@@ -421,7 +431,7 @@ fn find_rollout<'a>(state: &'a State, name: &RolloutName) -> Result<&'a Rollout,
         };
         return state
             .newest_rollout(cluster.as_ref())
-            .ok_or_else(|| no_rollout_yet(cluster.as_ref()));
+            .ok_or_else(|| no_rollout_yet(state, cluster.as_ref()));
     }
 
     if let Some(exact) = RolloutId::new(&*name.id).ok().and_then(|id| state.rollouts.get(&id)) {
@@ -434,6 +444,7 @@ fn find_rollout<'a>(state: &'a State, name: &RolloutName) -> Result<&'a Rollout,
         (Some(_), Some(_)) => {
             Err(bad_request(&format!("several rollouts begin with `{}`", name.id)))
         }
+        (None, _) if !state.history.rewinds.is_empty() => Err(maybe_forgotten()),
         (None, _) => Err(no_such_rollout(&name.id)),
     }
 }

@@ -364,6 +364,7 @@ calendar = { market = "XSHG" }
             generation: Generation(1),
             ledger_id: LedgerId::new("l1").unwrap(),
             ledger_position: 1,
+            history: None,
             agent_version: "0.1.0".to_owned(),
             last_orders: BTreeMap::new(),
             ledger: None,

@@ -27,7 +27,8 @@ impl CredentialLoader {
         let task_link = Arc::clone(link);
         let task = self.load_task.get_or_insert_with(|| {
             tokio::task::spawn_blocking(move || {
-                // Loads the revocation list into memory.
+                // The hello needs the history and the revocation list in memory.
+                task_link.history.load();
                 task_link.revoked.revoked_names().map_err(|e| e.to_string())?;
                 task_link.settings.tls.connector().map_err(|e| error_chain(&e))
             })

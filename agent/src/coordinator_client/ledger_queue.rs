@@ -23,6 +23,7 @@ pub(super) enum LedgerJob {
     Welcome(Box<Welcome>),
     Promise(v1::PromiseRequest),
     Order(v1::Order),
+    SaveHistory,
     /// Reports that are not in memory any more.
     Reports {
         after: u64,
@@ -54,6 +55,7 @@ pub(super) enum LedgerJobResult {
     Welcomed,
     Answer(Box<Message>),
     Reports(ReportBatch),
+    HistorySaved,
     /// The job belonged to an earlier session, so this session's hello does not reflect what it
     /// wrote.
     Late,
@@ -131,6 +133,10 @@ fn run_job(
         }
         LedgerJob::Order(order) => {
             Message::Order(orders::handle_order(ledger, stale_ledger, &link.boot_id, &order)?)
+        }
+        LedgerJob::SaveHistory => {
+            link.history.save();
+            return Ok(LedgerJobResult::HistorySaved);
         }
         LedgerJob::Reports { after, max } => {
             return ledger.reports_after(after, max).map(LedgerJobResult::Reports);

@@ -8,6 +8,7 @@
 mod canary;
 mod cert_renewal;
 mod credentials;
+mod history;
 mod ledger_queue;
 mod orders;
 mod packages;
@@ -113,6 +114,7 @@ pub struct Link {
     generation: Generation,
     boot_id: String,
     revoked: RevocationFile,
+    history: history::HistoryFile,
     connected: watch::Sender<Option<ActiveSession>>,
     trust: watch::Sender<LedgerTrust>,
     readmission_request: watch::Sender<Option<ReadmissionRequest>>,
@@ -178,6 +180,7 @@ impl Link {
         let (random_bits, _) = uuid::Uuid::new_v4().as_u64_pair();
         let link = Arc::new(Self {
             revoked: revocation_file(&settings.state_dir),
+            history: history::HistoryFile::new(&settings.state_dir),
             settings,
             ledger,
             generation,

@@ -310,6 +310,8 @@ impl<'a, L: FactSource> Session<'a, L> {
             promised_for: state.promised_for.iter().map(promised_for).collect(),
             ledger_lost: stale_reason,
             left_down: state.left_down().map(documents::to_document).collect(),
+            history: link.history.newest().as_ref().map(documents::to_document),
+            keeps_history: true,
         })
     }
 
@@ -596,6 +598,7 @@ impl<'a, L: FactSource> Session<'a, L> {
             LedgerJobResult::Welcomed => self.adopt_leader(sender).await?,
             LedgerJobResult::Answer(answer) => self.send(sender, *answer).await?,
             LedgerJobResult::Reports(reports) => self.send_reports(sender, reports).await?,
+            LedgerJobResult::HistorySaved => {}
             LedgerJobResult::Late => {
                 return Err(self.broken("the ledger has changed since the hello"));
             }
@@ -642,6 +645,7 @@ impl<'a, L: FactSource> Session<'a, L> {
             }
             // These requests cannot be followed now. The coordinator will send them again.
             to_host::Message::Temporary(_) | to_host::Message::Traffic(_) => {}
+            to_host::Message::History(document) => self.handle_history(&document),
             to_host::Message::Committed(committed) => {
                 tracing::debug!(position = committed.position, "reports committed");
             }
@@ -653,6 +657,17 @@ impl<'a, L: FactSource> Session<'a, L> {
             }
         }
         Ok(())
+    }
+
+    fn handle_history(&mut self, document: &v1::Document) {
+        match documents::read("HistoryMark", Some(document)) {
+            Ok(mark) => {
+                if self.link.history.accept(mark) {
+                    self.submit_job(LedgerJob::SaveHistory);
+                }
+            }
+            Err(error) => tracing::warn!(%error, "read the coordinators' newest change"),
+        }
     }
 
     fn handle_observe(&self, request: &v1::Observe) {

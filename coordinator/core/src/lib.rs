@@ -65,7 +65,8 @@ pub use view::View;
 /// and count in other clusters. 15: hosts without an undo; pipelines that are no longer judged;
 /// baselines know their time. 16: objects that are expected back, or stayed missing; edited files;
 /// a rollback target belongs to controllers, not to a name; alarms, muted hosts and the clocks of
-/// waits. 17: caveats, flowing feeds, and the losses that a resume accepts.
+/// waits. 17: caveats, flowing feeds, and the losses that a resume accepts; the history of
+/// changes.
 pub const FORM: u8 = 17;
 
 /// Computes SHA-256 in hex. The caller supplies it, so that the core needs no cryptography.

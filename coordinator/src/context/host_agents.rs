@@ -19,7 +19,7 @@ use grayfin_proto::{
     documents, failpoint,
     v1::{self, Authority, ToHost, to_host::Message},
 };
-use grayfin_types::{ClusterId, HostId, OrderNumber, Token};
+use grayfin_types::{ClusterId, HostId, OrderNumber, Token, lost_state::HistoryMark};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tonic::Status;
@@ -108,6 +108,8 @@ struct Link {
     /// Its host agent was told that it may work.
     may_work: bool,
     sent: BTreeMap<ResendKey, Sent>,
+    /// The number of the last change that it was sent; `None` if it is sent none.
+    history: Option<u64>,
     /// `None` for a required host agent that connected while all slots were taken.
     slot: Option<OwnedSemaphorePermit>,
 }
@@ -121,6 +123,8 @@ struct Inner {
     pending_hosts: BTreeSet<HostId>,
     to_expedite: BTreeSet<ClusterId>,
     expedited_at: BTreeMap<ClusterId, Instant>,
+    /// The number of the last change that all sessions were sent, and when.
+    history_broadcast: Option<(u64, Instant)>,
 }
 
 /// The connected host agents.
@@ -186,12 +190,21 @@ impl AgentSessions {
 
         let mut old = inner.agent_sessions.remove(host);
         let slot = slot.or_else(|| old.as_mut()?.slot.take()).or_else(|| self.acquire_slot());
-        let link = Link { serial, out, end, may_work, sent: BTreeMap::new(), slot };
+        let link = Link { serial, out, end, may_work, sent: BTreeMap::new(), history: None, slot };
         inner.agent_sessions.insert(host.clone(), link);
         if let Some(old) = old {
             old.close(Status::aborted("the host agent has opened another session"));
         }
         Registered { serial, ended }
+    }
+
+    /// Sends a session the newest change of the history, now and from now on.
+    pub(crate) fn subscribe_to_history(&self, host: &HostId, serial: u64) {
+        let mut inner = self.lock();
+        if let Some(link) = inner.agent_sessions.get_mut(host).filter(|it| it.serial == serial) {
+            link.history = Some(0);
+            inner.pending_hosts.insert(host.clone());
+        }
     }
 
     /// Removes a session, unless the host has another one by now.
@@ -237,6 +250,8 @@ impl AgentSessions {
         let mut by_host = group_by_host(desired);
         let mut inner = self.lock();
         let expedited = inner.take_expedited(now);
+        let history = state.history_mark();
+        inner.broadcast_history(history.as_ref(), now);
         let Inner { agent_sessions, pending_hosts, to_expedite: deferred, expedited_at, .. } =
             &mut *inner;
         let mut next_probe_at = deferred
@@ -256,7 +271,8 @@ impl AgentSessions {
             let Some(link) = agent_sessions.get_mut(host) else { continue };
             let requests = by_host.remove(host).unwrap_or_default();
 
-            let mut messages = Vec::new();
+            // The history goes first: whoever promises or takes a lock then has its change on disk.
+            let mut messages = Vec::from_iter(link.take_history(history.as_ref()));
             let due_at =
                 link.queue_probes(&requests.probes, now, intervals, &expedited, &mut messages);
             next_probe_at = next_probe_at.into_iter().chain(due_at).min();
@@ -356,6 +372,20 @@ fn hit_send_fail_points(requests: &HostRequests<'_>) {
 }
 
 impl Inner {
+    /// Makes every session due for a new change. A large fleet gets one in several seconds, however
+    /// many its rollouts make.
+    fn broadcast_history(&mut self, mark: Option<&HistoryMark>, now: Instant) {
+        let Some(mark) = mark else { return };
+        let interval = reconnect_window(self.agent_sessions.len());
+        let is_due = self
+            .history_broadcast
+            .is_none_or(|(number, at)| number != mark.number && now.duration_since(at) >= interval);
+        if is_due {
+            self.history_broadcast = Some((mark.number, now));
+            self.pending_hosts.extend(self.agent_sessions.keys().cloned());
+        }
+    }
+
     /// Takes the clusters to probe immediately; those probed too recently stay for the next round.
     fn take_expedited(&mut self, now: Instant) -> BTreeSet<ClusterId> {
         let expedited_at = &mut self.expedited_at;
@@ -410,6 +440,13 @@ impl Link {
     fn close(self, why: Status) {
         // The session may have just ended on its own.
         drop(self.end.send(why));
+    }
+
+    /// Returns the newest change as a message, unless the host agent has it or takes none.
+    fn take_history(&mut self, mark: Option<&HistoryMark>) -> Option<Message> {
+        let mark = mark.filter(|it| self.history.is_some_and(|sent| sent < it.number))?;
+        self.history = Some(mark.number);
+        Some(Message::History(documents::to_document(mark)))
     }
 
     /// Queues the probes that are due, changed or expedited, and forgets those no longer desired.

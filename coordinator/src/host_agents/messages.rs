@@ -21,7 +21,7 @@ use grayfin_types::{
     cluster::ClusterFacts,
     host::HostFacts,
     host_sequence::{LeftDown, Report, ReportKind, SequenceState},
-    lost_state::LedgerMark,
+    lost_state::{HistoryMark, LedgerMark},
     reason::Reason,
     rollout::CanaryStatus,
     rule::mutant_active,
@@ -178,6 +178,7 @@ impl Peer {
             last_orders: fences.into_iter().map(|(c, fence)| (c, fence.last_order)).collect(),
             // A host agent that predates the running hash does not send it.
             ledger: (!hello.ledger_chain.is_empty()).then_some(claims),
+            history: hello.history.as_ref().map(parse_history).transpose()?,
         })
     }
 
@@ -346,6 +347,11 @@ fn parse_promised_tokens(hello: &Hello) -> Result<BTreeMap<HostId, Token>, Error
         Ok((HostId::new(promise.host.clone()).map_err(malformed)?, Token(promise.token)))
     };
     hello.promised_for.iter().map(parse).collect()
+}
+
+fn parse_history(document: &v1::Document) -> Result<HistoryMark, Error> {
+    let mark: HistoryMark = documents::read("HistoryMark", Some(document)).map_err(malformed)?;
+    Ok(HistoryMark { group: truncate_to(&mark.group, 128), ..mark })
 }
 
 /// A running hash has 32 characters; it is only ever compared.

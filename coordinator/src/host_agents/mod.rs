@@ -377,14 +377,20 @@ async fn open_session(
         return Err(ctx.redirect_to_leader());
     }
 
+    // A host agent that knows more than this state keeps its evidence. It is needed again if the
+    // same copy is put back once more.
+    let state = ctx.store.state();
+    if hello.keeps_history && !peer.clusters.iter().any(|cluster| state.is_rewound(cluster)) {
+        ctx.agent_sessions.subscribe_to_history(&peer.host, registered.serial);
+    }
+
     let connection = AgentConnection { session: registered.serial, ..connection };
     ctx.view.update(|view| view.on_connected(&peer.host, connection));
     // This agent's promises may show that other ledgers are stale; and theirs may have just shown
     // that its own is.
     let promised_hosts =
         hello.promised_for.iter().filter_map(|promise| HostId::new(promise.host.clone()).ok());
-    ctx.agent_sessions
-        .disconnect_stale(&ctx.store.state(), promised_hosts.chain([peer.host.clone()]));
+    ctx.agent_sessions.disconnect_stale(&state, promised_hosts.chain([peer.host.clone()]));
 
     tracing::info!(
         host = %peer.host,

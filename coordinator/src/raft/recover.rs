@@ -65,6 +65,11 @@ impl OfflineStore {
         self.machine.health().borrow().diverged
     }
 
+    /// Whether a host agent has shown that this is an older copy of the state.
+    pub fn is_rewound(&self) -> bool {
+        !self.machine.state().history.rewinds.is_empty()
+    }
+
     /// Returns the ids of the group's members.
     pub fn members(&self) -> Vec<u64> {
         self.machine.members()

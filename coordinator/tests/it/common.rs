@@ -147,6 +147,7 @@ pub fn enrol(host: &str) -> Cmd {
         generation: Generation(1),
         ledger_id: LedgerId::new(format!("ledger-{host}")).unwrap(),
         ledger_position: 0,
+        history: None,
         agent_version: "0.1.0".to_owned(),
         last_orders: [].into(),
         ledger: None,

@@ -1,4 +1,4 @@
-//! The messages that coordinators and host agents exchange about a ledger (S8).
+//! The messages by which coordinators and host agents notice each other's lost state (S8).
 
 use std::collections::BTreeMap;
 
@@ -14,6 +14,31 @@ pub struct LedgerMark {
     pub position: u64,
     /// The running hash over them, in hex.
     pub chain: String,
+}
+
+/// One change in the coordinators' history. Each host agent keeps the newest that it was sent, so
+/// that coordinators on an older copy of their state can be told.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryMark {
+    pub group: String,
+    pub incarnation: Incarnation,
+    /// Changes count from 1.
+    pub number: u64,
+    /// The running hash of all changes up to this one.
+    pub digest: u32,
+    /// Milliseconds since 1970; for display only.
+    pub at_ms: u64,
+}
+
+impl HistoryMark {
+    /// Whether a host agent keeps this mark in place of `recorded`. A deposed leader may still send
+    /// an older one. Numbers compare only within one incarnation.
+    pub fn supersedes(&self, recorded: Option<&Self>) -> bool {
+        recorded.is_none_or(|recorded| {
+            (&recorded.group, recorded.incarnation) != (&self.group, self.incarnation)
+                || recorded.number < self.number
+        })
+    }
 }
 
 /// An operator's statement that a host's state is proven, and from where its ledger continues.

@@ -141,6 +141,7 @@ open_enum! {
     /// What a finding or an override is about. `Gate`, in the coordinator's core, describes the
     /// checks.
     CheckName {
+        CoordinatorState = "coordinator-state",
         ClusterFree = "cluster-free",
         LostRows = "lost-rows",
         FailedVersion = "failed-version",

@@ -261,7 +261,7 @@ codes! {
     StoreDamaged = "GF0707", You, "the coordinator's store is damaged";
     NotAllowed = "GF0708", You, "the certificate's role does not allow this";
     GroupChange = "GF0709", You, "the coordinators' group cannot be changed in this way";
-    CoordinatorRefused = "GF0710", You, "a coordinator belongs to an older group";
+    CoordinatorRefused = "GF0710", You, "a coordinator has an older state or group";
     TooManyHosts = "GF0711", You, "the coordinator serves no more host agents";
     NoticeFailed = "GF0721", You, "a notification could not be sent";
     BackupIncomplete = "GF0801", You, "a backup is incomplete or damaged";

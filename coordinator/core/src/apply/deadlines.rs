@@ -73,7 +73,8 @@ fn with_deadlines(rollout: &Rollout, mut waits: Vec<Reason>) -> Vec<Reason> {
         let class = WaitClass::of(why.code);
         (!rollout.is_overdue_for(class), class)
     });
-    if let Some(first) = waits.first_mut() {
+    // No way out works before the coordinator is recovered.
+    if let Some(first) = waits.first_mut().filter(|it| it.code != Code::CoordinatorRefused) {
         first.remedy = format!("{}; {}", first.remedy, overdue_remedy(rollout));
     }
     waits

@@ -60,6 +60,7 @@ impl Applier<'_> {
         }
 
         self.record_witnesses(hello);
+        self.detect_rewind(hello);
         hello.clusters.iter().for_each(|cluster| self.detach_upgrade_record(cluster));
         let existing = self.state.hosts.get(&hello.host);
         // This scans every host's floor, so it is done only for a new enrolment.

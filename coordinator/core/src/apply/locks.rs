@@ -283,6 +283,9 @@ impl Applier<'_> {
         if windows::hold_reason(self.state, rollout).is_some() {
             return Response::ignored("its fleet rollout is held");
         }
+        if self.state.is_rewound(&cluster) {
+            return Response::ignored(Code::CoordinatorRefused.title());
+        }
 
         let Some(lock) = self.state.locks.get(&cluster) else {
             return Response::ignored("there is no lock to grant");
@@ -340,6 +343,11 @@ impl Applier<'_> {
         let lock_matches = lock.is_some_and(|it| {
             it.token == decision.token && it.host == decision.host && it.stage == LockStage::Held
         });
+        // A host agent's hello may have been committed since the permit was decided.
+        let rollout = self.state.rollouts.get(&decision.rollout);
+        if decision.allowed && rollout.is_some_and(|it| self.state.is_rewound(&it.cluster)) {
+            return deny(Code::CoordinatorRefused.title());
+        }
         let Some(rollout) = self.state.rollouts.get_mut(&decision.rollout) else {
             return deny("there is no such rollout");
         };

@@ -15,6 +15,7 @@ pub mod data_loss;
 pub mod dead_hosts;
 pub(crate) mod deadlines;
 pub mod failures;
+pub mod history;
 pub(crate) mod host_agents;
 mod invariants;
 pub(crate) mod joining;
@@ -68,7 +69,9 @@ pub fn apply(state: &mut State, command: &StampedCmd, hasher: Hasher<'_>) -> App
         applier.request_digest.clone_from(&command.request_digest);
         applier.form = command.form;
         applier.convert_failures();
-        applier.dispatch(&command.cmd)
+        let response = applier.dispatch(&command.cmd);
+        applier.record_history(command, &response);
+        response
     })
 }
 
@@ -111,6 +114,7 @@ pub(crate) struct Applier<'a> {
     hasher: Hasher<'a>,
     events: Vec<Event>,
     pub(crate) forgotten: Vec<RolloutId>,
+    has_changed_rollout_state: bool,
 }
 
 impl<'a> Applier<'a> {
@@ -124,6 +128,7 @@ impl<'a> Applier<'a> {
             hasher,
             events: Vec::new(),
             forgotten: Vec::new(),
+            has_changed_rollout_state: false,
         }
     }
 
@@ -278,6 +283,7 @@ impl<'a> Applier<'a> {
             return;
         }
 
+        self.has_changed_rollout_state = true;
         self.update_failures(id, new_state);
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
         rollout.state = new_state;
@@ -469,6 +475,7 @@ impl Applier<'_> {
         self.state.incarnation = incarnation;
         self.state.lease = None;
         self.state.last_token = Token(self.state.last_token.0.saturating_add(TOKEN_LEAP));
+        self.clear_rewinds();
         if mutant_active("lock-ends-with-restore") {
             return Response::Done;
         }

@@ -72,6 +72,7 @@ use grayfin_types::{
 
 use crate::{
     apply::{
+        history::rewind_reason,
         locks,
         operator_actions::{self, start_agent_remedy},
         turns,
@@ -242,7 +243,7 @@ impl<'a> RolloutDecider<'a> {
             self.commands.push(change);
             return;
         }
-        if self.wait_for_duplicates() || self.watch_new_version() {
+        if self.awaits_recovery() || self.wait_for_duplicates() || self.watch_new_version() {
             return;
         }
 
@@ -288,6 +289,23 @@ impl<'a> RolloutDecider<'a> {
         Reason::new(Code::WrongState, id.to_string(), "the rollout is paused", remedy)
     }
 
+    /// Coordinators that went back in time may drive a rollout that has ended long ago, and would
+    /// blame its version for every restart since. They still follow a locked host, an abort and
+    /// a halt.
+    fn awaits_recovery(&self) -> bool {
+        self.state.is_rewound(&self.rollout.cluster)
+            && !matches!(self.rollout.state, RolloutState::Aborting | RolloutState::Halted)
+            && self.rollout.current_host().is_none()
+    }
+
+    /// Puts it first among the waits that the coordinators went back in time.
+    fn report_rewind(&mut self) {
+        if let Some(why) = rewind_reason(self.state, self.view, &self.rollout.cluster) {
+            self.waiting.retain(|it| it.code != why.code);
+            self.waiting.insert(0, why);
+        }
+    }
+
     /// While no host is at work, a known duplicate of a host agent is the only reason given.
     fn wait_for_duplicates(&mut self) -> bool {
         let is_active = matches!(
@@ -330,6 +348,7 @@ impl<'a> RolloutDecider<'a> {
     /// Adds this rollout's commands and wait reasons to the decision.
     fn finish(mut self, decision: &mut Decision) {
         self.report_login_failures();
+        self.report_rewind();
         if self.waiting.iter().any(|why| why.code == Code::WritesFail) {
             // The check `canary` reports the same, and promises an automatic end.
             self.waiting.retain(|why| why.code != Code::CanaryDown);

@@ -124,6 +124,7 @@ impl Gate {
             GateScope::Rollbacks => input.kind.is_rollback(),
             GateScope::SiteCheck => input.rollout.is_some_and(|it| it.plan.site_check),
             GateScope::FailedHosts => input.state.has_failed_hosts(input.cluster),
+            GateScope::Rewound => input.state.is_rewound(input.cluster),
             GateScope::TrafficHooks => input.kind.controls_nodes() && traffic::has_hooks(input),
             GateScope::Replication => {
                 input.kind.controls_nodes() && pipelines::Kind::Replication.is_in_use(input)
@@ -207,7 +208,10 @@ fn colocated_cluster_findings(cluster: &ClusterId, input: &GateInput<'_>) -> Vec
     let lock_gates = [Gate::LocksClosed, Gate::FleetRollout];
     let input = GateInput { cluster, overrides: &overrides, ..*input };
     let gates = Gate::for_phase(input.phase).filter(|gate| {
-        let is_for_clusters = matches!(gate.spec().scope, GateScope::All | GateScope::FailedHosts);
+        let is_for_clusters = matches!(
+            gate.spec().scope,
+            GateScope::All | GateScope::FailedHosts | GateScope::Rewound
+        );
         is_for_clusters && gate.applies(&input) && !lock_gates.contains(gate)
     });
 
@@ -450,6 +454,9 @@ enum GateScope {
     SiteCheck,
     /// Clusters with a failed host, whatever the rollout.
     FailedHosts,
+    /// Clusters that have seen the coordinators go back in time. Elsewhere a pass would claim too
+    /// much: older host agents cannot tell.
+    Rewound,
     /// Rollouts of a cluster in which a host has the hook `admit`.
     TrafficHooks,
     /// Rollouts of a master or a standby.
@@ -537,6 +544,8 @@ macro_rules! gates {
 }
 
 gates! {
+    CoordinatorState: "the coordinator has forgotten nothing"
+        => row("S8", &[Start, Grant, FirstPermit, Permit], host_agents::coordinator_state).only(GateScope::Rewound),
     ClusterFree: "no other rollout of the cluster runs"
         => row("S1", &[Start], host_agents::cluster_free),
     LostRows: "no lost rows wait to be acknowledged"

@@ -12,7 +12,7 @@ use grayfin_types::{
     cluster::{BaselineRef, UnsettledChunk},
     host::PendingSetting,
     host_sequence::{Report, SequenceState},
-    lost_state::{LedgerMark, Readmit},
+    lost_state::{HistoryMark, LedgerMark, Readmit},
     reason::{Finding, Reason},
     rollout::CanaryStatus,
     serving::{ProbeResults, ProbeSnapshot},
@@ -690,6 +690,9 @@ pub struct Enrol {
     /// What S8 needs beyond id and position; `None` from a host agent that does not support it.
     #[serde(default)]
     pub ledger: Option<LedgerClaims>,
+    /// The newest change of the coordinators that it knows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<HistoryMark>,
 }
 
 /// What a host agent's hello claims about its ledger, beyond id and position (S8).

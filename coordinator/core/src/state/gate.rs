@@ -4,6 +4,8 @@
 /// The checks, in the order in which they run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Gate {
+    /// No host agent of the cluster knows a change that the coordinators have forgotten.
+    CoordinatorState,
     /// No other rollout of the cluster is unfinished.
     ClusterFree,
     /// An operator has acknowledged every row that an earlier rollout of the cluster lost.

@@ -9,6 +9,7 @@ pub mod deadlines;
 mod failures;
 pub mod fleet;
 pub(crate) mod gate;
+pub mod history;
 mod host_agents;
 mod host_run;
 pub mod joining;
@@ -81,6 +82,8 @@ pub struct State {
     /// What operators did to the group itself.
     #[serde(default)]
     pub coordinators: GroupHistory,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub history: history::History,
     /// Who may join, and who has.
     #[serde(default, skip_serializing_if = "Joining::is_empty")]
     pub joining: Joining,
@@ -152,6 +155,7 @@ impl Default for State {
             group: String::new(),
             incarnation: Incarnation(0),
             coordinators: GroupHistory::default(),
+            history: history::History::default(),
             joining: Joining::default(),
             lease: None,
             last_token: Token(0),

@@ -16,7 +16,7 @@ use grayfin_types::{
 
 use crate::{
     State, View,
-    apply::{data_loss, dead_hosts, deadlines::shown_waits, failures},
+    apply::{data_loss, dead_hosts, deadlines::shown_waits, failures, history::rewind_reason},
     decide::{are_same_reasons, decide},
     forecast::Forecast,
     gates::{Gate, cluster::open_locks::unknown_lock, software::same_software::describe_drift},
@@ -120,6 +120,12 @@ fn build_status(
     let mut waiting = wait_reasons(rollout, current_waits);
     waiting.extend(later_exit(rollout));
     dead_hosts::update_reasons(state, rollout, &mut waiting);
+    // No other remedy works before this one. A finished rollout may not be the last that really ran.
+    let rewind = view.and_then(|view| rewind_reason(state, view, &rollout.cluster));
+    if let Some(why) = rewind.filter(|_| state.is_latest(rollout)) {
+        waiting.retain(|it| it.code != why.code);
+        waiting.insert(0, why);
+    }
 
     RolloutStatus {
         id: rollout.id.clone(),
@@ -215,6 +221,7 @@ pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
         let index =
             first_host.and_then(|it| lines.binary_search_by(|line| line.host.cmp(&it.host)).ok());
         if let Some(first) = index.and_then(|index| lines.get_mut(index)) {
+            first.problems.splice(..0, rewind_reason(state, view, &cluster).map(to_problem));
             first.problems.extend(failures::mixed_versions(state, view, &cluster).map(to_problem));
             first.health.push(health::summarize(state, view, &cluster, now_ms));
         }

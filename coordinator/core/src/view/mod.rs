@@ -151,6 +151,15 @@ pub struct CheckResult {
     pub valid_until_ms: u64,
 }
 
+/// What the leader knows of itself.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct CoordinatorFacts {
+    /// For the commands that it prints.
+    pub config_file: String,
+    /// Its group has other members.
+    pub has_peers: bool,
+}
+
 /// All current observations.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct View {
@@ -187,6 +196,7 @@ pub struct View {
     /// When this coordinator began to lead.
     pub first_tick_ms: Option<u64>,
     pub limits: timers::SiteLimits,
+    pub coordinator: CoordinatorFacts,
     /// The clusters for which Grayfin is on duty.
     pub duties: BTreeMap<ClusterId, timers::Duty>,
     /// The watched clusters that lack a node or a copy. Their chunks are scanned.
@@ -498,6 +508,7 @@ impl View {
             clusters: cluster_views.map(|(id, view)| (id.clone(), view.clone())).collect(),
             fleet: self.fleet.clone(),
             limits: self.limits,
+            coordinator: self.coordinator.clone(),
             renewals: self.renewals.clone(),
             stages: self.stages.clone(),
             packages: PackageTransfers { by_host },

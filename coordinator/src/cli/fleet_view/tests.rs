@@ -66,6 +66,7 @@ fn site() -> (State, View) {
                 generation: Generation(1),
                 ledger_id,
                 ledger_position: 1,
+                history: None,
                 agent_version: "0.1.0".to_owned(),
                 last_orders: BTreeMap::new(),
                 ledger: None,

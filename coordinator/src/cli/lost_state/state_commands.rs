@@ -132,13 +132,23 @@ pub(crate) fn force_recover(
     let config = load_config(&args.config)?;
     let operator = operator_files(common)?;
 
-    let warning = format!(
-        "Coordinator {} starts a new group, alone, with the state that it has. Do this only if a \
-         majority of the coordinators does not come back: what this one has not received is lost. \
-         Rollouts that were running end. From then on, host agents refuse every other coordinator \
-         of the old group.",
-        config.id
-    );
+    let warning = if OfflineStore::open(&config.state_dir).is_ok_and(|store| store.is_rewound()) {
+        format!(
+            "Coordinator {} continues alone, with an older copy of its state. Later freezes, \
+             revocations, failed versions and rollback targets stay forgotten: repeat what you \
+             need. Rollouts that were running end, and a fleet rollout is paused. From then on, \
+             host agents refuse the newer state.",
+            config.id
+        )
+    } else {
+        format!(
+            "Coordinator {} starts a new group, alone, with the state that it has. Do this only if \
+             a majority of the coordinators does not come back: what this one has not received is \
+             lost. Rollouts that were running end. From then on, host agents refuse every other \
+             coordinator of the old group.",
+            config.id
+        )
+    };
     warn_if_diverged(&config, &config.state_dir, output);
     confirm(args, "force-recover", &warning, output)?;
 

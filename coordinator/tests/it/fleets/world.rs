@@ -113,6 +113,7 @@ impl World {
             generation: Generation(1),
             ledger_id: LedgerId::new(host.as_str()).unwrap(),
             ledger_position: 1,
+            history: None,
             agent_version: "0.1.0".to_owned(),
             last_orders: BTreeMap::new(),
             ledger: None,

@@ -347,6 +347,7 @@ impl<W: World> Agent<W> {
                     to_host::Message::Committed(_)
                     | to_host::Message::Prove(_)
                     | to_host::Message::Traffic(_)
+                    | to_host::Message::History(_)
                     | to_host::Message::Welcome(_),
                 ) => {}
                 None => return Ok(()),

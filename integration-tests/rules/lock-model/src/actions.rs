@@ -165,6 +165,7 @@ pub(crate) fn command(state: &State, deed: OperatorAction) -> Option<Cmd> {
                 generation: Generation(generation.into()),
                 ledger_id: ledger_id(of, ledger),
                 ledger_position: position.into(),
+                history: None,
                 agent_version: String::new(),
                 last_orders: served()
                     .map(|(number, last)| (cluster(number), OrderNumber(last.into())))

@@ -103,6 +103,7 @@ pub const MUTATIONS: &[Mutation] = &[
     new_mutation("s8-amnesia-unnoticed", &["ledger-not-older"], "a host agent with an old ledger is taken for whole"),
     new_mutation("s8-regrown-unnoticed", &["ledger-not-regrown"], "a ledger that was restored from an older copy and went on is taken for whole"),
     new_mutation("s8-witness-unheard", &["witnesses-heard"], "what others promised away for a host does not count"),
+    new_mutation("s8-rewind-unnoticed", &["history-compared"], "coordinators on an older copy of their state go on"),
     new_mutation("s8-closes-stale", &["old-ledger-decides-nothing"], "a close is decided for a host whose ledger is old"),
     new_mutation("s8-two-agents", &["one-host-agent"], "two host agents may work on the same folders"),
     new_mutation("s8-helpers-live-on", &["no-helper-left"], "what an earlier life started is not looked for"),

@@ -42,6 +42,9 @@ impl World {
         };
         self.groups[0] = Group::new(coordinators, state);
         self.truth.raised = highest + 1;
+        if let Some(rewinds) = &mut self.rewinds {
+            rewinds.accept_loss();
+        }
         let state = &mut self.groups[0].state;
         state.coordinators.recovery_act = Some(session::sign(&recovery_act));
         restore(state, recovery_act.to, "the state was put back", self.now_ms, &hasher);

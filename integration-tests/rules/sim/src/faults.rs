@@ -5,7 +5,7 @@
 //! - **Host agents** die before and after any write to the ledger and in the middle of any step, while their helper
 //!   processes live on, or stand still for seconds. Ledgers are full, lost, or replaced by an older copy.
 //! - **Coordinators** die before and after any commit, lose the lead without knowing it, and join or leave the group while
-//!   a rollout runs. Their state is restored from a backup, or copied without anybody's word. The group is an abstract
+//!   a rollout runs. Their state is restored from a backup, or copied or put back without anybody's word. The group is an abstract
 //!   replicated log: only the leader of the newest confirmed term commits, but one that lost the lead continues sending.
 //! - **Machines** restart, with their systemd units enabled or not, or die for good.
 //! - **Nodes** are stopped or started by hand, also just before Grayfin stops them. They do not start, ignore a stop, take
@@ -206,7 +206,7 @@ impl World {
     }
 
     pub(crate) fn inject_fault(&mut self) {
-        if self.chaos.over {
+        if self.chaos.over || self.fault_rewind() {
             return;
         }
         let h = self.pick_target();

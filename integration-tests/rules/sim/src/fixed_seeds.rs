@@ -12,6 +12,7 @@ use crate::{
     late::LATE_FROM,
     left_down::REPAIRS,
     restarts::RESTARTS,
+    rewinds::REWINDS,
     run::{Outcome, replay_command, run},
     site::SITES_FROM,
     tally::Tally,
@@ -20,12 +21,13 @@ use crate::{
 };
 
 /// The first seeds, and how many there are. Of the fleets each takes as long as a dozen others.
-const RANGES: [(u64, u64); 10] = [
+const RANGES: [(u64, u64); 11] = [
     (0, 300),
     (PLAYED_FROM, 150),
     (LATE_FROM, 80),
     (AGENT_FIRST_FROM, 120),
     (VENDOR_ORDER.start, 60),
+    (REWINDS.start, 60),
     (REPAIRS.start, 60),
     (RESTARTS.start, 60),
     (SITES_FROM, 100),

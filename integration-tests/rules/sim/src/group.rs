@@ -149,6 +149,7 @@ impl World {
             self.log_trace(|_| format!("group {g} commits {words} -> {answer}"));
         }
         self.check_commit(g, &before, &stamped.cmd, &response);
+        self.check_history(g, &stamped.cmd, &response);
         self.check_cross_cluster(g, &others, &stamped.cmd, &response);
         self.check_settings_at_commit(g, &stamped.cmd, &response);
         self.watch_pairs(g, &stamped.cmd);
@@ -253,6 +254,7 @@ impl World {
             let view = &mut group.replicas[r].view;
             view.tick(&group.state, self.now_ms);
             let mut decision = decide(&group.state, view, self.now_ms);
+            self.send_history(g, r);
             self.send_wanted(g, r, &decision, None);
             self.groups[g].replicas[r].view.debounce(&mut decision, self.now_ms);
             self.drop_foreign_decisions((g, r), &mut decision);

@@ -7,7 +7,7 @@
 //! played here is what lies around them: [`group`] plays the replicated log, [`agent`] and [`runner`] the
 //! runner, [`session`] the hello and the welcome, [`executor`] and [`down`] the contract of the steps, [`cluster`]
 //! DolphinDB and the machines, [`temporary`] what its controllers are told while a host is down, [`network`] and
-//! [`world`] messages and time, [`faults`], [`losses`], [`copies`], [`late`], [`service`] and [`site`] what goes
+//! [`world`] messages and time, [`faults`], [`losses`], [`copies`], [`rewinds`], [`late`], [`service`] and [`site`] what goes
 //! wrong, [`operator`] and [`repair`] the people, [`tools`] others that take turns.
 //! A [`fleet`] is several such worlds with the same coordinators;
 //! [`fleet_rollout`] plays what is done with it as a whole, and [`cross_cluster`] judges that.
@@ -51,6 +51,7 @@ pub mod orders;
 pub mod pairs;
 pub mod repair;
 pub mod restarts;
+pub mod rewinds;
 pub mod rng;
 pub mod run;
 pub mod runner;

@@ -289,6 +289,7 @@ impl World {
     /// Host agents that refuse an older authority show that the group was cloned: its incarnation is
     /// raised by an operator's act (S2).
     pub(crate) fn repair_coordinators(&mut self) {
+        self.recover_rewound();
         if self.operator.refused == 0 {
             self.operator.refusals = 0;
             return;

@@ -14,6 +14,7 @@ use crate::{
     left_down::REPAIRS,
     mutations,
     restarts::RESTARTS,
+    rewinds::REWINDS,
     site::SITES_FROM,
     tally::Tally,
     temporary::PLAYED_FROM,
@@ -59,6 +60,7 @@ pub fn replay_command(seed: u64, mutation: Option<&str>) -> String {
 /// | 1.1 · 10^12 | calls that come late; in every fourth thousand, steps take the time that they say |
 /// | 5 · 10^12 | a host's DolphinDB agent goes down before its data nodes; a service that restarts nodes while hosts are prepared |
 /// | 7.5 · 10^12 | the same, but data nodes and their DolphinDB agent go together where no controller restarts them |
+/// | 7.9 · 10^12 | the same, and the coordinators are put back to a snapshot |
 /// | 8 · 10^12 | the same, and a host does not come up: it is left down, and repaired |
 /// | 9 · 10^12 | as from 7.5 · 10^12, but the operator restarts the cluster, or one host of it |
 /// | 10^13 | what goes wrong at sites |
@@ -71,6 +73,7 @@ pub fn seed_ranges(seeds: u64) -> Vec<Range<u64>> {
         LATE_FROM,
         AGENT_FIRST_FROM,
         VENDOR_ORDER.start,
+        REWINDS.start,
         REPAIRS.start,
         RESTARTS.start,
         SITES_FROM,

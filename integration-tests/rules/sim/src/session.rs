@@ -152,6 +152,7 @@ impl World {
             generation: agent.generation(),
             ledger_id: agent.state.ledger.clone().expect("every ledger begins with its id"),
             ledger_position: agent.state.position,
+            history: self.rewinds.as_ref().and_then(|rewinds| rewinds.mark(h)),
             agent_version: "0.1.0".to_owned(),
             last_orders: BTreeMap::from([(
                 self.cluster.id.clone(),

@@ -420,7 +420,8 @@ impl World {
     }
 
     pub(crate) fn has_coordinator_copies(&self) -> bool {
-        self.truth.raised > 0 || self.groups.len() > 1
+        let has_rewound = self.rewinds.as_ref().is_some_and(crate::rewinds::Rewinds::has_rewound);
+        self.truth.raised > 0 || self.groups.len() > 1 || has_rewound
     }
 
     /// Names a controller that lacks something and has run for so long that its host agent must have set it.

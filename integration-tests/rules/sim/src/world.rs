@@ -73,6 +73,7 @@ pub struct World {
     /// `None` where the operator upgrades.
     pub(crate) restart: Option<Restart>,
     pub(crate) bad_starts: Option<crate::left_down::BadStarts>,
+    pub(crate) rewinds: Option<crate::rewinds::Rewinds>,
     /// The fleet that the cluster belongs to, if there are others.
     pub fleet: Option<FleetMembership>,
     /// What happened, for people.
@@ -131,6 +132,7 @@ impl World {
             agent_first: seed >= AGENT_FIRST_FROM,
             restart: Restart::from_seed(seed),
             bad_starts: crate::left_down::BadStarts::from_seed(seed),
+            rewinds: crate::rewinds::Rewinds::from_seed(seed, hosts),
             vendor_order: VENDOR_ORDER.contains(&seed),
             fleet: None,
             trace: traced.then(Vec::new),

@@ -20,6 +20,7 @@ use grayfin_sim::{
     late::LATE_FROM,
     mutations,
     restarts::RESTARTS,
+    rewinds::REWINDS,
     run::{replay_command, run, seed_ranges},
     site::SITES_FROM,
     tally::Tally,
@@ -99,6 +100,8 @@ fn no_rule_is_broken_over_fresh_seeds() {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     let first = now.as_secs() * 1_000;
     all_good(first..first + FRESH);
+    let rewind = REWINDS.start + now.as_secs();
+    all_good(rewind..rewind + FRESH);
     for (range, seeds) in [
         (AGENT_FIRST_FROM, FRESH),
         (VENDOR_ORDER.start, FRESH),
@@ -142,8 +145,8 @@ fn the_rules_hold_with_a_fault_at_any_write_commit_or_step_and_another_in_recove
 
 #[test]
 fn a_long_run_without_a_first_seed_goes_through_every_range() {
-    let ranges = seed_ranges(180);
-    assert_eq!(ranges.iter().map(|range| range.end - range.start).sum::<u64>(), 180);
+    let ranges = seed_ranges(198);
+    assert_eq!(ranges.iter().map(|range| range.end - range.start).sum::<u64>(), 198);
     assert!(ranges.iter().all(|range| range.end - range.start == 18), "{ranges:?}");
     let firsts: Vec<u64> = ranges.iter().map(|range| range.start).collect();
     assert_eq!(
@@ -154,6 +157,7 @@ fn a_long_run_without_a_first_seed_goes_through_every_range() {
             LATE_FROM,
             AGENT_FIRST_FROM,
             VENDOR_ORDER.start,
+            REWINDS.start,
             grayfin_sim::left_down::REPAIRS.start,
             RESTARTS.start,
             SITES_FROM,
@@ -208,10 +212,10 @@ fn every_mutation_is_found() {
 fn a_search_goes_on_from_the_stored_seed_and_then_through_every_range() {
     let seeds = mutations::candidates(Some(500), 36);
     assert_eq!(seeds[..18], (500..518).collect::<Vec<u64>>());
-    let firsts: Vec<u64> = seed_ranges(10).iter().map(|range| range.start).collect();
-    assert_eq!((&seeds[18..28], seeds.len()), (&firsts[..], 36));
+    let firsts: Vec<u64> = seed_ranges(11).iter().map(|range| range.start).collect();
+    assert_eq!((&seeds[18..29], seeds.len()), (&firsts[..], 36));
     assert_eq!(mutations::candidates(Some(500), 1), [500]);
-    assert_eq!(mutations::candidates(None, 10), firsts);
+    assert_eq!(mutations::candidates(None, 11), firsts);
 
     let hit = mutations::search(&seeds, |seed| seed >= 503);
     assert_eq!(hit, Some(mutations::Hit { seed: 503, misses: 3 }));

@@ -19,6 +19,7 @@ use grayfin_types::{
 use crate::{
     apply::{
         dead_hosts::removed_host_remedy,
+        history::rewind_reason,
         operator_actions::{self, start_agent_remedy},
         turns,
     },
@@ -30,6 +31,11 @@ use crate::{
     legacy,
     state::{HostRun, Rollout, StagingProgress},
 };
+
+pub(in crate::gates) fn coordinator_state(input: &GateInput<'_>) -> GateResult {
+    let blocks = Vec::from_iter(rewind_reason(input.state, input.view, input.cluster));
+    Ok(GateVerdict { blocks, ..GateVerdict::default() })
+}
 
 pub(in crate::gates) fn cluster_free(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();

@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-fn restore(world: &mut World) {
+pub(crate) fn restore(world: &mut World) {
     let raised = Incarnation(world.state.incarnation.0 + 1);
     let now_ms = world.now_ms;
     let applied = apply_restore(&mut world.state, raised, "ann did `restore`", now_ms, &hasher);

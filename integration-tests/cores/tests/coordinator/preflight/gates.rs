@@ -34,6 +34,7 @@ fn a_healthy_cluster_passes_every_gate() {
 fn gates_that_judge_by_facts_hold_when_these_are_missing_or_stale() {
     // These are about rollouts, sessions, locks and times, or pass until a fact speaks against it.
     let others = [
+        Gate::CoordinatorState,
         Gate::ClusterFree,
         Gate::LostRows,
         Gate::Partners,

@@ -89,6 +89,7 @@ pub(crate) fn enrol(host: &HostId, generation: u64, ledger: &str) -> Enrol {
         generation: Generation(generation),
         ledger_id: LedgerId::new(ledger).unwrap(),
         ledger_position: 1,
+        history: None,
         agent_version: "0.1.0".to_owned(),
         last_orders: BTreeMap::new(),
         ledger: None,
@@ -308,6 +309,7 @@ impl World {
         // The driver sets these before its first decision.
         let previous = std::mem::take(&mut self.view);
         self.view.limits = previous.limits;
+        self.view.coordinator = previous.coordinator;
         self.view.fleet.openings = previous.fleet.openings;
         self.late.clear();
         self.gos.clear();

@@ -5,14 +5,16 @@
 
 use std::path::PathBuf;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use grayfin_proto::{
     certificate_files,
     certificates::{self, Identity},
 };
-use grayfin_types::rollout::RolloutState;
+use grayfin_types::{Code, rollout::RolloutState};
 use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
 use integration_tests::{Lab, Options, Target, wait};
+
+use crate::repairs::{goals::ensure_healthy, repair::run};
 
 fn options() -> Options {
     // The controllers have temporary settings when the state is put back.
@@ -196,6 +198,11 @@ async fn a_restore_that_a_revoked_operator_signed_is_refused_until_another_one_s
         let serial = certificate_files::read_serial(&bob.with_extension("pem"))?;
         let revoked = lab.cli(&["coordinator", "revoke", &serial, "--reason", "he left"]).await?;
         ensure!(revoked.code == Some(0), "{}", suite::combined_output(&revoked));
+        // Bob has never used his certificate, so the command warns, and names a page.
+        let help = revoked.err.split('`').nth(1).unwrap_or_default();
+        let page = lab.cli(&Vec::from_iter(help.split_whitespace().skip(1))).await?;
+        ensure!(page.code == Some(0) && page.out.contains("signed_with"), "{}", revoked.err);
+
         // A welcome carries the revocations.
         for host in &lab.topology().hosts {
             lab.restart_agent(host.number).await?;
@@ -248,6 +255,75 @@ async fn a_turn_names_what_is_in_memory_and_its_host_is_still_lent_after_a_resto
         let done = lab.cli(&["turn", &lab.host(3)?.name, "--", "true"]).await?;
         ensure!(done.code == Some(0), "{}", suite::combined_output(&done));
         Ok(())
+    })
+    .await;
+}
+
+/// Stops the coordinator, copies one of its directories over another, and starts it.
+async fn copy_state(lab: &Lab, from: &str, to: &str) -> anyhow::Result<()> {
+    let folder = folder(lab)?;
+    lab.kill(&Target::Coordinator(1)).await?;
+    if folder.join(to).exists() {
+        std::fs::remove_dir_all(folder.join(to))?;
+    }
+    suite::copy_dir(&folder.join(from), &folder.join(to))?;
+    lab.restart(&Target::Coordinator(1)).await?;
+    lab.wait_hosts_connected().await
+}
+
+/// What a snapshot of the only coordinator's machine does. Nothing but a freeze is forgotten.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_coordinator_that_has_forgotten_a_freeze_stops_no_host_until_it_is_recovered() {
+    suite::in_lab(&options(), async |lab| {
+        let flags = [&CANARY[..], &["--pause-after", "first"]].concat();
+        lab.wait_ready(TO, &flags).await?;
+        let id = lab.start_rollout(TO, &flags).await?;
+        lab.wait_state(&id, RolloutState::Paused).await?;
+        copy_state(lab, "state", "snapshot").await?;
+        ensure!(!run(lab, &["hosts"], 0).await?.contains("GF0710"), "a crash is no snapshot");
+
+        let file = lab.paths().agent(&lab.host(1)?.name).join("state/coordinator-history");
+        let before_freeze = std::fs::read(&file)?;
+        run(lab, &["freeze", "add", "--until", "2099-01-01", "--reason", "an audit"], 0).await?;
+        let is_recorded = async || std::fs::read(&file).is_ok_and(|it| it != before_freeze);
+        wait::until_true("the freeze to be recorded", NOTICE_LIMIT, is_recorded).await?;
+        for host in &lab.topology().hosts {
+            lab.restart_agent(host.number).await?;
+        }
+
+        // The second time, the host agents must still have their evidence.
+        for _ in 0..2 {
+            copy_state(lab, "snapshot", "state").await?;
+            lab.steer("resume", &id).await?;
+            lab.wait_status(&id, "to wait for an operator", |status| {
+                status.waiting.iter().any(|why| why.code == Code::CoordinatorRefused)
+            })
+            .await?;
+        }
+        run(lab, &["--lang", "zh", "hosts"], 0).await?;
+        let screens = [
+            run(lab, &["hosts"], 0).await?,
+            run(lab, &["rollout", "status"], 0).await?,
+            run(lab, &["preflight", "--to", TO], 1).await?,
+        ];
+        let commands = screens[0].split('`').nth(1).context("no command")?;
+        ensure!(screens.iter().all(|screen| screen.contains(commands)));
+
+        // The lab has no service: it stops and starts the coordinator itself.
+        let recover =
+            commands.split(';').find_map(|it| it.split(" && ").nth(1)).context("no recovery")?;
+        let arguments = Vec::from_iter(recover.split(' ').skip(2).chain(["--yes"]));
+        lab.kill(&Target::Coordinator(1)).await?;
+        ensure!(run(lab, &arguments, 0).await?.contains("stay forgotten"));
+        lab.restart(&Target::Coordinator(1)).await?;
+        let status = lab.wait_status(&id, "to end", |it| it.state == RolloutState::Aborted).await?;
+        ensure!(status.hosts.iter().filter(|run| run.started_ms.is_some()).count() == 1);
+
+        lab.wait_ready(TO, &CANARY).await?;
+        let id = lab.start_rollout(TO, &CANARY).await?;
+        lab.wait_state(&id, RolloutState::Succeeded).await?;
+        ensure_healthy(lab, TO).await
     })
     .await;
 }

@@ -17,6 +17,7 @@ pub(crate) fn enrol(host: Host) -> Cmd {
         generation: Generation(1),
         ledger_id: LedgerId::new(format!("ledger-{host}")).unwrap(),
         ledger_position: 0,
+        history: None,
         agent_version: "0.1.0".to_owned(),
         last_orders: [].into(),
         ledger: None,

@@ -1,0 +1,113 @@
+//! Coordinators that have gone back in time (S8): what their history records, what a host agent's
+//! hello shows, and the way on.
+
+use grayfin_types::{
+    ClusterId, Code,
+    reason::Reason,
+    rule::mutant_active,
+    text::{format_utc, shell_quote},
+};
+
+use crate::{
+    apply::Applier,
+    state::{
+        State,
+        commands::{Cmd, Enrol, Response, StampedCmd},
+        fleet::FleetCmd,
+        history::Rewind,
+    },
+    view::View,
+};
+
+/// Says why nothing is stopped in a cluster whose host agents know more than the coordinators.
+pub fn rewind_reason(state: &State, view: &View, cluster: &ClusterId) -> Option<Reason> {
+    let Rewind { witness, change_ms } = state.history.rewinds.get(cluster)?;
+    let evidence = format!(
+        "the coordinator runs on an older copy of its state, and stops no host: {witness} knows a \
+         change of {time} that it lacks. Freezes, revocations, failed versions and rollback \
+         targets may be forgotten",
+        time = format_utc(*change_ms)
+    );
+
+    // The coordinator starts again even if the recovery fails: it still raises alarms.
+    let commands = format!(
+        "sudo systemctl stop grayfin-coordinator && sudo grayfin coordinator force-recover \
+         --config {} --reason REASON; sudo systemctl start grayfin-coordinator",
+        shell_quote(&view.coordinator.config_file)
+    );
+    let remedy = if view.coordinator.has_peers {
+        format!(
+            "switch the other coordinators off for good, and type on the leader's machine: \
+             `{commands}`. That ends every rollout. Then repeat what is forgotten"
+        )
+    } else {
+        format!(
+            "type on the coordinator's machine: `{commands}`. That ends every rollout. Then repeat \
+             what is forgotten"
+        )
+    };
+    Some(Reason::new(Code::CoordinatorRefused, cluster.as_str(), evidence, remedy))
+}
+
+const fn is_operators_request(cmd: &Cmd) -> bool {
+    matches!(
+        cmd,
+        Cmd::Coordinators(_)
+            | Cmd::Admission(_)
+            | Cmd::Package(_)
+            | Cmd::Fleet(FleetCmd::Request(_))
+            | Cmd::Start(_)
+            | Cmd::Control(_)
+    )
+}
+
+impl Applier<'_> {
+    /// Adds an applied command to the history if it was an operator's, took or ended a lock, or
+    /// changed the state of a rollout. Observations are left out, or every host agent would write
+    /// all the time.
+    ///
+    /// A later build replays these commands, and must get the same hashes. So nothing is hashed
+    /// that a build serialises, and whatever counts in addition needs a new format.
+    pub(super) fn record_history(&mut self, command: &StampedCmd, response: &Response) {
+        let has_effect = !matches!(response, Response::Refused { .. } | Response::Ignored { .. });
+        let is_change = self.has_changed_rollout_state
+            || is_operators_request(&command.cmd)
+            || matches!(command.cmd, Cmd::AllotToken { .. } | Cmd::Close { .. });
+        if !(has_effect && is_change && self.is_after_format_16()) {
+            return;
+        }
+
+        let StampedCmd { at_ms, request_digest, cmd, .. } = command;
+        let hasher = self.hasher;
+        self.state.history.record(*at_ms, |previous| {
+            let text = format!("{previous} {at_ms} {} {request_digest}", cmd.kind());
+            let hex = hasher(text.as_bytes());
+            hex.get(..8).and_then(|it| u32::from_str_radix(it, 16).ok()).unwrap_or_default()
+        });
+    }
+
+    /// Holds the clusters of a host agent that knows a change which this state lacks. Its word
+    /// counts for no other cluster, so a broken host cannot stop the work of a whole fleet.
+    pub(super) fn detect_rewind(&mut self, hello: &Enrol) {
+        let forgotten = hello.history.as_ref().filter(|mark| self.state.has_forgotten(mark));
+        let Some(mark) = forgotten.filter(|_| !mutant_active("history-compared")) else { return };
+        for cluster in &hello.clusters {
+            let rewind = Rewind { witness: hello.host.clone(), change_ms: mark.at_ms };
+            self.state.history.rewinds.entry(cluster.clone()).or_insert(rewind);
+        }
+    }
+
+    /// An operator has accepted the loss. A fleet rollout is paused: it would begin its next
+    /// cluster before anybody could add a forgotten freeze again.
+    pub(super) fn clear_rewinds(&mut self) {
+        if std::mem::take(&mut self.state.history.rewinds).is_empty() {
+            return;
+        }
+        let fleet = &mut self.state.fleet;
+        if let Some(id) = fleet.active().map(|it| it.id.clone())
+            && let Some(fleet_rollout) = fleet.fleet_rollouts.get_mut(&id)
+        {
+            fleet_rollout.paused = true;
+        }
+    }
+}
