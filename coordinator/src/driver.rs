@@ -15,7 +15,6 @@ use grayfin_coordinator_core::{
     decide,
     decide::{DesiredRequests, ProbeDemand},
     state::{HostRun, Rollout, StagingProgress},
-    view::CoordinatorFacts,
 };
 use grayfin_types::{
     ClusterId, Code, Incarnation, RolloutId, Term,
@@ -50,6 +49,9 @@ const REST_MAX: Duration = Duration::from_millis(100);
 
 /// The backoff between attempts to confirm leadership.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// How often the leader observes itself. A plan does not rely on that.
+const OWN_FACTS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why the driver loop ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,6 +112,7 @@ async fn run_rounds(ctx: &Arc<CoordinatorContext>, term: Term) {
     if assume_leadership(ctx, term).await.is_err() {
         return;
     }
+    observe_self(ctx);
     ctx.driving.send_replace(Some(term));
     coordinators::sync_own_address(ctx).await;
 
@@ -119,12 +122,18 @@ async fn run_rounds(ctx: &Arc<CoordinatorContext>, term: Term) {
     let mut event_logger = EventLogger::new(&ctx.store.state());
     let mut windows = Windows::default();
     let mut clock = None;
+    let mut observed_at = Instant::now();
 
     loop {
         store_changes.borrow_and_update();
         view_changes.borrow_and_update();
         let current_violations = violations.borrow().clone();
         event_logger.log_new(ctx.store.as_ref());
+
+        if observed_at.elapsed() >= OWN_FACTS_INTERVAL {
+            observed_at = Instant::now();
+            observe_self(ctx);
+        }
 
         let started_at = Instant::now();
         let result = if current_violations.is_empty() {
@@ -153,6 +162,11 @@ async fn run_rounds(ctx: &Arc<CoordinatorContext>, term: Term) {
             }
         }
     }
+}
+
+fn observe_self(ctx: &CoordinatorContext) {
+    let facts = ctx.own_facts();
+    ctx.view.update_silently(|view| view.coordinator = facts);
 }
 
 /// Confirms leadership with a quorum, and commits this term's lease. Founds the group first if
@@ -220,13 +234,11 @@ async fn run_round(
     let state = ctx.store.state();
     let openings = windows.refresh_if_stale(&state);
     let look_interval = ctx.config.look_interval;
-    let coordinator = coordinator_facts(ctx);
     let (Decision { commands, requests: desired, waiting }, intervals) =
         ctx.view.update_silently(|view| {
             let now = monotonic_ms();
             windows::update_view(view, clock, openings);
             view.limits = ctx.config.site_limits();
-            view.coordinator = coordinator;
             view.tick(&state, now);
             view.track_down_nodes(&state, now);
             let mut decision = decide(&state, view, now);
@@ -258,14 +270,6 @@ async fn run_round(
         tokio::time::sleep(TICK).await;
     }
     Ok(None)
-}
-
-fn coordinator_facts(ctx: &CoordinatorContext) -> CoordinatorFacts {
-    let config_file = std::path::absolute(&ctx.config.file);
-    CoordinatorFacts {
-        config_file: config_file.as_ref().unwrap_or(&ctx.config.file).display().to_string(),
-        has_peers: ctx.store.members().len() > 1,
-    }
 }
 
 /// Reads the clock into `last_clock`. In the first round and after a jump, also resets the

@@ -22,7 +22,7 @@ use tonic::Status;
 use crate::{
     auth::{self, check_request_id, new_rollout_id},
     context::CoordinatorContext,
-    coordinators::require_leader,
+    coordinators::{probe_members, require_leader},
     raft::{monotonic_ms, sha256_hex},
 };
 
@@ -56,13 +56,19 @@ pub(crate) async fn plan(
     }
 
     require_leader(ctx).await?;
-    probe_for(ctx, &request).await;
+    let members = ctx.store.members();
+    let probe_peers = probe_members(&ctx.config.tls, ctx.store.as_ref(), &members);
+    let ((), peers) = tokio::join!(probe_for(ctx, &request), probe_peers);
     // Probing took a while: leadership may be lost, and the state may have changed.
     require_leader(ctx).await?;
 
     let state = ctx.store.state();
     let policy = ctx.config.policy(&request.cluster).clone();
-    let view = ctx.view.read(|view| view.for_plan(&state, &request.cluster));
+    let mut view = ctx.view.read(|view| view.for_plan(&state, &request.cluster));
+    view.coordinator = ctx.own_facts();
+    let peer_space = peers.into_iter().filter_map(|it| Some((it.id, it.who?.free_bytes?)));
+    view.coordinator.free_bytes.extend(peer_space);
+
     // A cluster may have a hundred hosts and tens of thousands of chunk placements, so plan on a
     // blocking thread.
     let build_plan =
@@ -181,7 +187,9 @@ pub(crate) async fn preflight(
         );
     }
 
-    if let Some(finding) = unknown_sections(ctx) {
+    let channels = ctx.unsent.failed_channels_note(is_operator);
+    let channels = channels.map(|note| plan::note_finding(CheckName::Notifications, note));
+    for finding in [unknown_sections(ctx), channels].into_iter().flatten() {
         plan::add_finding(&mut response, finding);
     }
     Ok(response)
@@ -197,13 +205,7 @@ fn unknown_sections(ctx: &CoordinatorContext) -> Option<Finding> {
         "`{sections}` in coordinator.toml matches no cluster, and has no effect; `grayfin hosts` \
          shows their names"
     );
-    (!sections.is_empty()).then(|| Finding {
-        gate: CheckName::Configuration,
-        rule: "S9".to_owned(),
-        decision: Decision::Pass,
-        overridden: None,
-        note: Some(note),
-    })
+    (!sections.is_empty()).then(|| plan::note_finding(CheckName::Configuration, note))
 }
 
 /// As `--not-before` takes it.
@@ -253,7 +255,7 @@ pub(crate) async fn start(
         rollout: new_rollout_id(&ctx.store.state()),
         plan: plan.clone(),
         findings: response.findings.clone(),
-        by: operator.name,
+        by: operator.name.clone(),
     }));
     match ctx
         .store
@@ -261,7 +263,13 @@ pub(crate) async fn start(
         .await
         .map_err(|e| auth::refusal_status(&e))?
     {
-        Response::Started { rollout } => Ok(start_answer(rollout.to_string(), response)),
+        Response::Started { rollout } => {
+            // Tools take turns all day, and their scripts read no warning.
+            if plan.kind().controls_nodes() {
+                ctx.begin_channel_test(&operator.name);
+            }
+            Ok(start_answer(rollout.to_string(), response))
+        }
         Response::Refused { code, why } => {
             let remedy = format!("`{}` says more", repeat_request.dry_run_command("preflight"));
             let subject = plan.cluster.to_string();

@@ -144,7 +144,8 @@ impl CoordinatorHandle {
         let ctx = CoordinatorContext::new(config, Arc::new(store.clone()));
         // Revoked certificates must be known before the first connection is accepted.
         tls.set_revoked(ctx.store.state().coordinators.revoked.clone());
-        let group = GroupService::new(&store, &ctx.config.tls);
+        let group =
+            GroupService::new(&store, &ctx.config.tls).with_state_dir(&ctx.config.state_dir);
         let driver = spawn_driver(&ctx, group.clone());
 
         // These tasks exit when the coordinator shuts down.

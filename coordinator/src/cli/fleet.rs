@@ -244,6 +244,7 @@ async fn start(
     };
 
     output.print_json_or_text(&json!({ "id": id }), || format!("fleet rollout {id} started\n"))?;
+    super::notices::print_failed_channels(client, output).await;
     if start_args.watch {
         return watch(client, Some(&id), output).await;
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use grayfin_proto::v1::{Empty, NoticesTried, notices_client::NoticesClient};
+use grayfin_proto::v1::{Empty, NoticeWay, NoticesTried, notices_client::NoticesClient};
 use grayfin_types::Code;
 use serde_json::json;
 
@@ -11,11 +11,15 @@ use crate::cli::{
     client::{Client, operator_client, status_chain},
     output::{Error, Exit, Output},
     show::READ_MAX,
+    watch::wait_for_interrupt,
 };
 use crate::legacy::text::is_command_notifier;
 
 /// The longest timeout that can be configured, plus a few seconds.
 const TEST_TIMEOUT: Duration = Duration::from_secs(310);
+
+/// A little more than the coordinator waits for its channels.
+const AWAIT_TIMEOUT: Duration = Duration::from_secs(13);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NotifyCommand {
@@ -56,6 +60,33 @@ pub(crate) async fn test(client: &Client, output: Output) -> Result<Exit, Error>
     }
     let error = Error::refused(Code::NoticeFailed, "not every coordinator can send notifications");
     Err(failure_hints(&results).into_iter().fold(error, Error::hint))
+}
+
+/// Warns of each channel that has failed the test after a start. The start has succeeded whatever
+/// happens here.
+pub(crate) async fn print_failed_channels(client: &Client, output: Output) {
+    let call = client.call(AWAIT_TIMEOUT, async |channel| {
+        NoticesClient::new(channel).await_test(Empty {}).await
+    });
+    let result = tokio::select! {
+        result = tokio::time::timeout(AWAIT_TIMEOUT, call) => result,
+        () = wait_for_interrupt() => return,
+    };
+
+    match result {
+        Ok(Ok(report)) => {
+            for NoticeWay { way, problem } in report.ways {
+                output.print_warning(&format!(
+                    "the last message through `{way}` failed: {problem}. A halt may wake nobody: \
+                     mend that, then type `grayfin notify test` ({})",
+                    Code::NoticeFailed
+                ));
+            }
+        }
+        Ok(Err(_)) | Err(_) => output.print_warning(
+            "it is not known whether notifications arrive: type `grayfin notify test`",
+        ),
+    }
 }
 
 /// Returns a hint for each kind of error that occurred.
@@ -136,8 +167,6 @@ fn results_json(results: &[(String, Result<NoticesTried, String>)]) -> serde_jso
 
 #[cfg(test)]
 mod tests {
-    use grayfin_proto::v1::NoticeWay;
-
     use super::*;
 
     #[test]

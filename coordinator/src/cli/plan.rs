@@ -151,6 +151,10 @@ pub(crate) async fn start(
     if start_args.yes {
         print_unseen_findings(&answer.findings, output);
     }
+    // Whoever repairs a host wants to see it now, and is awake.
+    if request.repair.is_empty() {
+        super::notices::print_failed_channels(client, output).await;
+    }
 
     if start_args.watch {
         return watch::run(client, Some(&id), start_args.verbose.then_some(1), until_halt, output)
@@ -209,13 +213,21 @@ fn print_unseen_findings(findings: &[Finding], output: Output) {
                 CheckName::Overrides
                 | CheckName::Rollback
                 | CheckName::Window
+                | CheckName::Coordinator
                 | CheckName::EditedFiles,
                 Some(note),
                 _,
             ) => {
                 output.print_note(note);
             }
-            (check @ (CheckName::Configuration | CheckName::SiteCheck), Some(note), _) => {
+            (
+                check @ (CheckName::Configuration
+                | CheckName::SiteCheck
+                | CheckName::Licence
+                | CheckName::Hooks),
+                Some(note),
+                _,
+            ) => {
                 output.print_warning(&format!("{check}: {note}"));
             }
             (CheckName::SiteCheck, _, Some(why)) => {

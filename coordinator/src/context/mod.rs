@@ -1,8 +1,10 @@
 //! The state that all services of a running coordinator share.
 
+mod channel_test;
 mod delivery_failures;
 pub(crate) mod events;
 pub mod host_agents;
+mod own_facts;
 pub mod package_store;
 mod probe_queue;
 mod shared_view;
@@ -15,6 +17,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 pub use self::delivery_failures::DeliveryFailures;
+pub(crate) use self::own_facts::free_bytes;
 pub(crate) use self::probe_queue::{ProbeQueue, ProbeRounds};
 pub use self::shared_view::SharedView;
 use self::{
@@ -51,6 +54,8 @@ pub struct CoordinatorContext {
     pub(crate) turns: ProbeQueue,
     /// Notifications that could not be delivered.
     pub(crate) unsent: DeliveryFailures,
+    /// Held while a start tests the notification channels.
+    channel_test: Arc<tokio::sync::Mutex<()>>,
     /// Rounds of on-demand quick probes of all hosts.
     pub(crate) rounds: ProbeRounds,
     /// Held while a page or the metrics are rendered, so that any number of viewers use at most
@@ -76,6 +81,7 @@ impl CoordinatorContext {
             turns: ProbeQueue::default(),
             rounds: ProbeRounds::default(),
             unsent: DeliveryFailures::default(),
+            channel_test: Arc::default(),
             drawing: tokio::sync::Mutex::default(),
             driving: watch::channel(None).0,
             stopping: watch::channel(false).0,

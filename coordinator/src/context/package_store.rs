@@ -363,10 +363,8 @@ impl PackageStore {
     }
 
     fn ensure_free_space(&self, needed: u64) -> Result<(), Error> {
-        let stats = rustix::fs::statvfs(&self.folder)
-            .map_err(|e| Error::io_context("ask for the free space of", &self.folder)(e.into()))?;
-        let unit = if stats.f_frsize == 0 { stats.f_bsize } else { stats.f_frsize };
-        let free = stats.f_bavail.saturating_mul(unit);
+        let free = super::free_bytes(&self.folder)
+            .map_err(Error::io_context("ask for the free space of", &self.folder))?;
         let floor = self.floor_bytes;
         if free < needed.saturating_add(floor) {
             return Err(Error::NoRoom { folder: self.folder.clone(), free, needed, floor });

@@ -24,6 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     auth,
+    context::free_bytes,
     coordinators::{probe_members, query_removal, revoked_certificates},
     legacy::coordinators::is_restored_group,
     raft::{Member, NodeInfo, Raft, ReplicatedStore, Store, TypeConfig, is_restored, network},
@@ -42,6 +43,7 @@ pub struct GroupService {
     raft: Raft,
     instance: String,
     tls: certificate_files::TlsFiles,
+    state_dir: Option<std::path::PathBuf>,
     unknown_peers: Arc<UnknownPeers>,
     /// The peer that treats this coordinator as a member of a group unknown here.
     claimed_by: watch::Sender<Option<u64>>,
@@ -62,9 +64,16 @@ impl GroupService {
             raft: store.raft().clone(),
             instance: store.instance().to_owned(),
             tls: tls.clone(),
+            state_dir: None,
             unknown_peers: Arc::default(),
             claimed_by: watch::Sender::default(),
         }
+    }
+
+    /// Tells the leader how much space is free in this directory.
+    #[must_use]
+    pub fn with_state_dir(self, dir: &std::path::Path) -> Self {
+        Self { state_dir: Some(dir.to_owned()), ..self }
     }
 
     /// Waits until the state directory proves to be a stale copy, and returns the error message. A
@@ -322,6 +331,7 @@ impl Group for GroupService {
             group: state.group.clone(),
             incarnation: Some(state.incarnation.0),
             diverged: self.store.is_diverged(),
+            free_bytes: self.state_dir.as_deref().and_then(|dir| free_bytes(dir).ok()),
         }))
     }
 }

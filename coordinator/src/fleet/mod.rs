@@ -14,7 +14,6 @@ use std::{
 use grayfin_coordinator_core::{
     Cmd,
     fleet::{self, Candidate, PendingPlan, decide, preflight_outcome},
-    gates::Gate,
     gates::software::proofs,
     state::{
         fleet::{
@@ -32,7 +31,7 @@ use grayfin_proto::{
     },
 };
 use grayfin_types::{
-    ClusterId, Code, DdbVersion, FleetRolloutId,
+    CheckName, ClusterId, Code, DdbVersion, FleetRolloutId,
     fleet::{FleetConfig, FleetRequest, Strategy},
     reason::Reason,
 };
@@ -49,6 +48,10 @@ use crate::{
 
 /// Each plan makes every host agent of a cluster hash its package and measure its backup.
 const ASKED_PLANS_AT_ONCE: usize = 8;
+
+/// The checks whose notes a fleet's plan repeats.
+const NOTED_CHECKS: [CheckName; 4] =
+    [CheckName::EditedFiles, CheckName::Licence, CheckName::Coordinator, CheckName::Hooks];
 
 /// The `Fleet` service of this coordinator.
 #[derive(Debug, Clone)]
@@ -139,7 +142,7 @@ impl FleetService {
     }
 
     /// Checks every reachable cluster of the waves, with bounded concurrency. Also returns their
-    /// notes on edited files.
+    /// notes of [`NOTED_CHECKS`].
     async fn check_candidates(
         &self,
         fleet_request: &FleetRequest,
@@ -170,9 +173,9 @@ impl FleetService {
             })?;
             let response = result?;
 
-            let edits = response.findings.iter().find(|it| it.gate == Gate::EditedFiles);
+            let findings = response.findings.iter().filter(|it| NOTED_CHECKS.contains(&it.gate));
             notes.extend(
-                edits.and_then(|it| it.note.as_ref()).map(|note| format!("{cluster}: {note}")),
+                findings.filter_map(|it| it.note.as_ref()).map(|note| format!("{cluster}: {note}")),
             );
             candidates.insert(cluster, Candidate::Checked(preflight_outcome(&response)));
         }
@@ -253,6 +256,7 @@ impl Fleet for FleetService {
 
     async fn plan(&self, request: Request<Document>) -> Result<Response<Document>, Status> {
         let viewer = auth::require_viewer(&request)?;
+        let is_operator = auth::is_operator(&request);
         let fleet_request: FleetRequest = parse_document("FleetRequest", Some(request.get_ref()))?;
         let target = parse_version(&fleet_request.target)?;
         require_leader(&self.ctx).await?;
@@ -275,6 +279,7 @@ impl Fleet for FleetService {
             .view
             .read(|view| fleet::plan(&state, view, named_strategy, target_and_terms, &candidates));
         plan.warnings.extend(notes);
+        plan.warnings.extend(self.ctx.unsent.failed_channels_note(is_operator));
         Ok(Response::new(documents::to_document(&plan)))
     }
 
@@ -303,7 +308,12 @@ impl Fleet for FleetService {
         let spec =
             FleetRolloutSpec { fleet_rollout: fleet_rollout.clone(), target, strategy, terms };
         let action = FleetAction::Launch(Box::new(spec));
+        let name = operator.name.clone();
         let response = self.propose_action(operator, request_id, action, String::new()).await?;
+        if response.accepted {
+            self.ctx.begin_channel_test(&name);
+        }
+
         let fleet_rollout =
             if response.accepted { fleet_rollout.to_string() } else { String::new() };
         let ControlAnswer { code, why, .. } = response;

@@ -18,12 +18,15 @@ use grayfin_proto::{
     clock::wall_ms,
     v1::{Empty, NoticeWay, NoticesTried, notices_server::Notices},
 };
-use grayfin_types::{notices::Notice, text::millis};
-use tokio::{task::JoinSet, time::Instant};
+use grayfin_types::{Code, notices::Notice, text::millis};
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use self::outbox::{DeliveryContext, Outbox};
-use crate::{auth, context::CoordinatorContext, notifiers::Message, raft::monotonic_ms};
+use crate::{
+    auth, context::CoordinatorContext, coordinators::require_leader, notifiers::Message,
+    raft::monotonic_ms,
+};
 
 /// The poll interval for pending notifications.
 const TICK: Duration = Duration::from_millis(500);
@@ -113,7 +116,9 @@ fn build_message(ctx: &CoordinatorContext, state: &State, notice: &Notice) -> Me
     let ways_out = cluster.and_then(|it| {
         ctx.view.read(|view| ways_out::for_cluster(state, view, it, monotonic_ms()))
     });
-    Message { notice: notice.clone(), outlook, ways_out, page, language, merged: Vec::new() }
+    let notice = notice.clone();
+    let merged = Vec::new();
+    Message { notice, outlook, ways_out, page, language, merged, mentions_nobody: false }
 }
 
 /// The `Notices` service of this coordinator.
@@ -134,34 +139,23 @@ impl Notices for NoticeService {
     /// Works on any coordinator: each may become the leader and have to notify.
     async fn test(&self, request: Request<Empty>) -> Result<Response<NoticesTried>, Status> {
         let operator = auth::require_operator(&request)?.name;
-        let coordinator = self.ctx.store.id();
-        let text =
-            format!("A test by {operator}: coordinator {coordinator} can send you notifications");
-        let id = format!("test-{}", uuid::Uuid::new_v4().simple());
-        let language = self.ctx.config.language;
-        let message =
-            Message { language, ..Message::for_test(Notice::for_test(id, text, wall_ms())) };
+        let ways = self.ctx.test_channels(&self.ctx.test_message(&operator), |_| true).await;
+        Ok(Response::new(NoticesTried { coordinator: self.ctx.store.id(), ways }))
+    }
 
-        let mut tasks = JoinSet::new();
-        let Some(settings) = &self.ctx.config.notify else {
-            return Ok(Response::new(NoticesTried { coordinator, ways: Vec::new() }));
-        };
-        for (number, notifier) in settings.ways.iter().cloned().enumerate() {
-            let message = message.clone();
-            let limit = settings.limit;
-            tasks.spawn(async move {
-                let problem = match notifier.send(&message, &[], limit).await {
-                    Ok(()) => String::new(),
-                    Err(failure) => failure.describe(),
-                };
-                (number, NoticeWay { way: notifier.name(), problem })
-            });
+    /// Only the leader has tested anything.
+    async fn await_test(&self, request: Request<Empty>) -> Result<Response<NoticesTried>, Status> {
+        auth::require_operator(&request)?;
+        require_leader(&self.ctx).await?;
+        let has_ended = self.ctx.await_channel_test().await;
+
+        let failures = self.ctx.unsent.failed_channels(true).into_iter();
+        let ways = Vec::from_iter(failures.map(|(way, _, problem)| NoticeWay { way, problem }));
+        // No failure must mean that every channel works.
+        if !has_ended && ways.is_empty() {
+            return Err(Status::failed_precondition(Code::NoticeFailed.as_str()));
         }
-
-        let mut results = tasks.join_all().await;
-        results.sort_by_key(|(number, _)| *number);
-        let ways = results.into_iter().map(|(_, way)| way).collect();
-        Ok(Response::new(NoticesTried { coordinator, ways }))
+        Ok(Response::new(NoticesTried { coordinator: self.ctx.store.id(), ways }))
     }
 }
 

@@ -216,7 +216,7 @@ impl Chat {
     ) -> (String, Value) {
         let (query, mut document) =
             self.service.build_request(&self.render_text(message), secret, now_ms);
-        if !self.mention.is_empty() && !message.is_routine() {
+        if !self.mention.is_empty() && !message.mentions_nobody && !message.is_routine() {
             self.service.mention(&mut document, &self.mention);
         }
         (query, document)

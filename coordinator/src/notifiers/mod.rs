@@ -215,6 +215,9 @@ pub(crate) struct Message {
     /// More successes, which share a chat message or mail with this one.
     #[serde(skip)]
     pub(crate) merged: Vec<Notice>,
+    /// Set for a test that nobody asked for.
+    #[serde(skip)]
+    pub(crate) mentions_nobody: bool,
 }
 
 impl Message {
@@ -226,6 +229,7 @@ impl Message {
             page: String::new(),
             language: Language::English,
             merged: Vec::new(),
+            mentions_nobody: false,
         }
     }
 

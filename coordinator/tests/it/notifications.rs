@@ -20,6 +20,7 @@ use crate::{
     coordinator::configuration,
     language::english_in,
     rollout::Lab,
+    world::NEW,
 };
 
 /// What a webhook was sent: the first line, and the body.
@@ -75,8 +76,8 @@ fn the_end_of_a_rollout_reaches_the_site_once() {
     common::process(async {
         let (running, _fakes) = lab.up_with(with(&lab, &command)).await;
         let rollout = lab.begin("wish").await;
-        until("the end to be told", || (!heard(&file).is_empty()).then_some(())).await;
-        let [ended] = &heard(&file)[..] else { panic!("{:?}", heard(&file)) };
+        until("the end to be told", || (heard(&file).len() > 1).then_some(())).await;
+        let [_test, ended] = &heard(&file)[..] else { panic!("{:?}", heard(&file)) };
         assert_eq!(ended.event, NoticeKind::Ended);
         assert_eq!(ended.rollout.as_ref().map(ToString::to_string), Some(rollout));
         assert!(ended.text.contains("is done"), "{}", ended.text);
@@ -91,7 +92,7 @@ fn the_end_of_a_rollout_reaches_the_site_once() {
         let tried = grayfin(&lab, &["notify", "test"]).await.expect(0);
         assert!(tried.out.contains("command sh: told"), "{}", tried.out);
         let events: Vec<NoticeKind> = heard(&file).iter().map(|notice| notice.event).collect();
-        assert_eq!(events, [NoticeKind::Ended, NoticeKind::Test]);
+        assert_eq!(events, [NoticeKind::Test, NoticeKind::Ended, NoticeKind::Test]);
         running.stop().await.unwrap();
     });
 }
@@ -116,6 +117,40 @@ fn a_notice_that_did_not_go_out_is_seen_where_people_look() {
         }
         let tried = grayfin(&lab, &["notify", "test"]).await.expect(1);
         assert!(tried.err.contains("can gain no rights"), "{}", tried.err);
+        running.stop().await.unwrap();
+    });
+}
+
+#[test]
+fn a_start_tests_only_the_channel_that_is_not_known_to_work_and_mentions_nobody() {
+    let lab = Lab::new();
+    let file = lab.dir.path().join("heard");
+    common::process(async {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, posted) = (listener.local_addr().unwrap(), Posted::default());
+        tokio::spawn(listen(listener, Arc::clone(&posted), [("403 Forbidden", ""); 2]));
+        let channels = format!(
+            "command = ['sh', '-c', 'cat >> {}']\n[wecom]\nurl = 'http://{address}/'\nmention = ['ann']",
+            file.display()
+        );
+        let (running, _fakes) = lab.up_with(with(&lab, &channels)).await;
+        grayfin(&lab, &["notify", "test"]).await.expect(1);
+
+        let preflight = ["preflight", "--to", NEW, "--canary", "off"];
+        let screen = grayfin(&lab, &preflight).await.expect(0).out;
+        let screen = screen.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(screen.contains("the last message through `wecom 127.0.0.1:"), "{screen}");
+        assert_eq!(posted.lock().unwrap().len(), 1, "preflight sends nothing");
+
+        let start = ["rollout", "start", "--to", NEW, "--canary", "off", "--yes"];
+        let warning = grayfin(&lab, &start).await.expect(0).err;
+        assert!(warning.contains("the last message through `wecom"), "{warning}");
+        assert!(warning.contains("403") && !warning.contains("command"), "{warning}");
+
+        let mentions = |(_, body): &(String, String)| body.contains("mentioned_list");
+        let mentions = Vec::from_iter(posted.lock().unwrap().iter().take(2).map(mentions));
+        assert_eq!(mentions, [true, false]);
+        assert_eq!(heard(&file).iter().filter(|it| it.event == NoticeKind::Test).count(), 1);
         running.stop().await.unwrap();
     });
 }
@@ -159,12 +194,14 @@ fn an_undelivered_notification_is_sent_by_the_next_leader_with_the_same_id() {
         common::process(async {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let url = format!("url = \"http://{}/hook\"", listener.local_addr().unwrap());
-            tokio::spawn(listen(listener, Arc::clone(&posted), [("503 Busy", ""), ("200 OK", "")]));
+            let status = if count == 1 { "503 Busy" } else { "200 OK" };
+            tokio::spawn(listen(listener, Arc::clone(&posted), [(status, ""); 2]));
             let (running, _fakes) = lab.up_with(with(&lab, &url)).await;
             if count == 1 {
                 lab.begin("wish").await;
             }
-            let there = || (posted.lock().unwrap().len() >= count).then_some(());
+            // The first request is the test at the start.
+            let there = || (posted.lock().unwrap().len() > count).then_some(());
             until("the end to be posted", there).await;
             if count == 2 {
                 let pending = || running.context().store.state().notices.pending.len();
@@ -174,7 +211,7 @@ fn an_undelivered_notification_is_sent_by_the_next_leader_with_the_same_id() {
         });
     }
     let id = |(_, body): &(String, String)| serde_json::from_str::<Notice>(body).unwrap().id;
-    let ids: Vec<String> = posted.lock().unwrap().iter().map(id).collect();
+    let ids: Vec<String> = posted.lock().unwrap().iter().skip(1).map(id).collect();
     assert_eq!((ids.len(), &ids[0]), (2, &ids[1]), "the first one was answered with an error");
 }
 

@@ -54,7 +54,7 @@ pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
         backup: Vec::new(),
         licence: Observed::Known(LicenceFacts {
             expires: Observed::Known("2099.12.31".to_owned()),
-            days_left: Observed::Known(1_000),
+            days_left: Observed::Known(26_000),
             version_cap: Observed::Known(None),
             product: String::new(),
         }),

@@ -203,6 +203,9 @@ open_enum! {
         // Findings about the request or the coordinator, which no gate evaluates.
         Configuration = "configuration",
         Overrides = "overrides",
+        Coordinator = "coordinator",
+        Notifications = "notifications",
+        Hooks = "hooks",
 
         // Overrides that name no gate.
         /// Leaves out of the backup what it only should hold.

@@ -31,7 +31,7 @@ use self::{
     input::GatePhase::{After, End, FirstPermit, Grant, Permit, Start},
     new_version::{latency, old_nodes, serving, site_check, stays_up},
     request::{schedule, start_options, window},
-    software::{edited_files, plugins, rollback, same_software},
+    software::{edited_files, licence, plugins, rollback, same_software},
     workload::{memory, pipelines, scheduled_jobs, traffic},
 };
 use crate::{
@@ -641,7 +641,7 @@ gates! {
     SameNodes: "every node keeps its address, directories and Raft groups"
         => row("S14", &[Start], restart::same_nodes).for_rollouts(),
     Licence: "the licence lets every node start"
-        => row("S5", &[Start, Grant], software::licence).overridable().for_rollouts(),
+        => row("S5", &[Start, Grant], licence::licence).overridable().for_rollouts(),
     MemoryLoss: "nothing that lives only in memory is lost"
         => row("S13", &[Start, Grant, After], memory::memory_loss).overridable().for_rollouts(),
     JobsDue: "the host waits for no scheduled job"

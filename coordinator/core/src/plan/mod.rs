@@ -5,6 +5,7 @@ mod next_step;
 mod notes;
 pub(crate) mod overrides;
 mod rollback;
+mod unattended;
 
 use std::collections::BTreeSet;
 
@@ -23,6 +24,7 @@ use grayfin_types::{
     status_view::Preflight,
 };
 
+pub use self::unattended::note_finding;
 use crate::{
     Hasher,
     apply::turns,
@@ -176,7 +178,11 @@ pub(crate) fn build_for(
         }
         findings.extend(coverage_finding(plan));
     }
-    response_with_preflight(&input, plan, findings, expect_back)
+    let mut response = response_with_preflight(&input, plan, findings, expect_back);
+    for finding in unattended::findings(&input) {
+        add_finding(&mut response, finding);
+    }
+    response
 }
 
 /// Completes a plan and its findings with the assessment and the preflight.

@@ -20,7 +20,7 @@ use crate::{
         evidence::subscriptions,
         failures::{other_cluster_notes, repair, rollback_note},
         new_version::serving,
-        software::edited_files,
+        software::{edited_files, licence},
         workload::{memory, pipelines, scheduled_jobs},
     },
     plan::{overrides, rollback},
@@ -66,6 +66,7 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
     notes.extend(edits.and_then(|it| edited_files::note(input, it)));
     notes.extend(setting_notes(input));
     if let Some(plan) = plan.filter(|it| it.kind().controls_nodes()) {
+        notes.extend(licence::expiry_note(input));
         notes.extend(memory::plan_note(plan));
         notes.extend(scheduled_jobs::plan_notes(input, plan));
         notes.extend(subscriptions::unjudged_note(input, input.hosts));

@@ -158,6 +158,13 @@ pub struct CoordinatorFacts {
     pub config_file: String,
     /// Its group has other members.
     pub has_peers: bool,
+    /// Equal to that of a host agent on the same machine.
+    pub boot_id: Option<String>,
+    /// Its time zone, which stands for that of the hosts.
+    pub utc_offset_ms: i64,
+    /// The free space for the state of each coordinator that was asked, by its id.
+    pub free_bytes: BTreeMap<u64, u64>,
+    pub free_floor_bytes: u64,
 }
 
 /// All current observations.

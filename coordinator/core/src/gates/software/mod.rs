@@ -1,7 +1,8 @@
-//! Checks of the software: versions, package, disk space, plugins, licence.
+//! Checks of the software: versions, package, disk space.
 
 pub(crate) mod edited_files;
 pub mod known_problems;
+pub(crate) mod licence;
 pub(crate) mod plugins;
 pub mod proofs;
 pub(crate) mod rollback;
@@ -15,7 +16,7 @@ use grayfin_types::{
         compatibility::{ROLLING_LEVEL, WHOLE_CLUSTER, is_major_change, is_same_release},
         risks::{CHOOSE_NEWER, NAME_VARIANT, variant_mismatch},
     },
-    host::{BackupClass, HostFacts, LicenceFacts, PackageFacts, VolumeFacts},
+    host::{BackupClass, HostFacts, PackageFacts, VolumeFacts},
     packages::{Platform, TransferState, parse_added_name, parse_name},
     plan::UPGRADE_FALLBACK,
     reason::{Observed, Reason},
@@ -25,11 +26,11 @@ use grayfin_types::{
 
 use crate::{
     gates::{
-        Gate, GateInput, GateResult, GateVerdict, check_each_host, host_version, is_target,
+        GateInput, GateResult, GateVerdict, check_each_host, host_version, is_target,
         software::proofs::PathEvidence,
     },
     state::{PackageRecord, State},
-    view::View,
+    view::{CoordinatorFacts, View},
 };
 
 /// Whether an installation runs a package, or could be upgraded or rolled back to it; `None` before
@@ -393,7 +394,7 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
     // The backup class `Should` is the optional part: persisted streams and redo logs.
     let omits_should = input.is_overridden(CheckName::BackupShould);
     let lowest_class = if omits_should { BackupClass::Must } else { BackupClass::Should };
-    Ok(check_each_host(input, |host, facts, verdict| {
+    let mut verdict = check_each_host(input, |host, facts, verdict| {
         let unpacked_bytes = unpacked_bytes(input, host, facts)?;
         let backup = BackupBytes::sum(host, facts, lowest_class)?;
         let needs = needs_by_device(facts, backup.total, unpacked_bytes);
@@ -405,7 +406,31 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
             }
         }
         Ok(())
-    }))
+    });
+
+    verdict.blocks.splice(..0, coordinator_shortages(&input.view.coordinator));
+    Ok(verdict)
+}
+
+/// A coordinator exits when it cannot write, and then notifies nobody.
+fn coordinator_shortages(coordinator: &CoordinatorFacts) -> impl Iterator<Item = Reason> {
+    let floor = coordinator.free_floor_bytes;
+    let low = coordinator.free_bytes.iter().filter(move |(_, free)| **free < floor);
+    low.map(move |(id, free)| {
+        Reason::new(
+            Code::DiskTooSmall,
+            format!("coordinator {id}"),
+            format!(
+                "{} are free for its state, and {} must stay free: it exits when that disk is full",
+                text::format_bytes(*free),
+                text::format_bytes(floor)
+            ),
+            format!(
+                "free {} on the volume of its `state_dir`",
+                text::format_bytes(floor.saturating_sub(*free))
+            ),
+        )
+    })
 }
 
 /// The space that unpacking the target's package takes on a host. A restart unpacks nothing.
@@ -527,96 +552,6 @@ fn space_shortage(
 /// What is known to keep the target from starting with this configuration.
 pub(super) fn start_blockers(input: &GateInput<'_>) -> GateResult {
     Ok(GateVerdict { blocks: known_problems::blockers(input), ..GateVerdict::default() })
-}
-
-/// Each host's licence has not expired, and covers the target.
-pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
-    Ok(check_each_host(input, |host, facts, verdict| {
-        let is_hung_repair = || {
-            input.is_repair(host)
-                && !crate::gates::failures::repair::hung_nodes(input, host).is_empty()
-        };
-        let licence = match &facts.licence {
-            Observed::Known(licence) => licence,
-            // No node runs there that could report the licence, or that could fail to restart.
-            Observed::Unknown(_)
-                if !input.accepted_exited_nodes(host).is_empty() || is_hung_repair() =>
-            {
-                return Ok(());
-            }
-            Observed::Unknown(why) => {
-                return Err(GateInput::unknown_host_fact(host, "the licence", why));
-            }
-        };
-
-        check_licence_expiry(input, host, licence, verdict);
-        check_licence_cap(input, host, licence, verdict);
-        Ok(())
-    }))
-}
-
-/// Waiting does not help with an unreadable answer, so the remedy offers an override.
-fn unreadable_licence(input: &GateInput<'_>, host: &HostId, fact: &str, why: &str) -> Reason {
-    let commands = input.override_commands(Gate::Licence);
-    let remedy =
-        format!("read `license()` on its nodes. Only if that is valid for the target: {commands}");
-    Reason { remedy, ..GateInput::unknown_host_fact(host, fact, why) }
-}
-
-fn check_licence_expiry(
-    input: &GateInput<'_>,
-    host: &HostId,
-    licence: &LicenceFacts,
-    verdict: &mut GateVerdict,
-) {
-    match &licence.days_left {
-        Observed::Known(days) if *days > 0 => {}
-        Observed::Known(days) => verdict.block(Reason::new(
-            Code::LicenceExpired,
-            host.to_string(),
-            format!(
-                "it expired on {} ({days} days left): a node that is stopped would not start \
-                     again",
-                licence.expires.known().map_or("an unknown day", String::as_str)
-            ),
-            "put a new dolphindb.lic in place first (`updateLicense()` on each node)",
-        )),
-        Observed::Unknown(why) => {
-            verdict.block_at_start(
-                input,
-                unreadable_licence(input, host, "the licence's expiry", why),
-            );
-        }
-    }
-}
-
-/// Checks that the licence's highest version, if it has one, covers the host's target.
-fn check_licence_cap(
-    input: &GateInput<'_>,
-    host: &HostId,
-    licence: &LicenceFacts,
-    verdict: &mut GateVerdict,
-) {
-    let unreadable =
-        |why: &str| unreadable_licence(input, host, "the licence's highest version", why);
-    let cap = match &licence.version_cap {
-        Observed::Known(Some(cap)) => cap,
-        Observed::Known(None) => return,
-        Observed::Unknown(why) => {
-            verdict.block_at_start(input, unreadable(why));
-            return;
-        }
-    };
-    match input.target_of(host).is_covered_by(cap) {
-        Some(true) => {}
-        Some(false) => verdict.block(Reason::new(
-            Code::LicenceCap,
-            host.to_string(),
-            format!("it covers versions up to {cap}, the target is {}", input.target_of(host)),
-            "ask the vendor for a licence that covers the target",
-        )),
-        None => verdict.block_at_start(input, unreadable(&format!("`{cap}` is not a version"))),
-    }
 }
 
 /// For display; packages are a few hundred MiB.

@@ -135,7 +135,7 @@ fn the_site_check_does_not_run_if_overridden_or_the_rollout_is_postponed() {
     assert_eq!(play(&mut world, 1_500, |_| CheckVerdict::Halt), []);
     assert_eq!(world.rollout_state(), Some(RolloutState::Succeeded));
 
-    let not_before = Some(StartTime { at_ms: u64::MAX, text: String::new() });
+    let not_before = Some(StartTime { at_ms: 86_400_000, text: String::new() });
     let mut world = started(&PlanRequest {
         schedule: Schedule { not_before, ..Schedule::default() },
         ..checked()

@@ -18,3 +18,4 @@ pub(crate) mod raft_groups;
 pub(crate) mod replaced_software;
 pub(crate) mod resized;
 pub(crate) mod stopping;
+pub(crate) mod unattended;

@@ -201,7 +201,7 @@ fn a_plugin_of_another_release_stands_against_a_restart_only_if_it_is_used() {
 #[test]
 fn a_printed_command_omits_a_start_time_that_has_passed() {
     let (mut world, mut request) = (World::new(3), restart(&[]));
-    let at_ms = 4_000_000_000_000;
+    let at_ms = 2_000_000_000_000;
     request.schedule.not_before =
         Some(grayfin_types::plan::StartTime { at_ms, text: "later".to_owned() });
     assert!(world.start(&request).ready);

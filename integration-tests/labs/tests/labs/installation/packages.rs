@@ -86,7 +86,8 @@ async fn a_package_goes_from_the_desk_to_every_host_and_nobody_has_to_watch() {
         }
         let told = wait::until("the site to hear of the end", NOTICE_LIMIT, || async {
             let text = fs::read_to_string(&heard).map_err(|error| error.to_string())?;
-            let last = text.lines().last().unwrap_or_default();
+            // The first line is the test at the start.
+            let last = text.lines().skip(1).last().unwrap_or_default();
             serde_json::from_str::<Notice>(last).map_err(|error| format!("{error}: {text}"))
         });
         let told = told.await?;

@@ -25,7 +25,8 @@ pub(crate) fn notices(file: &Path, words: &str) -> Vec<Value> {
     let text = fs::read_to_string(file).unwrap_or_default();
     text.lines()
         .filter(|line| line.contains(words))
-        .filter_map(|line| serde_json::from_str(line).ok())
+        .filter_map(|line| serde_json::from_str::<Value>(line).ok())
+        .filter(|notice| notice["event"] != "test")
         .collect()
 }
 

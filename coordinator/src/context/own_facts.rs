@@ -1,0 +1,31 @@
+//! What a coordinator observes of itself, for the checks and remedies of the core.
+
+use std::path::Path;
+
+use grayfin_coordinator_core::view::CoordinatorFacts;
+
+use crate::context::CoordinatorContext;
+
+/// Returns the bytes that a program without root can still write to a directory's volume.
+pub(crate) fn free_bytes(dir: &Path) -> std::io::Result<u64> {
+    let stats = rustix::fs::statvfs(dir)?;
+    let unit = if stats.f_frsize == 0 { stats.f_bsize } else { stats.f_frsize };
+    Ok(stats.f_bavail.saturating_mul(unit))
+}
+
+impl CoordinatorContext {
+    /// Asks no other coordinator.
+    pub(crate) fn own_facts(&self) -> CoordinatorFacts {
+        let config = &self.config;
+        let config_file = std::path::absolute(&config.file);
+        let own_space = free_bytes(&config.state_dir).map(|bytes| (self.store.id(), bytes));
+        CoordinatorFacts {
+            config_file: config_file.as_ref().unwrap_or(&config.file).display().to_string(),
+            has_peers: self.store.members().len() > 1,
+            boot_id: grayfin_proto::boot::boot_id().ok(),
+            utc_offset_ms: i64::from(jiff::Zoned::now().offset().seconds()) * 1_000,
+            free_bytes: own_space.into_iter().collect(),
+            free_floor_bytes: config.policy.free_floor_bytes,
+        }
+    }
+}
