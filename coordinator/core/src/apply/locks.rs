@@ -283,7 +283,7 @@ impl Applier<'_> {
         if windows::hold_reason(self.state, rollout).is_some() {
             return Response::ignored("its fleet rollout is held");
         }
-        if self.state.is_rewound(&cluster) {
+        if self.state.is_held_by_rewind(rollout) {
             return Response::ignored(Code::CoordinatorRefused.title());
         }
 
@@ -345,7 +345,7 @@ impl Applier<'_> {
         });
         // A host agent's hello may have been committed since the permit was decided.
         let rollout = self.state.rollouts.get(&decision.rollout);
-        if decision.allowed && rollout.is_some_and(|it| self.state.is_rewound(&it.cluster)) {
+        if decision.allowed && rollout.is_some_and(|it| self.state.is_held_by_rewind(it)) {
             return deny(Code::CoordinatorRefused.title());
         }
         let Some(rollout) = self.state.rollouts.get_mut(&decision.rollout) else {

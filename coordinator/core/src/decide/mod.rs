@@ -243,7 +243,11 @@ impl<'a> RolloutDecider<'a> {
             self.commands.push(change);
             return;
         }
-        if self.awaits_recovery() || self.wait_for_duplicates() || self.watch_new_version() {
+        if self.awaits_recovery() {
+            self.set_canary_rate(true);
+            return;
+        }
+        if self.wait_for_duplicates() || self.watch_new_version() {
             return;
         }
 
@@ -293,14 +297,15 @@ impl<'a> RolloutDecider<'a> {
     /// blame its version for every restart since. They still follow a locked host, an abort and
     /// a halt.
     fn awaits_recovery(&self) -> bool {
-        self.state.is_rewound(&self.rollout.cluster)
+        self.state.is_held_by_rewind(self.rollout)
             && !matches!(self.rollout.state, RolloutState::Aborting | RolloutState::Halted)
             && self.rollout.current_host().is_none()
     }
 
     /// Puts it first among the waits that the coordinators went back in time.
     fn report_rewind(&mut self) {
-        if let Some(why) = rewind_reason(self.state, self.view, &self.rollout.cluster) {
+        let mut clusters = self.state.clusters_of(self.rollout);
+        if let Some(why) = clusters.find_map(|it| rewind_reason(self.state, self.view, it)) {
             self.waiting.retain(|it| it.code != why.code);
             self.waiting.insert(0, why);
         }

@@ -288,7 +288,8 @@ impl RolloutDecider<'_> {
             gates::evaluate_before_host(self.state, self.view, self.rollout, host, self.now_ms);
         let blockers = gates::failures(&findings);
         // Give the token up before a long wait, or its temporary settings could stay for days.
-        if is_postponed(&blockers) || self.is_recovery_deadlocked(token, &blockers) {
+        let is_rewound = blockers.iter().any(|why| why.code == Code::CoordinatorRefused);
+        if is_rewound || is_postponed(&blockers) || self.is_recovery_deadlocked(token, &blockers) {
             self.commands.push(Cmd::AbandonToken { rollout, token });
             return;
         }

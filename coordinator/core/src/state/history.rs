@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use grayfin_types::{ClusterId, HostId, lost_state::HistoryMark};
 use serde::{Deserialize, Serialize};
 
-use crate::state::State;
+use crate::state::{Rollout, State};
 
 /// How many changes can be compared. A host agent that has missed more says nothing about them.
 pub const CHANGES_KEPT: usize = 2_000;
@@ -75,5 +75,10 @@ impl State {
     /// Whether a host agent of the cluster has shown that these coordinators went back in time.
     pub fn is_rewound(&self, cluster: &ClusterId) -> bool {
         self.history.rewinds.contains_key(cluster)
+    }
+
+    /// The same for any cluster that a rollout disturbs.
+    pub(crate) fn is_held_by_rewind(&self, rollout: &Rollout) -> bool {
+        self.clusters_of(rollout).any(|cluster| self.is_rewound(cluster))
     }
 }

@@ -153,6 +153,19 @@ fn a_locked_host_gets_no_permit_and_one_that_is_down_comes_up() {
 }
 
 #[test]
+fn a_token_that_cannot_be_granted_is_given_up_with_its_temporary_settings() {
+    let mut world = World::started(3, CanarySpec::Off);
+    world.until("a token is allotted", |w| !w.state.locks.is_empty());
+    assert_eq!(world.held(), None);
+    let mark = lose_a_change(&mut world);
+    hello(&mut world, 1, &mark);
+    world.steps(50);
+
+    assert!(world.state.locks.is_empty() && world.granted().is_empty());
+    assert_eq!(world.state.settings_to_restore(&cluster()), Vec::<String>::new());
+}
+
+#[test]
 fn only_the_recovery_of_an_older_copy_pauses_a_fleet_rollout() {
     let is_paused = |state: &State| state.fleet.active().unwrap().paused;
     let mut world = World::new(3);
