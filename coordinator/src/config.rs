@@ -412,6 +412,11 @@ impl Config {
         }
     }
 
+    /// Where hosts join; `None` if this coordinator issues no certificates.
+    pub(crate) fn join_address(&self) -> Option<&str> {
+        self.issuer_dir.as_ref().map(|_| self.advertise.as_str())
+    }
+
     /// Checks that the certificate is this coordinator's, and returns its identity.
     pub fn own_identity(&self) -> Result<Identity, Error> {
         let tls_error = |source| Error::Tls { file: self.file.clone(), source };

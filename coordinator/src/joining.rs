@@ -10,7 +10,7 @@ use std::{
 };
 
 use grayfin_coordinator_core::{
-    Cmd, Response as CmdResponse, State, apply,
+    Cmd, Response as CmdResponse, State, View, apply,
     state::{
         JoinToken, TokenScope, TokenUse,
         commands::StampedCmd,
@@ -219,6 +219,9 @@ impl JoiningService {
 
         let clusters =
             host.clusters.iter().take(CLUSTERS_MAX).filter_map(|it| it.parse().ok()).collect();
+        if let Ok(name) = HostId::new(host_name) {
+            self.ensure_no_former_name(&name, &clusters, &host.addresses)?;
+        }
         let warnings = HostId::new(host_name)
             .map(|name| apply::cluster_names::rename_warnings(state, &name, &clusters, wall_ms()));
         Ok(JoinAnswer {
@@ -241,6 +244,19 @@ impl JoiningService {
             .into());
         }
         self.ctx.pending_reconnect(name).map_or(Ok(()), |why| Err(refuse(why).into()))
+    }
+
+    fn ensure_no_former_name(
+        &self,
+        name: &HostId,
+        clusters: &BTreeSet<ClusterId>,
+        addresses: &[String],
+    ) -> Result<(), JoinFailure> {
+        let state = self.ctx.store.state();
+        let refusal = self.ctx.view.read(|view| {
+            apply::absent_agents::former_name_refusal(&state, view, name, clusters, addresses)
+        });
+        refusal.map_or(Ok(()), |why| Err(refuse(why).into()))
     }
 
     fn dry_run_coordinator(&self, record: &JoinToken) -> Result<JoinAnswer, JoinFailure> {
@@ -279,6 +295,12 @@ impl JoiningService {
         let is_retry = record.used.as_ref().is_some_and(|used| used.key == key);
         if !is_retry {
             self.ensure_name_free(&name)?;
+            // The dry run of an older host agent has no addresses.
+            self.ensure_no_former_name(
+                &name,
+                &clusters.iter().cloned().collect(),
+                &host.addresses,
+            )?;
         }
         let joiner = Joiner::Host {
             name: name.clone(),
@@ -656,18 +678,32 @@ impl AdmissionService {
             group: ctx.store.state().group.clone(),
             leads: ctx.is_driving(),
             leader_address: leader.map(|(_, address)| address).unwrap_or_default(),
-            connected: false,
-            refused: String::new(),
+            ..Greeting::default()
         };
 
         if let Identity::HostAgent { host, .. } = identity {
-            greeting.connected = ctx.view.read(|view| view.is_connected(&host));
+            let state = ctx.store.state();
+            ctx.view.read(|view| describe_session(&mut greeting, &state, view, &host));
             let refusal = ctx.refusals.reason_for(&host).filter(|_| !greeting.connected);
             greeting.refused =
                 refusal.map(|(code, why)| format!("{code}: {why}")).unwrap_or_default();
         }
         Ok(greeting)
     }
+}
+
+/// Tells the holder of a host's certificate about that host's session and machine.
+fn describe_session(greeting: &mut Greeting, state: &State, view: &View, host: &HostId) {
+    greeting.connected = view.is_connected(host);
+    greeting.addresses.extend(apply::absent_agents::confirmed_addresses(state, view, host));
+    if !greeting.connected {
+        return;
+    }
+
+    view.boot_id(host).unwrap_or_default().clone_into(&mut greeting.boot_id);
+    let reports = view.hosts.get(host).into_iter().flat_map(|it| it.facts.values());
+    greeting.duplicated =
+        reports.flat_map(|it| &it.value.problems).any(|it| it.code == Code::BadIdentity);
 }
 
 fn check_token_validity(validity: Duration) -> Result<(), Status> {

@@ -362,6 +362,7 @@ fn check_coordinators(settings: &AgentConfig, out: &mut impl Write) -> Result<()
         settings.tls.check_issuer().map_err(|e| cert_mismatch(&settings.file, &e))?;
     }
     if refusals.is_empty() {
+        writeln!(out, "No password was tried: `sudo grayfin-agent doctor` does that.")?;
         let restart = SERVICE.restart_command();
         writeln!(
             out,

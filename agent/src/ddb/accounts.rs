@@ -40,7 +40,7 @@ pub enum CredentialsError {
     #[error("{0}")]
     File(String),
     /// The server refused the login; it is not retried until the file changes.
-    #[error("the login `{user}` was refused: {text}; correct `{file}`, it is retried when the file changes", file = file.display())]
+    #[error("the login `{user}` was refused: {text}; correct `{file}`, or `touch` it if it is right already", file = file.display())]
     Refused {
         user: String,
         /// The server's message.
@@ -417,7 +417,7 @@ impl Credentials {
                 let retry_hint = if is_lockout(text) {
                     "It is retried every ten minutes, and when the file changes".to_owned()
                 } else {
-                    format!("It is retried when `{subject}` has changed")
+                    format!("It is retried when `{subject}` has changed, or after `touch`")
                 };
                 let detail = format!(
                     "DolphinDB refused the account `{account}` (user `{user}`): {text}. \

@@ -6,7 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_types::{
     Code, DdbVersion, NodeAlias,
     cluster::{ChunkFacts, ClusterFacts, ClusterNode},
-    host::{BackupClass, BackupPart, HostFacts, NodeFacts, Problem, ProcessState, VolumeFacts},
+    host::{
+        BackupClass, BackupPart, HostFacts, LOGIN_REMEDY, NodeFacts, Problem, ProcessState,
+        VolumeFacts,
+    },
     ids::NodeRole,
     reason::Observed,
     text::{format_bytes, format_duration},
@@ -532,8 +535,6 @@ fn describe_chunks(chunks: &ChunkFacts) -> String {
 const NAMED_MAX: usize = 4;
 /// The row of the fact shows whether the fallback works.
 const FALLBACK: &str = "not readable, a fallback is used";
-/// The remedy for a failed login.
-const LOGIN_REMEDY: &str = "correct the file that `credentials_file` names, and check again";
 
 /// Whether a rollout can rely on what a row checked.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -15,6 +15,8 @@ use crate::{
     files::{RealDisk, remove_tree},
     joining::{
         BACKUPS, MADE_BY,
+        copies::ensure_original,
+        greet_leader,
         request::{self, AgentClient},
         restart_after_failure,
     },
@@ -31,7 +33,7 @@ use crate::{
 pub(crate) struct LeaveArgs {
     #[command(flatten)]
     config: ConfigArg,
-    /// Leave without telling the coordinators, because none answers
+    /// Leave without telling the coordinators, because none answers or this server is a copy
     #[arg(long)]
     alone: bool,
     /// Leave without asking first
@@ -56,6 +58,10 @@ pub(crate) fn run(args: &LeaveArgs) -> Result<(), CliError> {
         request::ensure_not_running(&settings)?;
     }
 
+    if !args.alone {
+        let (_, greeting) = greet_leader(&settings, &command_runtime()?).map_err(unreachable)?;
+        ensure_original(&settings, &greeting)?;
+    }
     if !args.yes {
         confirm_leaving(&settings)?;
     }
@@ -123,19 +129,16 @@ fn is_default_config(file: &Path) -> bool {
     file == Path::new(crate::terminal::CONFIG)
 }
 
+fn unreachable(why: impl std::fmt::Display) -> CliError {
+    let message =
+        format!("cannot reach the leading coordinator: {why}. `--alone` leaves without telling it");
+    CliError { exit: 1, code: Some(Code::Unreachable), message }
+}
+
 fn notify_coordinators(settings: &AgentConfig) -> Result<(), CliError> {
     let runtime = command_runtime()?;
-    let unreachable = |why: String| {
-        let message = format!(
-            "cannot reach the leading coordinator: {why}. `--alone` leaves without telling it"
-        );
-        CliError { exit: 1, code: Some(Code::Unreachable), message }
-    };
-
-    let client = AgentClient::new(settings);
-    let leader = runtime.block_on(client.find_leader(&settings.coordinators));
-    let leader = leader.map_err(|errors| unreachable(errors.join("; ")))?;
-    let response = runtime.block_on(client.leave(&leader));
+    let (leader, _) = greet_leader(settings, &runtime).map_err(unreachable)?;
+    let response = runtime.block_on(AgentClient::new(settings).leave(&leader));
     let response = response.map_err(|error| unreachable(error.why))?;
 
     // `NoSuchObject` counts as success: the host never connected, or was removed by hand.

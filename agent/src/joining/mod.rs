@@ -5,6 +5,7 @@
 //! neither changed nor restarted.
 
 mod cluster_names;
+mod copies;
 pub mod discovery;
 mod files;
 pub(crate) mod leave;
@@ -27,7 +28,7 @@ use grayfin_proto::{
     command_line,
     joining::JoinToken,
     service::Service,
-    v1::{JoinAnswer, KnownCluster},
+    v1::{Greeting, JoinAnswer, KnownCluster},
 };
 use grayfin_types::{ClusterId, Code, HostId, host::Problem};
 use tokio::runtime::Runtime;
@@ -206,7 +207,8 @@ fn ask_for_join_plan(
     client.ensure_can_join(&host, args.replace)?;
     let clusters =
         installations.iter().map(|it| (&it.cluster, it.discovered.controller_sites())).collect();
-    client.check_cluster_names(&host, &clusters, args.same_cluster, prompter)?;
+    let addresses = local_addresses(&installations);
+    client.check_cluster_names(&host, &clusters, &addresses, args.same_cluster, prompter)?;
 
     let coordinators = files::merge_coordinators(client.first, &token_info.coordinators);
     build_join_plan(args, dirs, &host, &coordinators, installations)
@@ -491,19 +493,34 @@ pub(crate) fn restart_after_failure(
 
 /// Queries the coordinators about this host's agent.
 fn query_membership(settings: &AgentConfig, runtime: &Runtime) -> Membership {
-    let client = AgentClient::new(settings);
-    let leader = runtime.block_on(client.find_leader(&settings.coordinators));
-    let leader = match leader {
-        Ok(leader) => leader,
-        Err(errors) => return Membership::Away(errors.join("; ")),
-    };
+    Membership::from(greet_leader(settings, runtime))
+}
 
-    match runtime.block_on(client.handshake(&leader)) {
-        Ok(greeting) if greeting.connected => Membership::Connected,
-        Ok(greeting) if !greeting.refused.is_empty() => Membership::Refused(greeting.refused),
-        Ok(_) => Membership::Away(format!("it is not connected to `{leader}`")),
-        Err(error) => Membership::Away(error.why),
+/// Returns the leader's address and its answer, or why there is none.
+fn greet_leader(settings: &AgentConfig, runtime: &Runtime) -> Result<(String, Greeting), String> {
+    let client = AgentClient::new(settings);
+    runtime.block_on(client.find_leader(&settings.coordinators)).map_err(|errors| errors.join("; "))
+}
+
+impl From<Result<(String, Greeting), String>> for Membership {
+    fn from(response: Result<(String, Greeting), String>) -> Self {
+        match response {
+            Ok((_, greeting)) if greeting.connected => Self::Connected,
+            Ok((_, greeting)) if !greeting.refused.is_empty() => Self::Refused(greeting.refused),
+            Ok((leader, _)) => Self::Away(format!("it is not connected to `{leader}`")),
+            Err(why) => Self::Away(why),
+        }
     }
+}
+
+/// The same as [`query_membership`], but fails on a copy of the host: the answer would be about its
+/// original.
+fn query_own_membership(settings: &AgentConfig, runtime: &Runtime) -> Result<Membership, CliError> {
+    let response = greet_leader(settings, runtime);
+    if let Ok((_, greeting)) = &response {
+        copies::ensure_original(settings, greeting)?;
+    }
+    Ok(response.into())
 }
 
 /// Reports the status of a host that has joined. Changes nothing, except that it installs the
@@ -516,7 +533,7 @@ fn report_status(dirs: &AgentDirs) -> Result<(), CliError> {
     settings.tls.check().map_err(|e| cert_mismatch(&settings.file, &e))?;
 
     let mut change_note = "Nothing was changed";
-    let why = match query_membership(&settings, &crate::terminal::command_runtime()?) {
+    let why = match query_own_membership(&settings, &crate::terminal::command_runtime()?)? {
         Membership::Connected => {
             return print(|out| writeln!(out, "Its agent is connected. Nothing was changed."));
         }

@@ -105,18 +105,22 @@ impl JoinClient<'_> {
         self.send(true, HostJoins { name, machine, replace, ..HostJoins::default() }).map(drop)
     }
 
-    /// Checks the names of this host's clusters, each with its controllers. The token is not
-    /// consumed.
+    /// Checks the names of this host's clusters, each with its controllers, and that no other host
+    /// of theirs had these addresses. The token is not consumed.
     pub(super) fn check_cluster_names(
         &self,
         host: &HostId,
         controllers: &BTreeMap<&ClusterId, BTreeSet<String>>,
+        addresses: &BTreeSet<String>,
         is_same_cluster: bool,
         prompter: &mut impl Prompter,
     ) -> Result<(), CliError> {
+        let addresses = addresses.iter().cloned().collect();
         let clusters = controllers.keys().map(ToString::to_string).collect();
-        let response = self
-            .send(true, HostJoins { name: host.to_string(), clusters, ..HostJoins::default() })?;
+        let response = self.send(
+            true,
+            HostJoins { name: host.to_string(), clusters, addresses, ..HostJoins::default() },
+        )?;
 
         if !is_same_cluster {
             for (name, controllers) in controllers {
@@ -216,7 +220,9 @@ pub(super) fn renew_certificate(
     let active_service = dirs.service.filter(grayfin_proto::service::Service::is_active);
     if active_service.is_none() {
         ensure_not_running(&settings)?;
-    } else if crate::joining::query_membership(&settings, client.runtime) == Membership::Connected {
+    } else if crate::joining::query_own_membership(&settings, client.runtime)?
+        == Membership::Connected
+    {
         let message = format!(
             "the agent of `{host}` is connected, so its certificate is good: nothing was changed. \
              To replace it all the same, stop that agent first"
@@ -293,18 +299,20 @@ fn check_clusters_and_list_addresses(
     let controllers = installations.iter().map(|(cluster, installation)| {
         (*cluster, installation.iter().flat_map(DiscoveredInstallation::controller_sites).collect())
     });
+    let nodes = installations.values().flatten().flat_map(|it| &it.local_nodes);
+    let addresses = nodes.map(|node| node.address.clone()).collect();
     client.check_cluster_names(
         &settings.host,
         &controllers.collect(),
+        &addresses,
         is_same_cluster,
         prompter,
     )?;
-    let nodes = installations.into_values().flatten().flat_map(|it| it.local_nodes);
-    Ok(nodes.map(|node| node.address).collect())
+    Ok(addresses)
 }
 
 /// What the files of each configured installation say.
-fn discover_configured(
+pub(super) fn discover_configured(
     settings: &AgentConfig,
 ) -> BTreeMap<&ClusterId, Option<DiscoveredInstallation>> {
     let dirs: Vec<PathBuf> =
@@ -426,9 +434,12 @@ impl<'a> AgentClient<'a> {
         }
     }
 
-    /// Finds the leader among these coordinators and those that they redirect to; otherwise returns
-    /// the errors.
-    pub(super) async fn find_leader(&self, addresses: &[String]) -> Result<String, Vec<String>> {
+    /// Finds the leader among these coordinators and those that they redirect to. Returns its
+    /// address and its answer; otherwise the errors.
+    pub(super) async fn find_leader(
+        &self,
+        addresses: &[String],
+    ) -> Result<(String, Greeting), Vec<String>> {
         let mut queue = addresses.to_vec();
         let mut visited = Vec::new();
         let mut errors = Vec::new();
@@ -438,7 +449,7 @@ impl<'a> AgentClient<'a> {
                 continue;
             }
             match self.handshake(&address).await {
-                Ok(greeting) if greeting.leads => return Ok(address),
+                Ok(greeting) if greeting.leads => return Ok((address, greeting)),
                 Ok(greeting) => {
                     errors.push(format!("`{address}` does not lead"));
                     if !greeting.leader_address.is_empty() {

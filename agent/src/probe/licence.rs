@@ -111,7 +111,10 @@ impl Prober {
         running.sort_by_key(|spec| (spec.role == NodeRole::DdbAgent, is_silent(spec)));
 
         let file = self.0.installation.licence_path();
-        let mut last_error = "no node of this host runs that could tell it".to_owned();
+        let mut last_error = topology
+            .list_error
+            .clone()
+            .unwrap_or_else(|| "no node of this host runs that could tell it".to_owned());
         let deadline = Instant::now() + PROBE_TIME_LIMIT;
         for spec in running {
             if Instant::now() >= deadline {

@@ -326,6 +326,8 @@ struct Topology {
     pub(crate) digest: Observed<String>,
     /// Processes of nodes that nobody configured.
     unclaimed_processes: Vec<NodeProcess>,
+    /// Why the list of nodes could not be read. Then `nodes` has only controllers.
+    list_error: Option<String>,
 }
 
 impl Prober {
@@ -394,13 +396,14 @@ impl Prober {
     /// Determines the cluster's nodes, and which of them are this host's.
     async fn topology(&self, local: &LocalFacts) -> Topology {
         let configured = &local.configured;
-        let (mut all_nodes, digest) = match &configured.nodes {
-            Observed::Known(Some(nodes)) => (nodes.nodes.clone(), nodes.digest.clone()),
-            Observed::Known(None) => match self.live_nodes(configured).await {
-                Ok(nodes) => (nodes.nodes, nodes.digest),
-                Err(why) => (vec![], Observed::Unknown(why)),
-            },
-            Observed::Unknown(why) => (vec![], Observed::Unknown(why.clone())),
+        let list = match &configured.nodes {
+            Observed::Known(Some(nodes)) => Ok(nodes.clone()),
+            Observed::Known(None) => self.live_nodes(configured).await,
+            Observed::Unknown(why) => Err(why.clone()),
+        };
+        let (mut all_nodes, digest, list_error) = match list {
+            Ok(nodes) => (nodes.nodes, nodes.digest, None),
+            Err(why) => (vec![], Observed::Unknown(why.clone()), Some(why)),
         };
         configured.add_controllers(&mut all_nodes);
 
@@ -418,7 +421,7 @@ impl Prober {
         };
         let unclaimed_processes =
             processes.as_slice().iter().filter(|p| !is_claimed(p)).cloned().collect();
-        Topology { nodes: all_nodes, local_nodes, digest, unclaimed_processes }
+        Topology { nodes: all_nodes, local_nodes, digest, unclaimed_processes, list_error }
     }
 
     /// Queries the controllers in turn for the live node list; caches it for a while.

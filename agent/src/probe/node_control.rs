@@ -810,7 +810,13 @@ mod tests {
             let (all, own) = (all.clone(), all[..1].to_vec());
             let digest = Observed::Known(String::new());
             local_or_planned(
-                Topology { nodes: all, local_nodes: own, digest, unclaimed_processes: Vec::new() },
+                Topology {
+                    nodes: all,
+                    local_nodes: own,
+                    digest,
+                    unclaimed_processes: Vec::new(),
+                    list_error: None,
+                },
                 planned,
             )
         };

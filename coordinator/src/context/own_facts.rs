@@ -19,6 +19,7 @@ impl CoordinatorContext {
         let config = &self.config;
         let config_file = std::path::absolute(&config.file);
         let own_space = free_bytes(&config.state_dir).map(|bytes| (self.store.id(), bytes));
+        let refusals = self.refusals.list(&self.store.state(), config);
         CoordinatorFacts {
             config_file: config_file.as_ref().unwrap_or(&config.file).display().to_string(),
             has_peers: self.store.members().len() > 1,
@@ -26,6 +27,8 @@ impl CoordinatorContext {
             utc_offset_ms: i64::from(jiff::Zoned::now().offset().seconds()) * 1_000,
             free_bytes: own_space.into_iter().collect(),
             free_floor_bytes: config.policy.free_floor_bytes,
+            join_address: config.join_address().map(str::to_owned),
+            refusals: refusals.into_iter().map(|(host, _, why)| (host, why)).collect(),
         }
     }
 }

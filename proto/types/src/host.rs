@@ -348,6 +348,10 @@ impl MemoryInventory {
     }
 }
 
+/// What helps when DolphinDB refuses a password. A host agent tries each version of the file once.
+pub const LOGIN_REMEDY: &str = "correct the credentials file on every host; if it is right \
+                                already, `touch` it, and the host agent tries again";
+
 /// A problem of a host, found by a probe, that an operator has to fix.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {

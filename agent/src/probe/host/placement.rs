@@ -20,11 +20,22 @@ impl Prober {
         local: &LocalFacts,
         topology: &Topology,
     ) -> Vec<Problem> {
-        let mut problems: Vec<Problem> =
-            topology.unclaimed_processes.iter().map(unclaimed_process_problem).collect();
-        problems.extend(moved::problems(&self.0.installation, &local.moved));
-        if topology.local_nodes.is_empty() && local.moved.is_empty() {
-            problems.push(no_local_nodes_problem(&self.0.installation.server_dir));
+        let installation = &self.0.installation;
+        let unclaimed = &topology.unclaimed_processes;
+        // Without the list every process looks unclaimed, so only the cause is reported.
+        let list_error = topology.list_error.as_ref().filter(|_| !unclaimed.is_empty());
+        let mut problems: Vec<Problem> = match list_error {
+            Some(why) => vec![Problem {
+                code: Code::NodeUnclaimed,
+                subject: installation.server_dir.display().to_string(),
+                detail: why.clone(),
+            }],
+            None => unclaimed.iter().map(unclaimed_process_problem).collect(),
+        };
+
+        problems.extend(moved::problems(installation, &local.moved));
+        if topology.local_nodes.is_empty() && local.moved.is_empty() && list_error.is_none() {
+            problems.push(no_local_nodes_problem(&installation.server_dir));
         }
         problems
     }

@@ -35,6 +35,7 @@ async fn host_of(cluster: &Cluster, spec: &NodeSpec) -> (LocalFacts, Topology) {
             local_nodes: vec![spec.clone()],
             digest,
             unclaimed_processes: vec![],
+            list_error: None,
         },
     )
 }

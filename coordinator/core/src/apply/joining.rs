@@ -293,7 +293,7 @@ impl Applier<'_> {
         let host = &hello.host;
         let generation = record.generation;
         let why = if record.left && hello.generation <= generation {
-            format!("`{host}` has left: `grayfin-agent join` takes it in again")
+            format!("`{host}` has left: `grayfin-agent join --replace` takes it in again")
         } else if hello.generation < generation {
             format!("a newer certificate was issued for `{host}`: this one is no longer valid")
         } else {

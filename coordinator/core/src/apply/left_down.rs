@@ -17,6 +17,7 @@ use grayfin_types::{
 use crate::{
     apply::{
         Applier,
+        absent_agents::agent_remedy,
         control::refuse_busy,
         failures::is_failed_start,
         lost_state::refuse_without_reason,
@@ -110,7 +111,7 @@ pub(crate) fn acknowledgement_blocker(
         return read_only_reason(state, cluster, host, true);
     }
     let evidence = "its host agent is not connected";
-    Some(Reason::new(Code::AgentMissing, host.as_str(), evidence, start_agent_remedy(host)))
+    Some(Reason::new(Code::AgentMissing, host.as_str(), evidence, agent_remedy(state, view, host)))
 }
 
 fn refuse_without_agent(host: &HostId) -> Response {

@@ -6,6 +6,7 @@
 //! No command is assumed to be applicable: it may have been decided on an older state, or be a
 //! duplicate. A command that no longer applies gets [`Response::Ignored`] and changes nothing.
 
+pub mod absent_agents;
 pub(crate) mod alarms;
 pub(crate) mod caveats;
 pub mod clocks;

@@ -41,16 +41,6 @@ pub(crate) fn start_now_remedy(host: &HostId, node: &NodeFacts) -> String {
     )
 }
 
-/// Says how a host gets a certificate in place of one that has expired. A higher generation would
-/// make its host agent read-only.
-pub fn renew_certificate_remedy(host: &HostId, generation: u64) -> String {
-    format!(
-        "`grayfin pki issue --dir DIR --out {host} agent {host} --generation {generation}` makes \
-         a new one, where DIR has the CA's key; put both files where `[tls]` in its agent.toml \
-         names them"
-    )
-}
-
 /// Returns the command that declares a host dead. It includes the fencing token, so that nobody
 /// types it from memory.
 pub(crate) fn declare_dead_command(state: &State, host: &HostId) -> String {

@@ -71,12 +71,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
-        history::rewind_reason,
-        locks,
-        operator_actions::{self, start_agent_remedy},
-        turns,
-    },
+    apply::{absent_agents::agent_remedy, history::rewind_reason, locks, operator_actions, turns},
     gates::{
         Gate, GateInput, GatePhase, cluster::host_agents::login_failures,
         failures::clearing_checks, workload::traffic::Traffic,
@@ -457,7 +452,8 @@ impl<'a> RolloutDecider<'a> {
     }
 
     pub(crate) fn wait_for_agent(&mut self, host: &HostId, detail: &str) {
-        let mut remedy = format!("{}; the rollout then continues", start_agent_remedy(host));
+        let remedy = agent_remedy(self.state, self.view, host);
+        let mut remedy = format!("{remedy}; the rollout then continues");
         // No other host agent can finish a locked host's sequence.
         if let Some(lock) = self.state.lock_in_force(host) {
             let command = operator_actions::break_command(self.state, lock);

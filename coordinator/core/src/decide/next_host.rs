@@ -9,9 +9,9 @@ use grayfin_types::{
 
 use crate::{
     apply::{
+        absent_agents::agent_remedy,
         failures::unfinished_soak,
-        locks,
-        operator_actions::{self, start_agent_remedy},
+        locks, operator_actions,
         temporary_settings::{missing_protection, skipped_settings},
         turns,
         windows::is_postponed,
@@ -337,7 +337,7 @@ impl RolloutDecider<'_> {
         let remedy = if refusal.is_none() && is_connected {
             "if that lasts, see whether the disk with its host agent's state answers".to_owned()
         } else {
-            start_agent_remedy(peer)
+            agent_remedy(self.state, self.view, peer)
         };
         let (code, evidence) = match refusal {
             Some((code, why)) => {

@@ -4,10 +4,7 @@
 use grayfin_types::{Code, HostId, reason::Reason, rollout::CanaryStatus, rule::check_rule};
 
 use crate::{
-    apply::{
-        data_loss,
-        operator_actions::{self, start_agent_remedy},
-    },
+    apply::{absent_agents::remedy_or_declare_dead, data_loss, operator_actions},
     decide::RolloutDecider,
     state::read_back::ReadBackPurpose,
     state::{CanaryPhase, ReadBackRound, Rollout, commands::Cmd},
@@ -126,11 +123,7 @@ impl RolloutDecider<'_> {
                 reason("are read back now", remedy.to_owned())
             }
             None => {
-                let start_remedy = start_agent_remedy(host);
-                let declare_dead = operator_actions::declare_dead_command(self.state, host);
-                let remedy = format!(
-                    "{start_remedy}; only if the host is switched off for good: `{declare_dead}`"
-                );
+                let remedy = remedy_or_declare_dead(self.state, self.view, host);
                 reason("wait: its host agent is not connected", remedy)
             }
         }

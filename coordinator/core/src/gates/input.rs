@@ -16,7 +16,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::operator_actions::{reprobe_remedy, start_agent_remedy},
+    apply::{absent_agents::agent_remedy, operator_actions::reprobe_remedy},
     gates::Gate,
     state::{Rollout, State},
     view::{ChunkScan, View, cluster::Topology, is_majority, votes_for},
@@ -209,7 +209,7 @@ impl<'a> GateInput<'a> {
                 Code::AgentMissing,
                 host.to_string(),
                 "its host agent is not connected",
-                start_agent_remedy(host),
+                agent_remedy(self.state, self.view, host),
             ));
         }
 

@@ -10,10 +10,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    gates::{
-        cluster::host_agents::LOGIN_REMEDY,
-        evidence::{EvidenceState, standing::StandingFailure},
-    },
+    gates::evidence::{EvidenceState, standing::StandingFailure},
     health::facts::{HealthFacts, NodeState, ObservedNode},
     state::verdicts::verdict,
 };
@@ -231,7 +228,7 @@ fn blind_spot(facts: &HealthFacts<'_>, leader: Leadership) -> Option<Symptom> {
         };
         let evidence = format!("DolphinDB refuses the login of the host agents; {refusal}");
         return Some(Symptom {
-            remedy: LOGIN_REMEDY,
+            remedy: grayfin_types::host::LOGIN_REMEDY,
             ..Symptom::maybe_transient("quorum", evidence)
         });
     }

@@ -254,8 +254,9 @@ pub fn resolve_target(
             Reason::new(Code::UnknownVersion, &request.target, error.to_string(), remedy)
         }),
         (Some(MaintenanceTurn { host, .. }), None) => {
-            let observed =
-                view.facts(host, &request.cluster).ok_or_else(|| restart::unknown_host(host));
+            let observed = view
+                .facts(host, &request.cluster)
+                .ok_or_else(|| restart::unknown_host(state, view, host));
             host_version(state, host, &observed?.value)
         }
         (None, Some(hosts)) if request.target.is_empty() => {

@@ -16,7 +16,10 @@ use grayfin_types::{
 
 use crate::{
     State, View,
-    apply::{data_loss, dead_hosts, deadlines::shown_waits, failures, history::rewind_reason},
+    apply::{
+        absent_agents::renamed_remedy, data_loss, dead_hosts, deadlines::shown_waits, failures,
+        history::rewind_reason,
+    },
     decide::{are_same_reasons, decide},
     forecast::Forecast,
     gates::{Gate, cluster::open_locks::unknown_lock, software::same_software::describe_drift},
@@ -384,6 +387,11 @@ fn rollout_problems(state: &State, view: &View, enrolment: &Enrolment) -> Vec<Pr
     let dead_reason =
         clusters.first().and_then(|it| dead_hosts::dead_host_reason(state, it, &enrolment.host));
     problems.extend(dead_reason.map(to_problem));
+    problems.extend(renamed_remedy(state, view, &enrolment.host).map(|detail| Problem {
+        code: Code::AgentMissing,
+        subject: enrolment.host.to_string(),
+        detail,
+    }));
     let lock = clusters.iter().find_map(|it| unknown_lock(state, view, it, enrolment));
     problems.extend(lock.map(to_problem));
 

@@ -165,6 +165,10 @@ pub struct CoordinatorFacts {
     /// The free space for the state of each coordinator that was asked, by its id.
     pub free_bytes: BTreeMap<u64, u64>,
     pub free_floor_bytes: u64,
+    /// Where hosts join; `None` if it issues no certificates.
+    pub join_address: Option<String>,
+    /// For each host agent that runs and gets no session: why, and what helps.
+    pub refusals: BTreeMap<HostId, String>,
 }
 
 /// All current observations.

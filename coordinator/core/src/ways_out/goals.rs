@@ -721,11 +721,9 @@ impl Situation<'_> {
         };
 
         let way = self.judge.after_abort(WayKind::Stop, title, Vec::new());
-        Ok(WayOut {
-            fallback,
-            lacks: silent.map(gates::cluster::restart::unknown_host).into_iter().collect(),
-            ..way
-        })
+        let missing_agent = silent
+            .map(|host| gates::cluster::restart::unknown_host(self.state, self.judge.view, host));
+        Ok(WayOut { fallback, lacks: missing_agent.into_iter().collect(), ..way })
     }
 
     /// Says what becomes of the alarms, which host comes up, and which nodes stay down.

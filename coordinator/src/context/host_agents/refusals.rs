@@ -7,7 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_coordinator_core::{State, apply::operator_actions::renew_certificate_remedy};
+use grayfin_coordinator_core::{
+    State,
+    apply::absent_agents::{expired_certificate_remedy, rejoin_remedy},
+};
 use grayfin_proto::{
     certificates::Identity,
     server::{self, RejectedClient, RejectionReason},
@@ -121,8 +124,8 @@ impl Refusals {
         recent.map(|it| (it.code, it.why.clone()))
     }
 
-    /// Adds the known refusals to the host list, including hosts that were never admitted.
-    pub(crate) fn annotate_hosts(&self, lines: &mut Vec<HostLine>, state: &State, config: &Config) {
+    /// Lists the recent refusals, of sessions and by TLS, each with its remedy.
+    pub(crate) fn list(&self, state: &State, config: &Config) -> Vec<(HostId, Code, String)> {
         let mut refusals: Vec<(HostId, Code, String)> = Vec::new();
         {
             let logged = self.logged.lock();
@@ -134,8 +137,12 @@ impl Refusals {
         refusals.extend(
             rejected_clients.iter().filter_map(|it| describe_tls_rejection(it, state, config)),
         );
+        refusals
+    }
 
-        for (host, code, detail) in refusals {
+    /// Adds the known refusals to the host list, including hosts that were never admitted.
+    pub(crate) fn annotate_hosts(&self, lines: &mut Vec<HostLine>, state: &State, config: &Config) {
+        for (host, code, detail) in self.list(state, config) {
             let existing = lines.iter_mut().find(|line| line.host == host);
             // A refusal is outdated once the host agent has connected.
             if existing.as_ref().is_some_and(|line| line.connected) {
@@ -241,7 +248,7 @@ fn describe_tls_rejection(
     let reason = &client.reason;
     let is_expired = matches!(reason, RejectionReason::Expired(_));
     let remedy = if is_expired && let Some(enrolment) = state.hosts.get(&host) {
-        renew_certificate_remedy(&host, enrolment.generation.0)
+        expired_certificate_remedy(state, enrolment, config.join_address())
     } else {
         certificate_remedy(&host, config)
     };
@@ -263,8 +270,8 @@ pub(super) fn host_by_address(address: &str, state: &State) -> Option<HostId> {
 
 /// Explains how a host gets a certificate that is accepted.
 fn certificate_remedy(host: &HostId, config: &Config) -> String {
-    if config.issuer_dir.is_some() {
-        return format!("run `sudo grayfin-agent join --replace {}` there", config.advertise);
+    if let Some(address) = config.join_address() {
+        return rejoin_remedy(address);
     }
     format!(
         "issue a new certificate with `grayfin pki issue --dir DIR --out {host} agent {host} \

@@ -5,7 +5,7 @@ use std::{cell::LazyCell, collections::BTreeSet};
 use grayfin_types::{
     CheckName, Code, HostId, NodeAlias, RolloutKind,
     cluster::ClusterNode,
-    host::{Problem, ProcessState},
+    host::{LOGIN_REMEDY, Problem, ProcessState},
     ids::NodeRole,
     packages::parse_name,
     plan::{C_LIBRARY, PlanRequest},
@@ -18,10 +18,10 @@ use grayfin_types::{
 
 use crate::{
     apply::{
+        absent_agents::{expired_certificate_remedy, remedy_or_declare_dead},
         dead_hosts::removed_host_remedy,
         history::rewind_reason,
-        operator_actions::{self, start_agent_remedy},
-        turns,
+        operator_actions, turns,
     },
     gates::{
         Gate, GateInput, GatePhase, GateResult, GateVerdict,
@@ -91,11 +91,7 @@ pub(in crate::gates) fn agents_connected(input: &GateInput<'_>) -> GateResult {
                 Code::AgentMissing,
                 host.to_string(),
                 format!("its host agent is not connected, {since}"),
-                format!(
-                    "{}; only if the host is switched off for good: `{}`",
-                    start_agent_remedy(host),
-                    operator_actions::declare_dead_command(input.state, host)
-                ),
+                remedy_or_declare_dead(input.state, input.view, host),
             );
             verdict.block_at_start(input, why);
         }
@@ -124,9 +120,6 @@ pub(crate) fn duplicates(input: &GateInput<'_>) -> impl Iterator<Item = Reason> 
         Some(Reason::new(Code::BadIdentity, enrolment.host.as_str(), &problem.detail, remedy))
     })
 }
-
-pub(crate) const LOGIN_REMEDY: &str =
-    "correct the credentials file on every host; the host agents notice that";
 
 /// The host agents that cannot log in to DolphinDB. Before the start, `host-checks` names them.
 pub(crate) fn login_failures(input: &GateInput<'_>) -> Vec<Reason> {
@@ -230,7 +223,11 @@ fn problem_reason(
     Problem { code, subject, detail }: Problem,
 ) -> Reason {
     let remedy = match input.state.hosts.get(host).filter(|_| code == Code::CertificateEnds) {
-        Some(enrolment) => operator_actions::renew_certificate_remedy(host, enrolment.generation.0),
+        Some(enrolment) => {
+            let join_address = input.view.coordinator.join_address.as_deref();
+            expired_certificate_remedy(input.state, enrolment, join_address)
+        }
+        None if code == Code::CredentialsRefused => LOGIN_REMEDY.to_owned(),
         None => format!("fix it on {host}; `grayfin help {code}` says how"),
     };
     Reason::new(code, format!("{host}: {subject}"), detail, remedy)

@@ -17,7 +17,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::operator_actions::start_agent_remedy,
+    apply::absent_agents::agent_remedy,
     gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict},
     legacy,
     state::{Rollout, State},
@@ -276,7 +276,9 @@ fn baseline_comparison<'a>(
             "{fact} is known on {} alone, and no host agent there can probe now",
             names.join(", ")
         ),
-        disconnected
-            .map_or_else(|| "it continues when the host is up".to_owned(), start_agent_remedy),
+        disconnected.map_or_else(
+            || "it continues when the host is up".to_owned(),
+            |host| agent_remedy(input.state, input.view, host),
+        ),
     ))
 }

@@ -10,7 +10,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{failures::finish_upgrade_remedy, operator_actions::start_agent_remedy},
+    apply::{absent_agents::agent_remedy, failures::finish_upgrade_remedy},
     gates::{GateInput, GateResult, GateVerdict, check_each_host, host_version, is_target},
     legacy,
     state::State,
@@ -26,7 +26,7 @@ pub(crate) fn running_version(
 ) -> Result<DdbVersion, Reason> {
     let mut hosts_by_version: BTreeMap<DdbVersion, Vec<&str>> = BTreeMap::new();
     for host in state.hosts_of(cluster).map(|it| &it.host) {
-        let observed = view.facts(host, cluster).ok_or_else(|| unknown_host(host))?;
+        let observed = view.facts(host, cluster).ok_or_else(|| unknown_host(state, view, host))?;
         let version = host_version(state, host, &observed.value)?;
         let equivalent = hosts_by_version.keys().find(|it| is_target(it, &version)).cloned();
         hosts_by_version.entry(equivalent.unwrap_or(version)).or_default().push(host.as_str());
@@ -57,12 +57,12 @@ pub(crate) fn running_version(
     }
 }
 
-pub(crate) fn unknown_host(host: &HostId) -> Reason {
+pub(crate) fn unknown_host(state: &State, view: &View, host: &HostId) -> Reason {
     Reason::new(
         Code::AgentMissing,
         host.as_str(),
         "nothing is known of it",
-        start_agent_remedy(host),
+        agent_remedy(state, view, host),
     )
 }
 
@@ -141,9 +141,14 @@ fn same_nodes_if_known(input: &GateInput<'_>) -> GateVerdict {
     }
     if !uncompared.is_empty() {
         let hosts = uncompared.join(", ");
-        verdict.set_note(format!(
-            "not compared on `{hosts}`: the host agent is too old, or cannot read the settings"
-        ));
+        let has_all_facts = input.hosts.iter().all(|it| input.host_facts(it).is_ok());
+        verdict.set_note(if has_all_facts {
+            format!(
+                "not compared on `{hosts}`: the host agent is too old, or cannot read the settings"
+            )
+        } else {
+            format!("not compared on `{hosts}`: not every host agent reports now")
+        });
     }
     verdict
 }

@@ -1,5 +1,6 @@
 //! Locks, ledgers, and who may take part.
 
+pub(crate) mod absent_agents;
 pub(crate) mod locks;
 pub(crate) mod powered_off;
 pub(crate) mod readmit;

@@ -50,7 +50,12 @@ pub(crate) async fn has_new_servers(lab: &Lab) -> anyhow::Result<bool> {
 }
 
 /// Types a line on a host; `token` comes by a variable, as Ansible would do it.
-async fn typed(lab: &Lab, host: u8, line: &str, token: &str) -> anyhow::Result<Finished> {
+pub(crate) async fn typed(
+    lab: &Lab,
+    host: u8,
+    line: &str,
+    token: &str,
+) -> anyhow::Result<Finished> {
     let variables = [("GRAYFIN_TOKEN", token), ("NO_COLOR", "1")];
     let done = lab.run_shell(lab.host(host)?, line, &variables, LINE_LIMIT).await?;
     ensure!(!done.timed_out, "`{line}`: {done:?}");

@@ -3,6 +3,7 @@
 pub(crate) mod builds;
 pub(crate) mod doctor;
 pub(crate) mod first_hour;
+pub(crate) mod months_later;
 pub(crate) mod package;
 pub(crate) mod packages;
 pub(crate) mod readme;
