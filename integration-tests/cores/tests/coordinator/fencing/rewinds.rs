@@ -86,7 +86,7 @@ fn a_mark_that_proves_no_loss_holds_nothing_back() {
     let newest = change(&mut world);
     world.restart_coordinator();
     let ahead = HistoryMark { number: 9, ..newest.clone() };
-    let of_other_group = HistoryMark { group: "before".to_owned(), ..ahead.clone() };
+    let of_other_group = HistoryMark { group: "before".to_owned(), ..ahead };
     let of_other_incarnation = HistoryMark { incarnation: Incarnation(0), ..ahead };
     for mark in [&first, &newest, &of_other_group, &of_other_incarnation] {
         hello(&mut world, 1, mark);
