@@ -232,7 +232,8 @@ pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
         let topology = topology_in_use(state, view, &cluster);
 
         let agentless = topology.agentless_addresses();
-        let has_unjoined_servers = topology.unheard.is_empty() && !agentless.is_empty();
+        let has_unjoined_servers =
+            topology.unheard.is_empty() && topology.list_errors.is_empty() && !agentless.is_empty();
         let first_connected =
             lines.iter_mut().find(|line| line.connected && line.clusters.contains(&cluster));
         if has_unjoined_servers && let Some(line) = first_connected {

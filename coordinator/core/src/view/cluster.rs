@@ -350,6 +350,8 @@ pub struct Topology {
     pub configured: BTreeMap<NodeAlias, NodeSpec>,
     /// The hosts whose agents have not reported: an unclaimed node may be theirs.
     pub unheard: BTreeSet<HostId>,
+    /// The hosts that claim no node because they cannot read the list of nodes, and why not.
+    pub list_errors: BTreeMap<HostId, String>,
 }
 
 /// Returns whether anything on a host reads its `cluster.nodes`: only DolphinDB controllers do.
@@ -368,6 +370,11 @@ impl Topology {
                 continue;
             };
 
+            if facts.value.nodes.is_empty()
+                && let Observed::Unknown(why) = &facts.value.nodes_digest
+            {
+                topology.list_errors.insert(enrolment.host.clone(), why.clone());
+            }
             for node in &facts.value.nodes {
                 let alias = node.spec.alias.clone();
                 let host = enrolment.host.clone();

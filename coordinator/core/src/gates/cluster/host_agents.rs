@@ -182,6 +182,12 @@ pub(in crate::gates) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
     {
         input.host_facts(unreported_host)?;
     }
+    // Nor if it cannot tell its nodes, as after a refused password.
+    if !unclaimed.is_empty()
+        && let Some((host, why)) = topology.list_errors.first_key_value()
+    {
+        return Err(GateInput::unknown_host_fact(host, "cluster.nodes", why));
+    }
 
     let mut verdict = GateVerdict::default();
     if !unclaimed.is_empty() && !needed_edits(input).is_empty() {

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use grayfin_coordinator_core::{
     apply::absent_agents::{confirmed_addresses, expired_certificate_remedy, former_name_refusal},
+    gates::Gate,
     state::JoinRecord,
     status_view::lists,
 };
 use grayfin_types::{Code, plan::CanarySpec};
 
 use crate::support::{
-    bench::Bench,
+    bench::{Bench, unknown},
     model::{cluster, host},
     world::{World, request},
 };
@@ -113,4 +114,14 @@ fn the_address_of_a_join_counts_until_the_host_has_moved() {
         bench.world.state.joining.hosts.get_mut(&host(3)).unwrap().addresses = [former].into();
         assert_eq!(confirmed(&bench.world), BTreeSet::new());
     }
+}
+
+#[test]
+fn a_host_agent_that_cannot_read_the_list_of_nodes_is_not_told_to_join() {
+    let mut bench = Bench::new(4);
+    bench.host(4).nodes.clear();
+    assert_eq!(bench.ask(Gate::NodesClaimed).reasons()[0].code, Code::NodeUnclaimed);
+
+    bench.host(4).nodes_digest = unknown();
+    bench.holds(Gate::NodesClaimed, Code::FactUnknown, "db4");
 }

@@ -134,6 +134,14 @@ async fn change_an_account(lab: &Lab, preflight: &str) -> anyhow::Result<()> {
     until_output(lab, 4, "grayfin-agent check-config", "", (0, "No password was tried")).await?;
 
     lab.ddb("node43")?.run(r#"createUser("rotated", "Second-123456", , true)"#).await?;
+    // The host agent tries once, so every node must know the account by then.
+    for node in ["HActl43", "HActl44", "HActl45", "node46"] {
+        wait::until(&format!("`{node}` to know the account"), NOTICE_LIMIT, || async {
+            let login = async { lab.ddb(node)?.run(r#"login("rotated", "Second-123456")"#).await };
+            login.await.map_err(|error| format!("{error:#}"))
+        })
+        .await?;
+    }
     works(lab, 4, &format!("touch {file}"), "").await?;
     until_output(lab, 1, preflight, "", (0, "Ready")).await.map(drop)
 }
