@@ -58,12 +58,12 @@ pub(crate) fn run(args: &LeaveArgs) -> Result<(), CliError> {
         request::ensure_not_running(&settings)?;
     }
 
+    if !args.yes {
+        confirm_leaving(&settings)?;
+    }
     if !args.alone {
         let (_, greeting) = greet_leader(&settings, &command_runtime()?).map_err(unreachable)?;
         ensure_original(&settings, &greeting)?;
-    }
-    if !args.yes {
-        confirm_leaving(&settings)?;
     }
 
     let service_error = |e: grayfin_proto::service::Error| CliError::internal(error_chain(&e));
