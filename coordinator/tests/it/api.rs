@@ -193,8 +193,8 @@ fn a_restart_is_paused_and_aborted_but_not_by_a_viewer() {
         let (running, _fakes) = lab.up().await;
         let spec = v1::RolloutSpec {
             kind: Some(Kind::Restart(v1::Restart::default())),
-            // In 2100.
-            not_before: Some(prost_types::Timestamp { seconds: 4_102_444_800, nanos: 0 }),
+            // In 2090, while the licence is valid.
+            not_before: Some(prost_types::Timestamp { seconds: 3_786_912_000, nanos: 0 }),
             ..upgrade("")
         };
         let (mut ann, mut vera) = (operator(&lab), RolloutServiceClient::new(viewer(&lab)));
@@ -255,7 +255,7 @@ fn a_rollback_needs_the_clusters_name_and_is_called_one_everywhere() {
         assert!(screen.contains("unnoticed") && screen.contains("`y` is not `trade`"), "{screen}");
         let screen = crate::proofs::typed(
             &lab,
-            &[&command[..], &["--not-before", "2100-01-01T00:00"]].concat(),
+            &[&command[..], &["--not-before", "2090-01-01T00:00"]].concat(),
             "trade\n",
         )
         .await;

@@ -186,7 +186,7 @@ async fn a_plugin_for_a_newer_system_is_refused_if_it_is_used() {
         install_plugin(lab, "rates", "rates,libP.so,2.00.8\n")?;
         add_plugin(lab, "rates", "rates", &library).await?;
         lab.wait_ready(TO, &CANARY).await?;
-        let later = ["--not-before", "2100-01-01T00:00"];
+        let later = ["--not-before", "2090-01-01T00:00"];
         let id = lab.start_rollout(TO, &later).await?;
         lab.wait_state(&id, RolloutState::Running).await?;
         lab.steer("abort", &id).await?;
