@@ -82,6 +82,14 @@ impl Sampler {
         if watched.iter().enumerate().any(|(index, node)| silent(node) && runs(index)) {
             listening.extend(self.listening(watched));
         }
+
+        // A command line that was read during an exec can pass for that of the parent, another node.
+        let lacks_process = |(index, node): (usize, &WatchedNode)| {
+            listening.contains(&node.address) && !runs(index)
+        };
+        if watched.iter().enumerate().any(lacks_process) {
+            self.identify_again(watched);
+        }
         watched
             .iter()
             .enumerate()
@@ -111,6 +119,13 @@ impl Sampler {
         listening
     }
 
+    /// Corrects the node of each known process. One that cannot be read now keeps its node.
+    fn identify_again(&mut self, watched: &[WatchedNode]) {
+        for (pid, known) in &mut self.known {
+            *known = identify(*pid, watched).unwrap_or(*known);
+        }
+    }
+
     fn learn(&mut self, pid: i32, watched: &[WatchedNode]) {
         if let Some(found) = self.known.get(&pid) {
             if found.process.is_alive() {
@@ -127,5 +142,53 @@ impl Sampler {
             self.others.remove(&pid);
             self.known.insert(pid, found);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io::Read,
+        net::TcpListener,
+        process::{Command, Stdio},
+    };
+
+    use standin::config::Role;
+
+    use super::*;
+
+    #[test]
+    fn a_node_that_was_taken_for_its_parent_is_found_once_it_listens() {
+        let mut child = Command::new("sh")
+            .args(["-c", "echo; read line", "-mode", "datanode", "node43"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        let pid = i32::try_from(child.id()).unwrap();
+        let server = processes::executable(pid).unwrap().parent().unwrap().to_owned();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let node = |alias: &str, role, address| WatchedNode {
+            alias: alias.into(),
+            role,
+            host: "host43".into(),
+            cluster: "trade".into(),
+            address,
+            server: server.clone(),
+        };
+        let watched = [
+            node("agent43", Role::DdbAgent, "127.0.0.1:1".to_owned()),
+            node("node43", Role::DataNode, listener.local_addr().unwrap().to_string()),
+        ];
+
+        let process = ProcessId::from_pid(pid).unwrap();
+        let known = [(pid, NodeProcess { process, node: 0 })].into();
+        let mut sampler = Sampler { known, ..Sampler::default() };
+        // The kernel's list of sockets may miss one in a single sample.
+        let is_found = (0..10).any(|_| sampler.sample(&watched)[1].processes == [process]);
+        drop(child.stdin.take());
+        child.wait().unwrap();
+        assert!(is_found);
     }
 }
