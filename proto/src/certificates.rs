@@ -15,7 +15,8 @@ use rcgen::{
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
     SubjectPublicKeyInfo, string::Ia5String,
 };
-use sha2::{Digest, Sha256};
+
+use crate::sha256::Sha256;
 
 /// Why a certificate could not be issued.
 #[derive(Debug, thiserror::Error)]

@@ -22,7 +22,6 @@ use rustls::{
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
-use sha2::{Digest, Sha256};
 use tonic::{
     Request, Response,
     transport::{Channel, Uri},
@@ -31,6 +30,7 @@ use tonic::{
 use crate::{
     certificate_files::{self, Reloadable},
     client::{ConnectError, ConnectErrorContext, base_endpoint, dial},
+    sha256::Sha256,
     v1::{JoinAnswer, JoinRequest, joining_client::JoiningClient},
 };
 

@@ -21,6 +21,7 @@ pub mod packages;
 pub mod recovery_act;
 pub mod server;
 pub mod service;
+pub mod sha256;
 
 /// Messages and services generated from `proto/grayfin.proto`.
 #[allow(unreachable_pub, clippy::all, clippy::allow_attributes, reason = "generated")]

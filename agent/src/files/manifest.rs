@@ -360,13 +360,16 @@ impl<'a> CompareOptions<'a> {
         sha256: &str,
         from_disk: bool,
     ) -> Result<(Option<String>, u64), Error> {
-        let file = open_for_verify(self.disk, buffer, path, from_disk);
+        let file = open_for_verify(self.disk, buffer, path);
         // Prefer the faster BLAKE3 if that digest of the content is known.
         let blake3 = self.quick.and_then(|by_sha256| by_sha256.get(sha256));
         let expected_digest = blake3.map_or(sha256, String::as_str);
         let hash = if blake3.is_some() { blake3_open_file } else { sha256_open_file };
-        let hash_result =
-            file.and_then(|file| hash(self.disk, (&file, path), &mut buffer.buffer, self.control));
+        let hash_result = file.and_then(|file| {
+            bypass_page_cache(&file, from_disk, || {
+                hash(self.disk, (&file, path), &mut buffer.buffer, self.control)
+            })
+        });
         match hash_result {
             Ok((digest, length)) if digest == expected_digest => Ok((None, length)),
             Ok((_, length)) => {
@@ -378,7 +381,7 @@ impl<'a> CompareOptions<'a> {
     }
 }
 
-/// Computes the BLAKE3 of a file in a tree; with `from_disk`, its page cache is dropped first.
+/// Computes the BLAKE3 of a file in a tree; with `from_disk`, it bypasses the page cache.
 pub(super) fn rehash_blake3(
     disk: &dyn Disk,
     buffer: &mut WorkerBuffer,
@@ -386,24 +389,31 @@ pub(super) fn rehash_blake3(
     control: &IoControl,
     from_disk: bool,
 ) -> Result<(String, u64), Error> {
-    let file = open_for_verify(disk, buffer, path, from_disk)?;
-    blake3_open_file(disk, (&file, path), &mut buffer.buffer, control)
+    let file = open_for_verify(disk, buffer, path)?;
+    bypass_page_cache(&file, from_disk, || {
+        blake3_open_file(disk, (&file, path), &mut buffer.buffer, control)
+    })
 }
 
-fn open_for_verify(
-    disk: &dyn Disk,
-    buffer: &mut WorkerBuffer,
-    path: &Path,
-    from_disk: bool,
-) -> Result<File, Error> {
+fn open_for_verify(disk: &dyn Disk, buffer: &mut WorkerBuffer, path: &Path) -> Result<File, Error> {
     let folder =
         buffer.source_dir(path).map_err(Error::with_context("open the directory of", path))?;
-    let file = disk.open_read_in(folder, path).map_err(Error::with_context("open", path))?;
-    if from_disk {
-        // Evict the file from the page cache. If that fails, the cached content is verified.
-        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap_or_default();
-    }
-    Ok(file)
+    disk.open_read_in(folder, path).map_err(Error::with_context("open", path))
+}
+
+/// With `from_disk`, evicts a copy from the page cache around `read`: before, so that the disk is
+/// verified, and afterwards, because the database needs that memory. If the eviction fails, the
+/// cached content is verified.
+fn bypass_page_cache<T>(file: &File, from_disk: bool, read: impl FnOnce() -> T) -> T {
+    let evict = || {
+        if from_disk {
+            rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap_or_default();
+        }
+    };
+    evict();
+    let result = read();
+    evict();
+    result
 }
 
 /// Whether the path is on a tmpfs.

@@ -25,8 +25,8 @@ use std::{
 };
 
 use grayfin_agent_core::{LedgerEntry, entries};
+use grayfin_proto::sha256::Sha256;
 use serde::{Serialize, de::DeserializeOwned};
-use sha2::{Digest, Sha256};
 
 use crate::ledger::{
     Error,

@@ -302,7 +302,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use data_encoding::HEXLOWER;
-    use sha2::{Digest, Sha256};
+    use grayfin_proto::sha256::Sha256;
 
     use super::*;
 

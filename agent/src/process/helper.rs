@@ -8,11 +8,11 @@
 use std::{path::Path, time::Duration};
 
 use data_encoding::HEXLOWER;
+use grayfin_proto::sha256::Sha256;
 use grayfin_types::{
     rule::check_rule,
     text::{millis, quoted},
 };
-use sha2::{Digest as _, Sha256};
 use tokio::{io::AsyncReadExt, time::Instant};
 
 use crate::{

@@ -15,6 +15,7 @@ use grayfin_proto::{
     command_line::sanitize_line,
     documents::PIECE_SENT,
     packages::{Archive, InvalidPackage},
+    sha256::Sha256,
     v1::{
         Empty, PackageFile, PackagePut, PackageReceived, PackageWish,
         packages_client::PackagesClient,
@@ -29,7 +30,6 @@ use grayfin_types::{
     text::{format_bytes, format_duration},
 };
 use serde_json::json;
-use sha2::{Digest, Sha256};
 use tonic::{Response, Status, transport::Channel};
 
 use crate::cli::{

@@ -11,10 +11,10 @@ use std::{
 use data_encoding::HEXLOWER;
 use grayfin_proto::{
     server::CallSlot,
+    sha256::Sha256,
     v1::{FetchPackageRequest, PackageChunk},
 };
 use grayfin_types::{Code, HostId, packages::parse_added_name};
-use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;

@@ -13,11 +13,10 @@ use std::{
 
 use data_encoding::HEXLOWER;
 use grayfin_coordinator_core::FORM;
-use grayfin_proto::clock::system_ms;
+use grayfin_proto::{clock::system_ms, sha256::Sha256};
 use parking_lot::{Mutex, MutexGuard};
 use rusqlite::{Connection, OpenFlags, OptionalExtension, backup::Backup, params};
 use serde::{Serialize, de::DeserializeOwned};
-use sha2::{Digest, Sha256};
 
 use crate::raft::Error;
 

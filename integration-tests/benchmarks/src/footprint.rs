@@ -49,12 +49,12 @@ pub(super) async fn measure(lab: &Lab, arguments: &Arguments) -> anyhow::Result<
     }
     let zip = lab.paths().root().join(last.context("there was no rollout")?.zip_name());
     let (package, count) = (format!("{} MiB", arguments.package_mib), targets.len());
+    let processor_time = Row::new(
+        format!("processor time of a host agent in a rollout with a package of {package}"),
+        used_ms.into_iter().collect::<Samples>().median_ms(),
+    );
     let mut rows = vec![
-        Row::new(
-            format!("processor time of a host agent in a rollout with a package of {package}"),
-            used_ms.into_iter().collect::<Samples>().median_ms(),
-        )
-        .with_baseline("`sha256sum` of the package", Some(measure_hashing(&zip).await?)),
+        beside_manual_commands(processor_time, &zip, &lab.paths().root().join("by-hand")).await?,
         Row::new(
             format!("idle host agent after {count} such rollouts, anonymous memory"),
             memory(Duration::from_secs(arguments.scale.idle_seconds)).await?,
@@ -67,11 +67,42 @@ pub(super) async fn measure(lab: &Lab, arguments: &Arguments) -> anyhow::Result<
     Ok(rows)
 }
 
-async fn measure_hashing(file: &Path) -> anyhow::Result<Figure> {
-    let began = Instant::now();
-    let done = Command::new("sha256sum").arg(file).output().await.context("run `sha256sum`")?;
-    ensure!(done.status.success(), "{done:?}");
-    Ok(Figure::Ms(began.elapsed().as_secs_f64() * 1e3))
+/// Adds the processor time of what an upgrade by hand does with the package, and the aim.
+async fn beside_manual_commands(row: Row, zip: &Path, scratch: &Path) -> anyhow::Result<Row> {
+    let commands = [
+        ("`sha256sum`", r#"sha256sum "$1""#),
+        ("`unzip`", r#"unzip -q "$1" -d new"#),
+        ("`cp -r`", "cp -r new copy"),
+    ];
+    fs::create_dir(scratch)?;
+    let mut times = Vec::new();
+    for (name, command) in commands {
+        times.push((name, processor_time_ms(command, zip, scratch).await?));
+    }
+    fs::remove_dir_all(scratch)?;
+
+    let sum = Figure::Ms(times.iter().map(|(_, ms)| ms).sum());
+    let row = row.with_baseline("these three together", Some(sum)).with_goal(Goal::Times(3.0));
+    let row = times
+        .into_iter()
+        .fold(row, |row, (name, ms)| row.with_baseline(name, Some(Figure::Ms(ms))));
+    let cpu_info = fs::read_to_string("/proc/cpuinfo").context("read `/proc/cpuinfo`")?;
+    let has_sha = cpu_info.split_whitespace().any(|flag| ["sha_ni", "sha2"].contains(&flag));
+    let verb = if has_sha { "has" } else { "has no" };
+    Ok(row.with_note(format!("the processor {verb} SHA instructions")))
+}
+
+/// The user and system time of a shell command, whose `$1` is the package.
+async fn processor_time_ms(command: &str, zip: &Path, dir: &Path) -> anyhow::Result<f64> {
+    let script = format!("TIMEFORMAT='%3U %3S'; time {command}");
+    let mut bash = Command::new("bash");
+    bash.args(["-c", &script, "bash"]).arg(zip).current_dir(dir).env("LC_ALL", "C");
+    let output = bash.output().await.context("run `bash`")?;
+    let times = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "`{command}`: {times}");
+
+    let seconds = times.split_whitespace().map(str::parse::<f64>).sum::<Result<f64, _>>();
+    Ok(seconds.with_context(|| format!("the times of `{command}`: {times}"))? * 1e3)
 }
 
 /// Measures the first host with a ledger of many turns, and with one of few.

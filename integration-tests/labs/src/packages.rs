@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use data_encoding::HEXLOWER;
+use grayfin_proto::sha256::Sha256;
 use rustix::fs::FlockOperation;
-use sha2::{Digest, Sha256};
 use standin::package::{Builder, Release};
 
 use crate::binaries::Binaries;

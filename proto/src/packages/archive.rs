@@ -13,6 +13,8 @@ use std::{
 };
 
 use encoding_rs::GB18030;
+// `zip` inflates with it; Cargo.toml chooses its features.
+use flate2 as _;
 use grayfin_types::{Code, DdbVersion};
 use zip::{ZipArchive, read::ZipFile};
 
@@ -205,7 +207,7 @@ impl Archive {
             zip,
             entries: Vec::new(),
             outside: None,
-            buffer: vec![0; BUFFER_BYTES],
+            buffer: Vec::with_capacity(BUFFER_BYTES),
         };
         let root = find_root(&mut archive, &records).map_err(unusable)?;
         // A zip is plain if every `unzip` extracts it as Grayfin does. Only then are the files
@@ -263,13 +265,19 @@ impl Archive {
 
         let mut length = 0_u64;
         loop {
-            let count = file.read(&mut self.buffer).map_err(|e| damaged(&e))?;
-            let Some(bytes) = self.buffer.get(..count).filter(|it| !it.is_empty()) else { break };
-            length += bytes.len() as u64;
+            // One read inflates about 8 KiB, and each chunk costs the caller a write and a hash call.
+            self.buffer.clear();
+            let mut chunk = file.by_ref().take(BUFFER_BYTES as u64);
+            let count = chunk.read_to_end(&mut self.buffer).map_err(|e| damaged(&e))?;
+            if count == 0 {
+                break;
+            }
+
+            length += count as u64;
             if length > entry.bytes {
                 return Err(damaged(&"it is longer than it says").into());
             }
-            on_chunk(bytes)?;
+            on_chunk(&self.buffer)?;
         }
 
         if length != entry.bytes {

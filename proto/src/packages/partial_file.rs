@@ -8,7 +8,8 @@ use std::{
 
 use data_encoding::HEXLOWER;
 use rustix::fs::Advice;
-use sha2::{Digest, Sha256};
+
+use crate::sha256::Sha256;
 
 /// The maximum chunk size that the wire contract allows.
 pub const PIECE: usize = 1 << 20;

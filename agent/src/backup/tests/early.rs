@@ -345,3 +345,40 @@ fn a_backup_completes_after_a_crash_at_any_point() {
         }
     }
 }
+
+/// Whether reading a file has to ask the disk. Never on a file system in memory.
+fn is_read_from_disk(file: &Path) -> bool {
+    let disk_bytes = || {
+        let counters = fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+        let line = counters.lines().find_map(|line| line.strip_prefix("read_bytes: "));
+        line.map_or(0, |bytes| bytes.parse::<usize>().unwrap())
+    };
+    let before = disk_bytes();
+    let length = fs::read(file).unwrap().len();
+    disk_bytes() - before > length / 2
+}
+
+#[test]
+fn copies_leave_the_page_cache() {
+    let host = Host::new();
+    for file in [WAL, "evicted"] {
+        fs::write(host.path(file), vec![7; 1 << 20]).unwrap();
+    }
+    let evicted = fs::File::open(host.path("evicted")).unwrap();
+    evicted.sync_all().unwrap();
+    rustix::fs::fadvise(&evicted, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+    let is_eviction_visible = is_read_from_disk(&host.path("evicted"));
+
+    host.copy_early();
+    let early_copy = host.path("backups/.early-host43@trade-hold7/tree/HActl43-raft/raftWAL");
+    assert_eq!(is_read_from_disk(&early_copy), is_eviction_visible, "the early copy");
+
+    fs::write(host.path(WAL), vec![8; 1 << 20]).unwrap();
+    host.take_with(&RealDisk, &IoControl::default(), "one", 1).unwrap();
+    let copy = host.path("backups/one/tree/HActl43-raft/raftWAL");
+    assert_eq!(is_read_from_disk(&copy), is_eviction_visible, "the last copy");
+
+    store!(host, store, control);
+    store.verify("one", &control).unwrap();
+    assert_eq!(is_read_from_disk(&copy), is_eviction_visible, "after `backup verify`");
+}

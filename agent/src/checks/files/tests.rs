@@ -201,7 +201,9 @@ fn only_files_of_a_disk_that_are_open_for_writing_count() {
     assert!(!log.is_output && log.access == WRITE, "{log:?}");
     let output = &found[&place.at("controller.nohup").canonicalize().unwrap()];
     assert!(output.is_output, "{output:?}");
-    assert_eq!(found.len(), 2, "{found:?}");
+    // Others may be inherited from whatever runs the tests.
+    let own_dir = place.at("").canonicalize().unwrap();
+    assert_eq!(found.keys().filter(|file| file.starts_with(&own_dir)).count(), 2, "{found:?}");
     let mut cat = process::spawn_waiting(Command::new("cat").stdout(Stdio::null()));
     let none: Vec<_> = open_files(cat.id()).into_keys().collect();
     drop(cat.stdin.take());

@@ -9,9 +9,9 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
+use grayfin_proto::sha256::Sha256;
 use grayfin_types::{Code, RolloutId, Token};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use crate::{
     checks::start_command::{config_file, format_keys, read_settings},

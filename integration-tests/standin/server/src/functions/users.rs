@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
-use sha2::{Digest, Sha256};
+use ring::digest::SHA256;
 use standin_lang::eval::{CallError, Session};
 use standin_lang::value::{TableHandle, Type, Value};
 use standin_model::message::LeaderRequest;
@@ -97,8 +97,8 @@ pub(crate) fn digest(password: &str) -> String {
 }
 
 fn with_salt(salt: &str, password: &str) -> String {
-    let sum = Sha256::digest(format!("{salt}:{password}").as_bytes());
-    format!("{salt}${}", HEXLOWER.encode(&sum))
+    let sum = ring::digest::digest(&SHA256, format!("{salt}:{password}").as_bytes());
+    format!("{salt}${}", HEXLOWER.encode(sum.as_ref()))
 }
 
 fn password_matches(secret: &str, password: &str) -> bool {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
-use sha2::{Digest, Sha256};
+use grayfin_proto::sha256::Sha256;
 
 /// Seconds for one script.
 const LIMIT: &str = "300";
