@@ -10,6 +10,8 @@
 //!
 //! Footprint: a host agent's resource use on a working server.
 //!
+//! Load: what Grayfin asks of the database.
+//!
 //! Scale: one coordinator with many host agents, chunk placements, watchers and clusters ([`scale`]).
 //!
 //! Each row is printed as soon as it is known, and all of them once more at the end, as they are in
@@ -21,6 +23,7 @@ mod footprint;
 pub mod group;
 mod idle;
 mod large_packages;
+mod load;
 mod manual;
 mod rollouts;
 pub mod scale;
@@ -44,8 +47,8 @@ use integration_tests::{Lab, Options, Target, wait};
 
 /// Files of the backup that has few and large ones.
 const LARGE_FILES: u64 = 20;
-/// For one part: twice what the longest one takes. One that hangs must not keep the others from being measured.
-const PART_MAX: Duration = Duration::from_mins(15);
+/// For one part: about twice what the longest one takes. One that hangs must not keep the others from being measured.
+const PART_MAX: Duration = Duration::from_mins(20);
 /// The factor on the stand-in's times at which they are the documented ones.
 const DOCUMENTED: f64 = 1.0;
 
@@ -62,6 +65,8 @@ pub enum Part {
     DownDocumented,
     /// A host agent's memory, processor time and ledger: some 3 minutes.
     Footprint,
+    /// Requests and chunk scans that the database gets: some 11 minutes.
+    Load,
     /// One coordinator with thousands of host agents: some 2 minutes.
     Hosts,
     /// A plan for a large cluster: less than a minute.
@@ -76,12 +81,13 @@ pub enum Part {
 
 impl Part {
     /// All of them, in the order in which they are measured.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::SmallFiles,
         Self::LargeFiles,
         Self::Down,
         Self::DownDocumented,
         Self::Footprint,
+        Self::Load,
         Self::Plans,
         Self::Watchers,
         Self::Hosts,
@@ -96,6 +102,7 @@ impl Part {
             Self::Down => "hosts that are down",
             Self::DownDocumented => "hosts that are down, at the documented times",
             Self::Footprint => "what a host agent takes",
+            Self::Load => "the load on the database",
             Self::Hosts => "one coordinator with many host agents",
             Self::Plans => "plans for a large cluster",
             Self::Watchers => "events for many watchers",
@@ -108,7 +115,7 @@ impl Part {
 /// What is measured.
 #[derive(Debug, Clone, clap::Parser)]
 #[command(
-    about = "Measures what Grayfin costs beside other ways to do the same, in some 25 minutes"
+    about = "Measures what Grayfin costs beside other ways to do the same, in some 35 minutes"
 )]
 pub struct Arguments {
     /// Rollouts, each over three hosts; at most one for each release after the first of its line.
@@ -142,6 +149,9 @@ pub struct Arguments {
     /// Turns that the long ledger has seen.
     #[arg(long, default_value_t = 1_000)]
     pub turns: usize,
+    /// Seconds for which the database's load is counted in each situation.
+    #[arg(long, default_value_t = 120)]
+    pub load_seconds: u64,
     /// Directory with the `grayfin` and `grayfin-agent` that labs run, in the place of this build's.
     #[arg(long, value_name = "DIR")]
     pub programs: Option<PathBuf>,
@@ -166,6 +176,7 @@ impl Arguments {
             metadata_mib: 16,
             package_mib: 4,
             turns: 20,
+            load_seconds: 6,
             programs: None,
             scale: scale::Arguments::short(),
         }
@@ -246,6 +257,7 @@ async fn measure(part: Part, arguments: &Arguments) -> anyhow::Result<Vec<Row>> 
         }
         Part::Down => Box::pin(in_own_lab(arguments, folder, measure_downtime)).await,
         Part::Footprint => Box::pin(in_own_lab(arguments, folder, measure_footprint)).await,
+        Part::Load => Box::pin(in_own_lab(arguments, folder, measure_load)).await,
         Part::DownDocumented => {
             let (time_scale, rollouts) = (DOCUMENTED, arguments.rollouts.min(2));
             let documented =
@@ -309,6 +321,14 @@ pub async fn measure_downtime(lab: &Lab, arguments: &Arguments) -> anyhow::Resul
 /// If a rollout fails, or the host agent does not start.
 pub async fn measure_footprint(lab: &Lab, arguments: &Arguments) -> anyhow::Result<Vec<Row>> {
     Box::pin(footprint::measure(lab, arguments)).await
+}
+
+/// Measures the load on the database in a lab that was brought up with [`options`]. A rollout stays paused there.
+///
+/// # Errors
+/// If a rollout does not start, or does not come to rest.
+pub async fn measure_load(lab: &Lab, arguments: &Arguments) -> anyhow::Result<Vec<Row>> {
+    Box::pin(load::measure(lab, arguments)).await
 }
 
 /// Shipped limits; only what is waited for on purpose is 0.

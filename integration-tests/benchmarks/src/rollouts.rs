@@ -19,6 +19,10 @@ use integration_tests::{Lab, Target};
 /// For one rollout: several times what it should take.
 const ROLLOUT_LIMIT: Duration = Duration::from_secs(300);
 
+/// The sample plugins fit the first release alone.
+pub(super) const CONSENTS: [&str; 4] =
+    ["--accept-compat-risk", "a benchmark in a lab", "--override", "plugins=a benchmark in a lab"];
+
 /// The measurements of several rollouts.
 #[derive(Debug, Default)]
 struct Measurements {
@@ -186,15 +190,7 @@ pub(super) async fn run_rollout(
     arguments: &Arguments,
     target: &str,
 ) -> anyhow::Result<Vec<HostTimeline>> {
-    let more = [
-        "--canary",
-        arguments.canary.as_str(),
-        "--accept-compat-risk",
-        "a benchmark in a lab",
-        // The sample plugins fit the first release alone.
-        "--override",
-        "plugins=a benchmark in a lab",
-    ];
+    let more = [&["--canary", arguments.canary.as_str()], &CONSENTS[..]].concat();
     lab.wait_ready(target, &more).await?;
     let id = lab.start_rollout(target, &more).await?;
     let mut lines = Vec::new();

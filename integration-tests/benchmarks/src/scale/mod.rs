@@ -141,7 +141,8 @@ pub async fn measure(part: Part, arguments: &Arguments, folder: &Path) -> anyhow
         | Part::LargeFiles
         | Part::Down
         | Part::DownDocumented
-        | Part::Footprint => {
+        | Part::Footprint
+        | Part::Load => {
             bail!("it needs no coordinator")
         }
     };
@@ -156,7 +157,8 @@ pub async fn measure(part: Part, arguments: &Arguments, folder: &Path) -> anyhow
         | Part::LargeFiles
         | Part::Down
         | Part::DownDocumented
-        | Part::Footprint => Ok(Vec::new()),
+        | Part::Footprint
+        | Part::Load => Ok(Vec::new()),
     };
     measured.with_context(|| format!("the coordinator's log ends so:\n{}", site.log_tail()))
 }

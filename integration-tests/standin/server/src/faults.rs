@@ -9,6 +9,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::time::Duration;
 
 /// The folder in a node's home.
 pub const FOLDER: &str = "standin-faults";
@@ -75,13 +76,19 @@ pub enum Kind {
     /// The stream graphs that a data or compute node shows, as `NAME=STATUS`. After the status may come `,engine`,
     /// `,checkpoints`, and `,unsaved` if none of them has succeeded yet.
     StreamGraphs,
+    /// The functions that the argument lists, as `FUNCTION=MILLISECONDS`, answer that much later.
+    SlowAnswer,
+    /// The function that the argument names runs out of memory.
+    OutOfMemory,
+    /// No fault: the node keeps a [log of its calls](crate::call_log).
+    LogCalls,
     /// The [switches](crate::quirks) that the argument lists are on.
     Quirks,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 27] = [
         Self::Hang,
         Self::SlowStop,
         Self::IgnoreSigterm,
@@ -105,6 +112,9 @@ impl Kind {
         Self::StreamTraffic,
         Self::Replication,
         Self::StreamGraphs,
+        Self::SlowAnswer,
+        Self::OutOfMemory,
+        Self::LogCalls,
         Self::Quirks,
     ];
 
@@ -135,6 +145,9 @@ impl Kind {
             Self::StreamTraffic => "stream_traffic",
             Self::Replication => "replication",
             Self::StreamGraphs => "stream_graphs",
+            Self::SlowAnswer => "slow_answer",
+            Self::OutOfMemory => "out_of_memory",
+            Self::LogCalls => "log_calls",
             Self::Quirks => "quirks",
         }
     }
@@ -226,6 +239,14 @@ impl Faults {
     #[must_use]
     pub fn millis(&self, kind: Kind) -> Option<u64> {
         self.get(kind).map(|text| text.parse().unwrap_or(0))
+    }
+
+    /// How much later a function is to answer.
+    pub(crate) fn delay_of(&self, function: &str) -> Option<Duration> {
+        let delays = self.get(Kind::SlowAnswer)?;
+        let mut entries = delays.split_whitespace().filter_map(|entry| entry.split_once('='));
+        let (_, millis) = entries.find(|(name, _)| *name == function)?;
+        millis.parse().ok().map(Duration::from_millis)
     }
 
     /// Is the node to be silent, to other nodes as well?

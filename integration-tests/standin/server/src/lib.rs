@@ -3,6 +3,7 @@
 //! One process per node, as in the real product: [`run`] is the whole program. [`config`] and [`package`] are the files
 //! around it, [`faults`] the faults that a test can inject.
 
+pub mod call_log;
 pub mod config;
 pub mod faults;
 mod functions;

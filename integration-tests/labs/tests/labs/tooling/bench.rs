@@ -37,3 +37,19 @@ async fn the_benchmark_measures_the_footprint_of_a_host_agent() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_benchmark_counts_scans_only_in_a_turn() {
+    let arguments = Arguments::short();
+    let options = bench::options(&arguments).expect("there are enough releases");
+    in_lab(&options, async |lab| {
+        let rows = bench::measure_load(lab, &arguments).await?;
+        let (scans, requests): (Vec<Row>, _) =
+            rows.into_iter().partition(|it| it.what.contains("scans"));
+        let has_scans = Vec::from_iter(scans.iter().map(|row| row.ours.value() > 0.0));
+        ensure!(has_scans == [false, false, true, false], "{scans:#?}");
+        ensure_filled(&requests, 5)
+    })
+    .await;
+}

@@ -28,6 +28,7 @@ use std::sync::{Arc, Mutex};
 use standin_lang::eval::{BoxFuture, CallError, Host, RegexLoop, Scan, Session, UNKNOWN_FUNCTION};
 use standin_lang::value::{Table, TableHandle, Value, Vector};
 
+use crate::call_log;
 use crate::config::Role;
 use crate::faults::Kind;
 use crate::node::Node;
@@ -241,6 +242,14 @@ impl Caller {
         let Some((group, function)) = find(name) else { return Err(CallError::Unknown) };
         self.check(session, function)?;
         let shared = &self.node.shared;
+        call_log::log_function(&shared.faults, name);
+        if let Some(delay) = shared.faults.delay_of(name) {
+            tokio::time::sleep(delay).await;
+        }
+        if shared.faults.get(Kind::OutOfMemory).is_some_and(|which| which == name) {
+            return Err(CallError::text("Out of memory"));
+        }
+
         let is_strange = shared
             .faults
             .get(Kind::StrangeAnswer)

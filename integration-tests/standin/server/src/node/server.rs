@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 use super::log::local_ms;
 use super::session::Connection;
 use super::{Node, NodeEngine, inserts};
+use crate::call_log;
 use crate::faults::Kind;
 use crate::functions::{Caller, remote, users};
 use crate::net::{Frame, PREFACE_LEN, PeerRequest, Response, preface, read_frame, write_frame};
@@ -113,6 +114,7 @@ async fn serve_client(
     let caller = Caller::new(Arc::clone(node), remote);
     let limits = Limits::default();
     while let Some(request) = Request::read(&mut stream, &limits).await? {
+        call_log::log_request(&node.shared.faults);
         hang_if_faulted(node, true).await;
         let (wants_reply, api2) = (request.wants_reply(), request.api2);
         let (clear, client) =
