@@ -117,8 +117,8 @@ fn print_departure(out: &mut impl Write, settings: &AgentConfig, alone: bool) ->
     if !alone {
         writeln!(
             out,
-            "While DolphinDB lists its nodes, no rollout of its cluster can start until it \
-                 has joined again."
+            "While DolphinDB lists its nodes, a rollout of its cluster needs a host agent on \
+             their machine, under any name."
         )?;
     }
     Ok(())

@@ -135,8 +135,8 @@ pub(crate) async fn remove_host(
         format!("{host} is removed. To add it again, run `grayfin-agent join` there.\n")
     })?;
     output.print_note(
-        "While DolphinDB lists its nodes, no rollout of its cluster can start until it has joined \
-         again.",
+        "While DolphinDB lists its nodes, a rollout of its cluster needs a host agent on their \
+         machine, under any name.",
     );
     Ok(Exit::Done)
 }

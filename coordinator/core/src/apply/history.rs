@@ -37,8 +37,9 @@ pub fn rewind_reason(state: &State, view: &View, cluster: &ClusterId) -> Option<
     );
     let remedy = if view.coordinator.has_peers {
         format!(
-            "switch the other coordinators off for good, and type on the leader's machine: \
-             `{commands}`. That ends every rollout. Then repeat what is forgotten"
+            "find the leader with `grayfin coordinator status`, switch the other coordinators off \
+             for good, and type on the leader's machine: `{commands}`. That ends every rollout. \
+             Then repeat what is forgotten"
         )
     } else {
         format!(

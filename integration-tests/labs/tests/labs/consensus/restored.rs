@@ -259,23 +259,42 @@ async fn a_turn_names_what_is_in_memory_and_its_host_is_still_lent_after_a_resto
     .await;
 }
 
-/// Stops the coordinator, copies one of its directories over another, and starts it.
-async fn copy_state(lab: &Lab, from: &str, to: &str) -> anyhow::Result<()> {
-    let folder = folder(lab)?;
-    lab.kill(&Target::Coordinator(1)).await?;
-    if folder.join(to).exists() {
-        std::fs::remove_dir_all(folder.join(to))?;
+async fn kill_coordinators(lab: &Lab) -> anyhow::Result<()> {
+    for coordinator in &lab.topology().coordinators {
+        lab.kill(&Target::Coordinator(coordinator.number)).await?;
     }
-    suite::copy_dir(&folder.join(from), &folder.join(to))?;
-    lab.restart(&Target::Coordinator(1)).await?;
+    Ok(())
+}
+
+/// Stops the coordinators, copies one of the directories of each over another, and starts them.
+async fn copy_state(lab: &Lab, from: &str, to: &str) -> anyhow::Result<()> {
+    kill_coordinators(lab).await?;
+    for coordinator in &lab.topology().coordinators {
+        let folder = lab.paths().machine(&coordinator.name);
+        if folder.join(to).exists() {
+            std::fs::remove_dir_all(folder.join(to))?;
+        }
+        suite::copy_dir(&folder.join(from), &folder.join(to))?;
+        lab.restart(&Target::Coordinator(coordinator.number)).await?;
+    }
     lab.wait_hosts_connected().await
 }
 
-/// What a snapshot of the only coordinator's machine does. Nothing but a freeze is forgotten.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_coordinator_that_has_forgotten_a_freeze_stops_no_host_until_it_is_recovered() {
-    suite::in_lab(&options(), async |lab| {
+    forget_a_freeze_and_recover(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_group_that_has_forgotten_a_freeze_stops_no_host_until_its_leader_is_recovered() {
+    forget_a_freeze_and_recover(3).await;
+}
+
+/// What snapshots of all coordinators' machines do. Nothing but a freeze is forgotten.
+async fn forget_a_freeze_and_recover(coordinators: u8) {
+    suite::in_lab(&Options { coordinators, ..options() }, async |lab| {
         let flags = [&CANARY[..], &["--pause-after", "first"]].concat();
         lab.wait_ready(TO, &flags).await?;
         let id = lab.start_rollout(TO, &flags).await?;
@@ -307,16 +326,23 @@ async fn a_coordinator_that_has_forgotten_a_freeze_stops_no_host_until_it_is_rec
             run(lab, &["rollout", "status"], 0).await?,
             run(lab, &["preflight", "--to", TO], 1).await?,
         ];
-        let commands = screens[0].split('`').nth(1).context("no command")?;
+        let commands =
+            screens[0].split('`').find(|it| it.starts_with("sudo ")).context("no command")?;
         ensure!(screens.iter().all(|screen| screen.contains(commands)));
 
-        // The lab has no service: it stops and starts the coordinator itself.
+        ensure!(screens[0].contains("`grayfin coordinator status`") == (coordinators > 1));
+        run(lab, &["coordinator", "status"], 0).await?;
+
+        // The lab has no service: it stops the coordinators, and starts the leader itself.
         let recover =
             commands.split(';').find_map(|it| it.split(" && ").nth(1)).context("no recovery")?;
         let arguments = Vec::from_iter(recover.split(' ').skip(2).chain(["--yes"]));
-        lab.kill(&Target::Coordinator(1)).await?;
+        let mut group = lab.topology().coordinators.iter();
+        let leader =
+            group.find(|it| recover.contains(&format!("/{}/", it.name))).context("no leader")?;
+        kill_coordinators(lab).await?;
         ensure!(run(lab, &arguments, 0).await?.contains("stay forgotten"));
-        lab.restart(&Target::Coordinator(1)).await?;
+        lab.restart(&Target::Coordinator(leader.number)).await?;
         let status = lab.wait_status(&id, "to end", |it| it.state == RolloutState::Aborted).await?;
         ensure!(status.hosts.iter().filter(|run| run.started_ms.is_some()).count() == 1);
 

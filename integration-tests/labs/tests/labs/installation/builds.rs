@@ -440,3 +440,79 @@ async fn the_pause_of_an_older_build_gets_alarms_that_its_command_line_shows() {
     })
     .await;
 }
+
+/// Runs the older build's command line, which must succeed.
+async fn run_older(lab: &Lab, older: &Path, arguments: &[&str]) -> anyhow::Result<()> {
+    let mut command = tokio::process::Command::new(older.join("grayfin"));
+    let output = command.envs(lab.grayfin_environment()).args(arguments).output().await?;
+    ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_certificates_and_revocations_of_an_older_build_stay_in_force() {
+    let parts = [&AGENTS[..], &[COORDINATOR]].concat();
+    in_mixed_lab(&parts, async |lab, older| {
+        let pki = lab.paths().pki().display().to_string();
+        let host = &lab.host(1)?.name;
+        for extension in ["pem", "key"] {
+            fs::remove_file(format!("{pki}/{host}.{extension}"))?;
+        }
+        for (role, name) in [("operator", "stays"), ("operator", "left"), ("agent", host)] {
+            let out = format!("{pki}/{name}");
+            run_older(lab, older, &["pki", "issue", "--dir", &pki, "--out", &out, role, name])
+                .await?;
+        }
+        let revoked = format!("{pki}/left.pem");
+        run_older(lab, older, &["coordinator", "revoke", &revoked, "--reason", "left"]).await?;
+
+        for part in &parts {
+            lab.replace(part, &lab.paths().bin_dir()).await?;
+        }
+        lab.wait_hosts_connected().await?;
+        let freeze_as = async |name: &str, code| {
+            let [cert, key] = ["pem", "key"].map(|extension| format!("{pki}/{name}.{extension}"));
+            let mut command =
+                lab.grayfin(["freeze", "add", "--until", "2099-01-01", "--reason", name]);
+            let output = command.env("GRAYFIN_CERT", cert).env("GRAYFIN_KEY", key).output().await?;
+            let errors = String::from_utf8(output.stderr)?;
+            ensure!(output.status.code() == Some(code), "{name}: {errors}");
+            anyhow::Ok(errors)
+        };
+        ensure!(freeze_as("left", 1).await?.contains("revoked"));
+
+        let observer = lab.observer()?;
+        let id = start(lab).await?;
+        ends_well(lab, &id, observer).await?;
+        lab.replace(&COORDINATOR, &lab.paths().bin_dir()).await?;
+        lab.wait_hosts_connected().await?;
+        ensure!(freeze_as("left", 1).await?.contains("revoked"));
+        freeze_as("stays", 0).await.map(drop)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_alarm_for_an_older_host_agent_names_the_start_script_and_the_account() {
+    in_mixed_lab(&AGENTS, async |lab, _| {
+        let file = tell(lab).await?;
+        let (id, _, next) = alarms::pause_after_first(lab).await?;
+        lab.kill(&Target::Node(lab.alias(next, Role::Controller)?)).await?;
+
+        let alarm =
+            alarms::wait_for_notice(&file, "as DolphinDB's account and not as root").await?;
+        let script = alarm["remedy"].as_str().and_then(|it| it.split('`').nth(1));
+        let (host, script) = (lab.host(next)?, script.context("no script")?);
+        let work_dir = lab.paths().work(&host.name, lab.cluster());
+        let account = lab.database_user_prefix(host);
+        lab.shell(next, &format!("cd {} && {account}sh {script}", work_dir.display())).await?;
+
+        lab.wait_healthy().await?;
+        lab.steer("resume", &id).await?;
+        lab.wait_state(&id, RolloutState::Succeeded).await?;
+        goals::ensure_healthy(lab, TO).await
+    })
+    .await;
+}

@@ -69,6 +69,24 @@ fn reissue(lab: &Lab, host: u8, path: &str, life: Duration) -> anyhow::Result<()
     Ok(())
 }
 
+/// Sets a coordinator up on the first server. Returns the command with which a server joins.
+async fn set_up(lab: &Lab) -> anyhow::Result<String> {
+    let address = format!("{}:7430", lab.host(1)?.address);
+    works(lab, 1, &format!("grayfin setup --address {address}"), "").await?;
+    let account = format!("user = \"{USER}\"\npassword = \"{PASSWORD}\"\n");
+    let accounts = format!("[probe]\n{account}[operate]\n{account}");
+    for host in &lab.topology().hosts {
+        put(lab, host.number, "accounts.toml", accounts.as_bytes())?;
+    }
+    Ok(format!("grayfin-agent join {address} --credentials accounts.toml --cluster trade"))
+}
+
+async fn add_package(lab: &Lab) -> anyhow::Result<()> {
+    let zip = Release::find(TO).context("the target is modelled")?.zip_name();
+    put(lab, 1, &zip, &fs::read(lab.paths().packages(HOSTS[0]).join(&zip))?)?;
+    works(lab, 1, &format!("grayfin package add {zip}"), "").await.map(drop)
+}
+
 /// The fourth server begins as a copy of the third.
 async fn add_a_clone(lab: &Lab, join: &str) -> anyhow::Result<()> {
     let image = lab.paths().root().join("image.tar");
@@ -93,7 +111,8 @@ async fn add_a_clone(lab: &Lab, join: &str) -> anyhow::Result<()> {
     wait_connected(lab, &HOSTS).await
 }
 
-async fn reinstall(lab: &Lab, join: &str) -> anyhow::Result<()> {
+/// Reinstalls the second server, which then tries to join as `renamed`. Returns its token and the refusal.
+async fn rejoin_under_a_new_name(lab: &Lab, join: &str) -> anyhow::Result<(String, String)> {
     let wipe = "systemctl stop grayfin-agent && rm -r /etc/grayfin /var/lib/grayfin-agent";
     works(lab, 2, &format!("{wipe} && {NEW_MACHINE_ID}"), "").await?;
     let any_host = works(lab, 1, "grayfin token create", "").await?;
@@ -102,6 +121,11 @@ async fn reinstall(lab: &Lab, join: &str) -> anyhow::Result<()> {
 
     let line = format!("{join} --host renamed");
     let output = until_output(lab, 2, &line, any_host, (1, "this server was `host44`")).await?;
+    Ok((any_host.to_owned(), output))
+}
+
+async fn reinstall(lab: &Lab, join: &str) -> anyhow::Result<()> {
+    let (_, output) = rejoin_under_a_new_name(lab, join).await?;
     let options = printed_command(&output, "--host")?;
     works(lab, 2, &format!("{join} {options}"), &token(lab, 2).await?).await?;
     wait_connected(lab, &HOSTS).await
@@ -192,13 +216,7 @@ async fn the_printed_remedies_lead_from_months_of_rest_to_an_upgrade() {
         if !has_new_servers(lab).await? {
             return Ok(());
         }
-        let address = format!("{}:7430", lab.host(1)?.address);
-        works(lab, 1, &format!("grayfin setup --address {address}"), "").await?;
-        let account = format!("user = \"{USER}\"\npassword = \"{PASSWORD}\"\n");
-        let accounts = format!("[probe]\n{account}[operate]\n{account}");
-        (1..=4).try_for_each(|host| put(lab, host, "accounts.toml", accounts.as_bytes()))?;
-        let join =
-            format!("grayfin-agent join {address} --credentials accounts.toml --cluster trade");
+        let join = set_up(lab).await?;
         let add_hooks = format!("{ADD_HOOKS} && systemctl restart grayfin-agent");
         for host in 1..=3 {
             works(lab, host, &format!("{join} && {add_hooks}"), &token(lab, host).await?).await?;
@@ -207,9 +225,7 @@ async fn the_printed_remedies_lead_from_months_of_rest_to_an_upgrade() {
 
         Box::pin(add_a_clone(lab, &join)).await?;
         Box::pin(reinstall(lab, &join)).await?;
-        let zip = Release::find(TO).context("the target is modelled")?.zip_name();
-        put(lab, 1, &zip, &fs::read(lab.paths().packages(HOSTS[0]).join(&zip))?)?;
-        works(lab, 1, &format!("grayfin package add {zip}"), "").await?;
+        add_package(lab).await?;
         let preflight = format!("grayfin preflight --to {TO}");
         Box::pin(renew_an_expired_host(lab, &preflight)).await?;
         Box::pin(change_an_account(lab, &preflight)).await?;
@@ -225,6 +241,61 @@ async fn the_printed_remedies_lead_from_months_of_rest_to_an_upgrade() {
         ensure!(!output.contains("load balancer hooks"), "{output}");
 
         Box::pin(upgrade_with_a_dead_channel(lab, &preflight)).await
+    })
+    .await;
+}
+
+/// The third server gets a new name with a certificate that is issued by hand, so no `join` can refuse it.
+async fn rename_by_hand(lab: &Lab) -> anyhow::Result<()> {
+    let issue = "grayfin pki issue --dir /etc/grayfin/ca --out by-hand agent by-hand";
+    works(lab, 1, issue, "").await?;
+    for file in ["by-hand.pem", "by-hand.key"] {
+        put(lab, 3, file, &fs::read(lab.private_root(HOSTS[0]).join("home").join(file))?)?;
+    }
+    let rename = r#"systemctl stop grayfin-agent && rm -r /var/lib/grayfin-agent/* &&
+        cp by-hand.pem /etc/grayfin/agent/agent.pem && cp by-hand.key /etc/grayfin/agent/agent.key &&
+        sed -i 's/^host = .*/host = "by-hand"/' /etc/grayfin/agent.toml && systemctl start grayfin-agent"#;
+    works(lab, 3, rename, "").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_printed_removals_let_servers_keep_their_new_names() {
+    let options = Options { no_grayfin: true, version: FROM.to_owned(), ..Options::default() };
+    suite::in_lab(&options, async |lab| {
+        if !has_new_servers(lab).await? {
+            return Ok(());
+        }
+        let join = set_up(lab).await?;
+        for host in 1..=3 {
+            works(lab, host, &join, &token(lab, host).await?).await?;
+        }
+        wait_connected(lab, &HOSTS[..3]).await?;
+        add_package(lab).await?;
+        let remove = async |output: &str| {
+            let command = printed_command(output, "grayfin host remove")?;
+            let output = works(lab, 1, &command, "").await?;
+            print_line(&format!("$ {command}\n{output}"));
+            anyhow::Ok(())
+        };
+
+        let (any_host, refusal) = rejoin_under_a_new_name(lab, &join).await?;
+        remove(&refusal).await?;
+        works(lab, 2, &format!("{join} --host renamed"), &any_host).await?;
+        wait_connected(lab, &["host43", "host45", "renamed"]).await?;
+
+        rename_by_hand(lab).await?;
+        let preflight = format!("grayfin preflight --to {TO}");
+        let output = until_output(lab, 1, &preflight, "", (1, "joined again as `by-hand`")).await?;
+        ensure!(!output.contains("declare-dead"), "{output}");
+        remove(&output).await?;
+        wait_connected(lab, &["by-hand", "host43", "renamed"]).await?;
+
+        until_output(lab, 1, &preflight, "", (0, "Ready")).await?;
+        let start = format!("grayfin rollout start --to {TO} --yes --soak 2s --watch");
+        let output = lab.run_interactive(lab.host(1)?, &start, &[], ROLLOUT_LIMIT).await?;
+        ensure!(output.contains(&format!("trade to {TO}: done")), "{output}");
+        Ok(())
     })
     .await;
 }

@@ -210,6 +210,18 @@ async fn root_types_the_commands_of_an_alarm_for_nodes_with_units() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn root_types_the_commands_of_an_alarm_for_units_that_the_host_agent_has_found() {
+    let options = Options { installation_cfg: vec!["units = {}".to_owned()], ..options() };
+    suite::in_lab(&options, async |lab| {
+        units::install_without_restarts(lab).await?;
+        units::adopt_nodes(lab).await?;
+        follow_alarm(lab, "systemctl start db-").await
+    })
+    .await;
+}
+
 /// Kills a host's nodes in a pause, and types every command of the alarm. Those that start a
 /// controller or a DolphinDB agent must begin with `start_prefix`.
 async fn follow_alarm(lab: &Lab, start_prefix: &str) -> anyhow::Result<()> {

@@ -9,7 +9,8 @@ use grayfin_types::rollout::RolloutState;
 use integration_tests::{
     Lab, Options,
     lab::lived_in::{self, EDITED_CALENDAR, EDITED_MODULE, FROM, TO},
-    suite::{self, CANARY, ROLLOUT_LIMIT},
+    suite::{self, CANARY, NOTICE_LIMIT, ROLLOUT_LIMIT},
+    wait,
 };
 use standin::{config::Role, faults::Kind, package::calendar};
 
@@ -318,6 +319,34 @@ async fn the_printed_keep_replaces_a_file_that_belongs_to_one_version() {
         paste(lab, &command, "y\n").await?;
         ensure_ending(lab, "web/index.html", "</script>\n")?;
         ensure_healthy(lab, FROM).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_fleet_of_two_such_clusters_starts_with_the_printed_digests() {
+    suite::in_lab(&Options { clusters: 2, ..options(FROM) }, async |lab| {
+        let before = objects(lab).await?;
+        add_packages(lab, [FROM, TO]).await?;
+        let options = ["--to", TO, "--accept-compat-risk", "tested", "--edited-files", "keep"];
+        let plan = [&["fleet", "plan"], &options[..]].concat();
+        let hint = wait::until("the hint for the whole fleet", NOTICE_LIMIT, || async {
+            let screen = show(lab, &plan).await.map_err(|error| format!("{error:#}"))?;
+            let screen = screen.split_whitespace().collect::<Vec<_>>().join(" ");
+            let hint =
+                screen.split_once("in every cluster: `").and_then(|(_, it)| it.split_once('`'));
+            hint.map(|(hint, _)| hint.to_owned()).ok_or_else(|| screen.clone())
+        })
+        .await?;
+
+        let consent = Vec::from_iter(hint.split(' '));
+        run(lab, &[&["fleet", "start", "--yes"], &options[..], &consent].concat(), 0).await?;
+        let code = lab.stream(&["fleet", "watch"], ROLLOUT_LIMIT, suite::print_line).await?;
+        ensure!(code == Some(0), "{code:?}");
+        ensure!(lab.versions().await?.values().all(|version| version == TO));
+        ensure!(objects(lab).await? == before);
+        Ok(())
     })
     .await;
 }

@@ -122,6 +122,25 @@ pub(crate) async fn install_without_restarts(lab: &Lab) -> anyhow::Result<()> {
     lab.wait_hosts_connected().await
 }
 
+/// Makes the running nodes the main processes of their units, so that host agents find these without a setting. The
+/// control group is only a file, mounted over the process's own.
+pub(crate) async fn adopt_nodes(lab: &Lab) -> anyhow::Result<()> {
+    for host in &lab.topology().hosts {
+        for (role, unit, _) in UNITS {
+            let script = format!(
+                "cd {home} && pid=$(pgrep -f -- '[-]mode {mode} ') && \
+                 sed -i s/^MainPID=.*/MainPID=$pid/ units/{unit} && \
+                 echo 0::/system.slice/{unit} > {unit}.cgroup && \
+                 mount --bind {unit}.cgroup /proc/$pid/cgroup",
+                home = home(lab, host.number)?.display(),
+                mode = role.as_str(),
+            );
+            lab.shell(host.number, &script).await?;
+        }
+    }
+    Ok(())
+}
+
 /// Starts a host's service manager, as its boot would.
 async fn begin(lab: &Lab, host: u8, how: &str) -> anyhow::Result<()> {
     let command = format!("setsid bash manager {how} > manager.log 2>&1 < /dev/null &");

@@ -91,3 +91,27 @@ async fn a_watchdog_does_not_count_against_the_version_after_an_abort() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_node_that_root_has_started_by_mistake_is_given_back_to_its_account() {
+    suite::in_lab(&options(), async |lab| {
+        if !has_accounts(lab) {
+            return Ok(());
+        }
+        let (host, agent) = (lab.host(2)?, Target::Node(lab.alias(2, Role::DdbAgent)?));
+        let work_dir = lab.paths().work(&host.name, lab.cluster());
+        lab.kill(&agent).await?;
+        lab.shell(2, &format!("cd {} && sh startAgent.sh", work_dir.display())).await?;
+        lab.wait_preflight_refusal(TO, &CANARY, &["by mistake", "`chown`"]).await?;
+        show(lab, &["preflight", "--to", TO]).await?;
+
+        lab.kill(&agent).await?;
+        lab.shell(2, &format!("cd / && chown -R ddb: {}", work_dir.display())).await?;
+        lab.restart(&agent).await?;
+        lab.wait_ready(TO, &CANARY).await?;
+        let id = lab.start_rollout(TO, &CANARY).await?;
+        lab.wait_state(&id, RolloutState::Succeeded).await.map(drop)
+    })
+    .await;
+}
