@@ -100,7 +100,7 @@ impl Binaries {
 }
 
 /// The profile's directory: that of this binary, or its parent for a test in `deps`.
-fn profile_dir() -> anyhow::Result<PathBuf> {
+pub(crate) fn profile_dir() -> anyhow::Result<PathBuf> {
     let program = std::env::current_exe().context("find this program")?;
     let folder = program.parent().context("this program has no directory")?;
     let folder = match folder.file_name().and_then(|name| name.to_str()) {

@@ -18,6 +18,8 @@ use crate::{Lab, Options};
 const AT_ONCE: RangeInclusive<usize> = 2..=6;
 /// Set by the runner for a lab that does not count among them.
 pub(crate) const NO_SLOT: &str = "GRAYFIN_LAB_NO_SLOT";
+/// Set by the runner: how many labs it runs at once.
+pub(crate) const SLOTS: &str = "GRAYFIN_LAB_SLOTS";
 /// For one of the places to be free: the other suites are not endless.
 const PLACE_LIMIT: Duration = Duration::from_secs(3_600);
 /// For everything that a test does in its lab.
@@ -32,6 +34,11 @@ const LINE_LETTERS: usize = 300;
 pub(crate) fn max_concurrent_labs() -> usize {
     let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
     processors.clamp(*AT_ONCE.start(), *AT_ONCE.end())
+}
+
+/// The same for the suite: three for two processors. Labs wait much of their time, and a late one blocks no change there.
+pub(crate) fn max_concurrent_suite_labs() -> usize {
+    (max_concurrent_labs() * 3 / 2).min(*AT_ONCE.end())
 }
 
 /// Runs a test in a lab of its own. If the test fails, the lab's files are kept and their place is
@@ -153,8 +160,9 @@ impl LabSlot {
     async fn acquire() -> anyhow::Result<Self> {
         let folder = std::env::temp_dir().join("grayfin-lab-places");
         fs::create_dir_all(&folder)?;
+        let slots = std::env::var(SLOTS).ok().and_then(|it| it.parse().ok());
         wait::until("a place for a lab", PLACE_LIMIT, || async {
-            for number in 0..max_concurrent_labs() {
+            for number in 0..slots.unwrap_or_else(max_concurrent_labs) {
                 let path = folder.join(format!("{number}.lock"));
                 let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
                 let file = file.map_err(|error| format!("open `{}`: {error}", path.display()))?;

@@ -3,6 +3,7 @@
 use grayfin_types::step::Step;
 
 use super::*;
+use crate::probe::host::Refresh;
 use crate::{
     probe::{node::NodeSettings, node_control::NodeControl as _},
     testing::{FakeEnvironment, step_input},
@@ -52,7 +53,7 @@ async fn a_host_without_a_controller_learns_elsewhere_what_its_account_may_do() 
         controller.set_reply("getUserAccess", Value::table(access).unwrap());
     }
     let (local, topology) = host_of(&cluster, &node.spec).await;
-    assert_eq!(cluster.prober.probe_rights(&local, &topology, true).await, []);
+    assert_eq!(cluster.prober.probe_rights(&local, &topology, Refresh::All).await, []);
     assert_eq!(node.call_count("getUserAccess"), 0);
 }
 
@@ -118,7 +119,7 @@ async fn a_licence_is_judged_by_its_file_unless_a_server_gives_it() {
     node.set_reply("getConfig", Value::dictionary([("useLicenseServer", Value::string("true"))]));
     let (local, topology) = host_of(&cluster, &node.spec).await;
     let look = async || {
-        let licence = cluster.prober.probe_licence(&local, &topology, true).await;
+        let licence = cluster.prober.probe_licence(&local, &topology, Refresh::All).await;
         let codes: Vec<Code> = licence.problems.iter().map(|problem| problem.code).collect();
         (known(&known(&licence.facts).expires).clone(), codes)
     };
@@ -152,8 +153,8 @@ async fn a_licence_server_that_is_down_is_noticed_before_a_node_stops() {
     );
     let (local, topology) = host_of(&cluster, &node.spec).await;
     assert!(cluster.prober.probe_settings(&local, &topology).await[0].running);
-    assert_eq!(cluster.prober.probe_licence(&local, &topology, true).await.problems, []);
+    assert_eq!(cluster.prober.probe_licence(&local, &topology, Refresh::All).await.problems, []);
     drop(server);
-    let problems = cluster.prober.probe_licence(&local, &topology, true).await.problems;
+    let problems = cluster.prober.probe_licence(&local, &topology, Refresh::All).await.problems;
     assert!(problems[0].detail.contains("the licence server does not answer"), "{problems:?}");
 }

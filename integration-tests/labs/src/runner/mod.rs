@@ -1,11 +1,12 @@
 //! `lab suite`: runs labs in parallel, each in its own process, and reports their outcomes.
 //!
-//! One runs for each processor, and at least two. A lab whose failure an overloaded machine can explain (a missed
+//! CI runs one for each processor, the suite three for two. A lab whose failure an overloaded machine can explain (a missed
 //! deadline, an extra election, an address in use) is retried once after the others. No other failure is retried, nor a
 //! panic in the log of a host agent or a coordinator. The suite runs every part, and lists all failures at its end. A lab
 //! that cannot run on this machine has shown nothing, so that fails the suite too.
 
 mod ignored;
+mod results;
 mod selection;
 mod test_programs;
 
@@ -14,17 +15,18 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use tokio::task::JoinSet;
 
 use crate::binaries::{self, Binaries};
 use crate::hostns::Isolation;
-use crate::in_lab::{NO_SLOT, max_concurrent_labs};
+use crate::in_lab::{NO_SLOT, SLOTS, max_concurrent_labs, max_concurrent_suite_labs};
 use crate::verdict::Verdict;
 use ignored::IgnoredTests;
-use selection::IDLE_LAB;
+use results::Results;
+use selection::{CI_PART, IDLE_LAB};
 
 /// What the names of the logs of a lab's first and second run end with.
 const FIRST: &str = "";
@@ -44,6 +46,9 @@ pub struct Arguments {
     /// need root, or try something new each time. Without a part, all that CI leaves out, and those.
     #[arg(long, value_name = "NAME")]
     part: Option<String>,
+    /// Begin nothing after this time, such as `30m`, and leave out what has passed before. The same command continues.
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_time_limit)]
+    time_limit: Option<Duration>,
     /// Print the names and run nothing.
     #[arg(long)]
     list: bool,
@@ -71,8 +76,10 @@ struct Summary {
     /// Each with where to read more.
     failed: Vec<String>,
     skipped: Vec<String>,
-    /// A line for each lab that passed only on retry.
-    flaky: Vec<String>,
+    /// How many were not begun, because the time was up.
+    not_run: usize,
+    /// Lines about earlier passes, and about each lab that passed only on retry.
+    notes: Vec<String>,
 }
 
 impl Summary {
@@ -87,7 +94,7 @@ impl Summary {
     }
 
     fn render(&self) -> String {
-        let mut lines = self.flaky.clone();
+        let mut lines = self.notes.clone();
         lines.extend(self.failed.iter().map(|failure| format!("FAILED  {failure}")));
         let (passed, failed, skipped) = (self.passed, self.failed.len(), self.skipped.len());
         lines.push(format!("{passed} passed, {failed} failed, {skipped} skipped\n"));
@@ -96,48 +103,91 @@ impl Summary {
 
     fn ensure_success(&self, allow_skipped: bool) -> anyhow::Result<()> {
         anyhow::ensure!(self.failed.is_empty(), "{} failed: see the list above", self.failed.len());
+        anyhow::ensure!(
+            self.not_run == 0,
+            "the time is up, and {} have not run: the same command continues",
+            self.not_run
+        );
         ensure_none_skipped(&self.skipped, allow_skipped)
     }
 }
 
-/// Runs the suite; fails if a test or a lab does.
+/// One run of the suite.
+#[derive(Debug)]
+struct Runner {
+    /// The test binary with the labs.
+    program: PathBuf,
+    logs: PathBuf,
+    labs_at_once: usize,
+    /// Nothing is begun after it.
+    deadline: Option<Instant>,
+    /// `None` for CI's part, which always runs whole.
+    results: Option<Results>,
+    summary: Summary,
+}
+
+/// Runs the suite; fails if a test or a lab does, or has not run.
 pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let part = arguments.part.as_deref();
-    let left_out = IgnoredTests::for_part(part);
-    let has_labs = left_out.iter().all(|tests| part != Some(tests.name()));
-    let (mut names, mut tests) = (Vec::new(), Vec::new());
+    let mut groups = IgnoredTests::for_part(part);
     let program = tokio::task::spawn_blocking(build_test_binary).await??;
-    if has_labs {
-        let all = list_tests(&program).await?.into_iter();
-        let mut by_name = BTreeMap::from_iter(all.map(|test| (lab_name(&test).to_owned(), test)));
-        names = selection::choose(&Vec::from_iter(by_name.keys().cloned()), part)?;
-        tests.extend(names.iter().filter_map(|name| by_name.remove(name)));
-    }
-    if arguments.list {
-        let others = left_out.into_iter().map(|tests| tests.name().to_owned());
-        return print(&format!("{}\n", others.chain(names).collect::<Vec<_>>().join("\n")));
-    }
+    let has_labs = groups.iter().all(|group| part != Some(group.name()));
+    let mut tests = if has_labs { choose_tests(&program, part).await? } else { Vec::new() };
+
+    let is_ci = part == Some(CI_PART);
+    let logs = binaries::profile_dir()?.join("labs");
+    fs::create_dir_all(&logs).with_context(|| format!("make `{}`", logs.display()))?;
+    let load_results = || Results::load(logs.join("results.json"), results::current_commit());
+    let results = (!is_ci).then(load_results).transpose()?;
     let mut summary = Summary::default();
-    for tests in left_out {
-        if let Some(why) = tests.unsupported_reason() {
-            print(&format!("skipped {}: {why}\n", tests.name()))?;
-            summary.skipped.push(tests.name().to_owned());
-            continue;
-        }
-        match tokio::task::spawn_blocking(move || tests.run()).await? {
-            Ok(()) => summary.passed += 1,
-            Err(error) => summary.failed.push(format!("{}: {error:#}", tests.name())),
-        }
+    if let Some(results) = results.as_ref().filter(|_| arguments.time_limit.is_some()) {
+        summary.notes.extend(
+            results
+                .drop_passed(&mut groups, |group| group.name())
+                .map(|it| format!("parts without a lab: {it}")),
+        );
+        summary.notes.extend(results.drop_passed(&mut tests, |test| lab_name(test)));
     }
-    if has_labs && Isolation::detect() == Isolation::Signals {
+
+    if arguments.list {
+        let names = groups.iter().map(|it| it.name()).chain(tests.iter().map(|it| lab_name(it)));
+        return print(&String::from_iter(names.map(|name| format!("{name}\n"))));
+    }
+    if !tests.is_empty() && Isolation::detect() == Isolation::Signals {
         print("labs need the right to make namespaces: run this as root\n")?;
-        summary.skipped.extend(names);
-    } else if has_labs {
-        let binaries = tokio::task::spawn_blocking(Binaries::ensure).await??;
-        run_labs(program, tests, binaries.folder.join("labs"), &mut summary).await?;
+        summary.skipped.extend(tests.drain(..).map(|test| lab_name(&test).to_owned()));
     }
-    print(&summary.render())?;
-    summary.ensure_success(arguments.allow_skipped)
+    if !tests.is_empty() {
+        tokio::task::spawn_blocking(Binaries::ensure).await??;
+    }
+
+    let mut runner = Runner {
+        program,
+        logs,
+        labs_at_once: if is_ci { max_concurrent_labs() } else { max_concurrent_suite_labs() },
+        deadline: arguments.time_limit.map(|limit| Instant::now() + limit),
+        results,
+        summary,
+    };
+    // The groups cannot be run in pieces, and `fresh` is long: with a time limit, they take what the labs leave.
+    if runner.deadline.is_some() {
+        runner.run_labs(std::mem::take(&mut tests)).await?;
+    }
+    for group in groups {
+        runner.run_group(group).await?;
+    }
+    runner.run_labs(tests).await?;
+
+    print(&runner.summary.render())?;
+    runner.summary.ensure_success(arguments.allow_skipped)
+}
+
+/// The tests of a part, in the order in which they run.
+async fn choose_tests(program: &Path, part: Option<&str>) -> anyhow::Result<Vec<String>> {
+    let all = list_tests(program).await?.into_iter();
+    let mut by_name = BTreeMap::from_iter(all.map(|test| (lab_name(&test).to_owned(), test)));
+    let names = selection::choose(&Vec::from_iter(by_name.keys().cloned()), part)?;
+    Ok(names.iter().filter_map(|name| by_name.remove(name)).collect())
 }
 
 fn ensure_none_skipped(skipped: &[String], is_allowed: bool) -> anyhow::Result<()> {
@@ -149,48 +199,110 @@ fn ensure_none_skipped(skipped: &[String], is_allowed: bool) -> anyhow::Result<(
     Ok(())
 }
 
-/// Runs labs in parallel, and retries those that were late once.
-async fn run_labs(
-    program: PathBuf,
-    tests: Vec<String>,
-    logs: PathBuf,
-    summary: &mut Summary,
-) -> anyhow::Result<()> {
-    fs::create_dir_all(&logs).with_context(|| format!("make `{}`", logs.display()))?;
-    let mut again = Vec::new();
-    let mut waiting: VecDeque<String> = tests.into();
-    let mut running = JoinSet::new();
-    let mut busy = 0;
-    loop {
-        while busy < max_concurrent_labs()
-            && let Some(test) = waiting.pop_front()
-        {
-            busy += usize::from(lab_name(&test) != IDLE_LAB);
-            running.spawn(run_lab(program.clone(), test, logs.clone(), FIRST));
+impl Runner {
+    fn has_time(&self) -> bool {
+        self.deadline.is_none_or(|deadline| Instant::now() < deadline)
+    }
+
+    fn store_result(&mut self, name: &str, passed: bool, seconds: u64) -> anyhow::Result<()> {
+        self.results.as_mut().map_or(Ok(()), |results| results.record(name, passed, seconds))
+    }
+
+    async fn run_group(&mut self, group: IgnoredTests) -> anyhow::Result<()> {
+        let name = group.name();
+        if let Some(why) = group.unsupported_reason() {
+            self.summary.skipped.push(name.to_owned());
+            return print(&format!("skipped {name}: {why}\n"));
         }
-        let Some(ended) = running.join_next().await else { break };
-        let run = ended??;
-        busy -= usize::from(run.name != IDLE_LAB);
-        print_outcome(&run)?;
-        if let Some(Verdict::Late(why)) = run.failed {
-            again.push((run.test, run.name, why));
-        } else {
+        if !self.has_time() {
+            self.summary.not_run += 1;
+            return Ok(());
+        }
+
+        let started_at = Instant::now();
+        let result = tokio::task::spawn_blocking(move || group.run()).await?;
+        self.store_result(name, result.is_ok(), started_at.elapsed().as_secs())?;
+        match result {
+            Ok(()) => self.summary.passed += 1,
+            Err(error) => self.summary.failed.push(format!("{name}: {error:#}")),
+        }
+        Ok(())
+    }
+
+    /// Runs labs in parallel, and retries those that were late once.
+    async fn run_labs(&mut self, tests: Vec<String>) -> anyhow::Result<()> {
+        let mut late = Vec::new();
+        let mut waiting: VecDeque<String> = tests.into();
+        let mut running = JoinSet::new();
+        let mut busy = 0;
+        loop {
+            while busy < self.labs_at_once
+                && self.has_time()
+                && let Some(test) = waiting.pop_front()
+            {
+                busy += usize::from(lab_name(&test) != IDLE_LAB);
+                running.spawn(self.lab(test, FIRST));
+            }
+            let Some(ended) = running.join_next().await else { break };
+            let run = ended??;
+            busy -= usize::from(run.name != IDLE_LAB);
+            self.report(&run)?;
+            if let Some(Verdict::Late(why)) = run.failed {
+                late.push((run.test, run.name, why));
+            } else {
+                print_failure(&run)?;
+                self.summary.record(&run);
+            }
+        }
+        self.summary.not_run += waiting.len();
+
+        // Alone on the machine, so that only the lab itself can be late.
+        for (test, name, why) in late {
+            let first_log = log_path(&self.logs, &name, FIRST);
+            if !self.has_time() {
+                self.summary
+                    .failed
+                    .push(format!("{name} (late, no time for a retry): {}", first_log.display()));
+                continue;
+            }
+            let run = self.lab(test, SECOND).await?;
+            self.report(&run)?;
             print_failure(&run)?;
-            summary.record(&run);
+            self.summary.record(&run);
+            if run.failed.is_none() {
+                self.summary.notes.push(format!(
+                    "{}; see {}",
+                    flaky_summary(&name, &why),
+                    first_log.display()
+                ));
+            }
         }
+        Ok(())
     }
-    // Alone on the machine, so that only the lab itself can be late.
-    for (test, name, why) in again {
-        let run = run_lab(program.clone(), test, logs.clone(), SECOND).await?;
-        print_outcome(&run)?;
-        print_failure(&run)?;
-        summary.record(&run);
-        if run.failed.is_none() {
-            let log = log_path(&logs, &name, FIRST);
-            summary.flaky.push(format!("{}; see {}", flaky_summary(&name, &why), log.display()));
+
+    fn lab(
+        &self,
+        test: String,
+        run: &'static str,
+    ) -> impl Future<Output = anyhow::Result<LabRun>> + use<> {
+        run_lab(self.program.clone(), test, self.logs.clone(), run, self.labs_at_once)
+    }
+
+    /// Prints a lab's outcome, and stores it unless the lab was skipped.
+    fn report(&mut self, run: &LabRun) -> anyhow::Result<()> {
+        print_outcome(run)?;
+        if run.failed.is_none() && run.skipped.is_some() {
+            return Ok(());
         }
+        self.store_result(&run.name, run.failed.is_none(), run.seconds)
     }
-    Ok(())
+}
+
+fn parse_time_limit(text: &str) -> Result<Duration, String> {
+    let limit = text.parse::<jiff::SignedDuration>().ok().filter(jiff::SignedDuration::is_positive);
+    limit
+        .map(|it| it.unsigned_abs())
+        .ok_or_else(|| "expected a time such as `30m` or `2h`".to_owned())
 }
 
 /// The summary line for something that passed only on retry.
@@ -237,6 +349,7 @@ async fn run_lab(
     test: String,
     logs: PathBuf,
     run: &'static str,
+    labs_at_once: usize,
 ) -> anyhow::Result<LabRun> {
     let name = lab_name(&test).to_owned();
     let log = log_path(&logs, &name, run);
@@ -249,6 +362,7 @@ async fn run_lab(
         .args([&test, "--exact", "--ignored", "--nocapture"])
         .env(variable, value)
         .env(binaries::NO_BUILD, "1")
+        .env(SLOTS, labs_at_once.to_string())
         .envs((name == IDLE_LAB).then_some((NO_SLOT, "1")))
         .stdin(Stdio::null())
         .stdout(out.try_clone()?)
@@ -268,7 +382,7 @@ async fn run_lab(
 }
 
 /// Ends a lab that has no limit of its own. The longest ones build packages.
-const LAB_LIMIT: std::time::Duration = std::time::Duration::from_mins(90);
+const LAB_LIMIT: Duration = Duration::from_mins(90);
 
 /// Why a lab could not run, as its log says.
 fn skip_reason(log: &str) -> Option<String> {
@@ -307,21 +421,60 @@ fn print(text: &str) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
-    /// The shell stands in for the test binary, and a script for each lab.
+    /// The shell stands in for the test binary.
+    fn runner(dir: &Path) -> Runner {
+        Runner {
+            program: "/bin/sh".into(),
+            logs: dir.to_owned(),
+            labs_at_once: 2,
+            deadline: None,
+            results: Some(Results::load(dir.join("results.json"), "abc".to_owned()).unwrap()),
+            summary: Summary::default(),
+        }
+    }
+
+    /// A script stands in for each lab.
+    fn labs(dir: &Path, scripts: &[&str]) -> Vec<String> {
+        let write = |(number, script)| {
+            let file = dir.join(format!("lab{number}"));
+            fs::write(&file, script).unwrap();
+            file.display().to_string()
+        };
+        scripts.iter().enumerate().map(write).collect()
+    }
+
     #[tokio::test]
     async fn the_suite_continues_after_a_failure_and_lists_every_one() {
-        let directory = tempfile::tempdir().unwrap();
-        let lab = |number: usize| {
-            let script = directory.path().join(format!("lab{number}"));
-            fs::write(&script, format!("exit {}", u8::from(matches!(number, 0 | 9)))).unwrap();
-            script.display().to_string()
-        };
-        let (names, mut summary) = ((0..10).map(lab).collect(), Summary::default());
-        run_labs("/bin/sh".into(), names, directory.path().into(), &mut summary).await.unwrap();
-        let output = summary.render();
-        assert!(output.contains("/lab0: ") && output.contains("/lab9: "), "{output}");
-        assert!(output.ends_with("8 passed, 2 failed, 0 skipped\n"), "{output}");
-        assert!(summary.ensure_success(true).is_err());
+        let dir = tempfile::tempdir().unwrap();
+        let mut runner = runner(dir.path());
+        runner.run_labs(labs(dir.path(), &["false", "true", "true", "false"])).await.unwrap();
+        let output = runner.summary.render();
+        assert!(output.contains("/lab0: ") && output.contains("/lab3: "), "{output}");
+        assert!(output.ends_with("2 passed, 2 failed, 0 skipped\n"), "{output}");
+        assert!(runner.summary.ensure_success(true).is_err());
+    }
+
+    #[tokio::test]
+    async fn a_run_that_is_out_of_time_fails_and_leaves_the_rest_to_the_next() {
+        let dir = tempfile::tempdir().unwrap();
+        let all =
+            labs(dir.path(), &["false", "true", &format!("echo '{SKIPPED}no network'"), "true"]);
+        runner(dir.path()).run_labs(all[..3].to_vec()).await.unwrap();
+
+        let mut out_of_time = Runner { deadline: Some(Instant::now()), ..runner(dir.path()) };
+        out_of_time.run_labs(all[3..].to_vec()).await.unwrap();
+        let error = out_of_time.summary.ensure_success(true).unwrap_err();
+        assert!(error.to_string().contains("1 have not run"), "{error}");
+
+        let mut left = all.clone();
+        runner(dir.path()).results.unwrap().drop_passed(&mut left, |test| lab_name(test));
+        assert_eq!(left, [2, 3, 0].map(|number| all[number].clone()));
+    }
+
+    #[test]
+    fn a_time_limit_has_a_unit_and_is_positive() {
+        assert_eq!(parse_time_limit("30m"), Ok(Duration::from_mins(30)));
+        assert!(["30", "0s", "-1h", "soon"].iter().all(|text| parse_time_limit(text).is_err()));
     }
 
     #[test]
