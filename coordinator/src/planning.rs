@@ -77,6 +77,20 @@ pub(crate) async fn plan(
     result.map_err(|e| Status::internal(format!("{}: a plan was not made: {e}", Code::Internal)))
 }
 
+/// Like [`plan`], for callers that can wait for a chunk scan however long it takes.
+pub(crate) async fn plan_after_scan(
+    ctx: &Arc<CoordinatorContext>,
+    request: PlanRequest,
+    by: String,
+) -> Result<PlanResponse, Status> {
+    loop {
+        let response = plan(ctx, request.clone(), by.clone()).await?;
+        if response.scan_running_ms().is_none() {
+            return Ok(response);
+        }
+    }
+}
+
 /// Probes what the plan of a request needs. Does nothing if the target version is invalid.
 async fn probe_for(ctx: &CoordinatorContext, request: &PlanRequest) {
     let state = ctx.store.state();
@@ -452,8 +466,11 @@ fn are_cluster_facts_settled(view: &View, cluster: &ClusterId, requested_ms: u64
     let is_fresh = cluster_view.facts.as_ref().is_some_and(|observation| {
         let at_ms = observation.at_ms;
         let echoed_ms = observation.value.asked_ms;
-        let is_scan_settled =
-            cluster_view.chunks.is_some() || has_no_scan(at_ms, echoed_ms, requested_ms);
+        // The scan of an earlier request may be hours old, and would not pass the checks.
+        let has_fresh_scan = cluster_view.chunks.as_ref().is_some_and(|scan| {
+            scan.scanned_ms.saturating_add(scan.facts.staleness_allowance_ms()) >= requested_ms
+        });
+        let is_scan_settled = has_fresh_scan || has_no_scan(at_ms, echoed_ms, requested_ms);
         is_scan_settled && is_after_request(at_ms, echoed_ms, requested_ms)
     });
     // Without an observer no cluster facts will arrive, so the host facts are enough.

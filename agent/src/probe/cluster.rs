@@ -115,10 +115,12 @@ impl Prober {
             }
             _ => self.0.scanner.cached_facts(),
         };
+        let scan_running_ms = self.0.scanner.running_ms();
 
         // A caller that is about to stop a node passes a zero `cfg_age`, and has no time to wait.
         let may_wait = !cfg_age.is_zero();
-        let uses = self.features_in_use(&view.raft_groups, &view.replicates, may_wait).await;
+        let uses =
+            self.features_in_use(&view.raft_groups, &view.replicates, may_wait, with_chunks).await;
         let apply_floor =
             |wait: &u64| if *wait == 0 { 0 } else { (*wait).max(RECOVERY_WAIT_FLOOR_MS) };
         ClusterFacts {
@@ -144,6 +146,7 @@ impl Prober {
             restart_interval_s: view.restart_interval,
             election_tick: view.election_tick,
             chunks,
+            scan_running_ms,
             recovery_tasks: view.recovery_tasks,
             copies_to: view.copies_to,
             raft_groups: view.raft_groups,

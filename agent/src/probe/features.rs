@@ -39,7 +39,7 @@ use crate::{
 const AGE_MAX: Duration = Duration::from_secs(120);
 /// How long a result stays valid while refreshes fail, for example because a host is down.
 const GOOD_FOR: Duration = Duration::from_secs(600);
-/// The retry delay after a failed refresh.
+/// The retry delay after a failed refresh, for a plan or a rollout at work.
 const RETRY_AFTER: Duration = Duration::from_secs(15);
 /// Databases per query.
 const AT_ONCE: usize = 100;
@@ -88,9 +88,9 @@ struct UsageState {
 }
 
 impl UsageState {
-    fn is_due(&self) -> bool {
+    fn is_due(&self, is_urgent: bool) -> bool {
         self.last_refresh.as_ref().is_none_or(|(at, why)| {
-            at.elapsed() >= if why.is_some() { RETRY_AFTER } else { AGE_MAX }
+            at.elapsed() >= if why.is_some() && is_urgent { RETRY_AFTER } else { AGE_MAX }
         })
     }
 
@@ -187,16 +187,17 @@ impl Prober {
     }
 
     /// All features that the cluster uses, including those in the leading controller's
-    /// configuration.
+    /// configuration. Unless it `is_urgent`, a refresh that failed is not repeated sooner than one that worked.
     pub(super) async fn features_in_use(
         &self,
         groups: &Observed<Vec<RaftGroup>>,
         replicates: &Observed<bool>,
         may_wait: bool,
+        is_urgent: bool,
     ) -> Observed<FeaturesInUse> {
         let (is_due, is_first) = {
             let state = self.0.usage.lock();
-            (state.is_due(), state.last_refresh.is_none())
+            (state.is_due(is_urgent), state.last_refresh.is_none())
         };
         let wait = if is_first && may_wait { FIRST_WAIT } else { Duration::ZERO };
         let is_refreshed_since = |state: &UsageState, since| {
@@ -287,6 +288,9 @@ impl Prober {
         let client = licence.dictionary().and_then(|it| it.get_text("clientName"));
 
         self.require_admin(controllers, &call).await?;
+        // The node has just answered. These queries take longer the more chunks there are, and
+        // after a timeout the next node would begin the same work.
+        let call = CallOptions::normal(self.0.options.scan);
         let name = GET_CLUSTER_DFS_DATABASES.name;
         let response = pool.query(node, &GET_CLUSTER_DFS_DATABASES, &[], &call).await;
         let response = response.map_err(|error| describe_failure(name, error.describe()))?;

@@ -1,6 +1,7 @@
 //! Probes this host: all the facts that coordinators receive about it.
 
 mod placement;
+mod refresh;
 mod start_checks;
 mod start_command;
 
@@ -25,7 +26,10 @@ use grayfin_types::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinError;
 
-use self::{start_checks::AccountFileMtimes, start_command::StartCommandCache};
+pub(super) use self::refresh::{Refresh, RetriedQuery};
+use self::{
+    refresh::RefreshState, start_checks::AccountFileMtimes, start_command::StartCommandCache,
+};
 use crate::{
     checks::{LoginSwitch, StartChecks},
     ddb::CallOptions,
@@ -58,6 +62,7 @@ pub(crate) struct Cache {
     volumes: Volumes,
     edits: EditProbe,
     start_commands: StartCommandCache,
+    refresh: Mutex<RefreshState>,
     state: Mutex<HostCache>,
     /// Held by the cheap probe that reads files. On an unresponsive volume it hangs, and
     /// concurrent ones would too.
@@ -144,11 +149,20 @@ impl Prober {
         }
 
         let responses = self.probe_local_nodes(&local, &topology).await;
-        let settings = self.probe_settings(&local, &topology).await;
+        let has_new_ready_node = self.record_ready_nodes(&local, &topology, &responses);
+        let refresh = if is_full {
+            Refresh::All
+        } else if status.open_lock.is_some() || has_new_ready_node {
+            Refresh::Incomplete
+        } else {
+            Refresh::Expired
+        };
+
+        let settings = self.refresh_settings(&local, &topology, refresh).await;
         let (memory, partial_memory) =
-            memory_facts(self.probe_memory(&local, &topology, is_full).await);
-        let licence = self.probe_licence(&local, &topology, is_full).await;
-        let missing_rights = self.probe_rights(&local, &topology, is_full).await;
+            memory_facts(self.probe_memory(&local, &topology, refresh).await);
+        let licence = self.probe_licence(&local, &topology, refresh).await;
+        let missing_rights = self.probe_rights(&local, &topology, refresh).await;
 
         let next_start = if is_full {
             self.refresh_next_start(&local, &topology, &settings).await
@@ -335,19 +349,27 @@ impl Prober {
     }
 
     /// The settings of every local node: as reported by its current process, or from the files.
-    /// Nodes are queried concurrently, because each one that hangs costs a timeout.
     pub(super) async fn probe_settings(
         &self,
         local: &LocalFacts,
         topology: &Topology,
     ) -> Vec<NodeSettings> {
+        self.refresh_settings(local, topology, Refresh::Incomplete).await
+    }
+
+    /// Nodes are queried concurrently, because each one that hangs costs a timeout.
+    async fn refresh_settings(
+        &self,
+        local: &LocalFacts,
+        topology: &Topology,
+        refresh: Refresh,
+    ) -> Vec<NodeSettings> {
         let with_facts = |spec: &NodeSpec| (spec.clone(), local.clone());
         let local_nodes: Vec<(NodeSpec, LocalFacts)> =
             topology.local_nodes.iter().map(with_facts).collect();
-        let probes = self.fan_out(local_nodes, |prober, (spec, local)| async move {
-            prober
-                .probe_node_settings(&spec, local.processes.for_node(&spec), &local.configured)
-                .await
+        let probes = self.fan_out(local_nodes, move |prober, (spec, local)| async move {
+            let process = local.processes.for_node(&spec);
+            prober.probe_node_settings(&spec, process, &local.configured, refresh).await
         });
         probes.await
     }
@@ -359,7 +381,9 @@ impl Prober {
         spec: &NodeSpec,
         process: Option<&NodeProcess>,
         configured: &DdbConfig,
+        refresh: Refresh,
     ) -> NodeSettings {
+        let query = RetriedQuery::Settings(spec.alias.clone());
         let identity = process.map(|process| process.identity.clone());
         let cached = self.0.host_cache.state().settings.get(spec.alias.as_str()).cloned();
         // A node that is down has its state in the same directories as when it ran.
@@ -367,7 +391,7 @@ impl Prober {
             identity.is_none() || *cached_process == identity
         };
         if let Some((cached_process, cached)) = cached
-            && cached.running
+            && (cached.running || self.is_in_backoff(&query, refresh))
             && is_current(&cached_process)
         {
             return cached;
@@ -375,7 +399,10 @@ impl Prober {
 
         let call = CallOptions::urgent(self.0.options.probe);
         let result = match process {
-            Some(_) => NodeSettings::query(&self.0.pool, spec, process, &call).await,
+            Some(_) => {
+                self.with_backoff(query, NodeSettings::query(&self.0.pool, spec, process, &call))
+                    .await
+            }
             None => Err("it is not running".to_owned()),
         };
         let settings = result.unwrap_or_else(|_| {
@@ -393,8 +420,9 @@ impl Prober {
         &self,
         local: &LocalFacts,
         topology: &Topology,
-        full: bool,
+        refresh: Refresh,
     ) -> Result<MemoryInventory, String> {
+        let full = refresh == Refresh::All;
         let running: Vec<(NodeSpec, ProcessIdentity)> = topology
             .local_nodes
             .iter()
@@ -409,7 +437,7 @@ impl Prober {
             && !full
             && cached_at.elapsed() < SLOW
             && *cached_identities == identities
-            && memory.gaps.is_empty()
+            && (memory.gaps.is_empty() || refresh == Refresh::Expired)
         {
             return Ok(memory.clone());
         }
@@ -453,14 +481,14 @@ impl Prober {
         &self,
         local: &LocalFacts,
         topology: &Topology,
-        full: bool,
+        refresh: Refresh,
     ) -> Vec<Problem> {
         let generation = self.0.pool.credentials().generation();
         let cached = self.0.host_cache.state().rights.clone();
         if let Some((cached_generation, problems)) = cached
-            && !full
+            && refresh != Refresh::All
             && cached_generation == generation
-            && !node::has_unknown(&problems)
+            && (!node::has_unknown(&problems) || self.is_in_backoff(&RetriedQuery::Rights, refresh))
         {
             return problems;
         }
@@ -477,7 +505,7 @@ impl Prober {
                     let file = &prober.0.installation.credentials_file;
                     node::missing_rights(pool, &spec, &call, file).await
                 });
-            queries.await
+            self.with_backoff(RetriedQuery::Rights, queries).await
         } else {
             vec![]
         };
@@ -831,7 +859,7 @@ impl Prober {
         self.refresh_volumes(&local, &topology).await;
         let settings = self.probe_settings(&local, &topology).await;
         let next_start = self.check_next_start(&local, &topology, &settings).await;
-        let licence = self.probe_licence(&local, &topology, true).await;
+        let licence = self.probe_licence(&local, &topology, Refresh::All).await;
 
         // If nodes are down, perhaps none is left that could report the licence.
         let all_running = next_start.nodes.len() == settings.len();

@@ -20,7 +20,12 @@ use crate::{
         catalogue::{LICENSE, LICENSE_OF},
         pool::{Pool, QueryError},
     },
-    probe::{LocalFacts, Prober, SLOW, Topology, node::NodeSettings, run_blocking},
+    probe::{
+        LocalFacts, Prober, SLOW, Topology,
+        host::{Refresh, RetriedQuery},
+        node::NodeSettings,
+        run_blocking,
+    },
 };
 
 /// The file by which a node finds its licence server; next to the executable or in the node's home
@@ -76,12 +81,13 @@ impl Prober {
         &self,
         local: &LocalFacts,
         topology: &Topology,
-        full: bool,
+        refresh: Refresh,
     ) -> Licence {
         if let Some((cached_at, licence)) = &self.0.host_cache.state().licence
-            && !full
+            && refresh != Refresh::All
             && cached_at.elapsed() < SLOW
-            && licence.facts.known().is_some()
+            && (licence.facts.known().is_some()
+                || self.is_in_backoff(&RetriedQuery::Licence, refresh))
         {
             return licence.clone();
         }
@@ -91,7 +97,8 @@ impl Prober {
             .iter()
             .filter(|spec| local.processes.for_node(spec).is_some())
             .collect();
-        let licence = self.query_first_licence(running, topology).await;
+        let query = self.query_first_licence(running, topology);
+        let licence = self.with_backoff(RetriedQuery::Licence, query).await;
         self.0.host_cache.state().licence = Some((Instant::now(), licence.clone()));
         licence
     }

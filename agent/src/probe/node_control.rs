@@ -29,7 +29,7 @@ use crate::{
     host::logs::scripts::{ScriptRun, read_runs},
     host::{logs, software::file_id, state_dirs::NodeSource},
     packages::Inspection,
-    probe::{CommandError, Prober, Topology, cluster::LiveSettings, run_blocking},
+    probe::{CommandError, Prober, Topology, cluster::LiveSettings, host::Refresh, run_blocking},
     step_context::{Boxed, Context, Poller, StepError, StepSummary},
 };
 
@@ -390,7 +390,7 @@ impl ProbedNodes {
     async fn list_memory_objects(&self) -> Result<MemoryInventory, StepError> {
         let local = self.0.0.probe_local().await;
         let topology = self.0.topology(&local).await;
-        let inventory = self.0.probe_memory(&local, &topology, true).await;
+        let inventory = self.0.probe_memory(&local, &topology, Refresh::All).await;
         inventory.map_err(|why| StepError::new(Code::FactUnknown, why))
     }
 

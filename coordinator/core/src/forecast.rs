@@ -1,22 +1,29 @@
 //! Estimates how long hosts take: from this rollout's measurements, else from an earlier rollout's,
-//! else from backup sizes and waits.
+//! else from backup sizes, waits and the time of a chunk scan.
 
 use grayfin_types::{
     RolloutId,
+    cluster::scan_cooldown_ms,
     host::BackupPart,
     plan::{HostPlan, Plan},
     rollout::{HostPhase, RolloutState},
     status_view::Estimate,
-    text::pluralize,
+    text::{format_duration, pluralize},
 };
 
-use crate::state::{HostRun, Rollout, State};
+use crate::{
+    state::{HostRun, Rollout, State},
+    view::View,
+};
 
 /// The time to stop and start a host, excluding its backup; generous, since a loaded node flushes.
 const DOWN_BASE_MS: u64 = 30_000;
 
 /// Bytes a millisecond that a backup copies and verifies: 100 MB a second, a plain disk.
 const BACKUP_BYTES_PER_MS: u64 = 100_000;
+
+/// A quicker chunk scan and its cooldown pass unnoticed while a host is down.
+const SLOW_SCAN_MS: u64 = 1_000;
 
 /// The basis of a host's estimated duration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,11 +43,18 @@ pub(crate) struct Forecast<'a> {
     mean: Option<(u64, usize)>,
     /// Earlier rollouts of the cluster, the newest first.
     earlier: Vec<&'a Rollout>,
+    /// How long the last chunk scan took, if it was slow.
+    slow_scan_ms: Option<u64>,
 }
 
 impl<'a> Forecast<'a> {
     /// Collects the measurements available before a rollout starts, or while it runs.
-    pub(crate) fn new(state: &'a State, plan: &'a Plan, rollout: Option<&Rollout>) -> Self {
+    pub(crate) fn new(
+        state: &'a State,
+        view: &View,
+        plan: &'a Plan,
+        rollout: Option<&Rollout>,
+    ) -> Self {
         let current_id = rollout.map(|rollout| &rollout.id);
         let runs = rollout.map(|rollout| rollout.hosts.as_slice()).unwrap_or_default();
         let durations: Vec<u64> = runs.iter().filter_map(took_ms).collect();
@@ -50,17 +64,19 @@ impl<'a> Forecast<'a> {
             plan,
             mean: mean.map(|mean| (mean, durations.len())),
             earlier: earlier_rollouts(state, plan, current_id),
+            slow_scan_ms: Some(view.scan_ms(&plan.cluster)).filter(|ms| *ms >= SLOW_SCAN_MS),
         }
     }
 
     /// Returns how long a host takes in all, in milliseconds.
     pub(crate) fn host_ms(&self, host: &HostPlan) -> u64 {
-        self.estimate_host(host).0
+        self.estimate_with_scans(host).0
     }
 
-    /// The same without its soak.
+    /// The same without its soak, and without an estimate for chunk scans.
     pub(crate) fn work_ms(&self, host: &HostPlan) -> u64 {
-        self.host_ms(host).saturating_sub(self.plan.policy.soak_ms).max(downtime_ms(&host.backup))
+        let (host_ms, _) = self.estimate_host(host);
+        host_ms.saturating_sub(self.plan.policy.soak_ms).max(downtime_ms(&host.backup))
     }
 
     /// Sums the hosts' durations, minus the time that has already passed.
@@ -71,16 +87,39 @@ impl<'a> Forecast<'a> {
     ) -> Estimate {
         let (mut total_ms, mut sources): (u64, Vec<EstimateSource>) = Default::default();
         for host in hosts {
-            let (host_ms, source) = self.estimate_host(host);
+            let (host_ms, source) = self.estimate_with_scans(host);
             total_ms = total_ms.saturating_add(host_ms);
             if !sources.contains(&source) {
                 sources.push(source);
             }
         }
 
-        let descriptions: Vec<String> =
+        let mut descriptions: Vec<String> =
             sources.iter().map(|source| self.describe(source)).collect();
+        if let Some(scan_ms) =
+            self.slow_scan_ms.filter(|_| sources.contains(&EstimateSource::Sizes))
+        {
+            descriptions.push(format!(
+                "a chunk scan takes {scan}, and the next one begins {cooldown} later",
+                scan = format_duration(scan_ms),
+                cooldown = format_duration(scan_cooldown_ms(scan_ms))
+            ));
+        }
         Estimate { ms: total_ms.saturating_sub(elapsed_ms), basis: descriptions.join("; ") }
+    }
+
+    /// Adds the waits for chunk scans to an estimate. A measured time has them already.
+    fn estimate_with_scans(&self, host: &HostPlan) -> (u64, EstimateSource) {
+        let (host_ms, source) = self.estimate_host(host);
+        let Some(scan_ms) = self.slow_scan_ms.filter(|_| source == EstimateSource::Sizes) else {
+            return (host_ms, source);
+        };
+
+        // The host agent scans before it stops a node. The soak ends with a scan that began after
+        // the host was up, and after the cooldown of the one that let the host begin.
+        let up_after_ms = scan_ms.saturating_add(downtime_ms(&host.backup));
+        let last_scan_ends_ms = up_after_ms.max(scan_cooldown_ms(scan_ms)).saturating_add(scan_ms);
+        (host_ms.saturating_add(scan_ms).max(last_scan_ends_ms), source)
     }
 
     /// Estimates a host's duration from the best source available: the mean of other hosts, this

@@ -12,7 +12,7 @@ use grayfin_proto::{
     v1::{StartAnswer, StartRequest},
 };
 use grayfin_types::{
-    CheckName, ClusterId, NodeAlias, RolloutKind,
+    CheckName, ClusterId, NodeAlias, RolloutId, RolloutKind,
     assessment::compatibility::describe_compatibility,
     host::{BackupClass, BackupPart},
     memory::describe_objects,
@@ -131,16 +131,15 @@ pub(crate) async fn start(
     }
 
     let request_id = start_args.request_id.clone().unwrap_or_else(new_request_id);
-    let started = tokio::select! {
-        started = send_start(client, &request, request_id, plan_hash) => started?,
+    let (rollout, answer) = tokio::select! {
+        started = start_after_scan(client, &request, &request_id, &plan_hash, output) => started?,
         () = watch::wait_for_interrupt() => {
             // The coordinator checks the cluster once more before it starts.
             output.print_note("\nThe rollout may have started: `grayfin rollout list` shows it.");
             return Ok(Exit::Interrupted);
         }
     };
-    let answer: PlanResponse = super::names::read_document("PlanAnswer", started.answer.as_ref())?;
-    let Ok(id) = started.rollout.parse() else {
+    let Some(id) = rollout else {
         return Err(not_started_error(&request, &answer.findings));
     };
 
@@ -337,12 +336,47 @@ async fn fetch_plan(
 ) -> Result<PlanResponse, Error> {
     output.print_note("Checking the cluster and its packages. This can take a minute.");
     let request = documents::request_document(request);
-    client
-        .fetch_document("PlanAnswer", PLAN_MAX, async |channel| {
-            operator_client(channel).plan(request.clone()).await
-        })
-        .await
-        .map_err(explain_old_coordinator)
+    loop {
+        let response = client
+            .fetch_document("PlanAnswer", PLAN_MAX, async |channel| {
+                operator_client(channel).plan(request.clone()).await
+            })
+            .await
+            .map_err(explain_old_coordinator)?;
+        if !report_running_scan(&response, output) {
+            return Ok(response);
+        }
+    }
+}
+
+/// Sends a start, and repeats it while it lacks a chunk scan that is still running. Returns the
+/// rollout, if one was started.
+pub(crate) async fn start_after_scan(
+    client: &Client,
+    request: &PlanRequest,
+    request_id: &str,
+    plan_hash: &str,
+    output: Output,
+) -> Result<(Option<RolloutId>, PlanResponse), Error> {
+    loop {
+        let started =
+            send_start(client, request, request_id.to_owned(), plan_hash.to_owned()).await?;
+        let response = super::names::read_document("PlanAnswer", started.answer.as_ref())?;
+        if !report_running_scan(&response, output) {
+            return Ok((started.rollout.parse().ok(), response));
+        }
+    }
+}
+
+/// Says so if a response lacks a chunk scan that is still running. The coordinator has waited for
+/// it as long as a request may take, so the caller can ask again at once.
+fn report_running_scan(response: &PlanResponse, output: Output) -> bool {
+    let Some(running_ms) = response.scan_running_ms() else { return false };
+    output.print_note(&format!(
+        "DolphinDB is still counting the chunks, for {} so far. Grayfin waits for it.",
+        format_duration(running_ms)
+    ));
+    true
 }
 
 /// Appends a summary of the known problems of the versions.

@@ -370,7 +370,10 @@ pub(super) fn draw_rollout_health(
 ) {
     let needs_operator =
         matches!(view.standing, RolloutHealth::NeedsOperator | RolloutHealth::Halted);
-    if let Some(health) = view.health.as_ref().filter(|it| needs_operator || it.is_notable()) {
+    // That may last for hours, in which less is checked.
+    let awaits_time = view.waits.iter().any(|wait| wait.code == Code::WindowClosed);
+    let is_shown = |health: &&ClusterHealth| needs_operator || awaits_time || health.is_notable();
+    if let Some(health) = view.health.as_ref().filter(is_shown) {
         draw_health(out, health, names_cluster, width);
     }
 }

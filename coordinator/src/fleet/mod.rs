@@ -164,7 +164,9 @@ impl FleetService {
                 let request = fleet_request.terms.plan_request(&cluster, target, by);
                 let ctx = Arc::clone(&self.ctx);
                 let by = by.to_owned();
-                tasks.spawn(async move { (cluster, planning::plan(&ctx, request, by).await) });
+                tasks.spawn(async move {
+                    (cluster, planning::plan_after_scan(&ctx, request, by).await)
+                });
             }
 
             let Some(joined) = tasks.join_next().await else { return Ok((candidates, notes)) };
@@ -454,7 +456,7 @@ async fn check_and_start(
     let PendingPlan { request, start } = pending;
     let cluster = request.cluster.clone();
     let by = request.by.clone();
-    let result = planning::plan(ctx, request, by.clone()).await;
+    let result = planning::plan_after_scan(ctx, request, by.clone()).await;
     let response = result.map_err(|status| status.message().to_owned())?;
 
     let outcome = preflight_outcome(&response);

@@ -122,6 +122,7 @@ pub fn cluster(cluster: &ClusterId, seen_from: &HostId) -> ClusterFacts {
         settings: Observed::Known(SettingsFacts::from_values(Vec::new())),
         uses: Observed::Known(FeaturesInUse::default()),
         reads: None,
+        scan_running_ms: None,
         pipelines: grayfin_types::pipelines::PipelineFacts::default(),
     }
 }

@@ -77,6 +77,10 @@ pub struct ClusterFacts {
     pub election_tick: Observed<u64>,
     /// Chunks. Unknown when no scan was allowed or it failed.
     pub chunks: Observed<ChunkFacts>,
+    /// For how long the next chunk scan has been running, in milliseconds. `None` if none runs, and
+    /// from host agents that predate this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scan_running_ms: Option<u64>,
     /// Recovery tasks that are queued or running.
     pub recovery_tasks: Observed<u64>,
     /// The number of recovery tasks per destination node; host agents that predate this field do
@@ -250,6 +254,14 @@ pub struct UnderReplicatedChunk {
     pub needed: u32,
 }
 
+/// The longest cooldown between two chunk scans: a rollout needs a new scan after each host.
+pub const SCAN_COOLDOWN_MAX_MS: u64 = 600_000;
+
+/// How long a host agent waits after a chunk scan that took `scan_ms`, to spare the controller.
+pub fn scan_cooldown_ms(scan_ms: u64) -> u64 {
+    scan_ms.saturating_mul(20).min(SCAN_COOLDOWN_MAX_MS)
+}
+
 /// The cluster's chunks in one scan.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChunkFacts {
@@ -330,7 +342,7 @@ impl ChunkFacts {
     /// after one that took a second, the next one comes 20 seconds later, and after a long one
     /// ten minutes later. That scan may also take longer.
     pub fn staleness_allowance_ms(&self) -> u64 {
-        let longest_ms = self.scan_ms.saturating_mul(3).saturating_add(600_000);
+        let longest_ms = self.scan_ms.saturating_mul(3).saturating_add(SCAN_COOLDOWN_MAX_MS);
         self.scan_ms.saturating_mul(21).min(longest_ms)
     }
 

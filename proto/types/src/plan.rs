@@ -855,6 +855,13 @@ pub struct PlanResponse {
     pub preflight: Option<crate::status_view::Preflight>,
 }
 
+impl PlanResponse {
+    /// For how long the chunk scan has run that the checks still lack, in milliseconds.
+    pub fn scan_running_ms(&self) -> Option<u64> {
+        self.preflight.as_ref()?.scan_running_ms
+    }
+}
+
 impl HasReasons for PlanResponse {
     fn reasons_mut(&mut self) -> Vec<&mut Reason> {
         self.findings.reasons_mut()

@@ -335,4 +335,8 @@ pub struct Preflight {
     /// What that command may lose.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_warning: Option<String>,
+    /// If the checks lack a chunk scan that is still running: for how long it has run, in
+    /// milliseconds. Ask again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scan_running_ms: Option<u64>,
 }

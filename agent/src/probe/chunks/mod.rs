@@ -2,7 +2,8 @@
 //!
 //! The leading controller builds its entire chunk table for a scan (10 million chunks are
 //! gigabytes). So scans run only there, one at a time, on a dedicated connection that is closed
-//! afterwards. The cooldown after a scan is twenty times its duration, at most ten minutes.
+//! afterwards. The cooldown after a scan is twenty times its duration, at most ten minutes. After
+//! one that ran out of memory it is the longest.
 //!
 //! The server groups chunks by placement. A large cluster has too many placements to send several
 //! times a minute: then only those that a few hosts could take offline are listed, and the others
@@ -29,8 +30,8 @@ use grayfin_proto::client::error_chain;
 use grayfin_types::{
     ChunkState, NodeAlias,
     cluster::{
-        BaselineRequest, ChunkFacts, Placement, Spread, UnderReplicatedChunks, UnlistedChunks,
-        UnsettledChunk,
+        BaselineRequest, ChunkFacts, Placement, SCAN_COOLDOWN_MAX_MS, Spread,
+        UnderReplicatedChunks, UnlistedChunks, UnsettledChunk, scan_cooldown_ms,
     },
     host::NodeSpec,
     ids::NodeRole,
@@ -45,11 +46,6 @@ use crate::ddb::{
     catalogue::{self, Account, ChunkGroups, ReplicaFilter, Script},
     pool::{Pool, PooledConnection},
 };
-
-/// The cooldown after a scan, as a multiple of its duration.
-const RATION: u32 = 20;
-/// Maximum cooldown: a rollout needs a new scan after each host.
-const REST_MAX: Duration = Duration::from_secs(600);
 
 /// Runs and caches this host agent's chunk scans of one cluster.
 #[derive(Debug)]
@@ -73,7 +69,22 @@ impl Default for Scanner {
 struct LastScan {
     facts: Option<Result<ChunkFacts, String>>,
     ended_at: Option<Instant>,
-    duration: Duration,
+    cooldown: Duration,
+    /// When the next scan began, while it runs.
+    running_since: Option<Instant>,
+}
+
+/// Why a scan has no result.
+#[derive(Debug)]
+struct ScanError {
+    message: String,
+    is_out_of_memory: bool,
+}
+
+impl From<String> for ScanError {
+    fn from(message: String) -> Self {
+        Self { message, is_out_of_memory: false }
+    }
 }
 
 impl LastScan {
@@ -125,34 +136,51 @@ impl Scanner {
     pub(crate) fn try_begin(&self) -> Option<OwnedSemaphorePermit> {
         let permit = Arc::clone(&self.scan_slot).try_acquire_owned().ok()?;
         let last = self.lock_last();
-        let cooldown = last.duration.saturating_mul(RATION).min(REST_MAX);
-        let is_cooling_down = last.ended_at.is_some_and(|ended_at| ended_at.elapsed() < cooldown);
+        let is_cooling_down = last.ended_at.is_some_and(|at| at.elapsed() < last.cooldown);
         (!is_cooling_down).then_some(permit)
+    }
+
+    /// For how long a scan has been running, in milliseconds.
+    pub(super) fn running_ms(&self) -> Option<u64> {
+        self.lock_last().running_since.map(|since| millis(since.elapsed()))
     }
 
     /// Runs a scan. Must not be cancelled, even if nobody waits for it: an aborted scan costs the
     /// controller as much as a finished one, and would be restarted immediately.
     pub(super) async fn run(&self, permit: OwnedSemaphorePermit, pool: &Pool, input: &ScanInput) {
         let started_at = Instant::now();
-        let skip_reason = &input.spare;
-        let facts = match skip_reason {
-            Some(why) => Err(why.clone()),
+        self.lock_last().running_since = Some(started_at);
+        let result = match &input.spare {
+            Some(why) => Err(why.clone().into()),
             None => {
                 let previous = previous_unsettled(self.lock_last().facts.as_ref());
                 scan(pool, input, &Bounds::default(), &previous).await
             }
         };
 
-        {
-            let mut last = self.lock_last();
-            last.duration = started_at.elapsed();
-            last.ended_at = Some(Instant::now());
-            let scan_ms = millis(last.duration);
-            // The scan's ID is random but never 0, which means "no ID".
-            let (random_bits, _) = uuid::Uuid::new_v4().as_u64_pair();
-            let scan = random_bits | 1;
-            last.facts = Some(facts.map(|facts| ChunkFacts { scan_ms, scan, ..facts }));
-        }
+        let scan_ms = millis(started_at.elapsed());
+        // The scan's ID is random but never 0, which means "no ID".
+        let (random_bits, _) = uuid::Uuid::new_v4().as_u64_pair();
+        let scan = random_bits | 1;
+        let (facts, cooldown_ms) = match result {
+            Ok(facts) => (Ok(ChunkFacts { scan_ms, scan, ..facts }), scan_cooldown_ms(scan_ms)),
+            // Each attempt takes memory from the controller's own work, and would fail the same way.
+            Err(ScanError { message, is_out_of_memory: true }) => {
+                let why = format!(
+                    "{message}. Raise the memory limit of `{leader}` with `setMaxMemSize`. The next scan \
+                     waits ten minutes, unless you restart the host agents",
+                    leader = input.leader.alias
+                );
+                (Err(why), SCAN_COOLDOWN_MAX_MS)
+            }
+            Err(error) => (Err(error.message), scan_cooldown_ms(scan_ms)),
+        };
+        *self.lock_last() = LastScan {
+            facts: Some(facts),
+            ended_at: Some(Instant::now()),
+            cooldown: Duration::from_millis(cooldown_ms),
+            running_since: None,
+        };
 
         drop(permit);
         self.finished_scans.send_modify(|count| *count += 1);
@@ -323,6 +351,7 @@ struct ScanSession<'a> {
     call: CallOptions,
     /// A call failed for a reason that the fallback scripts would hit too.
     is_hopeless: bool,
+    is_out_of_memory: bool,
 }
 
 impl<'a> ScanSession<'a> {
@@ -330,7 +359,14 @@ impl<'a> ScanSession<'a> {
         let mut call = CallOptions::normal(input.deadline);
         call.limits.reply_bytes = REPLY_BYTES;
         let lease = pool.open(&input.leader, Account::Probe, input.deadline).await;
-        Ok(Self { lease: lease.map_err(|error| error.describe())?, call, is_hopeless: false })
+        let lease = lease.map_err(|error| error.describe())?;
+        Ok(Self { lease, call, is_hopeless: false, is_out_of_memory: false })
+    }
+
+    /// The controller frees the session's variables only when the connection closes.
+    fn close(self, result: Result<ChunkFacts, String>) -> Result<ChunkFacts, ScanError> {
+        self.lease.close();
+        result.map_err(|message| ScanError { message, is_out_of_memory: self.is_out_of_memory })
     }
 
     async fn query(&mut self, script: Script) -> Result<Value, String> {
@@ -339,9 +375,10 @@ impl<'a> ScanSession<'a> {
     }
 
     fn record_failure(&mut self, error: &Error) -> String {
-        let lacks_memory =
+        self.is_out_of_memory |=
             error.server_text().is_some_and(|it| it.to_lowercase().contains("memory"));
-        self.is_hopeless |= !error.is_unreadable() || error.is_permission_denied() || lacks_memory;
+        self.is_hopeless |=
+            !error.is_unreadable() || error.is_permission_denied() || self.is_out_of_memory;
         format!("the chunk scan failed: {}", error_chain(error))
     }
 }
@@ -356,13 +393,12 @@ async fn scan(
     input: &ScanInput,
     bounds: &Bounds,
     previous: &[UnsettledChunk],
-) -> Result<ChunkFacts, String> {
+) -> Result<ChunkFacts, ScanError> {
     let mut session = ScanSession::open(pool, input).await?;
     let fast_result = fast_scan(&mut session, input, bounds, previous).await;
-    // The controller frees the session's variables only when the connection closes.
-    session.lease.close();
-    let reason = match fast_result {
-        Err(reason) if !session.is_hopeless => reason,
+    let is_hopeless = session.is_hopeless;
+    let reason = match session.close(fast_result) {
+        Err(error) if !is_hopeless => error.message,
         result => return result,
     };
 
@@ -371,8 +407,7 @@ async fn scan(
     });
     let mut session = ScanSession::open(pool, input).await?;
     let plain_result = plain::scan(&mut session, input, bounds, previous).await;
-    session.lease.close();
-    plain_result
+    session.close(plain_result)
 }
 
 /// Lets the controller group and count the chunks by placement (the nodes that store them), so

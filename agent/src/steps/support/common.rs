@@ -2,9 +2,8 @@
 
 use std::path::PathBuf;
 
-use grayfin_proto::client::error_chain;
+use grayfin_proto::{client::error_chain, sha256::Sha256};
 use grayfin_types::{Code, NodeAlias, ids::NodeRole, vouch::VouchedFact};
-use sha2::{Digest as _, Sha256};
 
 use crate::{
     files::{self, IoControl},

@@ -371,6 +371,7 @@ impl View {
     pub fn tick(&mut self, state: &State, now_ms: u64) {
         self.advance_clock(state, now_ms);
         self.track_alarms(state, now_ms);
+        self.track_rests(state, now_ms);
         for rollout in state.unfinished_rollouts() {
             self.sample_soak(state, &rollout.cluster, now_ms, false);
         }

@@ -35,6 +35,7 @@
 
 mod alarms;
 pub(crate) mod canary;
+mod chunk_scans;
 mod deadlines;
 mod evidence;
 mod final_settings;
@@ -73,12 +74,10 @@ use grayfin_types::{
 use crate::{
     apply::{absent_agents::agent_remedy, history::rewind_reason, locks, operator_actions, turns},
     gates::{
-        Gate, GateInput, GatePhase, cluster::host_agents::login_failures,
-        failures::clearing_checks, workload::traffic::Traffic,
+        GateInput, GatePhase, cluster::host_agents::login_failures, workload::traffic::Traffic,
     },
     state::{
-        BrokenLock, Enrolment, HostLock, HostRun, LockStage, OrderEntry, Rollout, StagingProgress,
-        State,
+        BrokenLock, Enrolment, HostLock, LockStage, OrderEntry, Rollout, StagingProgress, State,
         commands::{CanaryReported, Cmd},
     },
     view::View,
@@ -570,19 +569,6 @@ fn pending_hooks(state: &State, view: &View, now_ms: u64) -> Vec<PendingHook> {
     candidates.into_iter().filter_map(pending_hook).collect()
 }
 
-fn needs_chunk_scan(rollout: &Rollout) -> bool {
-    match rollout.state {
-        RolloutState::Staging => rollout.baseline.is_none(),
-        RolloutState::Running | RolloutState::Paused | RolloutState::Verifying => true,
-        RolloutState::Aborting => rollout.hosts.iter().any(HostRun::must_soak),
-        RolloutState::Halted => halted::needs_chunks(rollout),
-        RolloutState::Succeeded
-        | RolloutState::Incomplete
-        | RolloutState::Aborted
-        | RolloutState::Failed => false,
-    }
-}
-
 /// Lists what to ask of the host agents now: promises, temporary settings, orders and probes.
 fn desired_requests(state: &State, view: &View) -> DesiredRequests {
     let mut requests = DesiredRequests::default();
@@ -655,13 +641,7 @@ fn request_probes(state: &State, view: &View, requests: &mut DesiredRequests) {
         let active = state.active_rollout(&cluster);
         let observer = view.clusters.get(&cluster).and_then(|c| c.observer.as_ref());
         let package = demand.and_then(|d| d.package.clone());
-
-        // A scan costs memory on the DolphinDB leader controller, so none is requested while
-        // nothing depends on it.
-        let needs_chunks = demand.is_some_and(|d| d.package.is_some())
-            || view.unhealthy.contains(&cluster)
-            || state.failed_hosts(&cluster).flat_map(clearing_checks).any(Gate::scans_chunks)
-            || active.into_iter().chain(state.colocated_turns(&cluster)).any(needs_chunk_scan);
+        let needs_chunks = chunk_scans::is_needed(state, view, &cluster);
 
         for enrolment in state.hosts_of(&cluster).filter(|e| view.is_connected(&e.host)) {
             let whole_cluster = observer.is_some_and(|o| o.host == enrolment.host);

@@ -81,6 +81,7 @@ impl RolloutDecider<'_> {
         }
 
         self.waiting = gates::failures(&findings);
+        self.hide_skipped_scan();
         if self.waiting.is_empty() && self.verify_rows_after_rest() && self.record_baseline_probes()
         {
             self.record_workloads();

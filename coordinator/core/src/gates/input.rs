@@ -264,23 +264,52 @@ impl<'a> GateInput<'a> {
     pub fn chunks(&self) -> Result<&'a ChunkFacts, Reason> {
         let facts = self.cluster_facts()?;
         let scan = self.view.clusters.get(self.cluster).and_then(|c| c.chunks.as_ref());
+        let explain = |default: &str| match facts.scan_running_ms {
+            Some(ms) => {
+                format!("DolphinDB has been counting the chunks for {}", format_duration(ms))
+            }
+            None => facts.chunks.why_unknown().unwrap_or(default).to_owned(),
+        };
         let Some(scan) = scan else {
-            let why = facts.chunks.why_unknown().unwrap_or("no scan was made yet");
-            return Err(self.unknown_fact("the state of the chunks", why));
+            return Err(
+                self.unknown_fact("the state of the chunks", &explain("no scan was made yet"))
+            );
         };
 
         let age_ms = self.now_ms.saturating_sub(scan.scanned_ms);
         let age_max_ms =
             self.policy.fact_age_max_ms.saturating_add(scan.facts.staleness_allowance_ms());
-        if !check_rule("fact-recent", age_ms <= age_max_ms) {
-            let why = facts.chunks.why_unknown().unwrap_or("the next scan is not there yet");
-            return Err(self.stale_fact("the scan of the chunks", age_ms, why));
+        if !check_rule("fact-recent", age_ms <= age_max_ms) || self.was_next_scan_skipped(scan) {
+            let why = explain("the next scan is not there yet");
+            return Err(self.stale_fact("the scan of the chunks", age_ms, &why));
         }
         if self.is_scan_outdated(scan) {
-            let why = "the host has come up since, and the next scan is not there yet";
-            return Err(self.stale_fact("the scan of the chunks", age_ms, why));
+            let cooldown_ms = cluster::scan_cooldown_ms(scan.facts.scan_ms).saturating_sub(age_ms);
+            let why = if cooldown_ms > self.policy.fact_age_max_ms {
+                format!(
+                    "the host has come up since. To spare the DolphinDB controller, the next scan \
+                     begins in {}",
+                    format_duration(cooldown_ms)
+                )
+            } else {
+                "the host has come up since, and the next scan is not there yet".to_owned()
+            };
+            return Err(self.stale_fact("the scan of the chunks", age_ms, &why));
         }
         Ok(&scan.facts)
+    }
+
+    /// For how long the scan has run that [`Self::chunks`] lacks, in milliseconds.
+    pub(crate) fn awaited_scan_ms(&self) -> Option<u64> {
+        self.cluster_facts().ok()?.scan_running_ms.filter(|_| self.chunks().is_err())
+    }
+
+    /// Whether the next scan was due while the rollout rested. It might have shown a lost replica,
+    /// so it is made up for before a host is locked.
+    fn was_next_scan_skipped(&self, scan: &ChunkScan) -> bool {
+        let due_ms = scan.scanned_ms.saturating_add(cluster::scan_cooldown_ms(scan.facts.scan_ms));
+        let rested_until_ms = self.rollout.and_then(|it| self.view.rested_until_ms.get(&it.id));
+        rested_until_ms.is_some_and(|until_ms| due_ms < *until_ms)
     }
 
     /// Whether a host whose soak is over would pass on a scan that began before it was up, and so

@@ -198,7 +198,8 @@ fn response_with_preflight(
     let mut preflight = Preflight {
         notes: notes::describe(input, response.plan.as_ref()),
         expect_back,
-        ..lists::preflight_with_forecast(input.state, &response)
+        scan_running_ms: input.awaited_scan_ms().filter(|_| !ready),
+        ..lists::preflight_with_forecast(input.state, input.view, &response)
     };
     preflight.first_stop =
         response.plan.as_ref().and_then(|plan| next_step::first_stop(input, plan, &preflight));

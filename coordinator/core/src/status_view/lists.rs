@@ -470,7 +470,11 @@ fn cluster_lock_status(state: &State, cluster: ClusterId) -> LockStatus {
 }
 
 /// Summarizes a plan response, with the estimated duration.
-pub(crate) fn preflight_with_forecast(state: &State, response: &PlanResponse) -> Preflight {
+pub(crate) fn preflight_with_forecast(
+    state: &State,
+    view: &View,
+    response: &PlanResponse,
+) -> Preflight {
     let mut preflight = preflight_summary(response);
     let Some(plan) =
         response.plan.as_ref().filter(|_| preflight.outcome != PreflightOutcome::NothingToDo)
@@ -478,7 +482,7 @@ pub(crate) fn preflight_with_forecast(state: &State, response: &PlanResponse) ->
         return preflight;
     };
 
-    let forecast = Forecast::new(state, plan, None);
+    let forecast = Forecast::new(state, view, plan, None);
     let pending: Vec<&HostPlan> = plan.hosts.iter().filter(|host| !host.already_done).collect();
     let host_time =
         |host: &&HostPlan| HostTime { host: host.host.clone(), ms: forecast.host_ms(host) };
@@ -512,6 +516,7 @@ pub fn preflight_summary(response: &PlanResponse) -> Preflight {
         first_stop: None,
         start_command: None,
         start_warning: None,
+        scan_running_ms: None,
     }
 }
 

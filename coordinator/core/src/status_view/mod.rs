@@ -577,7 +577,7 @@ impl LeadersView<'_> {
     fn add_forecast(&self, situation: &mut StatusView) {
         let plan = &self.rollout.plan;
         let is_paused = self.rollout.state == RolloutState::Paused;
-        let forecast = Forecast::new(self.state, plan, Some(self.rollout));
+        let forecast = Forecast::new(self.state, self.view, plan, Some(self.rollout));
 
         let mut remaining: Vec<&HostPlan> = Vec::new();
         let mut passed_ms = 0;

@@ -212,6 +212,8 @@ pub struct View {
     pub duties: BTreeMap<ClusterId, timers::Duty>,
     /// The watched clusters that lack a node or a copy. Their chunks are scanned.
     pub unhealthy: BTreeSet<ClusterId>,
+    /// When each rollout last rested, and so requested no chunk scans.
+    pub rested_until_ms: BTreeMap<RolloutId, u64>,
     pub wait_timers: BTreeMap<RolloutId, timers::WaitTimer>,
     /// Since when each rollout has had its lock without a change of its state.
     pub held: BTreeMap<RolloutId, Timestamped<(Token, RolloutState)>>,
@@ -331,6 +333,12 @@ impl View {
     pub fn known_scan(&self, cluster: &ClusterId) -> u64 {
         let chunks = self.clusters.get(cluster).and_then(|it| it.chunks.as_ref());
         chunks.map_or(0, |scan| scan.facts.scan)
+    }
+
+    /// Returns how long the last scan of a cluster's chunks took, in milliseconds; 0 if none is known.
+    pub(crate) fn scan_ms(&self, cluster: &ClusterId) -> u64 {
+        let chunks = self.clusters.get(cluster).and_then(|it| it.chunks.as_ref());
+        chunks.map_or(0, |scan| scan.facts.scan_ms)
     }
 
     /// Records a canary's transient report (order number 0). A response to an order is proposed as
@@ -582,6 +590,7 @@ impl View {
         self.canaries.retain(|id, _| is_active(id));
         self.soaks.retain(|id, _| is_active(id));
         self.wait_timers.retain(|id, _| is_active(id));
+        self.rested_until_ms.retain(|id, _| is_active(id));
         self.stages.retain(|id, _| is_active(id));
         self.turns.retain(|id, _| is_active(id));
         self.job_waits.retain(|id, _| is_active(id));

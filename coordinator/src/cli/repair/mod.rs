@@ -17,7 +17,7 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutId,
-    plan::{PlanRequest, PlanResponse},
+    plan::PlanRequest,
     rollout::{RolloutState, RolloutStatus},
     text::join_names,
     ways_out::{Goal, Outcome, WayKind, WayOut, WayStep, WaysOut, WaysRequest, repair_command},
@@ -28,7 +28,7 @@ use self::consents::{ConsentArgs, Consents};
 use crate::cli::{
     abort,
     client::{Client, new_request_id, operator_client},
-    control, names,
+    control,
     output::{Error, Exit, Output, parse_version},
     plan, show,
     text::{Text, Tone},
@@ -514,13 +514,10 @@ impl Repair<'_> {
 
     async fn start(&self, template: &PlanRequest) -> Result<RolloutId, Error> {
         let request = self.consents.fill(template.clone());
-        let response =
-            plan::send_start(self.client, &request, new_request_id(), String::new()).await?;
-        let answer: PlanResponse = names::read_document("PlanAnswer", response.answer.as_ref())?;
-        let id = response
-            .rollout
-            .parse()
-            .map_err(|_| plan::not_started_error(&request, &answer.findings))?;
+        let (id, response) =
+            plan::start_after_scan(self.client, &request, &new_request_id(), "", self.output)
+                .await?;
+        let id = id.ok_or_else(|| plan::not_started_error(&request, &response.findings))?;
         self.output.print_note(&format!("rollout {id} started"));
         Ok(id)
     }

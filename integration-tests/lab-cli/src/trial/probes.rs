@@ -16,7 +16,7 @@ use standin::package::trailer;
 use standin_lang::value::Value;
 use walkdir::WalkDir;
 
-use super::{Trial, assumptions, manual_steps};
+use super::{Trial, assumptions, manual_steps, record::ScanTime};
 use integration_tests::topology::Node;
 use integration_tests::vendor::{self, LICENCE, PROGRAM};
 use integration_tests::{Lab, ddb};
@@ -139,6 +139,9 @@ pub(super) async fn record_doctor(lab: &Lab, trial: &mut Trial, when: &str) {
                 }
             }
         }
+    }
+    if let Some(scan) = record.cluster.chunks.known() {
+        trial.scans.insert(when.to_owned(), ScanTime { chunks: scan.total, scan_ms: scan.scan_ms });
     }
     trial.doctor.insert(when.to_owned(), serde_json::json!(record));
     // These can be large, so `doctor` only asks what Grayfin makes of them.

@@ -51,6 +51,13 @@ pub struct Part {
     pub detail: String,
 }
 
+/// What a chunk scan cost the leading controller.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScanTime {
+    pub chunks: u64,
+    pub scan_ms: u64,
+}
+
 /// Everything that a trial found.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -68,6 +75,8 @@ pub struct Trial {
     pub failures: Vec<String>,
     /// By their names.
     pub questions: BTreeMap<String, Answer>,
+    /// By the report of `doctor` that made the scan.
+    pub scans: BTreeMap<String, ScanTime>,
     /// From the stand-in, as the program that wrote the file knew it.
     differences: Vec<String>,
     pub(super) plan: Vec<String>,
@@ -299,6 +308,12 @@ impl Trial {
                 ("Shown", parts(true)),
                 ("Not shown", parts(false)),
             ]);
+        }
+        if !self.scans.is_empty() {
+            let scans = self.scans.iter();
+            let lines = scans
+                .map(|(when, it)| format!("{when}: {} chunks in {} ms", it.chunks, it.scan_ms));
+            sections.push(("Chunk scans", lines.collect()));
         }
         for (title, lines) in sections {
             text.push_str(&format!("\n{title}: {}\n", lines.len()));

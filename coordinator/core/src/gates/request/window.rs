@@ -26,7 +26,7 @@ pub(in crate::gates) fn window(input: &GateInput<'_>) -> GateResult {
     let granting = input.rollout.filter(|_| input.phase == GatePhase::Grant);
     let host_ms = granting.and_then(|rollout| {
         let host = rollout.plan.host(input.host()?)?;
-        Some(Forecast::new(input.state, &rollout.plan, Some(rollout)).host_ms(host))
+        Some(Forecast::new(input.state, input.view, &rollout.plan, Some(rollout)).host_ms(host))
     });
     let closed = closed_reason(input.state, input.view, input.cluster, host_ms.unwrap_or_default());
     let Some((why, _)) = closed else { return Ok(verdict) };

@@ -120,8 +120,9 @@ pub(in crate::gates) fn jobs_due(input: &GateInput<'_>) -> GateResult {
     // The forecast counts from the grant of the lock, so the time since then is subtracted. A gap
     // between jobs must still include that time, because a second attempt would need it again.
     let elapsed_ms = time_since_grant_ms(input, host).min(FREQUENT_WAIT_MS);
-    let forecast_ms =
-        with_margin(Forecast::new(input.state, &rollout.plan, Some(rollout)).work_ms(host_plan));
+    let forecast_ms = with_margin(
+        Forecast::new(input.state, input.view, &rollout.plan, Some(rollout)).work_ms(host_plan),
+    );
     let remaining_ms = forecast_ms.saturating_sub(elapsed_ms).max(downtime_ms(&host_plan.backup));
 
     let now_ms = clocks::host_time_ms(input.view, host, input.view.fleet.wall_ms);
@@ -185,7 +186,7 @@ fn earliest_start_ms(input: &GateInput<'_>, plan: &Plan, first_host_ms: u64) -> 
 
 /// Lists the jobs that are due between the rollout's earliest start and its predicted end.
 pub(crate) fn plan_notes(input: &GateInput<'_>, plan: &Plan) -> Vec<String> {
-    let forecast = Forecast::new(input.state, plan, None);
+    let forecast = Forecast::new(input.state, input.view, plan, None);
     let hosts = || plan.hosts.iter().filter(|it| !it.already_done);
     let duration_ms = with_margin(forecast.estimate_remaining(hosts(), 0).ms)
         .saturating_add(plan.policy.stage_watch_ms);

@@ -2,6 +2,7 @@
 
 pub(crate) mod canary;
 pub(crate) mod chunk_baseline;
+pub(crate) mod chunk_scans;
 pub(crate) mod faults;
 pub(crate) mod other_hosts;
 pub(crate) mod pauses;

@@ -1,6 +1,7 @@
 //! Whole rollouts, on sites of many kinds.
 
 pub(crate) mod clocks;
+pub(crate) mod database_load;
 pub(crate) mod fleets;
 pub(crate) mod footprint;
 pub(crate) mod ignored_sigterm;

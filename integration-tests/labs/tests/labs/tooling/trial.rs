@@ -77,6 +77,7 @@ fn a_one_host_trial_covers_everything_but_the_upgrade() -> anyhow::Result<()> {
         return Ok(());
     };
     ensure!(trial.failures.is_empty() && trial.compare().0.is_empty(), "{}", trial.replay());
+    ensure!(trial.replay().contains(" chunks in "), "{}", trial.replay());
     for question in ["outlives-agent", "job-lists"] {
         ensure!(trial.questions[question].holds == Some(true), "{}", trial.replay());
     }
