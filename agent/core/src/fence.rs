@@ -81,6 +81,8 @@ pub fn check_welcome(
     let current = state.authority.as_ref();
     let superseded =
         current.filter(|it| it.group == claimed.group && it.incarnation < claimed.incarnation);
+    // Terms and memberships compare only within one incarnation. Checking them for a new one could
+    // refuse restored coordinators, whose log is older.
     if let Some(current) = superseded {
         let is_proven = recovery_act.is_some_and(|recovery_act| {
             recovery_act.group == claimed.group
@@ -181,6 +183,9 @@ pub fn check_promise(
         return PromiseVerdict::Refuse(Refusal { code: Code::HostLeftDown, why });
     }
 
+    // A token that is refused already still needs an entry if the authority or the locked host is
+    // new. Otherwise an older leader would still be obeyed, or restored coordinators would not
+    // learn which host may be disturbed.
     let is_recorded = locked_host
         .is_none_or(|host| state.promised_for.get(host).is_some_and(|promised| *promised >= token));
     if token <= state.floor && rank == AuthorityRank::Known && is_recorded {
@@ -204,6 +209,7 @@ pub fn check_readmission(
     stale_ledger: bool,
     boot_id: &str,
 ) -> ReadmissionVerdict {
+    // Applying the same act again could discard what was recorded since the first time.
     if state.readmitted.as_ref() == Some(&readmit.act) {
         return ReadmissionVerdict::Already;
     }

@@ -69,6 +69,8 @@ fn evaluate(input: &GuardInput<'_>) -> Result<String, Refusal> {
     let GuardInput { facts, gone, .. } = input;
     require_known("the leading DolphinDB controller", &facts.leader)?;
     let nodes = require_known("the list of nodes", &facts.nodes)?;
+    // The checks below match nodes by alias. A node that the cluster knows under another one would
+    // count as staying up.
     if let Some(unlisted) =
         gone.iter().find(|alias| !nodes.iter().any(|node| node.spec.alias == **alias))
     {
@@ -140,6 +142,7 @@ fn check_chunks(input: &GuardInput<'_>, outage: &Outage<'_>) -> Result<u64, Refu
         let why = format!("the last scan of the chunks is {} ms old", chunks.age_ms);
         return Err(refuse(Code::FactStale, why));
     }
+    // A chunk without a placement would go unchecked below, and might lose its last replica.
     let placed = chunks.placed_count();
     if placed != chunks.total {
         let why = format!("{} chunks were counted and {placed} placed", chunks.total);

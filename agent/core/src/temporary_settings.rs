@@ -28,10 +28,12 @@ pub fn planned_changes(
     let is_zero_ambiguous = is_history_lost
         || (state.readmitted.is_some() && !mutant_active("original-is-the-sites-own"));
 
+    // A recorded original is kept, because the controller may report Grayfin's own value by now.
     let mut changes = recorded.changed;
     if mutant_active("original-captured-once") {
         changes.clear();
     }
+    // With a lost history a restore needs the requested changes too, or it would restore nothing.
     if requested.lock.is_some() || is_history_lost {
         let local_original_s = interval_s.filter(|seconds| *seconds > 0 || !is_zero_ambiguous);
         let with_local_original = |setting: &TemporarySetting| match *setting {

@@ -36,6 +36,7 @@ impl Applier<'_> {
         }
 
         let id = &control.rollout;
+        // The next two actions also apply to a rollout that has ended, which is refused below.
         if control.action == ControlAction::AcknowledgeLoss && self.state.rollouts.contains_key(id)
         {
             return self.acknowledge_loss(control);
@@ -48,6 +49,7 @@ impl Applier<'_> {
 
         let Some(rollout) = self.state.rollouts.get(id) else { return no_such_rollout(id) };
         let is_turn = rollout.plan.kind().is_turn();
+        // A turn whose lock was broken has ended, but its host must still be given back.
         let ends_turn =
             matches!(control.action, ControlAction::GiveBack | ControlAction::AwaitReboot { .. });
         if rollout.state.is_final() && !ends_turn {
@@ -219,6 +221,8 @@ impl Applier<'_> {
     /// Continues after a pause or a halt.
     pub(crate) fn continue_rollout(&mut self, id: &RolloutId) {
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
+        // An operator accepts only what the halt was for. Exits during a halt with another cause
+        // stay, and halt the rollout again.
         if rollout.halted.as_ref().is_some_and(|why| why.code == Code::NodeExited) {
             rollout.exits.clear();
         }
@@ -233,6 +237,7 @@ impl Applier<'_> {
         // An earlier release recorded a loss only in the checks, which are cleared below.
         rollout.loss = rollout.data_loss();
         rollout.canary.refused.clear();
+        // Rows may have been lost during the pause or halt, so they are read back again (S11).
         rollout.canary.checks.clear();
         rollout.canary.purpose = ReadBackPurpose::None;
         for run in &mut rollout.hosts {
@@ -371,6 +376,8 @@ impl Applier<'_> {
                 "no host failed: name the one to leave out with `--host`".to_owned(),
             );
         };
+        // Leaving out a host that owes a soak would let the next one stop without it (S7). Only a
+        // dead host can never pass it.
         let is_alive = self.state.hosts.get(&host).is_some_and(|it| it.gone.is_none());
         if is_alive && rollout.unsoaked_hosts().any(|run| run.host == host) {
             return refuse_up(id, &host);

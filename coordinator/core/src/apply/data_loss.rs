@@ -271,6 +271,7 @@ impl Applier<'_> {
         }
         rollout.loss = rollout.data_loss().map(|loss| DataLoss { acknowledged, ..loss });
 
+        // A finished rollout may have read-backs pending only while its rows are unverified (I4).
         for host in &rollout.canary.wrote {
             let Some(enrolment) = self.state.hosts.get_mut(host) else { continue };
             enrolment.drop_orders(&rollout.cluster, |order| {

@@ -72,6 +72,7 @@ impl Applier<'_> {
         }
 
         self.update_enrolment(hello, floor);
+        // Before the ledger is judged, or a readmitted one would be found stale again.
         self.accept_readmission(hello);
         if is_new {
             self.restage(&hello.host);
@@ -93,6 +94,8 @@ impl Applier<'_> {
                 .map(|r| r.readmit.clone()),
         };
         self.adopt_left_down(hello);
+        // A pending lock needs the promise of a new host too, but ignores one that it does not
+        // list.
         self.refresh_promises();
         response
     }
@@ -109,6 +112,8 @@ impl Applier<'_> {
         if hello.generation > enrolment.generation {
             // An operator issued a new certificate: the host is enrolled anew, its ledger too.
             let outboxes = std::mem::take(&mut enrolment.outboxes);
+            // Other host agents still report their promises for its earlier locks. Without this
+            // token, those would make the host read-only (S8).
             let allotted = enrolment.allotted;
             let own = enrolment.own;
             let last_orders =
@@ -179,6 +184,8 @@ impl Applier<'_> {
             ));
         }
 
+        // The ledger's mark may have moved since the proof was requested. Comparing the two would
+        // make an intact ledger look stale.
         let proof = hello.ledger.as_ref().and_then(|claims| claims.proof.as_ref());
         if let (Some(proof), Some(mark)) = (proof, &enrolment.mark)
             && hello.generation == enrolment.generation
@@ -340,8 +347,9 @@ fn detect_stale_ledger(enrolment: &Enrolment, hello: &Enrol) -> Option<String> {
     if let Some(why) = hello.ledger.as_ref().and_then(|claims| claims.lost.as_ref()) {
         return Some(format!("its host agent says: {why}"));
     }
-    // An intact ledger with an open lock that the coordinators do not know: its host agent first
-    // finishes the host's sequence, and then closes the lock.
+    // A pending readmission keeps the host read-only, unless it only closes a lock that the
+    // coordinators do not know. That ledger is intact, and its host agent first finishes the host's
+    // sequence.
     let pending =
         enrolment.readmission.as_ref().filter(|it| it.readmit.forget || !it.readmit.is_proven());
     pending.map(|_| "its ledger has not taken the token floor yet".to_owned())
@@ -477,6 +485,8 @@ impl Applier<'_> {
         }
 
         let Some(rollout) = self.state.rollouts.get_mut(&order.rollout) else { return };
+        // The lock is still open on its host. If it stayed closing, reports would only be recorded,
+        // and the host would never move on.
         if let Some(lock) = self.state.locks.get_mut(&rollout.cluster) {
             lock.stage = LockStage::Held;
         }

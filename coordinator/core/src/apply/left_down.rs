@@ -292,6 +292,8 @@ impl Applier<'_> {
         }
 
         self.release_lock(id, host, token);
+        // The release may have queued the host again and dropped its token, but it must stay
+        // failed.
         if let Some(run) = self.run_mut(id, host) {
             run.token = Some(token);
             run.on_left_down(&mark.failure, at_ms);

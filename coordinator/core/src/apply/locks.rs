@@ -84,6 +84,8 @@ pub fn missing_promises(state: &State, lock: &HostLock) -> Vec<(HostId, ClusterI
         .into_iter()
         .filter(|(host, cluster)| !promised.contains(&(host, cluster)))
         .filter(|(host, _)| {
+            // Only a mutation test leaves a host out here. Breaking a lock does not close it, so
+            // the promise of that host is still needed (S3).
             let was_broken = state.broken.iter().any(|b| &b.host == host);
             !(was_broken && mutant_active("break-closes-nothing"))
         })
@@ -180,6 +182,8 @@ impl Applier<'_> {
         sync_promises(&mut lock, required);
         self.state.locks.insert(cluster, lock);
 
+        // Other host agents will report their promises for this token. Without this record, those
+        // would look like proof of a restored state or ledger (S8).
         if let Some(enrolment) = self.state.hosts.get_mut(host) {
             enrolment.allotted = token;
         }
@@ -245,6 +249,7 @@ impl Applier<'_> {
         let Some(promise) = promise else {
             return Response::ignored("this promise was not asked for");
         };
+        // A promise is on disk, so a late or repeated answer must not take it back.
         if promise.promised {
             return Response::Done;
         }

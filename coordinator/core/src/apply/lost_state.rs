@@ -53,10 +53,13 @@ pub fn check_readmission(
     };
 
     let mut blockers = Vec::new();
+    // One ledger serves all clusters of the machine, so it may have forgotten work in any of them.
     for cluster in &enrolment.clusters {
         blockers.extend(unproven_nodes(view, enrolment, cluster, now_ms));
     }
 
+    // The coordinators may have been restored too. Then only the other host agents know which
+    // tokens the lost ledger may have promised (S2).
     let mut floor = state.last_token;
     for peer in peer_agents(state, enrolment) {
         match token_floor(view, peer) {

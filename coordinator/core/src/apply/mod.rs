@@ -302,6 +302,7 @@ impl<'a> Applier<'a> {
             self.record_unverified_rows(id);
         }
         self.emit(id, "coordinator", EventBody::State { state: new_state });
+        // Only after the last event: the log of a rollout with an end time takes no more.
         if new_state.is_final()
             && let Some(entry) = self.state.rollouts.get_mut(id)
         {

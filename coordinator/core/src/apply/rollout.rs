@@ -88,6 +88,7 @@ impl Applier<'_> {
             self.emit_host_gone(&start.rollout, &host);
         }
 
+        // If there is nothing to stage, as in a turn, no report would ever move the rollout on.
         self.finish_staging_if_done(&start.rollout);
         self.evict_old_rollouts();
         Response::Started { rollout: start.rollout.clone() }
@@ -252,6 +253,7 @@ impl Applier<'_> {
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
+        // A later list would excuse the replicas that this rollout has lost (S7).
         let has_begun = rollout.hosts.iter().any(|h| h.started_ms.is_some());
         if rollout.baseline.is_some() || has_begun {
             return Response::ignored("the baseline is taken once, before the first host");
@@ -474,6 +476,8 @@ impl Applier<'_> {
         }
 
         let is_durable = report.position > 0;
+        // Durable reports are resent after a reconnect. Applying one again could take its host back
+        // to an earlier state.
         if is_durable && report.position <= enrolment.committed_position {
             return Response::Committed { position: enrolment.committed_position };
         }
@@ -615,6 +619,8 @@ impl Applier<'_> {
             return;
         }
 
+        // The host of a broken lock still reports, so these records precede the test for a lock in
+        // force.
         if self.state.knows_lock(host, token) {
             self.record_upgrade(id, state);
         }

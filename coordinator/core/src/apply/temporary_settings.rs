@@ -178,6 +178,8 @@ fn unconfirmed_reason(
         (report.version, report.lock) == (requested.version, requested.lock)
             && report.since_ms.is_some()
     };
+    // A controller that is down cannot take the settings, so waiting for it would block its own
+    // repair.
     let stays_down = requested.lock.is_some()
         && fresh_facts.is_some_and(|it| is_controller_down(state, &it.value));
 

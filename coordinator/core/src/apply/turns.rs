@@ -170,6 +170,8 @@ impl Applier<'_> {
             matches!(state, SequenceState::Lent | SequenceState::Up | SequenceState::Failed { .. });
         if run.awaits_tool() && (run.is_lent() || follows_loan) {
             run.on_lent(*state == SequenceState::Up, is_locked);
+            // A broken lock that counts as settled would be closed while the tool may still run
+            // (S3).
             if let Some(broken) = self.state.broken.iter_mut().find(|it| it.token == token) {
                 broken.settled = false;
             }

@@ -185,6 +185,7 @@ pub(crate) fn closed_reason(
     cluster: &ClusterId,
     host_ms: u64,
 ) -> Option<(Reason, Option<u64>)> {
+    // With a wrong clock, even a window that seems open may be closed (S9).
     if let Some(why) = clock_reason(state, view, cluster, host_ms) {
         return Some((why, None));
     }

@@ -61,6 +61,8 @@ impl View {
                 &LossReview { state, view: self, cluster, health: &health, now_ms },
                 has_work,
             );
+            // Trouble prolongs the duty, or an outage that begins just before a rollout ends would
+            // raise no alarm.
             if needs_duty || duty.trouble.is_running() {
                 duties.insert(cluster.clone(), duty);
             }
@@ -102,6 +104,8 @@ impl Duty {
 
         let awaits_agents = awaits_reconnecting_agents(review);
         let is_critical = losses.iter().any(|it| it.is_critical);
+        // A new leader keeps the stored alarm: hosts whose agents have not reconnected yet would
+        // look lost.
         if awaits_agents && !is_critical {
             self.alarm = stored_alarm.cloned();
             return;

@@ -78,6 +78,7 @@ impl Applier<'_> {
         rollout.canary.phase = CanaryPhase::Starting { host: host.clone() };
         rollout.canary.wrote.insert(host.clone());
         rollout.canary.idle = idle;
+        // If a later writer cleared the table, the rows of this rollout would count as lost.
         let reset = rollout.canary.epoch == 1 && !rollout.has_begun();
         let body = OrderBody::Canary(CanaryOrder { idle, reset, ..rollout.canary_writer() });
         enrolment.push_order(&rollout.cluster, Token(0), OrderKind::CanaryStart, id, body);

@@ -60,6 +60,8 @@ impl RolloutDecider<'_> {
             } else if let EvidenceState::Fails(why, Reaction::Pause(kind)) = outcome.evidence
                 && !input.is_overridden_for(Gate::Subscriptions, node)
             {
+                // A paused rollout reports only new losses, or the site would be notified at every
+                // decision.
                 if losses.insert(name, kind).is_none() || rollout.state == RolloutState::Running {
                     news.push(why.clone());
                 }

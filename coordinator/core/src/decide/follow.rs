@@ -111,6 +111,7 @@ impl<'a> RolloutDecider<'a> {
     /// The host is up: waits until the cluster has been healthy for the soak time (S7).
     fn drive_recovery(&mut self, run: &HostRun) {
         self.run_canary(Some(&run.host));
+        // Healthy time from an earlier lock, or from before a retry or a resume, must not count.
         let soak = self.view.soaks.get(&self.rollout.id).filter(|soak| {
             soak.host == run.host && Some(soak.token) == run.token && soak.attempt == run.attempt
         });
@@ -438,6 +439,7 @@ impl View {
             soak.good_since_ms = None;
             soak.restarts = soak.restarts.saturating_add(1);
         }
+        // Only a new probe of the cluster extends the soak, or it could pass on old facts.
         if is_healthy && is_cluster_probe {
             soak.good_since_ms.get_or_insert(now_ms);
             soak.last_look_ms = Some(now_ms);
@@ -469,6 +471,7 @@ fn fresh_soak(run: &HostRun, token: Token, now_ms: u64) -> Soak {
 
 impl RolloutDecider<'_> {
     pub(super) fn drive_final_check(&mut self) {
+        // The writer ends first, or rows could be acknowledged after the last read-back.
         if !self.end_canary() || !self.verify_canary_rows(ReadBackPurpose::AtEnd) {
             return;
         }

@@ -183,6 +183,7 @@ pub struct Decision {
 pub fn decide(state: &State, view: &View, now_ms: u64) -> Decision {
     let mut decision = Decision::default();
     let mut active: Vec<&Rollout> = state.unfinished_rollouts().collect();
+    // Oldest first: if two rollouts want the same machine, the first command gets the token.
     active.sort_by_key(|r| (r.started_ms, r.id.clone()));
     for rollout in active {
         let mut decider = RolloutDecider {
@@ -353,6 +354,8 @@ impl<'a> RolloutDecider<'a> {
             self.waiting.retain(|why| why.code != Code::CanaryDown);
         }
         self.waiting.truncate(REASONS_MAX);
+        // Read before observations are added, or a steady flow of them would keep a wait from being
+        // recorded.
         let is_advancing = !self.commands.is_empty();
         self.record_transient();
 
@@ -644,8 +647,12 @@ fn request_probes(state: &State, view: &View, requests: &mut DesiredRequests) {
         let needs_chunks = chunk_scans::is_needed(state, view, &cluster);
 
         for enrolment in state.hosts_of(&cluster).filter(|e| view.is_connected(&e.host)) {
+            // Only the observer is asked about the whole cluster: such facts from any other host
+            // are dropped (S9).
             let whole_cluster = observer.is_some_and(|o| o.host == enrolment.host);
             let writes = active.and_then(|rollout| view.write_probe(rollout, &enrolment.host));
+            // The final comparison of the settings needs a full probe, and a host agent runs one
+            // only when it is asked about a package.
             let verifying =
                 active.filter(|it| final_settings::is_probe_due(view, it, &enrolment.host));
             let package = package.clone().or_else(|| verifying.map(|it| it.plan.target.clone()));

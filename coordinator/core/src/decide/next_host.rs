@@ -76,6 +76,7 @@ impl RolloutDecider<'_> {
         } else {
             self.run_canary(Some(&choice.host));
         }
+        // The findings are from before this change to the canary, so no token may rest on them.
         if !self.commands.is_empty() {
             return;
         }
@@ -252,6 +253,8 @@ impl RolloutDecider<'_> {
     pub(super) fn drive_grant(&mut self, host: &HostId, token: Token) {
         let Some(lock) = self.state.lock_of(&self.rollout.id) else { return };
         let rollout = self.rollout.id.clone();
+        // A paused rollout begins no host, and a token that it kept would block the other clusters
+        // of the machine.
         if !check_rule("pause-between-hosts", self.rollout.state == RolloutState::Running) {
             self.commands.push(Cmd::AbandonToken { rollout, token });
             return;

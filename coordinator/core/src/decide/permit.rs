@@ -193,7 +193,7 @@ fn evaluate(
     }
 
     // Before the first node that serves clients goes down, nothing else in the cluster may be down.
-    // Afterwards only S4 counts, because a rollback disturbs clients as well.
+    // Afterwards only S4 counts: a denial causes an undo, which disturbs clients as well.
     let is_first_stop = is_first_stop(&input, rollout, request, &host_nodes);
     if is_first_stop {
         input.phase = GatePhase::FirstPermit;

@@ -127,6 +127,7 @@ fn watched_fact(
         let comparison = facts
             .map_or(WatchedNodes::Unseen, |facts| compare_processes(host, recorded, &facts.value));
         match comparison {
+            // Older facts would miss a restart at the end of the watched time.
             WatchedNodes::Same => all_same &= facts.is_some_and(|facts| facts.at_ms > since_ms),
             WatchedNodes::Unseen => all_same = false,
             WatchedNodes::Rebooted(processes) => {

@@ -170,6 +170,8 @@ impl RolloutDecider<'_> {
     pub(super) fn verify_earlier_rows(&mut self) -> bool {
         let cluster = &self.rollout.cluster;
         let current_canary = &self.rollout.canary;
+        // Once a writer has started, it may have dropped the earlier rows, and a read-back would
+        // report them as lost.
         if current_canary.phase == CanaryPhase::Off || current_canary.epoch > 0 {
             return true;
         }

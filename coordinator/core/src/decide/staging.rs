@@ -303,6 +303,7 @@ impl RolloutDecider<'_> {
             self.now_ms
         } else {
             self.check_processes_known(watched)?;
+            // The watch counts only up to the last probe: a node may have ended since.
             let facts = self.view.facts(&watched.host, &self.rollout.cluster);
             facts.map_or(0, |it| it.at_ms)
         };

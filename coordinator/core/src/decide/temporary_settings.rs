@@ -85,6 +85,7 @@ fn next_command(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> 
             outstanding_settings(state, view, &cluster, None, now_ms).is_empty(),
         )
     {
+        // Not if a report has just added a setting: the confirmations do not cover that one.
         desired.changes.clear();
     }
 
@@ -104,6 +105,8 @@ fn next_command(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> 
         |it: &&TemporaryFacts| it.version == requested.version && it.lock != requested.lock;
     let has_foreign_settings =
         newest_version > requested.version || reports.iter().any(has_other_lock);
+    // Above every reported version too, or a host agent that has a newer one would ignore the
+    // request.
     desired.version = newest_version.max(requested.version).saturating_add(1);
 
     let is_unchanged = (desired.lock, &desired.changes) == (requested.lock, &requested.changes);

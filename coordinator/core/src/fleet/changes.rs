@@ -625,6 +625,7 @@ impl Applier<'_> {
         let Some(fleet_rollout) = self.active_fleet_rollout_mut(id) else {
             return no_such_fleet_rollout();
         };
+        // A pause or a failure may have been committed since the leader decided to advance.
         let is_stalled = fleet_rollout.paused || fleet_rollout.against.is_some();
         if fleet_rollout.stage != from || is_stalled {
             return Response::ignored("the fleet rollout is not there any more");

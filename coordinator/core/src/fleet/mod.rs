@@ -163,6 +163,8 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> FleetDecision {
     let fleet_view = FleetRolloutView::new(state, view, fleet_rollout, now_ms);
     let id = || fleet_rollout.id.clone();
 
+    // A failure is recorded before anything advances or starts, or the version would reach more
+    // clusters.
     if fleet_rollout.against.is_none()
         && let Some((cluster, reason)) = fleet_view.find_failed_node()
     {
@@ -269,6 +271,8 @@ impl View {
         let mut down = BTreeMap::new();
         for (cluster, member) in members {
             let nodes = self.down_since_upgrade(state, cluster, member, now_ms);
+            // Keep timing the same node while it is down, or each further exit could restart the
+            // timer.
             if let Some((node, since_ms)) = self.fleet.down.get(cluster)
                 && nodes.contains(node)
             {
@@ -508,6 +512,8 @@ impl FleetRolloutView<'_> {
             let start = fleet_rollout.stage != FleetRolloutStage::Checking && !member.found.blocked;
             if start {
                 let Some(slots) = free_slots.get_mut(member.wave) else { continue };
+                // A partner that starts in this same decision has no rollout yet, so it does not
+                // count as busy.
                 let is_partner_starting =
                     || self.state.fleet.partners(cluster).any(|it| starting.contains(it));
                 if *slots == 0 || is_partner_starting() || self.blocker(cluster, member).is_some() {

@@ -153,6 +153,8 @@ impl Gate {
         let (decision, note) = match (self.spec().check)(input) {
             Ok(mut verdict) => {
                 let note = verdict.note.take();
+                // An override applies only if it covers every listed reason, so a reason that it
+                // does not cover must not be lost when the list is truncated.
                 verdict.prefer(|why| !input.is_in_override_scope(self, why));
                 (verdict.into_decision(), note)
             }
@@ -427,7 +429,7 @@ impl GateVerdict {
 /// A row of the table of checks.
 #[derive(Clone, Copy)]
 struct GateSpec {
-    /// The name that operators see and `--override` takes.
+    /// The safety rule that the check serves.
     rule: &'static str,
     phases: &'static [GatePhase],
     check: fn(&GateInput<'_>) -> GateResult,

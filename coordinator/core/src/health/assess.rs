@@ -140,6 +140,8 @@ fn leadership(facts: &HealthFacts<'_>) -> Leadership {
     if most_votes > count / 2 {
         Leadership::Elected
     } else if count == 0 || most_votes.saturating_add(unseen.len()) > count / 2 {
+        // The controllers that cannot be seen may complete a majority, so this is no proof of an
+        // outage.
         Leadership::Unseen
     } else {
         Leadership::Missing

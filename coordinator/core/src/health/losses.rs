@@ -120,6 +120,8 @@ impl<'a> LossReview<'a> {
                 self.state.unsettled_broken_lock(self.cluster).is_some_and(|it| it.host == *host);
             return is_reported || (has_broken_lock && has_fresh_facts);
         };
+        // Another tool may reboot the machine. Grayfin does not, so under its own lock a silent
+        // host agent may mean that the machine is lost.
         if rollout.plan.kind().is_turn() {
             return !rollout.is_overdue();
         }

@@ -109,6 +109,8 @@ pub(crate) fn build_for(
     hasher: Hasher<'_>,
     now_ms: u64,
 ) -> PlanResponse {
+    // These kinds take their version from the cluster, so a mistyped cluster name would otherwise
+    // be reported as a problem with the target.
     if request.kind().starts_known_version() && state.hosts_of(&request.cluster).next().is_none() {
         return unknown_cluster(state, request);
     }

@@ -738,6 +738,7 @@ fn available_actions(state: &State, rollout: &Rollout, wall_ms: u64) -> Vec<Oper
         rollback::describe_effect(verb, rollout)
             .unwrap_or_else(|| describe_effect(state, verb, rollout))
     });
+    // Here the commands are those of the same actions, in the same order.
     let pairs = commands.into_iter().zip(effects);
     pairs.map(|(command, effect)| OperatorAction { command, effect }).collect()
 }

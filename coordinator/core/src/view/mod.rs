@@ -414,6 +414,8 @@ impl View {
         package: Option<DdbVersion>,
         until_ms: u64,
     ) {
+        // All queries about a cluster share one request. A later one is merged into it, so that it
+        // does not end the probes that an earlier one still waits for.
         let entry = self.clusters.entry(cluster.clone()).or_default();
         let package =
             package.or_else(|| entry.demand.as_ref().and_then(|demand| demand.package.clone()));
@@ -636,6 +638,8 @@ impl View {
         {
             job_wait.value = 0;
         } else if waits_for(&[Code::JobDue, Code::MemoryLoss]) {
+            // A scheduled job that has begun holds the host back as a batch job, so the wait for
+            // what is in memory counts too.
             job_wait.value = job_wait.value.saturating_add(tick_ms);
         }
     }

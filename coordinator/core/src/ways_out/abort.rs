@@ -78,6 +78,7 @@ impl Ending {
             left_down.and_then(|run| disk_risk(state, view, cluster, &run.host, now_ms));
 
         let state_after = assume(state, view.fleet.wall_ms, |applier| {
+            // Do not skip this state: entering it records the causes of a halt as failures.
             applier.set_state(id, RolloutState::Aborting);
             if let Some(run) = left_down
                 && let Some(mark) = mark_of(rollout, run)

@@ -87,6 +87,7 @@ impl Judge<'_> {
 
         let edits_note =
             findings.iter().find(|it| it.gate == Gate::EditedFiles).and_then(|it| it.note.clone());
+        // Lost rows are no obstacle: the steps above acknowledge them before the start.
         findings.retain(|it| !gates::is_passing(it) && it.gate != Gate::LostRows);
 
         let obstacles = self.hangs_and_stalls(&request);

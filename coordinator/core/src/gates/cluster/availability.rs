@@ -170,6 +170,7 @@ pub(in crate::gates) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
 pub(in crate::gates) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
     let chunks = input.chunks()?;
     let alive = input.live_nodes()?;
+    // A chunk without a placement would go unchecked below, and might lose its last replica.
     let placed = chunks.placed_count();
     if placed != chunks.total {
         return Err(input.unknown_fact(

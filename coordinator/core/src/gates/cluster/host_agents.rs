@@ -159,6 +159,7 @@ pub(in crate::gates) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
     }
 
     let nodes = input.nodes()?;
+    // One sign of life is enough here: a node that may be running must have a known host (S1).
     let live: BTreeSet<NodeAlias> = nodes
         .iter()
         .filter(|n| n.up || n.answers == Observed::Known(true))
@@ -402,6 +403,8 @@ pub(in crate::gates) fn nodes_up(input: &GateInput<'_>) -> GateResult {
     }
 
     for DownNode { alias, role, evidence, isolated } in down {
+        // Do not advise starting a node that only an outdated `cluster.nodes` still names.
+        // `config-equal` reports that file.
         let is_retired = || edits.iter().flat_map(|(_, it)| &it.remove).any(|it| it.alias == alias);
         if exempt.contains(&alias) || is_retired() {
             continue;

@@ -212,6 +212,7 @@ pub(in crate::gates) fn config_equal(input: &GateInput<'_>) -> GateResult {
         }
     }
 
+    // Without the live list no edits were found above, so equal files may all be outdated.
     if let Err(why) = input.nodes() {
         verdict.wait(why);
     }

@@ -65,11 +65,15 @@ fn check_left_down_hosts(
     verdict: &mut GateVerdict,
 ) {
     for (cluster, record) in input.state.left_down_hosts(covered) {
+        // A plan puts a host first only if its own cluster has left it down. A host that another
+        // cluster has left down is sure to go next only if no other host is to be stopped.
         let is_next = input.hosts.contains(&record.failure.host)
             && (cluster == input.cluster || input.hosts.len() == 1);
         if !is_next && !mutant_active("left-down-host-first") {
             let mut why =
                 crate::apply::failures::left_down_reason(input.state, cluster, &record.failure);
+            // The repair is a new rollout of that cluster, so it cannot start before this one has
+            // ended.
             if let Some(rollout) = input.rollout.filter(|it| it.cluster == *cluster) {
                 why.remedy = format!("`grayfin rollout abort {}`; {}", rollout.id, why.remedy);
             }

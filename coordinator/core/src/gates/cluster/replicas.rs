@@ -204,6 +204,8 @@ fn check_against_baseline(
             remedy,
         ));
     }
+    // The caller compares this with a count of complete chunks. Any other chunk in it would excuse
+    // a real loss.
     short_chunks
         .iter()
         .filter(|chunk| chunk.state == ChunkState::Complete && is_within_baseline(chunk))

@@ -55,6 +55,7 @@ fn judge(input: &GateInput<'_>, node: &ProbedNode<'_>, all: &[ProbedNode<'_>]) -
     let old_nodes = || all.iter().filter(|it| !it.upgraded);
     let is_required =
         old_nodes().any(|it| it.now.serves()) || node.before.is_some_and(|it| it.successes > 0);
+    // An old node without a result may still answer, and then this failure counts.
     if !is_required && !old_nodes().any(|it| it.now.is_empty()) {
         return EvidenceState::NotChecked(Exemption::FailedBefore);
     }

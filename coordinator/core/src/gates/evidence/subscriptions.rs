@@ -66,6 +66,8 @@ pub(crate) fn find_statuses<'t, 'f>(
     let mut found = BTreeMap::new();
     let mut new_statuses = Vec::new();
     let statuses = facts.workload.iter().flat_map(|it| &it.subscriptions);
+    // Exact names are matched first, so that a new name cannot take the place of a subscription
+    // that still exists.
     for status in statuses.filter(|it| it.node == *node) {
         match topics.get(&status.topic) {
             Some(topic) => found.extend([(topic.as_str(), status)]),
@@ -240,6 +242,8 @@ impl<'a> Subscriber<'_, 'a> {
 
         match flow {
             Some(Flow::Steady | Flow::Active) => EvidenceState::Works,
+            // A reported silence stands until messages arrive. The next arm would count it as
+            // working.
             Some(Flow::Quiet | Flow::Silent) | None if is_reported => {
                 self.stopped(topic, LossKind::Silent)
             }

@@ -75,8 +75,8 @@ pub(super) fn failed_version(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// After its own failure a rollout continues only on an operator's command. So did those of earlier
-/// releases begin.
+/// A rollout's own failure counts as accepted: it continues only on an operator's command. So does
+/// a failure that an older release has stored: the start has needed consent for that.
 fn is_accepted(rollout: &Rollout, failure: &Failure) -> bool {
     failure.rollout == rollout.id
         || failure.cause == FailureCause::Unrecorded
@@ -203,6 +203,7 @@ pub(crate) fn ended_codes(
     let mut codes = record.codes.clone();
     codes.retain(|code| verdict(*code).check().is_some_and(|it| has_passed(&input, it, findings)));
     codes.retain(|code| is_retested(&input, *code));
+    // An empty set would clear the whole host, and a host that stays failed must keep a code.
     (!codes.is_empty() && codes != record.codes).then_some(codes)
 }
 

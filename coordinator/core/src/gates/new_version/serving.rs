@@ -203,6 +203,7 @@ pub(in crate::gates) fn serving_elsewhere(input: &GateInput<'_>) -> GateResult {
     let data_nodes = nodes.iter().filter(|node| node.role == NodeRole::DataNode);
     let (on_host, others): (Vec<&ProbedNode<'_>>, Vec<_>) =
         data_nodes.partition(|node| host_nodes.contains(node.alias));
+    // A node that was not queried yet may be the last one that answers (S9).
     let last_serving = on_host.iter().find(|node| node.now.serves() || node.now.is_empty());
     let Some(last_serving) = last_serving else { return Ok(GateVerdict::default()) };
     if others.iter().any(|node| node.now.serves()) {
@@ -211,6 +212,7 @@ pub(in crate::gates) fn serving_elsewhere(input: &GateInput<'_>) -> GateResult {
     if last_serving.now.is_empty() || others.iter().any(|node| node.now.is_empty()) {
         let unknown =
             input.unknown_fact("which data nodes answer queries", "no node was queried yet");
+        // A plan need not wait for the probes: this check runs again before the host is locked.
         return if input.rollout.is_some() { Err(unknown) } else { Ok(GateVerdict::default()) };
     }
 
@@ -293,6 +295,8 @@ pub(crate) fn baseline_probes(
     let mut baseline = BTreeMap::new();
     for node in to_record {
         let lacks_samples = node.now.successes < BASELINE_PROBES;
+        // A node that is down or keeps crashing may never give enough samples, and its repair would
+        // wait for them forever.
         if lacks_samples && unstable.contains(node.alias) {
             continue;
         }

@@ -88,6 +88,8 @@ fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, 
     let facts = input.host_facts(&run.host)?;
     let position = facts.standing.ledger_position;
     let mut running = facts.running_processes();
+    // Older facts may still show the processes from before the restart. They would be recorded, or
+    // taken for exits.
     let are_facts_outdated = position < min_ledger_position(input, run);
     if are_facts_outdated && run.watched.as_ref().is_none_or(|it| it.processes != running) {
         let evidence = "waiting for news from its host agent";

@@ -101,6 +101,7 @@ pub(in crate::gates) fn recovery_wait(input: &GateInput<'_>) -> GateResult {
 fn check_recovery_space(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     let facts = input.cluster_facts()?;
+    // 0 turns DolphinDB's recovery off, so nothing is copied.
     if *input.require_known(&facts.recovery_wait_ms, "dfsRecoveryWaitTime")? == 0 {
         return Ok(verdict);
     }
@@ -162,6 +163,7 @@ fn check_predicted_downtime(input: &GateInput<'_>) -> GateResult {
     let facts = input.cluster_facts()?;
     let wait_ms = *input.require_known(&facts.recovery_wait_ms, "dfsRecoveryWaitTime")?;
     let mut verdict = GateVerdict::default();
+    // 0 turns DolphinDB's recovery off; it does not mean that recovery begins at once.
     if wait_ms == 0 {
         return Ok(verdict);
     }

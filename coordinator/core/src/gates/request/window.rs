@@ -42,6 +42,8 @@ pub(in crate::gates) fn window(input: &GateInput<'_>) -> GateResult {
         verdict.note = is_start.then(|| describe_consent(input.view, input.cluster, failed));
         verdict.waits.extend((applies && has_healthy_hosts).then_some(why));
     } else {
+        // A repair gets this wait before the start too, or neither the plan nor the ways out would
+        // offer the override.
         let commands = input.start_commands(&input.repeat_request().with_override(REPAIR_WINDOW));
         let remedy = format!("{}: {commands}", describe_consent(input.view, input.cluster, failed));
         verdict.wait(Reason { remedy, ..why });

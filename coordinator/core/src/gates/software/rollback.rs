@@ -58,6 +58,8 @@ pub(in crate::gates) fn rollback(input: &GateInput<'_>) -> GateResult {
     };
     // Hosts of unknown version can be left out here: they have already added a wait above.
     let newer_hosts: Vec<HostId> = input.hosts.iter().filter(|it| is_newer(it)).cloned().collect();
+    // Send the operator to the vendor only if this check refuses nothing else: no confirmation
+    // would lift those refusals.
     if verdict.blocks.is_empty() && record.needs_vendor(&newer_hosts) && !is_confirmed {
         verdict.block(unconfirmed_reason(input, &record, &newer_hosts));
     }

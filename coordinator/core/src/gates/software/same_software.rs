@@ -62,6 +62,8 @@ pub(crate) fn describe_drift(facts: &HostFacts) -> Option<String> {
 /// differ, or if the operator has accepted an installation without an undo.
 fn drift_reason(input: &GateInput<'_>, host: &HostId, facts: &HostFacts) -> Option<Reason> {
     let finding = describe_drift(facts)?;
+    // This comes before the consent: an older host agent would still undo, and so start the
+    // replaced files.
     if facts.replaced_files.is_none() {
         return Some(legacy::peers::too_old_for_replaced_software(host, finding));
     }
