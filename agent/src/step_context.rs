@@ -17,7 +17,7 @@ use grayfin_types::{
     host_sequence::ReportKind,
     plan::{HostPlan, Package, Plan, UpgradeMode},
     reason::Reason,
-    rule::{check_rule, mutant_active},
+    rule::{check_rule, rule_enforced},
     step::Step,
     text::{format_duration, millis},
     vouch::VouchedFact,
@@ -426,7 +426,7 @@ impl Context {
         let timeout = PERMIT_LIMIT.min(self.remaining());
         let request = self.coordination.request_permit(&self.input, nodes, timeout);
         let response = self.with_deadline(request).await?;
-        if !mutant_active("go-given") {
+        if rule_enforced("go-given") {
             response?;
         }
         Ok(StopPermit { nodes: nodes.to_vec(), granted_at: Instant::now() })

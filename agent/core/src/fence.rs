@@ -4,7 +4,7 @@ use grayfin_types::{
     ClusterId, Code, HostId, Token,
     host_sequence::SequenceState,
     lost_state::{Readmit, RecoveryAct},
-    rule::{check_rule, mutant_active},
+    rule::{check_rule, rule_enforced, test_breaks_rule},
     step::Step,
 };
 
@@ -135,7 +135,7 @@ pub fn check_authority(state: &State, claimed: &Authority) -> Result<AuthorityRa
     let claimed_epoch = (claimed.incarnation, claimed.term);
     let current_epoch = (current.incarnation, current.term);
     match claimed_epoch.cmp(&current_epoch) {
-        std::cmp::Ordering::Less if mutant_active("authority-not-older") => {
+        std::cmp::Ordering::Less if test_breaks_rule("authority-not-older") => {
             Ok(AuthorityRank::Known)
         }
         std::cmp::Ordering::Less => Err(stale_token(format!(
@@ -166,7 +166,7 @@ pub fn check_promise(
     }
 
     if let Some(lock) = &state.lock
-        && !mutant_active("no-promise-while-held")
+        && rule_enforced("no-promise-while-held")
     {
         let why = format!(
             "lock {} of cluster `{}` is open on this host ({})",
@@ -177,7 +177,7 @@ pub fn check_promise(
         return PromiseVerdict::Refuse(Refusal { code: Code::LockOpen, why });
     }
     if let Some(mark) = state.left_down().next()
-        && !mutant_active("no-promise-while-left-down")
+        && rule_enforced("no-promise-while-left-down")
     {
         let why = format!("rollout {} has left this host down", mark.rollout);
         return PromiseVerdict::Refuse(Refusal { code: Code::HostLeftDown, why });
@@ -327,7 +327,7 @@ fn validate_plan(
 
 fn evaluate_run(state: &State, order: &Order, plan: &grayfin_types::plan::Plan) -> OrderResponse {
     if let Some(lock) = &state.lock
-        && !mutant_active("one-lock-at-a-time")
+        && rule_enforced("one-lock-at-a-time")
     {
         let why = format!(
             "lock {} of cluster `{}` is open on this host: close it first",

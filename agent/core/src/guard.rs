@@ -8,7 +8,7 @@ use grayfin_types::{
     cluster::{self, ClusterFacts, ClusterNode, DataNodeShortage, Outage, QuorumMargin},
     ids::NodeRole,
     reason::Observed,
-    rule::mutant_active,
+    rule::test_breaks_rule,
 };
 
 /// Why the nodes must not go down.
@@ -56,7 +56,7 @@ impl GuardInput<'_> {
 /// the nodes.
 pub fn check_safety(input: &GuardInput<'_>) -> Result<String, Refusal> {
     match evaluate(input) {
-        Err(why) if why.code == Code::FactUnknown && mutant_active("guard-knows") => {
+        Err(why) if why.code == Code::FactUnknown && test_breaks_rule("guard-knows") => {
             Ok(why.message)
         }
         result => result,
@@ -149,7 +149,7 @@ fn check_chunks(input: &GuardInput<'_>, outage: &Outage<'_>) -> Result<u64, Refu
         return Err(refuse(Code::FactUnknown, why));
     }
 
-    if mutant_active("replica-elsewhere") || !input.risks_replicas() {
+    if test_breaks_rule("replica-elsewhere") || !input.risks_replicas() {
         return Ok(chunks.total);
     }
     for loss in

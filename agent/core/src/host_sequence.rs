@@ -12,7 +12,7 @@ use grayfin_types::{
     host::{ProcessIdentity, Processes},
     host_sequence::{SequenceState, VerifiedBackup},
     plan::Plan,
-    rule::{check_rule, mutant_active},
+    rule::{check_rule, rule_enforced, test_breaks_rule},
     step::{Rollback, Step},
 };
 use serde::Deserialize;
@@ -132,7 +132,7 @@ impl HostLock {
         let must_repeat = match &self.phase {
             Phase::Undoing => !self.steps.contains_key(&Step::Quiesce),
             Phase::Ended(SequenceState::Undone { .. }) => {
-                self.restarted && !mutant_active("up-since-restart")
+                self.restarted && rule_enforced("up-since-restart")
             }
             Phase::Ended(_) | Phase::Forward | Phase::Stuck | Phase::LeavingDown => false,
         };
@@ -167,7 +167,7 @@ impl HostLock {
     /// Returns the first step, in order, that is not done.
     pub fn current_step(&self) -> Option<Step> {
         let is_skipped = |step: Step| {
-            (step == Step::Backup && mutant_active("backup-before-upgrade"))
+            (step == Step::Backup && test_breaks_rule("backup-before-upgrade"))
                 || (step == Step::Upgrade && self.plan.kind().is_restart())
         };
         let steps: &[Step] = if self.is_turn() { &TURN_STEPS } else { &Step::ALL };
@@ -198,8 +198,8 @@ impl HostLock {
             && !self.is_returned()
             && match self.wanted {
                 OperatorRequest::Nothing => false,
-                OperatorRequest::Abort if mutant_active("abort-turns-round") => false,
-                OperatorRequest::Abort if mutant_active("abort-finishes-started-host") => true,
+                OperatorRequest::Abort if test_breaks_rule("abort-turns-round") => false,
+                OperatorRequest::Abort if test_breaks_rule("abort-finishes-started-host") => true,
                 OperatorRequest::Abort => !self.first_start && !self.has_begun(Step::Upgrade),
                 OperatorRequest::Undo => !self.first_start,
             }
@@ -384,7 +384,7 @@ impl HostLock {
             }
             Event::Captured { key, value } => {
                 // The first captured value wins (S10).
-                if mutant_active("original-captured-once") {
+                if test_breaks_rule("original-captured-once") {
                     self.captured.insert(key.clone(), value.clone());
                 }
                 self.captured.entry(key.clone()).or_insert_with(|| value.clone());
@@ -819,10 +819,10 @@ fn next_after_precheck(lock: &HostLock, step: Step, precheck: &PrecheckResult) -
 
     // Write the intent also for a step that is done already, so that it is undone if need be.
     let mut intents = vec![Event::Started { step, attempt }];
-    if step == Step::Upgrade && mutant_active("written-before-done") {
+    if step == Step::Upgrade && test_breaks_rule("written-before-done") {
         intents.clear();
     }
-    if step == Step::Start && !lock.first_start && !mutant_active("first-start-written") {
+    if step == Step::Start && !lock.first_start && rule_enforced("first-start-written") {
         intents.push(Event::FirstStart);
     }
     NextAction::Run { intents, step, already: is_done, attempt }

@@ -7,7 +7,7 @@ use grayfin_types::{
     host_sequence::{LeftDown, SequenceState},
     lost_state::Readmit,
     plan::{CanaryOrder, Plan},
-    rule::{check_rule, mutant_active},
+    rule::{check_rule, rule_enforced, test_breaks_rule},
     temporary_settings::{TemporarySetting, TemporarySettings},
 };
 use serde::{Deserialize, Serialize};
@@ -309,7 +309,7 @@ impl State {
         if authority.incarnation > current.incarnation {
             self.membership = 0;
         }
-        if authority.term > current.term && mutant_active("newer-term-aborts-nothing") {
+        if authority.term > current.term && test_breaks_rule("newer-term-aborts-nothing") {
             self.update_lock(HostLock::abort);
         }
         self.authority = Some(authority.clone());
@@ -323,13 +323,13 @@ impl State {
         locked_host: Option<&HostId>,
     ) -> Result<(), String> {
         if let Some(lock) = &self.lock
-            && !mutant_active("no-promise-while-held")
+            && rule_enforced("no-promise-while-held")
         {
             return Err(format!("a promise while lock {} is open", lock.token));
         }
 
         self.raise_authority(authority)?;
-        if !mutant_active("promise-kept") {
+        if rule_enforced("promise-kept") {
             self.floor = self.floor.max(token);
         }
         if let Some(locked_host) = locked_host {
@@ -348,7 +348,7 @@ impl State {
         }
 
         self.raise_authority(authority)?;
-        if !mutant_active("readmitted-takes-floor") {
+        if rule_enforced("readmitted-takes-floor") {
             self.floor = self.floor.max(readmit.floor).max(readmit.closes.unwrap_or_default());
         }
         // `own` is the highest token that this ledger accounts for. A floor that was only adopted

@@ -2,7 +2,7 @@
 
 use grayfin_types::{
     ClusterId,
-    rule::{check_rule, mutant_active},
+    rule::{check_rule, rule_enforced, test_breaks_rule},
     temporary_settings::{TemporarySetting, TemporarySettings, merge_changes},
 };
 
@@ -22,15 +22,15 @@ pub fn planned_changes(
     // older host agent, because any such agent could change every controller.
     let has_history = requested.version > 1 || state.readmitted.is_some();
     let is_history_lost =
-        recorded.asked.version == 0 && has_history && !mutant_active("original-is-the-sites-own");
+        recorded.asked.version == 0 && has_history && rule_enforced("original-is-the-sites-own");
     // With a lost history or after a readmission, an interval of 0 may be Grayfin's own change.
     // The requested original is then used, which the coordinators take from the other controllers.
     let is_zero_ambiguous = is_history_lost
-        || (state.readmitted.is_some() && !mutant_active("original-is-the-sites-own"));
+        || (state.readmitted.is_some() && rule_enforced("original-is-the-sites-own"));
 
     // A recorded original is kept, because the controller may report Grayfin's own value by now.
     let mut changes = recorded.changed;
-    if mutant_active("original-captured-once") {
+    if test_breaks_rule("original-captured-once") {
         changes.clear();
     }
     // With a lost history a restore needs the requested changes too, or it would restore nothing.

@@ -24,7 +24,9 @@ use std::{
 };
 
 use grayfin_proto::client;
-use grayfin_types::{ClusterId, Code, DdbVersion, HostId, RolloutId, Token, rule::mutant_active};
+use grayfin_types::{
+    ClusterId, Code, DdbVersion, HostId, RolloutId, Token, rule::test_breaks_rule,
+};
 
 use self::create::{ManifestLine, TREE, part_entries};
 use crate::{
@@ -168,7 +170,7 @@ impl RestorePreconditions<'_> {
     /// installation runs.
     pub fn check(&self, name: &str) -> Result<Token, Error> {
         let refused = |why: String| Error::Refused { name: name.to_owned(), why };
-        let is_unchecked = mutant_active("restored-under-lock");
+        let is_unchecked = test_breaks_rule("restored-under-lock");
         let Some(token) = self.lock.or_else(|| is_unchecked.then_some(Token(0))) else {
             return Err(refused("no lock is open on this host".to_owned()));
         };

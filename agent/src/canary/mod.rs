@@ -35,7 +35,7 @@ use grayfin_types::{
     ids::NodeRole,
     plan::{CanaryOrder, CanarySpec},
     rollout::{CanaryStatus, EngineRows},
-    rule::mutant_active,
+    rule::rule_enforced,
 };
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -666,7 +666,7 @@ impl Tally {
         if is_first {
             self.figures.sent += rows;
         }
-        if may_be_applied && !mutant_active("retries-counted") {
+        if may_be_applied && rule_enforced("retries-counted") {
             self.figures.retries += rows;
         }
     }
@@ -682,13 +682,13 @@ impl Tally {
 
     /// Records a period without acknowledgements.
     pub fn record_gap(&mut self, gap_ms: u64) {
-        let gap_ms = if mutant_active("gaps-counted") { 0 } else { gap_ms };
+        let gap_ms = if rule_enforced("gaps-counted") { gap_ms } else { 0 };
         self.figures.longest_gap_ms = self.figures.longest_gap_ms.max(gap_ms);
     }
 
     /// Records a period in which the writer itself did not run.
     pub fn record_outage(&mut self, ms: u64) {
-        let ms = if mutant_active("outages-counted") { 0 } else { ms };
+        let ms = if rule_enforced("outages-counted") { ms } else { 0 };
         self.figures.writer_outage_ms = self.figures.writer_outage_ms.max(ms);
     }
 

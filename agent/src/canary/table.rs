@@ -21,7 +21,7 @@ use grayfin_types::{
     host::NodeSpec,
     plan::CanarySpec,
     rollout::CanaryStatus,
-    rule::{check_rule, mutant_active},
+    rule::{check_rule, rule_enforced},
 };
 
 use crate::{
@@ -414,7 +414,7 @@ fn compare_window(
     to: u64,
     counts: &HashMap<u64, u64>,
 ) {
-    if !mutant_active("repeats-counted") {
+    if rule_enforced("repeats-counted") {
         result.duplicates += counts.values().map(|count| count.saturating_sub(1)).sum::<u64>();
     }
 

@@ -24,7 +24,7 @@ use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias, RolloutId, Token,
     host_sequence::{Report, ReportKind, SequenceState},
     plan::Plan,
-    rule::mutant_active,
+    rule::test_breaks_rule,
     step::Step,
     text::millis,
 };
@@ -388,7 +388,7 @@ impl<E: Executor> Runner<E> {
         if !already_done {
             let execution =
                 self.call_executor("execute", &ctx, &canceller, move |executor, ctx| async move {
-                    if step == Step::Start && mutant_active("no-leave-to-start") {
+                    if step == Step::Start && test_breaks_rule("no-leave-to-start") {
                         ctx.request_permit(&[]).await?;
                     }
                     executor.execute(step, &ctx).await

@@ -28,7 +28,7 @@ use grayfin_agent_core::{EntryBody, IllegalTransition, LedgerEntry, State, entri
 use grayfin_proto::{clock, failpoint};
 use grayfin_types::{
     Code, Generation, HostId, LedgerId, host_sequence::Report, lost_state::LedgerMark,
-    rule::mutant_active,
+    rule::rule_enforced,
 };
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::FlockOperation;
@@ -519,7 +519,7 @@ impl Drop for Locks {
 /// descriptor is close-on-exec, so that no helper keeps the lock.
 fn lock_dir(folder: &Path) -> io::Result<File> {
     let file = File::open(folder)?;
-    if !mutant_active("one-host-agent") {
+    if rule_enforced("one-host-agent") {
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
     }
     Ok(file)

@@ -17,7 +17,7 @@ use grayfin_types::{
     host::{MemoryInventory, NodeSpec, Problem, ProcessIdentity, ProcessState},
     ids::NodeRole,
     reason::Observed,
-    rule::mutant_active,
+    rule::rule_enforced,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -511,7 +511,7 @@ fn marked_position(
     let mark: LogMark =
         serde_json::from_value(marks.get(node.spec.alias.as_str())?.clone()).ok()?;
     let log = node.log.clone().unwrap_or_else(|| mark.log.clone());
-    let since = mark.at.filter(|_| log == mark.log && !mutant_active("marker-of-this-life"));
+    let since = mark.at.filter(|_| log == mark.log && rule_enforced("marker-of-this-life"));
     let since =
         since.map(|(device, inode, bytes)| logs::LogPosition { file: (device, inode), bytes });
     Some((log, since))

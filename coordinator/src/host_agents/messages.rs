@@ -24,7 +24,7 @@ use grayfin_types::{
     lost_state::{HistoryMark, LedgerMark},
     reason::Reason,
     rollout::CanaryStatus,
-    rule::mutant_active,
+    rule::rule_enforced,
 };
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tonic::Status;
@@ -525,7 +525,7 @@ impl Committer {
         let store = &self.ctx.store;
         let started_at = tokio::time::Instant::now();
         loop {
-            if !mutant_active("lead-confirmed") {
+            if rule_enforced("lead-confirmed") {
                 store.ensure_linearizable().await?;
             }
             let state = store.state();

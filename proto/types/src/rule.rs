@@ -59,13 +59,19 @@ pub const BREAKABLE: bool = cfg!(debug_assertions);
 /// Whether a rule holds: its condition is met, or a test has disabled the rule.
 #[inline]
 pub fn check_rule(name: &str, is_met: bool) -> bool {
-    is_met || mutant_active(name)
+    is_met || test_breaks_rule(name)
 }
 
-/// Whether a test has disabled a rule, for mutants that need more than a condition. Always false in
-/// a release build.
+/// Whether a rule is in force. Always true in a release build: only a mutation test disables one.
 #[inline]
-pub fn mutant_active(name: &str) -> bool {
+pub fn rule_enforced(name: &str) -> bool {
+    !test_breaks_rule(name)
+}
+
+/// Whether a mutation test has disabled a rule. It guards a deliberate fault, which the tests must
+/// catch. Always false in a release build.
+#[inline]
+pub fn test_breaks_rule(name: &str) -> bool {
     #[cfg(debug_assertions)]
     return switch::is_disabled(name);
     #[cfg(not(debug_assertions))]

@@ -5,7 +5,7 @@ use grayfin_types::{
     host::{NodeSpec, ProcessState},
     ids::NodeRole,
     reason::Observed,
-    rule::mutant_active,
+    rule::test_breaks_rule,
     temporary_settings::TemporarySetting,
 };
 use tokio::time::Instant;
@@ -133,7 +133,7 @@ impl Prober {
         lease.run_script(&deadline_script, &CallOptions::normal(self.0.options.probe)).await?;
 
         let expires_at = Instant::now() + timeout;
-        let script = match mutant_active("calls-expire") {
+        let script = match test_breaks_rule("calls-expire") {
             false => catalogue::call_before_deadline(command, arguments),
             true => catalogue::call_without_deadline(command, arguments),
         };

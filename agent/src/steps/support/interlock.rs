@@ -21,7 +21,7 @@ use std::{
 use grayfin_proto::client::error_chain;
 use grayfin_types::{
     Code,
-    rule::{check_rule, mutant_active},
+    rule::{check_rule, test_breaks_rule},
 };
 use serde::{Deserialize, Serialize};
 
@@ -111,7 +111,7 @@ impl Interlock {
             StepError::new(code, format!("turn the interlock on: {}", error_chain(&e)))
         };
         match self.state() {
-            InterlockState::Off if mutant_active("interlock-on") => return Ok(()),
+            InterlockState::Off if test_breaks_rule("interlock-on") => return Ok(()),
             // An earlier run may have crashed before the rename was durable.
             InterlockState::On => {
                 return sync_rename(disk, &self.open, &self.held).map_err(to_step_error);

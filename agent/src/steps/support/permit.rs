@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use grayfin_types::{
     CheckName, Code, NodeAlias,
-    rule::mutant_active,
+    rule::{rule_enforced, test_breaks_rule},
     step::Step,
     text::{format_duration, millis},
 };
@@ -72,7 +72,7 @@ async fn try_acquire_permit(
     nodes: &[NodeAlias],
 ) -> Result<(StopPermit, StepSummary), StepError> {
     let permit = ctx.request_permit(nodes).await?;
-    if ctx.step() != Step::Guard && mutant_active("guard-before-each-stop") {
+    if ctx.step() != Step::Guard && test_breaks_rule("guard-before-each-stop") {
         return Ok((permit, StepSummary::default()));
     }
 
@@ -134,7 +134,7 @@ pub(in crate::steps) async fn ensure_restartable(
         ctx.with_deadline(tokio::time::sleep(RETRY_DELAY)).await?;
     };
 
-    let first = blockers.first().filter(|_| !mutant_active("next-start-proven"));
+    let first = blockers.first().filter(|_| rule_enforced("next-start-proven"));
     let Some(first) = first else { return Ok(()) };
     let suffix = match blockers.len() {
         1 => String::new(),

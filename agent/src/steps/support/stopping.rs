@@ -7,7 +7,7 @@ use grayfin_types::{
     host::ProcessIdentity,
     host_sequence::node_state,
     ids::NodeRole,
-    rule::mutant_active,
+    rule::test_breaks_rule,
     step::Step,
     text::{format_duration, millis},
 };
@@ -33,7 +33,7 @@ pub(in crate::steps) async fn is_untouched(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<bool, StepError> {
-    if mutant_active("stopped-is-started-again") {
+    if test_breaks_rule("stopped-is-started-again") {
         return Ok(true);
     }
     if ctx.captured(&DOWN)?.is_some() {

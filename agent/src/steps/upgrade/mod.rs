@@ -5,7 +5,7 @@ mod script;
 use std::{collections::BTreeSet, os::unix::fs::MetadataExt, path::Path};
 
 use grayfin_proto::client::error_chain;
-use grayfin_types::{Code, plan::UpgradeMode, rule::mutant_active, step::Step};
+use grayfin_types::{Code, plan::UpgradeMode, rule::test_breaks_rule, step::Step};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -320,7 +320,7 @@ fn verify_rollback(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let is_compared =
         |part: &BackupSource| is_replaced(part) || (has_script_run && part.id == "config");
     compare_with_backup(host, ctx, &backup, &is_compared, Code::UndoFailed)?;
-    if mutant_active("metadata-unchanged") {
+    if test_breaks_rule("metadata-unchanged") {
         return Ok(());
     }
     compare_with_backup(host, ctx, &backup, &BackupSource::is_metadata, Code::UndoImpossible)

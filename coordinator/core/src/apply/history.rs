@@ -4,7 +4,7 @@
 use grayfin_types::{
     ClusterId, Code,
     reason::Reason,
-    rule::mutant_active,
+    rule::rule_enforced,
     text::{format_utc, shell_quote},
 };
 
@@ -91,7 +91,7 @@ impl Applier<'_> {
     /// counts for no other cluster, so a broken host cannot stop the work of a whole fleet.
     pub(super) fn detect_rewind(&mut self, hello: &Enrol) {
         let forgotten = hello.history.as_ref().filter(|mark| self.state.has_forgotten(mark));
-        let Some(mark) = forgotten.filter(|_| !mutant_active("history-compared")) else { return };
+        let Some(mark) = forgotten.filter(|_| rule_enforced("history-compared")) else { return };
         for cluster in &hello.clusters {
             let rewind = Rewind { witness: hello.host.clone(), change_ms: mark.at_ms };
             self.state.history.rewinds.entry(cluster.clone()).or_insert(rewind);

@@ -9,7 +9,7 @@ use grayfin_types::{
     lost_state::Readmit,
     reason::Reason,
     rollout::HostPhase,
-    rule::{check_rule, mutant_active},
+    rule::{check_rule, rule_enforced, test_breaks_rule},
     step::Step,
     text::quoted,
     ways_out::halt_remedy,
@@ -263,7 +263,7 @@ fn new_enrolment(
     let last_received = |cluster| hello.last_orders.get(cluster).copied().unwrap_or_default();
     let is_behind = issued.iter().any(|(cluster, last)| last_received(cluster) < *last);
     let takes_floor = hello.ledger.as_ref().is_some_and(|claims| is_behind || claims.floor < floor)
-        && !mutant_active("new-ledger-takes-floor");
+        && rule_enforced("new-ledger-takes-floor");
 
     let readmit = Readmit {
         act: format!("enrolment {}", hello.generation),
@@ -301,7 +301,7 @@ fn ledger_hash(hello: &Enrol) -> &str {
 /// coordinators and its own ledger (S8): one of them was restored, and the host may be disturbed.
 fn unaccounted_token(enrolment: &Enrolment, witness: Option<&Witness>) -> Option<String> {
     let witness = witness.filter(|w| w.token > enrolment.allotted.max(enrolment.own))?;
-    (!mutant_active("witnesses-heard")).then(|| {
+    (rule_enforced("witnesses-heard")).then(|| {
         format!(
             "`{}` promised fencing token {} away so that it could be held, of which neither its \
              ledger nor these coordinators know: its ledger, or their state, was restored from an \
@@ -312,7 +312,7 @@ fn unaccounted_token(enrolment: &Enrolment, witness: Option<&Witness>) -> Option
 }
 
 fn detect_stale_ledger(enrolment: &Enrolment, hello: &Enrol) -> Option<String> {
-    if mutant_active("ledger-not-older") {
+    if test_breaks_rule("ledger-not-older") {
         return None;
     }
     if enrolment.ledger_id != hello.ledger_id {

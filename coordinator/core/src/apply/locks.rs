@@ -9,7 +9,7 @@ use grayfin_types::{
     plan::PauseAfter,
     reason::{Finding, Reason},
     rollout::{HostPhase, RolloutState},
-    rule::{check_rule, mutant_active},
+    rule::{check_rule, rule_enforced, test_breaks_rule},
     temporary_settings::TemporarySetting,
 };
 
@@ -28,7 +28,7 @@ use crate::{
 pub fn covered_clusters(state: &State, host: &HostId, cluster: &ClusterId) -> BTreeSet<ClusterId> {
     let mut covers: BTreeSet<ClusterId> =
         state.hosts.get(host).map(|e| e.clusters.clone()).unwrap_or_default();
-    if mutant_active("one-lock-over-both-clusters") {
+    if test_breaks_rule("one-lock-over-both-clusters") {
         covers.clear();
     }
     covers.insert(cluster.clone());
@@ -68,14 +68,14 @@ pub fn conflicting_lock<'a>(
 
 /// Its agent refuses to promise too, unless its ledger was lost.
 fn is_other_left_down(state: &State, host: &HostId, covers: &BTreeSet<ClusterId>) -> bool {
-    !mutant_active("left-down-host-first")
+    rule_enforced("left-down-host-first")
         && state.left_down_hosts(covers).any(|(_, it)| it.failure.host != *host)
 }
 
 /// Returns the hosts whose promises are missing, including hosts that enrolled after the promises
 /// were requested.
 pub fn missing_promises(state: &State, lock: &HostLock) -> Vec<(HostId, ClusterId)> {
-    if mutant_active("every-promise-needed") {
+    if test_breaks_rule("every-promise-needed") {
         return Vec::new();
     }
     let promised: BTreeSet<(&HostId, &ClusterId)> =
@@ -87,7 +87,7 @@ pub fn missing_promises(state: &State, lock: &HostLock) -> Vec<(HostId, ClusterI
             // Only a mutation test leaves a host out here. Breaking a lock does not close it, so
             // the promise of that host is still needed (S3).
             let was_broken = state.broken.iter().any(|b| &b.host == host);
-            !(was_broken && mutant_active("break-closes-nothing"))
+            !(was_broken && test_breaks_rule("break-closes-nothing"))
         })
         .collect()
 }
@@ -146,7 +146,7 @@ impl Applier<'_> {
                 && check_rule("prepared-before-lock", matches!(run.staging, StagingProgress::Done))
         });
         let ignores_pause =
-            rollout.state == RolloutState::Paused && mutant_active("pause-between-hosts");
+            rollout.state == RolloutState::Paused && test_breaks_rule("pause-between-hosts");
         let is_running = rollout.state == RolloutState::Running || ignores_pause;
         if !is_running || !is_ready {
             return Response::ignored("the rollout or the host is not ready for a lock");
@@ -280,7 +280,7 @@ impl Applier<'_> {
         };
         let cluster = rollout.cluster.clone();
         let is_running = rollout.state == RolloutState::Running
-            || (rollout.state == RolloutState::Paused && mutant_active("pause-between-hosts"));
+            || (rollout.state == RolloutState::Paused && test_breaks_rule("pause-between-hosts"));
         if !is_running {
             return Response::ignored("the rollout does not run");
         }
@@ -483,7 +483,7 @@ impl Applier<'_> {
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
         let cluster = rollout.cluster.clone();
         self.state.locks.remove(&cluster);
-        if mutant_active("close-ends-one-lock") {
+        if test_breaks_rule("close-ends-one-lock") {
             self.state.locks.clear();
         }
         if let Some(enrolment) = self.state.hosts.get_mut(host) {
@@ -534,7 +534,7 @@ impl Applier<'_> {
 /// earlier reports (S8).
 fn is_read_only(hosts: &Hosts, host: &HostId) -> bool {
     hosts.get(host).is_some_and(|e| e.stale_ledger.is_some())
-        && !mutant_active("old-ledger-decides-nothing")
+        && rule_enforced("old-ledger-decides-nothing")
 }
 
 /// Returns whether an agent's reports about a lock in force on its host must be ignored (S8): it is

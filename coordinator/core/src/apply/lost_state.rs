@@ -11,7 +11,7 @@ use grayfin_types::{
     plan::Policy,
     reason::{Observed, Reason},
     rollout::RolloutState,
-    rule::{check_rule, mutant_active},
+    rule::{check_rule, rule_enforced},
     text::{format_duration, quoted},
 };
 
@@ -441,7 +441,7 @@ impl Applier<'_> {
             return wrong_state(format!("`{}` declared `{host}` dead already", declaration.by));
         }
         if let Some(lock) = self.state.lock_in_force(host)
-            && !mutant_active("attested-host-not-held")
+            && rule_enforced("attested-host-not-held")
         {
             return Response::refused(
                 Code::LockOpen,

@@ -39,7 +39,7 @@ use grayfin_types::{
     events::{Event, EventBody},
     reason::{HasReasons, Reason},
     rollout::{HostPhase, RolloutState},
-    rule::mutant_active,
+    rule::test_breaks_rule,
 };
 
 pub use self::invariants::{ALL, Violation, check_invariants, check_transition};
@@ -219,7 +219,7 @@ impl<'a> Applier<'a> {
             }
             Cmd::LeaderSeen { rollout, leader } => self.record_leader(rollout, leader),
             Cmd::Waiting { rollout, reasons } => {
-                if mutant_active("no-release-by-time") {
+                if test_breaks_rule("no-release-by-time") {
                     self.release_overdue(rollout);
                 }
                 self.apply_waiting(rollout, reasons)
@@ -478,7 +478,7 @@ impl Applier<'_> {
         self.state.lease = None;
         self.state.last_token = Token(self.state.last_token.0.saturating_add(TOKEN_LEAP));
         self.clear_rewinds();
-        if mutant_active("lock-ends-with-restore") {
+        if test_breaks_rule("lock-ends-with-restore") {
             return Response::Done;
         }
 

@@ -11,7 +11,7 @@ use grayfin_types::{
     plan::{CanarySpec, HostPlan, Plan},
     reason::Reason,
     rollout::{HostPhase, RolloutState},
-    rule::mutant_active,
+    rule::test_breaks_rule,
     serving::{ProbeResults, ProbeSnapshot},
     step::Step,
 };
@@ -663,7 +663,7 @@ impl Applier<'_> {
 
         let request = run.on_reported(state);
         match state {
-            SequenceState::Up if mutant_active("close-before-release") => {
+            SequenceState::Up if test_breaks_rule("close-before-release") => {
                 run.on_close_ordered(Some(CloseAs::Done));
                 self.release_lock(id, host, token);
             }

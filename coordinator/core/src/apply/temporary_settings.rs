@@ -9,7 +9,7 @@ use grayfin_types::{
     ids::NodeRole,
     plan::RecoveryPolicy,
     reason::Reason,
-    rule::mutant_active,
+    rule::test_breaks_rule,
     temporary_settings::{TemporaryFacts, TemporarySetting, TemporarySettings},
 };
 
@@ -30,7 +30,7 @@ pub(crate) fn needed_settings(
     view: &View,
     rollout: &Rollout,
 ) -> Vec<TemporarySetting> {
-    if mutant_active("settings-before-lock") || rollout.plan.kind().is_turn() {
+    if test_breaks_rule("settings-before-lock") || rollout.plan.kind().is_turn() {
         return Vec::new();
     }
 

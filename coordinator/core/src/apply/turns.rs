@@ -26,7 +26,7 @@ use grayfin_types::{
     plan::MaintenanceTurn,
     reason::Reason,
     rollout::{HostPhase, RolloutState},
-    rule::{check_rule, mutant_active},
+    rule::{check_rule, rule_enforced},
     step::Step,
     text::format_duration,
 };
@@ -138,7 +138,7 @@ impl Applier<'_> {
         boot_id: &str,
         failure: &str,
     ) -> Response {
-        let can_await = |run: &&mut HostRun| run.is_lent() && !mutant_active("turn-awaits-reboot");
+        let can_await = |run: &&mut HostRun| run.is_lent() && rule_enforced("turn-awaits-reboot");
         let Some(run) = self.turn_run_mut(id).filter(can_await) else { return self.give_back(id) };
         run.lent_for_boot = Some(boot_id.to_owned());
         run.tool_failure = (!failure.is_empty()).then(|| failure.to_owned());
@@ -185,7 +185,7 @@ impl Applier<'_> {
         // `Lent` is an old report, or the order that gave the host back was dropped with a broken
         // lock.
         let needs_join =
-            *state == SequenceState::Lent || (is_timeout && !mutant_active("turn-never-times-out"));
+            *state == SequenceState::Lent || (is_timeout && rule_enforced("turn-never-times-out"));
         if run.handover() != Some(TurnHandover::Returned) || !needs_join {
             return false;
         }
@@ -245,7 +245,7 @@ pub(crate) fn decide_change(view: &View, rollout: &Rollout, now_ms: u64) -> Opti
         TurnChange::Track
     } else if run.is_lent() && boot_ids.is_some_and(|(old, new)| old != new) {
         TurnChange::Rebooted
-    } else if is_requested(run) && !is_ending && is_silent && !mutant_active("turn-needs-client") {
+    } else if is_requested(run) && !is_ending && is_silent && rule_enforced("turn-needs-client") {
         TurnChange::Withdraw
     } else {
         return None;

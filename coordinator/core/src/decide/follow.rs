@@ -9,7 +9,7 @@ use grayfin_types::{
     host::{HostFacts, NodeFacts, NodeSpec, ProcessState},
     reason::{Finding, Observed, Reason},
     rollout::{HostPhase, RolloutState},
-    rule::{check_rule, mutant_active},
+    rule::{check_rule, rule_enforced},
     text::{format_duration, format_time_progress},
     ways_out::halt_remedy,
 };
@@ -205,7 +205,7 @@ impl<'a> RolloutDecider<'a> {
             return;
         }
 
-        if run.must_soak() && !mutant_active("turn-never-times-out") {
+        if run.must_soak() && rule_enforced("turn-never-times-out") {
             // Not even an abort skips these checks, so the remedy names the only other option.
             let blocker = self.waiting.first_mut().filter(|why| why.code != Code::Soaking);
             if let Some((why, lock)) = blocker.zip(self.state.lock_of(&self.rollout.id)) {

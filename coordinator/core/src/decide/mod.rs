@@ -65,7 +65,7 @@ use grayfin_types::{
     reason::{Reason, ReasonKey},
     rollout::HostPhase,
     rollout::{CanaryStatus, RolloutState},
-    rule::mutant_active,
+    rule::{rule_enforced, test_breaks_rule},
     temporary_settings::TemporarySettings,
     text::quoted,
     traffic::TrafficState,
@@ -255,7 +255,7 @@ impl<'a> RolloutDecider<'a> {
             },
             RolloutState::Paused => match current_run {
                 Some(run) => self.follow_host(run),
-                None if mutant_active("pause-between-hosts") => self.advance_to_next_host(),
+                None if test_breaks_rule("pause-between-hosts") => self.advance_to_next_host(),
                 None => {
                     self.idle_canary(None);
                     self.report_failing_nodes();
@@ -470,7 +470,7 @@ impl<'a> RolloutDecider<'a> {
     fn wait_for_readmission(&mut self, host: &HostId) -> bool {
         let read_only =
             operator_actions::read_only_reason(self.state, &self.rollout.cluster, host, true);
-        let Some(why) = read_only.filter(|_| !mutant_active("old-ledger-decides-nothing")) else {
+        let Some(why) = read_only.filter(|_| rule_enforced("old-ledger-decides-nothing")) else {
             return false;
         };
         self.wait(why);

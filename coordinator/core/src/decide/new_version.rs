@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_types::{
     reason::{Decision, Finding, Reason},
     rollout::{HostPhase, RolloutState},
-    rule::mutant_active,
+    rule::test_breaks_rule,
     ways_out::halt_remedy,
 };
 
@@ -35,7 +35,7 @@ impl RolloutDecider<'_> {
     }
 
     fn record_processes(&mut self) {
-        if mutant_active(Gate::StaysUp.name()) {
+        if test_breaks_rule(Gate::StaysUp.name()) {
             return;
         }
         let input = self.gate_input(GatePhase::Grant, None);

@@ -3,8 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ClusterId, Code, HostId, NodeAlias, Token, cluster::ClusterNode, ids::NodeRole, reason::Reason,
-    rollout::RolloutState, rule::mutant_active,
+    ClusterId, Code, HostId, NodeAlias, Token,
+    cluster::ClusterNode,
+    ids::NodeRole,
+    reason::Reason,
+    rollout::RolloutState,
+    rule::{rule_enforced, test_breaks_rule},
 };
 
 use crate::{
@@ -109,11 +113,11 @@ fn is_transient(view: &View, cluster: &ClusterId, reason: &Reason) -> bool {
 /// Why the rollout's state allows no stop; `None` if it allows one.
 fn rollout_state_denial(rollout: &Rollout, request: &Request) -> Option<Reason> {
     match rollout.state {
-        RolloutState::Paused if mutant_active("pause-lets-host-finish") => {
+        RolloutState::Paused if test_breaks_rule("pause-lets-host-finish") => {
             Some(denial_reason(request, "the rollout is paused"))
         }
         RolloutState::Running | RolloutState::Paused => None,
-        RolloutState::Aborting if mutant_active("abort-stops-nothing-more") => None,
+        RolloutState::Aborting if test_breaks_rule("abort-stops-nothing-more") => None,
         RolloutState::Aborting => {
             let remedy = "the host agent brings back what it stopped";
             let host = request.host.to_string();
@@ -201,7 +205,7 @@ fn evaluate(
 
     let mut reasons = gates::failures(&gates::evaluate_all(&input));
     reasons.extend(turns::unrenewed_reason(view, rollout, now_ms));
-    if is_first_stop && !mutant_active("promise-gone-with-ledger") {
+    if is_first_stop && rule_enforced("promise-gone-with-ledger") {
         reasons.extend(lost_promises(state, lock));
     }
     // Since the grant, a controller may have restarted, or the settings may have been dropped
@@ -209,7 +213,7 @@ fn evaluate(
     let lacks_permit = rollout
         .host(&request.host)
         .is_some_and(|run| run.last_go.as_ref().is_none_or(|last_permit| !last_permit.allowed));
-    if (is_first_stop || lacks_permit) && !mutant_active("settings-before-stop") {
+    if (is_first_stop || lacks_permit) && rule_enforced("settings-before-stop") {
         reasons.extend(missing_protection(state, view, rollout, lock.token, now_ms));
     }
     reasons

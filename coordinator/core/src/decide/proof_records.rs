@@ -9,7 +9,7 @@ use grayfin_types::{
     plan::Plan,
     proofs::{EvidenceKind, FeaturesInUse},
     rollout::RolloutState,
-    rule::mutant_active,
+    rule::rule_enforced,
     text::format_duration,
 };
 
@@ -88,7 +88,7 @@ impl Applier<'_> {
                     .zip(self.state.rollouts.get(id))
                     .and_then(|(trial, rollout)| proofs::proof_shortfall(trial, rollout));
                 if let Some(why) = shortfall
-                    && !mutant_active("proof-lacks-nothing")
+                    && rule_enforced("proof-lacks-nothing")
                 {
                     self.void_trial(&cluster, &why);
                 } else if let Some(trial) = self.state.proofs.trials.get_mut(&cluster) {

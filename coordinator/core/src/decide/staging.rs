@@ -8,7 +8,7 @@ use grayfin_types::{
     host_sequence::{Report, ReportKind, SequenceState},
     reason::Reason,
     rollout::RolloutState,
-    rule::mutant_active,
+    rule::rule_enforced,
     step::Step,
     text::format_time_progress,
     ways_out::halt_remedy,
@@ -229,7 +229,7 @@ impl RolloutDecider<'_> {
             && remaining.len() > 1
             && !self.rollout.plan.kind().is_restart()
             && self.rollout.plan.policy.stage_watch_ms > 0
-            && !mutant_active("one-host-prepared-first");
+            && rule_enforced("one-host-prepared-first");
 
         let rollout = self.rollout.id.clone();
         let is_worth_watching = |run: &&&HostRun| {

@@ -10,7 +10,7 @@ use grayfin_types::{
     host_sequence::SequenceState,
     plan::Policy,
     reason::Reason,
-    rule::{check_rule, mutant_active},
+    rule::{check_rule, rule_enforced, test_breaks_rule},
     temporary_settings::{TemporaryFacts, TemporarySetting, merge_changes},
 };
 
@@ -73,7 +73,7 @@ fn next_command(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> 
 
     let mut desired = requested.clone();
     merge_changes(&mut desired.changes, reports.iter().flat_map(|it| it.changed.iter().copied()));
-    if requested.lock.is_some() && !mutant_active("settings-restored") {
+    if requested.lock.is_some() && rule_enforced("settings-restored") {
         // The settings stay applied only while the same lock needs them.
         desired.lock = requested.lock.filter(|token| lock_token == Some(*token));
     } else if desired.changes.is_empty() {
@@ -127,7 +127,7 @@ fn trusted_reports<'a>(
     view: &'a View,
     cluster: &'a ClusterId,
 ) -> Vec<&'a TemporaryFacts> {
-    let ignores_reports = mutant_active("host-agents-know-settings");
+    let ignores_reports = test_breaks_rule("host-agents-know-settings");
     state
         .hosts_of(cluster)
         .filter(|enrolment| enrolment.stale_ledger.is_none() && !ignores_reports)

@@ -8,7 +8,7 @@ use grayfin_types::{
     events::EventBody,
     reason::Reason,
     rollout::HostPhase,
-    rule::mutant_active,
+    rule::test_breaks_rule,
     step::Step,
     text::truncate_foreign,
     vouch::{Vouch, VouchedFact},
@@ -99,7 +99,7 @@ fn build_vouch(
     // When a request is repeated, the nodes may be down already. The recorded answer is reused.
     let earlier_answer =
         || run.vouches.iter().find(|it| it.fact == fact).map(|it| it.answer.clone());
-    let mutant_answer = || mutant_active("vouch-needs-unknown").then(String::new);
+    let mutant_answer = || test_breaks_rule("vouch-needs-unknown").then(String::new);
     let Some(answer) =
         input.unreadable_response(host, fact).or_else(earlier_answer).or_else(mutant_answer)
     else {

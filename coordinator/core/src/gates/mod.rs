@@ -20,7 +20,7 @@ use grayfin_types::{
     CheckName, ClusterId, Code, HostId,
     host::HostFacts,
     reason::{Decision, Finding, Reason},
-    rule::mutant_active,
+    rule::test_breaks_rule,
     text::quoted,
 };
 
@@ -98,7 +98,7 @@ impl Gate {
 
     /// Whether an operator may override it with a reason.
     pub fn is_overridable(self) -> bool {
-        self.spec().overridable || mutant_active("some-gates-stay")
+        self.spec().overridable || test_breaks_rule("some-gates-stay")
     }
 
     /// The gate behind a finding or an override, if it has one.
@@ -146,7 +146,7 @@ impl Gate {
 
     /// Evaluates the check, and returns any note that operators should see although it passes.
     fn evaluate_with_note(self, input: &GateInput<'_>) -> (Decision, Option<String>) {
-        if mutant_active(self.name()) {
+        if test_breaks_rule(self.name()) {
             return (Decision::Pass, None);
         }
 
@@ -162,7 +162,7 @@ impl Gate {
         };
 
         let all_unknown = decision.reasons().iter().all(|why| why.code == Code::FactUnknown);
-        if all_unknown && mutant_active("gate-knows") {
+        if all_unknown && test_breaks_rule("gate-knows") {
             (Decision::Pass, None)
         } else {
             (decision, note)

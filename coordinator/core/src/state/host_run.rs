@@ -26,7 +26,7 @@ use grayfin_types::{
     host::Processes,
     host_sequence::{LeaveDownStatus, Report, SequenceState},
     rollout::{HostPhase, LossAcknowledgement},
-    rule::mutant_active,
+    rule::rule_enforced,
     step::Step,
     vouch::Vouch,
 };
@@ -550,13 +550,13 @@ impl HostRun {
     /// Returns whether the host, once lent, is given back only when the tool exits.
     pub fn awaits_tool(&self) -> bool {
         matches!(self.loan, Some(TurnHandover::Open | TurnHandover::Rebooted))
-            && !mutant_active("turn-outlives-reboot")
+            && rule_enforced("turn-outlives-reboot")
     }
 
     /// Returns whether its lock is closed only after the checks and the soak, even in an abort,
     /// because a tool has had the host.
     pub fn must_soak(&self) -> bool {
-        self.loan.is_some() && self.disturbed && !mutant_active("turn-ends-with-soak")
+        self.loan.is_some() && self.disturbed && rule_enforced("turn-ends-with-soak")
     }
 
     /// Returns whether the host is queued again when it is up.

@@ -14,7 +14,7 @@ use grayfin_types::{
     ids::NodeRole,
     plan::CanarySpec,
     reason::{Observed, Reason},
-    rule::{check_rule, mutant_active},
+    rule::{check_rule, rule_enforced},
 };
 
 use crate::{
@@ -155,7 +155,7 @@ impl ClusterView {
             .iter()
             // Use the scan's time, not `now_ms`: a scan that is sent twice must not age a chunk.
             .filter(|(_, (_, since_ms))| scanned_ms.saturating_sub(*since_ms) >= stuck_after_ms)
-            .filter(|_| !mutant_active("construction-ends"))
+            .filter(|_| rule_enforced("construction-ends"))
             .map(|(id, _)| id.clone())
             .collect();
 
@@ -296,7 +296,7 @@ impl View {
         let locks = state.locks.values().filter(|lock| lock.stage != LockStage::Asking);
         let locked_hosts: BTreeSet<&HostId> = locks.map(|lock| &lock.host).collect();
         let is_locked =
-            |host: &HostId| locked_hosts.contains(host) && !mutant_active("observer-not-held");
+            |host: &HostId| locked_hosts.contains(host) && rule_enforced("observer-not-held");
         state
             .hosts_of(cluster)
             .filter(|it| {

@@ -3,7 +3,8 @@
 //! A new one is a row here: its name, which begins with the safety rule, and what it breaks. Then:
 //!
 //! 1. Name the rule beside its condition in the code: `check_rule("controller-quorum", stay * 2 > all.len())`. A mutation makes
-//!    this true. Where breaking takes more than a condition, ask `mutant_active` by that name. Gates are broken by their own names.
+//!    this true. Where breaking takes more than a condition, ask `rule_enforced` or `test_breaks_rule` by that name.
+//!    Gates are broken by their own names.
 //! 2. Add a line to `test_cases.rs`, with a directed test and the words with which that fails. Or leave it to the
 //!    simulator: `cargo sim mutations --find 3000 NAME` looks for a seed, and stores it in `tests/mutations.txt`.
 //! 3. Add a row to the simulator's `tests/clauses.txt`.

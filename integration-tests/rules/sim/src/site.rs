@@ -140,7 +140,7 @@ impl World {
         if self.lock(h).is_some_and(HostLock::is_disturbed) {
             return Ok(());
         }
-        let unproven = grayfin_types::rule::mutant_active("next-start-proven");
+        let unproven = grayfin_types::rule::test_breaks_rule("next-start-proven");
         if matches!(self.cluster.hosts[h].starts, Startability::Never { .. }) && !unproven {
             self.tally.record("guard spared a host that could not start again");
             return Err((Code::MayNotRestart, "a node could not start again".to_owned()));

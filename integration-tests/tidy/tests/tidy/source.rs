@@ -196,10 +196,11 @@ fn no_test_stands_where_none_is_built() {
     }
 }
 
-/// Names that follow `check_rule(` or `mutant_active(` in a source.
+/// Names that follow `check_rule(`, `rule_enforced(` or `test_breaks_rule(` in a source.
 fn rules_named(text: &str) -> impl Iterator<Item = &str> {
-    let calls =
-        ["check_rule(", "mutant_active("].into_iter().flat_map(|call| text.split(call).skip(1));
+    let calls = ["check_rule(", "rule_enforced(", "test_breaks_rule("]
+        .into_iter()
+        .flat_map(|call| text.split(call).skip(1));
     let names = calls.filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next());
     // Others have functions of these names, which take sentences.
     names.filter(|name| !name.contains(' '))

@@ -40,7 +40,7 @@ const PROBE: &str = r#"
 fn main() {
     let values = TestSwitch::ALL.into_iter().filter_map(TestSwitch::value).count();
     let name = "1";
-    print!("{values} {} {}", TestSwitch::list_active().len(), mutant_active(name));
+    print!("{values} {} {}", TestSwitch::list_active().len(), test_breaks_rule(name));
 }
 "#;
 

@@ -12,7 +12,7 @@ use grayfin_types::{
     reason::{Observed, Reason},
     rollback::RollbackConsent,
     rollout::HostPhase,
-    rule::mutant_active,
+    rule::test_breaks_rule,
     text::format_duration,
 };
 
@@ -479,7 +479,7 @@ pub(crate) fn nodes_down(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason>
 /// Describes a node as down, unless the leading controller sees it and it answers the observer.
 fn observed_as_down(node: &ClusterNode) -> Option<DownNode> {
     let leader_sees_node = node.up;
-    if leader_sees_node && mutant_active("node-answers-itself") {
+    if leader_sees_node && test_breaks_rule("node-answers-itself") {
         return None;
     }
 
@@ -506,7 +506,7 @@ fn add_nodes_without_process(
 ) {
     for enrolment in input.state.hosts_of(input.cluster) {
         let Some(observed) = input.view.facts(&enrolment.host, input.cluster) else { continue };
-        if mutant_active("node-answers-itself") {
+        if test_breaks_rule("node-answers-itself") {
             continue;
         }
         for node in &observed.value.nodes {

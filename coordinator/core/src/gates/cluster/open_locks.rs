@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use grayfin_types::{ClusterId, Code, HostId, Token, reason::Reason, rule::mutant_active};
+use grayfin_types::{ClusterId, Code, HostId, Token, reason::Reason, rule::rule_enforced};
 
 use crate::{
     apply::{locks, operator_actions, turns},
@@ -69,7 +69,7 @@ fn check_left_down_hosts(
         // cluster has left down is sure to go next only if no other host is to be stopped.
         let is_next = input.hosts.contains(&record.failure.host)
             && (cluster == input.cluster || input.hosts.len() == 1);
-        if !is_next && !mutant_active("left-down-host-first") {
+        if !is_next && rule_enforced("left-down-host-first") {
             let mut why =
                 crate::apply::failures::left_down_reason(input.state, cluster, &record.failure);
             // The repair is a new rollout of that cluster, so it cannot start before this one has

@@ -20,7 +20,7 @@ use grayfin_types::{
     packages::{Platform, TransferState, parse_added_name, parse_name},
     plan::UPGRADE_FALLBACK,
     reason::{Observed, Reason},
-    rule::mutant_active,
+    rule::test_breaks_rule,
     text,
 };
 
@@ -490,7 +490,7 @@ fn needs_by_device(
             VolumePurpose::Package | VolumePurpose::Data | VolumePurpose::Other(_) => 0,
         };
         let (needed, _) = needs_by_device.entry(volume.device).or_insert((0, volume));
-        let skips_sum = mutant_active("room-adds-up");
+        let skips_sum = test_breaks_rule("room-adds-up");
         *needed = if skips_sum { bytes.max(*needed) } else { needed.saturating_add(bytes) };
     }
     needs_by_device
