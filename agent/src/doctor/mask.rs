@@ -9,7 +9,12 @@ use std::{
     net::IpAddr,
 };
 
-use grayfin_types::{Code, DdbVersion, host::NodeSpec, known_problems::setting_names};
+use grayfin_types::{
+    Code, DdbVersion, edited_files::EditKind, host::NodeSpec, known_problems::setting_names,
+    pipelines::PipelineId, subscriptions::Flow, temporary_settings::TemporarySetting,
+    traffic::TrafficState,
+};
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::{ddb::catalogue, doctor::DoctorReport};
@@ -139,13 +144,27 @@ fn redact_value(value: &mut Value, rule: MaskRule, masks: &mut Masks) {
                     "why" if value.as_str().is_some_and(|text| text.contains(' ')) => {
                         MaskRule::Words
                     }
-                    field if KEPT.contains(&field) => MaskRule::Keep,
+                    field if KEPT.contains(&field) || is_keyword(field, value) => MaskRule::Keep,
                     _ => MaskRule::Words,
                 };
                 redact_value(value, field_rule, masks);
             }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}
+
+/// Whether a value is one of Grayfin's enums, in a field whose name alone does not say so. With a
+/// mask in its place, the report could not be read.
+fn is_keyword(field: &str, value: &Value) -> bool {
+    match field {
+        "changed" => Vec::<TemporarySetting>::deserialize(value).is_ok(),
+        "files" => BTreeMap::<String, EditKind>::deserialize(value).is_ok(),
+        "flow" => Flow::deserialize(value).is_ok(),
+        // A graph's id is an object, and has its name.
+        "id" => value.is_string() && PipelineId::deserialize(value).is_ok(),
+        "state" => TrafficState::deserialize(value).is_ok(),
+        _ => false,
     }
 }
 

@@ -1,6 +1,8 @@
 //! What stays of a text, and what does not.
 
-use super::{Masks, NameKind};
+use serde_json::json;
+
+use super::*;
 
 fn masks() -> Masks {
     let version = "1.30.21.4".parse().unwrap();
@@ -36,4 +38,23 @@ fn new_columns_stay_readable() {
     let mut masks = masks();
     assert_eq!(masks.redact_text("brandNewColumn", false), "brandNewColumn");
     assert_eq!(masks.redact_text("data-7.brandNewColumn", false), "NODE-1.brandNewColumn");
+}
+
+#[test]
+fn enums_stay_readable_although_the_site_uses_their_words_as_names() {
+    let mut masks = masks();
+    for name in ["active", "out", "from_master", "suspended_recovery", "conflict"] {
+        masks.register(NameKind::Name, name);
+    }
+    let enums = json!({
+        "changed": [TemporarySetting::SuspendedRecovery],
+        "files": { "dolphindb.dos": EditKind::Conflict },
+        "flow": Flow::Active,
+        "id": PipelineId::FromMaster,
+        "state": TrafficState::Out,
+    });
+    let mut document = json!([enums, { "id": "active", "files": ["conflict"] }]);
+
+    redact_value(&mut document, MaskRule::Words, &mut masks);
+    assert_eq!(document, json!([enums, { "id": "NAME-1", "files": ["NAME-5"] }]));
 }
