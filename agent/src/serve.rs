@@ -9,7 +9,7 @@ use tokio::{sync::mpsc, time::Instant};
 
 use crate::{
     config::AgentConfig,
-    coordinator_client::{Canary, CanaryLoop, Link},
+    coordinator_client::{Canary, CanaryLoop, CoordinatorClient},
     files::{RealDisk, create_dirs_durably},
     host_sequence::{FatalError, Runner, RunnerContext},
     ledger::{self, Ledger, Locks},
@@ -120,7 +120,7 @@ where
     });
     dial::avoid_ports(node_ports.unwrap_or_default());
 
-    let (link, link_loop) = Link::new(
+    let (link, link_loop) = CoordinatorClient::new(
         Arc::clone(&settings),
         Arc::clone(&ledger),
         generation,

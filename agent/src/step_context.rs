@@ -18,7 +18,7 @@ use grayfin_types::{
     plan::{HostPlan, Package, Plan, UpgradeMode},
     reason::Reason,
     rule::{check_rule, rule_enforced},
-    step::Step,
+    step::{Direction, Step},
     text::{format_duration, millis},
     vouch::VouchedFact,
 };
@@ -160,7 +160,7 @@ pub trait Coordination: Send + Sync {
 /// A sink for transient reports (progress, nodes); they may be lost.
 pub trait ReportSink: Send + Sync {
     /// Sends a report. Never blocks.
-    fn send_transient(&self, step: Step, undo: bool, happened: ReportKind);
+    fn send_transient(&self, step: Step, direction: Direction, kind: ReportKind);
 }
 
 /// What one call of a step is given. Cheap to clone; clones share everything.
@@ -168,7 +168,7 @@ pub trait ReportSink: Send + Sync {
 pub struct Context {
     input: Arc<StepInput>,
     step: Step,
-    undo: bool,
+    direction: Direction,
     deadline: Instant,
     canceller: Canceller,
     ledger: Arc<dyn StepLedger>,
@@ -185,7 +185,7 @@ impl fmt::Debug for Context {
             .field("host", &self.input.host)
             .field("token", &self.input.token)
             .field("step", &self.step)
-            .field("undo", &self.undo)
+            .field("undo", &self.direction.is_undo())
             .finish_non_exhaustive()
     }
 }
@@ -207,7 +207,7 @@ impl Context {
         Self {
             input,
             step: Step::Stage,
-            undo: false,
+            direction: Direction::Forward,
             deadline: Instant::now(),
             canceller: Canceller::default(),
             ledger,
@@ -224,11 +224,11 @@ impl Context {
     pub fn for_step(
         &self,
         step: Step,
-        undo: bool,
+        direction: Direction,
         timeout: Duration,
         canceller: Canceller,
     ) -> Self {
-        Self { step, undo, canceller, deadline: Instant::now() + timeout, ..self.clone() }
+        Self { step, direction, canceller, deadline: Instant::now() + timeout, ..self.clone() }
     }
 
     /// Derives the context of the next call, isolated from any work that an earlier call left
@@ -325,7 +325,7 @@ impl Context {
     }
 
     pub fn is_undo(&self) -> bool {
-        self.undo
+        self.direction.is_undo()
     }
 
     /// The deadline of this call.
@@ -506,13 +506,13 @@ impl Context {
     /// Reports the step's progress. May be called often; the runner throttles it.
     pub fn report_progress(&self, done: u64, total: u64, unit: &str) {
         let report = ReportKind::Progress { done, total, unit: unit.to_owned() };
-        self.reports.send_transient(self.step, self.undo, report);
+        self.reports.send_transient(self.step, self.direction, report);
     }
 
     /// Reports a node's new state: see [`ReportKind::Node`].
     pub fn report_node(&self, alias: &NodeAlias, state: &str) {
         let report = ReportKind::Node { alias: alias.clone(), state: state.to_owned() };
-        self.reports.send_transient(self.step, self.undo, report);
+        self.reports.send_transient(self.step, self.direction, report);
     }
 
     /// Reports that a node does not start, and for how long it is retried: an operator may have to
@@ -525,7 +525,11 @@ impl Context {
 
     /// Reports what keeps the step waiting.
     pub fn report_problem(&self, StepError { code, message }: StepError) {
-        self.reports.send_transient(self.step, self.undo, ReportKind::Failed { code, message });
+        self.reports.send_transient(
+            self.step,
+            self.direction,
+            ReportKind::Failed { code, message },
+        );
     }
 
     /// Reports that a volume blocks this call. For the runner.
@@ -542,11 +546,11 @@ impl Context {
             );
         }
         let report = ReportKind::Failed { code: Code::VolumeSilent, message };
-        self.reports.send_transient(self.step, self.undo, report);
+        self.reports.send_transient(self.step, self.direction, report);
     }
 
     fn cancel_error(&self, why: CancelReason) -> StepError {
-        let undo = if self.undo { "undoing " } else { "" };
+        let undo = if self.direction.is_undo() { "undoing " } else { "" };
         match why {
             CancelReason::Aborted => StepError::new(
                 Code::Aborted,

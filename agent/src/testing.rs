@@ -20,7 +20,7 @@ use grayfin_types::{
     Code, DdbVersion, HostId, NodeAlias, RolloutId, Token,
     host_sequence::ReportKind,
     plan::{HostPlan, Package, Plan, UpgradeMode},
-    step::Step,
+    step::{Direction, Step},
 };
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
@@ -721,7 +721,7 @@ impl FakeEnvironment {
             Arc::clone(self) as Arc<dyn Coordination>,
             Arc::clone(self) as Arc<dyn ReportSink>,
         );
-        whole.for_step(step, false, Duration::from_secs(60), Canceller::default())
+        whole.for_step(step, Direction::Forward, Duration::from_secs(60), Canceller::default())
     }
 
     /// Everything that was recorded.
@@ -875,7 +875,7 @@ impl Coordination for FakeEnvironment {
 }
 
 impl ReportSink for FakeEnvironment {
-    fn send_transient(&self, step: Step, undo: bool, happened: ReportKind) {
-        self.with_state(|inner| inner.passing.push((step, undo, happened)));
+    fn send_transient(&self, step: Step, direction: Direction, kind: ReportKind) {
+        self.with_state(|inner| inner.passing.push((step, direction.is_undo(), kind)));
     }
 }

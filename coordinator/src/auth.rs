@@ -66,9 +66,9 @@ pub(crate) fn control_answer(response: CmdResponse) -> ControlAnswer {
         CmdResponse::Ignored { why } => refused(Code::WrongState, why),
         CmdResponse::Refused { code, why } => refused(code, why),
         // These answer other kinds of commands, so the request ID was used before.
-        CmdResponse::Enrolled { .. }
+        CmdResponse::Registered { .. }
         | CmdResponse::Started { .. }
-        | CmdResponse::Allotted { .. }
+        | CmdResponse::Allocated { .. }
         | CmdResponse::Committed { .. }
         | CmdResponse::Permit { .. } => refused(Code::BadRequest, ID_REUSED.to_owned()),
     }
@@ -330,7 +330,7 @@ where
         parts.extensions.insert(Arc::clone(&slot));
 
         let body = match &self.large_messages {
-            Some(large) => Body::new(LimitedBody::new(body, &call.who, large)),
+            Some(large) => Body::new(LimitedBody::new(body, &call.caller, large)),
             None => body,
         };
         let future = self.service.call(http::Request::from_parts(parts, body));
@@ -364,20 +364,20 @@ fn route<T>(request: &Request<T>) -> &str {
 /// Who calls what, for the log.
 struct Call {
     route: String,
-    who: String,
+    caller: String,
     from: Option<SocketAddr>,
 }
 
 impl Call {
     fn from_request(request: &Request<()>) -> Self {
-        let who =
+        let caller =
             caller_identity(request).map_or_else(|_| "nobody".to_owned(), |it| it.to_string());
-        Self { route: route(request).to_owned(), who, from: request.remote_addr() }
+        Self { route: route(request).to_owned(), caller, from: request.remote_addr() }
     }
 
     fn log_refusal(&self, status: &Status) {
-        let Self { route, who, from } = self;
-        tracing::warn!(route, who, ?from, why = status.message(), "call refused");
+        let Self { route, caller, from } = self;
+        tracing::warn!(route, who = caller, ?from, why = status.message(), "call refused");
     }
 
     /// Inspects a service's response. A request that was too large is refused with a message that

@@ -10,7 +10,7 @@ use std::{
 };
 
 use grayfin_coordinator_core::{
-    Cmd, Decision, Response, State, View,
+    Actions, Cmd, Response, State, View,
     apply::Violation,
     decide,
     decide::{DesiredRequests, ProbeDemand},
@@ -189,7 +189,7 @@ async fn assume_leadership(ctx: &CoordinatorContext, term: Term) -> Result<(), S
             return Err(StoreRefusal::NotLeader { leader: None });
         }
         let group = uuid::Uuid::new_v4().to_string();
-        commands.push(Cmd::Found { group, incarnation: Incarnation(1) });
+        commands.push(Cmd::Bootstrap { group, incarnation: Incarnation(1) });
     }
     commands.push(Cmd::Lease { coordinator: store.id(), term });
 
@@ -234,7 +234,7 @@ async fn run_round(
     let state = ctx.store.state();
     let openings = windows.refresh_if_stale(&state);
     let look_interval = ctx.config.look_interval;
-    let (Decision { commands, requests: desired, waiting }, intervals) =
+    let (Actions { commands, requests: desired, waiting }, intervals) =
         ctx.view.update_silently(|view| {
             let now = monotonic_ms();
             windows::update_view(view, clock, openings);
@@ -321,9 +321,9 @@ fn log_responses(commands: &[Cmd], responses: &[Response]) -> bool {
                 tracing::warn!(?command, %code, %why, "decision refused");
             }
             Response::Done
-            | Response::Enrolled { .. }
+            | Response::Registered { .. }
             | Response::Started { .. }
-            | Response::Allotted { .. }
+            | Response::Allocated { .. }
             | Response::Committed { .. }
             | Response::Permit { .. } => has_progress = true,
         }
@@ -412,12 +412,12 @@ const PART: u32 = 20;
 fn plan_probe_pace(
     state: &State,
     view: &View,
-    decision: &mut Decision,
+    decision: &mut Actions,
     now_ms: u64,
     probe_interval: Duration,
 ) -> BTreeMap<ClusterId, Duration> {
     let mut pace = BTreeMap::new();
-    let Decision { waiting, requests: wanted, .. } = decision;
+    let Actions { waiting, requests: wanted, .. } = decision;
     for rollout in waiting.keys().filter_map(|id| state.rollouts.get(id)) {
         let current_host = rollout.current_host();
         if !is_awaiting_probes(rollout, current_host) {
@@ -498,7 +498,7 @@ fn request_host_probe(probes: &mut Vec<ProbeDemand>, run: &HostRun, cluster: &Cl
             cluster: cluster.clone(),
             whole_cluster: false,
             chunks: false,
-            list: None,
+            baseline: None,
             reads: None,
             writes: None,
             package: None,

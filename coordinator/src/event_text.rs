@@ -13,7 +13,7 @@ use grayfin_types::{
     host_sequence::{Report, ReportKind, SequenceState},
     plan::{HostPlan, Plan, with_change},
     proofs::EvidenceKind,
-    reason::{Finding, Reason},
+    reason::{CheckReport, Reason},
     rollout::{RolloutState, RolloutStatus},
     status_view::CheckResult,
     status_view::Wait,
@@ -68,7 +68,7 @@ fn log_event(event: &Event, cluster: &grayfin_types::ClusterId) {
     let _step =
         report.map(|it| tracing::error_span!("step", step = %it.step, undo = it.undo).entered());
 
-    let is_progress = report.is_some_and(|it| matches!(it.happened, ReportKind::Progress { .. }));
+    let is_progress = report.is_some_and(|it| matches!(it.kind, ReportKind::Progress { .. }));
     let is_routine = is_progress
         || matches!(
             &event.body,
@@ -108,7 +108,7 @@ pub(crate) fn describe_event(event: &Event) -> String {
                 pluralize(count, "chunk")
             )
         }
-        EventBody::TokenAllotted { host, token } => {
+        EventBody::TokenAllocated { host, token } => {
             format!("{host} is next; the other hosts must agree, fencing token {token}")
         }
         EventBody::Promised { host, token } => format!("{host} agrees, fencing token {token}"),
@@ -166,15 +166,15 @@ pub(crate) fn describe_event(event: &Event) -> String {
 }
 
 /// Lists checks that were not judged, each with its note.
-fn describe_unjudged(findings: &[Finding]) -> String {
-    let describe = |finding: &Finding| {
+fn describe_unjudged(findings: &[CheckReport]) -> String {
+    let describe = |finding: &CheckReport| {
         Some(format!("`{check}` is {note}", check = finding.gate, note = finding.note.as_ref()?))
     };
     Vec::from_iter(findings.iter().filter_map(describe)).join("; ")
 }
 
 /// Counts the checks that pass or are ignored, and names those that are not judged.
-fn summarize_checks(subject: &str, findings: &[Finding]) -> String {
+fn summarize_checks(subject: &str, findings: &[CheckReport]) -> String {
     let checks_with = |result| {
         let matching = findings.iter().filter(|it| it.outcome(findings) == result);
         Vec::from_iter(matching.map(|it| it.gate.as_str()))
@@ -249,9 +249,10 @@ fn describe_report(report: &Report) -> String {
     let host = &report.host;
     let step = report.activity().unwrap_or_else(|| report.step.spec().wording);
     let step = if report.undo { format!("undoing: {step}") } else { step.to_owned() };
-    let detail = if report.seen.is_empty() { String::new() } else { format!(" ({})", report.seen) };
+    let detail =
+        if report.detail.is_empty() { String::new() } else { format!(" ({})", report.detail) };
 
-    match &report.happened {
+    match &report.kind {
         ReportKind::Started => format!("{host}: {step}{detail}"),
         ReportKind::Progress { done, total, unit } => {
             format!("{host}: {step}, {}{detail}", format_progress(*done, *total, unit))

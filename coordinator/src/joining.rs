@@ -14,7 +14,7 @@ use grayfin_coordinator_core::{
     state::{
         JoinToken, TokenScope, TokenUse,
         commands::StampedCmd,
-        joining::{Admission, Join, Joiner},
+        joining::{Join, JoinCmd, Joiner},
     },
 };
 use grayfin_proto::{
@@ -34,7 +34,7 @@ use grayfin_proto::{
 use grayfin_types::{
     ClusterId, Code, HostId,
     ids::{MAX_ID_BYTES, NodeRole},
-    rollout::JoinTokenLine,
+    rollout::JoinTokenInfo,
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -132,7 +132,7 @@ fn dry_run_join(
         key: String::new(),
         party: joiner,
     };
-    let command = StampedCmd::new(wall_ms(), Cmd::Admission(Admission::Join(join)));
+    let command = StampedCmd::new(wall_ms(), Cmd::Join(JoinCmd::Join(join)));
     if let CmdResponse::Refused { code, why } =
         apply(&mut state.clone(), &command, &sha256_hex).response
     {
@@ -382,14 +382,14 @@ impl JoiningService {
     ) -> Result<(), JoinFailure> {
         let join =
             Join { token: token.to_owned(), secret: record.secret.clone(), key, party: joiner };
-        let result = self.ctx.store.propose(Cmd::Admission(Admission::Join(join))).await;
+        let result = self.ctx.store.propose(Cmd::Join(JoinCmd::Join(join))).await;
         match result.map_err(|e| JoinFailure::Call(auth::refusal_status(&e)))? {
             CmdResponse::Done => Ok(()),
             CmdResponse::Refused { code, why } => Err(refuse_with(code, why).into()),
             CmdResponse::Ignored { why } => Err(JoinFailure::Call(Status::unavailable(why))),
-            other @ (CmdResponse::Enrolled { .. }
+            other @ (CmdResponse::Registered { .. }
             | CmdResponse::Started { .. }
-            | CmdResponse::Allotted { .. }
+            | CmdResponse::Allocated { .. }
             | CmdResponse::Committed { .. }
             | CmdResponse::Permit { .. }) => Err(JoinFailure::Call(Status::internal(format!(
                 "GF9999: joining was answered {other:?}"
@@ -451,8 +451,8 @@ impl JoiningService {
         for (host, joined) in state.joining.hosts.iter().filter(|(_, joined)| !joined.left) {
             let addresses = joined.addresses.iter().cloned();
             match state.hosts.get(host) {
-                Some(enrolment) => {
-                    for cluster in &enrolment.clusters {
+                Some(registration) => {
+                    for cluster in &registration.clusters {
                         by_cluster.entry(cluster).or_default().extend(addresses.clone());
                     }
                 }
@@ -544,9 +544,9 @@ impl AdmissionService {
         Self { ctx }
     }
 
-    async fn propose(&self, certificate: &str, request: Admission) -> Result<CmdResponse, Status> {
+    async fn propose(&self, certificate: &str, request: JoinCmd) -> Result<CmdResponse, Status> {
         require_leader(&self.ctx).await?;
-        let result = self.ctx.store.propose_signed(certificate, Cmd::Admission(request)).await;
+        let result = self.ctx.store.propose_signed(certificate, Cmd::Join(request)).await;
         result.map_err(|e| auth::refusal_status(&e))
     }
 
@@ -583,7 +583,7 @@ impl AdmissionService {
         let until_ms = wall_ms().saturating_add(message.valid_ms);
         let admits =
             if message.coordinator { TokenScope::Coordinator } else { TokenScope::Host(host) };
-        let offer = Admission::Offer {
+        let offer = JoinCmd::Offer {
             id: join_token.id.clone(),
             secret: joining::hash_secret(join_token.secret()),
             admits,
@@ -615,7 +615,7 @@ impl AdmissionService {
         require_leader(&self.ctx).await?;
         let state = self.ctx.store.state();
         let now_ms = wall_ms();
-        let lines: Vec<JoinTokenLine> =
+        let lines: Vec<JoinTokenInfo> =
             state.joining.tokens.iter().map(|(id, token)| token_line(id, token, now_ms)).collect();
         Ok(documents::to_document(&lines))
     }
@@ -636,7 +636,7 @@ impl AdmissionService {
         drop(state);
 
         tracing::info!(%host, by = operator.name, "a host leaves");
-        let leave = Admission::Leave { host: host.clone(), reason, by: operator.name };
+        let leave = JoinCmd::Leave { host: host.clone(), reason, by: operator.name };
         let response = self.propose(&operator.certificate, leave).await?;
         if response == CmdResponse::Done {
             self.ctx
@@ -716,7 +716,7 @@ fn check_token_validity(validity: Duration) -> Result<(), Status> {
     Ok(())
 }
 
-fn token_line(id: &str, token: &JoinToken, now_ms: u64) -> JoinTokenLine {
+fn token_line(id: &str, token: &JoinToken, now_ms: u64) -> JoinTokenInfo {
     let state = match &token.used {
         Some(used) => format!("used by {}", used.by),
         None if now_ms >= token.until_ms => "expired".to_owned(),
@@ -729,7 +729,7 @@ fn token_line(id: &str, token: &JoinToken, now_ms: u64) -> JoinTokenLine {
     };
     let by = token.by.clone();
     let until_ms = token.until_ms;
-    JoinTokenLine { id: id.to_owned(), admits, state, by, until_ms }
+    JoinTokenInfo { id: id.to_owned(), admits, state, by, until_ms }
 }
 
 #[tonic::async_trait]
@@ -754,7 +754,7 @@ impl grayfin_proto::v1::admission_server::Admission for AdmissionService {
         let token = id.chars().take(32).collect::<String>();
         let by_name = &operator.name;
         tracing::info!(token, by = by_name, "a join token is revoked");
-        let withdraw = Admission::Withdraw { id, by: operator.name.clone() };
+        let withdraw = JoinCmd::Withdraw { id, by: operator.name.clone() };
         let proposal = self.propose(&operator.certificate, withdraw);
         with_deadline(CONTROL_MAX, async { proposal.await.map(control_answer) }).await
     }

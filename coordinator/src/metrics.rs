@@ -151,7 +151,7 @@ fn gather(ctx: &CoordinatorContext, is_leader: bool) -> prometheus::Result<Strin
 }
 
 fn gather_hosts(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> WriteResult {
-    for line in lists::enrolled_hosts(state, view, now_ms) {
+    for line in lists::registered_hosts(state, view, now_ms) {
         for cluster in &line.clusters {
             let cluster_label = ("cluster", cluster.as_str());
             let host_label = ("host", line.host.as_str());
@@ -225,7 +225,7 @@ fn gather_rollout(
 
     let labels = [cluster];
     let needs_operator =
-        matches!(situation.standing, RolloutHealth::NeedsOperator | RolloutHealth::Halted);
+        matches!(situation.rollout_health, RolloutHealth::NeedsOperator | RolloutHealth::Halted);
     out.set(Metric::RolloutNeedsPerson, &labels, needs_operator)?;
     out.set(Metric::RolloutStart, &labels, seconds(status.started_ms))?;
     if let Some(ended_ms) = status.ended_ms {
@@ -235,7 +235,7 @@ fn gather_rollout(
         out.set(Metric::RolloutUrgent, &labels, urgent)?;
     }
     let unsent = ctx.has_delivery_failure(&status.id);
-    out.set(Metric::RolloutNoticeUnsent, &labels, unsent)?;
+    out.set(Metric::RolloutNotificationUnsent, &labels, unsent)?;
 
     gather_canary(out, status)
 }

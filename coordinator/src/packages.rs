@@ -30,7 +30,7 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     Code, HostId,
-    packages::{CoordinatorCopy, PackageLine, PackageTransfer},
+    packages::{CoordinatorCopy, PackageInfo, PackageTransfer},
     text::millis,
 };
 use tokio::{
@@ -110,7 +110,7 @@ impl PackageService {
     }
 
     /// Adds how much of each package each coordinator has.
-    async fn add_coordinator_copies(&self, lines: &mut [PackageLine]) {
+    async fn add_coordinator_copies(&self, lines: &mut [PackageInfo]) {
         let local_id = self.ctx.store.id();
         let mut tasks = JoinSet::new();
         for member in self.ctx.store.members() {
@@ -207,7 +207,7 @@ async fn query_peer_packages(
 fn coordinator_copy(
     id: u64,
     inventory: Result<&PackagesHeld, &String>,
-    line: &PackageLine,
+    line: &PackageInfo,
 ) -> CoordinatorCopy {
     let inventory = match inventory {
         Ok(inventory) => inventory,

@@ -13,7 +13,7 @@ use grayfin_types::{
     CheckName, ClusterId, Code, DdbVersion, RolloutKind,
     host::{BackupPart, PackageFacts},
     plan::{Plan, PlanRequest, PlanResponse},
-    reason::{Decision, Finding, Reason},
+    reason::{CheckDecision, CheckReport, Reason},
     text::millis,
     ways_out::{WayStep, WaysOut, WaysRequest},
 };
@@ -66,7 +66,7 @@ pub(crate) async fn plan(
     let policy = ctx.config.policy(&request.cluster).clone();
     let mut view = ctx.view.read(|view| view.for_plan(&state, &request.cluster));
     view.coordinator = ctx.own_facts();
-    let peer_space = peers.into_iter().filter_map(|it| Some((it.id, it.who?.free_bytes?)));
+    let peer_space = peers.into_iter().filter_map(|it| Some((it.id, it.introduction?.free_bytes?)));
     view.coordinator.free_bytes.extend(peer_space);
 
     // A cluster may have a hundred hosts and tens of thousands of chunk placements, so plan on a
@@ -211,7 +211,7 @@ pub(crate) async fn preflight(
 
 /// Reports `[cluster.NAME]` sections that match no cluster. A misspelt name would silently leave
 /// a cluster without its site check or policy.
-fn unknown_sections(ctx: &CoordinatorContext) -> Option<Finding> {
+fn unknown_sections(ctx: &CoordinatorContext) -> Option<CheckReport> {
     let clusters = ctx.store.state().clusters();
     let unknown = ctx.config.policies.keys().filter(|name| !clusters.contains(name));
     let sections = Vec::from_iter(unknown.map(|name| format!("[cluster.{name}]"))).join(", ");
@@ -291,8 +291,8 @@ pub(crate) async fn start(
         }
         other @ (Response::Done
         | Response::Ignored { .. }
-        | Response::Enrolled { .. }
-        | Response::Allotted { .. }
+        | Response::Registered { .. }
+        | Response::Allocated { .. }
         | Response::Committed { .. }
         | Response::Permit { .. }) => {
             Err(Status::internal(format!("GF9999: a start was answered {other:?}")))
@@ -326,10 +326,10 @@ fn start_answer(rollout: String, response: PlanResponse) -> StartAnswer {
 
 fn refuse_start(mut response: PlanResponse, reason: Reason) -> StartAnswer {
     response.ready = false;
-    response.findings.push(Finding {
+    response.findings.push(CheckReport {
         gate: "start".into(),
         rule: "S1".to_owned(),
-        decision: Decision::Block { reasons: vec![reason] },
+        decision: CheckDecision::Block { reasons: vec![reason] },
         overridden: None,
         note: None,
     });
@@ -426,8 +426,8 @@ fn have_hosts_reported(state: &State, view: &View, since_ms: u64) -> bool {
     let is_fresh =
         |host, cluster| view.facts(host, cluster).is_some_and(|facts| facts.at_ms >= since_ms);
     let mut connected = state.hosts.values().filter(|it| view.is_connected(&it.host));
-    connected.all(|enrolment| {
-        enrolment.clusters.iter().all(|cluster| is_fresh(&enrolment.host, cluster))
+    connected.all(|registration| {
+        registration.clusters.iter().all(|cluster| is_fresh(&registration.host, cluster))
     })
 }
 
@@ -441,12 +441,12 @@ fn has_plan_facts(
     requested_ms: u64,
 ) -> bool {
     let mut connected = state.hosts_of(cluster).filter(|it| view.is_connected(&it.host));
-    let has_host_facts = connected.all(|enrolment| {
-        let Some(observation) = view.facts(&enrolment.host, cluster) else { return false };
+    let has_host_facts = connected.all(|registration| {
+        let Some(observation) = view.facts(&registration.host, cluster) else { return false };
         let facts = &observation.value;
         let mut target_packages = facts.packages.iter().filter(|it| &it.version == target);
-        is_after_request(observation.at_ms, facts.asked_ms, requested_ms)
-            && is_backup_measured(&facts.backup, facts.asked_ms)
+        is_after_request(observation.at_ms, facts.requested_at_ms, requested_ms)
+            && is_backup_measured(&facts.backup, facts.requested_at_ms)
             && target_packages.all(is_inspected)
     });
     let are_cluster_facts_settled = are_cluster_facts_settled(view, cluster, requested_ms);
@@ -465,7 +465,7 @@ fn are_cluster_facts_settled(view: &View, cluster: &ClusterId, requested_ms: u64
     let Some(cluster_view) = view.clusters.get(cluster) else { return false };
     let is_fresh = cluster_view.facts.as_ref().is_some_and(|observation| {
         let at_ms = observation.at_ms;
-        let echoed_ms = observation.value.asked_ms;
+        let echoed_ms = observation.value.requested_at_ms;
         // The scan of an earlier request may be hours old, and would not pass the checks.
         let has_fresh_scan = cluster_view.chunks.as_ref().is_some_and(|scan| {
             scan.scanned_ms.saturating_add(scan.facts.staleness_allowance_ms()) >= requested_ms
@@ -533,10 +533,10 @@ mod tests {
 
     #[test]
     fn a_scan_that_cannot_be_made_keeps_nobody_waiting() {
-        let asked_ms = 100_000;
-        assert!(has_no_scan(117_300, Some(117_000), asked_ms));
-        assert!(!has_no_scan(100_300, Some(100_000), asked_ms), "a leader may be elected");
-        assert!(!has_no_scan(127_100, Some(117_000), asked_ms), "one runs");
-        assert!(!has_no_scan(117_300, None, asked_ms), "an older host agent does not say");
+        let requested_at_ms = 100_000;
+        assert!(has_no_scan(117_300, Some(117_000), requested_at_ms));
+        assert!(!has_no_scan(100_300, Some(100_000), requested_at_ms), "a leader may be elected");
+        assert!(!has_no_scan(127_100, Some(117_000), requested_at_ms), "one runs");
+        assert!(!has_no_scan(117_300, None, requested_at_ms), "an older host agent does not say");
     }
 }

@@ -117,7 +117,7 @@ impl CoordinatorHandle {
             address: config.advertise.clone(),
             tls: config.tls.clone(),
             timing: config.raft,
-            form: !config.join,
+            bootstrap: !config.join,
         };
         let store = ReplicatedStore::open(&config.state_dir, &options).await?;
         let (listener, web_listener, metrics_listener) = match bind_all(&config).await {
@@ -363,8 +363,9 @@ pub async fn serve_grpc(
     let fleet = FleetServer::new(fleet::FleetService::new(Arc::clone(&ctx)))
         .max_decoding_message_size(REQUEST_MAX)
         .max_encoding_message_size(MESSAGE_MAX);
-    let notices = NoticesServer::new(notifications::NoticeService::new(Arc::clone(&ctx)))
-        .max_decoding_message_size(REQUEST_MAX);
+    let notification_server =
+        NoticesServer::new(notifications::NotificationService::new(Arc::clone(&ctx)))
+            .max_decoding_message_size(REQUEST_MAX);
     let pages = WebServer::new(pages)
         .max_decoding_message_size(REQUEST_MAX)
         .max_encoding_message_size(MESSAGE_MAX);
@@ -382,7 +383,7 @@ pub async fn serve_grpc(
         .add_service(AuthLayer::for_coordinators(group))
         .add_service(AuthLayer::for_any_role(admission, &ctx.store))
         .add_service(AuthLayer::for_any_role(packages, &ctx.store))
-        .add_service(AuthLayer::for_users(notices, &ctx.store))
+        .add_service(AuthLayer::for_users(notification_server, &ctx.store))
         .add_service(AuthLayer::for_users(fleet, &ctx.store))
         .add_service(AuthLayer::for_any_role(pages, &ctx.store))
         .serve_with_incoming_shutdown(incoming.members, async move {

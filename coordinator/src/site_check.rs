@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use grayfin_coordinator_core::{
     decide::site_check::{self, CheckInput},
     state::CheckVerdict,
-    view::CheckResult,
+    view::SiteCheckResult,
 };
 use grayfin_types::{RolloutId, host::NodeSpec, ids::NodeRole};
 use tokio::task::{AbortHandle, JoinSet};
@@ -59,7 +59,7 @@ async fn repeat(ctx: Arc<CoordinatorContext>, input: CheckInput) {
     let record =
         |result| ctx.view.update(|view| view.site_checks.insert(input.rollout.clone(), result));
     let Some(config) = ctx.config.check(&input.cluster) else {
-        record(CheckResult {
+        record(SiteCheckResult {
             moment: input.moment.clone(),
             verdict: CheckVerdict::Broken,
             output: String::new(),
@@ -75,7 +75,7 @@ async fn repeat(ctx: Arc<CoordinatorContext>, input: CheckInput) {
     }
 }
 
-pub(crate) async fn run_once(config: &CheckConfig, input: &CheckInput) -> CheckResult {
+pub(crate) async fn run_once(config: &CheckConfig, input: &CheckInput) -> SiteCheckResult {
     let environment = [
         ("GRAYFIN_CLUSTER", input.cluster.to_string()),
         ("GRAYFIN_ROLLOUT", input.rollout.to_string()),
@@ -100,7 +100,7 @@ pub(crate) async fn run_once(config: &CheckConfig, input: &CheckInput) -> CheckR
         entry.map(|(_, verdict)| *verdict).ok_or_else(|| format!("it ended with {status}"))
     });
 
-    CheckResult {
+    SiteCheckResult {
         moment: input.moment.clone(),
         verdict: *verdict.as_ref().unwrap_or(&CheckVerdict::Broken),
         output: finished.output,
@@ -122,7 +122,7 @@ mod tests {
 
     use super::*;
 
-    async fn check(script: &str, timeout_ms: u64) -> CheckResult {
+    async fn check(script: &str, timeout_ms: u64) -> SiteCheckResult {
         let node = |alias: &str, role, port| NodeSpec {
             alias: alias.parse().unwrap(),
             role,

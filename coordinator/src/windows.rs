@@ -202,8 +202,8 @@ impl Windows {
 fn windows_of_updated_calendars(previous: &Fleet, fleet: &Fleet, start: Timestamp) -> OpenWindows {
     let mut updated = OpenWindows::default();
     for (cluster, calendar) in fleet.calendars.iter() {
-        let previously_asked_ms = previous.calendars.get(cluster).map(|it| it.asked_ms);
-        if previously_asked_ms != Some(calendar.asked_ms) && fleet.has_time_limits(cluster) {
+        let previously_asked_ms = previous.calendars.get(cluster).map(|it| it.requested_at_ms);
+        if previously_asked_ms != Some(calendar.requested_at_ms) && fleet.has_time_limits(cluster) {
             updated.insert(cluster.clone(), Arc::new(cluster_windows(fleet, cluster, start)));
         }
     }
@@ -307,7 +307,7 @@ mod tests {
         StampedCmd, apply,
         state::{
             AppliedSettings, MarketCalendar,
-            commands::Enrol,
+            commands::Register,
             fleet::{FleetAction, FleetChangeRequest},
         },
     };
@@ -340,7 +340,7 @@ window = { zone = "UTC", start = "10:00", duration = "6h" }
         let today = Timestamp::now().to_zoned(TimeZone::UTC).date();
         let days = (-1..40).map(|day: i32| today.checked_add(day.days()).unwrap().to_string());
         let (market, trading_days) = ("XSHG".to_owned(), days.collect());
-        let calendar = MarketCalendar { market, asked_ms: 5, problem: None, trading_days };
+        let calendar = MarketCalendar { market, requested_at_ms: 5, problem: None, trading_days };
         state.fleet.calendars.insert(a.clone(), calendar);
         state.fleet.changes = 2;
         let after = windows.refresh_if_stale(&state).unwrap();
@@ -358,7 +358,7 @@ calendar = { market = "XSHG" }
     /// Host db1 serves one of two clusters.
     fn site() -> State {
         let settings = file::parse(Path::new("fleet.toml"), WITH_CALENDARS).unwrap();
-        let enrol = Enrol {
+        let register = Register {
             host: HostId::new("db1").unwrap(),
             clusters: [ClusterId::new("trade").unwrap()].into(),
             generation: Generation(1),
@@ -371,12 +371,12 @@ calendar = { market = "XSHG" }
         };
         let request = FleetChangeRequest {
             request_id: "apply".to_owned(),
-            act: FleetAction::Declare { settings: Box::new(settings) },
+            action: FleetAction::Declare { settings: Box::new(settings) },
             reason: String::new(),
             by: "ann".to_owned(),
         };
         let mut state = State::default();
-        for command in [Cmd::Enrol(enrol), Cmd::Fleet(FleetCmd::Request(request))] {
+        for command in [Cmd::Register(register), Cmd::Fleet(FleetCmd::Request(request))] {
             let hasher = |bytes: &[u8]| bytes.len().to_string();
             let applied = apply(&mut state, &StampedCmd::new(1, command), &hasher);
             assert_eq!(applied.violations, []);

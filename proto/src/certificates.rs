@@ -238,7 +238,7 @@ const CLUSTER: &str = "urn:grayfin:cluster:";
 pub enum Identity {
     /// A coordinator with its id.
     Coordinator(u64),
-    /// A host agent, bound to one host and one enrolment generation.
+    /// A host agent, bound to one host and one registration generation.
     HostAgent {
         host: HostId,
         /// The generation; an older one is refused.

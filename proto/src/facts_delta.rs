@@ -28,7 +28,8 @@ impl SentFacts {
         let previous = self.newest.get_mut(&facts.cluster);
         let peer_accepts_deltas = self.takes_looked_again;
         // `look` is the number of a probe.
-        let is_out_of_order = previous.as_ref().is_some_and(|previous| previous.look > facts.look);
+        let is_out_of_order =
+            previous.as_ref().is_some_and(|previous| previous.probe_seq > facts.probe_seq);
         if !peer_accepts_deltas || is_out_of_order {
             return Message::HostFacts(documents::to_document(&facts));
         }
@@ -36,10 +37,10 @@ impl SentFacts {
         if let Some(previous) = previous {
             let delta = LookedAgain {
                 cluster: facts.cluster.to_string(),
-                same_as: previous.look,
-                look: facts.look,
-                asked_ms: facts.asked_ms,
-                wall_ms: facts.standing.wall_ms,
+                same_as: previous.probe_seq,
+                look: facts.probe_seq,
+                asked_ms: facts.requested_at_ms,
+                wall_ms: facts.agent_status.wall_ms,
                 free_bytes: facts.volumes.iter().map(|volume| volume.free_bytes).collect(),
             };
             // The delta is enough if it turns the previous facts into exactly the new ones.
@@ -58,8 +59,8 @@ impl SentFacts {
 impl LookedAgain {
     /// Applies this delta to the previous facts.
     pub fn apply_to(&self, facts: &mut HostFacts) {
-        (facts.look, facts.asked_ms) = (self.look, self.asked_ms);
-        facts.standing.wall_ms = self.wall_ms;
+        (facts.probe_seq, facts.requested_at_ms) = (self.look, self.asked_ms);
+        facts.agent_status.wall_ms = self.wall_ms;
         for (volume, free_bytes) in facts.volumes.iter_mut().zip(&self.free_bytes) {
             volume.free_bytes = *free_bytes;
         }

@@ -251,7 +251,7 @@ impl ServerCertVerifier for PinnedCaVerifier {
 const PREFIX: &str = "GFJ";
 
 /// The format version of a token.
-const FORM: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 
 /// Bytes of the token's id: enough for all tokens that a site ever creates.
 const ID: usize = 5;
@@ -344,7 +344,7 @@ impl JoinToken {
         let id = BASE32_NOPAD.decode(self.id.to_ascii_uppercase().as_bytes()).unwrap_or_default();
         let host = self.host.as_ref().map(HostId::as_str).unwrap_or_default();
         let names = format!("{}\n{host}", self.addresses.join(","));
-        let mut bytes = vec![FORM];
+        let mut bytes = vec![FORMAT_VERSION];
         for part in [&id, &self.secret, &self.ca.0, names.as_bytes()] {
             bytes.extend_from_slice(part);
         }
@@ -386,7 +386,7 @@ impl FromStr for JoinToken {
         }
 
         let (version, rest) = bytes.split_first().ok_or(Error::Damaged)?;
-        if *version != FORM {
+        if *version != FORMAT_VERSION {
             return Err(Error::Newer);
         }
         let (id, rest) = rest.split_at_checked(ID).ok_or(Error::Damaged)?;

@@ -180,7 +180,7 @@ mod tests {
             group: "g".to_owned(),
             from: Incarnation(1),
             to: Incarnation(2),
-            act: "restore".to_owned(),
+            command: "restore".to_owned(),
             reason: "the disk died".to_owned(),
             at_ms: 7,
         };

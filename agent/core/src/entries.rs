@@ -58,21 +58,23 @@ pub struct LedgerEntry {
 #[serde(rename_all = "snake_case", tag = "what")]
 pub enum EntryBody {
     /// The ledger was created. Always the first entry, and never a later one.
-    Made {
+    #[serde(rename = "made")]
+    Created {
         /// Its random id (S8).
         ledger: LedgerId,
         /// The host that owns the ledger.
         host: HostId,
     },
     /// A higher authority than before was seen (S2).
-    Raised {
+    #[serde(rename = "raised")]
+    EpochAdvanced {
         /// The new authority; orders from an older one are refused.
-        authority: Authority,
+        authority: LeaderEpoch,
     },
     /// A leader connected with a newer authority or membership.
     Welcomed {
         /// Its authority; a higher incarnation came with an operator's signed act.
-        authority: Authority,
+        authority: LeaderEpoch,
         /// Raft log index of the group's membership.
         membership: u64,
     },
@@ -82,7 +84,7 @@ pub enum EntryBody {
         cluster: ClusterId,
         token: Token,
         /// The requester.
-        authority: Authority,
+        authority: LeaderEpoch,
         /// The host to be locked under the token; `None` if the coordinator does not send it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         held: Option<HostId>,
@@ -93,7 +95,7 @@ pub enum EntryBody {
         /// The operator's act, with the token floor and the lock that it closes.
         readmit: Readmit,
         /// The coordinator that delivered it.
-        authority: Authority,
+        authority: LeaderEpoch,
     },
     /// An order was accepted or rejected; its number is consumed.
     Ordered {
@@ -157,8 +159,8 @@ impl EntryBody {
                 answer: OrderResponse { state: Some(SequenceState::Running { step }), .. },
                 ..
             } => step.spec().since.ledger,
-            Self::Made { .. }
-            | Self::Raised { .. }
+            Self::Created { .. }
+            | Self::EpochAdvanced { .. }
             | Self::Welcomed { .. }
             | Self::Promised { .. }
             | Self::Ordered { .. }
@@ -196,7 +198,7 @@ impl EntryBody {
 /// A coordinator's authority. Terms compare only within one incarnation, incarnations only within
 /// one group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Authority {
+pub struct LeaderEpoch {
     /// Random id of the coordinator group.
     pub group: String,
     /// Raised by an operator's act.
@@ -209,7 +211,7 @@ pub struct Authority {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
     /// The sender's authority.
-    pub authority: Authority,
+    pub authority: LeaderEpoch,
     /// The target cluster.
     pub cluster: ClusterId,
     /// Its number for this cluster and host.
@@ -322,7 +324,11 @@ pub enum StagingEvent {
         attempt: u32,
     },
     /// The package is here, verified and unpacked.
-    Finished { seen: String, took_ms: u64 },
+    Finished {
+        #[serde(rename = "seen")]
+        detail: String,
+        took_ms: u64,
+    },
     /// It failed; nothing was disturbed.
     Failed { code: Code, message: String },
 }
@@ -342,7 +348,8 @@ pub enum Event {
     /// The step is done and verified.
     Finished {
         step: Step,
-        seen: String,
+        #[serde(rename = "seen")]
+        detail: String,
         took_ms: u64,
         /// The backup that was taken, for the step `backup`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -376,7 +383,12 @@ pub enum Event {
     /// The step is undone and its journal cleared. For the step `start`: the new version cannot
     /// have done anything that the old one could not follow, so rollback is possible again
     /// (S12).
-    Undone { step: Step, seen: String, took_ms: u64 },
+    Undone {
+        step: Step,
+        #[serde(rename = "seen")]
+        detail: String,
+        took_ms: u64,
+    },
     /// The step could not be undone.
     UndoFailed { step: Step, code: Code, message: String },
     /// An original value, captured once for the whole lock (S10).
@@ -403,7 +415,10 @@ pub enum Event {
         boot_id: String,
     },
     /// The lock is closed, and the host promises nothing until it is repaired (S1).
-    LeftDown { mark: Box<LeftDown> },
+    LeftDown {
+        #[serde(rename = "mark")]
+        left_down: Box<LeftDown>,
+    },
     /// The sequence has ended. Only an order or a reboot resumes it.
     Ended {
         /// The final state: up, refused, undone or failed.
@@ -459,8 +474,8 @@ pub fn entry_report(
         }
         EntryBody::Sequence { token, event } => (*token, sequence_report(event)?),
         EntryBody::Staging { event, .. } => (Token(0), staging_report(event)),
-        EntryBody::Made { .. }
-        | EntryBody::Raised { .. }
+        EntryBody::Created { .. }
+        | EntryBody::EpochAdvanced { .. }
         | EntryBody::Welcomed { .. }
         | EntryBody::Promised { .. }
         | EntryBody::Readmitted { .. }
@@ -478,8 +493,8 @@ pub fn entry_report(
         cluster: staged_for.cloned(),
         step: content.step,
         undo: content.is_undo,
-        happened: content.kind,
-        seen: content.summary,
+        kind: content.kind,
+        detail: content.summary,
         position,
         chain: chain.to_owned(),
         at_ms: entry.at_ms,
@@ -494,7 +509,7 @@ fn sequence_report(event: &Event) -> Option<ReportContent> {
         }
         Event::Finished {
             step,
-            seen: summary,
+            detail: summary,
             took_ms,
             backup,
             units_down,
@@ -533,7 +548,7 @@ fn sequence_report(event: &Event) -> Option<ReportContent> {
         Event::UndoStarted { step, attempt, .. } => {
             ReportContent::of_undo(*step, ReportKind::Started).with_attempt(*attempt)
         }
-        Event::Undone { step, seen: summary, took_ms } => {
+        Event::Undone { step, detail: summary, took_ms } => {
             ReportContent::of_undo(*step, ReportKind::finished(*took_ms))
                 .with_summary(summary.clone())
         }
@@ -541,9 +556,9 @@ fn sequence_report(event: &Event) -> Option<ReportContent> {
             let kind = ReportKind::Failed { code: *code, message: message.clone() };
             ReportContent::of_undo(*step, kind)
         }
-        Event::LeftDown { mark } => {
-            let kind = ReportKind::LeftDown { mark: mark.clone() };
-            ReportContent::of_step(reported_step(&mark.failure), kind)
+        Event::LeftDown { left_down } => {
+            let kind = ReportKind::LeftDown { left_down: left_down.clone() };
+            ReportContent::of_step(reported_step(&left_down.failure), kind)
                 .with_summary("the host is left down".to_owned())
         }
         Event::Ended { state } => ReportContent::of_state(state),
@@ -558,7 +573,7 @@ fn sequence_report(event: &Event) -> Option<ReportContent> {
 fn staging_report(event: &StagingEvent) -> ReportContent {
     let (kind, summary) = match event {
         StagingEvent::Started { .. } => (ReportKind::Started, String::new()),
-        StagingEvent::Finished { seen: summary, took_ms } => {
+        StagingEvent::Finished { detail: summary, took_ms } => {
             (ReportKind::finished(*took_ms), summary.clone())
         }
         StagingEvent::Failed { code, message } => {

@@ -9,8 +9,8 @@ use grayfin_types::{
 };
 
 use crate::{
-    entries::{Authority, EntryBody, Order, OrderResponse, Task},
-    host_sequence::{HostLock, Phase},
+    entries::{EntryBody, LeaderEpoch, Order, OrderResponse, Task},
+    host_sequence::{Phase, SequenceRun},
     state::{LastOrder, State},
 };
 
@@ -74,7 +74,7 @@ fn coordinator_refused(why: String) -> Refusal {
 /// be verified. Returns the entry to record before the coordinator is obeyed.
 pub fn check_welcome(
     state: &State,
-    claimed: &Authority,
+    claimed: &LeaderEpoch,
     membership: u64,
     recovery_act: Option<&RecoveryAct>,
 ) -> Result<Option<EntryBody>, Refusal> {
@@ -113,7 +113,7 @@ pub fn check_welcome(
 
 /// Checks a coordinator's authority. A higher incarnation is never accepted here: it needs the
 /// proof that [`check_welcome`] checks.
-pub fn check_authority(state: &State, claimed: &Authority) -> Result<AuthorityRank, Refusal> {
+pub fn check_authority(state: &State, claimed: &LeaderEpoch) -> Result<AuthorityRank, Refusal> {
     if claimed.group.is_empty() {
         return Err(stale_token("it names no coordinator group".to_owned()));
     }
@@ -151,7 +151,7 @@ pub fn check_authority(state: &State, claimed: &Authority) -> Result<AuthorityRa
 /// is the host to be locked under it, if the coordinator sends it.
 pub fn check_promise(
     state: &State,
-    claimed: &Authority,
+    claimed: &LeaderEpoch,
     cluster: &ClusterId,
     token: Token,
     locked_host: Option<&HostId>,
@@ -188,7 +188,7 @@ pub fn check_promise(
     // learn which host may be disturbed.
     let is_recorded = locked_host
         .is_none_or(|host| state.promised_for.get(host).is_some_and(|promised| *promised >= token));
-    if token <= state.floor && rank == AuthorityRank::Known && is_recorded {
+    if token <= state.fenced_up_to && rank == AuthorityRank::Known && is_recorded {
         return PromiseVerdict::Already;
     }
 
@@ -204,13 +204,13 @@ pub fn check_promise(
 /// of an earlier step still runs.
 pub fn check_readmission(
     state: &State,
-    claimed: &Authority,
+    claimed: &LeaderEpoch,
     readmit: &Readmit,
     stale_ledger: bool,
     boot_id: &str,
 ) -> ReadmissionVerdict {
     // Applying the same act again could discard what was recorded since the first time.
-    if state.readmitted.as_ref() == Some(&readmit.act) {
+    if state.readmitted.as_ref() == Some(&readmit.act_id) {
         return ReadmissionVerdict::Already;
     }
     if let Err(refusal) = check_authority(state, claimed) {
@@ -292,7 +292,7 @@ fn evaluate(state: &State, order: &Order, boot_id: &str) -> OrderResponse {
         Task::Retry => with_open_lock(state, order, evaluate_retry),
         Task::Undo => with_open_lock(state, order, evaluate_undo),
         Task::Vouch { .. } => with_open_lock(state, order, |_| OrderResponse::accept(None)),
-        Task::Abort => with_open_lock(state, order, |lock| accept_with(lock, HostLock::abort)),
+        Task::Abort => with_open_lock(state, order, |lock| accept_with(lock, SequenceRun::abort)),
         Task::LeaveDown => with_open_lock(state, order, evaluate_leave_down),
         Task::Acknowledge => OrderResponse::accept(None),
         Task::Close => evaluate_close(state, order, boot_id),
@@ -335,10 +335,10 @@ fn evaluate_run(state: &State, order: &Order, plan: &grayfin_types::plan::Plan) 
         );
         return OrderResponse::reject(Code::LockOpen, why);
     }
-    if !check_rule("token-above-floor", order.token > state.floor) {
+    if !check_rule("token-above-floor", order.token > state.fenced_up_to) {
         let why = format!(
             "fencing token {} is closed or was promised away; tokens up to {} are refused",
-            order.token, state.floor
+            order.token, state.fenced_up_to
         );
         return OrderResponse::reject(Code::TokenStale, why);
     }
@@ -355,7 +355,7 @@ fn evaluate_run(state: &State, order: &Order, plan: &grayfin_types::plan::Plan) 
 fn with_open_lock(
     state: &State,
     order: &Order,
-    evaluate: impl Fn(&HostLock) -> OrderResponse,
+    evaluate: impl Fn(&SequenceRun) -> OrderResponse,
 ) -> OrderResponse {
     match &state.lock {
         Some(lock) if lock.token == order.token && lock.cluster == order.cluster => evaluate(lock),
@@ -370,14 +370,14 @@ fn with_open_lock(
     }
 }
 
-fn evaluate_retry(lock: &HostLock) -> OrderResponse {
+fn evaluate_retry(lock: &SequenceRun) -> OrderResponse {
     match &lock.phase {
         Phase::Ended(
             SequenceState::Lent
             | SequenceState::Refused { .. }
             | SequenceState::Undone { .. }
             | SequenceState::Failed { .. },
-        ) => accept_with(lock, HostLock::retry),
+        ) => accept_with(lock, SequenceRun::retry),
         Phase::Ended(
             state @ (SequenceState::Up | SequenceState::Running { .. } | SequenceState::Closed),
         ) => OrderResponse::reject(
@@ -393,25 +393,25 @@ fn evaluate_retry(lock: &HostLock) -> OrderResponse {
     }
 }
 
-fn evaluate_undo(lock: &HostLock) -> OrderResponse {
+fn evaluate_undo(lock: &SequenceRun) -> OrderResponse {
     if !check_rule("no-undo-after-first-start", !lock.first_start) {
         let why = "processes of the new version may have run on this host, and the first start \
                    rewrites metadata that the old version cannot read; the only option is to roll \
                    forward";
         return OrderResponse::reject(Code::UndoImpossible, why);
     }
-    accept_with(lock, HostLock::undo)
+    accept_with(lock, SequenceRun::undo)
 }
 
-fn evaluate_leave_down(lock: &HostLock) -> OrderResponse {
+fn evaluate_leave_down(lock: &SequenceRun) -> OrderResponse {
     match lock.leave_down_obstacle() {
         Some(why) => OrderResponse::reject(Code::LeaveDownRefused, why),
-        None => accept_with(lock, HostLock::leave_down),
+        None => accept_with(lock, SequenceRun::leave_down),
     }
 }
 
 /// Accepts the order, with the state that results from `change`.
-fn accept_with(lock: &HostLock, change: impl FnOnce(&mut HostLock)) -> OrderResponse {
+fn accept_with(lock: &SequenceRun, change: impl FnOnce(&mut SequenceRun)) -> OrderResponse {
     let mut lock = lock.clone();
     change(&mut lock);
     OrderResponse::accept(Some(lock.state()))
@@ -429,7 +429,7 @@ fn evaluate_close(state: &State, order: &Order, boot_id: &str) -> OrderResponse 
             let why = format!("the host is not whole: {}", describe_state(&lock.state()));
             OrderResponse::reject(Code::WrongState, why)
         }
-        Some(lock) if order.token > state.floor => OrderResponse::reject(
+        Some(lock) if order.token > state.fenced_up_to => OrderResponse::reject(
             Code::LockOpen,
             format!("fencing token {} is not the open one, {} is", order.token, lock.token),
         ),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, HostId, NodeAlias,
-    cluster::{self, ClusterFacts, ClusterNode, DataNodeShortage, Outage, QuorumMargin},
+    cluster::{self, ClusterFacts, ClusterNode, DataNodeShortage, PlannedStop, QuorumMargin},
     ids::NodeRole,
     reason::Observed,
     rule::test_breaks_rule,
@@ -29,7 +29,7 @@ pub struct GuardInput<'a> {
     /// Facts just probed from this host.
     pub facts: &'a ClusterFacts,
     /// Every node of this host; all count as gone.
-    pub gone: &'a BTreeSet<NodeAlias>,
+    pub stopping_nodes: &'a BTreeSet<NodeAlias>,
     /// Whether any of these nodes has a process. If not, stopping them loses no replica: a missing
     /// one may be on this host, and only the upgrade may bring it back.
     pub runs: bool,
@@ -66,24 +66,24 @@ pub fn check_safety(input: &GuardInput<'_>) -> Result<String, Refusal> {
 /// Checks that the cluster keeps working without this host's nodes (`gone`). Returns a summary of
 /// what stays up.
 fn evaluate(input: &GuardInput<'_>) -> Result<String, Refusal> {
-    let GuardInput { facts, gone, .. } = input;
+    let GuardInput { facts, stopping_nodes, .. } = input;
     require_known("the leading DolphinDB controller", &facts.leader)?;
     let nodes = require_known("the list of nodes", &facts.nodes)?;
     // The checks below match nodes by alias. A node that the cluster knows under another one would
     // count as staying up.
     if let Some(unlisted) =
-        gone.iter().find(|alias| !nodes.iter().any(|node| node.spec.alias == **alias))
+        stopping_nodes.iter().find(|alias| !nodes.iter().any(|node| node.spec.alias == **alias))
     {
         let message = format!("`{unlisted}` of this host is not in the live configuration");
         return Err(refuse(Code::NodesDiffer, message));
     }
 
     let up_nodes = cluster::up_nodes(nodes);
-    let outage = Outage { up: &up_nodes, gone };
-    let controllers = check_controllers(nodes, &outage)?;
-    check_raft_groups(facts, &outage)?;
-    let chunks = check_chunks(input, &outage)?;
-    let data_nodes = check_capacity(input, nodes, &outage)?;
+    let stop = PlannedStop { up: &up_nodes, stopping_nodes };
+    let controllers = check_controllers(nodes, &stop)?;
+    check_raft_groups(facts, &stop)?;
+    let chunks = check_chunks(input, &stop)?;
+    let data_nodes = check_capacity(input, nodes, &stop)?;
 
     if !input.risks_replicas() {
         let note = "nothing runs on this host, so no replica goes with it";
@@ -101,13 +101,13 @@ fn require_known<'a, T>(fact_name: &str, probe: &'a Observed<T>) -> Result<&'a T
     }
 }
 
-fn check_controllers(nodes: &[ClusterNode], outage: &Outage<'_>) -> Result<String, Refusal> {
+fn check_controllers(nodes: &[ClusterNode], stop: &PlannedStop<'_>) -> Result<String, Refusal> {
     let controllers = aliases_with_role(nodes, NodeRole::Controller);
-    let QuorumMargin { stay, of, enough } = outage.controller_margin(&controllers);
+    let QuorumMargin { stay, of, enough } = stop.controller_margin(&controllers);
     if !enough {
-        let silent = controllers.iter().filter(|alias| !outage.up.contains(*alias));
+        let silent = controllers.iter().filter(|alias| !stop.up.contains(*alias));
         let silent: Vec<String> = silent
-            .filter(|alias| !outage.gone.contains(*alias))
+            .filter(|alias| !stop.stopping_nodes.contains(*alias))
             .map(|alias| format!("`{alias}`"))
             .collect();
         let silent =
@@ -121,9 +121,9 @@ fn check_controllers(nodes: &[ClusterNode], outage: &Outage<'_>) -> Result<Strin
     Ok(format!("{stay} of {of} controllers"))
 }
 
-fn check_raft_groups(facts: &ClusterFacts, outage: &Outage<'_>) -> Result<(), Refusal> {
+fn check_raft_groups(facts: &ClusterFacts, stop: &PlannedStop<'_>) -> Result<(), Refusal> {
     for group in require_known("the list of Raft groups", &facts.raft_groups)? {
-        let QuorumMargin { stay, of, enough } = outage.raft_group_margin(group);
+        let QuorumMargin { stay, of, enough } = stop.raft_group_margin(group);
         if !enough {
             let why = format!(
                 "{stay} of {of} members of {} group `{}` would stay, a majority must",
@@ -136,7 +136,7 @@ fn check_raft_groups(facts: &ClusterFacts, outage: &Outage<'_>) -> Result<(), Re
 }
 
 /// Checks that every chunk keeps a current replica on another host. Returns the number of chunks.
-fn check_chunks(input: &GuardInput<'_>, outage: &Outage<'_>) -> Result<u64, Refusal> {
+fn check_chunks(input: &GuardInput<'_>, stop: &PlannedStop<'_>) -> Result<u64, Refusal> {
     let chunks = require_known("the state of the chunks", &input.facts.chunks)?;
     if chunks.age_ms > input.fact_age_max_ms.saturating_add(chunks.staleness_allowance_ms()) {
         let why = format!("the last scan of the chunks is {} ms old", chunks.age_ms);
@@ -152,8 +152,8 @@ fn check_chunks(input: &GuardInput<'_>, outage: &Outage<'_>) -> Result<u64, Refu
     if test_breaks_rule("replica-elsewhere") || !input.risks_replicas() {
         return Ok(chunks.total);
     }
-    for loss in
-        chunks.replica_losses(|node| outage.up.contains(node), std::slice::from_ref(input.gone))
+    for loss in chunks
+        .replica_losses(|node| stop.up.contains(node), std::slice::from_ref(input.stopping_nodes))
     {
         if let Some(placement) = loss.lost.first() {
             let why = format!(
@@ -179,14 +179,14 @@ fn check_chunks(input: &GuardInput<'_>, outage: &Outage<'_>) -> Result<u64, Refu
 fn check_capacity(
     input: &GuardInput<'_>,
     nodes: &[ClusterNode],
-    outage: &Outage<'_>,
+    stop: &PlannedStop<'_>,
 ) -> Result<String, Refusal> {
     let facts = input.facts;
     let data_nodes = aliases_with_role(nodes, NodeRole::DataNode);
-    let live_nodes = data_nodes.iter().filter(|alias| outage.up.contains(*alias));
-    let remaining = live_nodes.filter(|alias| !outage.gone.contains(*alias)).count();
+    let live_nodes = data_nodes.iter().filter(|alias| stop.up.contains(*alias));
+    let remaining = live_nodes.filter(|alias| !stop.stopping_nodes.contains(*alias)).count();
     let summary = format!("{remaining} of {} data nodes", data_nodes.len());
-    if input.capacity_overridden || data_nodes.is_disjoint(outage.gone) {
+    if input.capacity_overridden || data_nodes.is_disjoint(stop.stopping_nodes) {
         return Ok(summary);
     }
 
@@ -197,7 +197,7 @@ fn check_capacity(
         let host = input.hosts.get(&node.spec.alias).map(ToString::to_string);
         host.unwrap_or_else(|| node.spec.address.clone())
     };
-    match outage.data_node_shortages(facts, nodes, (factor, level), host_of).first() {
+    match stop.data_node_shortages(facts, nodes, (factor, level), host_of).first() {
         None => Ok(summary),
         Some(DataNodeShortage { stay, what, zone, needed }) => Err(refuse(
             Code::PartitionCapacity,

@@ -24,7 +24,7 @@ use crate::entries::{
 
 /// An open lock: the right, and the duty, to complete this host's sequence.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HostLock {
+pub struct SequenceRun {
     pub cluster: ClusterId,
     pub token: Token,
     pub rollout: RolloutId,
@@ -109,7 +109,7 @@ pub struct StepFailure {
     pub message: String,
 }
 
-impl HostLock {
+impl SequenceRun {
     /// Whether a down action was started under this lock.
     pub fn is_disturbed(&self) -> bool {
         !self.down.is_empty()
@@ -234,7 +234,7 @@ impl HostLock {
     }
 }
 
-impl HostLock {
+impl SequenceRun {
     /// Whether the lock may be closed: the host is up with the new version, was never disturbed, or
     /// is up again with the old version (S3). A later reboot is handled by [`Self::for_boot`]
     /// and [`Self::undo_to_repeat`].
@@ -662,7 +662,7 @@ pub enum PrecheckResult {
 /// The result of a successful step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StepSuccess {
-    pub seen: String,
+    pub detail: String,
     pub took_ms: u64,
 }
 
@@ -700,7 +700,7 @@ pub enum NextAction {
 }
 
 /// Returns the next action under an open lock.
-pub fn next_action(lock: &HostLock, input: &SequenceInput<'_>) -> NextAction {
+pub fn next_action(lock: &SequenceRun, input: &SequenceInput<'_>) -> NextAction {
     if lock.boot_id != input.boot_id {
         return NextAction::Write(Event::HostRestarted { boot_id: input.boot_id.to_owned() });
     }
@@ -717,7 +717,7 @@ pub fn next_action(lock: &HostLock, input: &SequenceInput<'_>) -> NextAction {
     }
 }
 
-fn next_forward(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction {
+fn next_forward(lock: &SequenceRun, outcome: Option<&ActionOutcome>) -> NextAction {
     let Some(step) = lock.current_step() else {
         return NextAction::Write(Event::Ended { state: SequenceState::Up });
     };
@@ -756,7 +756,7 @@ fn next_forward(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction 
     NextAction::Check(step)
 }
 
-fn joined_processes(lock: &HostLock, step: Step) -> Option<Processes> {
+fn joined_processes(lock: &SequenceRun, step: Step) -> Option<Processes> {
     let line = lock.journal(step, JOINED_PROCESSES).last()?;
     let identities = BTreeMap::<NodeAlias, ProcessIdentity>::deserialize(line).ok()?;
     let nodes = identities.into_iter().map(|(alias, id)| (alias, id.key(&lock.boot_id))).collect();
@@ -764,7 +764,7 @@ fn joined_processes(lock: &HostLock, step: Step) -> Option<Processes> {
 }
 
 fn record_result(
-    lock: &HostLock,
+    lock: &SequenceRun,
     step: Step,
     result: &Result<StepSuccess, StepFailure>,
 ) -> NextAction {
@@ -778,11 +778,11 @@ fn record_result(
             };
             let units_down = journaled_names(UNITS_DOWN);
             let missing_objects = journaled_names(MISSING_OBJECTS);
-            let StepSuccess { seen, took_ms } = success.clone();
+            let StepSuccess { detail, took_ms } = success.clone();
             let processes = joined_processes(lock, step);
             Event::Finished {
                 step,
-                seen,
+                detail,
                 took_ms,
                 backup,
                 units_down,
@@ -797,7 +797,7 @@ fn record_result(
     })
 }
 
-fn next_after_precheck(lock: &HostLock, step: Step, precheck: &PrecheckResult) -> NextAction {
+fn next_after_precheck(lock: &SequenceRun, step: Step, precheck: &PrecheckResult) -> NextAction {
     let is_done = match precheck {
         PrecheckResult::Refused(failure) => {
             return fail(step, failure.code, failure.message.clone());
@@ -832,7 +832,7 @@ fn fail(step: Step, code: Code, message: String) -> NextAction {
     NextAction::Write(Event::Failed { step, code, message })
 }
 
-fn next_rollback(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction {
+fn next_rollback(lock: &SequenceRun, outcome: Option<&ActionOutcome>) -> NextAction {
     let last_started = Step::rollback_order().find(|step| lock.has_begun(*step));
     let Some(step) = last_started.or_else(|| lock.undo_to_repeat()) else {
         return NextAction::Write(Event::Ended { state: undone_state(lock) });
@@ -842,7 +842,7 @@ fn next_rollback(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction
 
 /// Returns the next action in a step's undo: recording its outcome, or beginning another attempt.
 fn undo_step(
-    lock: &HostLock,
+    lock: &SequenceRun,
     step: Step,
     is_repeat: bool,
     outcome: Option<&ActionOutcome>,
@@ -855,7 +855,7 @@ fn undo_step(
     {
         return NextAction::Write(match result {
             Ok(success) => {
-                Event::Undone { step, seen: success.seen.clone(), took_ms: success.took_ms }
+                Event::Undone { step, detail: success.detail.clone(), took_ms: success.took_ms }
             }
             Err(failure) => {
                 Event::UndoFailed { step, code: failure.code, message: failure.message.clone() }
@@ -875,7 +875,7 @@ fn undo_step(
     NextAction::Undo { intent, step, attempt }
 }
 
-fn undone_state(lock: &HostLock) -> SequenceState {
+fn undone_state(lock: &SequenceRun) -> SequenceState {
     let (step, code, message) = failure_reason(lock);
     if lock.is_disturbed() {
         SequenceState::Undone { step, code, message }
@@ -884,12 +884,12 @@ fn undone_state(lock: &HostLock) -> SequenceState {
     }
 }
 
-fn failed_state(lock: &HostLock) -> SequenceState {
+fn failed_state(lock: &SequenceRun) -> SequenceState {
     let (step, code, message) = failure_reason(lock);
     SequenceState::Failed { step, code, message, first_start: lock.first_start }
 }
 
-fn failure_reason(lock: &HostLock) -> (Step, Code, String) {
+fn failure_reason(lock: &SequenceRun) -> (Step, Code, String) {
     lock.failure.as_ref().map_or_else(
         || (Step::Guard, Code::Internal, "the reason was not recorded".to_owned()),
         |failure| (failure.step, failure.code, failure.message.clone()),

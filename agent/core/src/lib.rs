@@ -38,5 +38,5 @@ pub mod state;
 pub mod temporary_settings;
 
 pub use entries::{EntryBody, LedgerEntry};
-pub use host_sequence::HostLock;
+pub use host_sequence::SequenceRun;
 pub use state::{IllegalTransition, State, fold, fold_from};

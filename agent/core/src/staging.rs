@@ -32,7 +32,7 @@ pub fn next_action(
     let StagingState::Pending(attempts) = staging.stage else { return StagingAction::Idle };
     match outcome {
         Some(Ok(success)) if attempts > 0 => StagingAction::Write(StagingEvent::Finished {
-            seen: success.seen.clone(),
+            detail: success.detail.clone(),
             took_ms: success.took_ms,
         }),
         Some(Err(failure)) => StagingAction::Write(StagingEvent::Failed {

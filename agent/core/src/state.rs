@@ -13,8 +13,10 @@ use grayfin_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    entries::{Authority, EntryBody, Event, LedgerEntry, Order, OrderResponse, StagingEvent, Task},
-    host_sequence::{HostLock, OperatorRequest, Phase},
+    entries::{
+        EntryBody, Event, LeaderEpoch, LedgerEntry, Order, OrderResponse, StagingEvent, Task,
+    },
+    host_sequence::{OperatorRequest, Phase, SequenceRun},
 };
 
 /// The temporary settings that were requested, and those already applied, as the ledger has them.
@@ -39,21 +41,23 @@ pub struct State {
     /// The host that owns the ledger.
     pub host: Option<HostId>,
     /// The highest authority ever seen.
-    pub authority: Option<Authority>,
+    pub authority: Option<LeaderEpoch>,
     /// The newest membership of its group within that incarnation. A coordinator that knows an
     /// older one was removed, or is a copy from before the group grew.
     pub membership: u64,
     /// Tokens up to this one are refused. One floor for the machine: tokens are unique in a group,
     /// and a machine that serves two clusters has one lock over both (S1).
-    pub floor: Token,
+    #[serde(rename = "floor")]
+    pub fenced_up_to: Token,
     /// The open lock. The ledger is not compacted while there is one.
     #[serde(skip)]
-    pub lock: Option<HostLock>,
+    pub lock: Option<SequenceRun>,
     /// The last readmission (S8).
     pub readmitted: Option<String>,
     /// The largest token that this ledger accounts for: opened or closed here, or below the floor
     /// of a readmission. A host that was locked under a larger one has lost its ledger (S8).
-    pub own: Token,
+    #[serde(rename = "own")]
+    pub last_own_token: Token,
     /// For each host, the largest token promised for locking it. Coordinators restored from an
     /// older state learn from it which host may be disturbed (S2, S8).
     pub promised_for: BTreeMap<HostId, Token>,
@@ -220,17 +224,17 @@ impl State {
 
     fn apply_body(&mut self, body: &EntryBody) -> Result<(), String> {
         let is_first_entry = self.ledger.is_none();
-        let creates_ledger = matches!(body, EntryBody::Made { .. });
+        let creates_ledger = matches!(body, EntryBody::Created { .. });
         if is_first_entry != creates_ledger {
             return Err("the first entry, and no other, says whose ledger it is".to_owned());
         }
 
         match body {
-            EntryBody::Made { ledger, host } => {
+            EntryBody::Created { ledger, host } => {
                 self.ledger = Some(ledger.clone());
                 self.host = Some(host.clone());
             }
-            EntryBody::Raised { authority } => self.raise_authority(authority)?,
+            EntryBody::EpochAdvanced { authority } => self.raise_authority(authority)?,
             EntryBody::Welcomed { authority, membership } => {
                 self.apply_welcomed(authority, *membership)?;
             }
@@ -278,7 +282,7 @@ impl State {
         Ok(())
     }
 
-    fn apply_welcomed(&mut self, authority: &Authority, membership: u64) -> Result<(), String> {
+    fn apply_welcomed(&mut self, authority: &LeaderEpoch, membership: u64) -> Result<(), String> {
         // `membership` is a Raft log index, which compares only within one incarnation.
         let current = self.authority.as_ref();
         let is_new_incarnation = current.is_some_and(|it| authority.incarnation > it.incarnation);
@@ -291,7 +295,7 @@ impl State {
         Ok(())
     }
 
-    fn raise_authority(&mut self, authority: &Authority) -> Result<(), String> {
+    fn raise_authority(&mut self, authority: &LeaderEpoch) -> Result<(), String> {
         let Some(current) = &self.authority else {
             self.authority = Some(authority.clone());
             return Ok(());
@@ -310,7 +314,7 @@ impl State {
             self.membership = 0;
         }
         if authority.term > current.term && test_breaks_rule("newer-term-aborts-nothing") {
-            self.update_lock(HostLock::abort);
+            self.update_lock(SequenceRun::abort);
         }
         self.authority = Some(authority.clone());
         Ok(())
@@ -319,7 +323,7 @@ impl State {
     fn apply_promised(
         &mut self,
         token: Token,
-        authority: &Authority,
+        authority: &LeaderEpoch,
         locked_host: Option<&HostId>,
     ) -> Result<(), String> {
         if let Some(lock) = &self.lock
@@ -330,7 +334,7 @@ impl State {
 
         self.raise_authority(authority)?;
         if rule_enforced("promise-kept") {
-            self.floor = self.floor.max(token);
+            self.fenced_up_to = self.fenced_up_to.max(token);
         }
         if let Some(locked_host) = locked_host {
             let highest_token = self.promised_for.entry(locked_host.clone()).or_default();
@@ -340,7 +344,11 @@ impl State {
     }
 
     /// Applies a readmission: closes the lock, and refuses all earlier tokens and orders.
-    fn apply_readmitted(&mut self, readmit: &Readmit, authority: &Authority) -> Result<(), String> {
+    fn apply_readmitted(
+        &mut self,
+        readmit: &Readmit,
+        authority: &LeaderEpoch,
+    ) -> Result<(), String> {
         if let Some(lock) = &self.lock
             && readmit.closes != Some(lock.token)
         {
@@ -349,12 +357,13 @@ impl State {
 
         self.raise_authority(authority)?;
         if rule_enforced("readmitted-takes-floor") {
-            self.floor = self.floor.max(readmit.floor).max(readmit.closes.unwrap_or_default());
+            self.fenced_up_to =
+                self.fenced_up_to.max(readmit.fenced_up_to).max(readmit.closes.unwrap_or_default());
         }
         // `own` is the highest token that this ledger accounts for. A floor that was only adopted
         // when the host joined is unproven, and does not raise it.
         if readmit.is_proven() {
-            self.own = self.own.max(self.floor);
+            self.last_own_token = self.last_own_token.max(self.fenced_up_to);
         }
         self.lock = None;
 
@@ -364,7 +373,7 @@ impl State {
         if readmit.forget {
             self.clusters.values_mut().for_each(Cluster::forget_stale_records);
         }
-        self.readmitted = Some(readmit.act.clone());
+        self.readmitted = Some(readmit.act_id.clone());
         Ok(())
     }
 
@@ -410,8 +419,8 @@ impl State {
                 if !check_rule("one-lock-at-a-time", self.lock.is_none()) {
                     return Err("a second lock".to_owned());
                 }
-                if !check_rule("token-above-floor", order.token > self.floor) {
-                    return Err(format!("token {} at floor {}", order.token, self.floor));
+                if !check_rule("token-above-floor", order.token > self.fenced_up_to) {
+                    return Err(format!("token {} at floor {}", order.token, self.fenced_up_to));
                 }
                 Ok(())
             }
@@ -427,7 +436,7 @@ impl State {
             }
             Task::Close => {
                 let is_other_lock_open = self.lock.is_some() && matching_lock.is_none();
-                if is_other_lock_open && order.token > self.floor {
+                if is_other_lock_open && order.token > self.fenced_up_to {
                     return Err("another lock is open".to_owned());
                 }
                 if matching_lock.is_some_and(|lock| !lock.can_close()) {
@@ -445,9 +454,9 @@ impl State {
     }
 
     fn apply_run(&mut self, order: &Order, plan: &Plan, boot_id: &str) {
-        self.own = self.own.max(order.token);
+        self.last_own_token = self.last_own_token.max(order.token);
         let host_plan = self.host.as_ref().and_then(|host| plan.host(host));
-        self.lock = Some(HostLock {
+        self.lock = Some(SequenceRun {
             cluster: order.cluster.clone(),
             token: order.token,
             rollout: order.rollout.clone(),
@@ -471,8 +480,8 @@ impl State {
 
     /// Refuses `token` from now on, and closes its lock if that is open.
     fn apply_close(&mut self, token: Token) {
-        self.floor = self.floor.max(token);
-        self.own = self.own.max(token);
+        self.fenced_up_to = self.fenced_up_to.max(token);
+        self.last_own_token = self.last_own_token.max(token);
         let Some(lock) = self.lock.take_if(|lock| lock.token == token) else { return };
         // A host that came up is no longer left down. Another tool's turn does not count, because
         // it verifies neither the identity nor the health of the nodes.
@@ -485,15 +494,15 @@ impl State {
         match &order.task {
             Task::Run { plan } => self.apply_run(order, plan, boot_id),
             Task::Close => self.apply_close(order.token),
-            Task::LeaveDown => self.update_lock(HostLock::leave_down),
+            Task::LeaveDown => self.update_lock(SequenceRun::leave_down),
             Task::Acknowledge => self.clear_left_down(&order.cluster, order.token),
-            Task::Retry => self.update_lock(HostLock::retry),
-            Task::Undo => self.update_lock(HostLock::undo),
+            Task::Retry => self.update_lock(SequenceRun::retry),
+            Task::Undo => self.update_lock(SequenceRun::undo),
             // A vouch is stored as a captured value, so steps can read it until the lock closes.
             Task::Vouch { vouch } => self.update_lock(|lock| {
                 lock.captured.insert(vouch.fact.key(), vouch.by.clone().into());
             }),
-            Task::Abort => self.update_lock(HostLock::abort),
+            Task::Abort => self.update_lock(SequenceRun::abort),
             Task::Stage { .. }
             | Task::CanaryStart { .. }
             | Task::CanaryStop { .. }
@@ -511,7 +520,7 @@ impl State {
         }
     }
 
-    fn update_lock(&mut self, update: impl FnOnce(&mut HostLock)) {
+    fn update_lock(&mut self, update: impl FnOnce(&mut SequenceRun)) {
         if let Some(lock) = &mut self.lock {
             update(lock);
         }
@@ -547,10 +556,10 @@ impl State {
     fn apply_sequence(&mut self, token: Token, event: &Event) -> Result<(), String> {
         let lock = self.lock.as_mut().filter(|lock| lock.token == token);
         lock.ok_or_else(|| format!("fencing token {token} is not open"))?.apply(event)?;
-        if let Event::LeftDown { mark } = event {
-            (self.lock, self.floor) = (None, self.floor.max(token));
-            self.clusters.entry(mark.cluster.clone()).or_default().left_down =
-                Some(mark.as_ref().clone());
+        if let Event::LeftDown { left_down } = event {
+            (self.lock, self.fenced_up_to) = (None, self.fenced_up_to.max(token));
+            self.clusters.entry(left_down.cluster.clone()).or_default().left_down =
+                Some(left_down.as_ref().clone());
         }
         Ok(())
     }

@@ -22,7 +22,7 @@ pub struct RestoreWrites {
     /// The part.
     pub id: String,
     /// The destination.
-    pub place: PathBuf,
+    pub destination: PathBuf,
     /// Number of files.
     pub files: usize,
     pub bytes: u64,
@@ -81,7 +81,12 @@ impl Backup {
             });
             let (files, bytes) =
                 sizes.fold((0, 0_u64), |(files, sum), size| (files + 1, sum.saturating_add(size)));
-            RestoreWrites { id: copied.part.id.clone(), place: copied.part.path(), files, bytes }
+            RestoreWrites {
+                id: copied.part.id.clone(),
+                destination: copied.part.path(),
+                files,
+                bytes,
+            }
         };
         Ok(parts.into_iter().map(part_writes).collect())
     }
@@ -96,13 +101,13 @@ impl Backup {
     ) -> Result<(), Error> {
         let required_parent = (uid == 0).then_some(server_dir);
         let foreign =
-            writes.iter().find(|write| !is_dir_owned_by(&write.place, uid, required_parent));
+            writes.iter().find(|write| !is_dir_owned_by(&write.destination, uid, required_parent));
         let Some(write) = foreign else { return Ok(()) };
         let why = format!(
             "`{}` would go to `{}`, which does not belong to DolphinDB's account. Restore it \
                  with `--to DIR`, look at it, and copy it there yourself",
             write.id,
-            write.place.display()
+            write.destination.display()
         );
         Err(Error::Doubtful { name: self.header.name.clone(), why })
     }

@@ -37,7 +37,7 @@ const PATIENT: CanaryTimeouts = CanaryTimeouts {
 /// For what never comes to an end.
 const SHORT: Duration = Duration::from_millis(500);
 
-struct Bench {
+struct CanaryFixture {
     dir: tempfile::TempDir,
     nodes: Vec<Arc<FakeNode>>,
     store: Arc<FakeStore>,
@@ -47,7 +47,7 @@ struct Bench {
     reports: mpsc::Receiver<v1::CanaryReport>,
 }
 
-impl Bench {
+impl CanaryFixture {
     async fn start() -> Self {
         Self::with(PATIENT).await
     }
@@ -138,7 +138,7 @@ fn order(epoch: u64) -> CanaryOrder {
 
 #[tokio::test]
 async fn rows_are_written_and_read_back() {
-    let mut bench = Bench::start().await;
+    let mut bench = CanaryFixture::start().await;
     bench.canaries.start(&cluster(), &order(1)).await;
     bench.canaries.start(&cluster(), &order(1)).await;
     bench.acked(60).await;
@@ -162,7 +162,7 @@ async fn rows_are_written_and_read_back() {
 
 #[tokio::test]
 async fn an_unknown_outcome_is_sent_again_and_a_repeated_row_is_counted() {
-    let bench = Bench::start().await;
+    let bench = CanaryFixture::start().await;
     bench.canaries.start(&cluster(), &order(1)).await;
     bench.acked(20).await;
     // Applied, and the answer is lost: on every node once.
@@ -185,7 +185,7 @@ async fn an_unknown_outcome_is_sent_again_and_a_repeated_row_is_counted() {
 
 #[tokio::test]
 async fn a_lost_acknowledged_row_is_found_and_named() {
-    let bench = Bench::start().await;
+    let bench = CanaryFixture::start().await;
     bench.canaries.start(&cluster(), &order(1)).await;
     bench.acked(30).await;
     bench.canaries.stop(&cluster(), &order(1)).await;
@@ -205,7 +205,7 @@ async fn a_lost_acknowledged_row_is_found_and_named() {
 
 #[tokio::test]
 async fn a_hung_node_costs_a_gap_and_no_row() {
-    let bench = Bench::with(CanaryTimeouts { insert: SHORT, ..PATIENT }).await;
+    let bench = CanaryFixture::with(CanaryTimeouts { insert: SHORT, ..PATIENT }).await;
     bench.canaries.start(&cluster(), &order(1)).await;
     bench.acked(10).await;
     // Whichever is written to.
@@ -224,7 +224,7 @@ async fn a_hung_node_costs_a_gap_and_no_row() {
 
 #[tokio::test]
 async fn refusals_and_dead_nodes_are_waited_out() {
-    let bench = Bench::start().await;
+    let bench = CanaryFixture::start().await;
     for node in &bench.nodes {
         node.set_inserts(InsertBehaviour::Refused);
     }
@@ -246,7 +246,7 @@ async fn refusals_and_dead_nodes_are_waited_out() {
 
 #[tokio::test]
 async fn a_stop_in_the_middle_of_an_outage_counts_it() {
-    let bench = Bench::start().await;
+    let bench = CanaryFixture::start().await;
     bench.canaries.start(&cluster(), &order(1)).await;
     bench.acked(10).await;
     for node in &bench.nodes {
@@ -261,7 +261,7 @@ async fn a_stop_in_the_middle_of_an_outage_counts_it() {
 
 #[tokio::test]
 async fn a_restarted_host_agent_goes_on_with_new_numbers() {
-    let mut bench = Bench::start().await;
+    let mut bench = CanaryFixture::start().await;
     bench.canaries.start(&cluster(), &order(1)).await;
     let before = bench.acked(40).await;
     // The process dies: nothing is stopped in order.
@@ -297,7 +297,7 @@ async fn a_restarted_host_agent_goes_on_with_new_numbers() {
 
 #[tokio::test]
 async fn epochs_are_checked_together_and_a_held_host_is_not_written_to() {
-    let mut bench = Bench::start().await;
+    let mut bench = CanaryFixture::start().await;
     for epoch in [1, 2] {
         bench.canaries.start(&cluster(), &order(epoch)).await;
         bench.acked(15).await;
@@ -326,7 +326,7 @@ async fn epochs_are_checked_together_and_a_held_host_is_not_written_to() {
 
 #[tokio::test]
 async fn a_check_that_cannot_read_says_so() {
-    let bench = Bench::with(CanaryTimeouts { check: SHORT, ..PATIENT }).await;
+    let bench = CanaryFixture::with(CanaryTimeouts { check: SHORT, ..PATIENT }).await;
     bench.canaries.start(&cluster(), &order(1)).await;
     bench.acked(10).await;
     bench.canaries.stop(&cluster(), &order(1)).await;
@@ -341,7 +341,7 @@ async fn a_check_that_cannot_read_says_so() {
 /// A host may take a day.
 #[tokio::test]
 async fn the_rows_of_a_day_are_read_back_with_few_questions() {
-    let bench = Bench::start().await;
+    let bench = CanaryFixture::start().await;
     bench.canaries.start(&cluster(), &order(1)).await;
     bench.acked(1).await;
     bench.canaries.stop(&cluster(), &order(1)).await;
@@ -363,7 +363,7 @@ async fn the_rows_of_a_day_are_read_back_with_few_questions() {
 /// fine.
 #[tokio::test]
 async fn a_damaged_journal_is_told_by_every_check_until_it_is_put_aside() {
-    let bench = Bench::start().await;
+    let bench = CanaryFixture::start().await;
     for epoch in [1, 2] {
         bench.canaries.start(&cluster(), &order(epoch)).await;
         bench.acked(15).await;
@@ -393,7 +393,7 @@ async fn a_damaged_journal_is_told_by_every_check_until_it_is_put_aside() {
     assert_eq!((checked.problem, checked.verified), (None, second.acknowledged));
 }
 
-impl Bench {
+impl CanaryFixture {
     /// Puts databases of the site there.
     fn databases(&self, engines: &[(&str, &str)]) {
         let all = engines.iter().map(|(path, engine)| ((*path).to_owned(), (*engine).to_owned()));
@@ -419,7 +419,7 @@ fn engines(status: &CanaryStatus) -> Vec<(&str, u64, u64, u64)> {
 
 #[tokio::test]
 async fn each_engine_in_use_is_written_and_read_back_from_its_own_table() {
-    let mut bench = Bench::start().await;
+    let mut bench = CanaryFixture::start().await;
     bench.databases(&[("dfs://old", "OLAP"), ("dfs://trade", "TSDB")]);
     bench.canaries.start(&cluster(), &order(1)).await;
     let both = |status: &CanaryStatus| status.engines.iter().all(|it| it.acknowledged >= 15);
@@ -447,7 +447,7 @@ async fn each_engine_in_use_is_written_and_read_back_from_its_own_table() {
 
 #[tokio::test]
 async fn an_engine_that_the_site_does_not_use_gets_no_table() {
-    let bench = Bench::start().await;
+    let bench = CanaryFixture::start().await;
     bench.databases(&[("dfs://trade", "TSDB")]);
     bench.canaries.start(&cluster(), &order(1)).await;
     let status = bench.acked(5).await;
@@ -461,7 +461,7 @@ async fn an_engine_that_the_site_does_not_use_gets_no_table() {
 
 #[tokio::test]
 async fn a_table_that_cannot_be_made_is_named_and_the_other_engine_goes_on() {
-    let bench = Bench::start().await;
+    let bench = CanaryFixture::start().await;
     bench.databases(&[("dfs://old", "OLAP"), ("dfs://trade", "TSDB")]);
     *bench.store.refused.lock().unwrap() = "TSDB";
     bench.canaries.start(&cluster(), &order(1)).await;
@@ -481,7 +481,7 @@ async fn a_table_that_cannot_be_made_is_named_and_the_other_engine_goes_on() {
 /// The table is there, so rows that do not arrive are the cluster's fault.
 #[tokio::test]
 async fn an_engine_that_fails_later_is_a_problem() {
-    let bench = Bench::start().await;
+    let bench = CanaryFixture::start().await;
     bench.databases(&[("dfs://old", "OLAP"), ("dfs://trade", "TSDB")]);
     bench.canaries.start(&cluster(), &order(1)).await;
     bench.until("rows in both", |it| it.engines.iter().all(|it| it.acknowledged > 0)).await;

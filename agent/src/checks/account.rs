@@ -12,7 +12,7 @@ use crate::{
     files::{self, Error as FilesError, PathExt, display_path, find_untrusted_component},
     host::RunningNode,
     process::{self, Owner, launch_spec::user_name},
-    shell::{self, ShellCommand, Word, WordPart},
+    shell::{self, ShellCommand, Word, WordPart, file_name},
     step_context::StepError,
 };
 
@@ -347,10 +347,6 @@ pub(super) fn check_login(
         Some(Problem { code: Code::MayNotRestart, subject: account.clone(), detail })
     });
     problems.collect()
-}
-
-fn file_name(path: &str) -> &str {
-    path.rsplit('/').next().unwrap_or(path)
 }
 
 /// Finds the account switches in a script's commands.

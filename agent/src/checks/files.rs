@@ -277,16 +277,16 @@ pub(super) fn check_mounts(node: &RunningNode, parts: &[BackupSource]) -> Vec<Pr
     transient_mounts.retain(|mount| {
         !UNITS
             .iter()
-            .any(|unit_dir| Path::new(unit_dir).join(mount_unit_name(&mount.place)).exists())
+            .any(|unit_dir| Path::new(unit_dir).join(mount_unit_name(&mount.mount_point)).exists())
     });
-    transient_mounts.sort_by(|a, b| a.place.cmp(&b.place));
+    transient_mounts.sort_by(|a, b| a.mount_point.cmp(&b.mount_point));
     transient_mounts.dedup();
 
     transient_mounts
         .into_iter()
         .map(|mount| Problem {
             code: Code::MountForgotten,
-            subject: mount.place.display().to_string(),
+            subject: mount.mount_point.display().to_string(),
             detail: format!(
                 "`{}` writes to it, and neither `/etc/fstab` nor a systemd unit mounts it",
                 node.alias()
@@ -303,9 +303,9 @@ pub(super) fn transient_mount<'a>(
 ) -> Option<&'a Mount> {
     let containing = containing_mounts(path, mounts);
     // The last mount is on top.
-    let mount = containing.last().filter(|it| it.place != Path::new("/"))?;
+    let mount = containing.last().filter(|it| it.mount_point != Path::new("/"))?;
     let is_self_mounting = containing.iter().any(|it| OWN_WAYS.contains(&it.kind.as_str()));
-    (!is_self_mounting && !fstab.contains(&mount.place)).then_some(*mount)
+    (!is_self_mounting && !fstab.contains(&mount.mount_point)).then_some(*mount)
 }
 
 /// The name of the systemd mount unit for a path: `/data/db-1` is `data-db\x2d1.mount`.
@@ -420,11 +420,11 @@ pub(super) fn inspect_open_files(
             dirs.iter().any(|dir| file.starts_with(dir))
         };
 
-        let is_sure = is_reopened_by_node && error.is_sure;
+        let is_sure = is_reopened_by_node && error.certainty == Certainty::Certain;
         let alias = node.alias();
         let verb = if is_sure { "could" } else { "might" };
         let detail = format!("`{alias}` {verb} not start again: {}", error.why);
-        let problem = restart_problem(&error.place, detail);
+        let problem = restart_problem(&error.path, detail);
         if is_sure {
             findings.sure.push(problem);
         } else {
@@ -515,10 +515,22 @@ fn fd_write_mode(pid: u32, fd: u32) -> Option<u32> {
 
 /// Why a node could not open a file again after a restart.
 struct ReopenError {
-    place: PathBuf,
+    path: PathBuf,
     why: String,
+    certainty: Certainty,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Certainty {
     /// The node needs this file, and not only one like it.
-    is_sure: bool,
+    Certain,
+    Possible,
+}
+
+impl Certainty {
+    const fn of_file(is_needed: bool) -> Self {
+        if is_needed { Self::Certain } else { Self::Possible }
+    }
 }
 
 /// The file system as a running node sees it: its service may have a mount namespace of its own.
@@ -553,19 +565,19 @@ impl MountNamespaceView {
         };
         if link_metadata.is_dir() {
             let why = "a directory is there now, where it writes a file: move the directory away";
-            return Some(reopen_error(file, why.to_owned(), is_needed));
+            return Some(reopen_error(file, why.to_owned(), Certainty::of_file(is_needed)));
         }
 
         let metadata = fs::metadata(self.resolve(file)).ok().filter(Metadata::is_file)?;
         if let Some(folder) = self.blocked_ancestor(file) {
-            return Some(self.permission_error(&folder, FileAccess::Enter, true));
+            return Some(self.permission_error(&folder, FileAccess::Enter, Certainty::Certain));
         }
         // A file that the node made read-only itself may stay so.
         let may_be_read_only = metadata.uid() == self.user.uid && !is_needed;
         if !may_be_read_only
             && !self.user.can_access(&self.resolve(file), &metadata, open_file.access)
         {
-            return Some(self.permission_error(file, FileAccess::Write, true));
+            return Some(self.permission_error(file, FileAccess::Write, Certainty::Certain));
         }
 
         if self.is_protected_regular(file, &metadata) {
@@ -575,10 +587,10 @@ impl MountNamespaceView {
                 user_label(metadata.uid()),
                 self.user.name()
             );
-            return Some(reopen_error(file, why, true));
+            return Some(reopen_error(file, why, Certainty::Certain));
         }
         if let Some(why) = self.read_only_reason(file) {
-            return Some(reopen_error(file, why, true));
+            return Some(reopen_error(file, why, Certainty::Certain));
         }
 
         let is_log = is_needed && !open_file.is_output;
@@ -590,7 +602,7 @@ impl MountNamespaceView {
         let resolved_folder = self.resolve(folder);
         let folder_metadata = fs::metadata(&resolved_folder).ok()?;
         let is_denied = !self.user.can_access(&resolved_folder, &folder_metadata, WRITE | ENTER);
-        is_denied.then(|| self.permission_error(folder, FileAccess::CreateLog, false))
+        is_denied.then(|| self.permission_error(folder, FileAccess::CreateLog, Certainty::Possible))
     }
 
     /// Checks whether a removed file could be recreated.
@@ -605,17 +617,18 @@ impl MountNamespaceView {
                 file.file_name().unwrap_or_default().to_string_lossy(),
                 self.user.name()
             );
-            return is_needed.then(|| reopen_error(folder, why, true));
+            return is_needed.then(|| reopen_error(folder, why, Certainty::Certain));
         };
 
+        let certainty = Certainty::of_file(is_needed);
         if let Some(folder) = self.blocked_ancestor(file) {
-            return Some(self.permission_error(&folder, FileAccess::Enter, is_needed));
+            return Some(self.permission_error(&folder, FileAccess::Enter, certainty));
         }
         if !self.user.can_access(&self.resolve(folder), &metadata, WRITE | ENTER) {
             let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            return Some(self.permission_error(folder, FileAccess::Recreate(&name), is_needed));
+            return Some(self.permission_error(folder, FileAccess::Recreate(&name), certainty));
         }
-        self.read_only_reason(folder).map(|why| reopen_error(folder, why, is_needed))
+        self.read_only_reason(folder).map(|why| reopen_error(folder, why, certainty))
     }
 
     /// An ancestor directory of `file` that the user may not enter.
@@ -665,7 +678,12 @@ impl MountNamespaceView {
         }
     }
 
-    fn permission_error(&self, path: &Path, access: FileAccess<'_>, is_sure: bool) -> ReopenError {
+    fn permission_error(
+        &self,
+        path: &Path,
+        access: FileAccess<'_>,
+        certainty: Certainty,
+    ) -> ReopenError {
         let (verb, object) = match access {
             FileAccess::Enter => ("enter".to_owned(), "it"),
             FileAccess::Write => ("write".to_owned(), "it"),
@@ -682,7 +700,7 @@ impl MountNamespaceView {
             user_label(owner_uid),
             mode,
         );
-        reopen_error(path, why, is_sure)
+        reopen_error(path, why, certainty)
     }
 }
 
@@ -695,8 +713,8 @@ enum FileAccess<'a> {
     Recreate(&'a str),
 }
 
-fn reopen_error(path: &Path, why: String, is_sure: bool) -> ReopenError {
-    ReopenError { place: path.to_path_buf(), why, is_sure }
+fn reopen_error(path: &Path, why: String, certainty: Certainty) -> ReopenError {
+    ReopenError { path: path.to_path_buf(), why, certainty }
 }
 
 #[cfg(test)]

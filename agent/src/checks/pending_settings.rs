@@ -95,7 +95,7 @@ pub(crate) fn compare_worker(
             running: moves.then(|| masked(&key, &in_use.to_string_lossy())),
             next: Some(masked(&key, &next)),
             key,
-            place: place.to_owned(),
+            source_file: place.to_owned(),
             changes_identity: moves,
             caveat: None,
         }));
@@ -152,7 +152,7 @@ fn compare_key(
         key: key.to_owned(),
         running: running.map(|value| masked(key, value)),
         next: next.map(|value| masked(key, value)),
-        place: place.to_owned(),
+        source_file: place.to_owned(),
         changes_identity: false,
         caveat: lines_disagree.then_some(SettingCaveat::Repeated),
     };

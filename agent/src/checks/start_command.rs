@@ -24,7 +24,7 @@ use crate::{
         self, Owner, installation::option_value, launch::read_interpreter,
         launch_spec::open_files_limit, units::UnitDefinition,
     },
-    shell::{self, ShellCommand, Word, WordPart},
+    shell::{self, ShellCommand, Word, WordPart, file_name},
 };
 
 // Checks that a node's start command would start it the way it runs now.
@@ -394,10 +394,6 @@ pub(super) fn script_mismatch(script: &str, snapshot: &ProcessSnapshot) -> Optio
     }
     let mismatch = argument_mismatch(&words, &snapshot.arguments);
     mismatch.or_else(|| commands.iter().find_map(|words| environment_mismatch(words, snapshot)))
-}
-
-fn file_name(path: &str) -> &str {
-    path.rsplit('/').next().unwrap_or(path)
 }
 
 /// Whether a word's value depends on shell expansion or quoting.

@@ -452,8 +452,9 @@ fn a_volume_that_is_not_mounted_at_boot_is_reported() {
         "# <what> <where>\n/dev/sda1 /data/ xfs defaults 0 0\nUUID=x none swap sw 0 0\n",
     );
     assert_eq!(table, [PathBuf::from("/data")]);
-    let place =
-        |path: &str| transient_mount(Path::new(path), &mounts, &table).map(|it| it.place.clone());
+    let place = |path: &str| {
+        transient_mount(Path::new(path), &mounts, &table).map(|it| it.mount_point.clone())
+    };
     assert_eq!(place("/data/by hand/db"), Some("/data/by hand".into()));
     for fine in ["/data/db", "/srv/db", "/pool/db", "/auto/db"] {
         assert_eq!(place(fine), None, "{fine}");

@@ -249,7 +249,7 @@ impl RestoreArgs {
         ));
         for write in &writes {
             let destination =
-                self.to.as_ref().map_or_else(|| write.place.clone(), |to| to.join(&write.id));
+                self.to.as_ref().map_or_else(|| write.destination.clone(), |to| to.join(&write.id));
             let files = pluralize(write.files, "file");
             let size = text::format_bytes(write.bytes);
             prompter.print(&format!("  {}  {files}, {size}", destination.display()));

@@ -7,7 +7,7 @@ use grayfin_proto::{documents, v1};
 use grayfin_types::{ClusterId, OrderNumber, plan::CanaryOrder, rollout::CanaryStatus};
 
 use crate::{
-    coordinator_client::{Canary, Link},
+    coordinator_client::{Canary, CoordinatorClient},
     host_sequence::{LedgerTrust, lost_state},
     ledger,
 };
@@ -20,7 +20,7 @@ const PENDING_REPORTS_MAX: usize = 4;
 #[derive(Debug)]
 pub struct CanaryLoop<C> {
     canary: Arc<C>,
-    link: Arc<Link>,
+    link: Arc<CoordinatorClient>,
     /// The orders of the writers that this process started.
     started: BTreeMap<ClusterId, (OrderNumber, CanaryOrder)>,
     /// The last order of each cluster when this process started.
@@ -38,7 +38,7 @@ enum CanaryJob {
 }
 
 impl<C: Canary> CanaryLoop<C> {
-    pub fn new(canary: Arc<C>, link: Arc<Link>) -> Self {
+    pub fn new(canary: Arc<C>, link: Arc<CoordinatorClient>) -> Self {
         let inherited = link.ledger.state(|state| {
             state.clusters.keys().map(|it| (it.clone(), state.last_order_number(it))).collect()
         });
@@ -156,7 +156,7 @@ impl<C: Canary> CanaryLoop<C> {
     }
 }
 
-impl Link {
+impl CoordinatorClient {
     /// The reports for canary orders, to be resent at the start of a session.
     pub(super) fn canary_reports(&self) -> Vec<v1::CanaryReport> {
         let answers = self.answers.lock();

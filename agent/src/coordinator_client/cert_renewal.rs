@@ -14,7 +14,7 @@ use grayfin_types::{Code, host::Problem};
 use parking_lot::Mutex;
 use tonic::{Request, transport::Channel};
 
-use super::Link;
+use super::CoordinatorClient;
 use crate::{files::PathExt, threads::run_blocking};
 
 /// The interval between expiry checks. Months are left when renewal is due.
@@ -24,7 +24,7 @@ const CHECK_INTERVAL: Duration = Duration::from_hours(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Renews the certificate whenever less than a third of its lifetime is left. Runs forever.
-pub(super) async fn renewal_loop(link: Arc<Link>) {
+pub(super) async fn renewal_loop(link: Arc<CoordinatorClient>) {
     let tls = &link.settings.tls;
     let mut sessions = link.watch_session();
     loop {

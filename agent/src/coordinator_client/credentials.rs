@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use grayfin_proto::client::{Connector, error_chain};
 use tokio::{task::JoinHandle, time::timeout};
 
-use crate::coordinator_client::Link;
+use crate::coordinator_client::CoordinatorClient;
 
 /// The timeout for reading four small files.
 const READ_MAX: Duration = Duration::from_secs(1);
@@ -23,7 +23,10 @@ pub(super) struct CredentialLoader {
 impl CredentialLoader {
     /// Reads the TLS files. If the disk does not answer in time, returns the last loaded connector,
     /// and leaves the read running for the next call.
-    pub(super) async fn load(&mut self, link: &Arc<Link>) -> Result<Connector, String> {
+    pub(super) async fn load(
+        &mut self,
+        link: &Arc<CoordinatorClient>,
+    ) -> Result<Connector, String> {
         let task_link = Arc::clone(link);
         let task = self.load_task.get_or_insert_with(|| {
             tokio::task::spawn_blocking(move || {

@@ -3,13 +3,13 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use grayfin_agent_core::{EntryBody, State, entries::Authority, fence};
+use grayfin_agent_core::{EntryBody, State, entries::LeaderEpoch, fence};
 use grayfin_proto::v1::{self, from_host::Message};
 use grayfin_types::lost_state::RecoveryAct;
 use tokio::task::JoinHandle;
 
 use crate::{
-    coordinator_client::{Link, orders},
+    coordinator_client::{CoordinatorClient, orders},
     ledger::{self, ReportBatch},
 };
 
@@ -34,7 +34,7 @@ pub(super) enum LedgerJob {
 /// A leader's claims, which the fence checks.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Welcome {
-    pub(super) by: Authority,
+    pub(super) by: LeaderEpoch,
     pub(super) membership: u64,
     pub(super) recovery_act: Option<RecoveryAct>,
 }
@@ -81,7 +81,12 @@ impl LedgerQueue {
         self.running_job.is_none()
     }
 
-    pub(super) fn submit(&mut self, link: &Arc<Link>, stale_ledger: bool, job: LedgerJob) {
+    pub(super) fn submit(
+        &mut self,
+        link: &Arc<CoordinatorClient>,
+        stale_ledger: bool,
+        job: LedgerJob,
+    ) {
         if self.pending_jobs.len() < WAITING_MAX && !self.pending_jobs.contains(&job) {
             self.pending_jobs.push_back(job);
         }
@@ -89,7 +94,7 @@ impl LedgerQueue {
     }
 
     /// Starts the next job, unless one is running.
-    pub(super) fn start_next(&mut self, link: &Arc<Link>, stale_ledger: bool) {
+    pub(super) fn start_next(&mut self, link: &Arc<CoordinatorClient>, stale_ledger: bool) {
         if self.is_idle()
             && let Some(job) = self.pending_jobs.pop_front()
         {
@@ -115,7 +120,7 @@ impl LedgerQueue {
 }
 
 fn run_job(
-    link: &Link,
+    link: &CoordinatorClient,
     stale_ledger: bool,
     job: LedgerJob,
 ) -> Result<LedgerJobResult, ledger::Error> {

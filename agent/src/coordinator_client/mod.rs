@@ -108,7 +108,7 @@ struct ActiveSession {
 
 /// The handle through which the rest of the host agent uses the coordinator connection.
 #[derive(Debug)]
-pub struct Link {
+pub struct CoordinatorClient {
     settings: Arc<AgentConfig>,
     ledger: Arc<Ledger>,
     generation: Generation,
@@ -151,14 +151,14 @@ struct Queues {
     promised_at: Option<tokio::time::Instant>,
 }
 
-/// Keeps the link connected; created together with [`Link`].
+/// Keeps the link connected; created together with [`CoordinatorClient`].
 #[derive(Debug)]
 pub struct LinkLoop {
-    link: Arc<Link>,
+    link: Arc<CoordinatorClient>,
     queues: Queues,
 }
 
-impl Link {
+impl CoordinatorClient {
     /// Creates the link and its loop. Nothing connects before [`LinkLoop::run`] is called.
     pub fn new(
         settings: Arc<AgentConfig>,
@@ -303,7 +303,7 @@ impl LinkLoop {
 
 /// Reconnects in a loop, until the ledger fails.
 async fn session_loop<L: FactSource>(
-    link: &Arc<Link>,
+    link: &Arc<CoordinatorClient>,
     probes: &Arc<ProbeScheduler<L>>,
     queues: &mut Queues,
 ) -> ledger::Error {

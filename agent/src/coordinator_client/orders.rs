@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 
 use grayfin_agent_core::{
     EntryBody,
-    entries::{Authority, Order, OrderResponse, Task},
+    entries::{LeaderEpoch, Order, OrderResponse, Task},
     fence::{self, AuthorityRank, OrderVerdict, PromiseVerdict, Refusal},
 };
 use grayfin_proto::{documents, failpoint, v1};
@@ -21,16 +21,16 @@ use tokio::{
 use tracing::field::display;
 
 use crate::{
-    coordinator_client::{ActiveSession, Link, packages},
+    coordinator_client::{ActiveSession, CoordinatorClient, packages},
     ledger::{self, LOCK_ROOM, Ledger},
     packages::{FetchedPackages, PackageToFetch},
     step_context::{Boxed, Coordination, PermitDenied, StepError, StepInput},
 };
 
-pub(super) fn parse_authority(wire: Option<&v1::Authority>) -> Authority {
+pub(super) fn parse_authority(wire: Option<&v1::Authority>) -> LeaderEpoch {
     // A missing authority becomes an empty group, which the fence refuses.
     let wire = wire.cloned().unwrap_or_default();
-    Authority {
+    LeaderEpoch {
         group: wire.group,
         incarnation: Incarnation(wire.incarnation),
         term: Term(wire.term),
@@ -269,7 +269,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// The backoff between fetch attempts.
 const FETCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-impl Coordination for Link {
+impl Coordination for CoordinatorClient {
     fn request_permit<'a>(
         &'a self,
         input: &'a StepInput,
@@ -298,7 +298,7 @@ impl Coordination for Link {
     }
 }
 
-impl Link {
+impl CoordinatorClient {
     async fn request_permit(
         &self,
         input: &StepInput,
@@ -362,7 +362,7 @@ impl Link {
             match fence::check_authority(state, &authority) {
                 Ok(AuthorityRank::Known) => (None, true),
                 Ok(AuthorityRank::Higher) => {
-                    (Some(EntryBody::Raised { authority: authority.clone() }), true)
+                    (Some(EntryBody::EpochAdvanced { authority: authority.clone() }), true)
                 }
                 Err(_) => (None, false),
             }

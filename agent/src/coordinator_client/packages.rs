@@ -25,7 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::{
-    coordinator_client::{ActiveSession, Link},
+    coordinator_client::{ActiveSession, CoordinatorClient},
     files::PathExt,
     legacy,
     packages::{FetchError, FetchedPackages, PackageToFetch, PartialDownload, local_platform},
@@ -60,12 +60,12 @@ impl Downloads {
             let existing =
                 transfers.iter_mut().find(|it| &it.cluster == cluster && it.file == file);
             match existing {
-                Some(transfer) if transfer.arrival == state => return false,
-                Some(transfer) => transfer.arrival = state,
+                Some(transfer) if transfer.transfer_state == state => return false,
+                Some(transfer) => transfer.transfer_state = state,
                 None => {
                     let cluster = cluster.clone();
                     let file = file.to_owned();
-                    transfers.push(PackageTransfer { cluster, file, arrival: state });
+                    transfers.push(PackageTransfer { cluster, file, transfer_state: state });
                 }
             }
             true
@@ -74,7 +74,7 @@ impl Downloads {
 }
 
 /// Exchanges package offers and transfer states with the leader. Runs forever.
-pub(super) async fn follow_offers(link: Arc<Link>) {
+pub(super) async fn follow_offers(link: Arc<CoordinatorClient>) {
     let mut sessions = link.watch_session();
     loop {
         let Ok(session) = sessions.wait_for(Option::is_some).await.map(|it| it.clone()) else {
@@ -129,7 +129,7 @@ async fn run_offer_stream(downloads: &Downloads, session: ActiveSession) -> Stat
 }
 
 /// Downloads the packages that are offered and needed. Runs forever.
-pub(super) async fn download_loop(link: Arc<Link>) {
+pub(super) async fn download_loop(link: Arc<CoordinatorClient>) {
     let mut offers = link.downloads.offers.subscribe();
     let store = FetchedPackages::new(&link.settings.state_dir);
     loop {
@@ -147,7 +147,11 @@ pub(super) async fn download_loop(link: Arc<Link>) {
 
 /// Removes packages that are no longer offered. Not while a lock is open: its sequence may need
 /// them.
-async fn remove_withdrawn(link: &Link, store: &FetchedPackages, offers: Vec<PackageWanted>) {
+async fn remove_withdrawn(
+    link: &CoordinatorClient,
+    store: &FetchedPackages,
+    offers: Vec<PackageWanted>,
+) {
     link.downloads.transfers.send_if_modified(|transfers| {
         let count_before = transfers.len();
         transfers.retain(|transfer| {
@@ -178,19 +182,19 @@ async fn remove_withdrawn(link: &Link, store: &FetchedPackages, offers: Vec<Pack
     }
 }
 
-fn is_locked(link: &Link) -> bool {
+fn is_locked(link: &CoordinatorClient) -> bool {
     link.ledger.state(|state| state.open_token().is_some())
 }
 
 /// A halted host keeps its lock, and may need a package with the fix.
-fn is_sequence_running(link: &Link) -> bool {
+fn is_sequence_running(link: &CoordinatorClient) -> bool {
     link.ledger.state(|state| {
         state.lock.as_ref().is_some_and(|lock| !matches!(lock.phase, Phase::Ended(_)))
     })
 }
 
 /// Checks one package, and downloads it if it is needed here.
-async fn sync_package(link: &Link, store: &FetchedPackages, offer: PackageWanted) {
+async fn sync_package(link: &CoordinatorClient, store: &FetchedPackages, offer: PackageWanted) {
     let Ok(cluster) = offer.cluster.parse::<ClusterId>() else { return };
     let (Some(installation), Some(package)) = (link.settings.installation(&cluster), offer.package)
     else {
@@ -242,7 +246,7 @@ async fn sync_package(link: &Link, store: &FetchedPackages, offer: PackageWanted
 /// Downloads a package, resuming a partial download. `on_progress` receives the byte count so far,
 /// and cancels by returning false.
 pub(super) async fn download(
-    link: &Link,
+    link: &CoordinatorClient,
     store: &FetchedPackages,
     request: &PackageToFetch,
     target: &Path,
@@ -274,7 +278,7 @@ pub(super) async fn download(
 
 /// Requests the next piece. Returns no bytes, after a delay, if others are served first.
 async fn fetch_piece(
-    link: &Link,
+    link: &CoordinatorClient,
     package: &PackageToFetch,
     offset: u64,
 ) -> Result<Vec<u8>, FetchError> {

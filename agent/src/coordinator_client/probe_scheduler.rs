@@ -27,7 +27,7 @@ use tokio::time::timeout;
 
 pub(crate) use self::calendars::send_calendars;
 use crate::{
-    coordinator_client::{self, DuplicateAgent, Link},
+    coordinator_client::{self, CoordinatorClient, DuplicateAgent},
     probe::{FactSource, agent_status},
 };
 
@@ -44,7 +44,7 @@ pub(super) enum ProbeKind {
     Cluster {
         chunks: bool,
         known_scan: u64,
-        list: Option<BaselineRequest>,
+        baseline: Option<BaselineRequest>,
         reads: Option<ReadProbe>,
     },
     /// This host, with the package of this version and the backup's size.
@@ -61,7 +61,7 @@ impl ProbeKind {
         Self::Cluster {
             chunks: request.chunks,
             known_scan: request.known_scan,
-            list: rollout.map(|rollout| BaselineRequest { rollout, digest }),
+            baseline: rollout.map(|rollout| BaselineRequest { rollout, digest }),
             reads: documents::read("ReadProbe", request.read_probe.as_ref()).ok(),
         }
     }
@@ -78,9 +78,9 @@ impl ProbeKind {
     fn coalesce(self, queued: Option<Self>) -> Self {
         match (self, queued) {
             (
-                Self::Cluster { chunks, known_scan, list, reads },
+                Self::Cluster { chunks, known_scan, baseline, reads },
                 Some(Self::Cluster { chunks: queued_chunks, .. }),
-            ) => Self::Cluster { chunks: chunks || queued_chunks, known_scan, list, reads },
+            ) => Self::Cluster { chunks: chunks || queued_chunks, known_scan, baseline, reads },
             (newer, Some(_) | None) => newer,
         }
     }
@@ -100,14 +100,14 @@ type RunningProbes = BTreeMap<(ClusterId, u8), Option<ProbeKind>>;
 
 /// Runs probes concurrently, and coalesces requests for the same one.
 pub(super) struct ProbeScheduler<L> {
-    link: Arc<Link>,
+    link: Arc<CoordinatorClient>,
     pub(super) fact_source: Arc<L>,
     count: AtomicU64,
     /// The number of the most recently started quick probe of this host.
     last_quick: AtomicU64,
     slots: Mutex<RunningProbes>,
     /// When this session's newest probe request was sent, by the coordinator's clock.
-    asked_ms: AtomicU64,
+    requested_at_ms: AtomicU64,
     /// The same for this session's last full probe. Quick probes repeat the sizes that it found.
     full_ms: Mutex<BTreeMap<ClusterId, u64>>,
     /// The session counter.
@@ -119,14 +119,14 @@ pub(super) struct ProbeScheduler<L> {
 }
 
 impl<L: FactSource> ProbeScheduler<L> {
-    pub(super) fn new(link: Arc<Link>, fact_source: Arc<L>) -> Self {
+    pub(super) fn new(link: Arc<CoordinatorClient>, fact_source: Arc<L>) -> Self {
         Self {
             link,
             fact_source,
             count: AtomicU64::new(0),
             last_quick: AtomicU64::new(0),
             slots: Mutex::default(),
-            asked_ms: AtomicU64::new(0),
+            requested_at_ms: AtomicU64::new(0),
             full_ms: Mutex::default(),
             session: AtomicU64::new(0),
             certificate: coordinator_client::CertExpiryCache::default(),
@@ -140,7 +140,7 @@ impl<L: FactSource> ProbeScheduler<L> {
 
     /// Records a request's time. Probes that start from now on count as later than it.
     pub(super) fn record_request_time(&self, at_ms: u64) {
-        self.asked_ms.store(at_ms, Ordering::SeqCst);
+        self.requested_at_ms.store(at_ms, Ordering::SeqCst);
     }
 
     /// Starts a probe now, or queues it behind the running one of its kind.
@@ -174,7 +174,7 @@ impl<L: FactSource> ProbeScheduler<L> {
     /// To be called before the hello is written.
     pub(super) fn on_session_start(&self) {
         // Another coordinator's clock has nothing to do with the last one's.
-        self.asked_ms.store(0, Ordering::SeqCst);
+        self.requested_at_ms.store(0, Ordering::SeqCst);
         self.full_ms().clear();
         self.session.fetch_add(1, Ordering::SeqCst);
     }
@@ -190,10 +190,11 @@ impl<L: FactSource> ProbeScheduler<L> {
         let probe_number = self.count.fetch_add(1, Ordering::Relaxed).saturating_add(1);
         let status = || agent_status(&self.link.ledger, self.link.generation);
         let session = self.session.load(Ordering::SeqCst);
-        let asked_ms = self.asked_ms.load(Ordering::SeqCst);
+        let requested_at_ms = self.requested_at_ms.load(Ordering::SeqCst);
         // The request time is on the coordinator's clock, so send 0 if the session has changed.
-        let request_time =
-            |asked_ms| Some(if self.is_current_session(session) { asked_ms } else { 0 });
+        let request_time = |requested_at_ms| {
+            Some(if self.is_current_session(session) { requested_at_ms } else { 0 })
+        };
 
         let outcome = match kind {
             ProbeKind::Host => {
@@ -209,7 +210,7 @@ impl<L: FactSource> ProbeScheduler<L> {
                 let facts = self.fact_source.host_facts(cluster, status(), Some(&version));
                 let facts = self.with_expiry_note(facts).await;
                 if self.is_current_session(session) {
-                    self.full_ms().insert(cluster.clone(), asked_ms);
+                    self.full_ms().insert(cluster.clone(), requested_at_ms);
                 }
                 // Coordinators keep only the most recently started probe. If a host probe has
                 // overtaken this one, start another now, so that the requester need not wait.
@@ -217,15 +218,19 @@ impl<L: FactSource> ProbeScheduler<L> {
                 if is_overtaken {
                     self.schedule(cluster, ProbeKind::Host);
                 }
-                Ok(self.host_result(probe_number, request_time(asked_ms), facts))
+                Ok(self.host_result(probe_number, request_time(requested_at_ms), facts))
             }
-            ProbeKind::Cluster { chunks, known_scan, list, reads } => {
-                let facts =
-                    self.fact_source.cluster_facts(cluster, chunks, list.as_ref(), reads.as_ref());
+            ProbeKind::Cluster { chunks, known_scan, baseline, reads } => {
+                let facts = self.fact_source.cluster_facts(
+                    cluster,
+                    chunks,
+                    baseline.as_ref(),
+                    reads.as_ref(),
+                );
                 let facts = timeout(PROBE_TIMEOUT, facts).await;
                 let facts = facts.map(|facts| ClusterFacts {
-                    look: probe_number,
-                    asked_ms: request_time(asked_ms),
+                    probe_seq: probe_number,
+                    requested_at_ms: request_time(requested_at_ms),
                     chunks: omit_known_scan(facts.chunks, known_scan),
                     ..facts
                 });
@@ -268,10 +273,10 @@ impl<L: FactSource> ProbeScheduler<L> {
     fn host_result(
         &self,
         probe_number: u64,
-        asked_ms: Option<u64>,
+        requested_at_ms: Option<u64>,
         mut facts: HostFacts,
     ) -> ProbeResult {
-        (facts.look, facts.asked_ms) = (probe_number, asked_ms);
+        (facts.probe_seq, facts.requested_at_ms) = (probe_number, requested_at_ms);
         facts.boot_id.clone_from(&self.link.boot_id);
         facts.problems.extend(self.duplicate_agent.problem(&self.link.settings.tls.cert));
         facts.temporary = self

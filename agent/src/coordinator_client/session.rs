@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use grayfin_agent_core::entries::Authority;
+use grayfin_agent_core::entries::LeaderEpoch;
 use grayfin_proto::{
     MESSAGE_MAX, WIRE,
     certificate_files::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT},
@@ -26,7 +26,7 @@ use tonic::{Status, Streaming, transport::Channel};
 
 use crate::{
     coordinator_client::{
-        ActiveSession, Link, Queues,
+        ActiveSession, CoordinatorClient, Queues,
         ledger_queue::{self, LedgerJob, LedgerJobResult},
         orders,
         probe_scheduler::{ProbeKind, ProbeResult, ProbeScheduler},
@@ -37,7 +37,7 @@ use crate::{
 };
 
 /// The timeout for connecting (2 s at most), the handshake, and the coordinator's durable
-/// enrolment.
+/// registration.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The send timeout. Backpressure for this long means that the coordinator is not reading.
@@ -108,7 +108,7 @@ struct NewLeader {
 
 /// The host agent's end of its gRPC stream to the leading coordinator.
 pub(super) struct Session<'a, L> {
-    link: &'a Arc<Link>,
+    link: &'a Arc<CoordinatorClient>,
     probes: &'a Arc<ProbeScheduler<L>>,
     queues: &'a mut Queues,
     /// The coordinator addresses from the welcome.
@@ -133,7 +133,7 @@ pub(super) struct Session<'a, L> {
 /// Returns the message that should be the welcome. If the coordinator asks for a proof of the
 /// ledger first, sends that.
 async fn receive_welcome(
-    link: &Link,
+    link: &CoordinatorClient,
     sender: &mpsc::Sender<v1::FromHost>,
     incoming: &mut Streaming<v1::ToHost>,
 ) -> Result<Option<v1::ToHost>, Status> {
@@ -150,7 +150,7 @@ async fn receive_welcome(
 
 impl<'a, L: FactSource> Session<'a, L> {
     pub(super) fn new(
-        link: &'a Arc<Link>,
+        link: &'a Arc<CoordinatorClient>,
         probes: &'a Arc<ProbeScheduler<L>>,
         queues: &'a mut Queues,
     ) -> Self {
@@ -301,12 +301,12 @@ impl<'a, L: FactSource> Session<'a, L> {
             fences: clusters
                 .map(|cluster| v1::FenceState {
                     cluster: cluster.to_string(),
-                    floor: state.floor.0,
+                    floor: state.fenced_up_to.0,
                     open_lock: state.open_token().map_or(0, |token| token.0),
                     last_order: state.last_order_number(cluster).0,
                 })
                 .collect(),
-            own_token: state.own.0,
+            own_token: state.last_own_token.0,
             promised_for: state.promised_for.iter().map(promised_for).collect(),
             ledger_lost: stale_reason,
             left_down: state.left_down().map(documents::to_document).collect(),
@@ -400,11 +400,11 @@ impl<'a, L: FactSource> Session<'a, L> {
 
     /// Forwards a welcome's readmission to the runner, which applies it between two steps. The next
     /// hello reports it.
-    fn forward_readmission(&mut self, welcome: &v1::Welcome, authority: &Authority) {
+    fn forward_readmission(&mut self, welcome: &v1::Welcome, authority: &LeaderEpoch) {
         let Some(document) = &welcome.readmit else { return };
         match documents::read::<Readmit>("readmission", Some(document)) {
             Ok(readmit) => {
-                self.readmission = Some(readmit.act.clone());
+                self.readmission = Some(readmit.act_id.clone());
                 let readmission_request = ReadmissionRequest {
                     readmit,
                     by: authority.clone(),
@@ -448,7 +448,7 @@ impl<'a, L: FactSource> Session<'a, L> {
         match result.ok().and_then(Result::ok).flatten() {
             None => Ok(None),
             Some(Ok((act, signer))) => {
-                tracing::debug!(act = act.act, by = signer, incarnation = %act.to, "operator's act");
+                tracing::debug!(act = act.command, by = signer, incarnation = %act.to, "operator's act");
                 Ok(Some(act))
             }
             Some(Err(recovery_act::Error::Revoked(signer))) => Err(v1::Refusal {
@@ -470,7 +470,7 @@ impl<'a, L: FactSource> Session<'a, L> {
         match result {
             ProbeResult::Host(mut facts) => {
                 // Read the clock when sending, because a probe may take a minute.
-                facts.standing.wall_ms = Some(grayfin_proto::clock::wall_ms());
+                facts.agent_status.wall_ms = Some(grayfin_proto::clock::wall_ms());
                 self.sent_facts.encode(*facts)
             }
             ProbeResult::Cluster(facts) => from_host::Message::ClusterFacts(facts),

@@ -15,13 +15,14 @@ use grayfin_proto::{clock::wall_ms, documents, v1};
 use grayfin_types::{
     ClusterId, Token,
     reason::Observed,
+    step::Direction,
     temporary_settings::{TemporaryFacts, TemporarySetting, TemporarySettings},
 };
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::{
     coordinator_client::{
-        Link, orders,
+        CoordinatorClient, orders,
         probe_scheduler::{ProbeKind, ProbeScheduler},
     },
     host_sequence::LedgerTrust,
@@ -41,7 +42,7 @@ pub(super) struct SettingsTargets {
 /// Per cluster: the latest settings status, and the request count that it reflects.
 pub(super) type SettingsStatus = BTreeMap<ClusterId, (u64, TemporaryFacts)>;
 
-impl Link {
+impl CoordinatorClient {
     /// Accepts a coordinator's settings request. Versions older than the newest known one are
     /// ignored.
     pub(super) fn request_settings(&self, wire: &v1::TemporarySettings) {
@@ -102,7 +103,7 @@ impl Link {
 
 /// Reconciles the temporary settings of one cluster's local DolphinDB controller.
 pub(super) struct SettingsReconciler<L> {
-    link: Arc<Link>,
+    link: Arc<CoordinatorClient>,
     probes: Arc<ProbeScheduler<L>>,
     cluster: ClusterId,
     /// When this process started; earlier ones had exited by then.
@@ -136,13 +137,13 @@ impl ControllerSettings {
     async fn apply(
         &mut self,
         setting: TemporarySetting,
-        undo: bool,
+        direction: Direction,
         call: impl Future<Output = Result<ApplyOutcome, String>>,
     ) -> Result<bool, String> {
         let is_other = |it: &TemporarySetting| !it.is_same_setting(setting);
         let was_applied = self.applied.iter().any(|it| it.is_same_setting(setting));
         // Count the setting as applied beforehand: a call that fails may still have taken effect.
-        if !undo && !was_applied {
+        if !direction.is_undo() && !was_applied {
             self.applied.push(setting);
         }
 
@@ -156,7 +157,7 @@ impl ControllerSettings {
             self.unsupported.retain(is_other);
         }
 
-        if undo {
+        if direction.is_undo() {
             return self.record_restore(setting, outcome, was_applied);
         }
         let (refused_settings, reason) = match outcome {
@@ -197,7 +198,7 @@ impl ControllerSettings {
 
 impl<L: FactSource> SettingsReconciler<L> {
     pub(super) fn new(
-        link: &Arc<Link>,
+        link: &Arc<CoordinatorClient>,
         probes: &Arc<ProbeScheduler<L>>,
         cluster: &ClusterId,
     ) -> Self {
@@ -287,13 +288,17 @@ impl<L: FactSource> SettingsReconciler<L> {
             .link
             .ledger
             .state(|state| planned_changes(state, &self.cluster, desired, interval_s));
-        let mut settings = self.take_settings_of(controller, &changes, undo);
+        let direction = Direction::from_undo_flag(undo);
+        let mut settings = self.take_settings_of(controller, &changes, direction);
         let apply_all = async {
             self.persist(desired, &changes)?;
             for setting in changes.iter().filter(|_| controller.process.is_some()) {
-                let call =
-                    self.probes.fact_source.apply_temporary_setting(&self.cluster, *setting, undo);
-                settings.apply(*setting, undo, call).await?;
+                let call = self.probes.fact_source.apply_temporary_setting(
+                    &self.cluster,
+                    *setting,
+                    direction,
+                );
+                settings.apply(*setting, direction, call).await?;
             }
             Ok::<(), String>(())
         };
@@ -329,9 +334,12 @@ impl<L: FactSource> SettingsReconciler<L> {
         let Some(settings) = self.controller_settings.as_mut() else { return Ok(false) };
         let mut has_applied = false;
         for setting in settings.deferred.clone() {
-            let call =
-                self.probes.fact_source.apply_temporary_setting(&self.cluster, setting, false);
-            has_applied |= settings.apply(setting, false, call).await?;
+            let call = self.probes.fact_source.apply_temporary_setting(
+                &self.cluster,
+                setting,
+                Direction::Forward,
+            );
+            has_applied |= settings.apply(setting, Direction::Forward, call).await?;
         }
         Ok(has_applied)
     }
@@ -359,7 +367,7 @@ impl<L: FactSource> SettingsReconciler<L> {
         &mut self,
         controller: &LocalController,
         changes: &[TemporarySetting],
-        undo: bool,
+        direction: Direction,
     ) -> ControllerSettings {
         let process = controller.process.clone();
         let applied = match self.controller_settings.take() {
@@ -367,7 +375,7 @@ impl<L: FactSource> SettingsReconciler<L> {
             // A controller's settings are lost with its process.
             Some(_) => Vec::new(),
             // An earlier host agent process may have applied settings.
-            None if undo => changes.to_vec(),
+            None if direction.is_undo() => changes.to_vec(),
             None => self.link.ledger.state(|state| state.recorded_settings(&self.cluster).changed),
         };
         ControllerSettings { process, applied, ..ControllerSettings::default() }
@@ -433,10 +441,10 @@ mod tests {
         ] {
             let mut told = ControllerSettings::default();
             for answer in answers.clone() {
-                drop(told.apply(effect, false, async { answer }).await);
+                drop(told.apply(effect, Direction::Forward, async { answer }).await);
             }
             assert_eq!(told.lacks(effect), !may_have_it, "{answers:?}");
-            let restored = told.apply(effect, true, async { follows() }).await;
+            let restored = told.apply(effect, Direction::Undo, async { follows() }).await;
             assert_eq!(restored.is_err(), may_have_it, "{answers:?}");
             assert!(restored.err().is_none_or(|why| why.contains("Restart this controller")));
         }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     coordinator_client::{
-        Link, orders,
+        CoordinatorClient, orders,
         probe_scheduler::{ProbeKind, ProbeScheduler},
     },
     probe::FactSource,
@@ -19,7 +19,7 @@ use crate::{
 /// The time between a failure of `admit` and its next run.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-impl Link {
+impl CoordinatorClient {
     fn hook_site(&self, cluster: &ClusterId) -> Option<HookSite<'_>> {
         let installation = self.settings.installation(cluster)?;
         Some(HookSite {
@@ -65,7 +65,7 @@ impl Link {
 }
 
 /// Runs the traffic hooks that the coordinator requests, and retries a request that stays pending.
-pub(super) async fn hook_loop(link: Arc<Link>, cluster: ClusterId) {
+pub(super) async fn hook_loop(link: Arc<CoordinatorClient>, cluster: ClusterId) {
     let Some(site) = link.hook_site(&cluster) else { return };
     let mut requests = link.hook_requests.subscribe();
     let mut changes = link.traffic.subscribe();
@@ -91,7 +91,7 @@ pub(super) async fn hook_loop(link: Arc<Link>, cluster: ClusterId) {
 }
 
 pub(super) async fn report_loop<L: FactSource>(
-    link: Arc<Link>,
+    link: Arc<CoordinatorClient>,
     probes: Arc<ProbeScheduler<L>>,
     cluster: ClusterId,
 ) {

@@ -64,7 +64,8 @@ pub struct ConfiguredNode {
     address: String,
     port: u16,
     /// The node belongs to the host that the files come from.
-    own: bool,
+    #[serde(rename = "own")]
+    is_local: bool,
 }
 
 /// A configuration error that an operator has to fix.
@@ -243,7 +244,7 @@ impl ConfiguredNode {
     fn from_spec(spec: &NodeSpec, is_local: bool) -> Self {
         let alias = spec.alias.to_string();
         let address = spec.address.clone();
-        Self { alias, role: spec.role, address, port: spec.port, own: is_local }
+        Self { alias, role: spec.role, address, port: spec.port, is_local }
     }
 }
 
@@ -282,7 +283,7 @@ impl DirInspection {
         let mut rows: Vec<[String; 5]> =
             vec![["NODE", "ROLE", "ADDRESS", "PORT", "OWN"].map(str::to_owned)];
         rows.extend(self.nodes.iter().map(|node| {
-            let local_mark = if node.own { "yes" } else { "" };
+            let local_mark = if node.is_local { "yes" } else { "" };
             let role = node.role.to_string();
             [
                 node.alias.clone(),

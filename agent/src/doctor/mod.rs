@@ -31,13 +31,14 @@ pub use mask::redact;
 pub use rows::{Row, RowCategory, evaluate};
 
 /// The report's format version; a higher one is rejected.
-const FORM: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 
 /// The result of `grayfin-agent doctor`, as `--report` writes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DoctorReport {
     /// The report's format version.
-    pub form: u32,
+    #[serde(rename = "form")]
+    pub format_version: u32,
     /// The version of the binary that probed.
     pub grayfin: String,
     /// When the probe ran.
@@ -61,7 +62,7 @@ impl DoctorReport {
             generation: Generation(0),
             ledger_id: LedgerId::new("none").expect("it is a valid id"),
             ledger_position: 0,
-            floor: Token(0),
+            fenced_up_to: Token(0),
             open_lock: None,
             lent_to: None,
             wall_ms: None,
@@ -77,7 +78,7 @@ impl DoctorReport {
         let api_results = prober.check_api(&nodes, cluster.leader.known(), groups).await;
 
         Self {
-            form: FORM,
+            format_version: FORMAT_VERSION,
             grayfin: env!("CARGO_PKG_VERSION").to_owned(),
             made: jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
             masked: false,
@@ -176,15 +177,17 @@ pub fn read_report(file: &Path) -> Result<DoctorReport, Error> {
 /// The version fields of a report. They are read first: a newer build may change everything else.
 #[derive(serde::Deserialize)]
 struct ReportVersion {
-    form: u32,
+    #[serde(rename = "form")]
+    format_version: u32,
     grayfin: String,
 }
 
 /// Reads the text of a report; `file` is only named in errors.
 pub fn parse_report(file: &Path, bytes: &[u8]) -> Result<DoctorReport, Error> {
     let parse_error = |source| Error::Other { file: file.to_owned(), source };
-    let ReportVersion { form, grayfin } = serde_json::from_slice(bytes).map_err(parse_error)?;
-    if form > FORM {
+    let ReportVersion { format_version, grayfin } =
+        serde_json::from_slice(bytes).map_err(parse_error)?;
+    if format_version > FORMAT_VERSION {
         return Err(Error::Newer { file: file.to_owned(), grayfin });
     }
     serde_json::from_slice(bytes).map_err(parse_error)

@@ -398,7 +398,7 @@ fn backup_row(host: &HostFacts) -> Row {
 
 /// Counts in-memory objects, and those that nothing recreates after a restart.
 fn describe_memory(objects: &[grayfin_types::host::MemoryObject]) -> String {
-    let lost_count = objects.iter().filter(|object| !object.provided_for).count();
+    let lost_count = objects.iter().filter(|object| !object.survives_restart).count();
     match (objects.len(), lost_count) {
         (0, _) => "nothing".to_owned(),
         (total, 0) => format!("{total} objects, all expected back after a start"),

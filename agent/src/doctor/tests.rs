@@ -259,7 +259,7 @@ async fn a_report_with_uncertain_settings_can_be_masked() {
         key: "volumes".to_owned(),
         running: Some("/hush".to_owned()),
         next: None,
-        place: "controller.cfg".to_owned(),
+        source_file: "controller.cfg".to_owned(),
         changes_identity: false,
         caveat: Some(caveat),
     });

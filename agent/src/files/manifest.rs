@@ -27,7 +27,7 @@ use crate::files::{
 };
 
 /// The format version; a reader rejects any other.
-const FORM: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 
 /// The longest line: a header that names all files which a site stores next to the software.
 const LINE_BYTES_MAX: u64 = 64 << 20;
@@ -52,7 +52,8 @@ pub enum ManifestError {
 /// The first line of a manifest file: format version and header.
 #[derive(Serialize, Deserialize)]
 struct FirstLine<H> {
-    form: u32,
+    #[serde(rename = "form")]
+    format_version: u32,
     header: H,
 }
 
@@ -77,7 +78,8 @@ pub fn write_manifest<H: Serialize, E: Serialize>(
     entries: &[E],
 ) -> Result<String, Error> {
     let write_error = |e: serde_json::Error| Error::with_context("write", path)(e.into());
-    let mut bytes = serde_json::to_vec(&FirstLine { form: FORM, header }).map_err(write_error)?;
+    let mut bytes = serde_json::to_vec(&FirstLine { format_version: FORMAT_VERSION, header })
+        .map_err(write_error)?;
     bytes.push(b'\n');
     for entry in entries {
         serde_json::to_writer(&mut bytes, entry).map_err(write_error)?;
@@ -108,8 +110,9 @@ pub fn read_manifest<H: DeserializeOwned, E: DeserializeOwned>(
         return Err(lines.damaged_error("it is empty"));
     };
     let first_line: FirstLine<serde_json::Value> = lines.parse(&first_line)?;
-    if first_line.form != FORM {
-        return Err(lines.damaged_error(&format!("its form {} is not known here", first_line.form)));
+    if first_line.format_version != FORMAT_VERSION {
+        return Err(lines
+            .damaged_error(&format!("its form {} is not known here", first_line.format_version)));
     }
     let header = serde_json::from_value(first_line.header)
         .map_err(|e| lines.damaged_error(&e.to_string()))?;

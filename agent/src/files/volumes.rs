@@ -22,7 +22,7 @@ pub(crate) const OWN_WAYS: [&str; 4] = ["zfs", "overlay", "autofs", "fuse.merger
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Mount {
     id: u64,
-    pub(crate) place: PathBuf,
+    pub(crate) mount_point: PathBuf,
     pub(crate) kind: String,
     /// The file system's own options, each `name` or `name=value`.
     pub(crate) options: Vec<String>,
@@ -31,8 +31,9 @@ pub(crate) struct Mount {
 /// Returns the mounts at the mount point that contains a path, bottom first.
 pub(crate) fn containing_mounts<'a>(path: &Path, mounts: &'a [Mount]) -> Vec<&'a Mount> {
     let path = path.canonicalize().unwrap_or_else(|_| path.to_path_buf());
-    let mount_point = mounts.iter().map(|it| &it.place).filter(|it| path.starts_with(it)).max();
-    mounts.iter().filter(|it| Some(&it.place) == mount_point).collect()
+    let mount_point =
+        mounts.iter().map(|it| &it.mount_point).filter(|it| path.starts_with(it)).max();
+    mounts.iter().filter(|it| Some(&it.mount_point) == mount_point).collect()
 }
 
 /// Returns the id of the mount that contains a path, for kernels that do not report it per file
@@ -46,7 +47,8 @@ pub fn mount_id(path: &Path) -> Option<u64> {
 pub fn nested_mounts(folder: &Path) -> Vec<PathBuf> {
     let real_path = folder.canonicalize().unwrap_or_else(|_| folder.to_path_buf());
     let mounts = read_mounts();
-    let relative_paths = mounts.iter().filter_map(|it| it.place.strip_prefix(&real_path).ok());
+    let relative_paths =
+        mounts.iter().filter_map(|it| it.mount_point.strip_prefix(&real_path).ok());
     relative_paths.filter(|it| !it.as_os_str().is_empty()).map(Path::to_path_buf).collect()
 }
 
@@ -71,8 +73,8 @@ pub(crate) fn parse_mountinfo(text: &str) -> Vec<Mount> {
         };
         let mut options: Vec<String> = info.super_options.into_iter().map(format_option).collect();
         options.sort();
-        let place = unescape_mount_path(&info.mount_point.to_string_lossy());
-        Some(Mount { id: info.mnt_id.try_into().ok()?, place, kind: info.fs_type, options })
+        let mount_point = unescape_mount_path(&info.mount_point.to_string_lossy());
+        Some(Mount { id: info.mnt_id.try_into().ok()?, mount_point, kind: info.fs_type, options })
     };
     text.lines().filter_map(parse_line).collect()
 }
@@ -101,7 +103,7 @@ const REMOTE: [&str; 8] = ["nfs", "nfs4", "cifs", "smb3", "fuse", "autofs", "cep
 pub(crate) fn remote_mount_points() -> Vec<PathBuf> {
     let is_remote =
         |it: &Mount| it.kind.split('.').next().is_some_and(|kind| REMOTE.contains(&kind));
-    read_mounts().into_iter().filter(is_remote).map(|it| it.place).collect()
+    read_mounts().into_iter().filter(is_remote).map(|it| it.mount_point).collect()
 }
 
 /// Free and total bytes of one file system.

@@ -26,6 +26,7 @@ use grayfin_types::{
 use serde::{Deserialize, Serialize};
 use walkdir::{DirEntry, WalkDir};
 
+use self::Presence::{IfExists, Required};
 use crate::{
     files::{PathExt, decode_path, encode_path, open_file},
     host::config_files::expand_alias,
@@ -242,22 +243,25 @@ fn add_controller_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     let node_dir = node.home.join(alias);
     let is_ha = node.config.get("dfsHAMode").is_some_and(|mode| mode.eq_ignore_ascii_case("raft"));
-    let mut add = |id: &str, required, description: &str, path: &Path| {
-        parts.push(BackupSource::new(alias, id, Must, required, description, path));
+    let mut add = |id: &str, presence, description: &str, path: &Path| {
+        parts.push(BackupSource::new(alias, id, Must, presence, description, path));
     };
 
-    add("raft", is_ha, "controller Raft log and snapshots", &node_dir.join("raft"));
-    add("sysmgmt", false, "users, rights and jobs", &node_dir.join("sysmgmt"));
-    add("keys", false, "keys of users and scheduled jobs", &node_dir.join("keys"));
-    add("home-sysmgmt", false, "users, rights and jobs", &node.home.join("sysmgmt"));
-    add("home-keys", false, "keys of users and scheduled jobs", &node.home.join("keys"));
+    let (raft_presence, meta_presence) =
+        if is_ha { (Required, IfExists) } else { (IfExists, Required) };
+    add("raft", raft_presence, "controller Raft log and snapshots", &node_dir.join("raft"));
+    add("sysmgmt", IfExists, "users, rights and jobs", &node_dir.join("sysmgmt"));
+    add("keys", IfExists, "keys of users and scheduled jobs", &node_dir.join("keys"));
+    add("home-sysmgmt", IfExists, "users, rights and jobs", &node.home.join("sysmgmt"));
+    add("home-keys", IfExists, "keys of users and scheduled jobs", &node.home.join("keys"));
 
     let default = if is_ha { node_dir.join("dfsMeta") } else { node.home.clone() };
     let meta_dir = dir_setting(node, "dfsMetaDir").unwrap_or(default);
     if is_ha && meta_dir != node_dir.join("dfsMeta") {
-        add("dfsMeta-default", false, "DFS metadata", &node_dir.join("dfsMeta"));
+        add("dfsMeta-default", IfExists, "DFS metadata", &node_dir.join("dfsMeta"));
     }
-    let mut part = BackupSource::new(alias, "dfsMeta", Must, !is_ha, "DFS metadata", &meta_dir);
+    let mut part =
+        BackupSource::new(alias, "dfsMeta", Must, meta_presence, "DFS metadata", &meta_dir);
     if meta_dir == node.home {
         // Without HA the files are stored next to the homes of all nodes.
         part.scope = Scope::FilesOnly;
@@ -269,7 +273,7 @@ fn add_controller_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
 fn add_agent_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     let mut add = |id: &str, description: &str, path: PathBuf| {
-        parts.push(BackupSource::new(alias, id, Should, false, description, &path));
+        parts.push(BackupSource::new(alias, id, Should, IfExists, description, &path));
     };
     add("sysmgmt", "jobs", node.home.join(alias).join("sysmgmt"));
     add("keys", "keys", node.home.join(alias).join("keys"));
@@ -281,25 +285,25 @@ fn add_data_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let volumes = volumes(node);
     let first_volume = volumes.first().cloned().unwrap_or_else(|| node.home.join("storage"));
     let chunk_meta = dir_setting(node, "chunkMetaDir").unwrap_or(first_volume);
-    let mut add = |id: &str, class, required, description: &str, path: PathBuf| {
-        parts.push(BackupSource::new(alias, id, class, required, description, &path));
+    let mut add = |id: &str, class, presence, description: &str, path: PathBuf| {
+        parts.push(BackupSource::new(alias, id, class, presence, description, &path));
     };
 
-    add("chunkMeta", Must, true, "chunk metadata", chunk_meta.join("CHUNK_METADATA"));
-    add("chunkLog", Must, false, "transaction log of chunks", chunk_meta.join("LOG"));
-    add("database", Should, false, "database descriptions", chunk_meta.join("DATABASE"));
-    add("tranType", Should, false, "transaction types", chunk_meta.join("IOTRAN_TYPE"));
+    add("chunkMeta", Must, Required, "chunk metadata", chunk_meta.join("CHUNK_METADATA"));
+    add("chunkLog", Must, IfExists, "transaction log of chunks", chunk_meta.join("LOG"));
+    add("database", Should, IfExists, "database descriptions", chunk_meta.join("DATABASE"));
+    add("tranType", Should, IfExists, "transaction types", chunk_meta.join("IOTRAN_TYPE"));
     for (index, volume) in volumes.iter().enumerate().filter(|(_, v)| **v != chunk_meta) {
         let meta = volume.join("CHUNK_METADATA");
         let log = volume.join("LOG");
-        add(&format!("volume{index}-chunkMeta"), Must, false, "chunk metadata", meta);
-        add(&format!("volume{index}-chunkLog"), Must, false, "transaction log of chunks", log);
+        add(&format!("volume{index}-chunkMeta"), Must, IfExists, "chunk metadata", meta);
+        add(&format!("volume{index}-chunkLog"), Must, IfExists, "transaction log of chunks", log);
     }
 
     let tsdb_redo =
         dir_setting(node, "TSDBRedoLogDir").unwrap_or_else(|| node.home.join("log/TSDBRedo"));
     let tsdb_meta = tsdb_redo.parent().unwrap_or(&node.home).join("TSDBMeta");
-    add("tsdbMeta", Must, false, "metadata of TSDB level files", tsdb_meta);
+    add("tsdbMeta", Must, IfExists, "metadata of TSDB level files", tsdb_meta);
 
     add_state_dirs(node, &DATA_NODES, parts);
     add_oltp_parts(node, parts);
@@ -311,14 +315,28 @@ fn add_data_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
 fn add_oltp_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     let folder = node.home.join("IMOLTP");
-    parts.push(BackupSource::new(alias, "oltp", Must, false, "tables of the OLTP engine", &folder));
+    parts.push(BackupSource::new(
+        alias,
+        "oltp",
+        Must,
+        IfExists,
+        "tables of the OLTP engine",
+        &folder,
+    ));
     for (id, key, description) in [
         ("oltpRedo", "IMOLTPRedoFilePath", "redo log of OLTP tables"),
         ("oltpCheckpoint", "IMOLTPCheckpointFilePath", "checkpoint of OLTP tables"),
     ] {
         if let Some(value) = setting(node, key) {
             // Unlike directory settings, these are relative to the engine's own directory.
-            parts.push(BackupSource::new(alias, id, Must, false, description, &folder.join(value)));
+            parts.push(BackupSource::new(
+                alias,
+                id,
+                Must,
+                IfExists,
+                description,
+                &folder.join(value),
+            ));
         }
     }
 }
@@ -327,7 +345,14 @@ fn add_oltp_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
 fn add_worker_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     let mut add = |id: &str, class, description: &str, name: &str| {
-        parts.push(BackupSource::new(alias, id, class, false, description, &node.home.join(name)));
+        parts.push(BackupSource::new(
+            alias,
+            id,
+            class,
+            IfExists,
+            description,
+            &node.home.join(name),
+        ));
     };
     add("sysmgmt", Must, "scheduled jobs", "sysmgmt");
     add("keys", Must, "keys of scheduled jobs", "keys");
@@ -355,7 +380,7 @@ fn add_state_dirs(node: &NodeSource, specs: &[StateDirSpec], parts: &mut Vec<Bac
 
         for (index, dir) in dirs.iter().enumerate() {
             let id = if index == 0 { (*id).to_owned() } else { format!("{id}{}", index + 1) };
-            let mut part = BackupSource::new(alias, &id, *class, false, description, dir);
+            let mut part = BackupSource::new(alias, &id, *class, IfExists, description, dir);
             if shared_dirs.contains(dir) {
                 part.scope = Scope::FilesOnly;
             }
@@ -372,7 +397,7 @@ fn add_keys_and_scripts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
             alias,
             "tdeKeys",
             Must,
-            false,
+            IfExists,
             "keys of encrypted tables",
             &path,
         ));
@@ -391,7 +416,7 @@ fn start_scripts(node: &NodeSource) -> [BackupSource; 3] {
             node.spec.alias.as_str(),
             key,
             Should,
-            false,
+            IfExists,
             "script run at start",
             &script,
         )
@@ -521,12 +546,19 @@ pub struct BackupSource {
     pub scope: Scope,
 }
 
+/// Whether a backup fails without a part.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Presence {
+    Required,
+    IfExists,
+}
+
 impl BackupSource {
     pub(crate) fn new(
         node: &str,
         id: &str,
         class: BackupClass,
-        required: bool,
+        presence: Presence,
         description: &str,
         path: &Path,
     ) -> Self {
@@ -535,7 +567,7 @@ impl BackupSource {
             id,
             node: node.to_owned(),
             class,
-            required,
+            required: presence == Required,
             what: description.to_owned(),
             path: encode_path(path),
             scope: Scope::Whole,
@@ -705,7 +737,7 @@ pub fn select_parts(installation: &InstallationSource, nodes: &[NodeSource]) -> 
                 alias,
                 "dfsMeta-checkpoint",
                 Must,
-                false,
+                IfExists,
                 description,
                 &folder,
             ));
@@ -782,13 +814,13 @@ fn add_software_parts(
 ) {
     let server = &installation.server_dir;
     let config = installation.work_dir.join("config");
-    parts.push(BackupSource::new("", "config", Must, true, "configuration files", &config));
+    parts.push(BackupSource::new("", "config", Must, Required, "configuration files", &config));
 
     let mut scripts = BackupSource::new(
         "",
         "scripts",
         Should,
-        false,
+        IfExists,
         "scripts of the work directory",
         &installation.work_dir,
     );
@@ -800,17 +832,17 @@ fn add_software_parts(
             "",
             &format!("unit{index}"),
             Should,
-            false,
+            IfExists,
             "systemd unit",
             file,
         ));
     }
 
     let executable = server.join(&installation.executable);
-    parts.push(BackupSource::new("", EXECUTABLE, Must, true, "the executable", &executable));
+    parts.push(BackupSource::new("", EXECUTABLE, Must, Required, "the executable", &executable));
 
     let mut part =
-        BackupSource::new("", "software", Must, true, "software, licence, plugins", server);
+        BackupSource::new("", "software", Must, Required, "software, licence, plugins", server);
     part.scope = Scope::Without(software_exclusions(installation, nodes, executable));
     parts.push(part);
 }

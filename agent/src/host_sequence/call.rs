@@ -147,7 +147,10 @@ mod tests {
         sync::{Arc, mpsc},
     };
 
-    use grayfin_types::{host_sequence::ReportKind, step::Step};
+    use grayfin_types::{
+        host_sequence::ReportKind,
+        step::{Direction, Step},
+    };
 
     use super::*;
     use crate::{
@@ -165,7 +168,7 @@ mod tests {
     fn context() -> (Context, Canceller) {
         let canceller = Canceller::default();
         let base_ctx = Arc::new(FakeEnvironment::default()).context(step_input(), Step::Stop);
-        (base_ctx.for_step(Step::Stop, false, LIMIT, canceller.clone()), canceller)
+        (base_ctx.for_step(Step::Stop, Direction::Forward, LIMIT, canceller.clone()), canceller)
     }
 
     async fn run_call<F: Future<Output = Result<StepSummary, StepError>> + Send + 'static>(
@@ -204,7 +207,7 @@ mod tests {
         assert_eq!(run_call(&ctx, &canceller, true, obeys).await, Err(Code::Aborted));
         assert!(started_at.elapsed() < Duration::from_secs(1));
         // But its undoing is not turned round again.
-        let undo = ctx.for_step(Step::Stop, true, LIMIT, Canceller::default());
+        let undo = ctx.for_step(Step::Stop, Direction::Undo, LIMIT, Canceller::default());
         let done = |_| async { Ok(StepSummary::default()) };
         assert_eq!(
             run_call(&undo, &Canceller::default(), true, done).await,

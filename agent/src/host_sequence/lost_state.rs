@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use grayfin_agent_core::{
     State,
-    entries::Authority,
+    entries::LeaderEpoch,
     fence::{self, ReadmissionVerdict},
 };
 use grayfin_types::{Code, lost_state::Readmit};
@@ -28,7 +28,7 @@ pub struct ReadmissionRequest {
     /// The readmission to record.
     pub readmit: Readmit,
     /// The authority that sent it.
-    pub by: Authority,
+    pub by: LeaderEpoch,
     /// The coordinators consider this ledger stale.
     pub stale_ledger: bool,
 }
@@ -104,7 +104,7 @@ impl<E: Executor> Runner<E> {
         });
         match result {
             Ok((position, true)) => {
-                tracing::warn!(act = request.readmit.act, floor = %request.readmit.floor, position, "readmitted");
+                tracing::warn!(act = request.readmit.act_id, floor = %request.readmit.fenced_up_to, position, "readmitted");
                 Ok(())
             }
             Ok((_, false)) => Ok(()),

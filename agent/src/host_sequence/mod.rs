@@ -12,7 +12,7 @@ mod staging;
 use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 
 use grayfin_agent_core::{
-    EntryBody, HostLock, State,
+    EntryBody, SequenceRun, State,
     entries::Event,
     fence,
     host_sequence::{
@@ -25,7 +25,7 @@ use grayfin_types::{
     host_sequence::{Report, ReportKind, SequenceState},
     plan::Plan,
     rule::test_breaks_rule,
-    step::Step,
+    step::{Direction, Step},
     text::millis,
 };
 use serde_json::Value;
@@ -281,7 +281,7 @@ impl<E: Executor> Runner<E> {
         Ok(current.as_ref())
     }
 
-    fn context_for_lock(&self, lock: &HostLock) -> Result<Context, FatalError> {
+    fn context_for_lock(&self, lock: &SequenceRun) -> Result<Context, FatalError> {
         let unconfigured =
             || FatalError::Unconfigured { token: lock.token, cluster: lock.cluster.clone() };
         let installation = self.shared.settings.installation(&lock.cluster);
@@ -358,7 +358,7 @@ impl<E: Executor> Runner<E> {
     }
 
     async fn run_precheck(&self, lock_ctx: &Context, step: Step) -> PrecheckResult {
-        let (ctx, canceller) = step_context(lock_ctx, step, false, 1);
+        let (ctx, canceller) = step_context(lock_ctx, step, Direction::Forward, 1);
         if let Err(e) = self.settle_leftovers(&ctx, &canceller).await {
             return PrecheckResult::Refused(step_failure(step, e));
         }
@@ -382,7 +382,7 @@ impl<E: Executor> Runner<E> {
         attempt: u32,
     ) -> Result<StepSuccess, StepFailure> {
         let started_at = std::time::Instant::now();
-        let (ctx, canceller) = step_context(lock_ctx, step, false, attempt);
+        let (ctx, canceller) = step_context(lock_ctx, step, Direction::Forward, attempt);
 
         let mut execute_summary = StepSummary::default();
         if !already_done {
@@ -417,7 +417,7 @@ impl<E: Executor> Runner<E> {
         attempt: u32,
     ) -> Result<StepSuccess, StepFailure> {
         let started_at = std::time::Instant::now();
-        let (ctx, canceller) = step_context(lock_ctx, step, true, attempt);
+        let (ctx, canceller) = step_context(lock_ctx, step, Direction::Undo, attempt);
         self.settle_leftovers(&ctx, &canceller).await.map_err(|e| step_failure(step, e))?;
         let undo = self.call_executor("undo", &ctx, &canceller, move |executor, ctx| async move {
             executor.undo(step, &ctx).await
@@ -427,7 +427,7 @@ impl<E: Executor> Runner<E> {
     }
 
     async fn release(&self, lock_ctx: &Context) -> Result<(), StepError> {
-        let (ctx, canceller) = step_context(lock_ctx, Step::Start, false, 1);
+        let (ctx, canceller) = step_context(lock_ctx, Step::Start, Direction::Forward, 1);
         self.settle_leftovers(&ctx, &canceller).await?;
         self.call_executor("release", &ctx, &canceller, |executor, ctx| async move {
             executor.release(&ctx).await
@@ -459,7 +459,7 @@ impl<E: Executor> Runner<E> {
         call: impl FnOnce(Arc<E>, Context) -> F,
     ) -> Result<T, StepError> {
         let must_roll_back =
-            |state: &State| state.lock.as_ref().is_some_and(HostLock::must_roll_back);
+            |state: &State| state.lock.as_ref().is_some_and(SequenceRun::must_roll_back);
         let call = |ctx| call(Arc::clone(&self.shared.executor), ctx);
         failpoint::hit_fail_point(&["act", phase, ctx.step().name(), "before"]);
         let result = call::run(&self.shared.ledger, ctx, canceller, must_roll_back, call).await;
@@ -479,19 +479,27 @@ impl<E: Executor> Runner<E> {
 }
 
 /// Derives the context and the canceller for one call of a step.
-fn step_context(lock_ctx: &Context, step: Step, undo: bool, attempt: u32) -> (Context, Canceller) {
-    let timeout = Duration::from_millis(step_timeout_ms(lock_ctx, step, undo));
+fn step_context(
+    lock_ctx: &Context,
+    step: Step,
+    direction: Direction,
+    attempt: u32,
+) -> (Context, Canceller) {
+    let timeout = Duration::from_millis(step_timeout_ms(lock_ctx, step, direction));
     let canceller = Canceller::default();
-    (lock_ctx.for_step(step, undo, timeout, canceller.clone()).with_attempt(attempt), canceller)
+    (
+        lock_ctx.for_step(step, direction, timeout, canceller.clone()).with_attempt(attempt),
+        canceller,
+    )
 }
 
 /// The total timeout of a step. After a failed undo, `upgrade` first backs up what has changed
 /// since: with the upgrade timeout alone, large metadata would never finish, however often it is
 /// retried.
-fn step_timeout_ms(ctx: &Context, step: Step, undo: bool) -> u64 {
+fn step_timeout_ms(ctx: &Context, step: Step, direction: Direction) -> u64 {
     let policy = &ctx.plan().policy;
-    let base_ms = ctx.plan().step_timeout_ms(step, undo, ctx.host_plan().nodes.len());
-    let backs_up = step == Step::Upgrade && !undo && ctx.is_backup_suspect();
+    let base_ms = ctx.plan().step_timeout_ms(step, direction, ctx.host_plan().nodes.len());
+    let backs_up = step == Step::Upgrade && !direction.is_undo() && ctx.is_backup_suspect();
     if backs_up { base_ms.saturating_add(policy.backup_timeout_ms) } else { base_ms }
 }
 
@@ -505,7 +513,7 @@ fn step_success(summaries: &[&str], started_at: std::time::Instant) -> StepSucce
     // The execute and verify messages may be the same.
     summaries.dedup();
     let took_ms = millis(started_at.elapsed());
-    StepSuccess { seen: summaries.join("; "), took_ms }
+    StepSuccess { detail: summaries.join("; "), took_ms }
 }
 
 /// Builds a transient report for a host and token.
@@ -513,7 +521,7 @@ fn transient_report(
     host: &HostId,
     token: Token,
     step: Step,
-    undo: bool,
+    direction: Direction,
     kind: ReportKind,
 ) -> Report {
     Report {
@@ -521,9 +529,9 @@ fn transient_report(
         token,
         cluster: None,
         step,
-        undo,
-        happened: kind,
-        seen: String::new(),
+        undo: direction.is_undo(),
+        kind,
+        detail: String::new(),
         position: 0,
         chain: String::new(),
         at_ms: clock::wall_ms(),
@@ -540,7 +548,7 @@ struct LockRecords {
 }
 
 impl LockRecords {
-    fn with_lock<T>(&self, read: impl FnOnce(&HostLock) -> T) -> Option<T> {
+    fn with_lock<T>(&self, read: impl FnOnce(&SequenceRun) -> T) -> Option<T> {
         self.ledger.state(|state: &State| {
             state.lock.as_ref().filter(|lock| lock.token == self.token).map(read)
         })
@@ -550,7 +558,7 @@ impl LockRecords {
 impl StepLedger for LockRecords {
     fn append(&self, event: Event) -> Result<(), StepError> {
         let is_aborted = matches!(event, Event::GoingDown { .. })
-            && self.with_lock(HostLock::must_roll_back).unwrap_or(true);
+            && self.with_lock(SequenceRun::must_roll_back).unwrap_or(true);
         match self.ledger.append(EntryBody::Sequence { token: self.token, event }) {
             Ok(_) => Ok(()),
             Err(ledger::Error::Illegal(_)) if is_aborted => {
@@ -624,10 +632,10 @@ impl ProgressReporter {
 }
 
 impl ReportSink for ProgressReporter {
-    fn send_transient(&self, step: Step, undo: bool, kind: ReportKind) {
+    fn send_transient(&self, step: Step, direction: Direction, kind: ReportKind) {
         if !self.should_throttle(step, &kind) {
             // A full queue means a slow or missing link; transient reports may be lost.
-            let report = transient_report(&self.host, self.token, step, undo, kind);
+            let report = transient_report(&self.host, self.token, step, direction, kind);
             drop(self.sender.try_send(Report { cluster: self.cluster.clone(), ..report }));
         }
     }
@@ -642,8 +650,8 @@ fn log_event(token: Token, event: &Event) {
         Event::FirstStart => {
             tracing::info!(%token, "the new version starts now: from here, Grayfin cannot roll back");
         }
-        Event::Finished { step, seen, took_ms, .. } => {
-            tracing::info!(%token, %step, took_ms, seen, "step finished");
+        Event::Finished { step, detail, took_ms, .. } => {
+            tracing::info!(%token, %step, took_ms, seen = detail, "step finished");
         }
         Event::Failed { step, code, message } => {
             tracing::warn!(%token, %step, %code, message, "step failed");
@@ -651,8 +659,8 @@ fn log_event(token: Token, event: &Event) {
         Event::UndoStarted { step, attempt, .. } => {
             tracing::info!(%token, %step, attempt, "undo started");
         }
-        Event::Undone { step, seen, took_ms } => {
-            tracing::info!(%token, %step, took_ms, seen, "step undone");
+        Event::Undone { step, detail, took_ms } => {
+            tracing::info!(%token, %step, took_ms, seen = detail, "step undone");
         }
         Event::UndoFailed { step, code, message } => {
             tracing::error!(%token, %step, %code, message, "undo failed");
@@ -684,8 +692,8 @@ mod tests {
         let ctx = env.context(step_input(), Step::Upgrade);
         let timeouts = || {
             (
-                step_timeout_ms(&ctx, Step::Upgrade, false),
-                step_timeout_ms(&ctx, Step::Upgrade, true),
+                step_timeout_ms(&ctx, Step::Upgrade, Direction::Forward),
+                step_timeout_ms(&ctx, Step::Upgrade, Direction::Undo),
             )
         };
         let (execute_ms, undo_ms) = timeouts();
@@ -699,16 +707,16 @@ mod tests {
         let reporter = ProgressReporter::new("h".parse().unwrap(), Token(5), None, sender);
         let progress = |done| ReportKind::Progress { done, total: 3, unit: "files".to_owned() };
         for done in 1..=3 {
-            reporter.send_transient(Step::Backup, false, progress(done));
+            reporter.send_transient(Step::Backup, Direction::Forward, progress(done));
         }
         let node = ReportKind::Node { alias: "n".parse().unwrap(), state: "stopped".to_owned() };
-        reporter.send_transient(Step::Stop, false, node.clone());
+        reporter.send_transient(Step::Stop, Direction::Forward, node.clone());
         tokio::time::advance(PROGRESS_INTERVAL).await;
-        reporter.send_transient(Step::Backup, false, progress(1));
+        reporter.send_transient(Step::Backup, Direction::Forward, progress(1));
         let mut received = Vec::new();
         while let Ok(report) = receiver.try_recv() {
             assert_eq!((report.position, report.token), (0, Token(5)));
-            received.push(report.happened);
+            received.push(report.kind);
         }
         assert_eq!(received, [progress(1), progress(3), node, progress(1)]);
     }

@@ -13,7 +13,10 @@ use grayfin_agent_core::{
     state,
 };
 use grayfin_proto::failpoint;
-use grayfin_types::{Code, OrderNumber, Token, plan, step::Step};
+use grayfin_types::{
+    Code, OrderNumber, Token, plan,
+    step::{Direction, Step},
+};
 use tokio::sync::{Mutex, watch};
 use tracing::Instrument;
 
@@ -125,12 +128,17 @@ impl<E: Executor> StagingLoop<E> {
         };
 
         let node_count = base_ctx.host_plan().nodes.len();
-        let timeout_ms =
-            plan::step_timeout_ms(Step::Stage, false, &base_ctx.plan().policy, node_count);
+        let timeout_ms = plan::step_timeout_ms(
+            Step::Stage,
+            Direction::Forward,
+            &base_ctx.plan().policy,
+            node_count,
+        );
         let canceller = Canceller::default();
         let timeout = Duration::from_millis(timeout_ms);
-        let ctx =
-            base_ctx.for_step(Step::Stage, false, timeout, canceller.clone()).with_attempt(attempt);
+        let ctx = base_ctx
+            .for_step(Step::Stage, Direction::Forward, timeout, canceller.clone())
+            .with_attempt(attempt);
 
         let result = self.stage_unless_replaced(&ctx, &canceller, current).await;
         Ok(match result {
@@ -201,7 +209,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) async fn clean_up<E: Executor>(shared: &RunnerContext<E>, ctx: &Context) -> StepSummary {
     let executor = Arc::clone(&shared.executor);
     let canceller = Canceller::default();
-    let ctx = ctx.for_step(Step::Join, false, CLEANUP_TIMEOUT, canceller.clone());
+    let ctx = ctx.for_step(Step::Join, Direction::Forward, CLEANUP_TIMEOUT, canceller.clone());
     let cleanup = |ctx| async move { executor.clean_up(&ctx).await };
     let result = call::run(&shared.ledger, &ctx, &canceller, |_| false, cleanup).await;
     result.inspect_err(|error| tracing::warn!(%error, "cannot tidy up")).unwrap_or_default()

@@ -1,4 +1,4 @@
-//! `grayfin-agent join`: enrolls a server that runs DolphinDB with Grayfin.
+//! `grayfin-agent join`: registers a server that runs DolphinDB with Grayfin.
 //!
 //! It discovers what it can, prompts for the rest, verifies the database account, and joins last:
 //! until then the token is not consumed, and nothing is left but empty directories. DolphinDB is
@@ -170,7 +170,7 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), CliError> {
     }
 
     let plan = ask_for_join_plan(args, &dirs, &client, &mut prompter)?;
-    let response = enroll(args, &plan, &client, &mut prompter)?;
+    let response = register(args, &plan, &client, &mut prompter)?;
     start_service(&dirs, &plan.settings, &runtime)?;
     let problems = find_restart_problems(&plan.settings, &runtime)?;
     print(|out| {
@@ -216,7 +216,7 @@ fn ask_for_join_plan(
 
 /// Sets up credentials and directories, trades the token for a certificate, and stores that with
 /// the configuration.
-fn enroll(
+fn register(
     args: &JoinArgs,
     plan: &JoinPlan,
     client: &JoinClient<'_>,
@@ -241,15 +241,15 @@ fn enroll(
     let response =
         client.join(&plan.settings, local_addresses(&plan.installations), args.replace, &csr)?;
     drop(reservation);
-    let enrollment = (&response, csr.key.as_str());
-    store_enrollment(&plan.settings, transaction, enrollment, Some(&plan.text), prompter)?;
+    let registration = (&response, csr.key.as_str());
+    store_registration(&plan.settings, transaction, registration, Some(&plan.text), prompter)?;
     Ok(response)
 }
 
 /// Stores the issued certificate with its key, and starts a new ledger. The certificate cannot be
 /// requested again, so it stays whatever comes next. The configuration is written last: it marks
 /// the host as joined.
-fn store_enrollment(
+fn store_registration(
     settings: &AgentConfig,
     mut transaction: FileTransaction,
     (response, key): (&JoinAnswer, &str),

@@ -38,7 +38,7 @@ use crate::{
         cluster_names::{confirm_rename, ensure_same_cluster},
         discovery::{self, DiscoveredInstallation, Machine},
         files::{merge_coordinators, reserve_space},
-        machine_id, refusal_error, restart_after_failure, store_enrollment,
+        machine_id, refusal_error, restart_after_failure, store_registration,
     },
     ledger::{self, Locks},
     legacy,
@@ -247,11 +247,11 @@ pub(super) fn renew_certificate(
     let config_text = documents::read_text_file(&dirs.config).ok();
     let config_text =
         config_text.and_then(|config_text| replace_coordinators(&config_text, &coordinators));
-    let enrollment = (&response, csr.key.as_str());
-    store_enrollment(
+    let registration = (&response, csr.key.as_str());
+    store_registration(
         &settings,
         FileTransaction::default(),
-        enrollment,
+        registration,
         config_text.as_deref(),
         prompter,
     )
@@ -564,8 +564,8 @@ pub(crate) fn ensure_idle(config: &Path) -> Result<(), CliError> {
     ensure_nothing_open(&settings)
 }
 
-/// Renames the ledger of an earlier enrollment, if there is one: its promises are void. Returns its
-/// new path.
+/// Renames the ledger of an earlier registration, if there is one: its promises are void. Returns
+/// its new path.
 pub(super) fn archive_ledger(settings: &AgentConfig) -> Result<Option<PathBuf>, CliError> {
     let rename_error = |e: std::io::Error| {
         CliError::internal(format!("rename `{}`: {e}", settings.state_dir.display()))

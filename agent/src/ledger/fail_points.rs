@@ -20,8 +20,8 @@ const ACTS: [&str; 4] = ["settle", "check", "execute", "verify"];
 /// Names the kind of a ledger entry.
 pub fn entry_name(body: &EntryBody) -> String {
     match body {
-        EntryBody::Made { .. } => "made".to_owned(),
-        EntryBody::Raised { .. } => "raised".to_owned(),
+        EntryBody::Created { .. } => "made".to_owned(),
+        EntryBody::EpochAdvanced { .. } => "raised".to_owned(),
         EntryBody::Welcomed { .. } => "welcomed".to_owned(),
         EntryBody::Promised { .. } => "promised".to_owned(),
         EntryBody::Readmitted { .. } => "readmitted".to_owned(),

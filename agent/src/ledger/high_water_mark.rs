@@ -245,8 +245,8 @@ const fn needs_sync(body: &EntryBody) -> bool {
         EntryBody::Sequence { event, .. } => {
             matches!(event, Event::GoingDown { .. } | Event::FirstStart | Event::Ended { .. })
         }
-        EntryBody::Made { .. }
-        | EntryBody::Raised { .. }
+        EntryBody::Created { .. }
+        | EntryBody::EpochAdvanced { .. }
         | EntryBody::Welcomed { .. }
         | EntryBody::Staging { .. }
         | EntryBody::CanaryAnswered { .. } => false,
@@ -328,7 +328,7 @@ mod tests {
     }
 
     fn promised(token: u64) -> EntryBody {
-        let authority = grayfin_agent_core::entries::Authority {
+        let authority = grayfin_agent_core::entries::LeaderEpoch {
             group: "g".to_owned(),
             incarnation: grayfin_types::Incarnation(1),
             term: grayfin_types::Term(1),
@@ -369,8 +369,8 @@ mod tests {
         let mut old = marks(folder.path(), 1, "l1", &["a"]);
         let EntryBody::Promised { authority, .. } = promised(1) else { unreachable!() };
         let readmit = |forget| grayfin_types::lost_state::Readmit {
-            act: "act".to_owned(),
-            floor: grayfin_types::Token(5),
+            act_id: "act".to_owned(),
+            fenced_up_to: grayfin_types::Token(5),
             closes: None,
             orders: [].into(),
             forget,

@@ -263,7 +263,7 @@ impl Ledger {
     fn first_entry(host: &HostId) -> LedgerEntry {
         let id = LedgerId::new(uuid::Uuid::new_v4().to_string())
             .expect("a UUID has only letters, digits and dashes");
-        let body = EntryBody::Made { ledger: id, host: host.clone() };
+        let body = EntryBody::Created { ledger: id, host: host.clone() };
         LedgerEntry { at_ms: clock::wall_ms(), body }
     }
 

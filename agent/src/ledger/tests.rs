@@ -4,7 +4,7 @@ mod compaction;
 
 use std::collections::BTreeSet;
 
-use grayfin_agent_core::entries::{Authority, Event, Task};
+use grayfin_agent_core::entries::{Event, LeaderEpoch, Task};
 use grayfin_types::{
     ClusterId, Incarnation, Term, Token, host_sequence::SequenceState, step::Step,
 };
@@ -23,19 +23,19 @@ fn open(file: &LossyFile) -> Result<Ledger, Error> {
 fn promised(token: u64) -> EntryBody {
     let cluster: ClusterId = "trade".parse().unwrap();
     let authority =
-        Authority { group: "g".to_owned(), incarnation: Incarnation(1), term: Term(token) };
+        LeaderEpoch { group: "g".to_owned(), incarnation: Incarnation(1), term: Term(token) };
     EntryBody::Promised { cluster, token: Token(token), authority, held: None }
 }
 
 /// A promise for a cluster with a long name: several sectors.
 fn long(token: u64) -> EntryBody {
     let EntryBody::Promised { cluster, authority, .. } = promised(token) else { unreachable!() };
-    let authority = Authority { group: "g".repeat(2000), ..authority };
+    let authority = LeaderEpoch { group: "g".repeat(2000), ..authority };
     EntryBody::Promised { cluster, token: Token(token), authority, held: None }
 }
 
 fn floor(ledger: &Ledger) -> u64 {
-    ledger.state(|state| state.floor.0)
+    ledger.state(|state| state.fenced_up_to.0)
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn an_entry_whose_write_failed_is_invisible_to_readers() {
     file.set_unreadable(true);
     assert!(ledger.append(promised(1)).is_err());
     assert_eq!((floor(&ledger), ledger.mark(None).position), (0, 1));
-    assert_eq!(ledger.decide_and_append(|state| (None, state.floor.0)).unwrap(), (1, 0));
+    assert_eq!(ledger.decide_and_append(|state| (None, state.fenced_up_to.0)).unwrap(), (1, 0));
 }
 
 #[test]
@@ -254,7 +254,8 @@ fn ledger_readers_do_not_wait_for_the_disk() {
 fn illegal_entries_are_not_written_and_strangers_ledgers_not_used() {
     let file = LossyFile::default();
     let ledger = open(&file).unwrap();
-    let second = EntryBody::Made { ledger: "x".parse().unwrap(), host: "host43".parse().unwrap() };
+    let second =
+        EntryBody::Created { ledger: "x".parse().unwrap(), host: "host43".parse().unwrap() };
     assert!(matches!(ledger.append(second).unwrap_err(), Error::Illegal(_)));
     assert_eq!(ledger.position(), 1);
     let EntryBody::Promised { authority, .. } = promised(1) else { unreachable!() };
@@ -305,11 +306,11 @@ fn a_real_file_is_written_and_read_again() {
         ledger.append(long(1)).unwrap();
         ledger.id().clone()
     };
-    assert_eq!(peek(folder.path()).unwrap().floor.0, 1);
+    assert_eq!(peek(folder.path()).unwrap().fenced_up_to.0, 1);
     let again = Ledger::open(folder.path(), &host).unwrap();
     assert_eq!((again.id(), floor(&again)), (&id, 1));
     // Beside a host agent that works on it, and where there is none.
-    assert_eq!(peek(folder.path()).unwrap().floor.0, 1);
+    assert_eq!(peek(folder.path()).unwrap().fenced_up_to.0, 1);
     assert_eq!(peek(&folder.path().join("none")).unwrap().position, 0);
 }
 
@@ -322,7 +323,7 @@ fn reports_are_given_again_from_any_position() {
     let total = RECENT as u64 + 20;
     for number in 1..=total {
         let order = Box::new(Order {
-            authority: Authority {
+            authority: LeaderEpoch {
                 group: "g".to_owned(),
                 incarnation: Incarnation(1),
                 term: Term(1),
@@ -386,8 +387,8 @@ fn entries_are_written_in_the_oldest_form_that_has_them() {
     assert_eq!(version(&file), 1, "an older host agent reads it");
     let EntryBody::Promised { authority, .. } = promised(1) else { unreachable!() };
     let readmit = grayfin_types::lost_state::Readmit {
-        act: "a".to_owned(),
-        floor: Token(9),
+        act_id: "a".to_owned(),
+        fenced_up_to: Token(9),
         closes: None,
         orders: [].into(),
         forget: true,

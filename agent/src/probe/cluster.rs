@@ -127,8 +127,8 @@ impl Prober {
             cluster: self.0.installation.cluster.clone(),
             seen_from: self.0.host.clone(),
             // The link to the coordinator fills in the probe number (`look`) and `asked_ms`.
-            look: 0,
-            asked_ms: None,
+            probe_seq: 0,
+            requested_at_ms: None,
             leader,
             leader_votes: votes
                 .all
@@ -198,6 +198,7 @@ impl Prober {
 
         let row = view.nodes.known().and_then(|rows| rows.iter().find(|r| r.spec.alias == *leader));
         if let Some(permit) = self.0.scanner.try_begin() {
+            let cluster = self.0.installation.cluster.as_str();
             let input = ScanInput {
                 leader: spec.clone(),
                 factor: narrow_to_u32(&view.factor).known().copied(),
@@ -207,8 +208,8 @@ impl Prober {
                     .filter(|node| is_live_data_node(node))
                     .map(alias_and_address)
                     .collect(),
-                list: baseline.cloned(),
-                lists: self.0.state_dir.join("chunks").join(self.0.installation.cluster.as_str()),
+                baseline: baseline.cloned(),
+                baseline_dir: self.0.state_dir.join("chunks").join(cluster),
                 spare: row.and_then(memory_pressure),
                 deadline: self.0.options.scan,
             };

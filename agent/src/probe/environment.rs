@@ -403,7 +403,7 @@ fn add_stream_log_dirs(nodes: &[NodeSettings], values: &mut Vec<SettingValue>) {
             node: node.clone(),
             key: FORMER_STREAM_LOG_DIR.to_owned(),
             value: dir.display().to_string(),
-            place: String::new(),
+            source_file: String::new(),
         });
     }
 }
@@ -436,7 +436,7 @@ fn setting_value(spec: &NodeSpec, key: &str, value: &str, place: &str) -> Settin
         node: spec.alias.clone(),
         key: key.to_owned(),
         value: value.chars().take(VALUE_MAX).collect(),
-        place: place.to_owned(),
+        source_file: place.to_owned(),
     }
 }
 

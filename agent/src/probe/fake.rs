@@ -70,7 +70,7 @@ pub(crate) struct FakeStore {
 #[derive(Debug)]
 pub(crate) struct FakeNode {
     pub(crate) spec: NodeSpec,
-    acts: Mutex<BTreeMap<String, FakeBehaviour>>,
+    behaviours: Mutex<BTreeMap<String, FakeBehaviour>>,
     calls: Mutex<Vec<String>>,
     pub(crate) logins: AtomicUsize,
     pub(crate) unmodelled: Mutex<BTreeSet<String>>,
@@ -108,7 +108,7 @@ impl FakeNode {
         let spec = NodeAddress::parse(&format!("127.0.0.1:{port}:{alias}")).unwrap().to_spec(role);
         let fake = Arc::new(Self {
             spec,
-            acts: Mutex::default(),
+            behaviours: Mutex::default(),
             calls: Mutex::default(),
             logins: AtomicUsize::new(0),
             unmodelled: Mutex::default(),
@@ -144,8 +144,8 @@ impl FakeNode {
         self.set_behaviour(name, FakeBehaviour::Value(value));
     }
 
-    pub(crate) fn set_behaviour(&self, name: &str, act: FakeBehaviour) {
-        lock(&self.acts).insert(name.to_owned(), act);
+    pub(crate) fn set_behaviour(&self, name: &str, behaviour: FakeBehaviour) {
+        lock(&self.behaviours).insert(name.to_owned(), behaviour);
     }
 
     /// Sets the licensee, and whether the accounts are administrators.
@@ -267,7 +267,7 @@ impl Host for FakeNode {
             "getClusterDFSDatabases",
             "schema",
         ];
-        lock(&self.acts).contains_key(name) || TABLES.contains(&name)
+        lock(&self.behaviours).contains_key(name) || TABLES.contains(&name)
     }
 
     fn parameters(&self, name: &str) -> Option<&'static [&'static str]> {
@@ -297,12 +297,15 @@ impl Host for FakeNode {
         Box::pin(async move {
             lock(&self.calls).extend([name.to_owned(), format!("{name}/{}", args.len())]);
             lock(&self.arguments).insert(name.to_owned(), args.clone());
-            let act = {
-                let acts = lock(&self.acts);
+            let behaviour = {
+                let behaviours = lock(&self.behaviours);
                 // `getConfig(key)` returns something other than `getConfig()`.
-                acts.get(&format!("{name}/{}", args.len())).or_else(|| acts.get(name)).cloned()
+                behaviours
+                    .get(&format!("{name}/{}", args.len()))
+                    .or_else(|| behaviours.get(name))
+                    .cloned()
             };
-            match act {
+            match behaviour {
                 Some(FakeBehaviour::Value(value)) => return Ok(value),
                 Some(FakeBehaviour::Error(text)) => return Err(CallError::Error(text)),
                 Some(FakeBehaviour::Hang) => return std::future::pending().await,

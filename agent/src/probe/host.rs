@@ -219,9 +219,9 @@ impl Prober {
             host: self.0.host.clone(),
             // The link to the coordinator fills in the next three. `look` is the probe number.
             boot_id: String::new(),
-            look: 0,
-            asked_ms: None,
-            standing: status,
+            probe_seq: 0,
+            requested_at_ms: None,
+            agent_status: status,
             server_dir: self.0.installation.server_dir.display().to_string(),
             installed: file_facts.installed,
             replaced_files: Some(file_facts.replaced_files),

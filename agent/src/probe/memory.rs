@@ -221,7 +221,7 @@ impl ObjectCollector<'_> {
         // A script that schedules a job names it too, but brings no interrupted run back.
         for job in self.inventory.objects.iter_mut().filter(|it| it.is_batch_job()) {
             let is_scheduled = names.iter().any(|name| job_stem(name) == job_stem(&job.name));
-            job.provided_for = !is_scheduled && (self.is_recreated)("batch_job", &job.name);
+            job.survives_restart = !is_scheduled && (self.is_recreated)("batch_job", &job.name);
         }
         self.add_persisted("scheduled_job", names);
         Ok(())
@@ -330,7 +330,7 @@ fn unfinished_jobs(spec: &NodeSpec, jobs: &Table) -> Vec<MemoryObject> {
             node,
             kind: kind.into(),
             name,
-            provided_for: false,
+            survives_restart: false,
             user: text("userID", row),
             // A clock that was set back makes the age unknown.
             age_ms: jobs.column("ageMs").and_then(|it| u64::try_from(it.integer(row)?).ok()),
@@ -477,8 +477,8 @@ impl ObjectCollector<'_> {
     /// Adds objects that only the startup script recreates.
     fn add(&mut self, kind: &str, names: Vec<String>) {
         for name in names {
-            let provided_for = (self.is_recreated)(kind, &name);
-            self.push(kind, name, provided_for);
+            let survives_restart = (self.is_recreated)(kind, &name);
+            self.push(kind, name, survives_restart);
         }
     }
 
@@ -487,13 +487,13 @@ impl ObjectCollector<'_> {
         names.into_iter().for_each(|name| self.push(kind, name, true));
     }
 
-    fn push(&mut self, kind: &str, name: String, provided_for: bool) {
+    fn push(&mut self, kind: &str, name: String, survives_restart: bool) {
         let node: NodeAlias = self.spec.alias.clone();
         self.inventory.objects.push(MemoryObject {
             node,
             kind: kind.into(),
             name,
-            provided_for,
+            survives_restart,
             user: None,
             age_ms: None,
             publisher_peers: Vec::new(),
@@ -514,7 +514,7 @@ impl ObjectCollector<'_> {
         objects.dedup();
         if objects.len() > OBJECTS_MAX {
             // What a restart would lose is kept first.
-            objects.sort_by_key(|it| it.provided_for);
+            objects.sort_by_key(|it| it.survives_restart);
             let why = format!("`{}` holds more than {OBJECTS_MAX} objects", self.spec.alias);
             for left_out in objects.split_off(OBJECTS_MAX) {
                 self.add_gap(left_out.kind.as_str(), why.clone());
@@ -648,12 +648,12 @@ impl Prober {
         let topics = self.query_publishers(topology, hiding_nodes.to_vec()).await?;
         let to_object = |(index, name): (usize, String)| {
             let node = hiding_nodes.get(index)?.alias.clone();
-            let provided_for = startup.recreates("subscription", &name);
+            let survives_restart = startup.recreates("subscription", &name);
             Some(MemoryObject {
                 node,
                 kind: ObjectKind::Subscription,
                 name,
-                provided_for,
+                survives_restart,
                 user: None,
                 age_ms: None,
                 publisher_peers: Vec::new(),

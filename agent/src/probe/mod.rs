@@ -51,6 +51,7 @@ use grayfin_types::{
     ids::NodeRole,
     plan::ReadProbe,
     reason::Observed,
+    step::Direction,
     temporary_settings::TemporarySetting,
 };
 use parking_lot::{Mutex, MutexGuard};
@@ -154,7 +155,7 @@ pub trait FactSource: Send + Sync + 'static {
         &self,
         cluster: &ClusterId,
         effect: TemporarySetting,
-        undo: bool,
+        direction: Direction,
     ) -> impl Future<Output = Result<ApplyOutcome, String>> + Send;
     /// Queries the cluster's DolphinDB for a market's trading days: `YYYY-MM-DD`, of this year and
     /// the next.
@@ -172,7 +173,7 @@ pub fn agent_status(ledger: &Ledger, generation: Generation) -> AgentStatus {
         generation,
         ledger_id: ledger.id().clone(),
         ledger_position: state.position,
-        floor: state.floor,
+        fenced_up_to: state.fenced_up_to,
         open_lock: state.open_token(),
         lent_to: state.lock.as_ref().and_then(|lock| Some(lock.plan.turn.as_ref()?.tool.clone())),
         wall_ms: None,
@@ -640,9 +641,9 @@ impl FactSource for Probers {
         &self,
         cluster: &ClusterId,
         effect: TemporarySetting,
-        undo: bool,
+        direction: Direction,
     ) -> Result<ApplyOutcome, String> {
-        self.prober(cluster).apply_temporary_setting(effect, undo).await
+        self.prober(cluster).apply_temporary_setting(effect, direction).await
     }
 
     async fn trading_days(&self, cluster: &ClusterId, market: &str) -> Observed<BTreeSet<String>> {

@@ -284,7 +284,7 @@ impl ProbedNodes {
             .collect();
         let input = GuardInput {
             facts: &facts,
-            gone: &going_down,
+            stopping_nodes: &going_down,
             runs: is_any_running,
             is_rollback: plan.kind().is_rollback(),
             hosts: &hosts,

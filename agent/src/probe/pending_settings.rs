@@ -226,7 +226,7 @@ fn orca_setting(
         running: orca_flag(&source.config),
         next: argument
             .or_else(|| orca_flag(&effective_settings(lines, source.spec.alias.as_str()))),
-        place: place.unwrap_or_else(|| LIVE_CONFIG.to_owned()),
+        source_file: place.unwrap_or_else(|| LIVE_CONFIG.to_owned()),
     })
 }
 

@@ -103,7 +103,7 @@ impl Cluster {
     }
 
     async fn host(&self, depth: ProbeDepth) -> HostFacts {
-        self.prober.host_facts(&depth, standing()).await
+        self.prober.host_facts(&depth, agent_status()).await
     }
 
     /// What a data node holds in its memory.
@@ -130,13 +130,13 @@ fn line(spec: &NodeSpec) -> String {
     format!("{}:{}:{},{mode}", spec.address, spec.port, spec.alias)
 }
 
-fn standing() -> AgentStatus {
+fn agent_status() -> AgentStatus {
     AgentStatus {
         version: "0".into(),
         generation: Generation(1),
         ledger_id: LedgerId::new("l").unwrap(),
         ledger_position: 0,
-        floor: Token(0),
+        fenced_up_to: Token(0),
         open_lock: None,
         lent_to: None,
         wall_ms: None,
@@ -239,7 +239,7 @@ async fn the_cluster_is_seen_whole() {
         chunks.unsettled.iter().map(|it| (it.path.as_str(), it.replica_count)).collect();
     // Of the complete one with two replicas one is outdated.
     assert_eq!((unsettled, chunks.truncated), (vec![("/db/3", 1), ("/db/2", 1)], false));
-    let short = chunks.short.as_ref().unwrap();
+    let short = chunks.under_replicated.as_ref().unwrap();
     assert_eq!((short.chunks, short.complete, short.example.as_str()), (1, 1, "/db/2"));
     assert!(cluster.leader().unmodelled.lock().unwrap().is_empty());
     // Only the leader is asked for the expensive things, and each once.
@@ -525,7 +525,7 @@ async fn objects_in_memory_are_listed_by_kind() {
     fs::write(cluster.dir.path().join("server/startup.dos"), startup).unwrap();
     let objects = cluster.held(node).await.unwrap();
     let shown: Vec<String> =
-        objects.iter().map(|o| format!("{} {} {}", o.kind, o.name, o.provided_for)).collect();
+        objects.iter().map(|o| format!("{} {} {}", o.kind, o.name, o.survives_restart)).collect();
     let expected = [
         "batch_job runs false",
         "engine bars false",

@@ -199,7 +199,7 @@ impl Prober {
     fn take_due_queries(&self, facts: &HostFacts, full: bool) -> Vec<DueWorkloadQueries> {
         let members = || facts.nodes.iter().filter(|node| node.spec.role != NodeRole::DdbAgent);
         let is_up = |node: &NodeFacts| node.ready == Observed::Known(true);
-        let is_host_down = facts.standing.open_lock.is_some() && !members().all(is_up);
+        let is_host_down = facts.agent_status.open_lock.is_some() && !members().all(is_up);
 
         let mut due_queries = Vec::new();
         let mut workloads = self.0.workloads.lock();
@@ -340,7 +340,7 @@ mod tests {
         facts.nodes =
             vec![node(&cluster.controllers[0].spec, true), node(&cluster.data[0].spec, false)];
         for (open_lock, queried) in [(Some(grayfin_types::Token(1)), 0), (None, 1)] {
-            facts.standing.open_lock = open_lock;
+            facts.agent_status.open_lock = open_lock;
             cluster.prober.probe_workload(&facts, true).await;
             assert_eq!(cluster.prober.0.workloads.lock().len(), queried);
         }

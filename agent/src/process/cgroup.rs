@@ -81,7 +81,7 @@ pub(super) fn hierarchy_mount(mounts: &[Mount], controllers: &str) -> Option<Pat
             mount.kind == "cgroup" && controllers.split(',').all(has_controller)
         }
     };
-    mounts.iter().find(is_match).map(|mount| mount.place.clone())
+    mounts.iter().find(is_match).map(|mount| mount.mount_point.clone())
 }
 
 /// A dedicated cgroup for helpers.

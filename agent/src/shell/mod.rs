@@ -195,5 +195,10 @@ fn is_variable_name(name: &str) -> bool {
         && name.chars().all(is_name_char)
 }
 
+/// The last part of a path in a command, as `basename` gives it.
+pub(crate) fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
 #[cfg(test)]
 mod tests;

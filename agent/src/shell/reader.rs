@@ -100,6 +100,13 @@ struct ShellParser {
     script: Script,
 }
 
+/// Where the command after this one belongs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NextCommand {
+    SamePipeline,
+    NewPipeline,
+}
+
 impl ShellParser {
     fn new(text: &str, line: usize) -> Self {
         Self {
@@ -133,7 +140,7 @@ impl ShellParser {
         while self.frames.len() > 1 {
             self.pop_frame();
         }
-        self.end_command(false);
+        self.end_command(NextCommand::NewPipeline);
     }
 
     fn next_char(&mut self) -> Option<char> {
@@ -202,7 +209,7 @@ impl ShellParser {
             self.current_frame().words.clear();
             self.current_frame().word = None;
         }
-        self.end_command(false);
+        self.end_command(NextCommand::NewPipeline);
         if let Some(inner) = self.frames.pop() {
             let part = match inner.nesting {
                 Nesting::Sum(_) | Nesting::Script => WordPart::Unknown,
@@ -265,8 +272,7 @@ impl ShellParser {
         }
     }
 
-    /// Ends a command. The next one is in the same pipeline only if `pipe` is set.
-    fn end_command(&mut self, pipe: bool) {
+    fn end_command(&mut self, next: NextCommand) {
         self.end_word();
         let next_pipeline = self.pipelines + 1;
         let frame = self.current_frame();
@@ -302,7 +308,7 @@ impl ShellParser {
         if frame.pipelines.last() != Some(&pipeline) {
             frame.pipelines.push(pipeline);
         }
-        if !pipe {
+        if next == NextCommand::NewPipeline {
             frame.pipeline = next_pipeline;
             self.pipelines = next_pipeline;
         }
@@ -341,7 +347,7 @@ impl ShellParser {
     /// Parses the rest of `&&`, or of the `&` that sends a command to the background.
     fn parse_ampersand(&mut self) {
         let is_and = self.consume_if('&');
-        self.end_command(false);
+        self.end_command(NextCommand::NewPipeline);
         if is_and {
             self.current_frame().connector = Connector::And;
         } else if let Some(last) = self.script.commands.last_mut() {
@@ -356,7 +362,7 @@ impl ShellParser {
             // `|&` is a pipe too.
             self.consume_if('&');
         }
-        self.end_command(!is_or);
+        self.end_command(if is_or { NextCommand::NewPipeline } else { NextCommand::SamePipeline });
         self.current_frame().connector = if is_or { Connector::Or } else { Connector::Pipe };
     }
 
@@ -367,7 +373,7 @@ impl ShellParser {
             ' ' | '\t' | '\r' | '\n' if in_array => self.push_char(' '),
             ' ' | '\t' | '\r' => self.end_word(),
             '\n' => {
-                self.end_command(false);
+                self.end_command(NextCommand::NewPipeline);
                 self.read_heredocs();
             }
             '#' if self.current_frame().word.is_none() => {
@@ -384,7 +390,7 @@ impl ShellParser {
             }
             '$' => self.parse_dollar(),
             '`' => self.parse_backquote(),
-            ';' => self.end_command(false),
+            ';' => self.end_command(NextCommand::NewPipeline),
             '&' if self.peek() == Some('>') => self.end_word(),
             '&' => self.parse_ampersand(),
             '|' => self.parse_vertical_bar(),
@@ -587,7 +593,7 @@ impl ShellParser {
             SUM.chars().for_each(|letter| self.push_char(letter));
             self.push_frame(Nesting::Sum(2));
         } else {
-            self.end_command(false);
+            self.end_command(NextCommand::NewPipeline);
             self.current_frame().open_subshells += 1;
         }
     }
@@ -597,7 +603,7 @@ impl ShellParser {
         if frame.in_array {
             frame.in_array = false;
         } else if frame.open_subshells > 0 {
-            self.end_command(false);
+            self.end_command(NextCommand::NewPipeline);
             self.current_frame().open_subshells -= 1;
         } else if frame.nesting == Nesting::Brackets {
             self.pop_frame();

@@ -108,6 +108,8 @@ impl HostStep for BackupStep {
 mod tests {
     use std::{collections::BTreeMap, fs, sync::Arc, time::Duration};
 
+    use grayfin_types::step::Direction;
+
     use super::*;
     use crate::{
         host::state_dirs::BackupSource,
@@ -190,7 +192,12 @@ mod tests {
         }
 
         fn context(&self, step: Step) -> Context {
-            self.backup.for_step(step, false, Duration::from_secs(60), Canceller::default())
+            self.backup.for_step(
+                step,
+                Direction::Forward,
+                Duration::from_secs(60),
+                Canceller::default(),
+            )
         }
 
         fn count(&self) -> usize {

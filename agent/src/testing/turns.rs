@@ -2,7 +2,7 @@
 
 use grayfin_agent_core::{
     EntryBody,
-    entries::{Authority, Order, Task},
+    entries::{LeaderEpoch, Order, Task},
     fence::{self, OrderVerdict},
     host_sequence::{self, ActionOutcome, NextAction, PrecheckResult, SequenceInput, StepSuccess},
 };
@@ -17,9 +17,9 @@ use crate::ledger::{Error, LOCK_ROOM, Ledger};
 /// If the ledger rejects a write.
 pub fn take_turn(ledger: &Ledger, plan: &Plan) -> Result<(), Error> {
     const BOOT_ID: &str = "0c1d6f0e-5b0a-4c58-9d53-1f6f3a9f7b21";
-    let first = Authority { group: "g".to_owned(), incarnation: Incarnation(1), term: Term(1) };
+    let first = LeaderEpoch { group: "g".to_owned(), incarnation: Incarnation(1), term: Term(1) };
     let authority = ledger.state(|state| state.authority.clone()).unwrap_or(first);
-    let next_token = || Token(ledger.state(|state| state.floor.0) + 1);
+    let next_token = || Token(ledger.state(|state| state.fenced_up_to.0) + 1);
     for other in plan.hosts.iter().filter(|it| it.host != *ledger.host()) {
         let (cluster, authority) = (plan.cluster.clone(), authority.clone());
         let held = Some(other.host.clone());
@@ -57,7 +57,7 @@ pub fn take_turn(ledger: &Ledger, plan: &Plan) -> Result<(), Error> {
             }
             NextAction::Run { intents, step, .. } => {
                 intents.into_iter().try_for_each(write)?;
-                let success = StepSuccess { seen: "as it should be".to_owned(), took_ms: 1 };
+                let success = StepSuccess { detail: "as it should be".to_owned(), took_ms: 1 };
                 outcome = Some(ActionOutcome::Ran(step, Ok(success)));
             }
             NextAction::Undo { .. } | NextAction::Release => unreachable!("nothing fails"),

@@ -5,7 +5,7 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-use crate::double::{self, CLUSTER, HOST, Site, coordinator::Coordinator, plan};
+use crate::double::{self, AgentDir, CLUSTER, HOST, coordinator::Coordinator, plan};
 use grayfin_agent::{
     backup::{BackupHeader, BackupRequest, create_backup},
     files::{IoControl, RealDisk},
@@ -14,7 +14,7 @@ use grayfin_agent::{
 };
 use grayfin_agent_core::{
     EntryBody,
-    entries::{Authority, BACKUP_TAKEN, Event, Order, OrderResponse, Task},
+    entries::{BACKUP_TAKEN, Event, LeaderEpoch, Order, OrderResponse, Task},
     host_sequence::{self, ActionOutcome, NextAction, PrecheckResult, SequenceInput, StepFailure},
 };
 use grayfin_proto::{
@@ -35,8 +35,8 @@ fn said(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-fn site() -> (Site, std::path::PathBuf) {
-    let site = Site::new();
+fn site() -> (AgentDir, std::path::PathBuf) {
+    let site = AgentDir::new();
     let config = site.configure(&["127.0.0.1:1".to_owned()]);
     (site, config)
 }
@@ -139,7 +139,7 @@ fn a_host_without_backups_and_journals_says_so() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_host_agent_connects_takes_its_locks_and_exits_when_told_to() {
-    let site = Site::new();
+    let site = AgentDir::new();
     let coordinator = Coordinator::start(&site).await;
     let config = site.configure(&[coordinator.address()]);
     let mut process = tokio::process::Command::from({
@@ -163,12 +163,12 @@ async fn the_host_agent_connects_takes_its_locks_and_exits_when_told_to() {
 }
 
 /// Opens a lock in a site's ledger whose sequence was refused: the host agent rests.
-fn open_lock(site: &Site) {
+fn open_lock(site: &AgentDir) {
     std::fs::create_dir(site.path().join("state")).unwrap();
     let ledger = Ledger::open(&site.path().join("state"), &HOST.parse().unwrap()).unwrap();
     let (group, boot_id) = ("g".to_owned(), "b".to_owned());
     let order = Box::new(Order {
-        authority: Authority { group, incarnation: Incarnation(1), term: Term(1) },
+        authority: LeaderEpoch { group, incarnation: Incarnation(1), term: Term(1) },
         cluster: CLUSTER.parse().unwrap(),
         number: OrderNumber(1),
         token: Token(5),
@@ -210,7 +210,7 @@ fn a_host_that_is_being_worked_on_is_not_idle() {
 }
 
 /// Backs up a site's controller and returns its log.
-fn back_up(site: &Site) -> std::path::PathBuf {
+fn back_up(site: &AgentDir) -> std::path::PathBuf {
     let server = site.path().join("server");
     let work = server.join("clusterDemo");
     let log = work.join("data/ctl43/raft/raftWAL");
@@ -277,7 +277,7 @@ fn a_restore_in_place_that_was_killed_is_done_again_before_anything_else() {
 }
 
 /// Lets everybody change a site's directory, which has its backups.
-fn open_to_all(site: &Site) {
+fn open_to_all(site: &AgentDir) {
     use std::os::unix::fs::PermissionsExt;
     std::fs::set_permissions(site.path(), std::fs::Permissions::from_mode(0o777)).unwrap();
 }

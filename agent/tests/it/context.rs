@@ -10,7 +10,11 @@ use grayfin_agent::{
     testing::{FakeEnvironment, step_input},
 };
 use grayfin_agent_core::entries::Event;
-use grayfin_types::{Code, NodeAlias, host_sequence::ReportKind, step::Step};
+use grayfin_types::{
+    Code, NodeAlias,
+    host_sequence::ReportKind,
+    step::{Direction, Step},
+};
 
 fn start() -> (Arc<FakeEnvironment>, Context) {
     let double = Arc::new(FakeEnvironment::default());
@@ -44,7 +48,7 @@ async fn a_fresh_permit_records_a_durable_intent_and_a_stale_one_is_refused() {
 async fn a_permit_cannot_be_used_after_an_abort_or_the_deadline() {
     let (double, whole) = start();
     let stop = Canceller::default();
-    let ctx = whole.for_step(Step::Stop, false, Duration::from_secs(3), stop.clone());
+    let ctx = whole.for_step(Step::Stop, Direction::Forward, Duration::from_secs(3), stop.clone());
     let go = ctx.request_permit(&nodes()).await.unwrap();
     stop.cancel(CancelReason::Aborted);
     stop.cancel(CancelReason::Deadline);
@@ -52,7 +56,12 @@ async fn a_permit_cannot_be_used_after_an_abort_or_the_deadline() {
     assert_eq!(ctx.record_going_down(go, Vec::new()).unwrap_err().code, Code::Aborted);
     assert_eq!(ctx.request_permit(&nodes()).await.unwrap_err().code, Code::Aborted);
 
-    let late = whole.for_step(Step::Stop, false, Duration::from_secs(3), Canceller::default());
+    let late = whole.for_step(
+        Step::Stop,
+        Direction::Forward,
+        Duration::from_secs(3),
+        Canceller::default(),
+    );
     let go = late.request_permit(&nodes()).await.unwrap();
     tokio::time::advance(Duration::from_secs(4)).await;
     assert_eq!(late.record_going_down(go, Vec::new()).unwrap_err().code, Code::StepTimeout);
@@ -63,7 +72,7 @@ async fn a_permit_cannot_be_used_after_an_abort_or_the_deadline() {
 async fn waiting_ends_with_the_limit_or_the_stop() {
     let (_, whole) = start();
     let stop = Canceller::default();
-    let ctx = whole.for_step(Step::Backup, true, Duration::from_secs(3), stop.clone());
+    let ctx = whole.for_step(Step::Backup, Direction::Undo, Duration::from_secs(3), stop.clone());
     let forever = ctx.with_deadline(std::future::pending::<()>()).await;
     let error = forever.unwrap_err();
     assert_eq!(error.code, Code::StepTimeout);

@@ -15,8 +15,8 @@ use std::{
 };
 
 use crate::double::{
-    self, NEW, OLD, Site, canary,
-    coordinator::{Coordinator, World},
+    self, AgentDir, NEW, OLD, canary,
+    coordinator::{Coordinator, CoordinatorState},
     plan,
 };
 use grayfin_agent::{config::AgentConfig, ledger};
@@ -68,7 +68,7 @@ fn child() {
 }
 
 /// Starts a host agent in a process of its own.
-fn start(site: &Site, fail_point: Option<&String>, stops: &[String]) -> Child {
+fn start(site: &AgentDir, fail_point: Option<&String>, stops: &[String]) -> Child {
     let log = std::fs::OpenOptions::new()
         .append(true)
         .create(true)
@@ -181,7 +181,7 @@ struct Went {
 
 /// Runs a scenario and checks its end.
 async fn run(scenario: Scenario, blows: Blows) -> Went {
-    let site = Arc::new(Site::new());
+    let site = Arc::new(AgentDir::new());
     for (what, times) in scenario.faults {
         site.host().fault(what, *times);
     }
@@ -219,12 +219,12 @@ async fn run(scenario: Scenario, blows: Blows) -> Went {
     Went { places: passed(&log_of(&site)), deaths: deaths(), cuts }
 }
 
-fn log_of(site: &Site) -> String {
+fn log_of(site: &AgentDir) -> String {
     std::fs::read_to_string(site.path().join("agent.log")).unwrap_or_default()
 }
 
 /// Keeps a host agent running: after it reached its fail point it is started again with the next one.
-async fn keep(site: Arc<Site>, blows: Blows) {
+async fn keep(site: Arc<AgentDir>, blows: Blows) {
     let mut deaths = blows.deaths.iter();
     let mut process = start(&site, deaths.next(), &blows.cuts);
     loop {
@@ -237,7 +237,7 @@ async fn keep(site: Arc<Site>, blows: Blows) {
 }
 
 /// Cuts the link whenever the host agent stands still, and lets it continue.
-async fn cut(site: Arc<Site>, coordinator: Arc<Coordinator>, cuts: Arc<Mutex<Vec<String>>>) {
+async fn cut(site: Arc<AgentDir>, coordinator: Arc<Coordinator>, cuts: Arc<Mutex<Vec<String>>>) {
     for number in 1.. {
         let (pid, place) = loop {
             if let Some(pid) = standing(&site)
@@ -262,7 +262,7 @@ fn stopped_at(log: &str, times: usize) -> Option<String> {
 }
 
 /// The host agent's process, if it stands still.
-fn standing(site: &Site) -> Option<rustix::process::Pid> {
+fn standing(site: &AgentDir) -> Option<rustix::process::Pid> {
     let pid: i32 = std::fs::read_to_string(site.path().join("agent.pid")).ok()?.parse().ok()?;
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let (_, state) = stat.rsplit_once(") ")?;
@@ -288,7 +288,7 @@ async fn play(coordinator: &Coordinator, scenario: Scenario, exact: bool) -> &'s
         let before = coordinator.world(|world| world.reports.len());
         let stage = coordinator.order(OrderKind::Stage, 0, Some(&plan()));
         coordinator.answer(stage).await;
-        let ended = |world: &mut World| {
+        let ended = |world: &mut CoordinatorState| {
             let newer = world.reports.values().skip(before).any(|r| r.step == Step::Stage);
             world.staged().filter(|_| newer)
         };
@@ -323,7 +323,7 @@ async fn play(coordinator: &Coordinator, scenario: Scenario, exact: bool) -> &'s
         assert!(answer.accepted || !exact, "{answer:?}");
         if answer.accepted {
             let after = answer.ledger_position;
-            let ended = |world: &mut World| ended_after(world, after);
+            let ended = |world: &mut CoordinatorState| ended_after(world, after);
             end = coordinator.until("the end after an order", ended).await;
         }
     }
@@ -345,14 +345,15 @@ async fn play(coordinator: &Coordinator, scenario: Scenario, exact: bool) -> &'s
     let close = coordinator.order(OrderKind::Close, 5, NOTHING);
     let answer = coordinator.answer(close).await;
     assert!(answer.accepted, "{answer:?}");
-    let closed = |world: &mut World| (world.state(5)? == SequenceState::Closed).then_some(());
+    let closed =
+        |world: &mut CoordinatorState| (world.state(5)? == SequenceState::Closed).then_some(());
     coordinator.until("closed", closed).await;
     version
 }
 
 /// The sequence's end, unless it is still the one from before the order. An order that changes
 /// nothing leaves the old end, told again with the order.
-fn ended_after(world: &mut World, position: u64) -> Option<SequenceState> {
+fn ended_after(world: &mut CoordinatorState, position: u64) -> Option<SequenceState> {
     let newest = world.reports.values().rev().find(|report| report.token.0 == 5)?;
     let state = world.ended(5)?;
     (newest.position >= position).then_some(state)
@@ -512,11 +513,11 @@ async fn a_link_that_is_cut_at_any_place_changes_nothing() {
 
 async fn leave_down(coordinator: &Coordinator) {
     assert!(coordinator.answer(coordinator.order(OrderKind::LeaveDown, 5, NOTHING)).await.accepted);
-    let is_closed = |world: &mut World| {
+    let is_closed = |world: &mut CoordinatorState| {
         world
             .reports
             .values()
-            .any(|it| matches!(it.happened, ReportKind::LeftDown { .. }))
+            .any(|it| matches!(it.kind, ReportKind::LeftDown { .. }))
             .then_some(())
     };
     coordinator.until("left down", is_closed).await;

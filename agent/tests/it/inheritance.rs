@@ -7,7 +7,10 @@ use grayfin_agent::{
     steps::Executor,
     testing::FakeEnvironment,
 };
-use grayfin_types::{Code, Token, step::Step};
+use grayfin_types::{
+    Code, Token,
+    step::{Direction, Step},
+};
 
 use crate::common::Host;
 
@@ -146,8 +149,12 @@ async fn the_undo_of_a_repair_starts_only_what_ran_and_runs_no_after_join() {
     host.run_to(Step::Stop).await;
     let mut summary = String::new();
     for step in [Step::Stop, Step::Quiesce] {
-        let ctx =
-            host.context(step).for_step(step, true, Duration::from_secs(120), Canceller::default());
+        let ctx = host.context(step).for_step(
+            step,
+            Direction::Undo,
+            Duration::from_secs(120),
+            Canceller::default(),
+        );
         summary = host.steps.undo(step, &ctx).await.unwrap().0;
     }
     assert_eq!(host.count(), running);

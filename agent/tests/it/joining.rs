@@ -13,7 +13,7 @@ use grayfin_proto::{
 };
 use grayfin_types::{Code, Generation, host::HostFacts};
 
-use crate::double::{HOST, Site, connected, coordinator::Coordinator};
+use crate::double::{AgentDir, HOST, connected, coordinator::Coordinator};
 
 /// What is wrong on this side is told within this time.
 const AT_ONCE: Duration = Duration::from_secs(1);
@@ -63,7 +63,7 @@ fn leave_on_a_host_that_has_not_joined_says_so() {
     let output = typed(&["leave", "--config", config.to_str().unwrap()], "");
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stdout).contains("No host agent is set up here"));
-    let site = Site::new();
+    let site = AgentDir::new();
     let config = site.configure(&["127.0.0.1:1".to_owned()]);
     let config = config.to_str().unwrap();
     refused(&typed(&["leave", "--config", config], ""), 2, "`--yes`");
@@ -72,14 +72,14 @@ fn leave_on_a_host_that_has_not_joined_says_so() {
     assert!(Path::new(config).exists());
 }
 
-fn check(site: &Site, coordinators: &[String]) -> Output {
+fn check(site: &AgentDir, coordinators: &[String]) -> Output {
     let config = site.configure(coordinators);
     typed(&["check-config", "--config", config.to_str().unwrap()], "")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_configuration_is_tried_and_not_only_read() {
-    let site = Site::new();
+    let site = AgentDir::new();
     let coordinator = Coordinator::start(&site).await;
     let well = check(&site, &[coordinator.address(), "127.0.0.1:1".to_owned()]);
     assert_eq!(well.status.code(), Some(0), "{well:?}");
@@ -91,7 +91,7 @@ async fn a_configuration_is_tried_and_not_only_read() {
     assert!(warned.contains("cannot be used") && warned.contains("/c`"), "{warned}");
 
     // Another site's certificate and key, then a key that is another one's.
-    let elsewhere = Site::new();
+    let elsewhere = AgentDir::new();
     let (own, other) = (site.files("agent"), elsewhere.files("agent"));
     let (cert, key) = (fs::read(&own.cert).unwrap(), fs::read(&own.key).unwrap());
     fs::copy(&other.cert, &own.cert).unwrap();
@@ -119,7 +119,7 @@ async fn a_configuration_is_tried_and_not_only_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_coordinator_whose_certificate_was_revoked_is_not_asked() {
-    let site = Site::new();
+    let site = AgentDir::new();
     let coordinator = Coordinator::start(&site).await;
     let state = site.path().join("state");
     fs::create_dir_all(&state).unwrap();
@@ -131,7 +131,7 @@ async fn a_coordinator_whose_certificate_was_revoked_is_not_asked() {
 
 #[test]
 fn a_certificate_that_has_ended_is_told_before_anybody_refuses_it() {
-    let site = Site::new();
+    let site = AgentDir::new();
     let host = HOST.parse().unwrap();
     let identity = Identity::HostAgent { host, generation: Generation(1) };
     let params =

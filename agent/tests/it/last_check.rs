@@ -16,7 +16,7 @@ use grayfin_agent::{
 };
 use grayfin_agent_core::{
     EntryBody,
-    entries::{Authority, Event, Order, OrderResponse, Task},
+    entries::{Event, LeaderEpoch, Order, OrderResponse, Task},
 };
 use grayfin_types::{
     Code, Generation, Incarnation, OrderNumber, Term, Token,
@@ -107,7 +107,8 @@ fn at_quiesce(folder: &std::path::Path) -> impl Fn(Event) + use<> {
         "2.00.8.12".parse().unwrap(),
         vec![HostPlan::minimal(host)],
     );
-    let authority = Authority { group: "g".to_owned(), incarnation: Incarnation(1), term: Term(1) };
+    let authority =
+        LeaderEpoch { group: "g".to_owned(), incarnation: Incarnation(1), term: Term(1) };
     let (number, rollout, task) =
         (OrderNumber(1), "r1".parse().unwrap(), Task::Run { plan: Box::new(plan) });
     let order = Box::new(Order { authority, cluster, number, token, rollout, task });
@@ -123,7 +124,7 @@ fn at_quiesce(folder: &std::path::Path) -> impl Fn(Event) + use<> {
         write(Event::Started { step, attempt: 1 });
         write(Event::Finished {
             step,
-            seen: String::new(),
+            detail: String::new(),
             took_ms: 0,
             backup: None,
             units_down: Vec::new(),

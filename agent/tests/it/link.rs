@@ -4,7 +4,7 @@
 use std::{os::unix::fs::PermissionsExt, sync::Arc, time::Duration};
 
 use crate::double::{
-    self, CLUSTER, NEW, OLD, RunningAgent, Site, canary, connected,
+    self, AgentDir, CLUSTER, NEW, OLD, RunningAgent, canary, connected,
     coordinator::{Coordinator, Go},
     plan,
 };
@@ -24,7 +24,7 @@ use grayfin_types::{
 
 const NOTHING: Option<&Plan> = None;
 
-fn in_order(world: &double::coordinator::World) -> bool {
+fn in_order(world: &double::coordinator::CoordinatorState) -> bool {
     let places: Vec<_> = world.reports.keys().collect();
     places.is_sorted()
 }
@@ -54,13 +54,12 @@ async fn a_host_is_staged_upgraded_and_closed_and_all_of_it_is_reported() {
             world.reports.values().any(|report| {
                 report.token.0 == 5
                     && report.step == step
-                    && matches!(report.happened, ReportKind::Finished { .. })
+                    && matches!(report.kind, ReportKind::Finished { .. })
             })
         };
         assert!(Step::ALL.into_iter().all(done));
-        let node = |r: &grayfin_types::host_sequence::Report| {
-            matches!(r.happened, ReportKind::Node { .. })
-        };
+        let node =
+            |r: &grayfin_types::host_sequence::Report| matches!(r.kind, ReportKind::Node { .. });
         assert!(world.passing.iter().any(node), "passing reports come too");
     });
     assert_eq!(site.host().violations(), None);
@@ -71,7 +70,7 @@ async fn a_host_is_staged_upgraded_and_closed_and_all_of_it_is_reported() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_that_ends_soon_is_renewed_by_itself() {
-    let site = Site::with_certificate_for(Duration::from_secs(10 * 60 * 60));
+    let site = AgentDir::with_certificate_for(Duration::from_secs(10 * 60 * 60));
     let until_ms = || site.files("agent").validity().unwrap().until_ms;
     let before = until_ms();
     let coordinator = Coordinator::start(&site).await;
@@ -89,7 +88,7 @@ async fn a_certificate_that_ends_soon_is_renewed_by_itself() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_wants_fewer_pings_is_called_once_more_and_not_again() {
-    let site = Site::new();
+    let site = AgentDir::new();
     let coordinator = Coordinator::start(&site).await;
     coordinator.world(|world| world.ping_after_ms = 12_000);
     let agent = RunningAgent::start(&site.configure(&[coordinator.address()]));
@@ -105,7 +104,7 @@ async fn a_leader_that_wants_fewer_pings_is_called_once_more_and_not_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_is_locked_during_a_session_with_few_pings_notices_a_silent_leader() {
-    let site = Site::new();
+    let site = AgentDir::new();
     let coordinator = Coordinator::start(&site).await;
     coordinator.world(|world| world.ping_after_ms = 12_000);
     let agent = RunningAgent::start(&site.configure(&[coordinator.address()]));
@@ -123,7 +122,7 @@ async fn a_host_that_is_locked_during_a_session_with_few_pings_notices_a_silent_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_has_just_promised_comes_back_without_waiting_for_the_fleet() {
-    let site = Site::new();
+    let site = AgentDir::new();
     let coordinator = Coordinator::start(&site).await;
     coordinator.world(|world| world.come_back_within_ms = u32::MAX);
     let agent = RunningAgent::start(&site.configure(&[coordinator.address()]));
@@ -151,7 +150,7 @@ async fn the_link_comes_back_while_its_key_cannot_be_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_coordinator_whose_certificate_was_revoked_is_not_spoken_to() {
-    let site = Site::new();
+    let site = AgentDir::new();
     let coordinator = Coordinator::start(&site).await;
     let serial = site.files("coordinator").serial().unwrap();
     for (revoked, speaks) in [(vec![], true), (vec![serial], false)] {
@@ -442,7 +441,7 @@ async fn reports_are_sent_again_from_where_the_coordinator_has_them() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_is_found_by_what_others_say() {
-    let site = Site::new();
+    let site = AgentDir::new();
     let leader = Coordinator::start(&site).await;
     let follower = Coordinator::start(&site).await;
     follower.world(|world| {
@@ -450,7 +449,7 @@ async fn the_leader_is_found_by_what_others_say() {
         world.leader_address = leader.address();
     });
     // A third one that nobody listens at.
-    let dead = format!("127.0.0.1:{}", mutation_tests::free_port());
+    let dead = format!("127.0.0.1:{}", fakes::free_port());
     let agent = RunningAgent::start(&site.configure(&[dead, follower.address()]));
     leader.until("a session", |world| world.connected().then_some(())).await;
     follower.world(|world| assert!(!world.hellos.is_empty() && world.host_facts.is_empty()));
@@ -474,21 +473,21 @@ async fn probes_run_periodically_and_on_request() {
     }));
     let facts = coordinator.until("cluster facts", |world| world.cluster_facts.pop()).await;
     assert_eq!(facts.chunks.why_unknown(), Some("chunks true beside r1"));
-    assert_eq!(facts.asked_ms, Some(7));
+    assert_eq!(facts.requested_at_ms, Some(7));
     // Cheap looks rest on the full one before them.
     coordinator
         .until("a look at the package, and another one", |world| {
             let full = world.host_facts.iter().position(|facts| facts.server_dir == NEW)?;
             world.host_facts.get(full + 2).map(|_| {
-                assert!(world.host_facts[..3].iter().all(|facts| facts.asked_ms == Some(0)));
-                assert_eq!(world.host_facts[full].asked_ms, Some(7));
-                assert_eq!(world.host_facts[full + 2].asked_ms, Some(7));
+                assert!(world.host_facts[..3].iter().all(|facts| facts.requested_at_ms == Some(0)));
+                assert_eq!(world.host_facts[full].requested_at_ms, Some(7));
+                assert_eq!(world.host_facts[full + 2].requested_at_ms, Some(7));
             })
         })
         .await;
     let (first, last) = coordinator.world(|world| {
-        assert!(world.host_facts.iter().all(|facts| facts.standing.open_lock.is_none()));
-        (world.host_facts[0].look, world.host_facts[2].look)
+        assert!(world.host_facts.iter().all(|facts| facts.agent_status.open_lock.is_none()));
+        (world.host_facts[0].probe_seq, world.host_facts[2].probe_seq)
     });
     assert!(last > first);
     agent.kill().await;
@@ -516,10 +515,10 @@ async fn a_full_probe_overtaken_by_a_quick_one_is_reported_without_delay() {
         coordinator.until("a quick look", |world| world.host_facts.pop()).await;
     }
     std::fs::remove_file(slow).unwrap();
-    let is_answered = |world: &mut double::coordinator::World| {
+    let is_answered = |world: &mut double::coordinator::CoordinatorState| {
         let full = world.host_facts.iter().find(|facts| facts.server_dir == NEW)?;
-        let last = world.host_facts.iter().max_by_key(|facts| facts.look)?;
-        (last.look > full.look && last.asked_ms == Some(7)).then_some(())
+        let last = world.host_facts.iter().max_by_key(|facts| facts.probe_seq)?;
+        (last.probe_seq > full.probe_seq && last.requested_at_ms == Some(7)).then_some(())
     };
     coordinator.until("the newest look to answer the question", is_answered).await;
     agent.kill().await;
@@ -539,7 +538,7 @@ async fn concurrent_requests_run_only_one_package_probe_at_a_time() {
             asked_ms,
             ..v1::Observe::default()
         }));
-        let answered = |facts: &ClusterFacts| facts.asked_ms == Some(asked_ms);
+        let answered = |facts: &ClusterFacts| facts.requested_at_ms == Some(asked_ms);
         coordinator
             .until("its answer", |w| w.cluster_facts.iter().any(answered).then_some(()))
             .await;
@@ -563,7 +562,7 @@ async fn canary_orders_are_reported_with_their_number_also_after_a_restart() {
     assert!(coordinator.answer(start).await.accepted);
     let check = coordinator.order(OrderKind::CanaryCheck, 0, Some(&canary(1)));
     let report = |number: u64| {
-        move |world: &mut double::coordinator::World| {
+        move |world: &mut double::coordinator::CoordinatorState| {
             world.canary.iter().position(|r| r.order == number).map(|at| world.canary.remove(at))
         }
     };
@@ -672,11 +671,13 @@ async fn a_restore_that_a_revoked_operator_signed_is_refused_until_another_signs
     let raise = |files| {
         coordinator.world(|world| {
             let (from, to) = (Incarnation(world.incarnation), Incarnation(world.incarnation + 1));
-            let (group, act, reason) =
+            let (group, command, reason) =
                 (world.group.clone(), "restore".to_owned(), "disk".to_owned());
-            let (signed, _) =
-                recovery_act::sign(files, &RecoveryAct { group, from, to, act, reason, at_ms: 1 })
-                    .unwrap();
+            let (signed, _) = recovery_act::sign(
+                files,
+                &RecoveryAct { group, from, to, command, reason, at_ms: 1 },
+            )
+            .unwrap();
             (world.incarnation, world.recovery_act) = (to.0, Some(documents::to_document(&signed)));
         });
         coordinator.cut();

@@ -6,7 +6,13 @@ use grayfin_agent::{
     step_context::{Canceller, Key, StepError},
     steps::Executor,
 };
-use grayfin_types::{Code, host::MemoryObject, memory::ExpectedBack, plan::Override, step::Step};
+use grayfin_types::{
+    Code,
+    host::MemoryObject,
+    memory::ExpectedBack,
+    plan::Override,
+    step::{Direction, Step},
+};
 
 use crate::common::{Host, within_some_limit};
 
@@ -16,7 +22,7 @@ fn table(name: &str) -> MemoryObject {
         node,
         kind,
         name: name.into(),
-        provided_for: false,
+        survives_restart: false,
         user: None,
         age_ms: None,
         publisher_peers: Vec::new(),
@@ -108,7 +114,7 @@ async fn a_job_that_outlasts_the_wait_leaves_every_node_running() {
     let host = guarded(&[&[job("import")]]).await;
     let error = within_some_limit("the job to be named", async |limit: Duration| {
         let ctx = host.context(Step::Quiesce);
-        let ctx = ctx.for_step(Step::Quiesce, false, limit, Canceller::default());
+        let ctx = ctx.for_step(Step::Quiesce, Direction::Forward, limit, Canceller::default());
         let error = host.steps.execute(Step::Quiesce, &ctx).await.unwrap_err();
         (error.code == Code::MemoryLoss).then_some(error)
     });
@@ -132,7 +138,12 @@ async fn the_override_holds_and_what_it_gives_up_is_named() {
 /// Runs `join` with a limit in which a missing object is noticed soon.
 async fn join(host: &Host) -> Result<String, String> {
     within_some_limit("the comparison", async |limit: Duration| {
-        let ctx = host.context(Step::Join).for_step(Step::Join, false, limit, Canceller::default());
+        let ctx = host.context(Step::Join).for_step(
+            Step::Join,
+            Direction::Forward,
+            limit,
+            Canceller::default(),
+        );
         match host.steps.execute(Step::Join, &ctx).await {
             Ok(summary) => Some(Ok(summary.0)),
             Err(error) => (error.code == Code::MemoryLoss).then_some(Err(error.message)),
@@ -187,7 +198,7 @@ async fn objects_that_are_expected_back_permit_the_stop_and_are_compared() {
 
 #[tokio::test]
 async fn memory_objects_lost_in_an_undone_stop_are_still_expected_back() {
-    let host = guarded(&[&[MemoryObject { provided_for: true, ..table("manual") }]]).await;
+    let host = guarded(&[&[MemoryObject { survives_restart: true, ..table("manual") }]]).await;
     quiesce(&host).await.unwrap();
     host.fake.set(|inner| inner.memory.clear());
     host.undo_from(Step::Quiesce).await;

@@ -10,7 +10,7 @@ use grayfin_types::packages::{TransferState, file_name};
 
 use crate::double::{
     NEW, RunningAgent, connected,
-    coordinator::{Coordinator, World},
+    coordinator::{Coordinator, CoordinatorState},
     eventually,
     package_store::PIECE,
 };
@@ -28,9 +28,9 @@ fn offer(coordinator: &Coordinator, package: Option<(PackageFile, Vec<u8>)>) {
 
 /// Waits for what the host agent says of its one package.
 async fn says(coordinator: &Coordinator, what: &str, is_it: impl Fn(&TransferState) -> bool) {
-    let said = |world: &mut World| {
+    let said = |world: &mut CoordinatorState| {
         let one = world.shelf.said.first()?;
-        is_it(&one.arrival).then_some(())
+        is_it(&one.transfer_state).then_some(())
     };
     coordinator.until(what, said).await;
 }

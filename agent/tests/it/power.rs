@@ -42,13 +42,13 @@ const EDGE: u64 = 8;
 type Files = BTreeMap<String, (u32, Vec<u8>)>;
 
 /// A host whose steps work on a disk that can lose what is not durable.
-struct Site {
+struct PowerLossHost {
     host: Host,
     disk: Arc<FaultyDisk>,
     own: Files,
 }
 
-impl Site {
+impl PowerLossHost {
     fn new(mut host: Host) -> Self {
         let server = host.installation.server_dir.clone();
         for (path, text) in [
@@ -185,7 +185,7 @@ fn own_files(server: &Path) -> Files {
 
 #[tokio::test]
 async fn a_package_that_counts_as_unpacked_stays_so() {
-    let site = Site::new(Host::still("testnode"));
+    let site = PowerLossHost::new(Host::still("testnode"));
     let host = &site.host;
     let stage = async || host.run(Step::Stage).await;
     let above = host.path("srv");
@@ -214,7 +214,7 @@ async fn a_backup_that_counts_is_whole_and_so_is_the_interlock() {
     let mut host = Host::still("testnode");
     // Neither directory is there yet.
     host.installation.backup_dir = host.path("safe/backups");
-    let site = Site::new(host);
+    let site = PowerLossHost::new(host);
     let host = &site.host;
     host.run_to(Step::Stop).await;
     let software = host.software();
@@ -273,7 +273,7 @@ async fn a_backup_that_counts_is_whole_and_so_is_the_interlock() {
 }
 
 /// Software that is wholly new after the step, and wholly old after its undo.
-async fn upgrade_at_each_operation(site: &Site) {
+async fn upgrade_at_each_operation(site: &PowerLossHost) {
     let host = &site.host;
     host.run_to(Step::Backup).await;
     let old = host.software();
@@ -311,7 +311,7 @@ async fn upgrade_at_each_operation(site: &Site) {
 
 #[tokio::test]
 async fn native_software_is_wholly_old_or_wholly_new() {
-    upgrade_at_each_operation(&Site::new(Host::still("testnode"))).await;
+    upgrade_at_each_operation(&PowerLossHost::new(Host::still("testnode"))).await;
 }
 
 /// What the vendor's script does, and the list of what it writes: nobody made that durable.
@@ -337,11 +337,11 @@ async fn files_copied_by_the_upgrade_script_are_durable_before_the_step_is_done(
     let mut zip = zip::ZipArchive::new(fs::File::open(package).unwrap()).unwrap();
     zip.extract(host.path("tree")).unwrap();
     fs::write(&host.installation.upgrade_script, script(&host)).unwrap();
-    upgrade_at_each_operation(&Site::new(host)).await;
+    upgrade_at_each_operation(&PowerLossHost::new(host)).await;
 }
 
 /// Restores two nodes' metadata, which somebody changed, with a life that ends at each operation.
-async fn restore_at_each_operation(site: &Site, held: bool) {
+async fn restore_at_each_operation(site: &PowerLossHost, held: bool) {
     let host = &site.host;
     let folder = host.installation.backup_dir.clone();
     let store = BackupStore { disk: &RealDisk, folder: &folder };
@@ -415,7 +415,7 @@ async fn restore_at_each_operation(site: &Site, held: bool) {
 
 #[tokio::test]
 async fn an_interrupted_restore_in_place_blocks_everything_until_it_is_done_again() {
-    let site = Site::new(Host::still("testnode"));
+    let site = PowerLossHost::new(Host::still("testnode"));
     site.host.run_to(Step::Backup).await;
     restore_at_each_operation(&site, true).await;
     site.undo(Step::Backup, "after the restores").await;

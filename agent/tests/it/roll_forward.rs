@@ -10,7 +10,10 @@ use grayfin_agent::{
     steps::{Executor, Precheck, RestoreContext, restore_in_place},
     testing::Fault,
 };
-use grayfin_types::{Code, step::Step};
+use grayfin_types::{
+    Code,
+    step::{Direction, Step},
+};
 
 use crate::common::{Host, launcher, specs, within_some_limit};
 
@@ -152,8 +155,12 @@ async fn a_volume_that_is_not_mounted_is_no_reason_to_go_on() {
     assert_eq!(error.code, Code::UndoImpossible, "{error}");
     left_down(&host);
     let error = within_some_limit("the data to be missed", async |limit| {
-        let ctx =
-            host.context(Step::Guard).for_step(Step::Guard, false, limit, Canceller::default());
+        let ctx = host.context(Step::Guard).for_step(
+            Step::Guard,
+            Direction::Forward,
+            limit,
+            Canceller::default(),
+        );
         let Precheck::Refused(error) = host.steps.precheck(Step::Guard, &ctx).await else {
             panic!("it continues without the data");
         };

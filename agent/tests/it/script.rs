@@ -11,7 +11,11 @@ use crate::{
     programs::write_program,
 };
 use grayfin_agent::{step_context::Canceller, steps::Executor};
-use grayfin_types::{Code, plan::UpgradeMode, step::Step};
+use grayfin_types::{
+    Code,
+    plan::UpgradeMode,
+    step::{Direction, Step},
+};
 
 /// Reads the three answers as the vendor's script does and checks them.
 const ANSWERS: &str = r#"#!/bin/bash
@@ -75,7 +79,7 @@ async fn upgrade(host: &Host) -> Result<(), Code> {
 
 async fn upgrade_within(host: &Host, limit: Duration) -> Result<(), Code> {
     let ctx = host.context(Step::Upgrade);
-    let ctx = ctx.for_step(Step::Upgrade, false, limit, Canceller::default());
+    let ctx = ctx.for_step(Step::Upgrade, Direction::Forward, limit, Canceller::default());
     host.steps.execute(Step::Upgrade, &ctx).await.map_err(|e| e.code)?;
     host.steps.verify(Step::Upgrade, &ctx).await.map(drop).map_err(|e| e.code)
 }

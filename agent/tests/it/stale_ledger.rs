@@ -53,8 +53,8 @@ async fn an_old_copy_proves_what_it_holds_and_goes_on_when_an_operator_readmits_
     let known = grayfin_agent::ledger::peek(site.ledger().parent().unwrap()).unwrap().position;
     std::fs::write(site.ledger(), copy).unwrap();
     let readmit = |closes| Readmit {
-        act: "op-1".to_owned(),
-        floor: Token(9),
+        act_id: "op-1".to_owned(),
+        fenced_up_to: Token(9),
         closes,
         orders: [(CLUSTER.parse().unwrap(), OrderNumber(3))].into(),
         forget: true,
@@ -95,8 +95,8 @@ async fn a_writer_of_an_old_ledger_ends_and_does_not_come_back_with_the_readmiss
     let birds = || site.birds();
     double::eventually("the writer starts", || birds() == ["start 1"]).await;
     let readmit = Readmit {
-        act: "op-1".to_owned(),
-        floor: Token(9),
+        act_id: "op-1".to_owned(),
+        fenced_up_to: Token(9),
         closes: None,
         orders: [(CLUSTER.parse().unwrap(), OrderNumber(start))].into(),
         forget: true,
@@ -127,8 +127,8 @@ async fn a_writer_of_a_good_ledger_outlives_a_readmission() {
     assert!(coordinator.answer(start).await.accepted);
     double::eventually("the writer starts", || site.birds() == ["start 1"]).await;
     let orders = [(CLUSTER.parse().unwrap(), OrderNumber(start))].into();
-    let (act, floor) = ("op-1".to_owned(), Token(9));
-    let readmit = Readmit { act, floor, closes: None, orders, forget: false };
+    let (act_id, fenced_up_to) = ("op-1".to_owned(), Token(9));
+    let readmit = Readmit { act_id, fenced_up_to, closes: None, orders, forget: false };
     coordinator
         .world(|world| world.readmit = Some(grayfin_proto::documents::to_document(&readmit)));
     coordinator.cut();

@@ -17,7 +17,12 @@ use grayfin_agent::{
     steps::Executor,
     testing::FakeEnvironment,
 };
-use grayfin_types::{Code, NodeAlias, host_sequence::ReportKind, plan::Package, step::Step};
+use grayfin_types::{
+    Code, NodeAlias,
+    host_sequence::ReportKind,
+    plan::Package,
+    step::{Direction, Step},
+};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use crate::common::{Host, NODE_MS, specs, wait_for};
@@ -70,7 +75,12 @@ async fn a_controller_has_its_temporary_settings_before_any_other_node_starts() 
     let work = StepInput::clone(of);
     let again = Arc::new(Again { double: host.double.clone(), ran: Mutex::default() });
     let ctx = Context::new(Arc::new(work), host.double.clone(), again.clone(), host.double.clone());
-    let ctx = ctx.for_step(Step::Start, false, Duration::from_secs(60), Canceller::default());
+    let ctx = ctx.for_step(
+        Step::Start,
+        Direction::Forward,
+        Duration::from_secs(60),
+        Canceller::default(),
+    );
     host.steps.execute(Step::Start, &ctx).await.unwrap();
     assert_eq!(*again.ran.lock().unwrap(), [["ctl43"], ["ctl43"]]);
     assert_eq!(host.count(), 3);

@@ -20,7 +20,7 @@ use grayfin_types::{
     Code, NodeAlias, Token,
     cluster::RaftGroup,
     host::{MemoryObject, Problem},
-    step::Step,
+    step::{Direction, Step},
     text::millis,
 };
 
@@ -549,7 +549,7 @@ async fn join_detects_a_wrong_version_a_changed_home_and_a_lost_table() {
         node: "node43".parse().unwrap(),
         kind: "stream_table".into(),
         name: name.into(),
-        provided_for: name == "dear",
+        survives_restart: name == "dear",
         user: None,
         age_ms: None,
         publisher_peers: Vec::new(),
@@ -598,7 +598,12 @@ async fn join_detects_a_wrong_version_a_changed_home_and_a_lost_table() {
     host.fake.set(|inner| inner.memory.clear());
     // The rest of a short limit is all that is waited for a startup script.
     let join = async |limit: Duration| {
-        let ctx = host.context(Step::Join).for_step(Step::Join, false, limit, Canceller::default());
+        let ctx = host.context(Step::Join).for_step(
+            Step::Join,
+            Direction::Forward,
+            limit,
+            Canceller::default(),
+        );
         host.steps.execute(Step::Join, &ctx).await
     };
     let error = within_some_limit("the loss to be told", async |limit| {
@@ -621,7 +626,8 @@ async fn an_abort_ends_a_wait_at_once() {
     wait_for("the node's trap", || host.work_file("pid-node43").exists().then_some(())).await;
     let stop = Canceller::default();
     let ctx = host.context(Step::Quiesce);
-    let ctx = ctx.for_step(Step::Quiesce, false, Duration::from_secs(600), stop.clone());
+    let ctx =
+        ctx.for_step(Step::Quiesce, Direction::Forward, Duration::from_secs(600), stop.clone());
     let steps = host.steps.clone();
     let running = tokio::spawn(async move { steps.execute(Step::Quiesce, &ctx).await });
     wait_for("the stop", || (!host.double.permit_requests().is_empty()).then_some(())).await;
@@ -645,7 +651,7 @@ async fn a_signalled_node_counts_as_up_only_after_its_old_process_has_exited() {
         host.run_to(before).await;
         let stop = Canceller::default();
         let ctx = host.context(step);
-        let ctx = ctx.for_step(step, false, Duration::from_secs(60), stop.clone());
+        let ctx = ctx.for_step(step, Direction::Forward, Duration::from_secs(60), stop.clone());
         let steps = host.steps.clone();
         let running = tokio::spawn(async move { steps.execute(step, &ctx).await });
         let ending = host.work_file(&format!("ending-{slow}"));

@@ -4,7 +4,10 @@ use std::fs;
 
 use crate::common::{Host, within_some_limit};
 use grayfin_agent::{step_context::Canceller, steps::Executor};
-use grayfin_types::{Code, step::Step};
+use grayfin_types::{
+    Code,
+    step::{Direction, Step},
+};
 
 #[tokio::test]
 async fn no_node_is_started_while_a_data_directory_is_missing() {
@@ -20,7 +23,7 @@ async fn no_node_is_started_while_a_data_directory_is_missing() {
         fs::rename(&folder, &away).unwrap();
         let error = within_some_limit("the data to be missed", async |limit| {
             let ctx = host.context(Step::Start);
-            let ctx = ctx.for_step(Step::Start, false, limit, Canceller::default());
+            let ctx = ctx.for_step(Step::Start, Direction::Forward, limit, Canceller::default());
             let error = host.steps.execute(Step::Start, &ctx).await.unwrap_err();
             (error.code != Code::StepTimeout).then_some(error)
         });

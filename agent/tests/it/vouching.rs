@@ -8,7 +8,7 @@ use grayfin_types::{
     Code,
     host::{MemoryGap, MemoryObject},
     plan::Override,
-    step::Step,
+    step::{Direction, Step},
     vouch::VouchedFact,
 };
 
@@ -30,7 +30,7 @@ fn table() -> MemoryObject {
         node,
         kind,
         name,
-        provided_for: true,
+        survives_restart: true,
         user: None,
         age_ms: None,
         publisher_peers: Vec::new(),
@@ -89,7 +89,7 @@ fn make_unreadable(host: &Host, kind: &str) {
 async fn a_vouch_does_not_cover_a_table_that_is_known_to_be_at_risk() {
     let host = Host::up().await;
     host.run_to(Step::Guard).await;
-    host.fake.set(|inner| inner.memory = vec![MemoryObject { provided_for: false, ..table() }]);
+    host.fake.set(|inner| inner.memory = vec![MemoryObject { survives_restart: false, ..table() }]);
     make_unreadable(&host, "scheduled_job");
     let error = host.run(Step::Quiesce).await.unwrap_err();
     assert_eq!((error.code, host.count()), (Code::MemoryLoss, 3), "{error}");
@@ -105,7 +105,12 @@ async fn a_vouch_does_not_cover_a_table_that_is_known_to_be_lost() {
     host.run(Step::Join).await.unwrap();
     make_unreadable(&host, "scheduled_job");
     let error = within_some_limit("the loss to be named", async |limit| {
-        let ctx = host.context(Step::Join).for_step(Step::Join, false, limit, Canceller::default());
+        let ctx = host.context(Step::Join).for_step(
+            Step::Join,
+            Direction::Forward,
+            limit,
+            Canceller::default(),
+        );
         let result = host.steps.execute(Step::Join, &ctx).await;
         Some(result.expect_err("the loss was ignored")).filter(|it| it.code == Code::MemoryLoss)
     });

@@ -40,7 +40,7 @@ pub mod ways_out;
 
 pub use apply::{Applied, TOKEN_LEAP, apply, restore};
 pub use decide::permit::permit;
-pub use decide::{Decision, decide};
+pub use decide::{Actions, decide};
 pub use state::{
     State,
     commands::{Cmd, Response, StampedCmd},
@@ -67,7 +67,7 @@ pub use view::View;
 /// a rollback target belongs to controllers, not to a name; alarms, muted hosts and the clocks of
 /// waits. 17: caveats, flowing feeds, and the losses that a resume accepts; the history of
 /// changes.
-pub const FORM: u8 = 17;
+pub const FORMAT_VERSION: u8 = 17;
 
 /// Computes SHA-256 in hex. The caller supplies it, so that the core needs no cryptography.
 pub type Hasher<'a> = &'a dyn Fn(&[u8]) -> String;

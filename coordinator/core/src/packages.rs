@@ -4,7 +4,7 @@ use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId,
     assessment::compatibility::is_same_release,
     events::EventBody,
-    packages::{HostCopy, PackageLine, TransferState, parse_added_name, parse_name},
+    packages::{HostCopy, PackageInfo, TransferState, parse_added_name, parse_name},
     plan::Package,
 };
 
@@ -35,7 +35,7 @@ pub struct PackageOffer {
 
 /// Returns all packages, for each cluster of a host.
 pub fn offers_for(state: &State, view: &View, host: &HostId) -> Vec<PackageOffer> {
-    let clusters = state.hosts.get(host).map(|enrolment| &enrolment.clusters);
+    let clusters = state.hosts.get(host).map(|registration| &registration.clusters);
     let mut offers = Vec::new();
     for cluster in clusters.into_iter().flatten() {
         for (file, package) in &state.packages {
@@ -59,7 +59,7 @@ pub fn offers_for(state: &State, view: &View, host: &HostId) -> Vec<PackageOffer
 
 /// Lists every package with its transfer state on each host. The coordinators' own copies are not
 /// known here.
-pub fn package_lines(state: &State, view: &View) -> Vec<PackageLine> {
+pub fn package_lines(state: &State, view: &View) -> Vec<PackageInfo> {
     let rollback_targets =
         Vec::from_iter(state.clusters().into_iter().filter_map(|cluster| {
             rollback_target(state, &cluster).map(|version| (cluster, version))
@@ -68,17 +68,18 @@ pub fn package_lines(state: &State, view: &View) -> Vec<PackageLine> {
     let mut lines = Vec::new();
     for (file, package) in &state.packages {
         let Some((_, version)) = parse_added_name(file) else { continue };
-        let hosts = state.hosts.values().filter(|enrolment| enrolment.gone.is_none());
-        let copies = hosts.flat_map(|enrolment| {
-            enrolment.clusters.iter().map(|cluster| HostCopy {
-                host: enrolment.host.clone(),
+        let hosts =
+            state.hosts.values().filter(|registration| registration.declared_dead.is_none());
+        let copies = hosts.flat_map(|registration| {
+            registration.clusters.iter().map(|cluster| HostCopy {
+                host: registration.host.clone(),
                 cluster: cluster.clone(),
-                connected: view.is_connected(&enrolment.host),
-                arrival: transfer_state(state, view, &enrolment.host, cluster, file),
+                connected: view.is_connected(&registration.host),
+                transfer_state: transfer_state(state, view, &registration.host, cluster, file),
             })
         });
 
-        lines.push(PackageLine {
+        lines.push(PackageInfo {
             file: file.clone(),
             unused: is_unused(state, view, file, &version),
             rollback_for: rollback_targets

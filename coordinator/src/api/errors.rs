@@ -6,7 +6,7 @@ use grayfin_proto::v1::ControlAnswer;
 use grayfin_types::{
     Code,
     plan::PlanResponse,
-    reason::{Decision, Reason},
+    reason::{CheckDecision, Reason},
     text::ellipsize,
 };
 use tonic::{
@@ -77,7 +77,7 @@ const TEXT_BYTES_MAX: usize = 400;
 pub(super) fn not_started(response: &PlanResponse) -> Status {
     let mut findings: Vec<_> =
         response.findings.iter().filter(|it| it.overridden.is_none()).collect();
-    findings.sort_by_key(|it| !matches!(it.decision, Decision::Block { .. }));
+    findings.sort_by_key(|it| !matches!(it.decision, CheckDecision::Block { .. }));
     let reasons: Vec<&Reason> =
         findings.iter().flat_map(|it| it.decision.reasons()).take(REASONS_MAX).collect();
     let Some(first) = reasons.first() else {

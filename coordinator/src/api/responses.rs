@@ -7,13 +7,13 @@ use grayfin_coordinator_core::{State, View, apply::failures, health};
 use grayfin_types::{
     Code, DdbVersion, RolloutKind,
     events::{Event, EventBody},
-    fleet::ClusterLine,
+    fleet::ClusterInfo,
     health::{ClusterHealth, HealthLevel},
     host_sequence::{Report, ReportKind},
     ids::NodeRole,
     plan::PlanResponse,
-    reason::{Finding, Reason, Responsible},
-    rollout::{CanaryStatus, HostLine, HostPhase, HostStatus, RolloutState, RolloutStatus},
+    reason::{CheckReport, Reason, Responsible},
+    rollout::{CanaryStatus, HostInfo, HostPhase, HostStatus, RolloutState, RolloutStatus},
     status_view::CheckResult,
     status_view::PreflightOutcome,
     step::Step,
@@ -42,7 +42,7 @@ fn strings<T: ToString>(items: &[T]) -> Vec<String> {
 pub(super) fn cluster(
     state: &State,
     view: &View,
-    line: ClusterLine,
+    line: ClusterInfo,
     ways_out: Option<WaysOut>,
 ) -> v1::Cluster {
     v1::Cluster {
@@ -85,7 +85,7 @@ fn waits(status: &RolloutStatus) -> Vec<v1::Reason> {
     for (wait, reason) in waits.iter_mut().zip(&status.waiting) {
         let mut view_waits = status.situation.iter().flat_map(|it| &it.waits);
         wait.needs_person |=
-            view_waits.any(|it| it.code == reason.code && it.who != Responsible::Automatic);
+            view_waits.any(|it| it.code == reason.code && it.responsible != Responsible::Automatic);
     }
     waits
 }
@@ -105,13 +105,13 @@ fn ways(ways_out: Option<WaysOut>) -> Vec<v1::WayOut> {
         title: way.title,
         commands: way.commands,
         risks: way.risks.into_iter().map(|risk| risk.text).collect(),
-        lacks: reasons(&way.lacks),
+        lacks: reasons(&way.blockers),
         unchecked: way.unchecked,
     };
     ways_out.into_iter().flat_map(|it| it.ways).map(to_message).collect()
 }
 
-pub(super) fn host(line: HostLine) -> v1::Host {
+pub(super) fn host(line: HostInfo) -> v1::Host {
     v1::Host {
         name: line.host.to_string(),
         clusters: strings(&line.clusters),
@@ -128,7 +128,7 @@ pub(super) fn host(line: HostLine) -> v1::Host {
     }
 }
 
-/// Converts an entry of [`HostLine::nodes`], which has the role, state and version as text.
+/// Converts an entry of [`HostInfo::nodes`], which has the role, state and version as text.
 fn node((alias, role, state, version): (String, String, String, String)) -> v1::Node {
     let roles = [
         (NodeRole::Controller, v1::NodeRole::Controller),
@@ -295,7 +295,7 @@ pub(super) fn event(event: &Event) -> v1::Event {
             (Some(&report.host), step_change(report).map(Detail::Step))
         }
         EventBody::Gates { host, .. } => (host.as_ref(), None),
-        EventBody::TokenAllotted { host, .. }
+        EventBody::TokenAllocated { host, .. }
         | EventBody::Promised { host, .. }
         | EventBody::Permit { host, .. } => (Some(host), None),
         EventBody::Started { .. }
@@ -318,7 +318,7 @@ pub(super) fn event(event: &Event) -> v1::Event {
 }
 
 fn step_change(report: &Report) -> Option<v1::StepChange> {
-    let (state, failure) = match &report.happened {
+    let (state, failure) = match &report.kind {
         ReportKind::Started => (v1::StepState::Started, None),
         ReportKind::Finished { .. } => (v1::StepState::Finished, None),
         // A slow volume is reported like a failure, but the step goes on.
@@ -365,7 +365,7 @@ pub(super) fn plan(response: &PlanResponse) -> v1::PlanRolloutResponse {
     }
 }
 
-fn check(finding: &Finding, siblings: &[Finding]) -> v1::Check {
+fn check(finding: &CheckReport, siblings: &[CheckReport]) -> v1::Check {
     let result = match finding.outcome(siblings) {
         CheckResult::Pass => v1::CheckResult::Pass,
         CheckResult::NotJudged => v1::CheckResult::NotJudged,

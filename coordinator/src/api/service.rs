@@ -14,7 +14,7 @@ use grayfin_proto::{
 use grayfin_types::{
     ClusterId, Code, RolloutId,
     plan::PlanResponse,
-    rollout::{HostLine, RolloutStatus},
+    rollout::{HostInfo, RolloutStatus},
 };
 use serde::de::DeserializeOwned;
 use tokio_stream::{Stream, StreamExt};
@@ -122,7 +122,7 @@ impl ClusterService for ApiService {
                 view,
                 crate::raft::monotonic_ms(),
             );
-            let with_ways = |line: grayfin_types::fleet::ClusterLine| {
+            let with_ways = |line: grayfin_types::fleet::ClusterInfo| {
                 let ways_out = fleet_ways.iter().find(|it| it.cluster == line.cluster).cloned();
                 responses::cluster(&state, view, line, ways_out)
             };
@@ -139,7 +139,7 @@ impl ClusterService for ApiService {
         let response = Operator::hosts(&self.operators, request.map(|_| Empty {})).await?;
         let cluster = self.cluster_filter(&name)?;
 
-        let mut lines: Vec<HostLine> = read_fresh(&self.ctx, &response)?;
+        let mut lines: Vec<HostInfo> = read_fresh(&self.ctx, &response)?;
         lines.retain(|line| cluster.as_ref().is_none_or(|it| line.clusters.contains(it)));
         if let Some(cluster) = &cluster {
             grayfin_coordinator_core::status_view::lists::keep_failures_of(

@@ -27,7 +27,7 @@ const SHORT: usize = 128;
 /// A request body that counts large messages against the caller's limit.
 pub(crate) struct LimitedBody {
     pub(super) body: Body,
-    pub(super) who: String,
+    pub(super) caller: String,
     pub(super) large: Arc<ConcurrencyLimits>,
     /// The bytes of the next message's header received so far.
     head: Vec<u8>,
@@ -40,10 +40,18 @@ pub(crate) struct LimitedBody {
 
 impl LimitedBody {
     /// Counts the large messages in a body together with all others of the same sender.
-    pub(crate) fn new(body: Body, who: &str, large: &Arc<ConcurrencyLimits>) -> Self {
-        let who = who.to_owned();
+    pub(crate) fn new(body: Body, caller: &str, large: &Arc<ConcurrencyLimits>) -> Self {
+        let caller = caller.to_owned();
         let large = Arc::clone(large);
-        Self { body, who, large, head: Vec::new(), remaining: 0, slot: None, pending: Bytes::new() }
+        Self {
+            body,
+            caller,
+            large,
+            head: Vec::new(),
+            remaining: 0,
+            slot: None,
+            pending: Bytes::new(),
+        }
     }
 
     /// Tracks message boundaries in the data. Returns false if a large message begins and its
@@ -68,7 +76,7 @@ impl LimitedBody {
             // Free the previous message's slot: tonic reads that message before it polls again.
             self.slot = None;
             if self.remaining > LARGE {
-                self.slot = self.large.try_acquire(&self.who, AT_ONCE);
+                self.slot = self.large.try_acquire(&self.caller, AT_ONCE);
                 if self.slot.is_none() {
                     return false;
                 }
@@ -97,7 +105,7 @@ impl HttpBody for LimitedBody {
             let is_message_start = self.remaining == 0 && self.head.is_empty();
             if !self.admit_data(data) {
                 let why =
-                    format!("`{}` sends {AT_ONCE} large messages already: try again", self.who);
+                    format!("`{}` sends {AT_ONCE} large messages already: try again", self.caller);
                 return Poll::Ready(Some(Err(Status::unavailable(why))));
             }
             // Pass the header on alone. Tonic reserves room for a whole message in addition to the

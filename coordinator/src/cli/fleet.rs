@@ -53,16 +53,16 @@ pub(crate) async fn run(
         FleetCommand::Approve(args) => {
             send_action(client, CampaignAction::Approve, None, args, output).await
         }
-        FleetCommand::Skip { cluster, act } => {
-            send_action(client, CampaignAction::Skip, Some(cluster), act, output).await
+        FleetCommand::Skip { cluster, action_args } => {
+            send_action(client, CampaignAction::Skip, Some(cluster), action_args, output).await
         }
         FleetCommand::Retry { cluster, consent: Some(reason), .. } => {
             let args = FleetActionArgs { reason: reason.clone() };
             send_action(client, CampaignAction::RetryFailedVersion, Some(cluster), &args, output)
                 .await
         }
-        FleetCommand::Retry { cluster, act, consent: None } => {
-            send_action(client, CampaignAction::Retry, Some(cluster), act, output).await
+        FleetCommand::Retry { cluster, action_args, consent: None } => {
+            send_action(client, CampaignAction::Retry, Some(cluster), action_args, output).await
         }
         FleetCommand::Stop(args) => {
             send_action(client, CampaignAction::Stop, None, args, output).await
@@ -106,7 +106,7 @@ pub(crate) enum FleetCommand {
         /// The cluster
         cluster: ClusterId,
         #[command(flatten)]
-        act: FleetActionArgs,
+        action_args: FleetActionArgs,
     },
     /// Try a cluster again that failed, halted or was left out
     Retry {
@@ -117,7 +117,7 @@ pub(crate) enum FleetCommand {
         #[arg(value_parser = parse_consent, conflicts_with = "reason")]
         consent: Option<String>,
         #[command(flatten)]
-        act: FleetActionArgs,
+        action_args: FleetActionArgs,
     },
     /// End the fleet rollout; a host that is being upgraded is finished first
     Stop(FleetActionArgs),
@@ -147,7 +147,7 @@ pub(crate) struct FleetPlanArgs {
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     strategy: String,
     #[command(flatten)]
-    terms: RolloutOptionArgs,
+    options: RolloutOptionArgs,
 }
 
 impl FleetPlanArgs {
@@ -155,7 +155,7 @@ impl FleetPlanArgs {
         FleetRequest {
             target: self.to.clone(),
             strategy: self.strategy.clone(),
-            terms: self.terms.to_options(),
+            options: self.options.to_options(),
         }
     }
 }
@@ -213,8 +213,8 @@ async fn start(
 
     if !start_args.yes {
         // Plan as if `--accept-proof` were given. If it was not, the user is asked below.
-        let has_consent = request.terms.accept_proof;
-        request.terms.accept_proof = true;
+        let has_consent = request.options.accept_proof;
+        request.options.accept_proof = true;
         let plan = fetch_plan(client, &request, output).await?;
         let text = fleet_view::render_plan(&plan, &TimeZone::system(), output.width());
         output.print_note(&text.render(false));
@@ -244,7 +244,7 @@ async fn start(
     };
 
     output.print_json_or_text(&json!({ "id": id }), || format!("fleet rollout {id} started\n"))?;
-    super::notices::print_failed_channels(client, output).await;
+    super::notifications::print_failed_channels(client, output).await;
     if start_args.watch {
         return watch(client, Some(&id), output).await;
     }
@@ -538,10 +538,10 @@ mod tests {
         let request = |line: &[&str]| Line::try_parse_from(line).unwrap().asked.to_request();
         let usual = request(&["fleet", "--to", "V2.00.8.12"]);
         assert_eq!((usual.target.as_str(), usual.strategy.as_str()), ("2.00.8.12", ""));
-        assert_eq!(usual.terms, RolloutOptions::default());
+        assert_eq!(usual.options, RolloutOptions::default());
         let other = request(&["fleet", "--to", "3", "--recovery", "allow", "--canary", "off"]);
-        assert_eq!(other.terms.recovery, Some(RecoveryPolicy::Allow));
-        assert_eq!(other.terms.canary, CanarySpec::Off);
+        assert_eq!(other.options.recovery, Some(RecoveryPolicy::Allow));
+        assert_eq!(other.options.canary, CanarySpec::Off);
     }
 
     #[test]

@@ -139,8 +139,9 @@ pub(crate) fn render_plan(plan: &FleetPlan, zone: &TimeZone, width: usize) -> Te
 fn describe_wave(wave: &WavePlan) -> String {
     let mut text = format!("wave {}: {}", wave.name, pluralize(wave.clusters.len(), "cluster"));
     if wave.clusters.len() > 1 {
-        let at_once = if wave.at_once == 1 { "one".to_owned() } else { wave.at_once.to_string() };
-        text.push_str(&format!(", {at_once} at a time"));
+        let concurrency =
+            if wave.concurrency == 1 { "one".to_owned() } else { wave.concurrency.to_string() };
+        text.push_str(&format!(", {concurrency} at a time"));
     }
     if wave.tolerate > 0 {
         text.push_str(&format!(", {} may fail", wave.tolerate));
@@ -160,7 +161,7 @@ struct PlanRow<'a> {
     readiness: Readiness,
     text: &'a str,
     code: Option<Code>,
-    who: Option<Responsible>,
+    responsible: Option<Responsible>,
     remedy: &'a str,
     /// Set only when each cluster gets its own row.
     cluster: Option<&'a ClusterId>,
@@ -172,7 +173,7 @@ impl<'a> PlanRow<'a> {
             readiness: cluster.readiness,
             text: &cluster.text,
             code: cluster.code,
-            who: cluster.who,
+            responsible: cluster.responsible,
             remedy: &cluster.remedy,
             cluster: has_own_row.then_some(&cluster.cluster),
         }
@@ -202,7 +203,7 @@ fn render_clusters(out: &mut Text, wave: &WavePlan, zone: &TimeZone, width: usiz
             readiness_tone(group.key.readiness),
             [&group.label(), &begins, &ends, &preflight_text(group)],
         ));
-        rows.extend(group.key.who.and_then(|who| remedy_row(3, who, group.key.remedy)));
+        rows.extend(group.key.responsible.and_then(|who| remedy_row(3, who, group.key.remedy)));
     }
     out.table(&rows, 3, width);
 
@@ -219,7 +220,7 @@ fn preflight_text(group: &ClusterGroup<'_, PlanRow<'_>>) -> String {
         Readiness::Ready | Readiness::Done => text,
         Readiness::Waits
         | Readiness::Blocked
-        | Readiness::Away
+        | Readiness::Disconnected
         | Readiness::Unknown
         | Readiness::Other => group.prefix_names(&text),
     }
@@ -229,7 +230,7 @@ const fn readiness_tone(readiness: Readiness) -> Tone {
     match readiness {
         Readiness::Ready | Readiness::Other => Tone::Plain,
         Readiness::Done => Tone::Good,
-        Readiness::Waits | Readiness::Away | Readiness::Unknown => Tone::Wait,
+        Readiness::Waits | Readiness::Disconnected | Readiness::Unknown => Tone::Wait,
         Readiness::Blocked => Tone::Bad,
     }
 }
@@ -323,12 +324,12 @@ fn render_prediction<'a>(
 }
 
 fn render_actions(out: &mut Text, status: &FleetRolloutStatus, zone: &TimeZone, width: usize) {
-    if status.acts.is_empty() {
+    if status.audit_log.is_empty() {
         return;
     }
     out.blank_line();
     let mut rows = vec![TableRow::new(Tone::Title, ["WHEN", "WHO", "DID", "WHY"])];
-    for act in &status.acts {
+    for act in &status.audit_log {
         let time = format_day_time(act.at_ms, zone);
         rows.push(TableRow::new(Tone::Plain, [&time, &act.by, &act.what, &act.reason]));
     }
@@ -364,7 +365,7 @@ pub(crate) fn render_status(status: &FleetRolloutStatus, layout: &FleetLayout) -
         &append_code(&status.text, status.code),
         width,
     );
-    if let Some(who) = status.who.filter(|_| !status.remedy.is_empty()) {
+    if let Some(who) = status.responsible.filter(|_| !status.remedy.is_empty()) {
         out.paragraph(Tone::Plain, &format!("  {}: ", who.describe()), &status.remedy, width);
     }
 
@@ -435,7 +436,7 @@ impl<'a> StatusRow<'a> {
         let has_failed = matches!(cluster.state, ClusterState::Halted | ClusterState::Failed);
         // A reason that holds back all clusters is shown once, above.
         let has_own_reason = has_failed || cluster.code != status.code;
-        let needs = match cluster.who.filter(|_| has_own_reason) {
+        let needs = match cluster.responsible.filter(|_| has_own_reason) {
             Some(Responsible::Automatic) if has_failed => Some(Responsible::You),
             Some(Responsible::Automatic) | None => None,
             who => who,

@@ -4,7 +4,7 @@ use clap::Subcommand;
 use grayfin_proto::v1::{
     Empty, HostName, TokenAnswer, TokenName, TokenRequest, admission_client::AdmissionClient,
 };
-use grayfin_types::{Code, HostId, rollout::JoinTokenLine};
+use grayfin_types::{Code, HostId, rollout::JoinTokenInfo};
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
@@ -68,7 +68,7 @@ pub(crate) async fn run(
             output.print_json_or_text(&document, || describe_tokens(&tokens, *coordinator))?;
         }
         TokenCommand::List => {
-            let lines: Vec<JoinTokenLine> = fetch_tokens(client).await?;
+            let lines: Vec<JoinTokenInfo> = fetch_tokens(client).await?;
             output.print_view(&lines, |width| render_tokens(&lines, &TimeZone::system(), width))?;
         }
         TokenCommand::Revoke { id } => {
@@ -108,9 +108,9 @@ pub(crate) async fn create_token(
     Err(Error::refused(code, "no join token was made").cause(answer.why))
 }
 
-async fn fetch_tokens(client: &Client) -> Result<Vec<JoinTokenLine>, Error> {
+async fn fetch_tokens(client: &Client) -> Result<Vec<JoinTokenInfo>, Error> {
     client
-        .fetch_document("JoinTokenLine list", CONTROL_MAX, async |channel| {
+        .fetch_document("JoinTokenInfo list", CONTROL_MAX, async |channel| {
             AdmissionClient::new(channel).list_tokens(Empty {}).await
         })
         .await
@@ -175,7 +175,7 @@ fn describe_tokens(tokens: &[(TokenAnswer, String)], coordinator: bool) -> Strin
     text
 }
 
-fn render_tokens(lines: &[JoinTokenLine], zone: &TimeZone, width: usize) -> Text {
+fn render_tokens(lines: &[JoinTokenInfo], zone: &TimeZone, width: usize) -> Text {
     let mut out = Text::default();
     if lines.is_empty() {
         out.line(Tone::Plain, "There is no join token. `grayfin token create` makes one.");
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn tokens_are_listed_without_secrets() {
-        let line = JoinTokenLine {
+        let line = JoinTokenInfo {
             id: "abc".to_owned(),
             admits: "any host".to_owned(),
             state: "used by db2".to_owned(),

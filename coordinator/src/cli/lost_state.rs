@@ -5,7 +5,7 @@ mod state_commands;
 
 use clap::{Args, Subcommand};
 use grayfin_proto::v1::{ControlAction, ControlRequest};
-use grayfin_types::{ClusterId, Code, HostId, rollout::HostLine};
+use grayfin_types::{ClusterId, Code, HostId, rollout::HostInfo};
 
 pub(crate) use self::state_commands::{RecoveryArgs, StateCommand, force_recover, run};
 use crate::cli::{
@@ -266,7 +266,7 @@ pub(crate) async fn mute(
     control::send_control(client, request, output).await
 }
 
-async fn show_host(client: &Client, host: &HostId, output: Output) -> Result<HostLine, Error> {
+async fn show_host(client: &Client, host: &HostId, output: Output) -> Result<HostInfo, Error> {
     let lines = show::fetch_hosts(client).await?;
     let Some(line) = lines.into_iter().find(|line| &line.host == host) else {
         return Err(Error::refused(Code::NoSuchObject, format!("no host `{host}` has joined"))

@@ -12,7 +12,7 @@ mod help;
 mod joining;
 mod lost_state;
 mod names;
-mod notices;
+mod notifications;
 pub(crate) mod output;
 mod packages;
 mod placeholders;
@@ -41,7 +41,7 @@ use self::{
     coordinators::CoordinatorCommand,
     joining::TokenCommand,
     lost_state::{HostCommand, LockCommand, StateCommand},
-    notices::NotifyCommand,
+    notifications::NotifyCommand,
     output::{Error, Exit, Output},
     packages::PackageCommand,
     plan::{AssessArgs, PlanArgs},
@@ -347,7 +347,7 @@ async fn run_remote(client: &Client, cli: &Cli, output: Output) -> Result<Exit, 
         Command::Fleet(verb) => fleet::run(client, verb, output).await,
         Command::Freeze(verb) => windows::freeze(client, verb, output).await,
         Command::Window(verb) => windows::window(client, verb, output).await,
-        Command::Notify(NotifyCommand::Test) => notices::test(client, output).await,
+        Command::Notify(NotifyCommand::Test) => notifications::test(client, output).await,
         Command::Web(web::WebCommand::Login) => web::login(client, output).await,
         Command::Coordinators => coordinators::list(client, output).await,
         Command::Coordinator(verb) => coordinators::run(client, verb, output).await,

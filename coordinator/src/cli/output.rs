@@ -103,7 +103,7 @@ impl Output {
 
     /// Returns whether the user can be prompted.
     pub(crate) fn is_interactive(self) -> bool {
-        io::stdin().is_terminal() && io::stderr().is_terminal()
+        command_line::is_interactive()
     }
 
     /// Prompts for whether something may start, and says so if nothing does.

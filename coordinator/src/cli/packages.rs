@@ -24,7 +24,7 @@ use grayfin_proto::{
 use grayfin_types::{
     Code, DdbVersion,
     packages::{
-        CoordinatorCopy, HostCopy, PackageLine, Platform, PluginArchiveName, TransferState,
+        CoordinatorCopy, HostCopy, PackageInfo, Platform, PluginArchiveName, TransferState,
         file_name, parse_download_name,
     },
     text::{format_bytes, format_duration},
@@ -98,9 +98,9 @@ pub(crate) async fn run(
     }
 }
 
-async fn fetch_list(client: &Client) -> Result<Vec<PackageLine>, Error> {
+async fn fetch_list(client: &Client) -> Result<Vec<PackageInfo>, Error> {
     client
-        .fetch_document("PackageLine list", READ_MAX, async |channel| {
+        .fetch_document("PackageInfo list", READ_MAX, async |channel| {
             let mut client = PackagesClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
             client.list(Empty {}).await
         })
@@ -132,9 +132,9 @@ async fn add(
     output.print_view(&lines, |width| draw_list(&lines, width))?;
 
     let hosts = || lines.iter().flat_map(|line| &line.hosts);
-    Ok(if hosts().any(|host| matches!(host.arrival, TransferState::Stuck { .. })) {
+    Ok(if hosts().any(|host| matches!(host.transfer_state, TransferState::Stuck { .. })) {
         Exit::Refused
-    } else if hosts().all(|host| is_settled(&host.arrival)) {
+    } else if hosts().all(|host| is_settled(&host.transfer_state)) {
         Exit::Done
     } else {
         Exit::Waiting
@@ -149,7 +149,7 @@ async fn wait_for_copies(
     names: &[&str],
     include_hosts: bool,
     output: Output,
-) -> Result<Vec<PackageLine>, Error> {
+) -> Result<Vec<PackageInfo>, Error> {
     let mut progress = ProgressLine::new("", "", 0, output);
     let mut previous = Vec::<u64>::new();
     let mut last_change = Instant::now();
@@ -182,25 +182,26 @@ async fn wait_for_copies(
 }
 
 /// Returns how many bytes of a package each coordinator has, and with `hosts` each host.
-fn transferred_bytes(line: &PackageLine, hosts: bool) -> impl Iterator<Item = u64> {
-    let at_hosts = line.hosts.iter().filter(move |_| hosts).map(move |host| match host.arrival {
-        TransferState::Present => line.bytes,
-        TransferState::InTransit { bytes } => bytes,
-        TransferState::Stuck { .. }
-        | TransferState::OtherPlatform
-        | TransferState::NotNeeded
-        | TransferState::Unknown => 0,
-    });
+fn transferred_bytes(line: &PackageInfo, hosts: bool) -> impl Iterator<Item = u64> {
+    let at_hosts =
+        line.hosts.iter().filter(move |_| hosts).map(move |host| match host.transfer_state {
+            TransferState::Present => line.bytes,
+            TransferState::InTransit { bytes } => bytes,
+            TransferState::Stuck { .. }
+            | TransferState::OtherPlatform
+            | TransferState::NotNeeded
+            | TransferState::Unknown => 0,
+        });
     line.coordinators.iter().map(|copy| copy.bytes.unwrap_or_default()).chain(at_hosts)
 }
 
 /// Describes the pending transfers, if any. `idle_time` is the time since the last progress.
 fn pending_message(
-    lines: &[PackageLine],
+    lines: &[PackageInfo],
     include_hosts: bool,
     idle_time: Duration,
 ) -> Option<String> {
-    let is_replicating = |line: &PackageLine| {
+    let is_replicating = |line: &PackageInfo| {
         let mut copies = line.coordinators.iter().filter(|copy| copy.why.is_empty());
         copies.any(|copy| copy.bytes.is_some_and(|bytes| bytes < line.bytes))
     };
@@ -212,7 +213,7 @@ fn pending_message(
         return None;
     }
     let copies = || lines.iter().flat_map(|line| &line.hosts);
-    let is_awaited = |host: &&HostCopy| match host.arrival {
+    let is_awaited = |host: &&HostCopy| match host.transfer_state {
         TransferState::InTransit { .. } => host.connected,
         TransferState::Unknown => host.connected && idle_time < FIRST_REQUEST_TIMEOUT,
         TransferState::Present
@@ -222,15 +223,15 @@ fn pending_message(
     };
 
     let awaited = copies().filter(is_awaited).count();
-    let present = copies().filter(|host| host.arrival == TransferState::Present).count();
+    let present = copies().filter(|host| host.transfer_state == TransferState::Present).count();
     let total = present + awaited;
     (awaited > 0).then(|| format!("{present} of {total} hosts have it; CTRL-C ends only this view"))
 }
 
 /// Whether the host has the package or does not need it.
-const fn is_settled(arrival: &TransferState) -> bool {
+const fn is_settled(transfer_state: &TransferState) -> bool {
     matches!(
-        arrival,
+        transfer_state,
         TransferState::Present | TransferState::OtherPlatform | TransferState::NotNeeded
     )
 }
@@ -274,16 +275,16 @@ async fn remove(
 
 /// Finds the packages with the requested file name or version. Fails if there is none.
 fn find_packages<'a>(
-    lines: &'a [PackageLine],
+    lines: &'a [PackageInfo],
     requested: &str,
-) -> Result<Vec<&'a PackageLine>, Error> {
+) -> Result<Vec<&'a PackageInfo>, Error> {
     let name =
         parse_download_name(requested).map(|(platform, version)| file_name(&version, platform));
     let name = name.or_else(|| Some(PluginArchiveName::parse_download(requested)?.file));
-    let is_requested = |line: &&PackageLine| {
+    let is_requested = |line: &&PackageInfo| {
         Some(&line.file) == name.as_ref() || line.version.to_string() == requested
     };
-    let matching: Vec<&PackageLine> = lines.iter().filter(is_requested).collect();
+    let matching: Vec<&PackageInfo> = lines.iter().filter(is_requested).collect();
     if matching.is_empty() {
         return Err(Error::refused(
             Code::NoSuchObject,
@@ -657,7 +658,7 @@ impl Drop for ProgressLine {
 }
 
 /// Renders the packages: how many coordinators and hosts have each, and why the others do not.
-fn draw_list(lines: &[PackageLine], width: usize) -> Text {
+fn draw_list(lines: &[PackageInfo], width: usize) -> Text {
     let mut out = Text::default();
     if lines.is_empty() {
         out.line(Tone::Plain, "No package was added yet. `grayfin package add FILE` adds one.");
@@ -675,16 +676,16 @@ fn draw_list(lines: &[PackageLine], width: usize) -> Text {
     out
 }
 
-fn package_row(package: &PackageLine) -> TableRow {
+fn package_row(package: &PackageInfo) -> TableRow {
     let short_hash: String = package.sha256.chars().take(12).collect();
     let is_complete = |copy: &&CoordinatorCopy| copy.bytes == Some(package.bytes);
     let coordinators = package.coordinators.iter().filter(is_complete).count();
     let needs_package = |host: &&HostCopy| {
-        !matches!(host.arrival, TransferState::NotNeeded | TransferState::OtherPlatform)
+        !matches!(host.transfer_state, TransferState::NotNeeded | TransferState::OtherPlatform)
     };
     let needed = package.hosts.iter().filter(needs_package).count();
     let present =
-        package.hosts.iter().filter(|host| host.arrival == TransferState::Present).count();
+        package.hosts.iter().filter(|host| host.transfer_state == TransferState::Present).count();
 
     let cells: [&str; 5] = [
         &package.file,
@@ -697,7 +698,7 @@ fn package_row(package: &PackageLine) -> TableRow {
 }
 
 /// Draws whether a package is unused, and the state of each incomplete copy.
-fn draw_package_notes(out: &mut Text, package: &PackageLine, width: usize) {
+fn draw_package_notes(out: &mut Text, package: &PackageInfo, width: usize) {
     let file = &package.file;
     if package.unused {
         let text = format!(
@@ -731,7 +732,7 @@ fn format_progress(received: u64, total: u64) -> String {
 
 /// Describes the transfer to a host; `None` if it has the package or does not need it.
 fn describe_transfer(host: &HostCopy, total: u64) -> Option<String> {
-    match &host.arrival {
+    match &host.transfer_state {
         TransferState::Present | TransferState::NotNeeded | TransferState::OtherPlatform => None,
         TransferState::Stuck { why } => Some(why.clone()),
         TransferState::InTransit { .. } | TransferState::Unknown if !host.connected => {
@@ -752,14 +753,14 @@ mod tests {
 
     use super::*;
 
-    fn line(coordinator: CoordinatorCopy, hosts: &[(bool, TransferState)]) -> PackageLine {
-        let host = |(connected, arrival): &(bool, TransferState)| HostCopy {
+    fn line(coordinator: CoordinatorCopy, hosts: &[(bool, TransferState)]) -> PackageInfo {
+        let host = |(connected, transfer_state): &(bool, TransferState)| HostCopy {
             host: "db1".parse().unwrap(),
             cluster: "trade".parse().unwrap(),
             connected: *connected,
-            arrival: arrival.clone(),
+            transfer_state: transfer_state.clone(),
         };
-        PackageLine {
+        PackageInfo {
             unused: false,
             rollback_for: Vec::new(),
             file: "DolphinDB_Linux64_V2.00.16.2.zip".to_owned(),
@@ -847,14 +848,14 @@ mod tests {
 
     #[test]
     fn a_package_says_who_has_it_and_what_keeps_the_others() {
-        let host = |name: &str, connected, arrival| HostCopy {
+        let host = |name: &str, connected, transfer_state| HostCopy {
             host: name.parse().unwrap(),
             cluster: "trade".parse().unwrap(),
             connected,
-            arrival,
+            transfer_state,
         };
         let copy = |id, bytes, why: &str| CoordinatorCopy { id, bytes, why: why.to_owned() };
-        let package = PackageLine {
+        let package = PackageInfo {
             unused: false,
             rollback_for: Vec::new(),
             file: "DolphinDB_Linux64_V2.00.16.2.zip".to_owned(),

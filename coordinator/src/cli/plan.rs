@@ -20,7 +20,7 @@ use grayfin_types::{
         CanarySpec, HostPlan, Plan, PlanRequest, PlanResponse, RecoveryPolicy, RemainingCapacity,
         UpgradeMode,
     },
-    reason::{Decision, Finding, Observed},
+    reason::{CheckDecision, CheckReport, Observed},
     rollback::RISK,
     status_view::{CheckResult, Preflight, PreflightOutcome},
     text::{format_bytes, format_duration, format_estimate, pluralize, quoted},
@@ -152,7 +152,7 @@ pub(crate) async fn start(
     }
     // Whoever repairs a host wants to see it now, and is awake.
     if request.repair.is_empty() {
-        super::notices::print_failed_channels(client, output).await;
+        super::notifications::print_failed_channels(client, output).await;
     }
 
     if start_args.watch {
@@ -205,7 +205,7 @@ async fn confirm_plan(
 }
 
 /// Prints the important notes and warnings of the checks, because `--yes` does not show the plan.
-fn print_unseen_findings(findings: &[Finding], output: Output) {
+fn print_unseen_findings(findings: &[CheckReport], output: Output) {
     for finding in findings {
         match (&finding.gate, &finding.note, finding.decision.reasons().first()) {
             (
@@ -414,8 +414,8 @@ fn draw_plan_response(answer: &PlanResponse, verbose: bool, width: usize) -> Tex
 }
 
 fn plan_exit_code(answer: &PlanResponse) -> Exit {
-    let is_blocking = |finding: &Finding| {
-        finding.overridden.is_none() && matches!(finding.decision, Decision::Block { .. })
+    let is_blocking = |finding: &CheckReport| {
+        finding.overridden.is_none() && matches!(finding.decision, CheckDecision::Block { .. })
     };
     let has_nothing_to_do =
         status_view::preflight_result(answer).outcome == PreflightOutcome::NothingToDo;
@@ -430,13 +430,13 @@ fn plan_exit_code(answer: &PlanResponse) -> Exit {
 
 /// Builds the error for a rollout that was not started: from the findings that an operator must fix
 /// or, if there are none, from those that may clear automatically.
-pub(crate) fn not_started_error(request: &PlanRequest, findings: &[Finding]) -> Error {
+pub(crate) fn not_started_error(request: &PlanRequest, findings: &[CheckReport]) -> Error {
     let reasons_of = |is_blocking: bool| {
         findings
             .iter()
             .filter(move |finding| {
                 finding.overridden.is_none()
-                    && matches!(finding.decision, Decision::Block { .. }) == is_blocking
+                    && matches!(finding.decision, CheckDecision::Block { .. }) == is_blocking
             })
             .flat_map(|finding| finding.decision.reasons().to_vec())
     };
@@ -714,7 +714,8 @@ fn list_risks(plan: &Plan, verbose: bool, line: &mut impl FnMut(&str, &str)) {
 
     // An in-memory object is `provided_for` if it is expected back after a restart.
     let memory = plan.hosts.iter().filter(|it| !it.already_done).flat_map(|host| &host.memory);
-    let mut at_risk = Vec::from_iter(memory.filter(|it| !it.provided_for).map(|it| it.loss_name()));
+    let mut at_risk =
+        Vec::from_iter(memory.filter(|it| !it.survives_restart).map(|it| it.loss_name()));
     at_risk.retain(|name| !plan.accepted_losses.contains(name));
     if verbose {
         at_risk.iter().for_each(|name| line("may be lost", name));
@@ -734,7 +735,7 @@ fn draw_host_details(out: &mut Text, host: &HostPlan, width: usize) {
         let text = format!("{id}: {remaining} of {total} members");
         out.paragraph(Tone::Plain, "  stays up       ", &text, width);
     }
-    for object in host.memory.iter().filter(|object| object.provided_for) {
+    for object in host.memory.iter().filter(|object| object.survives_restart) {
         let text = format!("{}, expected back after the start", object.loss_name());
         out.paragraph(Tone::Plain, "  only in memory ", &text, width);
     }

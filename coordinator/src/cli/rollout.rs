@@ -97,7 +97,7 @@ pub(crate) enum RolloutCommand {
     /// Leave a host as it is, and continue with the others
     Skip {
         #[command(flatten)]
-        act: RolloutActionArgs,
+        action_args: RolloutActionArgs,
         /// The host; if not given, the one that failed
         #[arg(long)]
         host: Option<HostId>,
@@ -118,7 +118,7 @@ pub(crate) enum RolloutCommand {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ResumeArgs {
     #[command(flatten)]
-    act: RolloutActionArgs,
+    action_args: RolloutActionArgs,
     /// Vouch for what Grayfin cannot read on one host: `memory-loss`, `versions` or `nodes-ready`;
     /// may be repeated. `failed-version` continues with a version that has failed in another
     /// cluster
@@ -132,7 +132,7 @@ pub(crate) struct ResumeArgs {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AbortArgs {
     #[command(flatten)]
-    act: RolloutActionArgs,
+    action_args: RolloutActionArgs,
     /// Leave a failed host as it is, so that another rollout can repair it. Recovery and automatic
     /// restarts resume
     #[arg(long, requires = "reason")]
@@ -200,20 +200,20 @@ pub(crate) async fn run(
         }
         RolloutCommand::Resume(args) => {
             let request = args.to_request(ControlAction::Resume, ControlAction::ResumeVouching);
-            control_rollout(client, request, &args.act, output).await
+            control_rollout(client, request, &args.action_args, output).await
         }
         RolloutCommand::Abort(args) => {
-            control_rollout(client, args.to_request(), &args.act, output).await
+            control_rollout(client, args.to_request(), &args.action_args, output).await
         }
         RolloutCommand::Retry(args) => {
             let request = args.to_request(ControlAction::Retry, ControlAction::RetryVouching);
-            control_rollout(client, request, &args.act, output).await
+            control_rollout(client, request, &args.action_args, output).await
         }
-        RolloutCommand::Skip { act, host } => {
+        RolloutCommand::Skip { action_args, host } => {
             control_rollout(
                 client,
                 control_request(ControlAction::Skip, host.as_ref()),
-                act,
+                action_args,
                 output,
             )
             .await

@@ -10,7 +10,7 @@ use grayfin_proto::{
 use grayfin_types::{
     ClusterId, Code, RolloutId, RolloutKind,
     rollout::{
-        Explanation, HostLine, HostPhase, HostStatus, LockStatus, RolloutState, RolloutStatus,
+        Explanation, HostInfo, HostPhase, HostStatus, LockStatus, RolloutState, RolloutStatus,
     },
     status_view::RolloutHealth,
     text::{format_duration, format_estimate, pluralize},
@@ -120,7 +120,7 @@ pub(crate) async fn list(
     let mut rollouts = fetch_rollouts(client).await?;
     if let Some(cluster) = cluster {
         rollouts.retain(|it| it.cluster == *cluster);
-        let has_cluster = |host: &HostLine| host.clusters.contains(cluster);
+        let has_cluster = |host: &HostInfo| host.clusters.contains(cluster);
         if rollouts.is_empty() && !fetch_hosts(client).await?.iter().any(has_cluster) {
             return Err(Error::refused(
                 Code::NoSuchObject,
@@ -153,9 +153,9 @@ pub(crate) async fn hosts(client: &Client, output: Output) -> Result<Exit, Error
 }
 
 /// Returns what is known of all hosts.
-pub(crate) async fn fetch_hosts(client: &Client) -> Result<Vec<HostLine>, Error> {
+pub(crate) async fn fetch_hosts(client: &Client) -> Result<Vec<HostInfo>, Error> {
     client
-        .fetch_document("HostLine list", READ_MAX, async |channel| {
+        .fetch_document("HostInfo list", READ_MAX, async |channel| {
             operator_client(channel).hosts(Empty {}).await
         })
         .await
@@ -232,7 +232,7 @@ pub(crate) async fn locks(
 }
 
 /// Describes a host's turn that only its agent knows of, as after a restore, and what ends it.
-pub(crate) fn forgotten_turn(line: &HostLine) -> Option<(String, String)> {
+pub(crate) fn forgotten_turn(line: &HostInfo) -> Option<(String, String)> {
     let host = &line.host;
     let tool = line.lent_to.as_ref()?;
     let problem =
@@ -370,7 +370,7 @@ pub(crate) fn draw_explanation(explanation: &Explanation, width: usize) -> Text 
         out.paragraph(Tone::Plain, "", &times.join("; "), width);
     }
 
-    if view.waits.is_empty() && view.standing != RolloutHealth::Ended {
+    if view.waits.is_empty() && view.rollout_health != RolloutHealth::Ended {
         out.line(Tone::Plain, "Nothing blocks it.");
     }
     draw_waits(&mut out, &view.waits, StatusLayout::full(width));
@@ -460,7 +460,7 @@ const STALE_FACTS_MS: u64 = 15_000;
 const NAMES_MAX: usize = 4;
 
 /// Draws the host table. Values that are uniform or normal get no column.
-pub(crate) fn draw_hosts(hosts: &[HostLine], width: usize) -> Text {
+pub(crate) fn draw_hosts(hosts: &[HostInfo], width: usize) -> Text {
     let mut out = Text::default();
     if hosts.is_empty() {
         let text = "No host has joined yet. `grayfin token create` prints what to type on each \
@@ -502,7 +502,7 @@ pub(crate) fn draw_hosts(hosts: &[HostLine], width: usize) -> Text {
 }
 
 /// Returns a row for each node of a host, and at least one. Only the first names the host.
-fn host_rows(host: &HostLine, name: &str) -> Vec<TableRow> {
+fn host_rows(host: &HostInfo, name: &str) -> Vec<TableRow> {
     if !host.connected {
         return vec![TableRow::new(Tone::Bad, [name, "not connected"])];
     }
@@ -520,8 +520,8 @@ fn host_rows(host: &HostLine, name: &str) -> Vec<TableRow> {
 }
 
 /// Draws the remedy for disconnected host agents that have no known problem.
-fn draw_disconnected(out: &mut Text, hosts: &[HostLine], width: usize) {
-    let is_disconnected = |host: &&HostLine| !host.connected && host.problems.is_empty();
+fn draw_disconnected(out: &mut Text, hosts: &[HostInfo], width: usize) {
+    let is_disconnected = |host: &&HostInfo| !host.connected && host.problems.is_empty();
     let mut names: Vec<&str> =
         hosts.iter().filter(is_disconnected).map(|host| host.host.as_str()).collect();
     if names.is_empty() {
@@ -541,7 +541,7 @@ fn draw_disconnected(out: &mut Text, hosts: &[HostLine], width: usize) {
     );
 }
 
-fn draw_host_notes(out: &mut Text, host: &HostLine, width: usize) {
+fn draw_host_notes(out: &mut Text, host: &HostInfo, width: usize) {
     let name = host.host.as_str();
     let is_lock_listed_as_problem =
         host.problems.iter().any(|problem| problem.code == Code::LockOpen);
@@ -598,8 +598,8 @@ mod tests {
         assert!(told(&all, "aa").unwrap().starts_with("2 other rollouts have halted"));
     }
 
-    fn line(host: &str, cluster: &str) -> HostLine {
-        HostLine {
+    fn line(host: &str, cluster: &str) -> HostInfo {
+        HostInfo {
             health: Vec::new(),
             host: host.parse().unwrap(),
             clusters: vec![cluster.parse().unwrap()],
@@ -621,7 +621,7 @@ mod tests {
         let node = |alias: &str, role: &str| {
             (alias.to_owned(), role.to_owned(), "up".to_owned(), "2.00.8.10".to_owned())
         };
-        let db1 = HostLine {
+        let db1 = HostInfo {
             connected: true,
             facts_age_ms: Some(20_000),
             nodes: vec![node("ctl1", "controller"), node("node1", "data node")],
@@ -653,7 +653,7 @@ db2: the host agent is not connected.
             subject: "db2".to_owned(),
             detail: "its agent runs and is refused".to_owned(),
         };
-        let refused = HostLine { problems: vec![its_own], ..line("db2", "trade") };
+        let refused = HostInfo { problems: vec![its_own], ..line("db2", "trade") };
         assert!(
             draw_hosts(&[refused], 80)
                 .render(false)
@@ -664,7 +664,7 @@ db2: the host agent is not connected.
         let apart = draw_hosts(&[line("db1", "trade"), line("db2", "risk")], 60).render(false);
         assert!(apart.contains("\ndb2 (risk)   not connected\n"), "{apart}");
         assert!(apart.contains("\ndb1, db2: the host agent is not connected."), "{apart}");
-        let new = HostLine { clusters: Vec::new(), ..line("db3", "trade") };
+        let new = HostInfo { clusters: Vec::new(), ..line("db3", "trade") };
         let beside = draw_hosts(&[line("db1", "trade"), new.clone()], 60).render(false);
         assert!(beside.contains("\ndb1 (trade)  ") && beside.contains("\ndb3  "), "{beside}");
         assert!(draw_hosts(&[new], 60).render(false).starts_with("HOST  "));

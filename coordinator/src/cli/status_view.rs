@@ -7,7 +7,7 @@ use grayfin_types::{
     Code, RolloutKind,
     health::{ClusterHealth, HealthLevel},
     plan::PlanResponse,
-    reason::{Finding, Responsible},
+    reason::{CheckReport, Responsible},
     rollout::{RolloutState, RolloutStatus},
     status_view::{
         Check, CheckResult, HostGroup, HostSummary, Preflight, PreflightOutcome, RolloutHealth,
@@ -72,7 +72,7 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
         view.left.as_ref().map(|estimate| estimate.ms.saturating_sub(layout.later_ms));
     let subtitle = rollout_subtitle(status, now_ms, remaining_ms);
 
-    let is_halted = view.standing == RolloutHealth::Halted;
+    let is_halted = view.rollout_health == RolloutHealth::Halted;
     if let Some(ways) = status.ways_out.as_ref().filter(|it| is_halted && it.is_repair()) {
         let times = [Some(subtitle), describe_elapsed(view, now_ms)].into_iter().flatten();
         let times = Vec::from_iter(times).join("; ");
@@ -113,7 +113,7 @@ fn draw_condition_and_advice(
     now_ms: u64,
     layout: StatusLayout,
 ) {
-    let is_halted = view.standing == RolloutHealth::Halted;
+    let is_halted = view.rollout_health == RolloutHealth::Halted;
     let mut waits = view.waits.clone();
     if is_halted {
         // This output is final. An on-call operator reads its last lines: whether writes continue,
@@ -131,7 +131,8 @@ fn draw_condition_and_advice(
     draw_waits(out, &waits, wait_layout);
     draw_failed_notifications(out, view, layout.width);
 
-    let is_in_progress = matches!(view.standing, RolloutHealth::Working | RolloutHealth::Waiting);
+    let is_in_progress =
+        matches!(view.rollout_health, RolloutHealth::Working | RolloutHealth::Waiting);
     if !is_halted && (layout.full || !is_in_progress) {
         draw_advice(out, view, status.ways_out.as_ref(), layout);
     }
@@ -169,7 +170,7 @@ pub(super) fn draw_advice(
 }
 
 fn title_tone(status: &RolloutStatus, view: &StatusView) -> Tone {
-    match view.standing {
+    match view.rollout_health {
         RolloutHealth::Halted => Tone::Bad,
         RolloutHealth::NeedsOperator => Tone::Wait,
         RolloutHealth::Ended if status.state == RolloutState::Succeeded => Tone::Good,
@@ -180,9 +181,9 @@ fn title_tone(status: &RolloutStatus, view: &StatusView) -> Tone {
 
 /// Describes how long the current activity has lasted, and its timeout.
 pub(super) fn describe_elapsed(view: &StatusView, now_ms: u64) -> Option<String> {
-    let since_ms = view.since_ms.filter(|_| view.standing != RolloutHealth::Ended)?;
+    let since_ms = view.since_ms.filter(|_| view.rollout_health != RolloutHealth::Ended)?;
     let has_active_host = view.hosts.iter().any(|host| host.group == HostGroup::InProgress);
-    let label = if view.standing == RolloutHealth::Halted {
+    let label = if view.rollout_health == RolloutHealth::Halted {
         "halted for"
     } else if has_active_host || view.limit_ms.is_some() {
         "this step:"
@@ -352,11 +353,11 @@ fn translate_cause(wait: &Wait) -> String {
 
 /// Only its cause is shortened to `lines_max`: half a remedy could lack its warning.
 fn draw_wait(out: &mut Text, wait: &Wait, cause: &str, lines_max: usize, layout: StatusLayout) {
-    let is_automatic = wait.who == Responsible::Automatic;
+    let is_automatic = wait.responsible == Responsible::Automatic;
     let tone = if is_automatic { Tone::Wait } else { Tone::Bad };
     out.abridged_paragraph(tone, cause, lines_max, layout.width);
     if !wait.remedy.is_empty() && (layout.full || !is_automatic) {
-        let label = format!("  {}: ", responsible_label(wait.who));
+        let label = format!("  {}: ", responsible_label(wait.responsible));
         out.paragraph(Tone::Plain, &label, &wait.remedy, layout.width);
     }
 }
@@ -369,7 +370,7 @@ pub(super) fn draw_rollout_health(
     width: usize,
 ) {
     let needs_operator =
-        matches!(view.standing, RolloutHealth::NeedsOperator | RolloutHealth::Halted);
+        matches!(view.rollout_health, RolloutHealth::NeedsOperator | RolloutHealth::Halted);
     // That may last for hours, in which less is checked.
     let awaits_time = view.waits.iter().any(|wait| wait.code == Code::WindowClosed);
     let is_shown = |health: &&ClusterHealth| needs_operator || awaits_time || health.is_notable();
@@ -409,7 +410,7 @@ pub(super) fn draw_traffic(out: &mut Text, view: &StatusView, width: usize) {
 pub(super) fn draw_failed_notifications(out: &mut Text, view: &StatusView, width: usize) {
     for why in &view.unsent {
         out.blank_line();
-        let text = format!("You were not told of this: {why} ({})", Code::NoticeFailed);
+        let text = format!("You were not told of this: {why} ({})", Code::NotificationFailed);
         out.paragraph(Tone::Bad, "", &text, width);
         out.paragraph(Tone::Plain, "  you: ", "`grayfin notify test` retries it", width);
     }
@@ -421,7 +422,7 @@ fn draw_actions(out: &mut Text, view: &StatusView, layout: StatusLayout) {
     for action in view.actions.iter().filter(|action| layout.full || !is_watch(action)) {
         rows.push(TableRow::new(Tone::Plain, [&format!("  {}", action.command), &action.effect]));
     }
-    if let Some(wait) = view.waits.iter().find(|wait| wait.who != Responsible::Automatic) {
+    if let Some(wait) = view.waits.iter().find(|wait| wait.responsible != Responsible::Automatic) {
         let command = format!("  grayfin help {}", wait.code);
         rows.push(TableRow::new(Tone::Plain, [&command, "explain this code"]));
     }
@@ -449,7 +450,7 @@ pub(crate) fn draw_preflight(answer: &PlanResponse, verbose: bool, width: usize)
 }
 
 /// Draws what the checks have to add.
-fn draw_notes(out: &mut Text, findings: &[Finding], width: usize) {
+fn draw_notes(out: &mut Text, findings: &[CheckReport], width: usize) {
     for finding in findings.iter().filter(|it| it.outcome(findings) != CheckResult::NotJudged) {
         if let Some(note) = &finding.note {
             let label = if finding.decision.is_pass() {
@@ -476,7 +477,7 @@ pub(crate) fn draw_blockers(out: &mut Text, checks: &[Check], width: usize) {
 }
 
 /// Draws the checks listed in an explanation.
-pub(crate) fn draw_findings(out: &mut Text, findings: &[Finding], width: usize) {
+pub(crate) fn draw_findings(out: &mut Text, findings: &[CheckReport], width: usize) {
     draw_blockers(out, &lists::describe_checks(findings), width);
 }
 
@@ -508,8 +509,8 @@ fn draw_checks(out: &mut Text, checks: &[Check], width: usize) {
         };
 
         let code = check.code.map_or_else(String::new, |code| format!(" ({code})"));
-        let row = TableRow::new(tone, [&check.name, label, &format!("{}{code}", check.seen)]);
-        let who = check.who.filter(|_| !check.remedy.is_empty());
+        let row = TableRow::new(tone, [&check.name, label, &format!("{}{code}", check.detail)]);
+        let who = check.responsible.filter(|_| !check.remedy.is_empty());
         rows.push(match who {
             // A command wrapped inside a column cannot be copied.
             Some(who) => row.with_note(&format!("  {}: ", responsible_label(who)), &check.remedy),

@@ -23,7 +23,7 @@ use grayfin_types::{
     host_sequence::SequenceState,
     plan::{MaintenanceTurn, PlanRequest, PlanResponse},
     reason::{Reason, Responsible},
-    rollout::{HostLine, HostPhase, RolloutState, RolloutStatus},
+    rollout::{HostInfo, HostPhase, RolloutState, RolloutStatus},
     step::Step,
 };
 use serde_json::json;
@@ -162,7 +162,7 @@ enum TurnWaitEnd {
 
 /// Returns any cluster of the turn's host: the coordinators lock and check all that it serves.
 fn any_cluster_of<'a>(
-    hosts: &'a [HostLine],
+    hosts: &'a [HostInfo],
     turn: &MaintenanceTurn,
 ) -> Result<&'a ClusterId, Error> {
     let line = hosts.iter().find(|line| line.host == turn.host);
@@ -177,14 +177,14 @@ fn any_cluster_of<'a>(
 }
 
 /// Prints which machine runs the command. Users expect it to be the host that they named.
-fn print_command_location(hosts: &[HostLine], turn: &MaintenanceTurn, output: Output) {
+fn print_command_location(hosts: &[HostInfo], turn: &MaintenanceTurn, output: Output) {
     let MaintenanceTurn { host, tool, boot_id, .. } = turn;
-    let is_local = |line: &&HostLine| boot_id.is_some() && line.boot_id == *boot_id;
+    let is_local = |line: &&HostInfo| boot_id.is_some() && line.boot_id == *boot_id;
     match hosts.iter().filter(is_local).collect::<Vec<_>>().as_slice() {
         [local] if local.host == *host => {
             output.print_note(&format!("`{tool}` will run on this machine, which is {host}."));
         }
-        [HostLine { host: local_host, .. }] => {
+        [HostInfo { host: local_host, .. }] => {
             Output { quiet: false, ..output }.print_note(&format!(
                 "WARNING: `{tool}` will run on THIS machine, which is {local_host}, NOT on \
                  {host}. Only {host} gets locked, so the command must not take {local_host} down. \
@@ -493,7 +493,7 @@ impl TurnContext<'_> {
         if let Some(wait) = describe_waits(blockers).first() {
             let is_new = self.last_wait_code != Some(wait.code);
             self.print_once(wait.code, &wait.text);
-            if is_new && wait.who != Responsible::Automatic && !wait.remedy.is_empty() {
+            if is_new && wait.responsible != Responsible::Automatic && !wait.remedy.is_empty() {
                 self.output.print_note(&format!("hint: {}", wait.remedy));
             }
         }
@@ -594,7 +594,7 @@ async fn is_renewed(
 /// restarts them.
 fn print_memory(response: &PlanResponse, host: &HostId, output: Output) {
     let host_plan = response.plan.as_ref().and_then(|plan| plan.host(host));
-    let lost_objects = host_plan.iter().flat_map(|it| &it.memory).filter(|it| !it.provided_for);
+    let lost_objects = host_plan.iter().flat_map(|it| &it.memory).filter(|it| !it.survives_restart);
     let names: Vec<String> = lost_objects.map(MemoryObject::loss_name).collect();
     if !names.is_empty() {
         let names = names.join(", ");

@@ -145,7 +145,7 @@ fn detach_message(id: &RolloutId, state: Option<RolloutState>) -> String {
 
 /// Whether a rollout is halted with no work still in progress.
 fn is_halted(status: &RolloutStatus) -> bool {
-    let health = status.situation.as_ref().map(|situation| situation.standing);
+    let health = status.situation.as_ref().map(|situation| situation.rollout_health);
     status.state == RolloutState::Halted && health.is_none_or(|it| it == RolloutHealth::Halted)
 }
 
@@ -598,7 +598,7 @@ pub(crate) fn reminder_line(
         return unnumbered_line(view.at_ms, step.as_ref().unwrap_or(&view.now), zone);
     }
 
-    let is_halted = view.standing == RolloutHealth::Halted;
+    let is_halted = view.rollout_health == RolloutHealth::Halted;
     let since_ms = status.waiting_since_ms;
     let duration = since_ms.map(|since_ms| format_duration(view.at_ms.saturating_sub(since_ms)));
     let label = match (is_halted, duration) {
@@ -667,7 +667,7 @@ mod tests {
                 seq: Seq(1),
                 at_ms: 1,
                 by: "coordinator".to_owned(),
-                signed_with: String::new(),
+                cert_serial: String::new(),
                 body,
                 previous: String::new(),
                 hash: String::new(),
@@ -749,7 +749,7 @@ mod tests {
     fn a_hundred_hosts_do_not_push_a_halt_off_the_screen() {
         let mut status = hundred();
         status.state = RolloutState::Halted;
-        status.situation.as_mut().unwrap().standing = RolloutHealth::Halted;
+        status.situation.as_mut().unwrap().rollout_health = RolloutHealth::Halted;
         assert_eq!(status.exit_code(), Some(Exit::Halted));
         let lines = drawn(&status, TerminalSize { rows: 24, columns: 80 }, Duration::ZERO);
         assert!(lines.len() < 24, "{lines:#?}");

@@ -72,7 +72,7 @@ pub(super) fn append(out: &mut Text, ways: &WaysOut, width: usize) {
         for command in &way.commands {
             out.paragraph_of_names(Tone::Faint, "   ", &format!("`{command}`"), width);
         }
-        if let Some((lack, why)) = way.describe_lack().zip(way.lacks.first()) {
+        if let Some((lack, why)) = way.describe_lack().zip(way.blockers.first()) {
             out.paragraph(Tone::Wait, "   ", &lack, width);
             out.paragraph(Tone::Plain, "   ", &why.remedy, width);
         }

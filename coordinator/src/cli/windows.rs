@@ -11,7 +11,7 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     ClusterId, Code,
-    fleet::{ClusterLine, FleetConfig, FleetOverview, Strategy, Wave},
+    fleet::{ClusterInfo, FleetConfig, FleetOverview, Strategy, Wave},
     text::{format_bytes, format_duration, pluralize},
     windows::{self, Selector, Span},
 };
@@ -260,8 +260,8 @@ pub(crate) async fn window(
     let WindowCommand::Next { cluster } = command;
     let overview = fetch_overview(client).await?;
     let is_selected =
-        |line: &&ClusterLine| cluster.as_ref().is_none_or(|name| *name == line.cluster);
-    let lines: Vec<&ClusterLine> = overview.clusters.iter().filter(is_selected).collect();
+        |line: &&ClusterInfo| cluster.as_ref().is_none_or(|name| *name == line.cluster);
+    let lines: Vec<&ClusterInfo> = overview.clusters.iter().filter(is_selected).collect();
     if let (Some(cluster), []) = (cluster, lines.as_slice()) {
         return Err(Error::refused(Code::NoSuchObject, format!("there is no cluster {cluster}"))
             .hint("`grayfin fleet show` lists the clusters"));
@@ -274,9 +274,9 @@ pub(crate) async fn window(
 }
 
 /// Draws the windows. For a single cluster, adds what its DolphinDB reports about the calendar.
-fn draw_window_view(lines: &[&ClusterLine], now_ms: u64, zone: &TimeZone, width: usize) -> Text {
+fn draw_window_view(lines: &[&ClusterInfo], now_ms: u64, zone: &TimeZone, width: usize) -> Text {
     let mut text = draw_windows(lines, now_ms, zone, width);
-    if let [ClusterLine { calendar, .. }] = lines
+    if let [ClusterInfo { calendar, .. }] = lines
         && !calendar.is_empty()
     {
         text.blank_line();
@@ -291,10 +291,17 @@ pub(crate) struct TimeArg {
     pub(crate) ms: u64,
 }
 
+/// Which moment a bare date means.
+#[derive(Clone, Copy)]
+enum BareDate {
+    StartOfDay,
+    EndOfDay,
+}
+
 impl TimeArg {
     /// Parses a start time.
     pub(super) fn parse_start(text: &str) -> Result<Self, String> {
-        Self::parse_in_zone(text, false, &TimeZone::system())
+        Self::parse_in_zone(text, BareDate::StartOfDay, &TimeZone::system())
     }
 
     /// The same, but a bare time of day means its next occurrence.
@@ -305,10 +312,11 @@ impl TimeArg {
     fn parse_next_after(text: &str, now: &jiff::Zoned) -> Result<Self, String> {
         let zone = now.time_zone();
         let Some(time) = input::parse_clock_time(text) else {
-            return Self::parse_in_zone(text, false, zone);
+            return Self::parse_in_zone(text, BareDate::StartOfDay, zone);
         };
-        let time_on =
-            |day: jiff::civil::Date| Self::parse_in_zone(&format!("{day}T{time}"), false, zone);
+        let time_on = |day: jiff::civil::Date| {
+            Self::parse_in_zone(&format!("{day}T{time}"), BareDate::StartOfDay, zone)
+        };
         let today = time_on(now.date())?;
         if i128::from(today.ms) > i128::from(now.timestamp().as_millisecond()) {
             return Ok(today);
@@ -318,14 +326,17 @@ impl TimeArg {
 
     /// Parses an end time; a bare date includes that whole day.
     pub(super) fn parse_end(text: &str) -> Result<Self, String> {
-        Self::parse_in_zone(text, true, &TimeZone::system())
+        Self::parse_in_zone(text, BareDate::EndOfDay, &TimeZone::system())
     }
 
-    fn parse_in_zone(text: &str, whole_day: bool, zone: &TimeZone) -> Result<Self, String> {
+    fn parse_in_zone(text: &str, bare_date: BareDate, zone: &TimeZone) -> Result<Self, String> {
         let timestamp = match input::parse_moment(text, &Timestamp::now().to_zoned(zone.clone()))? {
             Moment::At(at) => Ok(at),
             Moment::Day(day) => {
-                let day = if whole_day { day.tomorrow() } else { Ok(day) };
+                let day = match bare_date {
+                    BareDate::StartOfDay => Ok(day),
+                    BareDate::EndOfDay => day.tomorrow(),
+                };
                 day.and_then(|day| day.to_zoned(zone.clone())).map(|at| at.timestamp())
             }
         };
@@ -421,7 +432,7 @@ fn draw_waves(out: &mut Text, strategy: &Strategy, width: usize) {
         let cells: [&str; 6] = [
             &wave.name,
             &describe_selection(wave),
-            &wave.at_once.to_string(),
+            &wave.concurrency.to_string(),
             &wave.tolerate.to_string(),
             &soak,
             approval,
@@ -480,7 +491,7 @@ pub(crate) fn draw_freezes(
 
 /// Draws when hosts of each cluster may be taken down next.
 pub(crate) fn draw_windows(
-    lines: &[&ClusterLine],
+    lines: &[&ClusterInfo],
     now_ms: u64,
     zone: &TimeZone,
     width: usize,
@@ -509,7 +520,7 @@ pub(crate) fn draw_windows(
 }
 
 /// Describes when a cluster's hosts may be taken down.
-fn describe_window(line: &ClusterLine, now_ms: u64, zone: &TimeZone) -> String {
+fn describe_window(line: &ClusterInfo, now_ms: u64, zone: &TimeZone) -> String {
     match line.window.next.first() {
         _ if !line.window.open => line.window.text.clone(),
         Some(span) if span.until_ms < u64::MAX => {
@@ -543,7 +554,7 @@ mod tests {
     fn the_calendar_of_one_cluster_is_told_below_its_windows() {
         let closed = "no maintenance window is open; the next one that fits opens Sat 2026-12-26 \
                       18:00 (UTC)";
-        let line = |name: &str| ClusterLine {
+        let line = |name: &str| ClusterInfo {
             cluster: name.parse().unwrap(),
             labels: std::collections::BTreeMap::new(),
             hosts: 3,
@@ -565,7 +576,7 @@ calendar `XSHG` of its DolphinDB ends on 2026-12-31
 ";
         let (trade, risk) = (line("trade"), line("risk"));
         let drawn =
-            |lines: &[&ClusterLine]| draw_window_view(lines, 0, &TimeZone::UTC, 100).render(false);
+            |lines: &[&ClusterInfo]| draw_window_view(lines, 0, &TimeZone::UTC, 100).render(false);
         assert_eq!(drawn(&[&trade]), expected);
         assert!(!drawn(&[&trade, &risk]).contains("XSHG"));
     }
@@ -618,22 +629,22 @@ trading_days = [2026-12-21]
     #[test]
     fn a_moment_has_a_day_and_perhaps_a_time_and_a_zone() {
         let shanghai = TimeZone::get("Asia/Shanghai").unwrap();
-        for (text, whole_day, utc) in [
-            ("2026-12-24", false, "2026-12-23T16:00:00Z"),
-            ("2026-12-24", true, "2026-12-24T16:00:00Z"),
-            ("20261224", true, "2026-12-24T16:00:00Z"),
-            ("2026-12-24T18:00", true, "2026-12-24T10:00:00Z"),
-            ("2026-12-24 18:00", false, "2026-12-24T10:00:00Z"),
-            ("2026-12-24T18:00+01:00", true, "2026-12-24T17:00:00Z"),
-            ("2026-12-24T18:00Z", true, "2026-12-24T18:00:00Z"),
-            ("2026-12-24T18:00[Europe/Berlin]", true, "2026-12-24T17:00:00Z"),
+        for (text, bare_date, utc) in [
+            ("2026-12-24", BareDate::StartOfDay, "2026-12-23T16:00:00Z"),
+            ("2026-12-24", BareDate::EndOfDay, "2026-12-24T16:00:00Z"),
+            ("20261224", BareDate::EndOfDay, "2026-12-24T16:00:00Z"),
+            ("2026-12-24T18:00", BareDate::EndOfDay, "2026-12-24T10:00:00Z"),
+            ("2026-12-24 18:00", BareDate::StartOfDay, "2026-12-24T10:00:00Z"),
+            ("2026-12-24T18:00+01:00", BareDate::EndOfDay, "2026-12-24T17:00:00Z"),
+            ("2026-12-24T18:00Z", BareDate::EndOfDay, "2026-12-24T18:00:00Z"),
+            ("2026-12-24T18:00[Europe/Berlin]", BareDate::EndOfDay, "2026-12-24T17:00:00Z"),
         ] {
             let expected: Timestamp = utc.parse().unwrap();
-            let read = TimeArg::parse_in_zone(text, whole_day, &shanghai).unwrap().ms;
+            let read = TimeArg::parse_in_zone(text, bare_date, &shanghai).unwrap().ms;
             assert_eq!(read, u64::try_from(expected.as_millisecond()).unwrap(), "{text}");
         }
         for bad in ["", "tomorrow", "18:00", "2026-13-01", "2026-12-24T25:00", "1969-01-01"] {
-            assert!(TimeArg::parse_in_zone(bad, false, &shanghai).is_err(), "{bad}");
+            assert!(TimeArg::parse_in_zone(bad, BareDate::StartOfDay, &shanghai).is_err(), "{bad}");
         }
     }
 
@@ -677,7 +688,8 @@ trading_days = [2026-12-21]
             ("2:30", "2026-12-25T02:30"),
             ("2026-12-26", "2026-12-26"),
         ] {
-            let expected = TimeArg::parse_in_zone(meant, false, now.time_zone()).unwrap();
+            let expected =
+                TimeArg::parse_in_zone(meant, BareDate::StartOfDay, now.time_zone()).unwrap();
             assert_eq!(TimeArg::parse_next_after(typed, &now), Ok(expected), "{typed}");
         }
     }

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use grayfin_proto::{clock::wall_ms, v1::NoticeWay};
-use grayfin_types::notices::Notice;
+use grayfin_types::notifications::Notification;
 use tokio::task::JoinSet;
 
 use crate::{
@@ -22,7 +22,7 @@ impl CoordinatorContext {
             format!("A test by {operator}: coordinator {coordinator} can send you notifications");
         let id = format!("test-{}", uuid::Uuid::new_v4().simple());
         let language = self.config.language;
-        Message { language, ..Message::for_test(Notice::for_test(id, text, wall_ms())) }
+        Message { language, ..Message::for_test(Notification::for_test(id, text, wall_ms())) }
     }
 
     /// Sends a message once through each selected channel, and records the results.
@@ -45,7 +45,7 @@ impl CoordinatorContext {
         // Recorded one by one: a channel that hangs must not hide one that has refused.
         let mut ways = Vec::new();
         while let Some(Ok((index, way, result))) = tasks.join_next().await {
-            self.unsent.record(&message.notice, &way, &result);
+            self.unsent.record(&message.notification, &way, &result);
             let problem = result.err().map(|it| it.describe()).unwrap_or_default();
             ways.push((index, NoticeWay { way, problem }));
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use grayfin_proto::clock::wall_ms;
-use grayfin_types::{Code, RolloutId, notices::Notice, text::format_utc};
+use grayfin_types::{Code, RolloutId, notifications::Notification, text::format_utc};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::notifiers::DeliveryError;
@@ -39,14 +39,14 @@ impl DeliveryFailures {
     /// Records a notifier's delivery result; success clears its failure.
     pub(crate) fn record(
         &self,
-        notice: &Notice,
+        notification: &Notification,
         notifier: &str,
         result: &Result<(), DeliveryError>,
     ) {
         let attempt = Attempt { at_ms: wall_ms(), failure: result.clone().err() };
         self.by_channel.lock().insert(notifier.to_owned(), attempt);
 
-        let Some(rollout) = &notice.rollout else { return };
+        let Some(rollout) = &notification.rollout else { return };
         let mut failures = self.lock();
         match result {
             Ok(()) => {
@@ -104,7 +104,7 @@ impl DeliveryFailures {
         (!failures.is_empty()).then(|| {
             format!(
                 "{failures}. A halt may wake nobody: mend that, then type `grayfin notify test` ({})",
-                Code::NoticeFailed
+                Code::NotificationFailed
             )
         })
     }
@@ -121,16 +121,16 @@ mod tests {
     #[test]
     fn a_channel_is_proven_for_a_day_and_until_it_fails() {
         let deliveries = DeliveryFailures::default();
-        let notice = Notice::for_test("a".to_owned(), String::new(), 0);
+        let notification = Notification::for_test("a".to_owned(), String::new(), 0);
         assert!(!deliveries.is_proven("mail", wall_ms()));
 
-        deliveries.record(&notice, "mail", &Ok(()));
+        deliveries.record(&notification, "mail", &Ok(()));
         assert!(deliveries.is_proven("mail", wall_ms() + PROOF_MS / 2));
         assert!(!deliveries.is_proven("mail", wall_ms() + PROOF_MS));
         assert_eq!(deliveries.failed_channels_note(true), None);
 
         let failure = DeliveryError { output: "a secret".to_owned(), .."403".to_owned().into() };
-        deliveries.record(&notice, "mail", &Err(failure));
+        deliveries.record(&notification, "mail", &Err(failure));
         assert!(!deliveries.is_proven("mail", wall_ms()));
         assert!(deliveries.failed_channels_note(true).unwrap().contains("a secret"));
         assert!(!deliveries.failed_channels_note(false).unwrap().contains("a secret"));

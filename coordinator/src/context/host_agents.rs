@@ -35,7 +35,7 @@ const RESEND_AFTER: Duration = Duration::from_secs(5);
 /// closed.
 const RESEND_REFUSED_AFTER: Duration = Duration::from_secs(1);
 
-/// The reconnect budget per host agent when all reconnect together. A handshake, an enrolment and a
+/// The reconnect budget per host agent when all reconnect together. A handshake, a registration and a
 /// first probe take about half of it on one processor.
 const RECONNECT_TIME_PER_HOST: Duration = Duration::from_millis(1);
 
@@ -99,7 +99,7 @@ impl Sent {
 
 /// The sending half of one host agent's session, with what was sent over it.
 #[derive(Debug)]
-struct Link {
+struct SessionSender {
     /// Unique within this process, unlike the session id, which the host agent chooses.
     serial: u64,
     out: Outgoing,
@@ -118,7 +118,7 @@ struct Link {
 #[derive(Debug, Default)]
 struct Inner {
     serial: u64,
-    agent_sessions: HashMap<HostId, Link>,
+    agent_sessions: HashMap<HostId, SessionSender>,
     /// Hosts with requests that may have to be resent.
     pending_hosts: BTreeSet<HostId>,
     to_expedite: BTreeSet<ClusterId>,
@@ -190,7 +190,15 @@ impl AgentSessions {
 
         let mut old = inner.agent_sessions.remove(host);
         let slot = slot.or_else(|| old.as_mut()?.slot.take()).or_else(|| self.acquire_slot());
-        let link = Link { serial, out, end, may_work, sent: BTreeMap::new(), history: None, slot };
+        let link = SessionSender {
+            serial,
+            out,
+            end,
+            may_work,
+            sent: BTreeMap::new(),
+            history: None,
+            slot,
+        };
         inner.agent_sessions.insert(host.clone(), link);
         if let Some(old) = old {
             old.close(Status::aborted("the host agent has opened another session"));
@@ -263,7 +271,7 @@ impl AgentSessions {
         let mut hosts: BTreeSet<HostId> = by_host.keys().map(|host| (*host).clone()).collect();
         hosts.append(pending_hosts);
         for cluster in &expedited {
-            hosts.extend(state.hosts_of(cluster).map(|enrolment| enrolment.host.clone()));
+            hosts.extend(state.hosts_of(cluster).map(|registration| registration.host.clone()));
         }
 
         let mut stuck_hosts = Vec::new();
@@ -349,7 +357,7 @@ fn extra_probes(
     requests: &HostRequests<'_>,
     expedited: &BTreeSet<ClusterId>,
 ) -> Vec<Message> {
-    let clusters = state.hosts.get(host).map(|enrolment| &enrolment.clusters);
+    let clusters = state.hosts.get(host).map(|registration| &registration.clusters);
     let unprobed = clusters.into_iter().flatten().filter(|cluster| {
         expedited.contains(*cluster)
             && requests.probes.iter().all(|probe| &probe.cluster != *cluster)
@@ -436,7 +444,7 @@ fn group_by_host(desired: &DesiredRequests) -> BTreeMap<&HostId, HostRequests<'_
     by_host
 }
 
-impl Link {
+impl SessionSender {
     fn close(self, why: Status) {
         // The session may have just ended on its own.
         drop(self.end.send(why));
@@ -624,7 +632,7 @@ pub(crate) fn committed_message(position: u64) -> Box<ToHost> {
 
 /// Builds a probe request. `known_scan` is the chunk scan that this coordinator already has.
 fn probe_request(probe: &ProbeDemand, known_scan: u64) -> Message {
-    let list = probe.list.as_ref();
+    let list = probe.baseline.as_ref();
     Message::Observe(v1::Observe {
         cluster: probe.cluster.to_string(),
         whole_cluster: probe.whole_cluster,
@@ -719,7 +727,7 @@ const fn proto_order_kind(kind: OrderKind) -> v1::OrderKind {
 #[cfg(test)]
 mod tests {
     use grayfin_coordinator_core::state::JoinRecord;
-    use grayfin_types::{Code, host::Problem, rollout::HostLine};
+    use grayfin_types::{Code, host::Problem, rollout::HostInfo};
 
     use super::{
         refusals::{
@@ -740,7 +748,7 @@ mod tests {
         let connected = || {
             let problem =
                 Problem { code: Code::AgentMissing, subject: String::new(), detail: String::new() };
-            vec![HostLine {
+            vec![HostInfo {
                 connected: true,
                 problems: Vec::new(),
                 ..unknown_host_line(host(), problem)
@@ -788,7 +796,7 @@ mod tests {
         let problem =
             Problem { code: Code::AgentMissing, subject: String::new(), detail: String::new() };
         let away = || {
-            vec![HostLine { problems: Vec::new(), ..unknown_host_line(host(), problem.clone()) }]
+            vec![HostInfo { problems: Vec::new(), ..unknown_host_line(host(), problem.clone()) }]
         };
         let (mut soon, mut later) = (away(), away());
         annotate_reconnecting(&mut soon, 5_000);

@@ -119,7 +119,7 @@ impl CoordinatorContext {
     /// declared dead before. Call only on the leader.
     pub(crate) fn pending_reconnect(&self, host: &HostId) -> Option<String> {
         let state = self.store.state();
-        if state.hosts.get(host)?.gone.is_some() {
+        if state.hosts.get(host)?.declared_dead.is_some() {
             return None;
         }
 
@@ -164,7 +164,7 @@ impl CoordinatorContext {
 
 #[cfg(test)]
 mod tests {
-    use grayfin_types::{ClusterId, notices::Notice};
+    use grayfin_types::{ClusterId, notifications::Notification};
 
     use crate::notifiers::DeliveryError;
     use std::sync::atomic::{AtomicUsize, Ordering};
@@ -228,23 +228,23 @@ mod tests {
     #[test]
     fn a_recovered_notification_channel_is_no_longer_reported() {
         let unsent = DeliveryFailures::default();
-        let mut notice = Notice::for_test("a".to_owned(), String::new(), 0);
+        let mut notification = Notification::for_test("a".to_owned(), String::new(), 0);
         let failed =
             DeliveryError { output: "s3cret".to_owned(), .."it ended with 1".to_owned().into() };
-        unsent.record(&notice, "command x", &Err(failed.clone()));
+        unsent.record(&notification, "command x", &Err(failed.clone()));
         let rollout: RolloutId = "933f2e6c".parse().unwrap();
         assert!(unsent.describe(&rollout, true).is_empty(), "it is about no rollout");
-        notice.rollout = Some(rollout.clone());
+        notification.rollout = Some(rollout.clone());
         for way in ["command x", "webhook y"] {
-            unsent.record(&notice, way, &Err(failed.clone()));
+            unsent.record(&notification, way, &Err(failed.clone()));
         }
-        unsent.record(&notice, "webhook y", &Ok(()));
+        unsent.record(&notification, "webhook y", &Ok(()));
         assert_eq!(
             unsent.describe(&rollout, true),
             ["command x: it ended with 1; it said: «s3cret»"]
         );
         assert_eq!(unsent.describe(&rollout, false), ["command x: it ended with 1"]);
-        unsent.record(&notice, "command x", &Ok(()));
+        unsent.record(&notification, "command x", &Ok(()));
         assert!(unsent.describe(&rollout, true).is_empty());
     }
 }

@@ -78,7 +78,7 @@ pub(crate) async fn describe_group(ctx: &CoordinatorContext) -> CoordinatorsAnsw
         group: state.group.clone(),
         incarnation: state.incarnation.0,
         confirmed: confirmation.is_ok(),
-        acts: state.coordinators.acts.iter().map(record_to_proto).collect(),
+        acts: state.coordinators.audit_log.iter().map(record_to_proto).collect(),
     }
 }
 
@@ -91,7 +91,7 @@ fn describe_member(
 ) -> CoordinatorLine {
     let probe = probes.iter().find(|it| it.id == member.id);
     let error = probe.and_then(|probe| probe.silent.clone());
-    let peer = probe.and_then(|probe| probe.who.as_ref());
+    let peer = probe.and_then(|probe| probe.introduction.as_ref());
     let (group, incarnation, diverged) = if member.id == ctx.store.id() {
         (state.group.clone(), state.incarnation.0, ctx.store.is_diverged())
     } else if let Some(peer) = peer {
@@ -125,7 +125,7 @@ fn is_diverged(state: &State, member: &Member, peer: &Introduction) -> bool {
 
 /// Returns the ids of the probed members that are diverged.
 fn diverged_members(state: &State, members: &[Member], probes: &[MemberReachability]) -> Vec<u64> {
-    let introduction_of = |id| probes.iter().find(|probe| probe.id == id)?.who.as_ref();
+    let introduction_of = |id| probes.iter().find(|probe| probe.id == id)?.introduction.as_ref();
     let diverged = members.iter().filter(|member| {
         introduction_of(member.id).is_some_and(|peer| is_diverged(state, member, peer))
     });
@@ -136,7 +136,7 @@ fn record_to_proto(record: &GroupChangeRecord) -> CoordinatorsAct {
     CoordinatorsAct {
         at_ms: record.at_ms,
         by: record.by.clone(),
-        signed_with: record.signed_with.clone(),
+        signed_with: record.cert_serial.clone(),
         what: record.what.to_string(),
         id: record.id,
         address: record.address.clone(),
@@ -412,7 +412,7 @@ async fn transfer_leadership(
 /// Whether another coordinator has already transferred the leadership for this request. A transfer
 /// is recorded first and may then fail, which leaves the old leader in place.
 fn is_already_transferred(state: &State, local_id: u64, request_id: &str) -> bool {
-    let mut newest_first = state.coordinators.acts.iter().rev();
+    let mut newest_first = state.coordinators.audit_log.iter().rev();
     let last_transfer = newest_first.find(|record| record.what == GroupAction::TransferLead);
     let digest =
         grayfin_coordinator_core::apply::requests::transfer_digest(&crate::raft::sha256_hex);
@@ -425,9 +425,9 @@ fn is_already_transferred(state: &State, local_id: u64, request_id: &str) -> boo
 async fn unknown_serial_warning(ctx: &CoordinatorContext, serial: &str) -> Option<String> {
     let serial = certificates::normalize_serial(serial)?;
     let state = ctx.store.state();
-    let mut fleet_acts = state.fleet.fleet_rollouts.values().flat_map(|it| &it.acts);
-    let is_in_state = state.coordinators.acts.iter().any(|it| it.signed_with == serial)
-        || fleet_acts.any(|it| it.signed_with == serial);
+    let mut fleet_acts = state.fleet.fleet_rollouts.values().flat_map(|it| &it.audit_log);
+    let is_in_state = state.coordinators.audit_log.iter().any(|it| it.cert_serial == serial)
+        || fleet_acts.any(|it| it.cert_serial == serial);
     if is_in_state {
         return None;
     }
@@ -538,7 +538,7 @@ pub struct MemberReachability {
     /// The error, if it did not respond.
     pub silent: Option<String>,
     /// Its response; `None` for the probing coordinator itself.
-    pub who: Option<Introduction>,
+    pub introduction: Option<Introduction>,
 }
 
 /// Returns the revoked certificates, which no coordinator may present.
@@ -614,13 +614,13 @@ pub async fn probe_members(
             MemberReachability {
                 id: member.id,
                 silent: result.as_ref().err().cloned(),
-                who: result.ok(),
+                introduction: result.ok(),
             }
         });
     }
 
     let mut probes = tasks.join_all().await;
-    probes.push(MemberReachability { id: local_id, silent: None, who: None });
+    probes.push(MemberReachability { id: local_id, silent: None, introduction: None });
     probes.sort_by_key(|probe| probe.id);
     probes
 }

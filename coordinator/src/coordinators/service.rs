@@ -109,7 +109,7 @@ impl GroupService {
         }
 
         let probes = probe_members(&self.tls, &self.store, &self.store.members()).await;
-        let mut peers = probes.into_iter().filter_map(|probe| probe.who);
+        let mut peers = probes.into_iter().filter_map(|probe| probe.introduction);
         let has_restored_peer = peers.any(|peer| match peer.incarnation {
             Some(incarnation) => is_restored(Incarnation(incarnation)),
             None => is_restored_group(&peer.group, &state.group),
@@ -349,7 +349,7 @@ const KEPT: usize = 64;
 /// Whether the other members know a coordinator that this one does not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PeerVerdict {
-    Asking,
+    Pending,
     /// Some member knows it, or none responded.
     Welcome,
     Refused,
@@ -382,15 +382,15 @@ impl UnknownPeers {
         let key = (caller, instance.to_owned());
         let mut verdicts = self.lock();
         verdicts.retain(|_, (verdict, at)| {
-            *verdict == PeerVerdict::Asking || at.elapsed() < VERDICT_LIFETIME
+            *verdict == PeerVerdict::Pending || at.elapsed() < VERDICT_LIFETIME
         });
 
         match verdicts.get(&key) {
             Some((PeerVerdict::Welcome, _)) => return Ok(()),
             Some((PeerVerdict::Refused, _)) => return Err(never_added_error(caller)),
-            Some((PeerVerdict::Asking, _)) => {}
+            Some((PeerVerdict::Pending, _)) => {}
             None if verdicts.len() < KEPT => {
-                verdicts.insert(key.clone(), (PeerVerdict::Asking, Instant::now()));
+                verdicts.insert(key.clone(), (PeerVerdict::Pending, Instant::now()));
                 let peers = Arc::clone(self);
                 tokio::spawn(async move {
                     let verdict = lookup.query_members(&key).await;
@@ -500,7 +500,7 @@ mod tests {
         let strangers = Arc::new(UnknownPeers::default());
         let refused = strangers.check(ask(), 4, "x").unwrap_err();
         assert_eq!(refused.code(), tonic::Code::Unavailable);
-        while strangers.lock().values().any(|(verdict, _)| *verdict == PeerVerdict::Asking) {
+        while strangers.lock().values().any(|(verdict, _)| *verdict == PeerVerdict::Pending) {
             tokio::task::yield_now().await;
         }
         assert!(strangers.check(ask(), 4, "x").is_ok());

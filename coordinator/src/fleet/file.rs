@@ -114,8 +114,8 @@ struct RawWave {
     #[serde(default)]
     clusters: BTreeSet<ClusterId>,
     take: Option<u32>,
-    #[serde(default = "default_at_once")]
-    at_once: u32,
+    #[serde(rename = "at_once", default = "default_at_once")]
+    concurrency: u32,
     #[serde(default)]
     soak: Typed<Duration>,
     #[serde(default)]
@@ -315,7 +315,7 @@ fn to_wave(index: usize, raw: RawWave, clusters: &BTreeMap<ClusterId, ClusterSet
         select: input::respell(&raw.select.0, clusters.values().map(|it| &it.labels)),
         clusters: raw.clusters,
         take: raw.take,
-        at_once: raw.at_once,
+        concurrency: raw.concurrency,
         soak_ms: raw.soak.0.ms,
         approval: raw.approval,
         tolerate: raw.tolerate,

@@ -90,12 +90,8 @@ impl FleetService {
         check_reason(&reason)?;
         require_leader(&self.ctx).await?;
 
-        let request = FleetCmd::Request(FleetChangeRequest {
-            request_id,
-            act: action,
-            reason,
-            by: operator.name,
-        });
+        let request =
+            FleetCmd::Request(FleetChangeRequest { request_id, action, reason, by: operator.name });
         let result =
             self.ctx.store.propose_signed(&operator.certificate, Cmd::Fleet(request)).await;
         result.map(control_answer).map_err(|e| auth::refusal_status(&e))
@@ -122,7 +118,7 @@ impl FleetService {
         fleet_rollout: &FleetRolloutId,
     ) -> Option<String> {
         let state = self.ctx.store.state();
-        let terms = &request.terms;
+        let terms = &request.options;
         let is_accepted = terms.accept_proof || terms.accept_compat_risk.is_some();
         if is_accepted || state.fleet.fleet_rollouts.contains_key(fleet_rollout) {
             return None;
@@ -152,7 +148,7 @@ impl FleetService {
     ) -> Result<(BTreeMap<ClusterId, Candidate>, BTreeSet<String>), Status> {
         let (reachable, away) = self.partition_by_connection(strategy);
         let mut candidates: BTreeMap<ClusterId, Candidate> =
-            away.into_iter().map(|cluster| (cluster, Candidate::Away)).collect();
+            away.into_iter().map(|cluster| (cluster, Candidate::Disconnected)).collect();
         let mut notes = BTreeSet::new();
 
         let mut tasks = JoinSet::new();
@@ -161,7 +157,7 @@ impl FleetService {
             while tasks.len() < ASKED_PLANS_AT_ONCE
                 && let Some(cluster) = remaining.next()
             {
-                let request = fleet_request.terms.plan_request(&cluster, target, by);
+                let request = fleet_request.options.plan_request(&cluster, target, by);
                 let ctx = Arc::clone(&self.ctx);
                 let by = by.to_owned();
                 tasks.spawn(async move {
@@ -275,7 +271,7 @@ impl Fleet for FleetService {
         let state = self.ctx.store.state();
         let strategy = find_strategy(&state)?;
         let named_strategy = (fleet_request.strategy.as_str(), &strategy);
-        let target_and_terms = (&target, &fleet_request.terms);
+        let target_and_terms = (&target, &fleet_request.options);
         let mut plan = self
             .ctx
             .view
@@ -306,9 +302,9 @@ impl Fleet for FleetService {
         }
 
         let strategy = fleet_request.strategy;
-        let terms = fleet_request.terms;
+        let options = fleet_request.options;
         let spec =
-            FleetRolloutSpec { fleet_rollout: fleet_rollout.clone(), target, strategy, terms };
+            FleetRolloutSpec { fleet_rollout: fleet_rollout.clone(), target, strategy, options };
         let action = FleetAction::Launch(Box::new(spec));
         let name = operator.name.clone();
         let response = self.propose_action(operator, request_id, action, String::new()).await?;

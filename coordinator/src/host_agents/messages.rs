@@ -9,7 +9,7 @@ use std::{
 use grayfin_coordinator_core::{
     Cmd, Response, State, TOKEN_LEAP,
     decide::permit::{self, permit},
-    state::commands::{CanaryReported, Enrol, LedgerClaims, OrderAnswered, PromiseAnswered},
+    state::commands::{CanaryReported, LedgerClaims, OrderAnswered, PromiseAnswered, Register},
     view::{AgentConnection, Fence},
 };
 use grayfin_proto::{
@@ -149,26 +149,26 @@ impl Peer {
         marks.map(parse).collect()
     }
 
-    /// Builds the enrolment command from a hello.
-    pub(crate) fn build_enrolment(
+    /// Builds the registration command from a hello.
+    pub(crate) fn build_registration(
         &self,
         hello: &Hello,
         proof: Option<LedgerMark>,
-    ) -> Result<Enrol, Error> {
+    ) -> Result<Register, Error> {
         let fences = self.parse_fences(hello)?;
         let claims = LedgerClaims {
             chain: sanitize_hash(&hello.ledger_chain),
             proof,
-            floor: fences.values().map(|fence| fence.floor).max().unwrap_or_default(),
+            fenced_up_to: fences.values().map(|fence| fence.fenced_up_to).max().unwrap_or_default(),
             open_lock: fences.values().find_map(|fence| fence.open_lock),
             readmitted: Some(truncate_to(&hello.readmitted, 128)).filter(|act| !act.is_empty()),
-            own: Token(hello.own_token),
+            last_own_token: Token(hello.own_token),
             promised_for: parse_promised_tokens(hello)?,
             left_down: self.parse_left_down(hello)?,
             lost: Some(truncate_to(&hello.ledger_lost, WHY_MAX)).filter(|why| !why.is_empty()),
         };
 
-        Ok(Enrol {
+        Ok(Register {
             host: self.host.clone(),
             clusters: self.clusters.clone(),
             generation: self.generation,
@@ -204,7 +204,7 @@ impl Peer {
                 Ok((
                     self.resolve_cluster(&fence.cluster)?,
                     Fence {
-                        floor: Token(fence.floor),
+                        fenced_up_to: Token(fence.floor),
                         open_lock: nonzero_token(fence.open_lock),
                         last_order: OrderNumber(fence.last_order),
                     },
@@ -218,10 +218,10 @@ impl Peer {
         let facts: HostFacts = documents::read("HostFacts", Some(facts)).map_err(malformed)?;
         self.check_host(&facts.host)?;
         self.resolve_cluster(facts.cluster.as_str())?;
-        if facts.standing.generation != self.generation {
+        if facts.agent_status.generation != self.generation {
             return Err(Error::Identity(format!(
                 "`{}` reports generation {}, its certificate has {}",
-                self.host, facts.standing.generation, self.generation
+                self.host, facts.agent_status.generation, self.generation
             )));
         }
         Ok(facts)
@@ -240,8 +240,8 @@ impl Peer {
         let mut report: Report = documents::read("Report", Some(report)).map_err(malformed)?;
         self.check_host(&report.host)?;
         report.texts_mut().into_iter().for_each(truncate_in_place);
-        if let ReportKind::LeftDown { mark } = &mut report.happened {
-            limit_mark(mark, report.token);
+        if let ReportKind::LeftDown { left_down } = &mut report.kind {
+            limit_mark(left_down, report.token);
         }
         Ok(report)
     }
@@ -466,9 +466,9 @@ impl Committer {
                     tracing::warn!(host = %self.peer.host, %code, %why, "refused");
                 }
                 Response::Done
-                | Response::Enrolled { .. }
+                | Response::Registered { .. }
                 | Response::Started { .. }
-                | Response::Allotted { .. }
+                | Response::Allocated { .. }
                 | Response::Permit { .. } => {}
             }
         }
@@ -580,15 +580,15 @@ fn denial_reason(request: &permit::Request, refusal: &StoreRefusal) -> Reason {
 }
 
 fn is_cluster_change(command: &Cmd) -> bool {
-    matches!(command, Cmd::Reported { report } if report.happened.affects_cluster())
+    matches!(command, Cmd::Reported { report } if report.kind.affects_cluster())
 }
 
-/// A certificate that names no clusters is valid only for those that its host enrolled with. Any
+/// A certificate that names no clusters is valid only for those that its host registered with. Any
 /// other cluster needs a new certificate from an operator.
 pub(super) fn reject_other_cluster(ctx: &CoordinatorContext, peer: &Peer) -> Result<(), Status> {
     let state = ctx.store.state();
-    let enrolment = state.hosts.get(&peer.host).filter(|it| it.generation == peer.generation);
-    let new_cluster = enrolment.and_then(|it| peer.clusters.difference(&it.clusters).next());
+    let registration = state.hosts.get(&peer.host).filter(|it| it.generation == peer.generation);
+    let new_cluster = registration.and_then(|it| peer.clusters.difference(&it.clusters).next());
     let Some(new_cluster) = new_cluster else { return Ok(()) };
     let why = format!(
         "`{}` has not enrolled for `{new_cluster}`, and its certificate names no clusters: if the \
@@ -601,12 +601,15 @@ pub(super) fn reject_other_cluster(ctx: &CoordinatorContext, peer: &Peer) -> Res
 
 /// Refuses a second host agent, with a different ledger, under the name of a connected one. The
 /// connected one keeps its session; if it is the wrong one, an operator must intervene.
-pub(super) fn reject_duplicate_host(ctx: &CoordinatorContext, hello: &Enrol) -> Result<(), Status> {
+pub(super) fn reject_duplicate_host(
+    ctx: &CoordinatorContext,
+    hello: &Register,
+) -> Result<(), Status> {
     let state = ctx.store.state();
-    let Some(enrolment) = state.hosts.get(&hello.host) else { return Ok(()) };
-    let is_duplicate = enrolment.generation == hello.generation
-        && enrolment.ledger_id != hello.ledger_id
-        && enrolment.stale_ledger.is_none()
+    let Some(registration) = state.hosts.get(&hello.host) else { return Ok(()) };
+    let is_duplicate = registration.generation == hello.generation
+        && registration.ledger_id != hello.ledger_id
+        && registration.stale_ledger.is_none()
         && ctx.view.read(|view| view.is_connected(&hello.host));
     if !is_duplicate {
         return Ok(());
@@ -621,7 +624,7 @@ pub(super) fn reject_duplicate_host(ctx: &CoordinatorContext, hello: &Enrol) -> 
     let why = format!(
         "another host agent is connected as `{}`, with ledger `{}`: give each host a name and a \
          certificate of its own; if this one is to take its place, stop the other first",
-        hello.host, enrolment.ledger_id
+        hello.host, registration.ledger_id
     );
     Err(auth::status_with(Code::BadIdentity, tonic::Code::PermissionDenied, &why))
 }
@@ -637,7 +640,7 @@ fn limit_mark(mark: &mut LeftDown, token: Token) {
 
 /// Refuses an implausibly large fencing token, since other agents would be told to refuse all
 /// tokens up to it. No host agent can know one far beyond these coordinators' own: restoring their
-/// state leaps past all allotted tokens.
+/// state leaps past all allocated tokens.
 pub(super) fn reject_forged_tokens(ctx: &CoordinatorContext, hello: &Hello) -> Result<(), Status> {
     let last_token = ctx.store.state().last_token;
     let fences = hello.fences.iter().flat_map(|fence| [fence.floor, fence.open_lock]);

@@ -106,7 +106,7 @@ impl HostAgentLink for HostAgentLinkService {
                  `grayfin pki issue`",
             ));
         };
-        if state.hosts.get(&host).is_none_or(|enrolment| enrolment.generation != generation) {
+        if state.hosts.get(&host).is_none_or(|registration| registration.generation != generation) {
             return Err(refusal("only the certificate of an enrolled host is renewed"));
         }
 
@@ -185,7 +185,7 @@ async fn run_session(
     drop(tokio::time::timeout(FINAL_STATUS_TIMEOUT, out.send(Err(status))).await);
 }
 
-/// Performs the handshake: hello, enrolment, welcome. Returns `None` if the host agent was
+/// Performs the handshake: hello, registration, welcome. Returns `None` if the host agent was
 /// redirected to the leader.
 async fn accept_session(
     ctx: &Arc<CoordinatorContext>,
@@ -215,21 +215,21 @@ async fn accept_session(
 
     let slot = reserve_slot(ctx, &peer.host)?;
     let proof = request_ledger_proof(ctx, &peer, &hello, incoming, out).await?;
-    let enrol = peer.build_enrolment(&hello, proof).map_err(|e| e.to_status())?;
-    messages::reject_duplicate_host(ctx, &enrol)?;
+    let register = peer.build_registration(&hello, proof).map_err(|e| e.to_status())?;
+    messages::reject_duplicate_host(ctx, &register)?;
 
-    let enrolled = commit_enrolment(ctx, &peer, Cmd::Enrol(enrol)).await?;
-    open_session(ctx, peer, &hello, &enrolled, out, slot).await.map(Some)
+    let registered = commit_registration(ctx, &peer, Cmd::Register(register)).await?;
+    open_session(ctx, peer, &hello, &registered, out, slot).await.map(Some)
 }
 
-/// Proposes the enrolment, and turns every answer but success into the session's final status.
-async fn commit_enrolment(
+/// Proposes the registration, and turns every answer but success into the session's final status.
+async fn commit_registration(
     ctx: &CoordinatorContext,
     peer: &Peer,
-    enrol: Cmd,
-) -> Result<Enrolled, Status> {
-    match ctx.store.propose(enrol).await {
-        Ok(grayfin_coordinator_core::Response::Enrolled {
+    register: Cmd,
+) -> Result<Registered, Status> {
+    match ctx.store.propose(register).await {
+        Ok(grayfin_coordinator_core::Response::Registered {
             stale_ledger,
             committed_position,
             readmit,
@@ -237,7 +237,7 @@ async fn commit_enrolment(
             if let Some(why) = &stale_ledger {
                 tracing::warn!(host = %peer.host, %why, "the host agent is read-only");
             }
-            Ok(Enrolled { stale_ledger, committed_position, readmit })
+            Ok(Registered { stale_ledger, committed_position, readmit })
         }
         Ok(grayfin_coordinator_core::Response::Ignored { why }) => Err(Status::unavailable(why)),
         Ok(grayfin_coordinator_core::Response::Refused { code, why }) => {
@@ -274,8 +274,8 @@ fn is_needed(state: &State, host: &HostId) -> bool {
         || state.broken.iter().any(|broken| &broken.host == host)
 }
 
-/// The response to an enrolment.
-struct Enrolled {
+/// The response to a registration.
+struct Registered {
     stale_ledger: Option<String>,
     committed_position: u64,
     readmit: Option<Readmit>,
@@ -290,7 +290,7 @@ async fn request_ledger_proof(
     incoming: &mut Streaming<FromHost>,
     out: &Outgoing,
 ) -> Result<Option<LedgerMark>, Status> {
-    let mark = ctx.store.state().hosts.get(&peer.host).and_then(|e| e.mark.clone());
+    let mark = ctx.store.state().hosts.get(&peer.host).and_then(|e| e.ledger_head.clone());
     let Some(mark) = mark else { return Ok(None) };
     if hello.ledger_chain.is_empty() {
         return Ok(None);
@@ -322,9 +322,9 @@ async fn wait_until_driving(ctx: &CoordinatorContext) -> bool {
     ctx.is_driving()
 }
 
-/// Builds the welcome; without an enrolment, it redirects to the leader.
-fn build_welcome(ctx: &CoordinatorContext, enrolled: Option<&Enrolled>) -> Box<ToHost> {
-    let leads = enrolled.is_some();
+/// Builds the welcome; without a registration, it redirects to the leader.
+fn build_welcome(ctx: &CoordinatorContext, registered: Option<&Registered>) -> Box<ToHost> {
+    let leads = registered.is_some();
     let leader = ctx.leadership().leader.map(|(_, address)| address);
     let hosts = ctx.store.state().hosts.len();
     let to_ms = |time| u32::try_from(millis(time)).unwrap_or(u32::MAX);
@@ -335,7 +335,7 @@ fn build_welcome(ctx: &CoordinatorContext, enrolled: Option<&Enrolled>) -> Box<T
         leads,
         leader_address: leader.filter(|_| !leads).unwrap_or_default(),
         coordinators: ctx.store.members().into_iter().map(|m| m.address).collect(),
-        committed_position: enrolled.map_or(0, |e| e.committed_position),
+        committed_position: registered.map_or(0, |e| e.committed_position),
         look_interval_ms: to_ms(ctx.config.look_interval),
         membership: ctx.store.membership_index(),
         recovery_act: ctx
@@ -345,8 +345,8 @@ fn build_welcome(ctx: &CoordinatorContext, enrolled: Option<&Enrolled>) -> Box<T
             .recovery_act
             .as_ref()
             .map(documents::to_document),
-        stale_ledger: enrolled.and_then(|e| e.stale_ledger.clone()).unwrap_or_default(),
-        readmit: enrolled.and_then(|e| e.readmit.as_ref()).map(documents::to_document),
+        stale_ledger: registered.and_then(|e| e.stale_ledger.clone()).unwrap_or_default(),
+        readmit: registered.and_then(|e| e.readmit.as_ref()).map(documents::to_document),
         revoked: ctx.store.state().coordinators.revoked.iter().cloned().collect(),
         come_back_within_ms: to_ms(reconnect_window(hosts)),
         takes_looked_again: true,
@@ -359,21 +359,25 @@ async fn open_session(
     ctx: &Arc<CoordinatorContext>,
     peer: Peer,
     hello: &Hello,
-    enrolled: &Enrolled,
+    registered: &Registered,
     out: &Outgoing,
     slot: Option<OwnedSemaphorePermit>,
 ) -> Result<AgentSession, Status> {
-    let committed_position = enrolled.committed_position;
+    let committed_position = registered.committed_position;
     let connection = peer.build_connection(hello, monotonic_ms()).map_err(|e| e.to_status())?;
     // Sent before the session is registered, so that no message can precede it.
-    send(out, build_welcome(ctx, Some(enrolled))).await?;
+    send(out, build_welcome(ctx, Some(registered))).await?;
 
-    let registered =
-        ctx.agent_sessions.register(&peer.host, out.clone(), enrolled.stale_ledger.is_none(), slot);
+    let session_entry = ctx.agent_sessions.register(
+        &peer.host,
+        out.clone(),
+        registered.stale_ledger.is_none(),
+        slot,
+    );
     if !ctx.is_driving() {
         // All sessions were ended when leadership was lost. Nothing would end this one, and the
         // next leader would wait for the host.
-        ctx.agent_sessions.remove(&peer.host, registered.serial);
+        ctx.agent_sessions.remove(&peer.host, session_entry.serial);
         return Err(ctx.redirect_to_leader());
     }
 
@@ -381,10 +385,10 @@ async fn open_session(
     // same copy is put back once more.
     let state = ctx.store.state();
     if hello.keeps_history && !peer.clusters.iter().any(|cluster| state.is_rewound(cluster)) {
-        ctx.agent_sessions.subscribe_to_history(&peer.host, registered.serial);
+        ctx.agent_sessions.subscribe_to_history(&peer.host, session_entry.serial);
     }
 
-    let connection = AgentConnection { session: registered.serial, ..connection };
+    let connection = AgentConnection { session: session_entry.serial, ..connection };
     ctx.view.update(|view| view.on_connected(&peer.host, connection));
     // This agent's promises may show that other ledgers are stale; and theirs may have just shown
     // that its own is.
@@ -401,8 +405,8 @@ async fn open_session(
     Ok(AgentSession {
         ctx: Arc::clone(ctx),
         peer,
-        serial: registered.serial,
-        ended: registered.ended,
+        serial: session_entry.serial,
+        ended: session_entry.ended,
         out: out.clone(),
         last_ping: None,
     })
@@ -593,7 +597,7 @@ impl AgentSession {
     fn handle_report(&self, report: Report) -> Option<AgentUpdate> {
         let ctx = &self.ctx;
         let is_in_ledger = report.position != 0;
-        if !is_in_ledger && matches!(report.happened, ReportKind::Progress { .. }) {
+        if !is_in_ledger && matches!(report.kind, ReportKind::Progress { .. }) {
             ctx.view.update(|view| view.record_progress(report));
             None
         } else {

@@ -26,7 +26,7 @@ pub(super) fn detect_divergence(log: &LogStore, machine: &StateMachine) -> Resul
     let mut commands = batches.flatten().map(|stamped| &stamped.cmd);
     // The first leader founds the group before it takes the lease, unless it has a group from a
     // restore.
-    let first = commands.find(|cmd| matches!(cmd, Cmd::Found { .. } | Cmd::Lease { .. }));
+    let first = commands.find(|cmd| matches!(cmd, Cmd::Bootstrap { .. } | Cmd::Lease { .. }));
     if matches!(first, Some(Cmd::Lease { .. })) { machine.mark_diverged() } else { Ok(()) }
 }
 
@@ -64,7 +64,7 @@ impl LogStore {
         let Some(last) = last_log_id else { return Ok(()) };
 
         let saved = self.file.save_copy()?;
-        self.mark.record_truncation(applied.map_or(0, |id| id.index + 1))?;
+        self.open_marker.record_truncation(applied.map_or(0, |id| id.index + 1))?;
         self.machine.roll_back(last, |connection| {
             connection.execute("DELETE FROM log", []).map_err(|e| self.file.sql_error(e))?;
             self.file.put_meta(connection, COMMITTED, &applied)?;

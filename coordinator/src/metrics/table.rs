@@ -61,7 +61,7 @@ metrics! {
         => "When the newest rollout ended.",
     RolloutUrgent: "grayfin_rollout_urgent" ["cluster"]
         => "During a rollout: 1 if the database may not serve, or nobody knows.",
-    RolloutNoticeUnsent: "grayfin_rollout_notice_unsent" ["cluster"]
+    RolloutNotificationUnsent: "grayfin_rollout_notice_unsent" ["cluster"]
         => "1 if a notification of the newest rollout did not go out.",
     CanaryAcknowledgedRows: "grayfin_canary_acknowledged_rows" ["cluster"]
         => "Test rows that were acknowledged.",

@@ -11,14 +11,14 @@ mod outbox;
 use std::{sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::{
-    Cmd, State, apply::notices::WaitTracker, state::commands::NoticeAction, status_view::impact,
-    ways_out,
+    Cmd, State, apply::notifications::WaitTracker, state::commands::NotificationAction,
+    status_view::impact, ways_out,
 };
 use grayfin_proto::{
     clock::wall_ms,
     v1::{Empty, NoticeWay, NoticesTried, notices_server::Notices},
 };
-use grayfin_types::{Code, notices::Notice, text::millis};
+use grayfin_types::{Code, notifications::Notification, text::millis};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
@@ -62,7 +62,7 @@ async fn delivery_loop(ctx: &CoordinatorContext) {
             continue;
         }
 
-        let command = Cmd::Notice(NoticeAction::Delivered { ids: finished_ids });
+        let command = Cmd::Notification(NotificationAction::Delivered { ids: finished_ids });
         if let Err(refused) = ctx.store.propose(command).await {
             tracing::debug!(%refused, "what was told is not recorded yet");
         }
@@ -77,18 +77,20 @@ fn advance_deliveries(
     outbox: &mut Outbox,
     waits: &mut WaitTracker,
 ) -> Vec<String> {
-    let mut pending: Vec<Notice> = state.notices.pending.iter().cloned().collect();
-    let stored_ids: Vec<String> = pending.iter().map(|notice| notice.id.clone()).collect();
+    let mut pending: Vec<Notification> = state.notifications.pending.iter().cloned().collect();
+    let stored_ids: Vec<String> =
+        pending.iter().map(|notification| notification.id.clone()).collect();
     // Without `[notify]`, pending notifications are dropped, so a site that configures it later
     // gets no stale ones.
     let Some(settings) = &ctx.config.notify else { return stored_ids };
-    pending.extend(waits.overdue_fleet_notice(state, wall_ms(), millis(settings.wait)));
+    pending.extend(waits.overdue_fleet_notification(state, wall_ms(), millis(settings.wait)));
 
-    let message = &|notice: &Notice| build_message(ctx, state, notice);
+    let message = &|notification: &Notification| build_message(ctx, state, notification);
     let leading_since_ms = ctx.view.read(|view| view.fleet.since_ms);
     let leading_ms = leading_since_ms.map_or(0, |ms| monotonic_ms().saturating_sub(ms));
-    pending
-        .retain(|notice| outbox.contains(&notice.id) || can_send(leading_ms, || message(notice)));
+    pending.retain(|notification| {
+        outbox.contains(&notification.id) || can_send(leading_ms, || message(notification))
+    });
 
     let delivery = DeliveryContext { settings, unsent: &ctx.unsent, message };
     let finished_ids = outbox.advance(&delivery, &pending, Instant::now());
@@ -100,9 +102,9 @@ fn can_send(leading_ms: u64, message: impl FnOnce() -> Message) -> bool {
     leading_ms >= FIRST_LOOKS_MS || !message().outlook.urgent
 }
 
-fn build_message(ctx: &CoordinatorContext, state: &State, notice: &Notice) -> Message {
-    let rollout = notice.rollout.as_ref().and_then(|id| state.rollouts.get(id));
-    let outlook = ctx.view.read(|view| match &notice.cluster {
+fn build_message(ctx: &CoordinatorContext, state: &State, notification: &Notification) -> Message {
+    let rollout = notification.rollout.as_ref().and_then(|id| state.rollouts.get(id));
+    let outlook = ctx.view.read(|view| match &notification.cluster {
         Some(cluster) => impact::for_cluster(state, view, cluster, rollout, monotonic_ms()),
         None => impact::for_fleet(state, view, monotonic_ms()),
     });
@@ -116,18 +118,18 @@ fn build_message(ctx: &CoordinatorContext, state: &State, notice: &Notice) -> Me
     let ways_out = cluster.and_then(|it| {
         ctx.view.read(|view| ways_out::for_cluster(state, view, it, monotonic_ms()))
     });
-    let notice = notice.clone();
+    let notification = notification.clone();
     let merged = Vec::new();
-    Message { notice, outlook, ways_out, page, language, merged, mentions_nobody: false }
+    Message { notification, outlook, ways_out, page, language, merged, mentions_nobody: false }
 }
 
 /// The `Notices` service of this coordinator.
 #[derive(Debug, Clone)]
-pub(crate) struct NoticeService {
+pub(crate) struct NotificationService {
     ctx: Arc<CoordinatorContext>,
 }
 
-impl NoticeService {
+impl NotificationService {
     /// Serves operators.
     pub(crate) const fn new(ctx: Arc<CoordinatorContext>) -> Self {
         Self { ctx }
@@ -135,7 +137,7 @@ impl NoticeService {
 }
 
 #[tonic::async_trait]
-impl Notices for NoticeService {
+impl Notices for NotificationService {
     /// Works on any coordinator: each may become the leader and have to notify.
     async fn test(&self, request: Request<Empty>) -> Result<Response<NoticesTried>, Status> {
         let operator = auth::require_operator(&request)?.name;
@@ -153,7 +155,7 @@ impl Notices for NoticeService {
         let ways = Vec::from_iter(failures.map(|(way, _, problem)| NoticeWay { way, problem }));
         // No failure must mean that every channel works.
         if !has_ended && ways.is_empty() {
-            return Err(Status::failed_precondition(Code::NoticeFailed.as_str()));
+            return Err(Status::failed_precondition(Code::NotificationFailed.as_str()));
         }
         Ok(Response::new(NoticesTried { coordinator: self.ctx.store.id(), ways }))
     }
@@ -167,8 +169,8 @@ mod tests {
     fn a_new_leader_wakes_nobody_before_it_has_looked() {
         let message = |urgent| {
             let outlook = impact::ImpactSummary { urgent, ..impact::ImpactSummary::default() };
-            let notice = Notice::for_test("a".to_owned(), String::new(), 0);
-            Message { outlook, ..Message::for_test(notice) }
+            let notification = Notification::for_test("a".to_owned(), String::new(), 0);
+            Message { outlook, ..Message::for_test(notification) }
         };
         assert!(can_send(0, || message(false)));
         assert!(!can_send(FIRST_LOOKS_MS - 1, || message(true)));

@@ -10,13 +10,13 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use grayfin_coordinator_core::{
-    apply::notices::{is_pause, is_success},
+    apply::notifications::{is_pause, is_success},
     state::alarms::is_alarm,
 };
 use grayfin_proto::backoff::Backoff;
 use grayfin_types::{
     Code,
-    notices::{Notice, NoticeKind},
+    notifications::{Notification, NotificationKind},
 };
 use tokio::{
     task::{self, JoinError, JoinSet},
@@ -43,7 +43,7 @@ pub(super) struct DeliveryContext<'a> {
     pub(super) settings: &'a NotifyConfig,
     pub(super) unsent: &'a DeliveryFailures,
     /// Adds the current status to a notification.
-    pub(super) message: &'a dyn Fn(&Notice) -> Message,
+    pub(super) message: &'a dyn Fn(&Notification) -> Message,
 }
 
 /// The order on a channel with a rate limit.
@@ -60,16 +60,18 @@ enum Priority {
 }
 
 impl Priority {
-    fn of(Message { notice, outlook, .. }: &Message) -> Self {
-        match (outlook.urgent, is_success(notice)) {
-            _ if notice.code.is_some_and(is_alarm) => Self::Alarm,
+    fn of(Message { notification, outlook, .. }: &Message) -> Self {
+        match (outlook.urgent, is_success(notification)) {
+            _ if notification.code.is_some_and(is_alarm) => Self::Alarm,
             (true, false) => Self::UrgentFailure,
             (true, true) => Self::UrgentSuccess,
             (false, true) => Self::Success,
-            (false, false) if is_pause(notice) || notice.event == NoticeKind::Resolved => {
+            (false, false)
+                if is_pause(notification) || notification.event == NotificationKind::Resolved =>
+            {
                 Self::Pause
             }
-            (false, false) if notice.event == NoticeKind::Waiting => Self::Wait,
+            (false, false) if notification.event == NotificationKind::Waiting => Self::Wait,
             (false, false) => Self::Failure,
         }
     }
@@ -110,20 +112,20 @@ impl Delivery {
     /// Records the result of an attempt on the channel named `way`, and schedules any retry.
     fn record(
         &mut self,
-        notice: &str,
+        notification: &str,
         way: &str,
         result: &Result<(), DeliveryError>,
         now: Instant,
     ) {
         self.state = DeliveryState::Finished;
         let Err(DeliveryError { why, retry, reached, .. }) = result else {
-            tracing::info!(notice, way, "a notification was sent");
+            tracing::info!(notice = notification, way, "a notification was sent");
             return;
         };
 
         self.reached.extend_from_slice(reached);
-        let code = Code::NoticeFailed;
-        tracing::warn!(%code, notice, way, attempt = self.attempts + 1, why, "a notification could not be sent");
+        let code = Code::NotificationFailed;
+        tracing::warn!(%code, notice = notification, way, attempt = self.attempts + 1, why, "a notification could not be sent");
         match retry {
             // The outbox delays the whole channel, so this attempt does not count as failed.
             Retry::After(_) => self.state = DeliveryState::Due(now),
@@ -132,15 +134,15 @@ impl Delivery {
                 self.state = DeliveryState::Due(now + self.backoff.advance(BACKOFF_MAX));
             }
             Retry::Backoff | Retry::Never => {
-                tracing::error!(%code, notice, way, "a notification could not be sent, and is not retried");
+                tracing::error!(%code, notice = notification, way, "a notification could not be sent, and is not retried");
             }
         }
     }
 }
 
 /// Whether `end` says that an alarm has ended, and `alarm` raises one for the same cluster.
-fn is_end_and_alarm(end: &Notice, alarm: &Notice) -> bool {
-    end.event == NoticeKind::Resolved
+fn is_end_and_alarm(end: &Notification, alarm: &Notification) -> bool {
+    end.event == NotificationKind::Resolved
         && alarm.code.is_some_and(is_alarm)
         && alarm.cluster == end.cluster
 }
@@ -152,7 +154,7 @@ fn are_all_finished(deliveries: &[Delivery]) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     /// Each pending notification by its id, with a delivery for each channel.
-    entries: BTreeMap<String, (Notice, Vec<Delivery>)>,
+    entries: BTreeMap<String, (Notification, Vec<Delivery>)>,
     /// When each channel may send again, by its index.
     free_at: BTreeMap<usize, Instant>,
     in_flight: JoinSet<Result<(), DeliveryError>>,
@@ -174,7 +176,7 @@ impl Outbox {
     pub(super) fn advance(
         &mut self,
         ctx: &DeliveryContext<'_>,
-        pending: &[Notice],
+        pending: &[Notification],
         now: Instant,
     ) -> Vec<String> {
         let channels = &ctx.settings.ways;
@@ -198,30 +200,31 @@ impl Outbox {
     }
 
     /// Drops the entries that are no longer pending, and adds one for each new notification.
-    fn sync_entries(&mut self, pending: &[Notice], channel_count: usize, now: Instant) {
-        self.entries.retain(|id, (notice, deliveries)| {
+    fn sync_entries(&mut self, pending: &[Notification], channel_count: usize, now: Instant) {
+        self.entries.retain(|id, (notification, deliveries)| {
             let is_pending = pending.iter().any(|it| &it.id == id);
             // Log only a rollout's lost notification. A fleet rollout withdraws its notification on
             // purpose when its wait ends.
-            if !is_pending && !are_all_finished(deliveries) && notice.rollout.is_some() {
-                tracing::error!(code = %Code::NoticeFailed, notice = id, "a notification was dropped: too many are queued");
+            if !is_pending && !are_all_finished(deliveries) && notification.rollout.is_some() {
+                tracing::error!(code = %Code::NotificationFailed, notice = id, "a notification was dropped: too many are queued");
             }
             is_pending
         });
-        for notice in pending {
-            let new_entry = || (notice.clone(), vec![Delivery::new(now); channel_count]);
-            self.entries.entry(notice.id.clone()).or_insert_with(new_entry);
+        for notification in pending {
+            let new_entry = || (notification.clone(), vec![Delivery::new(now); channel_count]);
+            self.entries.entry(notification.id.clone()).or_insert_with(new_entry);
         }
     }
 
     /// Gives up the end of an alarm once the next alarm is queued. One that is in flight is only
     /// not retried.
-    fn drop_obsolete_ends(&mut self, pending: &[Notice]) {
+    fn drop_obsolete_ends(&mut self, pending: &[Notification]) {
         let mut later = pending.iter();
-        while let Some(notice) = later.next() {
-            let is_obsolete = notice.event == NoticeKind::Resolved
-                && later.clone().any(|alarm| is_end_and_alarm(notice, alarm));
-            let deliveries = self.entries.get_mut(&notice.id).into_iter().flat_map(|(_, it)| it);
+        while let Some(notification) = later.next() {
+            let is_obsolete = notification.event == NotificationKind::Resolved
+                && later.clone().any(|alarm| is_end_and_alarm(notification, alarm));
+            let deliveries =
+                self.entries.get_mut(&notification.id).into_iter().flat_map(|(_, it)| it);
             for delivery in deliveries {
                 delivery.is_obsolete |= is_obsolete;
                 if delivery.is_obsolete && matches!(delivery.state, DeliveryState::Due(_)) {
@@ -231,15 +234,20 @@ impl Outbox {
         }
     }
 
-    fn delivery(&self, notice: &Notice, channel_index: usize) -> Option<&Delivery> {
-        self.entries.get(&notice.id)?.1.get(channel_index)
+    fn delivery(&self, notification: &Notification, channel_index: usize) -> Option<&Delivery> {
+        self.entries.get(&notification.id)?.1.get(channel_index)
     }
 
     /// Whether a notification ends an alarm that a channel has yet to deliver.
-    fn awaits_alarm(&self, notice: &Notice, pending: &[Notice], channel_index: usize) -> bool {
-        let alarms = pending.iter().filter(|alarm| is_end_and_alarm(notice, alarm));
+    fn awaits_alarm(
+        &self,
+        notification: &Notification,
+        pending: &[Notification],
+        channel_index: usize,
+    ) -> bool {
+        let alarms = pending.iter().filter(|alarm| is_end_and_alarm(notification, alarm));
         let mut deliveries = alarms.filter_map(|alarm| self.delivery(alarm, channel_index));
-        notice.event == NoticeKind::Resolved
+        notification.event == NotificationKind::Resolved
             && deliveries.any(|delivery| delivery.state != DeliveryState::Finished)
     }
 
@@ -252,14 +260,14 @@ impl Outbox {
         now: Instant,
     ) {
         let (task, result) = &joined.unwrap_or_else(|e| (e.id(), Err(e.to_string().into())));
-        for (notice, deliveries) in self.entries.values_mut() {
+        for (notification, deliveries) in self.entries.values_mut() {
             let by_channel = deliveries.iter_mut().zip(&ctx.settings.ways).enumerate();
             for (index, (delivery, channel)) in by_channel {
                 if delivery.state != DeliveryState::InFlight(*task) {
                     continue;
                 }
-                ctx.unsent.record(notice, &channel.name(), result);
-                delivery.record(&notice.id, &channel.name(), result, now);
+                ctx.unsent.record(notification, &channel.name(), result);
+                delivery.record(&notification.id, &channel.name(), result, now);
                 if let Err(DeliveryError { retry: Retry::After(delay), .. }) = result {
                     let free_at = self.free_at.entry(index).or_insert(now);
                     *free_at = (*free_at).max(now + *delay);
@@ -274,14 +282,14 @@ impl Outbox {
         &mut self,
         ctx: &DeliveryContext<'_>,
         (index, channel): (usize, &Notifier),
-        pending: &[Notice],
+        pending: &[Notification],
         now: Instant,
     ) {
-        let due_message = |notice: &Notice| {
-            let delivery = self.delivery(notice, index)?;
+        let due_message = |notification: &Notification| {
+            let delivery = self.delivery(notification, index)?;
             let is_due = matches!(delivery.state, DeliveryState::Due(at) if at <= now)
-                && !self.awaits_alarm(notice, pending, index);
-            is_due.then(|| ((ctx.message)(notice), delivery.reached.clone()))
+                && !self.awaits_alarm(notification, pending, index);
+            is_due.then(|| ((ctx.message)(notification), delivery.reached.clone()))
         };
         let mut batch: Vec<(Message, Vec<String>)> =
             pending.iter().filter_map(due_message).collect();
@@ -293,7 +301,7 @@ impl Outbox {
         }
 
         for (message, reached) in batch {
-            let ids: Vec<String> = message.notices().map(|it| it.id.clone()).collect();
+            let ids: Vec<String> = message.notifications().map(|it| it.id.clone()).collect();
             let channel = channel.clone();
             let limit = ctx.settings.limit;
             let task = self
@@ -323,16 +331,17 @@ fn next_message(mut due: Vec<(Message, Vec<String>)>) -> Option<(Message, Vec<St
     let mut due = due.into_iter();
     let (mut first, reached) = due.next()?;
     if Priority::of(&first) == Priority::Success {
-        let mut bytes = first.notice.text.len();
-        let others =
-            due.filter(|(_, recipients)| *recipients == reached).map(|(message, _)| message.notice);
+        let mut bytes = first.notification.text.len();
+        let others = due
+            .filter(|(_, recipients)| *recipients == reached)
+            .map(|(message, _)| message.notification);
         let mut merged = Vec::new();
-        for notice in others.take(MERGED_MAX - 1) {
-            bytes += notice.text.len();
+        for notification in others.take(MERGED_MAX - 1) {
+            bytes += notification.text.len();
             if bytes > MERGED_BYTES_MAX {
                 break;
             }
-            merged.push(notice);
+            merged.push(notification);
         }
         first.merged = merged;
     }

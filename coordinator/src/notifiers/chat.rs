@@ -305,7 +305,7 @@ fn response_error(why: String, response: &WebhookResponse) -> DeliveryError {
 
 #[cfg(test)]
 mod tests {
-    use grayfin_types::notices::Notice;
+    use grayfin_types::notifications::Notification;
 
     use super::*;
     use crate::notifiers::webhook::WebhookUrl;
@@ -354,9 +354,11 @@ mod tests {
     fn people_are_mentioned_in_each_services_way_but_not_for_good_news() {
         let address = WebhookUrl::new("https://chat.example/", "").unwrap();
         let webhook = Webhook { address, token: None, ca: None, proxy: None, proxy_login: None };
-        let test = Notice::for_test("a".into(), "x".into(), 0);
-        let success =
-            Notice { state: Some(grayfin_types::rollout::RolloutState::Succeeded), ..test.clone() };
+        let test = Notification::for_test("a".into(), "x".into(), 0);
+        let success = Notification {
+            state: Some(grayfin_types::rollout::RolloutState::Succeeded),
+            ..test.clone()
+        };
         let with_phone = ["ann", "all", "13800000000"].map(str::to_owned);
         for (service, mention, expected) in [
             (
@@ -385,8 +387,8 @@ mod tests {
                 keyword: None,
                 mention: mention.to_vec(),
             };
-            let body = |notice: &Notice| {
-                chat.build_request(&Message::for_test(notice.clone()), None, 0).1.to_string()
+            let body = |notification: &Notification| {
+                chat.build_request(&Message::for_test(notification.clone()), None, 0).1.to_string()
             };
             assert!(body(&test).contains(expected), "{}", body(&test));
             assert!(!body(&success).contains("ann"), "{}", body(&success));
@@ -396,8 +398,10 @@ mod tests {
     #[test]
     fn a_long_text_keeps_keyword_and_command_and_mentions_nobody() {
         let text = format!("<!channel> <at user_id=\"all\"> {}", "节点".repeat(3_000));
-        let notice =
-            Notice { remedy: "`grayfin x`".to_owned(), ..Notice::for_test("a".into(), text, 0) };
+        let notification = Notification {
+            remedy: "`grayfin x`".to_owned(),
+            ..Notification::for_test("a".into(), text, 0)
+        };
         let address = WebhookUrl::new("https://chat.example/", "").unwrap();
         let webhook = Webhook { address, token: None, ca: None, proxy: None, proxy_login: None };
         for service in [ChatService::WeCom, ChatService::Feishu, ChatService::Slack] {
@@ -409,7 +413,7 @@ mod tests {
                 keyword,
                 mention: Vec::new(),
             };
-            let text = chat.render_text(&Message::for_test(notice.clone()));
+            let text = chat.render_text(&Message::for_test(notification.clone()));
             assert!(text.len() <= TEXT_MAX && !text.contains('<'), "{text}");
             assert!(text.starts_with("告警\n") && text.contains("`grayfin x`"), "{text}");
         }

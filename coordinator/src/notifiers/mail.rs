@@ -157,8 +157,8 @@ impl Mail {
         // A retry reuses the message id, so that mail clients show the mail once. A mail that
         // merges several notifications has other content, so it gets another id.
         let id = match message.merged.last() {
-            Some(last) => format!("{}.{}", message.notice.id, last.id),
-            None => message.notice.id.clone(),
+            Some(last) => format!("{}.{}", message.notification.id, last.id),
+            None => message.notification.id.clone(),
         };
         let builder = lettre::Message::builder()
             .from(self.from.clone())
@@ -263,7 +263,7 @@ fn recipients_error(
 #[cfg(test)]
 mod tests {
     use data_encoding::BASE64;
-    use grayfin_types::notices::Notice;
+    use grayfin_types::notifications::Notification;
     use rustls::{ServerConfig, pki_types::PrivateKeyDer};
     use tokio::{
         io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader},
@@ -341,7 +341,8 @@ mod tests {
                 }
                 stream
             };
-            let message = Message::for_test(Notice::for_test("a".to_owned(), String::new(), 0));
+            let message =
+                Message::for_test(Notification::for_test("a".to_owned(), String::new(), 0));
             let (sent, _stream) = tokio::join!(Box::pin(mail.send(&message, &[])), server);
             assert!(sent.as_ref().is_err_and(|it| it.why.contains(expected)), "{sent:?}");
         }
@@ -381,7 +382,7 @@ mod tests {
                 Some(serve(acceptor.accept(stream).await.ok()?, greeting).await)
             };
             let message =
-                Message::for_test(Notice::for_test("a".to_owned(), "Hello".to_owned(), 0));
+                Message::for_test(Notification::for_test("a".to_owned(), "Hello".to_owned(), 0));
             let both = async { tokio::join!(Box::pin(mail.send(&message, &[])), server) };
             let (told, heard) = tokio::time::timeout(Duration::from_secs(60), both).await.unwrap();
             assert_eq!((told.is_ok(), heard.is_some()), (ca == "ours", ca == "ours"), "{told:?}");

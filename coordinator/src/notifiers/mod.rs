@@ -11,14 +11,14 @@ use std::{
 };
 
 use grayfin_coordinator_core::{
-    apply::notices::{is_pause, is_success},
+    apply::notifications::{is_pause, is_success},
     state::alarms::is_alarm,
     status_view::impact::ImpactSummary,
 };
 use grayfin_language::Language;
 use grayfin_proto::{clock::wall_ms, documents};
 use grayfin_types::{
-    notices::{Notice, NoticeKind},
+    notifications::{Notification, NotificationKind},
     text::{format_duration, millis, quoted},
     ways_out::WaysOut,
 };
@@ -202,7 +202,7 @@ async fn load_root_certificates(ca: Option<&Path>) -> Result<Vec<CertificateDer<
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Message {
     #[serde(flatten)]
-    pub(crate) notice: Notice,
+    pub(crate) notification: Notification,
     #[serde(flatten)]
     pub(crate) outlook: ImpactSummary,
     /// At a halt, and after a failure.
@@ -214,16 +214,16 @@ pub(crate) struct Message {
     pub(crate) language: Language,
     /// More successes, which share a chat message or mail with this one.
     #[serde(skip)]
-    pub(crate) merged: Vec<Notice>,
+    pub(crate) merged: Vec<Notification>,
     /// Set for a test that nobody asked for.
     #[serde(skip)]
     pub(crate) mentions_nobody: bool,
 }
 
 impl Message {
-    pub(crate) fn for_test(notice: Notice) -> Self {
+    pub(crate) fn for_test(notification: Notification) -> Self {
         Self {
-            notice,
+            notification,
             outlook: ImpactSummary::default(),
             ways_out: None,
             page: String::new(),
@@ -233,27 +233,29 @@ impl Message {
         }
     }
 
-    pub(crate) fn notices(&self) -> impl Iterator<Item = &Notice> {
-        [&self.notice].into_iter().chain(&self.merged)
+    pub(crate) fn notifications(&self) -> impl Iterator<Item = &Notification> {
+        [&self.notification].into_iter().chain(&self.merged)
     }
 
     /// Whether it is good news, or a pause that somebody asked for.
     fn is_routine(&self) -> bool {
         !self.outlook.urgent
-            && (is_success(&self.notice)
-                || is_pause(&self.notice)
-                || self.notice.event == NoticeKind::Resolved)
+            && (is_success(&self.notification)
+                || is_pause(&self.notification)
+                || self.notification.event == NotificationKind::Resolved)
     }
 
     /// The subject line, which a phone's lock screen shows.
     fn subject(&self) -> String {
-        let notice = &self.notice;
+        let notification = &self.notification;
         let translate = |text: &str| self.language.translate(text).into_owned();
         let urgent = if self.outlook.urgent { translate("URGENT ") } else { String::new() };
-        let topic =
-            notice.cluster.as_ref().map_or_else(|| translate("fleet rollout"), ToString::to_string);
+        let topic = notification
+            .cluster
+            .as_ref()
+            .map_or_else(|| translate("fleet rollout"), ToString::to_string);
 
-        if matches!(notice.event, NoticeKind::Test) {
+        if matches!(notification.event, NotificationKind::Test) {
             return translate("Grayfin: a test");
         }
         if !self.merged.is_empty() {
@@ -263,14 +265,15 @@ impl Message {
             ));
         }
 
-        let has_halted_or_ended = matches!(notice.event, NoticeKind::Halted | NoticeKind::Ended);
-        let outcome = if is_pause(notice) {
+        let has_halted_or_ended =
+            matches!(notification.event, NotificationKind::Halted | NotificationKind::Ended);
+        let outcome = if is_pause(notification) {
             translate("paused")
-        } else if matches!(notice.event, NoticeKind::Resolved) {
+        } else if matches!(notification.event, NotificationKind::Resolved) {
             translate("alarm has ended")
-        } else if notice.code.is_some_and(is_alarm) {
+        } else if notification.code.is_some_and(is_alarm) {
             translate("needs you")
-        } else if has_halted_or_ended && let Some(state) = notice.state {
+        } else if has_halted_or_ended && let Some(state) = notification.state {
             translate(&state.to_string())
         } else {
             translate("waits")
@@ -282,16 +285,16 @@ impl Message {
     /// wait, and what to type.
     fn lines(&self) -> Vec<String> {
         let Self { ways_out, page, language, merged, .. } = self;
-        let clusters = self.notices().filter_map(|it| Some(it.cluster.as_ref()?.as_str()));
-        let hosts = self.notices().filter_map(|it| Some(it.host.as_ref()?.as_str()));
+        let clusters = self.notifications().filter_map(|it| Some(it.cluster.as_ref()?.as_str()));
+        let hosts = self.notifications().filter_map(|it| Some(it.host.as_ref()?.as_str()));
         // Cluster and host names must not be translated.
         language.with_language(|| grayfin_language::keep_names(clusters.chain(hosts)));
         if !merged.is_empty() {
-            let texts = self.notices().map(|it| language.translate(&it.text).into_owned());
+            let texts = self.notifications().map(|it| language.translate(&it.text).into_owned());
             return [self.subject()].into_iter().chain(texts).collect();
         }
 
-        let mut body = self.notice_lines();
+        let mut body = self.notification_lines();
         if let Some(ways) = ways_out {
             body.extend(self.ways_out_lines(ways));
         }
@@ -300,20 +303,21 @@ impl Message {
     }
 
     /// What happened, its impact and its remedy, translated. A line that does not apply is empty.
-    fn notice_lines(&self) -> Vec<String> {
-        let Self { notice, outlook, language, .. } = self;
-        let code = notice.code.filter(|_| !is_pause(notice)).map(|code| format!(" ({code})"));
+    fn notification_lines(&self) -> Vec<String> {
+        let Self { notification, outlook, language, .. } = self;
+        let code =
+            notification.code.filter(|_| !is_pause(notification)).map(|code| format!(" ({code})"));
         let labelled = |label: &str, text: &str| match text {
             "" => String::new(),
             _ => format!("{label}{text}"),
         };
         let needs_explanation = code.is_some() || outlook.urgent;
-        let rollout_to_explain = notice.rollout.as_ref().filter(|_| needs_explanation);
+        let rollout_to_explain = notification.rollout.as_ref().filter(|_| needs_explanation);
         let lines = [
-            format!("{}{}", notice.text, code.unwrap_or_default()),
+            format!("{}{}", notification.text, code.unwrap_or_default()),
             outlook.serves.clone(),
             outlook.urgency.clone(),
-            labelled("To do: ", &notice.remedy),
+            labelled("To do: ", &notification.remedy),
             rollout_to_explain
                 .map(|id| format!("More: `grayfin explain {id}`"))
                 .unwrap_or_default(),
@@ -516,15 +520,15 @@ mod tests {
 
     #[test]
     fn a_requested_pause_has_no_error_code() {
-        let notice = Notice {
-            event: NoticeKind::Waiting,
+        let notification = Notification {
+            event: NotificationKind::Waiting,
             state: Some(grayfin_types::rollout::RolloutState::Paused),
             code: Some(grayfin_types::Code::WrongState),
             cluster: "trade".parse().ok(),
             rollout: "r1".parse().ok(),
-            ..Notice::for_test("a".to_owned(), "It is paused".to_owned(), 0)
+            ..Notification::for_test("a".to_owned(), "It is paused".to_owned(), 0)
         };
-        let message = Message::for_test(notice);
+        let message = Message::for_test(notification);
         assert!(message.is_routine());
         assert_eq!(message.lines(), ["Grayfin: trade paused", "It is paused"]);
     }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use data_encoding::HEXLOWER;
-use grayfin_coordinator_core::FORM;
+use grayfin_coordinator_core::FORMAT_VERSION;
 use grayfin_proto::{clock::system_ms, sha256::Sha256};
 use parking_lot::{Mutex, MutexGuard};
 use rusqlite::{Connection, OpenFlags, OptionalExtension, backup::Backup, params};
@@ -24,7 +24,7 @@ use crate::raft::Error;
 pub const FILE_NAME: &str = "coordinator.db";
 
 /// The file's format version. A newer build writes a larger number.
-const FORMAT: i64 = FORM as i64;
+const FORMAT: i64 = FORMAT_VERSION as i64;
 
 /// The format version of a sealed value; it is the first byte of each.
 const SEAL_VERSION: u8 = 1;

@@ -69,7 +69,7 @@ pub struct Options {
     /// If set, an empty directory becomes a group of one; otherwise the coordinator waits to be
     /// added to a group. A state that was restored, or continues alone, becomes a group of one
     /// in any case.
-    pub form: bool,
+    pub bootstrap: bool,
 }
 
 /// The [`Store`] on openraft. Clones share it.
@@ -146,7 +146,7 @@ impl ReplicatedStore {
         let raft = Raft::new(id, config, network.clone(), log.clone(), machine.clone())
             .await
             .map_err(|e| engine_error(&e))?;
-        if options.form && !raft.is_initialized().await.map_err(|e| engine_error(&e))? {
+        if options.bootstrap && !raft.is_initialized().await.map_err(|e| engine_error(&e))? {
             raft.initialize(BTreeMap::from([(id, local_node)]))
                 .await
                 .map_err(|e| engine_error(&e))?;

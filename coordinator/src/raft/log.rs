@@ -38,7 +38,7 @@ const SENT_BYTES: usize = 64 << 10;
 #[derive(Debug, Clone)]
 pub struct LogStore {
     file: Arc<SqliteFile>,
-    mark: Arc<OpenMarker>,
+    open_marker: Arc<OpenMarker>,
     // Makes the state durable before the log, from which it is rebuilt, is purged.
     machine: StateMachine,
 }
@@ -52,8 +52,8 @@ impl LogStore {
         machine: StateMachine,
     ) -> Result<Self, Error> {
         let (term, end) = verify(&file)?;
-        let mark = Arc::new(OpenMarker::open(dir, file.instance(), term, end)?);
-        let log = Self { file, mark, machine };
+        let open_marker = Arc::new(OpenMarker::open(dir, file.instance(), term, end)?);
+        let log = Self { file, open_marker, machine };
         log.roll_back_interrupted_install()?;
         legacy::detect_divergence(&log, &log.machine)?;
         Ok(log)
@@ -73,13 +73,13 @@ impl LogStore {
     /// Stores the vote durably.
     pub(super) fn store_vote(&self, vote: &Vote<u64>) -> Result<(), Error> {
         self.file.write(Durability::Full, |c| self.file.put_meta(c, VOTE, vote))?;
-        self.mark.record_vote(vote.leader_id.term);
+        self.open_marker.record_vote(vote.leader_id.term);
         Ok(())
     }
 
     pub(super) fn append_durably(&self, entries: Vec<Entry>) -> Result<(), Error> {
         let last = self.file.write(Durability::Full, |c| self.store_entries(c, entries))?;
-        self.mark.record_append(last.map_or(0, |last| last + 1));
+        self.open_marker.record_append(last.map_or(0, |last| last + 1));
         Ok(())
     }
 
@@ -327,7 +327,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate(&mut self, from: LogId) -> Result<(), EngineError> {
         let task = self.run_blocking(move |log| {
-            log.mark.record_truncation(from.index)?;
+            log.open_marker.record_truncation(from.index)?;
             log.file.write(Durability::Full, |connection| {
                 connection
                     .execute("DELETE FROM log WHERE idx >= ?1", [sql_index(from.index)?])
@@ -366,7 +366,7 @@ mod tests {
         let machine = StateMachine::load(Arc::clone(&file)).unwrap();
         let mut log = LogStore::open(dir.path(), Arc::clone(&file), machine).unwrap();
         let entry = |(index, bytes): (u64, usize)| {
-            let cmd = Cmd::Found { group: "x".repeat(bytes), incarnation: Incarnation(1) };
+            let cmd = Cmd::Bootstrap { group: "x".repeat(bytes), incarnation: Incarnation(1) };
             Entry {
                 log_id: LogId::new(CommittedLeaderId::new(1, 1), index),
                 payload: EntryPayload::Normal(Batch { commands: vec![StampedCmd::new(0, cmd)] }),

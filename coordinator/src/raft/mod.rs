@@ -248,9 +248,9 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     ) -> Result<Response, StoreRefusal> {
         let stamped = StampedCmd {
             at_ms: wall_ms(),
-            signed_with: certificate.to_owned(),
+            cert_serial: certificate.to_owned(),
             request_digest,
-            form: grayfin_coordinator_core::FORM,
+            format_version: grayfin_coordinator_core::FORMAT_VERSION,
             cmd,
         };
         let mut responses = self.commit(vec![stamped]).await?;

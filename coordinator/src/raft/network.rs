@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_coordinator_core::FORM;
+use grayfin_coordinator_core::FORMAT_VERSION;
 use grayfin_proto::{
     MESSAGE_MAX, certificate_files,
     v1::{Sealed, group_client::GroupClient},
@@ -356,7 +356,7 @@ impl RaftNetwork<TypeConfig> for Peer {
 
 /// The format version of the messages. They carry stored data, so it equals the storage format
 /// version.
-const VERSION: u8 = FORM;
+const VERSION: u8 = FORMAT_VERSION;
 
 pub(crate) fn encode_message<T: Serialize>(
     message: &T,

@@ -101,7 +101,7 @@ impl OfflineStore {
             group.record(GroupChangeRecord {
                 at_ms: recovery_act.at_ms,
                 by: by.to_owned(),
-                signed_with: String::new(),
+                cert_serial: String::new(),
                 what: action,
                 id: local_id,
                 address: String::new(),

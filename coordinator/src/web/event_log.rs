@@ -39,7 +39,7 @@ fn locked_report(event: &Event) -> Option<&Report> {
 }
 
 fn subject_of(event: &Event) -> Option<Subject<'_>> {
-    if let EventBody::TokenAllotted { host, .. } | EventBody::Released { host, .. } = &event.body {
+    if let EventBody::TokenAllocated { host, .. } | EventBody::Released { host, .. } = &event.body {
         return Some(Subject::Host(host));
     }
     if event.body == (EventBody::State { state: RolloutState::Verifying }) {
@@ -49,17 +49,17 @@ fn subject_of(event: &Event) -> Option<Subject<'_>> {
 }
 
 fn activity_of(event: &Event) -> Option<Activity> {
-    if matches!(event.body, EventBody::TokenAllotted { .. }) {
+    if matches!(event.body, EventBody::TokenAllocated { .. }) {
         return Some(Activity::Checks);
     }
     let report = locked_report(event)?;
-    if let ReportKind::State { state } = &report.happened {
+    if let ReportKind::State { state } = &report.kind {
         return (*state == SequenceState::Up).then_some(Activity::Soak);
     }
     // A report about a node may overtake the start of its step, so only that start counts.
     let activity =
         if report.undo { Activity::Undo(report.step) } else { Activity::Step(report.step) };
-    (report.happened == ReportKind::Started).then_some(activity)
+    (report.kind == ReportKind::Started).then_some(activity)
 }
 
 /// Groups consecutive events that have the same key. An event without a key takes the key of the
@@ -81,7 +81,7 @@ fn split<'a, K: Copy + PartialEq>(
 }
 
 pub(super) fn is_notable(event: &Event) -> bool {
-    let has_failed = |report: &Report| matches!(report.happened, ReportKind::Failed { .. });
+    let has_failed = |report: &Report| matches!(report.kind, ReportKind::Failed { .. });
     matches!(&event.body, EventBody::Reported { report } if has_failed(report))
         || matches!(
             event.body,

@@ -6,7 +6,7 @@ use grayfin_coordinator_core::fleet;
 use grayfin_language::translate;
 use grayfin_types::{
     fleet::{
-        ClusterLine, ClusterState, ClusterStatus, FleetRolloutState, FleetRolloutStatus, WaveState,
+        ClusterInfo, ClusterState, ClusterStatus, FleetRolloutState, FleetRolloutStatus, WaveState,
         WaveStatus,
     },
     reason::Responsible,
@@ -37,7 +37,7 @@ pub(super) fn fleet_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
         }
     };
 
-    let mut lines: Vec<&ClusterLine> = overview.clusters.iter().collect();
+    let mut lines: Vec<&ClusterInfo> = overview.clusters.iter().collect();
     lines.retain(|line| {
         query.matches_search(line.cluster.as_str()) || query.matches_search(&format_labels(line))
     });
@@ -69,7 +69,7 @@ fn fleet_rollout_section(page_ctx: &PageContext<'_>, status: &FleetRolloutStatus
         FleetRolloutState::Halted => (Tone::Bad, "halted"),
         FleetRolloutState::Paused => (Tone::Wait, "paused"),
         FleetRolloutState::Checking | FleetRolloutState::Running
-            if status.who.is_some_and(|who| who != Responsible::Automatic) =>
+            if status.responsible.is_some_and(|who| who != Responsible::Automatic) =>
         {
             (Tone::Wait, "needs you")
         }
@@ -88,7 +88,7 @@ fn fleet_rollout_section(page_ctx: &PageContext<'_>, status: &FleetRolloutStatus
     html! {
         h2 { (translate(&format!("Fleet rollout to {}", status.target))) }
         p.lead { (badge(tone, label)) " " (LocalizedText(&status.text)) }
-        (remedy_note(render_remedy(status.who, &status.remedy)))
+        (remedy_note(render_remedy(status.responsible, &status.remedy)))
         @if let Some(health) = status.health.as_ref().filter(|it| it.is_notable()) { (super::page::render_health(health)) }
         @for ways_out in &status.ways_out { (super::page::render_ways_out(ways_out, &Markup::default())) }
         p.faint { (translate(&format!("Started by {} on {}{end}.", status.by, page_ctx.format_date(status.started_ms)))) }
@@ -124,7 +124,7 @@ fn newest_fleet_status(page_ctx: &PageContext<'_>) -> Option<FleetRolloutStatus>
 /// Renders a cluster. `member` is its wave's name and its status, if it is in the fleet rollout.
 fn cluster_row(
     page_ctx: &PageContext<'_>,
-    line: &ClusterLine,
+    line: &ClusterInfo,
     member: Option<&(&str, &ClusterStatus)>,
 ) -> Markup {
     let middle = html! {
@@ -134,7 +134,7 @@ fn cluster_row(
                 @if let Some(id) = &it.rollout { a href={ "/rollout/" (id) } { (LocalizedText(&it.text)) } } @else { (LocalizedText(&it.text)) }
             }
             @let awaits_approval = it.state == ClusterState::Waiting && it.code == Some(grayfin_types::Code::ApprovalMissing);
-            @if !awaits_approval { (remedy_note(render_remedy(it.who, &it.remedy))) }
+            @if !awaits_approval { (remedy_note(render_remedy(it.responsible, &it.remedy))) }
         }
         (week_chart(&line.window, page_ctx.wall_ms, &page_ctx.zone))
         .faint { (LocalizedText(&format!("Window: {}. ", line.window.text))) (format_labels(line)) }

@@ -12,11 +12,11 @@ use grayfin_coordinator_core::{
 use grayfin_language::translate;
 use grayfin_types::{
     ClusterId, DdbVersion,
-    fleet::ClusterLine,
+    fleet::ClusterInfo,
     health::{ClusterHealth, HealthLevel},
     host::{NodeFacts, NodeSpec},
     reason::{Observed, Reason},
-    rollout::{HostLine, RolloutStatus},
+    rollout::{HostInfo, RolloutStatus},
     status_view::{HostGroup, StatusView},
     text::{format_duration, pluralize},
 };
@@ -130,7 +130,7 @@ impl ClusterOverview {
     }
 }
 
-pub(super) fn format_labels(line: &ClusterLine) -> String {
+pub(super) fn format_labels(line: &ClusterInfo) -> String {
     line.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" ")
 }
 
@@ -155,7 +155,7 @@ fn overview_label(nodes: &ClusterOverview, rollout: Option<&ClusterSummary>) -> 
 
 /// A cluster in the list of all clusters.
 struct OverviewRow<'a> {
-    line: ClusterLine,
+    line: ClusterInfo,
     nodes: ClusterOverview,
     rollout: Option<&'a ClusterSummary>,
     tone: Tone,
@@ -184,7 +184,7 @@ pub(super) fn overview_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     let by_cluster: BTreeMap<&ClusterId, &ClusterSummary> =
         running.iter().chain(&with_loss).map(|it| (&it.0.cluster, it)).collect();
 
-    let assess = |line: ClusterLine| {
+    let assess = |line: ClusterInfo| {
         let nodes = ClusterOverview::for_cluster(page_ctx, &line.cluster);
         let rollout = by_cluster.get(&line.cluster).copied();
         let (tone, label) = overview_label(&nodes, rollout);
@@ -273,7 +273,7 @@ pub(super) fn cluster_page(page_ctx: &PageContext<'_>, name: &str, query: &Query
         @if let Some(line) = &line { p.faint { (LocalizedText(&format!("Maintenance window: {}. ", line.window.text))) (format_labels(line)) } }
     };
 
-    let mut hosts = lists::enrolled_hosts(page_ctx.state, page_ctx.view, page_ctx.now_ms);
+    let mut hosts = lists::registered_hosts(page_ctx.state, page_ctx.view, page_ctx.now_ms);
     page_ctx.ctx.refusals.annotate_hosts(&mut hosts, page_ctx.state, &page_ctx.ctx.config);
     hosts.retain(|line| line.clusters.contains(&cluster));
     let majority_version = usual_version(page_ctx, &cluster);
@@ -311,7 +311,7 @@ fn usual_version<'a>(page_ctx: &PageContext<'a>, cluster: &ClusterId) -> Option<
 fn host_row(
     page_ctx: &PageContext<'_>,
     cluster: &ClusterId,
-    line: &HostLine,
+    line: &HostInfo,
     majority_version: Option<&DdbVersion>,
 ) -> Markup {
     let facts = page_ctx.view.facts(&line.host, cluster);

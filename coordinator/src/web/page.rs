@@ -245,7 +245,7 @@ pub(super) fn health_label(status: &RolloutStatus, situation: &StatusView) -> (T
         return (Tone::Bad, "alarm".to_owned());
     }
 
-    match situation.standing {
+    match situation.rollout_health {
         RolloutHealth::Halted => (Tone::Bad, "halted".to_owned()),
         RolloutHealth::NeedsOperator if status.state != RolloutState::Paused => {
             (Tone::Wait, "needs you".to_owned())

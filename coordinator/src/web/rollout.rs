@@ -10,7 +10,7 @@ use grayfin_types::{
     Code, RolloutId, Seq,
     events::{Event, EventBody},
     health::HealthLevel,
-    reason::{Finding, Responsible},
+    reason::{CheckReport, Responsible},
     rollout::{RolloutState, RolloutStatus},
     status_view::{
         Check, CheckResult, HostGroup, HostSummary, Progress, RolloutHealth, StatusView,
@@ -132,7 +132,7 @@ fn headline(
     let (tone, label) = health_label(status, situation);
     // The impact is shown only for a stalled rollout. A working one stops nodes on purpose.
     let is_stalled =
-        matches!(situation.standing, RolloutHealth::Halted | RolloutHealth::NeedsOperator)
+        matches!(situation.rollout_health, RolloutHealth::Halted | RolloutHealth::NeedsOperator)
             || status.unacknowledged_loss().is_some();
     let outlook = is_stalled
         .then(|| impact::for_rollout(page_ctx.state, page_ctx.view, rollout, page_ctx.now_ms));
@@ -170,7 +170,7 @@ fn timing_summary(status: &RolloutStatus, situation: &StatusView) -> String {
         .left
         .as_ref()
         .map(|remaining| format!(", about {} left", format_estimate(remaining.ms)));
-    let step_time = situation.since_ms.map(since).map(|time| match situation.standing {
+    let step_time = situation.since_ms.map(since).map(|time| match situation.rollout_health {
         RolloutHealth::Halted => format!(". Halted for {time}"),
         RolloutHealth::NeedsOperator => format!(". Has waited for {time}"),
         RolloutHealth::Working
@@ -201,28 +201,28 @@ fn waits_section(
     situation: &StatusView,
 ) -> Markup {
     let unsent = page_ctx.ctx.unsent.describe(&status.id, page_ctx.for_operator);
-    let has_problem =
-        situation.waits.iter().any(|wait| wait.who != Responsible::Automatic) || !unsent.is_empty();
+    let has_problem = situation.waits.iter().any(|wait| wait.responsible != Responsible::Automatic)
+        || !unsent.is_empty();
     html! {
         @if has_problem { h2 { (translate("What is wrong")) } } @else if !situation.waits.is_empty() { h2 { (translate("What it waits for")) } }
         @for wait in &situation.waits {
-            @let attention_tone = if situation.standing == RolloutHealth::Halted || status.unacknowledged_loss().is_some() { Tone::Bad } else { Tone::Wait };
-            @let tone = if wait.who == Responsible::Automatic { Tone::Works } else { attention_tone };
+            @let attention_tone = if situation.rollout_health == RolloutHealth::Halted || status.unacknowledged_loss().is_some() { Tone::Bad } else { Tone::Wait };
+            @let tone = if wait.responsible == Responsible::Automatic { Tone::Works } else { attention_tone };
             div class={ "note " (tone) } {
                 p { (LocalizedText(&wait.text)) " " span.faint { "(" (wait.code) ")" } }
                 (progress_bar(wait.progress.as_ref()))
-                @if let Some(remedy) = render_remedy(Some(wait.who), &wait.remedy) { p { (remedy) } }
+                @if let Some(remedy) = render_remedy(Some(wait.responsible), &wait.remedy) { p { (remedy) } }
             }
         }
         @for note in &situation.traffic { p.note { (LocalizedText(note)) } }
-        @for why in &unsent { p.note.bad { (LocalizedText(&format!("You were not told of this: {why} ({})", Code::NoticeFailed))) } }
+        @for why in &unsent { p.note.bad { (LocalizedText(&format!("You were not told of this: {why} ({})", Code::NotificationFailed))) } }
     }
 }
 
 fn actions_section(status: &RolloutStatus, situation: &StatusView) -> Markup {
     let ways_out = status.ways_out.as_ref();
     let has_actions = !situation.actions.is_empty()
-        && !matches!(situation.standing, RolloutHealth::Working | RolloutHealth::Waiting);
+        && !matches!(situation.rollout_health, RolloutHealth::Working | RolloutHealth::Waiting);
     let others = html! {
         @for action in situation.actions.iter().filter(|it| ways_out.is_none_or(|ways_out| !ways_out.has_command(&it.command))) { p { code { (action.command) } " " span.faint { (LocalizedText(&action.effect)) } } }
     };
@@ -334,7 +334,7 @@ fn canary_section(status: &RolloutStatus, situation: &StatusView) -> Markup {
 fn last_recorded_checks(
     page_ctx: &PageContext<'_>,
     events: &[Event],
-) -> Option<(String, Vec<Finding>)> {
+) -> Option<(String, Vec<CheckReport>)> {
     for event in events.iter().rev() {
         if event.body.site_check().is_some() || event.body.has_only_unjudged() {
             continue;
@@ -361,8 +361,8 @@ fn checks_section(
 ) -> Markup {
     let current =
         explain(page_ctx.state, page_ctx.view, &rollout.id, page_ctx.now_ms).map(|it| it.gates);
-    let current =
-        current.filter(|findings: &Vec<Finding>| !findings.is_empty() && !rollout.state.is_final());
+    let current = current
+        .filter(|findings: &Vec<CheckReport>| !findings.is_empty() && !rollout.state.is_final());
     let Some((title, findings)) = current
         .map(|findings| ("Checks".to_owned(), findings))
         .or_else(|| last_recorded_checks(page_ctx, events))
@@ -377,7 +377,8 @@ fn checks_section(
         && rollout
             .current_host()
             .is_some_and(|run| run.phase() == grayfin_types::rollout::HostPhase::Recovering);
-    let is_expected = |check: &Check| is_recovering && check.who == Some(Responsible::Automatic);
+    let is_expected =
+        |check: &Check| is_recovering && check.responsible == Some(Responsible::Automatic);
     let (expected, unexpected): (Vec<Check>, Vec<Check>) =
         not_passing.into_iter().partition(is_expected);
 
@@ -414,9 +415,9 @@ fn check_row(check: &Check) -> Markup {
         CheckResult::Other => (Tone::Plain, "?"),
     };
     let details = html! {
-        (LocalizedText(&check.seen))
+        (LocalizedText(&check.detail))
         @if let Some(code) = check.code { " " span.faint { "(" (code) ")" } }
-        @if let Some(remedy) = render_remedy(check.who, &check.remedy) { p { (remedy) } }
+        @if let Some(remedy) = render_remedy(check.responsible, &check.remedy) { p { (remedy) } }
     };
     row(&check.name, details, badge(tone, label))
 }

@@ -103,7 +103,7 @@ impl Lane {
         self.offset_ms = Some(self.offset_ms.map_or(offset_ms, |previous| previous.min(offset_ms)));
 
         let is_step = |step| report.step == step && !report.undo;
-        match &report.happened {
+        match &report.kind {
             ReportKind::Started if is_step(Step::Quiesce) || is_step(Step::Stop) => {
                 self.stop_began_ms.get_or_insert(at_ms);
             }
@@ -245,7 +245,7 @@ impl Timeline {
             | EventBody::Started { .. }
             | EventBody::Gates { .. }
             | EventBody::Baseline { .. }
-            | EventBody::TokenAllotted { .. }
+            | EventBody::TokenAllocated { .. }
             | EventBody::Promised { .. }
             | EventBody::Granted { .. }
             | EventBody::Permit { .. }
@@ -323,15 +323,15 @@ mod tests {
         let plan =
             HostPlan { nodes: roles.map(spec).into(), ..HostPlan::minimal("db1".parse().unwrap()) };
         let mut lane = Lane::new(&plan);
-        for (number, (second, step, happened)) in reports.into_iter().enumerate() {
+        for (number, (second, step, kind)) in reports.into_iter().enumerate() {
             let report = Report {
                 host: plan.host.clone(),
                 token: Token(1),
                 cluster: None,
                 step,
                 undo: false,
-                happened,
-                seen: String::new(),
+                kind,
+                detail: String::new(),
                 position: 0,
                 chain: String::new(),
                 at_ms: second * 1_000,

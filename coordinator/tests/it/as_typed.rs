@@ -22,17 +22,17 @@ use crate::{
 /// No word of the catalogue.
 const NEUTRAL: &str = "zqx";
 
-/// Enrols a cluster whose only host has the same name, and starts its rollout `r-NUMBER`. That waits for the host agent.
+/// Registers a cluster whose only host has the same name, and starts its rollout `r-NUMBER`. That waits for the host agent.
 fn cluster_with_rollout(number: usize, name: &str) -> [Cmd; 2] {
-    let (Cmd::Enrol(mut host), Cmd::Start(mut start)) =
-        (common::enrol(name), common::start(&number.to_string()))
+    let (Cmd::Register(mut host), Cmd::Start(mut start)) =
+        (common::register(name), common::start(&number.to_string()))
     else {
         panic!("these are an enrolment and a start")
     };
     start.plan = common::plan(&[name]);
     start.plan.cluster = name.parse().unwrap();
     host.clusters = [start.plan.cluster.clone()].into();
-    [Cmd::Enrol(host), Cmd::Start(start)]
+    [Cmd::Register(host), Cmd::Start(start)]
 }
 
 /// A page's text without its markup, where a name may be part of a link or a class.

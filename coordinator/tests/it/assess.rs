@@ -49,7 +49,7 @@ fn a_setting_that_prevents_a_start_is_shown_first_and_refuses_the_rollout() {
         node: "node-db2".parse().unwrap(),
         key: key.to_owned(),
         value: value.to_owned(),
-        place: "getConfig()".to_owned(),
+        source_file: "getConfig()".to_owned(),
     };
     let settings = vec![set("OLAPCacheEngineSize", "12"), set("maxMemSize", "16")];
     lab.world.change(&host("db2"), |machine| machine.settings = settings);

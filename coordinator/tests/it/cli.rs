@@ -12,8 +12,8 @@ use grayfin_proto::{certificate_files::TlsFiles, certificates::Identity};
 use grayfin_types::{
     events::{Event, EventBody},
     plan::PlanResponse,
-    reason::Decision,
-    rollout::{Explanation, HostLine, LockStatus, RolloutState, RolloutStatus},
+    reason::CheckDecision,
+    rollout::{Explanation, HostInfo, LockStatus, RolloutState, RolloutStatus},
 };
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -169,7 +169,7 @@ fn a_whole_rollout_from_the_command_line() {
         let list: Vec<RolloutStatus> =
             grayfin(&lab, &["rollout", "list", "--json"]).await.expect(0).document();
         assert_eq!(list.len(), 1);
-        let hosts: Vec<HostLine> = grayfin(&lab, &["hosts", "--json"]).await.expect(0).document();
+        let hosts: Vec<HostInfo> = grayfin(&lab, &["hosts", "--json"]).await.expect(0).document();
         assert_eq!(hosts.len(), 3);
         let locks: Vec<LockStatus> =
             grayfin(&lab, &["lock", "show", "--json"]).await.expect(0).document();
@@ -211,8 +211,9 @@ fn a_refused_start_says_why_and_touches_nothing() {
         let preflight = ["preflight", "trade", "--to", "2.00.8.4", "--json"];
         let answer: PlanResponse = grayfin(&lab, &preflight).await.expect(1).document();
         assert!(!answer.ready);
-        let stop =
-            |f: &grayfin_types::reason::Finding| matches!(f.decision, Decision::Block { .. });
+        let stop = |f: &grayfin_types::reason::CheckReport| {
+            matches!(f.decision, CheckDecision::Block { .. })
+        };
         assert!(answer.findings.iter().any(stop));
         for id in ["nosuch", "r1"] {
             let missing = grayfin(&lab, &["rollout", "status", id]).await.expect(1);

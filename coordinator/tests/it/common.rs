@@ -13,7 +13,7 @@ use grayfin_coordinator::{
 use grayfin_coordinator_core::{
     Cmd,
     state::{
-        commands::{Control, ControlAction, Enrol},
+        commands::{Control, ControlAction, Register},
         rollout::RolloutStart,
     },
 };
@@ -117,7 +117,7 @@ impl Pki {
     }
 
     /// The same for one that may be told to join others.
-    pub async fn open_store_as(&self, dir: &Path, form: bool) -> ReplicatedStore {
+    pub async fn open_store_as(&self, dir: &Path, bootstrap: bool) -> ReplicatedStore {
         let options = engine::Options {
             id: 1,
             address: "127.0.0.1:1".to_owned(),
@@ -127,7 +127,7 @@ impl Pki {
                 election_min_ms: 150,
                 election_max_ms: 300,
             },
-            form,
+            bootstrap,
         };
         ReplicatedStore::open(dir, &options).await.unwrap()
     }
@@ -139,9 +139,9 @@ impl Default for Pki {
     }
 }
 
-/// Makes the enrolment of a host.
-pub fn enrol(host: &str) -> Cmd {
-    Cmd::Enrol(Enrol {
+/// Makes the registration of a host.
+pub fn register(host: &str) -> Cmd {
+    Cmd::Register(Register {
         host: HostId::new(host).unwrap(),
         clusters: [CLUSTER.parse().unwrap()].into(),
         generation: Generation(1),

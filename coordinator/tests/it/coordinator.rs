@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+pub use fakes::free_port;
 use grayfin_coordinator::{
     config::{self, Config, PackageLimits},
     serve::{CoordinatorHandle, Error},
@@ -16,7 +17,6 @@ use grayfin_proto::{
     v1::{Document, StartRequest, operator_client::OperatorClient},
 };
 use grayfin_types::plan::{PlanRequest, Policy};
-pub use mutation_tests::free_port;
 use tokio::task::JoinSet;
 use tonic::{Status, Streaming, transport::Channel};
 

@@ -19,7 +19,7 @@ use tonic::{Status, transport::Channel};
 use crate::{
     common::{self, Pki},
     coordinator::{fakes, operator, plan_request, play, read},
-    serve::Site,
+    serve::CoordinatorMachine,
     world::{Agent, NEW, World},
 };
 
@@ -168,7 +168,7 @@ fn free(locks: &[LockStatus]) -> bool {
 
 /// Starts a coordinator again and again: each life ends at the first place that none before ended
 /// at. Takes the places off the list, and tells when none is left.
-async fn lives(site: &Site, left: &mut BTreeSet<String>) {
+async fn lives(site: &CoordinatorMachine, left: &mut BTreeSet<String>) {
     let config = site.write("");
     loop {
         let places: Vec<&str> = left.iter().map(String::as_str).collect();
@@ -255,7 +255,7 @@ fn a_coordinator_that_ends_before_and_after_each_kind_of_commit_goes_on() {
     };
     let mut left: BTreeSet<String> =
         raft::fail_points().into_iter().filter(|place| !elsewhere(place)).collect();
-    let site = Site::new();
+    let site = CoordinatorMachine::new();
     common::process(async {
         let world = std::sync::Arc::new(World::new(&["db1", "db2", "db3"]).with_read_probe());
         let fakes = fakes(&world, &site.pki, site.port);

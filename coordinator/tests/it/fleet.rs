@@ -30,8 +30,8 @@ fn client(lab: &Lab, identity: &Identity) -> FleetClient<Channel> {
 }
 
 fn request() -> FleetRequest {
-    let terms = RolloutOptions { canary: CanarySpec::Off, ..RolloutOptions::default() };
-    FleetRequest { target: NEW.to_owned(), strategy: String::new(), terms }
+    let options = RolloutOptions { canary: CanarySpec::Off, ..RolloutOptions::default() };
+    FleetRequest { target: NEW.to_owned(), strategy: String::new(), options }
 }
 
 async fn status(ann: &FleetClient<Channel>) -> FleetRolloutStatus {

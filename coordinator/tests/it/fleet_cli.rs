@@ -4,7 +4,7 @@ use std::fs;
 
 use grayfin_types::{
     fleet::{
-        ClusterLine, FleetOverview, FleetPlan, FleetRolloutState, FleetRolloutStatus, Readiness,
+        ClusterInfo, FleetOverview, FleetPlan, FleetRolloutState, FleetRolloutStatus, Readiness,
     },
     windows::Freeze,
 };
@@ -68,7 +68,7 @@ fn a_campaign_from_the_command_line() {
         let frozen = grayfin(&lab, &reason).await.expect(0);
         assert!(frozen.out.contains("the year ends"), "{}", frozen.out);
         let freezes: Vec<Freeze> = run("freeze list --json").await.expect(0).document();
-        let windows: Vec<ClusterLine> = run("window next trade --json").await.expect(0).document();
+        let windows: Vec<ClusterInfo> = run("window next trade --json").await.expect(0).document();
         assert!(!windows[0].window.open, "{windows:?}");
         let unknown = run("window next nobody").await.expect(1);
         assert!(unknown.err.contains("there is no cluster nobody"), "{}", unknown.err);

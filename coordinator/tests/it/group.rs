@@ -7,7 +7,7 @@ use grayfin_coordinator::{
     coordinators::service::GroupService,
     raft::{MembershipChange, NodeInfo, ReplicatedStore, Store, StoreRefusal, TypeConfig, engine},
 };
-use grayfin_coordinator_core::{Cmd, FORM, Response};
+use grayfin_coordinator_core::{Cmd, FORMAT_VERSION, Response};
 use grayfin_proto::{
     certificates::Identity,
     v1::{Sealed, group_client::GroupClient, group_server::GroupServer},
@@ -55,8 +55,13 @@ impl Member {
     ) -> Self {
         let address = format!("127.0.0.1:{}", free_port());
         let tls = pki.files(&Identity::Coordinator(id));
-        let options =
-            engine::Options { id, address: address.clone(), tls: tls.clone(), timing, form: first };
+        let options = engine::Options {
+            id,
+            address: address.clone(),
+            tls: tls.clone(),
+            timing,
+            bootstrap: first,
+        };
         let store = ReplicatedStore::open(&dir.join(id.to_string()), &options).await.unwrap();
         let listener = TcpListener::bind(&address).await.unwrap();
         let service = GroupService::new(&store, &tls);
@@ -89,10 +94,10 @@ impl Member {
 }
 
 async fn fill(store: &dyn Store) -> usize {
-    let found = Cmd::Found { group: "g".to_owned(), incarnation: Incarnation(1) };
+    let found = Cmd::Bootstrap { group: "g".to_owned(), incarnation: Incarnation(1) };
     store.propose(found).await.unwrap();
     for host in ["db1", "db2", "db3"] {
-        store.propose(common::enrol(host)).await.unwrap();
+        store.propose(common::register(host)).await.unwrap();
     }
     let started = store.propose(common::start("wish")).await.unwrap();
     assert!(matches!(started, Response::Started { .. }), "{started:?}");
@@ -143,7 +148,7 @@ fn a_group_of_one_grows_to_three_by_snapshot_and_log_and_survives_its_leader() {
         let next = tokio::time::timeout(DEADLINE, confirmed).await.unwrap();
         let theirs = next.store.events_from(&common::rollout_id("wish"), Seq(1), usize::MAX);
         assert_eq!(theirs.unwrap(), all);
-        next.store.propose(common::enrol("db4")).await.unwrap();
+        next.store.propose(common::register("db4")).await.unwrap();
     });
 }
 
@@ -158,7 +163,7 @@ fn a_wiped_folder_under_an_old_id_is_not_taken_for_the_old_member() {
         // What the group knows: the instance that the directory had before it was wiped.
         let before = NodeInfo { instance: "the one before".to_owned(), ..wiped.node() };
         one.store.raft().add_learner(2, before, false).await.unwrap();
-        one.store.propose(common::enrol("db4")).await.unwrap();
+        one.store.propose(common::register("db4")).await.unwrap();
         let mut metrics = one.store.raft().metrics();
         let tried =
             metrics.wait_for(|m| m.replication.as_ref().is_some_and(|r| r.contains_key(&2)));
@@ -221,9 +226,9 @@ impl SlowLink {
 
 /// Makes a command that adds so many bytes to the log and to the state.
 fn large(number: usize, bytes: usize) -> Cmd {
-    let Cmd::Enrol(mut enrol) = common::enrol(&format!("large{number}")) else { panic!() };
-    enrol.agent_version = "x".repeat(bytes);
-    Cmd::Enrol(enrol)
+    let Cmd::Register(mut register) = common::register(&format!("large{number}")) else { panic!() };
+    register.agent_version = "x".repeat(bytes);
+    Cmd::Register(register)
 }
 
 #[test]
@@ -242,7 +247,7 @@ fn a_newcomer_on_a_slow_link_catches_up_and_votes_only_then() {
         one.store.change_membership(two.as_learner(&link.address)).await.unwrap();
         let meanwhile = async {
             for host in ["db4", "db5", "db6"] {
-                one.store.propose(common::enrol(host)).await.expect("it is not counted on");
+                one.store.propose(common::register(host)).await.expect("it is not counted on");
             }
             assert!(one.store.members().iter().all(|member| member.voter == (member.id == 1)));
             link.is_up.send_replace(true);
@@ -320,7 +325,7 @@ fn a_folder_whose_log_was_purged_without_the_snapshot_starts_and_catches_up() {
 
         let two = Member::open(&pki, dir.path(), 2, false).await;
         // It has acknowledged those entries: a candidate without them must not get its vote.
-        let mut data = vec![FORM];
+        let mut data = vec![FORMAT_VERSION];
         serde_json::to_writer(&mut data, &VoteRequest::new(Vote::new(9, 3_u64), Some(purged)))
             .unwrap();
         let asked = Sealed { data, to_instance: two.node().instance, ..Sealed::default() };

@@ -26,7 +26,7 @@ use crate::{
     coordinator::{configuration, free_port, operator, read},
 };
 
-pub struct Site {
+pub struct GroupFixture {
     pub pki: Pki,
     dir: TempDir,
 }
@@ -37,7 +37,7 @@ pub struct One {
     pub running: CoordinatorHandle,
 }
 
-impl Site {
+impl GroupFixture {
     pub fn new() -> Self {
         Self { pki: Pki::new(), dir: tempfile::tempdir().unwrap() }
     }
@@ -134,7 +134,7 @@ fn ids(answer: &CoordinatorsAnswer) -> Vec<(u64, bool)> {
 
 #[test]
 fn a_group_grows_hands_the_lead_over_shrinks_and_never_takes_a_removed_one_back() {
-    let site = Site::new();
+    let site = GroupFixture::new();
     common::process(async {
         let (one, two, three) = site.three().await;
         let seen = site.seen(one.port).await;
@@ -199,7 +199,7 @@ fn a_group_grows_hands_the_lead_over_shrinks_and_never_takes_a_removed_one_back(
 
 #[test]
 fn a_copy_from_before_the_group_grew_finds_out_and_ends() {
-    let site = Site::new();
+    let site = GroupFixture::new();
     let (folder, copy) = (site.dir.path().join("1"), site.dir.path().join("copy"));
     common::process(async {
         let one = site.start(1, free_port(), false, "1").await;
@@ -224,7 +224,7 @@ fn a_copy_from_before_the_group_grew_finds_out_and_ends() {
 
 #[test]
 fn only_an_empty_newcomer_with_the_right_number_is_added() {
-    let site = Site::new();
+    let site = GroupFixture::new();
     common::process(async {
         let one = site.start(1, free_port(), false, "1").await;
         site.leads(&[&one]).await;
@@ -248,7 +248,7 @@ fn only_an_empty_newcomer_with_the_right_number_is_added() {
 
 #[test]
 fn a_group_of_three_does_not_hear_a_coordinator_that_none_of_them_knows() {
-    let site = Site::new();
+    let site = GroupFixture::new();
     common::process(async {
         let (one, _two, _three) = site.three().await;
         let stranger = site.pki.files(&Identity::Coordinator(7));
@@ -271,7 +271,7 @@ fn a_group_of_three_does_not_hear_a_coordinator_that_none_of_them_knows() {
 
 #[test]
 fn a_newcomer_whose_certificate_was_revoked_is_not_added() {
-    let site = Site::new();
+    let site = GroupFixture::new();
     common::process(async {
         let one = site.start(1, free_port(), false, "1").await;
         site.leads(&[&one]).await;
@@ -293,14 +293,14 @@ fn a_newcomer_whose_certificate_was_revoked_is_not_added() {
 
 #[test]
 fn a_minority_serves_what_it_has_as_old_and_says_who_is_missing() {
-    let site = Site::new();
+    let site = GroupFixture::new();
     common::process(async {
         let (one, two, three) = site.three().await;
         let id = {
             // A rollout to look at, without host agents: straight into the log.
             let store = &one.running.context().store;
             for host in ["db1", "db2", "db3"] {
-                store.propose(common::enrol(host)).await.unwrap();
+                store.propose(common::register(host)).await.unwrap();
             }
             store.propose(common::start("wish")).await.unwrap();
             common::rollout_id("wish").to_string()

@@ -15,7 +15,7 @@ use grayfin_proto::{
         packages_client::PackagesClient,
     },
 };
-use grayfin_types::{Code, Generation, host::Problem, rollout::HostLine};
+use grayfin_types::{Code, Generation, host::Problem, rollout::HostInfo};
 use tokio::{io::AsyncReadExt, net::TcpStream};
 use tokio_rustls::TlsConnector;
 use tonic::{
@@ -32,13 +32,13 @@ use crate::{
 /// `grpc-status` for a call that a server does not know.
 const UNIMPLEMENTED: &str = "12";
 
-struct Site {
+struct JoinFixture {
     pki: Pki,
     port: u16,
     dir: tempfile::TempDir,
 }
 
-impl Site {
+impl JoinFixture {
     fn new() -> Self {
         Self { pki: Pki::new(), port: free_port(), dir: tempfile::tempdir().unwrap() }
     }
@@ -79,7 +79,7 @@ impl Site {
         joining::request_join(token, None, &request).await.unwrap()
     }
 
-    async fn hosts(&self) -> Vec<HostLine> {
+    async fn hosts(&self) -> Vec<HostInfo> {
         read(operator(&self.pki, self.port).hosts(Empty {}).await.unwrap().get_ref())
     }
 
@@ -121,7 +121,7 @@ fn joins(name: &str, asking: &certificates::KeyAndCsr) -> HostJoins {
 
 #[test]
 fn a_host_joins_with_a_token_and_is_let_in_with_what_it_got() {
-    let site = Site::new();
+    let site = JoinFixture::new();
     common::process(async {
         let _running = site.up().await;
         let token = site.token(TokenRequest::default()).await;
@@ -195,7 +195,7 @@ fn a_host_joins_with_a_token_and_is_let_in_with_what_it_got() {
 /// After its files were put back they may belong to root.
 #[test]
 fn no_token_is_used_up_while_the_ca_cannot_be_read() {
-    let site = Site::new();
+    let site = JoinFixture::new();
     common::process(async {
         let nothing = tempfile::tempdir().unwrap();
         let issuer_dir = Some(nothing.path().to_owned());
@@ -215,7 +215,7 @@ fn no_token_is_used_up_while_the_ca_cannot_be_read() {
 /// Whoever has joined has the token and its key for good. They must not open another door.
 #[test]
 fn a_used_join_token_cannot_obtain_another_identity() {
-    let site = Site::new();
+    let site = JoinFixture::new();
     common::process(async {
         let _running = site.up().await;
         let (one, two) =
@@ -247,7 +247,7 @@ fn a_used_join_token_cannot_obtain_another_identity() {
 
 #[test]
 fn a_wrong_secret_and_a_wrong_ca_end_it_before_anything_is_told() {
-    let site = Site::new();
+    let site = JoinFixture::new();
     common::process(async {
         let _running = site.up().await;
         let good = site.token(TokenRequest::default()).await;
@@ -299,7 +299,7 @@ async fn status_of(channel: &mut Channel, address: &str, route: &str) -> String 
 
 #[test]
 fn without_a_certificate_joining_is_all_that_can_be_reached() {
-    let site = Site::new();
+    let site = JoinFixture::new();
     common::process(async {
         let _running = site.up().await;
         let routes = routes();
@@ -338,7 +338,7 @@ fn without_a_certificate_joining_is_all_that_can_be_reached() {
 
 #[test]
 fn where_no_certificates_are_issued_nobody_joins() {
-    let site = Site::new();
+    let site = JoinFixture::new();
     common::process(async {
         let config = Config { issuer_dir: None, ..site.config() };
         let _running = start_with(config).await;
@@ -371,7 +371,7 @@ async fn refusal(files: &TlsFiles, address: &str) -> String {
 
 #[test]
 fn both_sides_say_why_a_certificate_is_not_taken() {
-    let site = Site::new();
+    let site = JoinFixture::new();
     common::process(async {
         let _running = site.up().await;
         let of = |name: &str| Identity::HostAgent { host: host(name), generation: Generation(1) };
@@ -401,7 +401,7 @@ fn both_sides_say_why_a_certificate_is_not_taken() {
             let why = refusal(&person, &address).await;
             assert!(why.contains("these coordinators have another one"), "{why}");
         }
-        let is_shown = |line: &HostLine| line.host.as_str() == "127.0.0.1";
+        let is_shown = |line: &HostInfo| line.host.as_str() == "127.0.0.1";
         assert!(!site.hosts().await.iter().any(is_shown));
 
         // It trusts others only: nothing proves who it is, but that it calls again and again.
@@ -433,7 +433,7 @@ fn both_sides_say_why_a_certificate_is_not_taken() {
 
 #[test]
 fn hosts_shows_whose_agent_follows_others_and_which_cluster_was_renamed() {
-    let site = Site::new();
+    let site = JoinFixture::new();
     common::process(async {
         let _running = site.up().await;
         let world = Arc::new(World::new(&["db1", "db2"]));
@@ -457,7 +457,7 @@ fn hosts_shows_whose_agent_follows_others_and_which_cluster_was_renamed() {
 
 #[test]
 fn a_host_that_leaves_is_gone_and_its_certificate_with_it() {
-    let site = Site::new();
+    let site = JoinFixture::new();
     common::process(async {
         let _running = site.up().await;
         let world = Arc::new(World::new(&["db1"]));
@@ -476,7 +476,7 @@ fn a_host_that_leaves_is_gone_and_its_certificate_with_it() {
 
 #[test]
 fn the_address_that_others_know_can_be_corrected() {
-    let site = Site::new();
+    let site = JoinFixture::new();
     common::process(async {
         site.up().await.stop().await.unwrap();
         let advertise = format!("localhost:{}", site.port);

@@ -1,6 +1,6 @@
 //! The ways out of a state in which nothing continues by itself, from the command line.
 
-use grayfin_types::rollout::{HostLine, LockStatus, RolloutState, RolloutStatus};
+use grayfin_types::rollout::{HostInfo, LockStatus, RolloutState, RolloutStatus};
 use serde_json::Value;
 
 use crate::{
@@ -73,7 +73,7 @@ fn a_lock_is_broken_by_token_reason_and_name_and_its_host_attested_as_powered_of
             (grayfin(&lab, &attest).await.code == 0).then_some(())
         })
         .await;
-        let hosts: Vec<HostLine> = grayfin(&lab, &["hosts", "--json"]).await.expect(0).document();
+        let hosts: Vec<HostInfo> = grayfin(&lab, &["hosts", "--json"]).await.expect(0).document();
         let line = hosts.iter().find(|l| l.host.as_str() == held).unwrap();
         assert!(line.problems.iter().any(|p| p.detail.contains("the plug is out")), "{line:?}");
         running.stop().await.unwrap();

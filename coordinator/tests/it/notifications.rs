@@ -8,7 +8,7 @@ use std::{
 
 use grayfin_coordinator::{config::Config, notifiers::RawNotifyConfig, serve::CoordinatorHandle};
 use grayfin_language::Language;
-use grayfin_types::notices::{Notice, NoticeKind};
+use grayfin_types::notifications::{Notification, NotificationKind};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpListener,
@@ -63,7 +63,7 @@ pub fn with(lab: &Lab, notify: &str) -> Config {
     Config { notify, ..configuration(&lab.pki, lab.dir.path(), lab.port) }
 }
 
-fn heard(file: &Path) -> Vec<Notice> {
+fn heard(file: &Path) -> Vec<Notification> {
     let text = fs::read_to_string(file).unwrap_or_default();
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
@@ -78,12 +78,14 @@ fn the_end_of_a_rollout_reaches_the_site_once() {
         let rollout = lab.begin("wish").await;
         until("the end to be told", || (heard(&file).len() > 1).then_some(())).await;
         let [_test, ended] = &heard(&file)[..] else { panic!("{:?}", heard(&file)) };
-        assert_eq!(ended.event, NoticeKind::Ended);
+        assert_eq!(ended.event, NotificationKind::Ended);
         assert_eq!(ended.rollout.as_ref().map(ToString::to_string), Some(rollout));
         assert!(ended.text.contains("is done"), "{}", ended.text);
         let ctx = running.context();
-        until("that to be recorded", || ctx.store.state().notices.pending.is_empty().then_some(()))
-            .await;
+        until("that to be recorded", || {
+            ctx.store.state().notifications.pending.is_empty().then_some(())
+        })
+        .await;
         running.stop().await.unwrap();
     });
     common::process(async {
@@ -91,8 +93,12 @@ fn the_end_of_a_rollout_reaches_the_site_once() {
         // Something else that is told shows that there was time for it.
         let tried = grayfin(&lab, &["notify", "test"]).await.expect(0);
         assert!(tried.out.contains("command sh: told"), "{}", tried.out);
-        let events: Vec<NoticeKind> = heard(&file).iter().map(|notice| notice.event).collect();
-        assert_eq!(events, [NoticeKind::Test, NoticeKind::Ended, NoticeKind::Test]);
+        let events: Vec<NotificationKind> =
+            heard(&file).iter().map(|notification| notification.event).collect();
+        assert_eq!(
+            events,
+            [NotificationKind::Test, NotificationKind::Ended, NotificationKind::Test]
+        );
         running.stop().await.unwrap();
     });
 }
@@ -150,7 +156,7 @@ fn a_start_tests_only_the_channel_that_is_not_known_to_work_and_mentions_nobody(
         let mentions = |(_, body): &(String, String)| body.contains("mentioned_list");
         let mentions = Vec::from_iter(posted.lock().unwrap().iter().take(2).map(mentions));
         assert_eq!(mentions, [true, false]);
-        assert_eq!(heard(&file).iter().filter(|it| it.event == NoticeKind::Test).count(), 1);
+        assert_eq!(heard(&file).iter().filter(|it| it.event == NotificationKind::Test).count(), 1);
         running.stop().await.unwrap();
     });
 }
@@ -174,8 +180,8 @@ fn a_webhook_that_fails_is_named_and_its_secrets_are_told_to_nobody() {
         assert_eq!(all.len(), 2);
         for (first, body) in all {
             assert_eq!(first, "POST /hook?key=s3cret HTTP/1.1");
-            let notice: Notice = serde_json::from_str(&body).unwrap();
-            assert_eq!(notice.event, NoticeKind::Test);
+            let notification: Notification = serde_json::from_str(&body).unwrap();
+            assert_eq!(notification.event, NotificationKind::Test);
         }
         running.stop().await.unwrap();
 
@@ -204,13 +210,13 @@ fn an_undelivered_notification_is_sent_by_the_next_leader_with_the_same_id() {
             let there = || (posted.lock().unwrap().len() > count).then_some(());
             until("the end to be posted", there).await;
             if count == 2 {
-                let pending = || running.context().store.state().notices.pending.len();
+                let pending = || running.context().store.state().notifications.pending.len();
                 until("that to be recorded", || (pending() == 0).then_some(())).await;
             }
             running.stop().await.unwrap();
         });
     }
-    let id = |(_, body): &(String, String)| serde_json::from_str::<Notice>(body).unwrap().id;
+    let id = |(_, body): &(String, String)| serde_json::from_str::<Notification>(body).unwrap().id;
     let ids: Vec<String> = posted.lock().unwrap().iter().skip(1).map(id).collect();
     assert_eq!((ids.len(), &ids[0]), (2, &ids[1]), "the first one was answered with an error");
 }

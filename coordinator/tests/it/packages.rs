@@ -21,7 +21,7 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     Generation,
-    packages::{PackageLine, PackageTransfer, TransferState},
+    packages::{PackageInfo, PackageTransfer, TransferState},
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -32,7 +32,7 @@ use crate::{
     cli::grayfin,
     common::{self, CLUSTER, Pki, until, until_told},
     coordinator::{code_of, configuration, free_port, read, start, start_with},
-    growth::{One, Site},
+    growth::{GroupFixture, One},
     rollout::Lab,
     world::host,
 };
@@ -221,22 +221,27 @@ fn a_host_agent_hears_of_packages_and_is_heard() {
 
         let arrival = TransferState::InTransit { bytes: 7 };
         let cluster = CLUSTER.parse().unwrap();
-        let one = PackageTransfer { cluster, file: FILE.to_owned(), arrival: arrival.clone() };
+        let one =
+            PackageTransfer { cluster, file: FILE.to_owned(), transfer_state: arrival.clone() };
         say.send(documents::to_document(&vec![one])).await.unwrap();
         until_told("it to be shown", async || {
             let answer = ann.clone().list(Empty {}).await.unwrap();
-            let lines: Vec<PackageLine> = read(answer.get_ref());
+            let lines: Vec<PackageInfo> = read(answer.get_ref());
             assert_eq!(lines[0].coordinators[0].bytes, Some(package.bytes));
             let db1 = lines[0].hosts.iter().find(|copy| copy.host == host("db1")).unwrap();
-            (db1.arrival == arrival && db1.connected).then_some(())
+            (db1.transfer_state == arrival && db1.connected).then_some(())
         })
         .await;
         // Gone, it says nothing any more.
         drop((say, told));
         until_told("it to be forgotten", async || {
             let answer = ann.clone().list(Empty {}).await.unwrap();
-            let lines: Vec<PackageLine> = read(answer.get_ref());
-            lines[0].hosts.iter().all(|copy| copy.arrival == TransferState::Unknown).then_some(())
+            let lines: Vec<PackageInfo> = read(answer.get_ref());
+            lines[0]
+                .hosts
+                .iter()
+                .all(|copy| copy.transfer_state == TransferState::Unknown)
+                .then_some(())
         })
         .await;
         running.stop().await.unwrap();
@@ -245,7 +250,7 @@ fn a_host_agent_hears_of_packages_and_is_heard() {
 
 #[test]
 fn coordinators_fetch_packages_from_each_other_and_for_host_agents() {
-    let site = Site::new();
+    let site = GroupFixture::new();
     let bytes = content();
     let package = package(&bytes);
     common::process(async {
@@ -280,13 +285,13 @@ fn coordinators_fetch_packages_from_each_other_and_for_host_agents() {
         until_told("it to be missed", async || {
             lose(&[&one, &two, &three]);
             let answer = ann.clone().list(Empty {}).await.ok()?;
-            let lines: Vec<PackageLine> = read(answer.get_ref());
+            let lines: Vec<PackageInfo> = read(answer.get_ref());
             let mut copies = lines[0].coordinators.iter();
             copies.any(|copy| copy.why.contains("`grayfin package add` it again")).then_some(())
         })
         .await;
         upload(&mut ann, &package, &bytes).await;
-        let lines: Vec<PackageLine> = read(ann.list(Empty {}).await.unwrap().get_ref());
+        let lines: Vec<PackageInfo> = read(ann.list(Empty {}).await.unwrap().get_ref());
         let copy = lines[0].coordinators.iter().find(|copy| copy.id == leader.id).unwrap();
         assert_eq!((copy.bytes, copy.why.as_str()), (Some(package.bytes), ""));
     });
@@ -312,7 +317,7 @@ fn packages_from_the_command_line() {
         assert!(added.out.contains(FILE) && added.out.contains("1 of 1"), "{}", added.out);
         assert!(added.out.contains("0 of 3"), "{}", added.out);
         let again = grayfin(&lab, &["package", "add", "--no-wait", "--json", &file]).await;
-        let lines: Vec<PackageLine> = again.expect(3).document();
+        let lines: Vec<PackageInfo> = again.expect(3).document();
         assert_eq!((lines.len(), lines[0].sha256.as_str()), (1, &*sha256_hex(&content())));
 
         let unknown = grayfin(&lab, &["package", "remove", "2.00.1"]).await.expect(1);

@@ -11,7 +11,7 @@ use grayfin_coordinator::serve::CoordinatorHandle;
 use grayfin_coordinator_core::{
     Cmd,
     gates::software::proofs::{SIDE_BY_SIDE_MS, WATCHED_MS},
-    state::proofs::{TrialFact, TrialObservation},
+    state::proofs::{ProofFact, ProofObservation},
 };
 use grayfin_proto::{
     certificates::Identity,
@@ -106,14 +106,14 @@ fn a_proven_upgrade_is_asked_about_once_and_scripts_have_an_option() {
         until_state(&running, "test", RolloutState::Paused).await;
 
         // An hour passes, and a day later.
-        let seen = |fact| Cmd::Trial(TrialObservation { rollout: id.parse().unwrap(), fact });
+        let seen = |fact| Cmd::Proof(ProofObservation { rollout: id.parse().unwrap(), fact });
         let uses = Some(FeaturesInUse::default());
-        store.propose(seen(TrialFact::SideBySide { ms: SIDE_BY_SIDE_MS, uses })).await.unwrap();
+        store.propose(seen(ProofFact::SideBySide { ms: SIDE_BY_SIDE_MS, uses })).await.unwrap();
         grayfin(&lab, &["rollout", "resume", &id]).await.expect(0);
         until_state(&running, "test", RolloutState::Succeeded).await;
         let assessed = grayfin(&lab, &["assess", "trade", "--to", NEW]).await.out;
         assert!(assessed.contains("no node has restarted unexpectedly for"), "{assessed}");
-        store.propose(seen(TrialFact::Watched { ms: WATCHED_MS })).await.unwrap();
+        store.propose(seen(ProofFact::Watched { ms: WATCHED_MS })).await.unwrap();
         until_told("the proof", async || (!store.state().proofs.proven.is_empty()).then_some(()))
             .await;
 
@@ -124,8 +124,8 @@ fn a_proven_upgrade_is_asked_about_once_and_scripts_have_an_option() {
         let operator = lab.pki.files(&Identity::Operator("ann".to_owned()));
         let address = format!("127.0.0.1:{}", lab.port);
         let mut fleet = FleetClient::new(operator.channel(&address).unwrap());
-        let terms = RolloutOptions { canary: CanarySpec::Off, ..RolloutOptions::default() };
-        let request = FleetRequest { target: NEW.to_owned(), strategy: String::new(), terms };
+        let options = RolloutOptions { canary: CanarySpec::Off, ..RolloutOptions::default() };
+        let request = FleetRequest { target: NEW.to_owned(), strategy: String::new(), options };
         let message = CampaignStart {
             request_id: "campaign".to_owned(),
             request: Some(documents::to_document(&request)),

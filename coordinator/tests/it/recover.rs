@@ -18,10 +18,10 @@ use crate::common::{self, Pki};
 
 async fn fill(store: &ReplicatedStore) {
     let group = "g".to_owned();
-    let found = grayfin_coordinator_core::Cmd::Found { group, incarnation: Incarnation(1) };
+    let found = grayfin_coordinator_core::Cmd::Bootstrap { group, incarnation: Incarnation(1) };
     store.propose(found).await.unwrap();
     for host in ["db1", "db2", "db3"] {
-        store.propose(common::enrol(host)).await.unwrap();
+        store.propose(common::register(host)).await.unwrap();
     }
     let started = store.propose(common::start("wish")).await.unwrap();
     assert!(matches!(started, Response::Started { .. }), "{started:?}");
@@ -35,7 +35,7 @@ fn go_on_alone(pki: &Pki, dir: &Path, act: GroupAction) -> RecoveryAct {
         group: stopped.group(),
         from: stopped.incarnation(),
         to: Incarnation(stopped.incarnation().0 + 1),
-        act: act_word,
+        command: act_word,
         reason: "the disk died".to_owned(),
         at_ms: 1,
     };
@@ -54,7 +54,7 @@ fn check(before: &State, after: &State, recovery_act: &RecoveryAct) {
     assert_eq!(after.group, before.group);
     assert_eq!(after.hosts, before.hosts);
     assert!(after.last_token > before.last_token, "tokens leap over what was allotted since");
-    let act = after.coordinators.acts.back().unwrap();
+    let act = after.coordinators.audit_log.back().unwrap();
     assert_eq!((act.by.as_str(), act.reason.as_str()), ("ann", "the disk died"));
     let rollout = &after.rollouts[&common::rollout_id("wish")];
     assert_eq!(rollout.state, RolloutState::Aborting);
@@ -74,7 +74,7 @@ fn a_backup_of_a_running_coordinator_is_put_back_elsewhere_and_goes_on() {
         assert!(recover::backup(&old, &file).is_err(), "nothing is overwritten");
         let before = store.state();
         // What comes later is not in it.
-        store.propose(common::enrol("db4")).await.unwrap();
+        store.propose(common::register("db4")).await.unwrap();
         before
     });
     // Killed in the middle: nothing is cleaned up, and there is no state to start on.
@@ -154,6 +154,6 @@ fn a_sole_surviving_coordinator_continues_alone_and_knows_the_dropped_members() 
         let removed = store.state().coordinators.removed.clone();
         assert_eq!(removed.into_iter().collect::<Vec<_>>(), [2, 3]);
         store.ensure_linearizable().await.unwrap();
-        store.propose(common::enrol("db4")).await.unwrap();
+        store.propose(common::register("db4")).await.unwrap();
     });
 }

@@ -7,7 +7,7 @@ use grayfin_proto::v1::{Empty, RolloutName, WatchRequest};
 use grayfin_types::{
     events::{Event, EventBody},
     plan::PlanResponse,
-    rollout::{HostLine, RolloutState, RolloutStatus},
+    rollout::{HostInfo, RolloutState, RolloutStatus},
 };
 use tokio::task::JoinSet;
 
@@ -113,7 +113,7 @@ impl Lab {
         let fakes = play(&self.fakes);
         common::until_told("all host agents to be connected", async || {
             let hosts = operator(&self.pki, self.port).hosts(Empty {}).await;
-            let lines: Vec<HostLine> = hosts.map(|h| read(h.get_ref())).unwrap_or_default();
+            let lines: Vec<HostInfo> = hosts.map(|h| read(h.get_ref())).unwrap_or_default();
             let seen = lines.iter().filter(|l| l.connected && !l.nodes.is_empty()).count();
             (seen == HOSTS.len()).then_some(())
         })
@@ -207,7 +207,7 @@ fn check_order(events: &[Event]) -> u32 {
     let mut goes = 0;
     for event in events {
         match &event.body {
-            EventBody::TokenAllotted { .. } => promised = 0,
+            EventBody::TokenAllocated { .. } => promised = 0,
             EventBody::Promised { .. } => promised += 1,
             EventBody::Granted { host, token, .. } => {
                 assert_eq!((held.replace((host, token)), promised), (None, HOSTS.len() - 1));
@@ -279,7 +279,7 @@ fn held_ms() -> u64 {
         let at = |find: fn(&EventBody) -> bool| {
             events.iter().filter(|e| find(&e.body)).map(|e| e.at_ms).collect::<Vec<_>>()
         };
-        let granted = at(|b| matches!(b, EventBody::TokenAllotted { .. }));
+        let granted = at(|b| matches!(b, EventBody::TokenAllocated { .. }));
         let released = at(|b| matches!(b, EventBody::Released { .. }));
         granted.iter().zip(&released).map(|(a, b)| b - a).sum()
     })

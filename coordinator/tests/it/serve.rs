@@ -26,13 +26,13 @@ use crate::{
 };
 
 /// A machine for one coordinator.
-pub struct Site {
+pub struct CoordinatorMachine {
     pub pki: Pki,
     dir: tempfile::TempDir,
     pub port: u16,
 }
 
-impl Site {
+impl CoordinatorMachine {
     pub fn new() -> Self {
         Self { pki: Pki::new(), dir: tempfile::tempdir().unwrap(), port: free_port() }
     }
@@ -136,7 +136,7 @@ impl Drop for Process {
 
 #[test]
 fn the_coordinator_survives_sigkill_in_a_rollout_and_exits_cleanly_on_sigterm() {
-    let site = Site::new();
+    let site = CoordinatorMachine::new();
     let config = site.write("");
     common::process(async {
         let world = std::sync::Arc::new(World::new(&["db1", "db2", "db3"]));
@@ -193,7 +193,7 @@ fn the_coordinator_survives_sigkill_in_a_rollout_and_exits_cleanly_on_sigterm() 
 
 #[test]
 fn an_operator_who_only_looks_is_not_in_the_log() {
-    let site = Site::new();
+    let site = CoordinatorMachine::new();
     let config = site.write("");
     common::process(async {
         let process = site.serve(&config);
@@ -209,7 +209,7 @@ fn an_operator_who_only_looks_is_not_in_the_log() {
 
 #[test]
 fn refused_calls_are_logged_with_identity_and_route() {
-    let site = Site::new();
+    let site = CoordinatorMachine::new();
     let config = site.write("");
     common::process(async {
         let process = site.serve(&config);
@@ -240,7 +240,7 @@ fn refused_calls_are_logged_with_identity_and_route() {
 
 #[test]
 fn a_bad_configuration_or_a_damaged_store_ends_it_with_a_reason() {
-    let site = Site::new();
+    let site = CoordinatorMachine::new();
     common::process(async {
         let mut process = site.serve(&site.write("look_intervall_ms = 7"));
         let status = process.ended().await;

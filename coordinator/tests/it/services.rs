@@ -9,7 +9,7 @@ use grayfin_coordinator::{
 };
 use grayfin_coordinator_core::{
     Cmd,
-    state::commands::{ControlAction, Enrol},
+    state::commands::{ControlAction, Register},
 };
 use grayfin_proto::{
     certificates::Identity,
@@ -26,7 +26,7 @@ use grayfin_types::{
     events::Event,
     host::HostFacts,
     plan::{PlanRequest, PlanResponse},
-    rollout::{HostLine, LockStatus, RolloutState, RolloutStatus},
+    rollout::{HostInfo, LockStatus, RolloutState, RolloutStatus},
 };
 use tokio::task::JoinSet;
 use tonic::{Code, transport::Channel};
@@ -150,10 +150,11 @@ fn an_unchanged_probe_result_is_sent_abridged_and_kept_in_full() {
         let running = setup.up().await;
         let fake = setup.fake("db1");
         let (out, mut stream, welcome) = fake.connect(fake.hello()).await.unwrap();
-        let first = HostFacts { look: 1, ..setup.world.host_facts(&host("db1")) };
-        let mut written = HostFacts { look: 3, asked_ms: Some(7), ..first.clone() };
+        let first = HostFacts { probe_seq: 1, ..setup.world.host_facts(&host("db1")) };
+        let mut written = HostFacts { probe_seq: 3, requested_at_ms: Some(7), ..first.clone() };
         written.volumes[0].free_bytes -= 1;
-        let other = |look| HostFacts { look, boot_id: "another".to_owned(), ..written.clone() };
+        let other =
+            |probe_seq| HostFacts { probe_seq, boot_id: "another".to_owned(), ..written.clone() };
         let (mut told, mut told_older) = (SentFacts::for_session(&welcome), SentFacts::default());
         // The look that began second ends third.
         for (facts, is_short, kept) in [
@@ -166,9 +167,10 @@ fn an_unchanged_probe_result_is_sent_abridged_and_kept_in_full() {
             assert!(matches!(told_older.encode(facts.clone()), Message::HostFacts(_)));
             let message = told.encode(facts);
             assert_eq!(matches!(message, Message::LookedAgain(_)), is_short, "{message:?}");
-            for message in
-                [message, Message::Ping(v1::Ping { nonce: kept.look * 2 + u64::from(is_short) })]
-            {
+            for message in [
+                message,
+                Message::Ping(v1::Ping { nonce: kept.probe_seq * 2 + u64::from(is_short) }),
+            ] {
                 out.send(v1::FromHost { message: Some(message) }).await.unwrap();
             }
             let is_echo =
@@ -225,7 +227,7 @@ fn viewers_look_and_operators_change() {
         let _running = setup.up().await;
         let viewer = Identity::Viewer("wall".to_owned());
         let mut viewer = client(&setup.pki, &viewer, setup.port);
-        let lines: Vec<HostLine> = read(viewer.hosts(Empty {}).await.unwrap().get_ref());
+        let lines: Vec<HostInfo> = read(viewer.hosts(Empty {}).await.unwrap().get_ref());
         assert!(lines.is_empty());
         let locks: Vec<LockStatus> = read(viewer.holds(Empty {}).await.unwrap().get_ref());
         assert!(locks.is_empty());
@@ -266,7 +268,7 @@ fn a_coordinator_that_does_not_lead_says_nothing_of_a_host_that_is_to_be_removed
         let listener = tokio::net::TcpListener::bind(config.listen).await.unwrap();
         // Nobody drives it.
         let ctx = CoordinatorContext::new(config, Arc::new(store));
-        ctx.store.propose(common::enrol("db1")).await.unwrap();
+        ctx.store.propose(common::register("db1")).await.unwrap();
         let pages = grayfin_coordinator::web::WebService::new(&ctx, None);
         tokio::spawn(serve::serve_grpc(ctx, group, pages, tls, listener));
         let files = setup.pki.files(&Identity::Operator("ann".to_owned()));
@@ -284,7 +286,7 @@ fn a_host_that_was_declared_dead_is_not_awaited_by_a_new_leader() {
     common::process(async {
         let running = setup.up().await;
         let store = &running.context().store;
-        store.propose(common::enrol("db1")).await.unwrap();
+        store.propose(common::register("db1")).await.unwrap();
         let dead = ControlAction::AttestPoweredOff {
             host: host("db1"),
             token: Token(0),
@@ -312,9 +314,9 @@ fn a_cluster_is_looked_at_closely_for_one_question_at_a_time() {
         let running = setup.up().await;
         let fakes = fakes(&setup.world, &setup.pki, setup.port);
         let _playing = play(&fakes);
-        let enrolled =
+        let registered =
             || (running.context().store.state().hosts.len() == fakes.len()).then_some(());
-        common::until("the host agents", enrolled).await;
+        common::until("the host agents", registered).await;
         let slow = |slow| fakes.iter().for_each(|fake| fake.slow.store(slow, Ordering::SeqCst));
         let asked = |version: &str| fakes[0].asked.lock().unwrap().contains(version);
         let plan = |mut client: OperatorClient<Channel>, version: &str| {
@@ -347,9 +349,9 @@ fn concurrent_calls_are_limited_per_user_and_others_are_served() {
         let fakes = fakes(&setup.world, &setup.pki, setup.port);
         fakes.iter().for_each(|fake| fake.slow.store(true, Ordering::SeqCst));
         let _playing = play(&fakes);
-        let enrolled =
+        let registered =
             || (running.context().store.state().hosts.len() == fakes.len()).then_some(());
-        common::until("the host agents", enrolled).await;
+        common::until("the host agents", registered).await;
         // A connection takes 64 of them, and each one waits for a look that does not end.
         let mut waiting = JoinSet::new();
         for connection in 0..6 {
@@ -392,7 +394,7 @@ fn requests_that_make_no_sense_are_refused_with_codes() {
 
         let store = &running.context().store;
         for name in ["db1", "db2", "db3"] {
-            store.propose(common::enrol(name)).await.unwrap();
+            store.propose(common::register(name)).await.unwrap();
         }
         store.propose(common::start("one")).await.unwrap();
         let control = |id: &str, action: v1::ControlAction| ControlRequest {
@@ -432,7 +434,7 @@ fn operator_actions_are_recorded_with_the_certificates_serial_number() {
         let running = setup.up().await;
         let store = &running.context().store;
         for name in ["db1", "db2", "db3"] {
-            store.propose(common::enrol(name)).await.unwrap();
+            store.propose(common::register(name)).await.unwrap();
         }
         store.propose(common::start("one")).await.unwrap();
         let mut ann = operator(&setup.pki, setup.port);
@@ -449,8 +451,8 @@ fn operator_actions_are_recorded_with_the_certificates_serial_number() {
         let mut events = ann.watch(request).await.unwrap().into_inner();
         let mut signed = Vec::new();
         while let Some(event) = events.message().await.unwrap() {
-            let Event { by, signed_with, .. } = read(&event);
-            signed.push((by, signed_with));
+            let Event { by, cert_serial, .. } = read(&event);
+            signed.push((by, cert_serial));
         }
         assert!(signed.contains(&("ann".to_owned(), serial)), "{signed:?}");
     });
@@ -519,7 +521,7 @@ fn everything_is_checked_before_a_port_is_bound() {
         running.stop().await.unwrap();
         // Stopped, it can be started again in the same place.
         let again = setup.up().await;
-        again.context().store.propose(Cmd::Enrol(enrol())).await.unwrap();
+        again.context().store.propose(Cmd::Register(register())).await.unwrap();
         again.stop().await.unwrap();
     });
 }
@@ -537,9 +539,9 @@ fn a_package_folder_that_did_not_come_back_with_the_configuration_is_made() {
     });
 }
 
-fn enrol() -> Enrol {
-    let Cmd::Enrol(enrol) = common::enrol("db1") else { panic!("an enrolment") };
-    enrol
+fn register() -> Register {
+    let Cmd::Register(register) = common::register("db1") else { panic!("an enrolment") };
+    register
 }
 
 #[test]
@@ -551,7 +553,7 @@ fn a_store_that_fails_ends_the_coordinator() {
         let raw = rusqlite::Connection::open(file).unwrap();
         raw.busy_timeout(DEADLINE).unwrap();
         raw.execute("DROP TABLE log", []).unwrap();
-        let refused = running.context().store.propose(common::enrol("db1")).await.unwrap_err();
+        let refused = running.context().store.propose(common::register("db1")).await.unwrap_err();
         assert!(
             matches!(refused, grayfin_coordinator::raft::StoreRefusal::Stopped(_)),
             "{refused}"

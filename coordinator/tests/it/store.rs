@@ -15,7 +15,7 @@ use openraft::{
 };
 use rusqlite::Connection;
 
-use crate::common::{self, CLUSTER, Pki, control, enrol, start};
+use crate::common::{self, CLUSTER, Pki, control, register, start};
 
 /// The log as the engine's suite needs it. The suite appends entries with holes between and before
 /// them, and one that is purged already, which no engine ever does and our store refuses: here the
@@ -126,10 +126,10 @@ fn filled(pki: &Pki, dir: &Path, times: u64) -> RolloutId {
 
 async fn fill(pki: &Pki, dir: &Path, times: u64) -> RolloutId {
     let store = pki.open_store(dir).await;
-    let found = Cmd::Found { group: "g1".to_owned(), incarnation: Incarnation(1) };
+    let found = Cmd::Bootstrap { group: "g1".to_owned(), incarnation: Incarnation(1) };
     assert_eq!(store.propose(found).await.unwrap(), Response::Done);
     for host in ["db1", "db2", "db3"] {
-        store.propose(enrol(host)).await.unwrap();
+        store.propose(register(host)).await.unwrap();
     }
     let Response::Started { rollout } = store.propose(start("wish-1")).await.unwrap() else {
         panic!("the rollout was not started");
@@ -411,10 +411,10 @@ async fn propose_concurrently(pki: &Pki, dir: &Path) {
     let mut tasks = tokio::task::JoinSet::new();
     for n in 0..200 {
         let store = store.clone();
-        tasks.spawn(async move { store.propose(enrol(&format!("db{n}"))).await.unwrap() });
+        tasks.spawn(async move { store.propose(register(&format!("db{n}"))).await.unwrap() });
     }
     while let Some(done) = tasks.join_next().await {
-        assert!(matches!(done.unwrap(), Response::Enrolled { stale_ledger: None, .. }));
+        assert!(matches!(done.unwrap(), Response::Registered { stale_ledger: None, .. }));
     }
     assert_eq!(store.state().hosts.len(), 200);
     // Merged, or each would have cost an entry and an fsync of its own.
@@ -441,7 +441,7 @@ fn a_flipped_bit_in_the_write_ahead_log_never_takes_entries_away_silently() {
     let crashed = common::process(async {
         let store = pki.open_store(dir.path()).await;
         for host in ["db1", "db2", "db3"] {
-            store.propose(enrol(host)).await.unwrap();
+            store.propose(register(host)).await.unwrap();
         }
         copied(dir.path())
     });

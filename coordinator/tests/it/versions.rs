@@ -8,7 +8,7 @@ use grayfin_proto::v1::{Empty, RolloutName};
 use grayfin_types::{
     Code,
     events::{Event, EventBody},
-    rollout::{HostLine, RolloutState, RolloutStatus},
+    rollout::{HostInfo, RolloutState, RolloutStatus},
 };
 
 use crate::{
@@ -35,7 +35,7 @@ fn fake<'a>(lab: &'a Lab, name: &str) -> &'a Arc<Agent> {
     lab.fakes.iter().find(|fake| fake.host == host(name)).unwrap()
 }
 
-async fn host_lines(lab: &Lab) -> Vec<HostLine> {
+async fn host_lines(lab: &Lab) -> Vec<HostInfo> {
     read(operator(&lab.pki, lab.port).hosts(Empty {}).await.unwrap().get_ref())
 }
 

@@ -118,14 +118,14 @@ impl World {
             problem: None,
         };
         HostFacts {
-            look: machine.look,
-            asked_ms: Some(machine.weighed.0),
-            standing: AgentStatus {
+            probe_seq: machine.look,
+            requested_at_ms: Some(machine.weighed.0),
+            agent_status: AgentStatus {
                 version: "0.1.0".to_owned(),
                 generation: Generation(1),
                 ledger_id: ledger_id(host),
                 ledger_position: machine.position,
-                floor: machine.floor,
+                fenced_up_to: machine.floor,
                 open_lock: machine.open_lock,
                 lent_to: None,
                 wall_ms: None,
@@ -150,7 +150,7 @@ impl World {
     }
 
     pub fn cluster_facts(&self, seen_from: &HostId, chunks: bool) -> ClusterFacts {
-        let look = self.change(seen_from, |m| {
+        let probe_seq = self.change(seen_from, |m| {
             m.look += 1;
             m.look
         });
@@ -188,7 +188,7 @@ impl World {
             .collect();
         let votes = nodes.iter().filter(|n| n.spec.role == NodeRole::Controller && n.up);
         ClusterFacts {
-            look,
+            probe_seq,
             leader_votes: votes
                 .filter_map(|n| Some((n.spec.alias.clone(), leader.clone()?)))
                 .collect(),
@@ -234,7 +234,7 @@ impl fake_agent::World for World {
             let nodes = nodes.map(|node| (node.spec.alias.clone(), results.clone())).collect();
             Observed::Known(ReadFacts { rollout: probe.rollout, nodes })
         });
-        ClusterFacts { asked_ms: Some(asked.asked_ms), reads, ..facts }
+        ClusterFacts { requested_at_ms: Some(asked.asked_ms), reads, ..facts }
     }
 }
 

@@ -7,8 +7,8 @@ use std::os::unix::fs::{MetadataExt, chown};
 use anyhow::Context;
 use standin::config::Role;
 
-use integration_tests::Lab;
-use integration_tests::observer::Report;
+use lab_harness::Lab;
+use lab_harness::observer::Report;
 
 /// A data node keeps there what another cluster has not taken yet; it may be of any size.
 pub(super) const BALLAST: &str = "clusterReplication";

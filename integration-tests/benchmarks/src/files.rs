@@ -23,7 +23,7 @@ use grayfin_agent::{
 use grayfin_types::{ClusterId, HostId, Token, host::NodeSpec, ids::NodeRole, text::millis};
 
 use super::table::{Goal, Row, Samples};
-use integration_tests::demo::print_line;
+use lab_harness::demo::print_line;
 
 /// The backup's name.
 const NAME: &str = "one";
@@ -284,7 +284,7 @@ impl Fixture {
             token: Token(1),
             created_ms: 0,
             from: None,
-            to: integration_tests::suite::TO.parse()?,
+            to: lab_harness::suite::TO.parse()?,
             parts: Vec::new(),
         };
         let begun = Instant::now();

@@ -16,7 +16,7 @@ use tokio::process::Command;
 use super::rollouts::{agent_processes, cpu_times_ms, run_rollout};
 use super::table::{Figure, Goal, Row, Samples, kib};
 use super::{Arguments, idle, large_packages, releases};
-use integration_tests::{Lab, Target, wait};
+use lab_harness::{Lab, Target, wait};
 
 /// Anonymous memory of an idle host agent.
 const MEMORY_AIM_KIB: u64 = 15 << 10;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
-use integration_tests::processes::ProcessId;
+use lab_harness::processes::ProcessId;
 
 /// What `/proc` counts processor time in: fixed by the kernel's interface, whatever its own clock is.
 const TICKS_PER_SECOND: f64 = 100.0;

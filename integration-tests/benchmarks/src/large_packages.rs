@@ -8,8 +8,8 @@ use anyhow::Context;
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 use standin::package::{self, Builder, Content, PackageFile, Release};
 
-use integration_tests::Lab;
-use integration_tests::binaries::Binaries;
+use lab_harness::Lab;
+use lab_harness::binaries::Binaries;
 
 /// Libraries that make a package large, with their parts of it in percent, and whether each release has another one.
 const LIBRARIES: [(&str, u64, bool); 6] = [

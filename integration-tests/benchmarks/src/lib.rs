@@ -41,9 +41,9 @@ use tempfile::TempDir;
 
 use self::files::Dataset;
 pub use self::table::{Figure, Goal, Row};
-use integration_tests::binaries::Binaries;
-use integration_tests::demo::{print_line, run_to_end};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::binaries::Binaries;
+use lab_harness::demo::{print_line, run_to_end};
+use lab_harness::{Lab, Options, Target, wait};
 
 /// Files of the backup that has few and large ones.
 const LARGE_FILES: u64 = 20;

@@ -11,7 +11,7 @@ use standin::{call_log::CallCounts, config::Role, faults::Kind};
 use super::rollouts::CONSENTS;
 use super::table::{Figure, Goal, Row};
 use super::{Arguments, releases};
-use integration_tests::Lab;
+use lab_harness::Lab;
 
 /// The host agent's heaviest periodic queries take longer than its timeout of 2 s.
 const SLOW_ANSWERS: &str = "objs=2500 getClusterDFSDatabases=2500";

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use benchmarks::{group, scale};
 use clap::Parser;
-use integration_tests::demo::run_to_end;
+use lab_harness::demo::run_to_end;
 
 #[derive(Debug, Parser)]
 #[command(name = "bench", args_conflicts_with_subcommands = true)]

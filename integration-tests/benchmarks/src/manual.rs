@@ -15,10 +15,10 @@ use rustix::process::Signal;
 use standin::{config::Role, package::Release};
 
 use super::downtime::BALLAST;
-use integration_tests::Lab;
-use integration_tests::ddb::Ddb;
-use integration_tests::processes::ProcessId;
-use integration_tests::topology::Node;
+use lab_harness::Lab;
+use lab_harness::ddb::Ddb;
+use lab_harness::processes::ProcessId;
+use lab_harness::topology::Node;
 
 /// Between two looks.
 const LOOK: Duration = Duration::from_millis(1);

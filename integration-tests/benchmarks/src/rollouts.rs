@@ -12,9 +12,9 @@ use super::manual::{self, HostTimings};
 use super::table::{Goal, Row, Samples};
 use super::timeline::{self, HostTimeline};
 use super::{Arguments, DOCUMENTED, downtime, large_packages, releases};
-use integration_tests::demo::print_line;
-use integration_tests::processes::ProcessId;
-use integration_tests::{Lab, Target};
+use lab_harness::demo::print_line;
+use lab_harness::processes::ProcessId;
+use lab_harness::{Lab, Target};
 
 /// For one rollout: several times what it should take.
 const ROLLOUT_LIMIT: Duration = Duration::from_secs(300);

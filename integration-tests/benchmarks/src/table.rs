@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use integration_tests::demo::print_line;
+use lab_harness::demo::print_line;
 
 /// A measured value.
 #[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]

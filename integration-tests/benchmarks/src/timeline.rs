@@ -92,7 +92,7 @@ pub(super) fn turns(events: &[Event]) -> Vec<HostTimeline> {
                 unnoticed
                     .extend(nodes.filter(|it| it.role == NodeRole::DdbAgent).map(|it| &it.alias));
             }
-            EventBody::TokenAllotted { host, .. } => {
+            EventBody::TokenAllocated { host, .. } => {
                 let mut next = OpenTurn { since: at, ..OpenTurn::default() };
                 next.turn.host = host.to_string();
                 next.turn.before_token = at.saturating_sub(released_ms.unwrap_or(at));
@@ -155,7 +155,7 @@ fn apply_report(
     }
     let at = report.at_ms.min(heard_ms).max(open.since);
     let passed = at.saturating_sub(open.since);
-    match &report.happened {
+    match &report.kind {
         ReportKind::Started => {
             if open.begun {
                 open.turn.between_steps += passed;
@@ -196,15 +196,15 @@ mod tests {
         name.parse().unwrap()
     }
 
-    fn report(name: &str, at_ms: u64, step: Step, happened: ReportKind) -> EventBody {
+    fn report(name: &str, at_ms: u64, step: Step, kind: ReportKind) -> EventBody {
         let report = Report {
             host: host(name),
             token: Token(7),
             cluster: None,
             step,
             undo: false,
-            happened,
-            seen: String::new(),
+            kind,
+            detail: String::new(),
             position: 1,
             chain: String::new(),
             at_ms,
@@ -216,7 +216,7 @@ mod tests {
         let finished = ReportKind::finished(0);
         let (id, token) = (host(name), Token(7));
         vec![
-            (from + 10, EventBody::TokenAllotted { host: id.clone(), token }),
+            (from + 10, EventBody::TokenAllocated { host: id.clone(), token }),
             (from + 30, EventBody::Granted { host: id.clone(), token, reason: String::new() }),
             // Heard late: what the agent says counts.
             (from + 90, report(name, from + 35, Step::Guard, ReportKind::Started)),
@@ -242,7 +242,7 @@ mod tests {
                 seq: Seq(seq),
                 at_ms,
                 by: String::new(),
-                signed_with: String::new(),
+                cert_serial: String::new(),
                 body,
                 previous: String::new(),
                 hash: String::new(),

@@ -1,8 +1,8 @@
 //! The real decision core of a host agent, on a ledger in memory. Fake host agents add only the effects of steps.
 
 use grayfin_agent_core::{
-    EntryBody, HostLock, LedgerEntry, State,
-    entries::{self, Authority, Event, Order, OrderResponse},
+    EntryBody, LedgerEntry, SequenceRun, State,
+    entries::{self, Event, LeaderEpoch, Order, OrderResponse},
     fence::{self, OrderVerdict, PromiseVerdict, Refusal},
     host_sequence::{
         self, ActionOutcome, NextAction, PrecheckResult, SequenceInput, StepFailure, StepSuccess,
@@ -43,13 +43,13 @@ impl AgentCore {
             call: None,
             outcome: None,
         };
-        new.append(EntryBody::Made { ledger: crate::ledger_id(host), host: host.clone() });
+        new.append(EntryBody::Created { ledger: crate::ledger_id(host), host: host.clone() });
         new
     }
 
     /// Fakes obey any coordinator: fencing by term is for the simulator and the lock model.
-    pub fn authority() -> Authority {
-        Authority { group: "fake".to_owned(), incarnation: Incarnation(1), term: Term(1) }
+    pub fn authority() -> LeaderEpoch {
+        LeaderEpoch { group: "fake".to_owned(), incarnation: Incarnation(1), term: Term(1) }
     }
 
     /// Returns false if the core refuses the entry.
@@ -148,10 +148,10 @@ impl AgentCore {
 
     /// Tells whether an operator's abort cancels the running step.
     pub fn is_aborted(&self) -> bool {
-        self.state.lock.as_ref().is_some_and(HostLock::must_roll_back)
+        self.state.lock.as_ref().is_some_and(SequenceRun::must_roll_back)
     }
 }
 
 fn success() -> StepSuccess {
-    StepSuccess { seen: String::new(), took_ms: 1 }
+    StepSuccess { detail: String::new(), took_ms: 1 }
 }

@@ -4,6 +4,7 @@
 //! `..fakes::host(…)`. So a new fact needs a value in this file only.
 
 mod agent_core;
+mod ports;
 
 pub use agent_core::{AgentCore, StepCall};
 use grayfin_types::{
@@ -14,6 +15,7 @@ use grayfin_types::{
     proofs::FeaturesInUse,
     reason::Observed,
 };
+pub use ports::free_port;
 
 /// A fact that every test has to supply itself.
 fn not_faked<T>() -> Observed<T> {
@@ -31,14 +33,14 @@ pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
         cluster: cluster.clone(),
         host: host.clone(),
         boot_id: "boot".to_owned(),
-        look: 1,
-        asked_ms: None,
-        standing: AgentStatus {
+        probe_seq: 1,
+        requested_at_ms: None,
+        agent_status: AgentStatus {
             version: "0.1.0".to_owned(),
             generation: Generation(1),
             ledger_id: ledger_id(host),
             ledger_position: 1,
-            floor: Token(0),
+            fenced_up_to: Token(0),
             open_lock: None,
             lent_to: None,
             wall_ms: None,
@@ -103,8 +105,8 @@ pub fn cluster(cluster: &ClusterId, seen_from: &HostId) -> ClusterFacts {
     ClusterFacts {
         cluster: cluster.clone(),
         seen_from: seen_from.clone(),
-        look: 1,
-        asked_ms: None,
+        probe_seq: 1,
+        requested_at_ms: None,
         leader: not_faked(),
         leader_votes: Vec::new(),
         nodes: not_faked(),

@@ -10,13 +10,13 @@ use clap::{Parser, Subcommand};
 use standin::faults::Kind;
 
 use crate::trial::Trial;
-use integration_tests::chaos;
-use integration_tests::ddb;
-use integration_tests::demo;
-use integration_tests::hostns;
-use integration_tests::lab::{Lab, Status, Target};
-use integration_tests::runner;
-use integration_tests::topology::Options;
+use lab_harness::chaos;
+use lab_harness::ddb;
+use lab_harness::demo;
+use lab_harness::hostns;
+use lab_harness::lab::{Lab, Status, Target};
+use lab_harness::runner;
+use lab_harness::topology::Options;
 
 /// A cluster of the stand-in database on this machine, with Grayfin's host agents and coordinators.
 ///
@@ -261,7 +261,7 @@ async fn run(verb: LabCommand) -> anyhow::Result<()> {
         }
         LabCommand::Suite { arguments } => runner::run(&arguments).await,
         LabCommand::Chaos { arguments, dir } => {
-            let temporary = integration_tests::lab::temp_lab_dir("grayfin-chaos-")?;
+            let temporary = lab_harness::lab::temp_lab_dir("grayfin-chaos-")?;
             let folder = dir.unwrap_or_else(|| temporary.path().to_owned());
             let outcome = chaos::run(&arguments, &folder).await;
             if outcome.is_err() {
@@ -316,8 +316,8 @@ fn summary(lab: &Lab) -> String {
     });
     let fresh = fresh.unwrap_or_default();
     let package = lab.options().vendor.server.as_deref();
-    let database = package
-        .map_or_else(|| "a stand-in, not DolphinDB".to_owned(), integration_tests::vendor::name);
+    let database =
+        package.map_or_else(|| "a stand-in, not DolphinDB".to_owned(), lab_harness::vendor::name);
     let range = topology.range;
     let range = if lab.options().netns {
         format!("{}/24", range.net_address(0))

@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    match integration_tests::tools::run_as_named() {
+    match lab_harness::tools::run_as_named() {
         Some(code) => ExitCode::from(code),
         None => lab_cli::cli::main(),
     }

@@ -158,7 +158,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_frozen_relay_holds_traffic_and_a_cut_one_drops_it() {
-        let listen = format!("127.0.0.1:{}", mutation_tests::free_port());
+        let listen = format!("127.0.0.1:{}", fakes::free_port());
         let relay = Relay::start(&listen, echo().await).await.unwrap();
         let mut stream = TcpStream::connect(&listen).await.unwrap();
         assert_eq!(answered(&mut stream).await.unwrap(), 7);
@@ -178,7 +178,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_slow_relay_delivers_data_late_but_intact() {
-        let listen = format!("127.0.0.1:{}", mutation_tests::free_port());
+        let listen = format!("127.0.0.1:{}", fakes::free_port());
         let relay = Relay::start(&listen, echo().await).await.unwrap();
         let late = Duration::from_millis(60);
         relay.set(Mode::Slow(late));

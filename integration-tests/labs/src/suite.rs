@@ -21,7 +21,7 @@ use crate::observer::{Observer, Report};
 use crate::processes::ProcessId;
 use crate::rollout::CliOutput;
 use crate::verdict::MaybeFlaky;
-use crate::{Lab, Target, wait};
+use crate::{Lab, Options, Target, wait};
 
 pub use crate::file_override::FileOverride;
 pub use crate::in_lab::{can_create_networks, in_lab};
@@ -37,6 +37,11 @@ pub const CANARY: [&str; 4] = ["--canary", "new", "--rate", "20"];
 /// scaled too, to start nothing in the middle of a test; the version that is installed does not count the first
 /// hundred seconds.
 pub const RESTART_INTERVAL_S: i64 = 900;
+
+/// A lab of three hosts that run [`FROM`].
+pub fn options() -> Options {
+    Options { version: FROM.to_owned(), ..Options::default() }
+}
 
 /// Returns the line for [`RESTART_INTERVAL_S`] in the controllers' configuration.
 pub fn restart_interval() -> Vec<String> {

@@ -143,11 +143,18 @@ fn strip_literal<'a>(text: &'a str, literal: &str) -> Option<&'a str> {
 /// A text, the punctuation after it in Chinese, and the rest.
 type Conjunction<'a> = (&'a str, &'a str, &'a str);
 
+/// What a text may consist of.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Unit {
+    Sentence,
+    /// One sentence or several.
+    Sequence,
+}
+
 /// Matches an English line against the catalogue's templates, to translate it.
 struct LineParser<'a> {
     templates: Vec<&'static Template>,
-    /// Memoized parses, by text and by whether it was parsed as a sequence or as one sentence.
-    cache: HashMap<(&'a str, bool), Rc<Parse<'a>>>,
+    cache: HashMap<(&'a str, Unit), Rc<Parse<'a>>>,
     tries: usize,
     depth: usize,
 }
@@ -156,30 +163,29 @@ impl<'a> LineParser<'a> {
     fn parse_line(line: &'a str) -> Rc<Parse<'a>> {
         let templates =
             if line.len() > LINE_MAX { Vec::new() } else { catalogue::candidate_templates(line) };
-        Self { templates, cache: HashMap::new(), tries: 0, depth: 0 }.parse_part(line, true)
+        Self { templates, cache: HashMap::new(), tries: 0, depth: 0 }
+            .parse_part(line, Unit::Sequence)
     }
 
-    /// Returns the best parse of `text`, and caches it. With `is_sequence`, the text may consist of
-    /// several sentences.
-    fn parse_part(&mut self, text: &'a str, is_sequence: bool) -> Rc<Parse<'a>> {
+    /// Returns the best parse of `text`, and caches it.
+    fn parse_part(&mut self, text: &'a str, unit: Unit) -> Rc<Parse<'a>> {
         let text = text.trim_matches(' ');
-        if let Some(cached) = self.cache.get(&(text, is_sequence)) {
+        if let Some(cached) = self.cache.get(&(text, unit)) {
             return Rc::clone(cached);
         }
 
         let mut best = Parse::verbatim(text);
         if !self.templates.is_empty() && self.tries < TRIES_MAX && self.depth < DEPTH_MAX {
             self.depth += 1;
-            if is_sequence {
-                self.parse_sequence(text, &mut best);
-            } else {
-                self.parse_sentence(text, &mut best);
+            match unit {
+                Unit::Sequence => self.parse_sequence(text, &mut best),
+                Unit::Sentence => self.parse_sentence(text, &mut best),
             }
             self.depth -= 1;
         }
 
         let best = Rc::new(best);
-        self.cache.insert((text, is_sequence), Rc::clone(&best));
+        self.cache.insert((text, unit), Rc::clone(&best));
         best
     }
 
@@ -191,12 +197,14 @@ impl<'a> LineParser<'a> {
             return best.replace_if_better(parse);
         }
 
-        best.replace_if_better((*self.parse_part(text, false)).clone());
+        best.replace_if_better((*self.parse_part(text, Unit::Sentence)).clone());
         if best.foreign == 0 && best.explained == 0 {
             // Translate a list only if each item is quoted or translatable, as in
             // `controller, data`. Otherwise it is a list of names, such as `db1, backup`.
             let mut parts = text.split(", ");
-            if !parts.all(|part| is_quote(part) || self.parse_part(part, false).explained > 0) {
+            if !parts
+                .all(|part| is_quote(part) || self.parse_part(part, Unit::Sentence).explained > 0)
+            {
                 return;
             }
         }
@@ -224,11 +232,13 @@ impl<'a> LineParser<'a> {
         if let Some(mark) = after_first.next().and_then(full_width)
             && after_first.as_str().starts_with(' ')
         {
-            return Some(empty.joined_with(mark, &self.parse_part(after_first.as_str(), true)));
+            return Some(
+                empty.joined_with(mark, &self.parse_part(after_first.as_str(), Unit::Sequence)),
+            );
         }
         let mut before_last = text.chars();
         let mark = before_last.next_back().and_then(full_width)?;
-        Some(self.parse_part(before_last.as_str(), true).joined_with(mark, &empty))
+        Some(self.parse_part(before_last.as_str(), Unit::Sequence).joined_with(mark, &empty))
     }
 
     /// Parses both sides of a separator, and keeps the joined result in `best` if it wins.
@@ -236,13 +246,13 @@ impl<'a> LineParser<'a> {
         let first = if is_subject(before, separator) {
             Rc::new(Parse::verbatim(before))
         } else {
-            self.parse_part(before, false)
+            self.parse_part(before, Unit::Sentence)
         };
         if separator == " " && first.foreign > 0 {
             return;
         }
 
-        let mut rest = self.parse_part(after, true);
+        let mut rest = self.parse_part(after, Unit::Sequence);
         // A short match after untranslated prose is probably a coincidence: ignore it.
         if first.foreign > 0 && rest.explained < WEIGHT_SURE && separator != "；" {
             rest = Rc::new(Parse { foreign: after.len(), ..Parse::verbatim(after.trim_start()) });
@@ -336,8 +346,8 @@ impl<'a> LineParser<'a> {
             let is_balanced = inside.matches('(').count() == inside.matches(')').count();
             if is_balanced && (before.is_empty() || before.ends_with(' ')) {
                 let joined = self
-                    .parse_part(before, false)
-                    .joined_with("（", &self.parse_part(inside, true));
+                    .parse_part(before, Unit::Sentence)
+                    .joined_with("（", &self.parse_part(inside, Unit::Sequence));
                 best.replace_unless_worse(Parse {
                     translation: format!("{}）", joined.translation),
                     ..joined
@@ -464,7 +474,7 @@ impl<'a> LineParser<'a> {
 
             let kind = if is_amount { PlaceholderKind::Nested } else { kind };
             let value_parse = if kind == PlaceholderKind::Nested {
-                self.parse_part(value, true)
+                self.parse_part(value, Unit::Sequence)
             } else {
                 Rc::new(Parse::verbatim(value))
             };

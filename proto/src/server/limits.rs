@@ -19,7 +19,7 @@ impl ConcurrencyLimits {
             return None;
         }
         in_use.insert(client.to_owned(), count + 1);
-        Some(CallSlot { limits: Arc::clone(self), who: client.to_owned() })
+        Some(CallSlot { limits: Arc::clone(self), caller: client.to_owned() })
     }
 }
 
@@ -27,16 +27,16 @@ impl ConcurrencyLimits {
 #[derive(Debug)]
 pub struct CallSlot {
     limits: Arc<ConcurrencyLimits>,
-    pub(super) who: String,
+    pub(super) caller: String,
 }
 
 impl Drop for CallSlot {
     fn drop(&mut self) {
         let mut in_use = self.limits.in_use.lock();
-        if let Some(count) = in_use.get_mut(&self.who) {
+        if let Some(count) = in_use.get_mut(&self.caller) {
             *count = count.saturating_sub(1);
             if *count == 0 {
-                in_use.remove(&self.who);
+                in_use.remove(&self.caller);
             }
         }
     }

@@ -580,7 +580,7 @@ pub struct RejectedClient {
     /// The client's address.
     pub address: IpAddr,
     /// The claimed identity: the certificate was not accepted, so it is unverified.
-    pub who: Option<Identity>,
+    pub identity: Option<Identity>,
     /// What was wrong with the certificate.
     pub reason: RejectionReason,
     /// The number of rejections.
@@ -609,18 +609,20 @@ impl RecentRejections {
         result
     }
 
-    fn record(&self, address: IpAddr, who: Option<Identity>, reason: RejectionReason) {
-        let name = who.as_ref().map(ToString::to_string).unwrap_or_default();
+    fn record(&self, address: IpAddr, identity: Option<Identity>, reason: RejectionReason) {
+        let name = identity.as_ref().map(ToString::to_string).unwrap_or_default();
         let now = Instant::now();
         let mut clients = self.clients.lock();
         clients.retain(|_, (_, last_seen)| now.duration_since(*last_seen) < REMEMBERED);
         if let Some((client, last_seen)) = clients.get_mut(&(address, name.clone())) {
             *client =
-                RejectedClient { address, who, reason, times: client.times.saturating_add(1) };
+                RejectedClient { address, identity, reason, times: client.times.saturating_add(1) };
             *last_seen = now;
         } else if clients.len() < KEPT {
-            clients
-                .insert((address, name), (RejectedClient { address, who, reason, times: 1 }, now));
+            clients.insert(
+                (address, name),
+                (RejectedClient { address, identity, reason, times: 1 }, now),
+            );
         }
     }
 

@@ -149,5 +149,5 @@ async fn a_repeated_rejection_is_counted_and_not_listed_twice() {
     let person = async { Err::<(), _>(alert(AlertDescription::UnknownCA)) };
     memory.track_handshake(address, true, person).await.unwrap_err();
     let reason = RejectionReason::RefusesUs;
-    assert_eq!(memory.list(), [RejectedClient { address, who: None, reason, times: 2 }]);
+    assert_eq!(memory.list(), [RejectedClient { address, identity: None, reason, times: 2 }]);
 }

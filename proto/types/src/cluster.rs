@@ -49,11 +49,12 @@ pub struct ClusterFacts {
     /// The host that probed the cluster.
     pub seen_from: HostId,
     /// The probe's sequence number, which grows within one host agent process.
-    pub look: u64,
+    #[serde(rename = "look")]
+    pub probe_seq: u64,
     /// The send time of the last request that arrived before this probe began: as
-    /// [`HostFacts::asked_ms`](crate::host::HostFacts::asked_ms).
-    #[serde(default)]
-    pub asked_ms: Option<u64>,
+    /// [`HostFacts::requested_at_ms`](crate::host::HostFacts::requested_at_ms).
+    #[serde(rename = "asked_ms", default)]
+    pub requested_at_ms: Option<u64>,
     /// The leading DolphinDB controller, if a majority of the configured ones agree on it.
     pub leader: Observed<NodeAlias>,
     /// What each controller that answered says about the leader.
@@ -204,8 +205,8 @@ pub struct UnderReplicatedChunks {
     /// The path of one of the chunks, for messages.
     pub example: String,
     /// The comparison with the requested baseline; `None` if none was requested.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub list: Option<Observed<BaselineComparison>>,
+    #[serde(rename = "list", default, skip_serializing_if = "Option::is_none")]
+    pub comparison: Option<Observed<BaselineComparison>>,
 }
 
 /// Names the list of chunks that were under-replicated before a rollout (S7). It can have millions
@@ -233,7 +234,8 @@ pub struct BaselineRequest {
 pub struct BaselineComparison {
     /// The rollout that the list is for.
     pub rollout: RolloutId,
-    pub list: BaselineRef,
+    #[serde(rename = "list")]
+    pub baseline: BaselineRef,
     /// How many chunks have fewer replicas than they need.
     pub fewer: u64,
     /// The first of them.
@@ -278,8 +280,8 @@ pub struct ChunkFacts {
     pub truncated: bool,
     /// How many have too few replicas, whether they are listed or not; none from older host
     /// agents, and where the factor is unknown.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub short: Option<UnderReplicatedChunks>,
+    #[serde(rename = "short", default, skip_serializing_if = "Option::is_none")]
+    pub under_replicated: Option<UnderReplicatedChunks>,
     /// How long the scan took, in milliseconds.
     pub scan_ms: u64,
     /// The age of the scan when it was sent, in milliseconds: scans are rate-limited.
@@ -592,11 +594,11 @@ pub fn up_nodes(nodes: &[ClusterNode]) -> BTreeSet<NodeAlias> {
 
 /// A host that would be down.
 #[derive(Debug, Clone, Copy)]
-pub struct Outage<'a> {
+pub struct PlannedStop<'a> {
     /// The nodes that are up now.
     pub up: &'a BTreeSet<NodeAlias>,
     /// The nodes of the host.
-    pub gone: &'a BTreeSet<NodeAlias>,
+    pub stopping_nodes: &'a BTreeSet<NodeAlias>,
 }
 
 /// How many members of a group stay up, and whether that is a quorum.
@@ -623,15 +625,15 @@ pub struct DataNodeShortage {
     pub needed: usize,
 }
 
-impl Outage<'_> {
+impl PlannedStop<'_> {
     fn stays_up(&self, node: &NodeAlias) -> bool {
-        self.up.contains(node) && !self.gone.contains(node)
+        self.up.contains(node) && !self.stopping_nodes.contains(node)
     }
 
     fn quorum_margin(&self, name: &str, members: &BTreeSet<&NodeAlias>) -> QuorumMargin {
         let stay = members.iter().filter(|member| self.stays_up(member)).count();
         let of = members.len();
-        let is_unaffected = !members.iter().any(|member| self.gone.contains(*member));
+        let is_unaffected = !members.iter().any(|member| self.stopping_nodes.contains(*member));
         QuorumMargin { stay, of, enough: is_unaffected || check_rule(name, stay * 2 > of) }
     }
 
@@ -686,7 +688,7 @@ impl Outage<'_> {
             if check_rule("partition-capacity", stay >= needed) {
                 continue;
             }
-            if members.iter().any(|member| self.gone.contains(*member)) {
+            if members.iter().any(|member| self.stopping_nodes.contains(*member)) {
                 shortages.push(DataNodeShortage { stay, what, zone, needed });
             } else {
                 unrelated_shortages += 1;

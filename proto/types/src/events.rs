@@ -7,7 +7,7 @@ use crate::{
     cluster::UnsettledChunk,
     host_sequence::Report,
     plan::Plan,
-    reason::{Finding, HasReasons, Reason},
+    reason::{CheckReport, HasReasons, Reason},
     rollout::{CanaryStatus, RolloutState},
     status_view::CheckResult,
     temporary_settings::TemporarySetting,
@@ -25,8 +25,8 @@ pub struct Event {
     /// Who caused it: `coordinator`, `host NAME`, or the operator's name.
     pub by: String,
     /// Serial number of the certificate that the operator used.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub signed_with: String,
+    #[serde(rename = "signed_with", default, skip_serializing_if = "String::is_empty")]
+    pub cert_serial: String,
     /// What happened.
     pub body: EventBody,
     /// Hash of the event before, empty for the first.
@@ -44,7 +44,7 @@ impl HasReasons for Event {
             }
             EventBody::Started { .. }
             | EventBody::Baseline { .. }
-            | EventBody::TokenAllotted { .. }
+            | EventBody::TokenAllocated { .. }
             | EventBody::Promised { .. }
             | EventBody::Granted { .. }
             | EventBody::Reported { .. }
@@ -62,7 +62,7 @@ impl HasReasons for Event {
     }
 }
 
-impl Finding {
+impl CheckReport {
     /// Whether replication or stream graphs are not judged. Unlike an unjudged probe, that is news.
     pub fn is_unjudged_pipeline(&self) -> bool {
         matches!(self.gate, CheckName::Replication | CheckName::StreamGraphs)
@@ -73,14 +73,14 @@ impl Finding {
 impl EventBody {
     /// The result of the site check, if the event has nothing else. It is no kind of its own, which
     /// older clients could not read.
-    pub fn site_check(&self) -> Option<&Finding> {
+    pub fn site_check(&self) -> Option<&CheckReport> {
         let Self::Gates { findings, .. } = self else { return None };
         findings.first().filter(|it| findings.len() == 1 && it.gate == CheckName::SiteCheck)
     }
 
     /// Whether it only names checks that are no longer judged.
     pub fn has_only_unjudged(&self) -> bool {
-        matches!(self, Self::Gates { findings, .. } if !findings.is_empty() && findings.iter().all(Finding::is_unjudged_pipeline))
+        matches!(self, Self::Gates { findings, .. } if !findings.is_empty() && findings.iter().all(CheckReport::is_unjudged_pipeline))
     }
 }
 
@@ -99,7 +99,7 @@ pub enum EventBody {
         /// For which host; none for the whole cluster.
         host: Option<HostId>,
         /// The finding of each check.
-        findings: Vec<Finding>,
+        findings: Vec<CheckReport>,
     },
     /// Chunks that already differ from the replication factor (S7).
     Baseline {
@@ -109,8 +109,9 @@ pub enum EventBody {
         #[serde(default, skip_serializing_if = "is_zero")]
         kept: u64,
     },
-    /// A fencing token was allotted, and promises are requested.
-    TokenAllotted {
+    /// A fencing token was allocated, and promises are requested.
+    #[serde(rename = "token_allotted")]
+    TokenAllocated {
         /// The host that is to be held.
         host: HostId,
         token: Token,

@@ -30,12 +30,12 @@ pub struct FleetOverview {
     /// Freezes that have not ended, the next one first.
     pub freezes: Vec<Freeze>,
     /// Every cluster that is declared or has host agents.
-    pub clusters: Vec<ClusterLine>,
+    pub clusters: Vec<ClusterInfo>,
 }
 
 /// A cluster of the fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterLine {
+pub struct ClusterInfo {
     /// The cluster's name.
     pub cluster: ClusterId,
     pub labels: BTreeMap<String, String>,
@@ -166,7 +166,7 @@ impl FleetConfig {
             if strategy.waves.is_empty() {
                 return invalid("a strategy needs a wave".to_owned());
             }
-            if let Some(wave) = strategy.waves.iter().find(|wave| wave.at_once == 0) {
+            if let Some(wave) = strategy.waves.iter().find(|wave| wave.concurrency == 0) {
                 return invalid(format!("`at_once` of wave `{}` must be at least 1", wave.name));
             }
         }
@@ -239,7 +239,8 @@ pub struct Wave {
     #[serde(default)]
     pub take: Option<u32>,
     /// The number of clusters that are upgraded concurrently.
-    pub at_once: u32,
+    #[serde(rename = "at_once")]
+    pub concurrency: u32,
     /// The soak time after the wave, in milliseconds.
     #[serde(default)]
     pub soak_ms: u64,
@@ -259,7 +260,7 @@ impl Wave {
             select: Selector::default(),
             clusters: BTreeSet::new(),
             take: None,
-            at_once: 1,
+            concurrency: 1,
             soak_ms: 0,
             approval: false,
             tolerate: 0,
@@ -382,8 +383,8 @@ pub struct FleetRolloutStatus {
     #[serde(default)]
     pub code: Option<Code>,
     /// Who can clear the blocker.
-    #[serde(default)]
-    pub who: Option<Responsible>,
+    #[serde(rename = "who", default)]
+    pub responsible: Option<Responsible>,
     /// How to proceed, with the exact command if there is one.
     #[serde(default)]
     pub remedy: String,
@@ -393,8 +394,8 @@ pub struct FleetRolloutStatus {
     /// The waves in their order.
     pub waves: Vec<WaveStatus>,
     /// What operators did, oldest first.
-    #[serde(default)]
-    pub acts: Vec<ActionRecord>,
+    #[serde(rename = "acts", default)]
+    pub audit_log: Vec<ActionRecord>,
     /// The ways out in the first clusters that have halted or failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ways_out: Vec<crate::ways_out::WaysOut>,
@@ -425,8 +426,8 @@ pub struct ClusterStatus {
     #[serde(default)]
     pub code: Option<Code>,
     /// Who can clear the blocker.
-    #[serde(default)]
-    pub who: Option<Responsible>,
+    #[serde(rename = "who", default)]
+    pub responsible: Option<Responsible>,
     /// How to clear the blocker.
     #[serde(default)]
     pub remedy: String,
@@ -462,8 +463,8 @@ pub struct ActionRecord {
     /// The operator's name.
     pub by: String,
     /// Serial number of the certificate that was used.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub signed_with: String,
+    #[serde(rename = "signed_with", default, skip_serializing_if = "String::is_empty")]
+    pub cert_serial: String,
     /// The action: `start`, `pause`, `skip trade`, …
     pub what: String,
     /// The reason that the operator gave.
@@ -480,8 +481,8 @@ pub struct FleetRequest {
     #[serde(default)]
     pub strategy: String,
     /// How each cluster is upgraded.
-    #[serde(default)]
-    pub terms: RolloutOptions,
+    #[serde(rename = "terms", default)]
+    pub options: RolloutOptions,
 }
 
 /// How each cluster of a fleet rollout is upgraded: the options of `rollout start`.
@@ -615,7 +616,8 @@ pub struct FleetPlan {
 pub struct WavePlan {
     pub name: String,
     /// The number of clusters that are upgraded concurrently.
-    pub at_once: u32,
+    #[serde(rename = "at_once")]
+    pub concurrency: u32,
     /// The soak time after the wave, in milliseconds.
     pub soak_ms: u64,
     /// It waits for a person's approval first. That time is not part of any prediction.
@@ -644,7 +646,8 @@ pub enum Readiness {
     /// It has a blocker that an operator has to fix.
     Blocked,
     /// Some of its host agents are not connected: it waits and blocks nobody.
-    Away,
+    #[serde(rename = "away")]
+    Disconnected,
     /// It has not been checked yet.
     Unknown,
     /// Not known to this reader.
@@ -666,8 +669,8 @@ pub struct ClusterPlan {
     #[serde(default)]
     pub code: Option<Code>,
     /// Who can clear the blocker.
-    #[serde(default)]
-    pub who: Option<Responsible>,
+    #[serde(rename = "who", default)]
+    pub responsible: Option<Responsible>,
     /// How to clear the blocker.
     #[serde(default)]
     pub remedy: String,

@@ -216,7 +216,8 @@ pub struct MemoryObject {
     pub name: String,
     /// It is expected back after a restart: a startup script mentions it, DolphinDB persists it,
     /// or in a plan, `--expect-back` covers it.
-    pub provided_for: bool,
+    #[serde(rename = "provided_for")]
+    pub survives_restart: bool,
     /// Who submitted it, if it is a batch job and the node says so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
@@ -240,7 +241,7 @@ impl MemoryObject {
 
     /// Whether it is a batch job that no script brings back.
     pub fn is_one_off_job(&self) -> bool {
-        self.is_batch_job() && !self.provided_for
+        self.is_batch_job() && !self.survives_restart
     }
 
     /// Whether it is a batch job that may well end while its host agent waits for it.
@@ -251,7 +252,7 @@ impl MemoryObject {
     /// Prepares it for a stored list. A young job is awaited, even if a script names it. The age
     /// is dropped, so that two lists of the same objects are equal.
     pub fn settle_age(&mut self, job_wait_ms: u64) {
-        self.provided_for &= !self.is_young_job(job_wait_ms);
+        self.survives_restart &= !self.is_young_job(job_wait_ms);
         self.age_ms = None;
     }
 
@@ -373,14 +374,15 @@ impl Problem {
 pub struct AgentStatus {
     /// Version of the host agent.
     pub version: String,
-    /// Enrolment generation of its certificate.
+    /// Registration generation of its certificate.
     pub generation: Generation,
     /// Its ledger's random id.
     pub ledger_id: LedgerId,
     /// Number of entries in the ledger.
     pub ledger_position: u64,
     /// Fencing tokens up to this one are refused.
-    pub floor: Token,
+    #[serde(rename = "floor")]
+    pub fenced_up_to: Token,
     /// The fencing token of the lock that is open here.
     #[serde(rename = "open_hold")]
     pub open_lock: Option<Token>,
@@ -400,15 +402,17 @@ pub struct HostFacts {
     /// The kernel's boot id: a change means that the machine was rebooted.
     pub boot_id: String,
     /// The probe's sequence number, which grows within one host agent process.
-    pub look: u64,
+    #[serde(rename = "look")]
+    pub probe_seq: u64,
     /// The send time of the coordinator's last request that this host agent received before its
     /// last full probe began, in milliseconds of the coordinator's monotonic clock. It tells
     /// the coordinator whether the backup sizes are newer than its request. 0 if there was
     /// none in this session; `None` from host agents that predate this field.
-    #[serde(default)]
-    pub asked_ms: Option<u64>,
+    #[serde(rename = "asked_ms", default)]
+    pub requested_at_ms: Option<u64>,
     /// The host agent itself.
-    pub standing: AgentStatus,
+    #[serde(rename = "standing")]
+    pub agent_status: AgentStatus,
     /// The directory that holds the executable.
     pub server_dir: String,
     /// The version that the executable on disk claims (its package's name or its own answer).
@@ -505,7 +509,8 @@ pub struct PendingSetting {
     /// The same for the next start.
     pub next: Option<String>,
     /// The file that has the next value.
-    pub place: String,
+    #[serde(rename = "place")]
+    pub source_file: String,
     /// It changes the node's address, home, a state directory or its Raft groups.
     pub changes_identity: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -575,7 +580,7 @@ impl PendingSetting {
     /// Describes the change, without the node.
     pub fn describe(&self) -> String {
         let key = &self.key;
-        let place = &self.place;
+        let place = &self.source_file;
         let running =
             self.running.as_deref().map_or_else(|| "no reported value".to_owned(), quoted);
         let next = self.next.as_deref().map_or_else(|| "its default".to_owned(), quoted);
@@ -621,7 +626,7 @@ impl PendingSetting {
         let prefix =
             if self.is_in_live_config() { format!("{}.", self.node) } else { String::new() };
         let line = quoted(&format!("{prefix}{}={running}", self.key));
-        let place = &self.place;
+        let place = &self.source_file;
         let remedy = format!("no file names it, so write {line} into {place}");
         match self.acceptance_name() {
             Some(name) => format!(

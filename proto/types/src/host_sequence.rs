@@ -136,7 +136,10 @@ pub enum ReportKind {
     },
     /// The lock is closed, and the host is left down. Events have it as [`SequenceState::Closed`],
     /// for older clients.
-    LeftDown { mark: Box<LeftDown> },
+    LeftDown {
+        #[serde(rename = "mark")]
+        left_down: Box<LeftDown>,
+    },
     /// The sequence's state changed.
     State {
         /// The new state.
@@ -196,10 +199,11 @@ pub struct Report {
     /// This is about undoing the step.
     #[serde(default)]
     pub undo: bool,
-    pub happened: ReportKind,
+    #[serde(rename = "happened")]
+    pub kind: ReportKind,
     /// A human-readable observation: `4 of 4 processes gone after 1.2 s`.
-    #[serde(default)]
-    pub seen: String,
+    #[serde(rename = "seen", default)]
+    pub detail: String,
     /// Position in the ledger, 0 for a transient progress report that may be lost.
     pub position: u64,
     /// The ledger's running hash at this position ([`crate::lost_state::LedgerMark`]); empty for a
@@ -215,15 +219,15 @@ impl Report {
     /// the backup's pre-copy.
     pub fn activity(&self) -> Option<&'static str> {
         let is_precopy =
-            self.step == Step::Quiesce && matches!(self.happened, ReportKind::Progress { .. });
+            self.step == Step::Quiesce && matches!(self.kind, ReportKind::Progress { .. });
         is_precopy.then_some("copying the backup while the nodes run")
     }
 
     /// The free-form texts from the host agent: everything else in a report has a small, bounded
     /// size.
     pub fn texts_mut(&mut self) -> Vec<&mut String> {
-        let mut texts = vec![&mut self.seen, &mut self.chain];
-        match &mut self.happened {
+        let mut texts = vec![&mut self.detail, &mut self.chain];
+        match &mut self.kind {
             ReportKind::Progress { unit: text, .. }
             | ReportKind::Failed { message: text, .. }
             | ReportKind::Node { state: text, .. } => texts.push(text),
@@ -234,7 +238,7 @@ impl Report {
                 texts.extend(missing_objects.iter_mut().chain(failed_scripts));
             }
             ReportKind::State { state } => texts.extend(state.message_mut()),
-            ReportKind::LeftDown { mark } => texts.extend(mark.failure.message_mut()),
+            ReportKind::LeftDown { left_down } => texts.extend(left_down.failure.message_mut()),
             ReportKind::Started => {}
         }
         texts

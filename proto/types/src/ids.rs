@@ -151,7 +151,7 @@ number!(
     Seq
 );
 number!(
-    /// A host agent's enrolment generation; an older one is refused.
+    /// A host agent's registration generation; an older one is refused.
     Generation
 );
 

@@ -59,7 +59,8 @@ pub struct SettingValue {
     /// Its value, truncated to 200 characters.
     pub value: String,
     /// The file that sets it, or `getConfig()` for what the node runs with.
-    pub place: String,
+    #[serde(rename = "place")]
+    pub source_file: String,
 }
 
 /// How much an entry matters.

@@ -23,7 +23,7 @@ pub mod legacy;
 pub mod lost_state;
 pub mod memory;
 mod names;
-pub mod notices;
+pub mod notifications;
 pub mod packages;
 pub mod pipelines;
 pub mod plan;

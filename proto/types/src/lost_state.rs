@@ -45,10 +45,12 @@ impl HistoryMark {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Readmit {
     /// Identifies the act.
-    pub act: String,
+    #[serde(rename = "act")]
+    pub act_id: String,
     /// Fencing tokens up to this one are refused from then on: the largest in the coordinators'
     /// log and of all other host agents.
-    pub floor: Token,
+    #[serde(rename = "floor")]
+    pub fenced_up_to: Token,
     /// The lock that is open there, which nobody can close otherwise.
     pub closes: Option<Token>,
     /// Orders up to these numbers are refused.
@@ -58,7 +60,7 @@ pub struct Readmit {
 }
 
 impl Readmit {
-    /// Whether an operator vouched for the host's state; an enrolment only takes over a floor.
+    /// Whether an operator vouched for the host's state; a registration only takes over a floor.
     pub const fn is_proven(&self) -> bool {
         self.forget || self.closes.is_some()
     }
@@ -74,7 +76,8 @@ pub struct RecoveryAct {
     /// The new incarnation.
     pub to: Incarnation,
     /// `restore` or `force-recover`.
-    pub act: String,
+    #[serde(rename = "act")]
+    pub command: String,
     /// The operator's reason.
     pub reason: String,
     /// When, milliseconds since 1970; for display only.

@@ -45,7 +45,7 @@ impl ExpectedBack {
     /// Marks the objects that it covers as provided for.
     pub fn mark(&self, objects: &mut [MemoryObject]) {
         for object in objects {
-            object.provided_for |= self.names.contains(&object.loss_name());
+            object.survives_restart |= self.names.contains(&object.loss_name());
         }
     }
 }

@@ -175,12 +175,12 @@ pub struct PackageTransfer {
     pub file: String,
     /// The state of the download.
     #[serde(flatten)]
-    pub arrival: TransferState,
+    pub transfer_state: TransferState,
 }
 
 /// A package that was added, as `grayfin package list` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PackageLine {
+pub struct PackageInfo {
     /// File name.
     pub file: String,
     /// The version that the name claims.
@@ -226,5 +226,5 @@ pub struct HostCopy {
     pub connected: bool,
     /// The state of the download.
     #[serde(flatten)]
-    pub arrival: TransferState,
+    pub transfer_state: TransferState,
 }

@@ -9,10 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{DdbVersion, NodeAlias, reason::Observed};
 
-/// The names of the two checks.
-pub const REPLICATION: &str = "replication";
-pub const STREAM_GRAPHS: &str = "stream-graphs";
-
 /// The setting that turns Orca on.
 pub const ENABLE_ORCA: &str = "enableORCA";
 
@@ -29,7 +25,8 @@ pub struct OrcaSetting {
     /// What its next start will read; `None` if it is not set.
     pub next: Option<bool>,
     /// The file that the next start reads.
-    pub place: String,
+    #[serde(rename = "place")]
+    pub source_file: String,
 }
 
 /// Names the checks that could read their pipelines before a host, and no longer can.

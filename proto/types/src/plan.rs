@@ -14,9 +14,9 @@ use crate::{
     host::{BackupPart, MemoryObject, NodeSpec, PendingSetting},
     memory::ExpectedBack,
     proofs::Compatibility,
-    reason::{Finding, HasReasons, Reason},
+    reason::{CheckReport, HasReasons, Reason},
     rollback::RollbackConsent,
-    step::{Rollback, Step, Timeout},
+    step::{Direction, Rollback, Step, Timeout},
     text::quoted,
 };
 
@@ -41,6 +41,12 @@ pub struct Override {
     pub by: String,
 }
 
+impl Override {
+    pub fn any_for(overrides: &[Self], check: &CheckName) -> bool {
+        overrides.iter().any(|it| it.gate == *check)
+    }
+}
+
 /// The check whose override covers only the findings that were listed with it.
 pub const HOST_CHECKS: &str = "host-checks";
 
@@ -56,9 +62,6 @@ pub const REPAIR_WINDOW: &str = "repair-window";
 
 /// The rows that the canary writes per second, unless a request says otherwise.
 pub const CANARY_RATE: u32 = 100;
-
-/// The name of the site's own check.
-pub const SITE_CHECK: &str = "site-check";
 
 /// The subject of the finding that a package needs a newer C library than a host has. Only staging
 /// finds it.
@@ -671,8 +674,7 @@ impl Plan {
     }
 
     pub fn is_overridden(&self, check: impl Into<CheckName>) -> bool {
-        let check = check.into();
-        self.overrides.iter().any(|it| it.gate == check)
+        Override::any_for(&self.overrides, &check.into())
     }
 
     /// Whether an override of `host-checks` covers a finding.
@@ -685,16 +687,16 @@ impl Plan {
     }
 
     /// See [`step_timeout_ms`]. After another tool's turn a person may have to start the nodes.
-    pub fn step_timeout_ms(&self, step: Step, undo: bool, nodes: usize) -> u64 {
+    pub fn step_timeout_ms(&self, step: Step, direction: Direction, nodes: usize) -> u64 {
         if self.kind().is_turn() && step == Step::Join {
             return self.policy.recover_timeout_ms;
         }
-        let waits_ms = if step == Step::Quiesce && !undo {
+        let waits_ms = if step == Step::Quiesce && !direction.is_undo() {
             self.extra_job_wait_ms().saturating_mul(2)
         } else {
             0
         };
-        step_timeout_ms(step, undo, &self.policy, nodes).saturating_add(waits_ms)
+        step_timeout_ms(step, direction, &self.policy, nodes).saturating_add(waits_ms)
     }
 
     pub fn job_wait_ms(&self) -> u64 {
@@ -844,7 +846,7 @@ pub struct PlanResponse {
     /// The plan, where one could be made.
     pub plan: Option<Plan>,
     /// Every check that was evaluated.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<CheckReport>,
     /// A rollout could start now.
     pub ready: bool,
     /// The known risks of the upgrade path; `None` from coordinators that cannot assess one.
@@ -872,12 +874,12 @@ impl HasReasons for PlanResponse {
 const MARGIN_MS: u64 = 60_000;
 
 /// The timeout of a step, or of its rollback, on a host with this many nodes.
-pub fn step_timeout_ms(step: Step, undo: bool, policy: &Policy, nodes: usize) -> u64 {
+pub fn step_timeout_ms(step: Step, direction: Direction, policy: &Policy, nodes: usize) -> u64 {
     // Nodes start in parallel, except that the DolphinDB agent waits for the controller and data
     // nodes for both.
     let waves = u64::try_from(nodes).unwrap_or(u64::MAX).clamp(1, 3);
     let terms = match step.spec().rollback {
-        Rollback::Undo(terms) | Rollback::IfUnchanged(terms) if undo => terms,
+        Rollback::Undo(terms) | Rollback::IfUnchanged(terms) if direction.is_undo() => terms,
         Rollback::None | Rollback::Undo(_) | Rollback::IfUnchanged(_) => step.spec().timeout,
     };
 

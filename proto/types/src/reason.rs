@@ -263,7 +263,7 @@ codes! {
     GroupChange = "GF0709", You, "the coordinators' group cannot be changed in this way";
     CoordinatorRefused = "GF0710", You, "a coordinator has an older state or group";
     TooManyHosts = "GF0711", You, "the coordinator serves no more host agents";
-    NoticeFailed = "GF0721", You, "a notification could not be sent";
+    NotificationFailed = "GF0721", You, "a notification could not be sent";
     BackupIncomplete = "GF0801", You, "a backup is incomplete or damaged";
     BackupSourceChanged = "GF0802", You, "a source changed while it was copied";
     RestoreRefused = "GF0803", You, "a restore in place is not allowed now";
@@ -339,11 +339,11 @@ pub trait HasReasons {
     fn reasons_mut(&mut self) -> Vec<&mut Reason>;
 }
 
-impl HasReasons for Finding {
+impl HasReasons for CheckReport {
     fn reasons_mut(&mut self) -> Vec<&mut Reason> {
         match &mut self.decision {
-            Decision::Pass => Vec::new(),
-            Decision::Wait { reasons } | Decision::Block { reasons } => {
+            CheckDecision::Pass => Vec::new(),
+            CheckDecision::Wait { reasons } | CheckDecision::Block { reasons } => {
                 reasons.iter_mut().collect()
             }
         }
@@ -387,7 +387,7 @@ impl Reason {
 /// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "decision")]
-pub enum Decision {
+pub enum CheckDecision {
     /// Nothing blocks.
     #[serde(rename = "go")]
     Pass,
@@ -405,12 +405,12 @@ pub enum Decision {
     },
 }
 
-impl Decision {
+impl CheckDecision {
     pub const fn is_pass(&self) -> bool {
         matches!(self, Self::Pass)
     }
 
-    /// Returns the reasons, none for [`Decision::Pass`].
+    /// Returns the reasons, none for [`CheckDecision::Pass`].
     pub fn reasons(&self) -> &[Reason] {
         match self {
             Self::Pass => &[],
@@ -421,12 +421,12 @@ impl Decision {
 
 /// One check's result, as preflight and `explain` list it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Finding {
+pub struct CheckReport {
     /// The check's name, e.g. `controller-quorum`.
     pub gate: CheckName,
     /// The safety rule it serves, e.g. `S4`.
     pub rule: String,
-    pub decision: Decision,
+    pub decision: CheckDecision,
     /// An operator overrode the check, with this reason.
     pub overridden: Option<String>,
     /// What the operator should know although the check passes.

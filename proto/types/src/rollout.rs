@@ -11,7 +11,7 @@ use crate::{
     host::PendingSetting,
     host_sequence::SequenceState,
     plan::MaintenanceTurn,
-    reason::{Finding, HasReasons, Reason},
+    reason::{CheckReport, HasReasons, Reason},
     scheduled_jobs::MissedRuns,
     serving::ProbeResults,
     status_view::StatusView,
@@ -343,7 +343,7 @@ impl HasReasons for RolloutStatus {
 
 /// A line of `grayfin hosts`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HostLine {
+pub struct HostInfo {
     pub host: HostId,
     pub clusters: Vec<ClusterId>,
     /// The host agent is connected.
@@ -370,7 +370,7 @@ pub struct HostLine {
     pub ways_out: Vec<WaysOut>,
     /// The failures that are recorded against it, or against a version on it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub failures: Vec<FailureLine>,
+    pub failures: Vec<FailureInfo>,
     /// The health of its clusters. Only the first host of a cluster has it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub health: Vec<crate::health::ClusterHealth>,
@@ -378,7 +378,7 @@ pub struct HostLine {
 
 /// A recorded failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FailureLine {
+pub struct FailureInfo {
     pub cluster: ClusterId,
     pub text: String,
     /// Otherwise only its version is still failed.
@@ -387,7 +387,7 @@ pub struct FailureLine {
 
 /// A join token, without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JoinTokenLine {
+pub struct JoinTokenInfo {
     pub id: String,
     /// Who may join with it: a host by name, `any host`, `a coordinator`.
     pub admits: String,
@@ -403,7 +403,7 @@ pub struct JoinTokenLine {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockStatus {
     pub cluster: ClusterId,
-    /// The last fencing token allotted.
+    /// The last fencing token allocated.
     pub token: Token,
     /// The held host, or the host that is about to be held.
     pub host: Option<HostId>,
@@ -436,7 +436,7 @@ pub struct Explanation {
     /// Commands that make sense now.
     pub commands: Vec<String>,
     /// The current results of all checks.
-    pub gates: Vec<Finding>,
+    pub gates: Vec<CheckReport>,
     /// The human-readable status; `None` from coordinators that do not produce one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub situation: Option<StatusView>,

@@ -10,7 +10,7 @@ use crate::{
     Code, HostId,
     health::ClusterHealth,
     reason::Responsible,
-    reason::{Decision, Finding},
+    reason::{CheckDecision, CheckReport},
     serving::{Latency, MemoryUsage},
     text::{format_bytes, format_latency},
 };
@@ -67,7 +67,8 @@ pub struct Wait {
     #[serde(default)]
     pub progress: Option<Progress>,
     /// Who can clear it.
-    pub who: Responsible,
+    #[serde(rename = "who")]
+    pub responsible: Responsible,
     /// How to clear it, with the exact command if there is one.
     pub remedy: String,
 }
@@ -179,7 +180,8 @@ pub struct StatusView {
     /// times here with it, not with the reader's own clock.
     pub at_ms: u64,
     /// The rollout's health.
-    pub standing: RolloutHealth,
+    #[serde(rename = "standing")]
+    pub rollout_health: RolloutHealth,
     /// That of its cluster. Only the leader knows it, and only the cluster's newest rollout has
     /// it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -262,16 +264,20 @@ pub enum CheckResult {
     Other,
 }
 
-impl Finding {
+impl CheckReport {
     /// The result that every surface shows. `siblings` are the findings that were evaluated with
     /// it.
     pub fn outcome(&self, siblings: &[Self]) -> CheckResult {
         match (&self.decision, &self.overridden) {
-            (Decision::Pass, _) if self.why_unjudged(siblings).is_some() => CheckResult::NotJudged,
-            (Decision::Pass, _) => CheckResult::Pass,
-            (Decision::Wait { .. } | Decision::Block { .. }, Some(_)) => CheckResult::Overridden,
-            (Decision::Wait { .. }, None) => CheckResult::Wait,
-            (Decision::Block { .. }, None) => CheckResult::Block,
+            (CheckDecision::Pass, _) if self.why_unjudged(siblings).is_some() => {
+                CheckResult::NotJudged
+            }
+            (CheckDecision::Pass, _) => CheckResult::Pass,
+            (CheckDecision::Wait { .. } | CheckDecision::Block { .. }, Some(_)) => {
+                CheckResult::Overridden
+            }
+            (CheckDecision::Wait { .. }, None) => CheckResult::Wait,
+            (CheckDecision::Block { .. }, None) => CheckResult::Block,
         }
     }
 }
@@ -283,13 +289,14 @@ pub struct Check {
     pub name: String,
     pub result: CheckResult,
     /// What was seen, in one line.
-    pub seen: String,
+    #[serde(rename = "seen")]
+    pub detail: String,
     /// The code, where it does not pass.
     #[serde(default)]
     pub code: Option<Code>,
     /// Who can clear it, where it does not pass.
-    #[serde(default)]
-    pub who: Option<Responsible>,
+    #[serde(rename = "who", default)]
+    pub responsible: Option<Responsible>,
     /// How to clear it, with the exact command if there is one.
     #[serde(default)]
     pub remedy: String,

@@ -8,6 +8,24 @@ use self::{
     Timeout::{Backup, Fixed, Join, Start, Stop, Upgrade},
 };
 
+/// Whether a step or a temporary setting is carried out, or taken back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
+    Forward,
+    Undo,
+}
+
+impl Direction {
+    /// Reports store the direction as a flag.
+    pub const fn from_undo_flag(is_undo: bool) -> Self {
+        if is_undo { Self::Undo } else { Self::Forward }
+    }
+
+    pub const fn is_undo(self) -> bool {
+        matches!(self, Self::Undo)
+    }
+}
+
 /// Generates [`Step`] from the table: a variant for each row, and the row behind [`Step::spec`].
 macro_rules! steps {
     ($($(#[$doc:meta])* $step:ident => $spec:expr,)*) => {

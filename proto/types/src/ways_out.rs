@@ -203,8 +203,8 @@ pub struct WayOut {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub risks: Vec<Risk>,
     /// What would refuse it now.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub lacks: Vec<Reason>,
+    #[serde(rename = "lacks", default, skip_serializing_if = "Vec::is_empty")]
+    pub blockers: Vec<Reason>,
     /// What its package still waits for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub package_wait: Option<Reason>,
@@ -352,7 +352,7 @@ impl WayOut {
             title,
             commands: steps.iter().map(WayStep::command).collect(),
             risks: Vec::new(),
-            lacks: Vec::new(),
+            blockers: Vec::new(),
             package_wait: None,
             edits_note: None,
             notes: Vec::new(),
@@ -370,7 +370,7 @@ impl WayOut {
 
     /// Says what would refuse it.
     pub fn describe_lack(&self) -> Option<String> {
-        let Reason { code, subject, evidence, .. } = self.lacks.first()?;
+        let Reason { code, subject, evidence, .. } = self.blockers.first()?;
         Some(format!("not possible yet: {subject}: {evidence} ({code})"))
     }
 }

@@ -7,10 +7,10 @@ use grayfin_types::{
     text::truncate_foreign,
 };
 
-use super::{ActionOutcome, HostLock, NextAction, Phase, StepProgress, failed_state};
+use super::{ActionOutcome, NextAction, Phase, SequenceRun, StepProgress, failed_state};
 use crate::entries::Event;
 
-impl HostLock {
+impl SequenceRun {
     /// Returns why the host cannot be left down, if there is a reason. Only the ledger is read, not
     /// the disk, so software that was replaced by hand is no obstacle.
     pub(crate) fn leave_down_obstacle(&self) -> Option<&'static str> {
@@ -50,7 +50,7 @@ impl HostLock {
 
 /// Returns the next action for a host that is to be left down: first [`NextAction::Release`], then
 /// the event that records its result.
-pub(super) fn next_action(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction {
+pub(super) fn next_action(lock: &SequenceRun, outcome: Option<&ActionOutcome>) -> NextAction {
     let Some(ActionOutcome::Released(result)) = outcome else { return NextAction::Release };
 
     let mut failure = failed_state(lock);
@@ -73,5 +73,5 @@ pub(super) fn next_action(lock: &HostLock, outcome: Option<&ActionOutcome>) -> N
         nodes: lock.nodes.clone(),
         failure,
     });
-    NextAction::Write(Event::LeftDown { mark })
+    NextAction::Write(Event::LeftDown { left_down: mark })
 }

@@ -81,13 +81,13 @@ fn a_doubtful_backup_goes_only_where_the_nodes_own_folders_are() {
     assert!(writes.len() == 1 && writes[0].files > 0 && writes[0].bytes > 0, "{writes:?}");
     one.check_destinations(&writes, own, &server).unwrap();
     one.check_destinations(&writes, own + 1, &server).unwrap_err();
-    let at = |place: PathBuf| [RestoreWrites { place, ..writes[0].clone() }];
+    let at = |destination: PathBuf| [RestoreWrites { destination, ..writes[0].clone() }];
     // Gone, and to be there again.
     one.check_destinations(&at(server.join("gone")), own, &server).unwrap();
     one.check_destinations(&at(server.join("gone/deeper")), own, &server).unwrap_err();
     if own == 0 {
-        for place in ["/etc/cron.d".into(), server.join("../../../../../../etc/cron.d")] {
-            one.check_destinations(&at(place), own, &server).unwrap_err();
+        for destination in ["/etc/cron.d".into(), server.join("../../../../../../etc/cron.d")] {
+            one.check_destinations(&at(destination), own, &server).unwrap_err();
         }
     }
 }

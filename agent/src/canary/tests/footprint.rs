@@ -14,7 +14,7 @@ fn first_of(rollout: &str) -> CanaryOrder {
     CanaryOrder { rollout: RolloutId::new(rollout).unwrap(), reset: true, ..order(1) }
 }
 
-impl Bench {
+impl CanaryFixture {
     /// Has some rows written. Returns how many.
     async fn write(&self, order: &CanaryOrder) -> u64 {
         self.canaries.start(&cluster(), order).await;
@@ -42,7 +42,7 @@ impl Bench {
 
 #[tokio::test]
 async fn an_idle_writer_rests_and_goes_on_in_the_same_epoch_without_a_gap() {
-    let mut bench = Bench::start().await;
+    let mut bench = CanaryFixture::start().await;
     bench.canaries.start(&cluster(), &order(1)).await;
     bench.acked(20).await;
     bench.canaries.start(&cluster(), &idle(1)).await;
@@ -73,7 +73,7 @@ async fn an_idle_writer_rests_and_goes_on_in_the_same_epoch_without_a_gap() {
 #[tokio::test]
 async fn an_idle_writer_writes_single_rows_and_notices_an_outage() {
     let rest = Duration::from_millis(50);
-    let bench = Bench::with(CanaryTimeouts { idle: rest, ..PATIENT }).await;
+    let bench = CanaryFixture::with(CanaryTimeouts { idle: rest, ..PATIENT }).await;
     let began = Instant::now();
     bench.canaries.start(&cluster(), &idle(1)).await;
     let status = bench.acked(5).await;
@@ -90,7 +90,7 @@ async fn an_idle_writer_writes_single_rows_and_notices_an_outage() {
 
 #[tokio::test]
 async fn an_idle_writer_does_not_repeat_a_row_without_end() {
-    let mut bench = Bench::start().await;
+    let mut bench = CanaryFixture::start().await;
     bench.nodes.iter().for_each(|node| node.set_inserts(InsertBehaviour::AppliedOnly));
     bench.canaries.start(&cluster(), &idle(1)).await;
     bench.until("a retry", |status| status.retries > 0).await;
@@ -100,7 +100,7 @@ async fn an_idle_writer_does_not_repeat_a_row_without_end() {
 
 #[tokio::test]
 async fn the_tables_and_journals_hold_one_rollout() {
-    let bench = Bench::start().await;
+    let bench = CanaryFixture::start().await;
     bench.databases(&[("dfs://old", "OLAP"), ("dfs://trade", "TSDB")]);
     for rollout in ["r1", "r2", "r3"] {
         let order = first_of(rollout);
@@ -120,7 +120,7 @@ async fn the_tables_and_journals_hold_one_rollout() {
 
 #[tokio::test]
 async fn a_first_writer_that_comes_late_leaves_the_rows_of_its_rollout() {
-    let bench = Bench::start().await;
+    let bench = CanaryFixture::start().await;
     let second = bench.write(&order(2)).await;
     let first = bench.write(&first_of("r1")).await;
     assert_eq!((bench.rows().rows() as u64, bench.calls("dropTable")), (first + second, 0));
@@ -128,7 +128,7 @@ async fn a_first_writer_that_comes_late_leaves_the_rows_of_its_rollout() {
 
 #[tokio::test]
 async fn a_table_that_is_not_provably_ours_is_never_dropped() {
-    let bench = Bench::start().await;
+    let bench = CanaryFixture::start().await;
     bench.write(&order(1)).await;
     // The site has named it, even if it has our name and columns.
     let (database, table) = ("dfs://grayfin_canary".to_owned(), "rows".to_owned());
@@ -145,7 +145,7 @@ async fn a_table_that_is_not_provably_ours_is_never_dropped() {
 
 #[tokio::test]
 async fn a_refused_drop_stops_nobody_and_one_of_unknown_outcome_holds_rows_back() {
-    let bench = Bench::start().await;
+    let bench = CanaryFixture::start().await;
     let old = bench.write(&order(1)).await;
     bench.nodes.iter().for_each(|node| node.set_behaviour("dropTable", FakeBehaviour::Break));
     bench.canaries.start(&cluster(), &first_of("r2")).await;
@@ -161,7 +161,7 @@ async fn a_refused_drop_stops_nobody_and_one_of_unknown_outcome_holds_rows_back(
 
 #[tokio::test]
 async fn rows_that_a_later_rollout_removed_are_told_from_lost_ones() {
-    let bench = Bench::start().await;
+    let bench = CanaryFixture::start().await;
     let superseded = async |order: &CanaryOrder| {
         let checked = bench.canaries.check(&cluster(), order).await;
         assert!(checked.lost > 0, "{checked:?}");

@@ -4,13 +4,17 @@ use grayfin_types::serving::ProbeResults;
 
 use super::*;
 
-fn results<'a>(status: &'a CanaryStatus, bench: &Bench, at: usize) -> Option<&'a ProbeResults> {
+fn results<'a>(
+    status: &'a CanaryStatus,
+    bench: &CanaryFixture,
+    at: usize,
+) -> Option<&'a ProbeResults> {
     status.nodes.as_ref()?.get(&bench.nodes[at].spec.alias)
 }
 
 /// The writer's own node is the first one. The second one takes inserts in this way.
-async fn probing(inserts: InsertBehaviour, limits: CanaryTimeouts) -> Bench {
-    let bench = Bench::with(limits).await;
+async fn probing(inserts: InsertBehaviour, limits: CanaryTimeouts) -> CanaryFixture {
+    let bench = CanaryFixture::with(limits).await;
     bench.nodes[1].set_inserts(inserts);
     bench.canaries.start(&cluster(), &order(1)).await;
     assert_eq!(bench.acked(10).await.nodes, Some(BTreeMap::new()));

@@ -11,7 +11,7 @@ use grayfin_types::{ClusterId, windows::CalendarFacts};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
-use crate::{coordinator_client::Link, probe::FactSource};
+use crate::{coordinator_client::CoordinatorClient, probe::FactSource};
 
 /// The interval between polls for requests: 10,000 host agents make 170 a second.
 const ASK_EVERY: Duration = Duration::from_mins(1);
@@ -20,7 +20,10 @@ const ASK_EVERY: Duration = Duration::from_mins(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends the requested calendars. Runs forever.
-pub(crate) async fn send_calendars<L: FactSource>(link: Arc<Link>, fact_source: Arc<L>) {
+pub(crate) async fn send_calendars<L: FactSource>(
+    link: Arc<CoordinatorClient>,
+    fact_source: Arc<L>,
+) {
     let mut sessions = link.watch_session();
     loop {
         let Ok(session) = sessions.wait_for(Option::is_some).await.map(|it| it.clone()) else {
@@ -40,7 +43,7 @@ pub(crate) async fn send_calendars<L: FactSource>(link: Arc<Link>, fact_source: 
 
 /// Asks the coordinator which trading calendars it wants, then reads and sends them.
 async fn sync_calendars<L: FactSource>(
-    link: &Link,
+    link: &CoordinatorClient,
     fact_source: &L,
     channel: Channel,
 ) -> Result<(), String> {

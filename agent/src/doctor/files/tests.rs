@@ -21,7 +21,7 @@ fn read_files(files: &[(&str, &[u8])]) -> DirInspection {
 
 /// `alias role address:port`, with a star for own ones.
 fn shown(found: &DirInspection) -> Vec<String> {
-    let star = |node: &ConfiguredNode| if node.own { "*" } else { "" };
+    let star = |node: &ConfiguredNode| if node.is_local { "*" } else { "" };
     let line =
         |n: &ConfiguredNode| format!("{}{} {} {}:{}", star(n), n.alias, n.role, n.address, n.port);
     found.nodes.iter().map(line).collect()
@@ -75,7 +75,7 @@ fn a_host_without_a_controller_owns_its_agent_and_data_node() {
         ),
         ("dolphindb.cfg", b"localSite=localhost:8848:local8848\n"),
     ]);
-    let own: Vec<&str> = found.nodes.iter().filter(|n| n.own).map(|n| &*n.alias).collect();
+    let own: Vec<&str> = found.nodes.iter().filter(|n| n.is_local).map(|n| &*n.alias).collect();
     assert_eq!((found.nodes.len(), own), (3, vec!["a4", "n4"]));
     assert_eq!(found.unused, ["controller.cfg"]);
     assert!(found.problems.is_empty(), "{:?}", found.problems);
@@ -153,7 +153,7 @@ fn files_that_can_be_read_may_still_describe_no_cluster_for_grayfin() {
     let found =
         read_files(&[("cluster.nodes", nodes), ("agent.cfg", agent), ("cluster.cfg", cluster)]);
     assert!(found.problems.is_empty(), "{:?}", found.problems);
-    assert_eq!(found.nodes.iter().filter(|node| node.own).count(), 2, "{:?}", found.nodes);
+    assert_eq!(found.nodes.iter().filter(|node| node.is_local).count(), 2, "{:?}", found.nodes);
     let [volumes, one] = &found.remarks[..] else { panic!("{:?}", found.remarks) };
     assert!(
         volumes.contains("`/mnt/data1:/hdd/data2`") && one.contains("one DolphinDB controller")

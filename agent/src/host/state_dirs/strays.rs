@@ -11,7 +11,8 @@ use std::{
 use grayfin_types::{host::BackupClass::Optional, ids::NodeRole};
 
 use super::{
-    BackupSource, CHUNKS, InstallationSource, NodeSource, configured_dirs, transient_dirs, volumes,
+    BackupSource, CHUNKS, InstallationSource, NodeSource, Presence, configured_dirs,
+    transient_dirs, volumes,
 };
 use crate::{
     files::{PathExt, volumes::remote_mount_points},
@@ -154,7 +155,14 @@ impl SearchRoots<'_> {
         let description =
             format!("{description} that Grayfin does not know; copy it yourself if it matters");
         let id = format!("{ID_PREFIX}{}", self.strays.len() + 1);
-        self.strays.push(BackupSource::new(alias, &id, Optional, false, &description, path));
+        self.strays.push(BackupSource::new(
+            alias,
+            &id,
+            Optional,
+            Presence::IfExists,
+            &description,
+            path,
+        ));
     }
 
     /// Whether a directory is Grayfin's own, backed up, ignored, above a known one, or reported.

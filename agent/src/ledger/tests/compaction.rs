@@ -24,8 +24,8 @@ fn plan() -> Plan {
     Plan::minimal("trade".parse().unwrap(), "2.00.8.12".parse().unwrap(), hosts.to_vec())
 }
 
-fn authority() -> Authority {
-    Authority { group: "g".to_owned(), incarnation: Incarnation(1), term: Term(1) }
+fn authority() -> LeaderEpoch {
+    LeaderEpoch { group: "g".to_owned(), incarnation: Incarnation(1), term: Term(1) }
 }
 
 fn order(ledger: &Ledger, token: Token, task: Task) {
@@ -47,7 +47,7 @@ fn back_up(ledger: &Ledger, digest: &str) -> Token {
         let (seen, units_down) = (String::new(), Vec::new());
         write(Event::Finished {
             step,
-            seen,
+            detail: seen,
             took_ms: 1,
             backup: None,
             units_down,
@@ -63,8 +63,8 @@ fn back_up(ledger: &Ledger, digest: &str) -> Token {
 }
 
 fn readmit(ledger: &Ledger, closes: Option<Token>) {
-    let (act, floor) = (format!("act{}", ledger.position()), Token(floor(ledger)));
-    let readmit = Readmit { act, floor, closes, orders: [].into(), forget: false };
+    let (act_id, fenced_up_to) = (format!("act{}", ledger.position()), Token(floor(ledger)));
+    let readmit = Readmit { act_id, fenced_up_to, closes, orders: [].into(), forget: false };
     ledger.append(EntryBody::Readmitted { readmit, authority: authority() }).unwrap();
 }
 
@@ -88,7 +88,7 @@ fn compact(ledger: &Ledger) -> Result<(), Error> {
 }
 
 /// All that others can learn from a ledger: its state, every running hash, and its newest reports.
-fn known(ledger: &Ledger) -> (State, Vec<LedgerMark>, Vec<Report>) {
+fn observable_state(ledger: &Ledger) -> (State, Vec<LedgerMark>, Vec<Report>) {
     let marks = (1..=ledger.position()).map(|position| ledger.mark(Some(position))).collect();
     let (mut reports, upto) = ledger.reports_after(0, usize::MAX).unwrap();
     assert_eq!(upto, ledger.position());
@@ -113,7 +113,7 @@ fn a_thousand_turns_leave_only_their_running_hashes() {
     let bound = COMPACT_AFTER + 22 * ledger.position() + 400 * REPORTS_KEPT as u64;
     assert!(thousand < bound && bound < 100 * ten / 3, "{ten} {thousand} {bound}");
     let again = open(&file).unwrap();
-    assert_eq!(known(&again), known(&ledger));
+    assert_eq!(observable_state(&again), observable_state(&ledger));
     assert_eq!(
         again.mark(Some(early.position)),
         early,
@@ -137,7 +137,7 @@ fn the_ledger_survives_any_sequence_of_appends_compactions_and_power_losses() {
         fill(&ledger);
         for _ in 0..12 {
             (0..roll(3)).for_each(|_| take_turn(&ledger, &plan()).unwrap());
-            let before = known(&ledger);
+            let before = observable_state(&ledger);
             let is_cut_short = roll(2) == 0;
             if is_cut_short {
                 file.fail_next_sync();
@@ -145,7 +145,7 @@ fn the_ledger_survives_any_sequence_of_appends_compactions_and_power_losses() {
             assert_eq!(compact(&ledger).is_err(), is_cut_short);
             if is_cut_short {
                 // The old file may come back, without it.
-                let refused = ledger.append(EntryBody::Raised { authority: authority() });
+                let refused = ledger.append(EntryBody::EpochAdvanced { authority: authority() });
                 assert!(matches!(refused, Err(Error::Poisoned { .. })), "{refused:?}");
             }
             match roll(4) {
@@ -155,11 +155,11 @@ fn the_ledger_survives_any_sequence_of_appends_compactions_and_power_losses() {
                 _ => {}
             }
             ledger = open(&file).unwrap();
-            assert_eq!(known(&ledger), before, "seed {seed}");
+            assert_eq!(observable_state(&ledger), before, "seed {seed}");
         }
-        let before = known(&ledger);
+        let before = observable_state(&ledger);
         file.lose_power();
-        assert_eq!(known(&open(&file).unwrap()), before, "seed {seed}");
+        assert_eq!(observable_state(&open(&file).unwrap()), before, "seed {seed}");
     }
 }
 
@@ -193,7 +193,10 @@ fn a_real_file_keeps_its_backups_its_marks_and_its_room() {
             && !has_taken_backup(folder.path(), "d2").unwrap()
     );
     assert_eq!(peek(folder.path()).unwrap(), ledger.state(State::clone));
-    assert_eq!((known(&open()), open().stale_reason()), (known(&ledger), None));
+    assert_eq!(
+        (observable_state(&open()), open().stale_reason()),
+        (observable_state(&ledger), None)
+    );
 
     // An older copy is still told, also when it was compacted itself and has grown beyond the mark.
     let newest = ledger.mark(None);
@@ -215,7 +218,7 @@ fn a_disk_without_room_for_a_second_file_refuses_no_entry() {
     grow();
     let long = used(&file.durable_bytes());
     assert!(long as u64 > COMPACT_AFTER, "{long}");
-    assert_eq!(known(&open(&file).unwrap()), known(&ledger));
+    assert_eq!(observable_state(&open(&file).unwrap()), observable_state(&ledger));
     file.set_capacity(None);
     grow();
     assert!(used(&file.durable_bytes()) < long, "it is retried");
@@ -248,10 +251,10 @@ fn a_ledger_of_an_earlier_build_is_compacted_whole() {
         Ledger::open_with_storage(Box::new(file.clone()), Path::new("l"), &"db1".parse().unwrap())
     };
     let ledger = open().unwrap();
-    let before = known(&ledger);
+    let before = observable_state(&ledger);
     assert!(before.0.position > 1);
     compact(&ledger).unwrap();
-    assert_eq!(known(&open().unwrap()), before);
+    assert_eq!(observable_state(&open().unwrap()), before);
 }
 
 /// Fails when the state gets a field without a default, or when one is renamed or removed.

@@ -127,7 +127,7 @@ pub(super) async fn compare(
     let rollout = request.rollout.clone();
     Ok(BaselineComparison {
         rollout,
-        list: outcome.baseline,
+        baseline: outcome.baseline,
         fewer: outcome.degraded_count,
         examples,
     })
@@ -157,7 +157,7 @@ pub(super) async fn compare_entries(
     let examples = with_paths(&examples, paths);
     Ok(BaselineComparison {
         rollout: request.rollout.clone(),
-        list: baseline,
+        baseline,
         fewer: degraded_count,
         examples,
     })

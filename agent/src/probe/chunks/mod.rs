@@ -113,9 +113,9 @@ pub(super) struct ScanInput {
     /// The data nodes that are up, with their addresses.
     pub(super) up: Vec<(NodeAlias, String)>,
     /// The baseline to compare the chunks with, if any.
-    pub(super) list: Option<BaselineRequest>,
+    pub(super) baseline: Option<BaselineRequest>,
     /// The directory of the baselines.
-    pub(super) lists: PathBuf,
+    pub(super) baseline_dir: PathBuf,
     /// Why the scan must be skipped to protect the leader, if so.
     pub(super) spare: Option<String>,
     /// The timeout of each call.
@@ -452,7 +452,7 @@ async fn fast_scan(
         others: unlisted,
         unsettled: details.unsettled,
         truncated: details.truncated,
-        short: details.short,
+        under_replicated: details.under_replicated,
         ..ChunkFacts::default()
     })
 }
@@ -631,7 +631,7 @@ const LOOKED_THROUGH: usize = 10;
 struct ChunkDetails {
     unsettled: Vec<UnsettledChunk>,
     truncated: bool,
-    short: Option<UnderReplicatedChunks>,
+    under_replicated: Option<UnderReplicatedChunks>,
 }
 
 /// Counts the replicas of single chunks.
@@ -719,11 +719,17 @@ async fn fetch_details(
     let mut under_replicated = None;
     if let Some(filter) = &filter {
         let mut summary = summarize_under_replicated(&incomplete, filter.factor);
-        if let Some(request) = &input.list {
-            let comparison =
-                baseline::compare(session, &replicas, filter, request, &input.lists, &mut summary)
-                    .await;
-            summary.list = Some(match comparison {
+        if let Some(request) = &input.baseline {
+            let comparison = baseline::compare(
+                session,
+                &replicas,
+                filter,
+                request,
+                &input.baseline_dir,
+                &mut summary,
+            )
+            .await;
+            summary.comparison = Some(match comparison {
                 Ok(comparison) => Observed::Known(comparison),
                 Err(why) => Observed::Unknown(why),
             });
@@ -737,7 +743,7 @@ async fn fetch_details(
     }
 
     unsettled.extend(incomplete);
-    Ok(ChunkDetails { unsettled, truncated, short: under_replicated })
+    Ok(ChunkDetails { unsettled, truncated, under_replicated })
 }
 
 /// Fetches up to `limit` constructing chunks, and drops those that are `listed` already.
@@ -763,7 +769,7 @@ fn summarize_under_replicated(chunks: &[UnsettledChunk], factor: u32) -> UnderRe
         chunks: short_chunks.len() as u64,
         complete: complete as u64,
         example: short_chunks.first().map(|chunk| chunk.path.clone()).unwrap_or_default(),
-        list: None,
+        comparison: None,
     }
 }
 

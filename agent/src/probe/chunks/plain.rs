@@ -84,7 +84,7 @@ struct Tally<'a> {
     under_replicated: Vec<UnsettledChunk>,
     /// The first other chunks that are not complete.
     constructing: Vec<UnsettledChunk>,
-    short: UnderReplicatedChunks,
+    under_replicated_counts: UnderReplicatedChunks,
     /// All under-replicated chunks, if a baseline is requested.
     entries: Result<Vec<BaselineEntry>, String>,
 }
@@ -99,11 +99,11 @@ impl<'a> Tally<'a> {
             recovering: Vec::new(),
             under_replicated: Vec::new(),
             constructing: Vec::new(),
-            short: UnderReplicatedChunks {
+            under_replicated_counts: UnderReplicatedChunks {
                 chunks: 0,
                 complete: 0,
                 example: String::new(),
-                list: None,
+                comparison: None,
             },
             entries: Ok(Vec::new()),
         }
@@ -165,9 +165,9 @@ impl<'a> Tally<'a> {
 
     /// Counts a chunk in `short`, and adds it to the baseline's entries if those are requested.
     fn count_under_replicated(&mut self, chunk: &UnsettledChunk) {
-        self.short.chunks += 1;
-        self.short.complete += u64::from(chunk.state == ChunkState::Complete);
-        let is_baseline_requested = self.input.list.is_some();
+        self.under_replicated_counts.chunks += 1;
+        self.under_replicated_counts.complete += u64::from(chunk.state == ChunkState::Complete);
+        let is_baseline_requested = self.input.baseline.is_some();
         if is_baseline_requested && let Ok(entries) = &mut self.entries {
             match BaselineEntry::new(&chunk.id, chunk.replica_count) {
                 Ok(entry) => entries.push(entry),
@@ -181,15 +181,16 @@ impl<'a> Tally<'a> {
     async fn finish(mut self, previous: &[UnsettledChunk]) -> ChunkFacts {
         let input = self.input;
         let max = self.bounds.unsettled;
-        self.short.example =
+        self.under_replicated_counts.example =
             self.under_replicated.first().map(|it| it.path.clone()).unwrap_or_default();
-        if let (Some(list), Some(factor)) = (&input.list, input.factor) {
+        if let (Some(list), Some(factor)) = (&input.baseline, input.factor) {
             let paths =
                 self.under_replicated.iter().map(|chunk| (chunk.id.clone(), chunk.path.clone()));
             let paths: Vec<(String, String)> = paths.collect();
-            self.short.list = Some(to_observed(match self.entries {
+            self.under_replicated_counts.comparison = Some(to_observed(match self.entries {
                 Ok(entries) => {
-                    baseline::compare_entries(entries, &paths, factor, list, &input.lists).await
+                    baseline::compare_entries(entries, &paths, factor, list, &input.baseline_dir)
+                        .await
                 }
                 Err(why) => Err(why),
             }));
@@ -210,7 +211,7 @@ impl<'a> Tally<'a> {
             others,
             unsettled: unsettled.collect(),
             truncated,
-            short: input.factor.map(|_| self.short),
+            under_replicated: input.factor.map(|_| self.under_replicated_counts),
             ..ChunkFacts::default()
         }
     }

@@ -232,8 +232,8 @@ async fn judge_random_tables(regex_loop: RegexLoop, refused: Option<&'static str
             factor: Some(2),
             nodes: nodes(&aliases),
             up: aliases.iter().filter(|alias| is_up(alias)).map(place).collect(),
-            list: Some(list(seed, None)),
-            lists: lists.path().to_owned(),
+            baseline: Some(list(seed, None)),
+            baseline_dir: lists.path().to_owned(),
             spare: None,
             deadline: Duration::from_secs(20),
         };
@@ -267,10 +267,10 @@ async fn judge_random_tables(regex_loop: RegexLoop, refused: Option<&'static str
         let short = chunks.iter().filter(|c| c.state == "COMPLETE" && kept(c, is_up) < 2).count();
         let found = facts.count_under_replicated(2, alive).unwrap().0;
         assert_eq!(found, u64::try_from(short).unwrap(), "{what}");
-        let told = facts.short.as_ref().unwrap();
+        let told = facts.under_replicated.as_ref().unwrap();
         assert_eq!(told.complete, found, "{what}");
-        let compared = told.list.as_ref().unwrap().known().unwrap();
-        assert_eq!((compared.list.chunks, compared.fewer), (told.chunks, 0), "{what}");
+        let compared = told.comparison.as_ref().unwrap().known().unwrap();
+        assert_eq!((compared.baseline.chunks, compared.fewer), (told.chunks, 0), "{what}");
         assert!(leader.unmodelled.lock().unwrap().is_empty(), "{:?}", leader.unmodelled);
     }
     assert!(complete > 50 && spread > 50, "{complete} {spread}");

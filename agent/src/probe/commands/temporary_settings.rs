@@ -6,6 +6,7 @@ use grayfin_types::{
     ids::NodeRole,
     reason::Observed,
     rule::test_breaks_rule,
+    step::Direction,
     temporary_settings::TemporarySetting,
 };
 use tokio::time::Instant;
@@ -69,7 +70,7 @@ impl Prober {
     pub async fn apply_temporary_setting(
         &self,
         setting: TemporarySetting,
-        undo: bool,
+        direction: Direction,
     ) -> Result<ApplyOutcome, String> {
         let local = self.0.probe_local().await;
         let local_nodes = self.topology(&local).await.local_nodes;
@@ -78,7 +79,7 @@ impl Prober {
             return Ok(ApplyOutcome::NotSent("this host has no DolphinDB controller".to_owned()));
         };
 
-        let (command, arguments) = setting_call(setting, undo);
+        let (command, arguments) = setting_call(setting, direction);
         let (error, was_sent) = match self.call_with_deadline(&spec, command, &arguments).await {
             Ok(Ok(())) => return Ok(ApplyOutcome::Done),
             Ok(Err(error)) => (error, true),
@@ -100,7 +101,7 @@ impl Prober {
         // If the controller does not know the function or cannot parse the call, the setting was
         // never changed: there is nothing to restore.
         let is_command_unknown = error.is_unknown_function() && server_text.contains(command.name);
-        if undo && (is_unparsed || is_command_unknown) {
+        if direction.is_undo() && (is_unparsed || is_command_unknown) {
             return Ok(ApplyOutcome::Done);
         }
         let is_unsupported = error.is_unknown_function() || is_unparsed;
@@ -108,7 +109,8 @@ impl Prober {
             return failure(why);
         }
 
-        let is_suspending_recovery = setting == TemporarySetting::SuspendedRecovery && !undo;
+        let is_suspending_recovery =
+            setting == TemporarySetting::SuspendedRecovery && !direction.is_undo();
         if is_suspending_recovery && !self.is_recovery_disabled().await {
             return Err(format!(
                 "{why}. This version cannot suspend recovery: type `grayfin rollout abort`, then \
@@ -146,14 +148,19 @@ impl Prober {
     }
 }
 
-pub(super) fn setting_call(setting: TemporarySetting, undo: bool) -> (&'static Function, String) {
-    match (setting, undo) {
-        (TemporarySetting::SuspendedRecovery, false) => (&SUSPEND_RECOVERY, String::new()),
-        (TemporarySetting::SuspendedRecovery, true) => (&RESUME_RECOVERY, String::new()),
-        (TemporarySetting::RestartInterval { .. }, false) => {
+pub(super) fn setting_call(
+    setting: TemporarySetting,
+    direction: Direction,
+) -> (&'static Function, String) {
+    match (setting, direction) {
+        (TemporarySetting::SuspendedRecovery, Direction::Forward) => {
+            (&SUSPEND_RECOVERY, String::new())
+        }
+        (TemporarySetting::SuspendedRecovery, Direction::Undo) => (&RESUME_RECOVERY, String::new()),
+        (TemporarySetting::RestartInterval { .. }, Direction::Forward) => {
             (&SET_DATANODE_RESTART_INTERVAL, "0".to_owned())
         }
-        (TemporarySetting::RestartInterval { original_s }, true) => {
+        (TemporarySetting::RestartInterval { original_s }, Direction::Undo) => {
             let seconds = i32::try_from(original_s).unwrap_or(i32::MAX);
             (&SET_DATANODE_RESTART_INTERVAL, seconds.to_string())
         }

@@ -41,7 +41,7 @@ fn streams(rows: &[(&str, bool, bool)]) -> Value {
 
 async fn seen(cluster: &Cluster) -> Result<Vec<String>, String> {
     let objects = cluster.held(&cluster.data[0]).await?;
-    Ok(objects.iter().map(|o| format!("{} {} {}", o.kind, o.name, o.provided_for)).collect())
+    Ok(objects.iter().map(|o| format!("{} {} {}", o.kind, o.name, o.survives_restart)).collect())
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! The controller of this host alone is told, and what it has not answered it does not do later.
 
+use grayfin_types::step::Direction;
+
 use super::*;
 
 #[tokio::test]
@@ -10,10 +12,10 @@ async fn only_the_controller_of_this_host_is_told() {
         fake.set_reply("suspendRecovery", Value::Nothing);
         fake.set_reply("resumeRecovery", Value::Nothing);
     }
-    for undo in [false, true] {
+    for direction in [Direction::Forward, Direction::Undo] {
         cluster
             .prober
-            .apply_temporary_setting(TemporarySetting::SuspendedRecovery, undo)
+            .apply_temporary_setting(TemporarySetting::SuspendedRecovery, direction)
             .await
             .unwrap();
     }
@@ -25,7 +27,7 @@ async fn only_the_controller_of_this_host_is_told() {
     cluster.controllers[0].set_behaviour("resumeRecovery", FakeBehaviour::Break);
     let why = cluster
         .prober
-        .apply_temporary_setting(TemporarySetting::SuspendedRecovery, true)
+        .apply_temporary_setting(TemporarySetting::SuspendedRecovery, Direction::Undo)
         .await
         .unwrap_err();
     assert!(why.contains("`c1`"), "{why}");
@@ -47,7 +49,9 @@ async fn a_timed_out_setting_change_is_not_applied_later() {
     let stuck = &cluster.controllers[0];
     stuck.set_reply("suspendRecovery", Value::Nothing);
     stuck.stuck.send_replace(Some("suspendRecovery"));
-    let change = cluster.prober.apply_temporary_setting(TemporarySetting::SuspendedRecovery, false);
+    let change = cluster
+        .prober
+        .apply_temporary_setting(TemporarySetting::SuspendedRecovery, Direction::Forward);
     let why = change.await.unwrap_err();
     assert!(why.contains("`c1`"), "{why}");
     // It continues where it stood, and has the call yet: recovery may have been resumed meanwhile.
@@ -69,10 +73,10 @@ async fn an_unsupported_setting_cannot_be_set_and_needs_no_restore() {
     ] {
         cluster.controllers[0]
             .set_behaviour("setDatanodeRestartInterval", FakeBehaviour::Error(text.to_owned()));
-        let applied = cluster.prober.apply_temporary_setting(effect, false).await;
+        let applied = cluster.prober.apply_temporary_setting(effect, Direction::Forward).await;
         assert!(matches!(applied, Ok(ApplyOutcome::Unsupported(_))), "{applied:?}");
         assert_eq!(
-            cluster.prober.apply_temporary_setting(effect, true).await,
+            cluster.prober.apply_temporary_setting(effect, Direction::Undo).await,
             Ok(ApplyOutcome::Done)
         );
     }
@@ -81,8 +85,11 @@ async fn an_unsupported_setting_cannot_be_set_and_needs_no_restore() {
 #[tokio::test]
 async fn recovery_need_not_be_suspended_where_no_chunk_is_ever_copied() {
     let cluster = Cluster::start(PASSWORD).await;
-    let suspend =
-        || cluster.prober.apply_temporary_setting(TemporarySetting::SuspendedRecovery, false);
+    let suspend = || {
+        cluster
+            .prober
+            .apply_temporary_setting(TemporarySetting::SuspendedRecovery, Direction::Forward)
+    };
     assert!(matches!(suspend().await, Ok(ApplyOutcome::Unsupported(_))));
     cluster.leader().set_reply("getConfig", Value::string("60000"));
     assert!(suspend().await.unwrap_err().contains("`--recovery allow`"));
@@ -92,8 +99,10 @@ async fn recovery_need_not_be_suspended_where_no_chunk_is_ever_copied() {
 async fn a_follower_that_takes_no_login_gets_its_settings_as_the_leader() {
     let cluster = Cluster::start(PASSWORD).await;
     *cluster.controllers[0].login_error.lock().unwrap() = Some("<NotLeader>h:1:c2".to_owned());
-    let applied =
-        cluster.prober.apply_temporary_setting(TemporarySetting::SuspendedRecovery, false).await;
+    let applied = cluster
+        .prober
+        .apply_temporary_setting(TemporarySetting::SuspendedRecovery, Direction::Forward)
+        .await;
     assert!(matches!(applied, Ok(ApplyOutcome::OnlyAsLeader(_))), "{applied:?}");
 }
 
@@ -102,14 +111,18 @@ async fn a_follower_that_takes_no_login_gets_its_settings_as_the_leader() {
 async fn a_controller_that_is_still_starting_has_certainly_not_taken_a_setting() {
     let cluster = Cluster::start(PASSWORD).await;
     *cluster.controllers[0].login_error.lock().unwrap() = Some("not initialized".to_owned());
-    let applied =
-        cluster.prober.apply_temporary_setting(TemporarySetting::SuspendedRecovery, false).await;
+    let applied = cluster
+        .prober
+        .apply_temporary_setting(TemporarySetting::SuspendedRecovery, Direction::Forward)
+        .await;
     assert!(matches!(applied, Ok(ApplyOutcome::NotSent(_))), "{applied:?}");
 
     let cluster = Cluster::start(PASSWORD).await;
     cluster.controllers[0]
         .set_behaviour("suspendRecovery", FakeBehaviour::Error("<ControllerNotReady>".to_owned()));
-    let applied =
-        cluster.prober.apply_temporary_setting(TemporarySetting::SuspendedRecovery, false).await;
+    let applied = cluster
+        .prober
+        .apply_temporary_setting(TemporarySetting::SuspendedRecovery, Direction::Forward)
+        .await;
     assert!(matches!(applied, Ok(ApplyOutcome::NotSent(_))), "{applied:?}");
 }

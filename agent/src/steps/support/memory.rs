@@ -181,7 +181,7 @@ pub(in crate::steps) async fn judge_before_stop(
         jobs_at_risk(ctx, &objects)?;
     }
 
-    let expected = Vec::from_iter(objects.iter().filter(|it| it.provided_for).cloned());
+    let expected = Vec::from_iter(objects.iter().filter(|it| it.survives_restart).cloned());
     if !expected.is_empty() && ctx.captured(&FIRST_EXPECTED)?.is_none() {
         ctx.capture(&FIRST_EXPECTED, &expected)?;
     }
@@ -272,7 +272,7 @@ fn split_at_risk(
 ) -> (Vec<MemoryObject>, Vec<MemoryObject>) {
     let accepted = &ctx.plan().accepted_losses;
     let at_risk =
-        objects.iter().filter(|it| !it.provided_for && !accepted.contains(&it.loss_name()));
+        objects.iter().filter(|it| !it.survives_restart && !accepted.contains(&it.loss_name()));
     at_risk.cloned().partition(MemoryObject::is_batch_job)
 }
 

@@ -33,7 +33,8 @@ pub(in crate::steps) async fn release_host(
 
     let mut unfinished = inheritance::unfinished_join(ctx)?;
     unfinished.units.extend(ctx.captured(&DEPENDENT_UNITS)?.unwrap_or_default());
-    unfinished.memory = expected_objects(ctx)?.into_iter().filter(|it| it.provided_for).collect();
+    unfinished.memory =
+        expected_objects(ctx)?.into_iter().filter(|it| it.survives_restart).collect();
     inheritance::save(host, ctx, &inheritance::UNFINISHED_JOIN, &unfinished)?;
 
     let owned_host = host.clone();

@@ -407,7 +407,7 @@ mod tests {
         sync::Arc,
     };
 
-    use grayfin_types::host_sequence::ReportKind;
+    use grayfin_types::{host_sequence::ReportKind, step::Direction};
 
     use super::*;
     use crate::{process::identify, step_context::Canceller, testing};
@@ -436,7 +436,7 @@ mod tests {
         let said: Vec<String> = double
             .transient_reports()
             .into_iter()
-            .filter_map(|(_, _, happened)| match happened {
+            .filter_map(|(_, _, kind)| match kind {
                 ReportKind::Node { alias, state } => Some(format!("{alias} {state}")),
                 ReportKind::Started
                 | ReportKind::Progress { .. }
@@ -468,7 +468,7 @@ mod tests {
         let ctx = Arc::new(testing::FakeEnvironment::default())
             .context(testing::step_input(), Step::Quiesce);
         let limit = Duration::from_secs(1_200);
-        let ctx = ctx.for_step(Step::Quiesce, false, limit, Canceller::default());
+        let ctx = ctx.for_step(Step::Quiesce, Direction::Forward, limit, Canceller::default());
         let writes_out = async {
             tokio::time::sleep(Duration::from_secs(300)).await;
             child.kill().unwrap();

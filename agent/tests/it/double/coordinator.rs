@@ -30,7 +30,7 @@ use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    CLUSTER, PATIENCE, Site,
+    AgentDir, CLUSTER, PATIENCE,
     package_store::{self, Shelf},
 };
 
@@ -46,7 +46,7 @@ pub(crate) enum Go {
 }
 
 #[derive(Debug)]
-pub(crate) struct World {
+pub(crate) struct CoordinatorState {
     pub(crate) group: String,
     pub(crate) incarnation: u64,
     /// Place in the log of the group's membership.
@@ -90,7 +90,7 @@ pub(crate) struct World {
     to: Option<mpsc::Sender<Result<v1::ToHost, Status>>>,
 }
 
-pub(super) type Shared = Arc<(Mutex<World>, watch::Sender<u64>)>;
+pub(super) type Shared = Arc<(Mutex<CoordinatorState>, watch::Sender<u64>)>;
 
 pub(crate) struct Coordinator {
     shared: Shared,
@@ -99,13 +99,13 @@ pub(crate) struct Coordinator {
     server: Option<tokio::task::JoinHandle<()>>,
 }
 
-pub(super) fn lock(shared: &Shared) -> MutexGuard<'_, World> {
+pub(super) fn lock(shared: &Shared) -> MutexGuard<'_, CoordinatorState> {
     shared.0.lock().unwrap()
 }
 
 impl Coordinator {
-    pub(crate) async fn start(site: &Site) -> Self {
-        let world = World {
+    pub(crate) async fn start(site: &AgentDir) -> Self {
+        let world = CoordinatorState {
             group: "group".to_owned(),
             incarnation: 1,
             membership: 0,
@@ -219,12 +219,13 @@ impl Coordinator {
 
     /// Waits for the hello that says that a readmission was taken in.
     pub(crate) async fn readmitted(&self, act: &str) -> v1::Hello {
-        let taken_in =
-            |world: &mut World| world.hellos.iter().find(|h| h.readmitted == act).cloned();
+        let taken_in = |world: &mut CoordinatorState| {
+            world.hellos.iter().find(|h| h.readmitted == act).cloned()
+        };
         self.until("readmitted", taken_in).await
     }
 
-    pub(crate) fn world<T>(&self, act: impl FnOnce(&mut World) -> T) -> T {
+    pub(crate) fn world<T>(&self, act: impl FnOnce(&mut CoordinatorState) -> T) -> T {
         act(&mut lock(&self.shared))
     }
 
@@ -300,7 +301,7 @@ impl Coordinator {
     pub(crate) async fn until<T>(
         &self,
         what: &str,
-        mut seen: impl FnMut(&mut World) -> Option<T>,
+        mut seen: impl FnMut(&mut CoordinatorState) -> Option<T>,
     ) -> T {
         let waiting = async {
             let mut changes = self.shared.1.subscribe();
@@ -338,7 +339,7 @@ impl Drop for Coordinator {
     }
 }
 
-impl World {
+impl CoordinatorState {
     pub(crate) fn authority(&self) -> v1::Authority {
         v1::Authority { group: self.group.clone(), incarnation: self.incarnation, term: self.term }
     }
@@ -350,7 +351,7 @@ impl World {
     /// The newest state reported for a token.
     pub(crate) fn state(&self, token: u64) -> Option<SequenceState> {
         self.reports.values().rev().filter(|report| report.token.0 == token).find_map(|report| {
-            match &report.happened {
+            match &report.kind {
                 ReportKind::State { state } => Some(state.clone()),
                 _ => None,
             }
@@ -364,7 +365,7 @@ impl World {
     /// Whether the newest staging finished (true) or failed.
     pub(crate) fn staged(&self) -> Option<bool> {
         self.reports.values().rev().find(|report| report.token.0 == 0).and_then(|report| {
-            match &report.happened {
+            match &report.kind {
                 ReportKind::Finished { .. } => Some(true),
                 ReportKind::Failed { .. } => Some(false),
                 _ => None,
@@ -374,7 +375,7 @@ impl World {
 
     fn summary(&self) -> Vec<String> {
         let reports =
-            self.reports.values().map(|r| format!("{} {:?} {}", r.position, r.happened, r.step));
+            self.reports.values().map(|r| format!("{} {:?} {}", r.position, r.kind, r.step));
         let answers = self.answers.values().flatten().map(|a| format!("{a:?}"));
         reports.chain(answers).collect()
     }
@@ -419,7 +420,10 @@ impl Service {
             }
             from_host::Message::HostFacts(facts) => {
                 let facts: HostFacts = documents::read("facts", Some(&facts)).unwrap();
-                if newest.get(facts.cluster.as_str()).is_none_or(|it| it.look <= facts.look) {
+                if newest
+                    .get(facts.cluster.as_str())
+                    .is_none_or(|it| it.probe_seq <= facts.probe_seq)
+                {
                     newest.insert(facts.cluster.to_string(), facts.clone());
                 }
                 world.host_facts.push(facts);
@@ -427,7 +431,7 @@ impl Service {
             }
             from_host::Message::LookedAgain(again) => {
                 let facts = newest.get_mut(&again.cluster).unwrap();
-                assert_eq!(facts.look, again.same_as);
+                assert_eq!(facts.probe_seq, again.same_as);
                 again.apply_to(facts);
                 world.host_facts.push(facts.clone());
                 None

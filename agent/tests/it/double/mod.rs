@@ -31,6 +31,7 @@ use grayfin_types::{
     plan::{CanaryOrder, CanarySpec, HostPlan, Package, Plan, Policy, ReadProbe},
     reason::Observed,
     rollout::CanaryStatus,
+    step::Direction,
     temporary_settings::TemporarySetting,
 };
 use tokio::sync::mpsc;
@@ -45,11 +46,11 @@ pub(crate) use crate::wait::PATIENCE;
 
 /// A directory with everything that one host agent and its coordinator need.
 #[derive(Debug)]
-pub(crate) struct Site {
+pub(crate) struct AgentDir {
     pub(crate) dir: tempfile::TempDir,
 }
 
-impl Site {
+impl AgentDir {
     pub(crate) fn new() -> Self {
         Self::with_certificate_for(certificates::YEAR)
     }
@@ -132,8 +133,8 @@ impl Site {
 }
 
 /// A site with a coordinator and a host agent that is connected.
-pub(crate) async fn connected() -> (Site, coordinator::Coordinator, RunningAgent) {
-    let site = Site::new();
+pub(crate) async fn connected() -> (AgentDir, coordinator::Coordinator, RunningAgent) {
+    let site = AgentDir::new();
     let coordinator = coordinator::Coordinator::start(&site).await;
     let agent = RunningAgent::start(&site.configure(&[coordinator.address()]));
     coordinator.until("a session", |world| world.connected().then_some(())).await;
@@ -204,7 +205,7 @@ impl FactSource for Looker {
     async fn host_facts(
         &self,
         cluster: &ClusterId,
-        standing: AgentStatus,
+        agent_status: AgentStatus,
         package: Option<&str>,
     ) -> HostFacts {
         if let Some(version) = package {
@@ -216,8 +217,8 @@ impl FactSource for Looker {
         let unknown = || "the double does not look".to_owned();
         HostFacts {
             boot_id: String::new(),
-            look: 0,
-            standing,
+            probe_seq: 0,
+            agent_status,
             server_dir: package.unwrap_or_default().to_owned(),
             installed: Observed::Unknown(unknown()),
             nodes_digest: Observed::Unknown(unknown()),
@@ -248,9 +249,9 @@ impl FactSource for Looker {
         &self,
         _: &ClusterId,
         of: TemporarySetting,
-        undo: bool,
+        direction: Direction,
     ) -> Result<ApplyOutcome, String> {
-        let told = if undo { of.undo_script() } else { of.to_string() };
+        let told = if direction.is_undo() { of.undo_script() } else { of.to_string() };
         host::Host::open(&self.world).note("told", &told);
         Ok(ApplyOutcome::Done)
     }
@@ -271,7 +272,7 @@ impl FactSource for Looker {
         let beside = list.map_or_else(String::new, |list| format!(" beside {}", list.rollout));
         let unknown = || format!("chunks {chunks}{beside}");
         ClusterFacts {
-            look: 0,
+            probe_seq: 0,
             leader: Observed::Unknown(unknown()),
             nodes: Observed::Unknown(unknown()),
             replication_factor: Observed::Unknown(unknown()),

@@ -7,7 +7,7 @@ use grayfin_types::{ClusterId, HostId, host::NodeSpec};
 
 use crate::{
     apply::operator_actions::{declare_dead_command, start_agent_remedy},
-    state::{Enrolment, State},
+    state::{Registration, State},
     view::{View, cluster::Topology},
 };
 
@@ -53,10 +53,10 @@ pub(crate) fn renamed_remedy(state: &State, view: &View, host: &HostId) -> Optio
 /// a coordinator which issues certificates.
 pub fn expired_certificate_remedy(
     state: &State,
-    enrolment: &Enrolment,
+    registration: &Registration,
     join_address: Option<&str>,
 ) -> String {
-    let Enrolment { host, generation, .. } = enrolment;
+    let Registration { host, generation, .. } = registration;
     // Joining begins a new ledger, so a locked host cannot.
     if let Some(address) = join_address.filter(|_| state.lock_in_force(host).is_none()) {
         return rejoin_remedy(address);
@@ -73,7 +73,7 @@ pub fn rejoin_remedy(address: &str) -> String {
     format!("run `sudo grayfin-agent join --replace {address}` there")
 }
 
-/// Refuses a machine that joins under a new name while its old one is still enrolled. That entry
+/// Refuses a machine that joins under a new name while its old one is still registered. That entry
 /// would block every rollout, and declaring it dead would be untrue.
 pub fn former_name_refusal(
     state: &State,
@@ -86,7 +86,7 @@ pub fn former_name_refusal(
     let (host, address) = clusters.iter().find_map(|cluster| {
         let mut absent =
             state.hosts_of(cluster).filter(|it| it.host != *name && is_absent(view, it));
-        absent.find_map(|Enrolment { host, .. }| {
+        absent.find_map(|Registration { host, .. }| {
             // Its last report is newer than its join: the host may have moved since.
             let known_nodes = own_nodes(state, view, host, cluster);
             let had_address = |address: &&String| match known_nodes.as_slice() {
@@ -118,8 +118,8 @@ pub fn confirmed_addresses(state: &State, view: &View, host: &HostId) -> BTreeSe
     addresses
 }
 
-fn is_absent(view: &View, enrolment: &Enrolment) -> bool {
-    enrolment.gone.is_none() && !view.is_connected(&enrolment.host)
+fn is_absent(view: &View, registration: &Registration) -> bool {
+    registration.declared_dead.is_none() && !view.is_connected(&registration.host)
 }
 
 /// The nodes of a host's last report, unless a copy of its machine sent that.

@@ -2,13 +2,13 @@
 
 use grayfin_types::{
     ClusterId, Code, HostId, RolloutId,
-    notices::{Notice, NoticeKind},
+    notifications::{Notification, NotificationKind},
     reason::Reason,
     text::{join_names, truncate_foreign},
 };
 
 use crate::{
-    apply::{Applier, failures::acknowledge_target, notices::enqueue},
+    apply::{Applier, failures::acknowledge_target, notifications::enqueue},
     state::{
         State,
         alarms::{Alarm, Mute},
@@ -153,8 +153,12 @@ impl Applier<'_> {
             None => String::new(),
         };
 
-        let notice = Notice {
-            event: if reason.is_some() { NoticeKind::Waiting } else { NoticeKind::Resolved },
+        let notification = Notification {
+            event: if reason.is_some() {
+                NotificationKind::Waiting
+            } else {
+                NotificationKind::Resolved
+            },
             remedy,
             code: reason.map(|why| why.code),
             cluster: Some(cluster.clone()),
@@ -163,12 +167,12 @@ impl Applier<'_> {
             target: rollout.map(|it| it.plan.target.clone()),
             change: rollout.and_then(|it| it.plan.schedule.change.clone()),
             host: rollout.and_then(|it| Some(it.current_host()?.host.clone())),
-            form: grayfin_types::notices::NOTICE_FORM,
+            format_version: grayfin_types::notifications::NOTIFICATION_FORMAT_VERSION,
             id,
             text,
             at_ms: self.at_ms,
         };
-        enqueue(&mut self.state.notices.pending, notice);
+        enqueue(&mut self.state.notifications.pending, notification);
     }
 
     pub(super) fn mute_host(

@@ -6,7 +6,7 @@ use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutId,
     caveats::{Caveats, ReplacedEdits},
     edited_files::EditPlan,
-    notices::NoticeKind,
+    notifications::NotificationKind,
     plan::Plan,
     reason::Reason,
     rollout::RolloutState,
@@ -16,7 +16,7 @@ use grayfin_types::{
 use crate::{
     apply::{
         Applier,
-        notices::{enqueue, rollout_notice},
+        notifications::{enqueue, rollout_notification},
     },
     state::{
         HostRun, Rollout, State,
@@ -136,10 +136,11 @@ impl Applier<'_> {
         self.set_waiting(id, vec![reason.clone()]);
         self.set_state(id, RolloutState::Paused);
         if let Some(rollout) = self.state.rollouts.get(id) {
-            let mut notice = rollout_notice(rollout, NoticeKind::Waiting, pause, self.at_ms);
+            let mut notification =
+                rollout_notification(rollout, NotificationKind::Waiting, pause, self.at_ms);
             // The reminder at the deadline may follow without an event in between.
-            notice.id.push_str("-paused");
-            enqueue(&mut self.state.notices.pending, notice);
+            notification.id.push_str("-paused");
+            enqueue(&mut self.state.notifications.pending, notification);
         }
         Response::Done
     }

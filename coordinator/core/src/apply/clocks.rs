@@ -23,7 +23,7 @@ pub const JUMP_MIN_MS: u64 = 5_000;
 /// report it.
 fn skew_ms(view: &View, host: &HostId) -> Option<i64> {
     let facts = view.hosts.get(host)?.facts.values().max_by_key(|facts| facts.at_ms)?;
-    let host_offset = facts.value.standing.wall_ms?.checked_signed_diff(facts.at_ms)?;
+    let host_offset = facts.value.agent_status.wall_ms?.checked_signed_diff(facts.at_ms)?;
     let coordinator_offset = view.fleet.wall_ms.checked_signed_diff(view.fleet.wall_read_ms)?;
     host_offset.checked_sub(coordinator_offset).filter(|_| view.fleet.wall_ms != 0)
 }
@@ -126,7 +126,7 @@ impl Applier<'_> {
             let Some(rollout) = self.state.rollouts.get_mut(&id) else { continue };
             rollout.jumped_ms = rollout.jumped_ms.saturating_add(jump_since(rollout.started_ms));
             rollout.waiting_since_ms.iter_mut().chain(&mut rollout.halted_ms).for_each(shift);
-            self.state.notices.waits.get_mut(&id).into_iter().for_each(shift);
+            self.state.notifications.waits.get_mut(&id).into_iter().for_each(shift);
             for run in &mut rollout.hosts {
                 let is_in_progress = run.started_ms.is_some() && run.ended_ms.is_none();
                 run.unmeasured |= jump_ms.is_none() && is_in_progress;
@@ -141,7 +141,7 @@ impl Applier<'_> {
             for member in fleet.members.values_mut() {
                 member.started_ms.iter_mut().chain(&mut member.ended_ms).for_each(shift);
                 // The time of the next check follows only a backward jump.
-                member.again_ms = member.again_ms.saturating_add_signed(shift_ms.min(0));
+                member.next_check_ms = member.next_check_ms.saturating_add_signed(shift_ms.min(0));
             }
         }
         Response::Done

@@ -13,15 +13,15 @@ use crate::{
     state::{
         State,
         commands::{Cmd, Response},
-        joining::Admission,
+        joining::JoinCmd,
         upgrades::controller_addresses,
     },
     view::View,
 };
 
 impl Applier<'_> {
-    /// Called before a host enrols. Under a name without hosts it may bring another cluster, which
-    /// inherits no rollback target. Failed versions and lost rows only ask for care, so they
+    /// Called before a host registers. Under a name without hosts it may bring another cluster,
+    /// which inherits no rollback target. Failed versions and lost rows only ask for care, so they
     /// stay.
     pub(super) fn detach_upgrade_record(&mut self, cluster: &ClusterId) {
         if !self.is_after_format_15() || self.state.hosts_of(cluster).next().is_some() {
@@ -50,15 +50,15 @@ impl Applier<'_> {
 pub(crate) fn returned_clusters(state: &State, view: &View) -> Vec<Cmd> {
     let matching_records = state.detached_upgrades.iter().filter(|(cluster, record)| {
         // A new host may have the name of one that has left, whose last facts are still known.
-        let facts = state.hosts_of(cluster).filter_map(|enrolment| {
-            let facts = &view.facts(&enrolment.host, cluster)?.value;
-            (facts.standing.generation == enrolment.generation).then_some(facts)
+        let facts = state.hosts_of(cluster).filter_map(|registration| {
+            let facts = &view.facts(&registration.host, cluster)?.value;
+            (facts.agent_status.generation == registration.generation).then_some(facts)
         });
         let nodes = facts.flat_map(|it| &it.nodes).map(|it| &it.spec);
         !controller_addresses(nodes).is_disjoint(&record.controllers)
     });
     matching_records
-        .map(|(cluster, _)| Cmd::Admission(Admission::ClusterReturned { cluster: cluster.clone() }))
+        .map(|(cluster, _)| Cmd::Join(JoinCmd::ClusterReturned { cluster: cluster.clone() }))
         .collect()
 }
 
@@ -69,9 +69,9 @@ pub fn rename_warnings(
     clusters: &BTreeSet<ClusterId>,
     wall_ms: u64,
 ) -> Vec<String> {
-    let enrolled = state.hosts.get(host).into_iter().flat_map(|it| &it.clusters);
+    let registered = state.hosts.get(host).into_iter().flat_map(|it| &it.clusters);
     let former = state.joining.hosts.get(host).into_iter().flat_map(|it| &it.former_clusters);
-    let previous_clusters: BTreeSet<ClusterId> = enrolled.chain(former).cloned().collect();
+    let previous_clusters: BTreeSet<ClusterId> = registered.chain(former).cloned().collect();
 
     let mut warnings = Vec::new();
     for old in previous_clusters.difference(clusters) {

@@ -12,7 +12,11 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{Applier, data_loss, locks::is_untrusted, operator_actions},
+    apply::{
+        Applier, data_loss,
+        locks::is_untrusted,
+        operator_actions::{self, Work},
+    },
     state::read_back::ReadBackPurpose,
     state::{
         CloseAs, HostRun, LockStage, OrderBody, OrderKind, Rollout, StagingProgress,
@@ -31,8 +35,8 @@ impl Applier<'_> {
         if let ControlAction::MuteHost { host, cluster } = &control.action {
             return self.mute_host(control, host, cluster.as_ref());
         }
-        if let ControlAction::Readmit { host, ledger, floor, closes } = &control.action {
-            return self.readmit(control, host, ledger, *floor, *closes);
+        if let ControlAction::Readmit { host, ledger, fenced_up_to, closes } = &control.action {
+            return self.readmit(control, host, ledger, *fenced_up_to, *closes);
         }
 
         let id = &control.rollout;
@@ -276,8 +280,14 @@ impl Applier<'_> {
         for run in &mut rollout.hosts {
             if matches!(run.staging, StagingProgress::Failed { .. }) && !run.has_ended() {
                 run.staging = StagingProgress::Ordered;
-                if let Some(enrolment) = self.state.hosts.get_mut(&run.host) {
-                    enrolment.push_order(&cluster, Token(0), OrderKind::Stage, id, OrderBody::Plan);
+                if let Some(registration) = self.state.hosts.get_mut(&run.host) {
+                    registration.push_order(
+                        &cluster,
+                        Token(0),
+                        OrderKind::Stage,
+                        id,
+                        OrderBody::Plan,
+                    );
                 }
             }
         }
@@ -287,8 +297,8 @@ impl Applier<'_> {
             && run.phase() == HostPhase::Failed
         {
             run.on_retried(failed_step(run.sequence()), operator_actions::is_on_old_version(run));
-            if let Some(enrolment) = self.state.hosts.get_mut(&host) {
-                enrolment.push_order(&cluster, token, OrderKind::Retry, id, OrderBody::Plan);
+            if let Some(registration) = self.state.hosts.get_mut(&host) {
+                registration.push_order(&cluster, token, OrderKind::Retry, id, OrderBody::Plan);
             }
         }
 
@@ -347,8 +357,8 @@ impl Applier<'_> {
             None | Some(_) => {
                 let (kind, body) = bring_up_order(run, action);
                 run.on_ordered(failed_step(run.sequence()));
-                if let Some(enrolment) = self.state.hosts.get_mut(&host) {
-                    enrolment.push_order(&cluster, token, kind, id, body);
+                if let Some(registration) = self.state.hosts.get_mut(&host) {
+                    registration.push_order(&cluster, token, kind, id, body);
                 }
             }
         }
@@ -378,7 +388,7 @@ impl Applier<'_> {
         };
         // Leaving out a host that owes a soak would let the next one stop without it (S7). Only a
         // dead host can never pass it.
-        let is_alive = self.state.hosts.get(&host).is_some_and(|it| it.gone.is_none());
+        let is_alive = self.state.hosts.get(&host).is_some_and(|it| it.declared_dead.is_none());
         if is_alive && rollout.unsoaked_hosts().any(|run| run.host == host) {
             return refuse_up(id, &host);
         }
@@ -386,7 +396,7 @@ impl Applier<'_> {
         let reason = format!("{} (`{}`)", control.reason, control.by);
         let cluster = rollout.cluster.clone();
         let read_only_reason = if is_untrusted(self.state, &host) {
-            operator_actions::read_only_reason(self.state, &cluster, &host, true)
+            operator_actions::read_only_reason(self.state, &cluster, &host, Work::UnderLock)
         } else {
             None
         };
@@ -457,8 +467,8 @@ impl Applier<'_> {
             rollout.hosts.iter().any(|run| !run.has_ended() && has_failed_staging(run));
         let is_halted = rollout.state == RolloutState::Halted;
 
-        if let Some(enrolment) = self.state.hosts.get_mut(host) {
-            enrolment.drop_orders(&cluster, |order| {
+        if let Some(registration) = self.state.hosts.get_mut(host) {
+            registration.drop_orders(&cluster, |order| {
                 &order.rollout == id && order.kind == OrderKind::Stage
             });
         }
@@ -533,8 +543,8 @@ impl Applier<'_> {
         };
 
         run.on_ordered(step);
-        if let Some(enrolment) = self.state.hosts.get_mut(&host) {
-            enrolment.push_order(&cluster, token, OrderKind::Undo, id, OrderBody::Nothing);
+        if let Some(registration) = self.state.hosts.get_mut(&host) {
+            registration.push_order(&cluster, token, OrderKind::Undo, id, OrderBody::Nothing);
         }
         Response::Done
     }
@@ -545,7 +555,7 @@ impl Applier<'_> {
 
     /// The held host's sequence state; `None` if no lock is in force.
     fn locked_host_sequence(&self, id: &RolloutId) -> Option<Option<SequenceState>> {
-        let lock = self.state.lock_of(id).filter(|it| it.stage != LockStage::Asking)?;
+        let lock = self.state.lock_of(id).filter(|it| it.stage != LockStage::Acquiring)?;
         let run = self.state.rollouts.get(id)?.host(&lock.host)?;
         Some(run.sequence().cloned())
     }

@@ -273,8 +273,8 @@ impl Applier<'_> {
 
         // A finished rollout may have read-backs pending only while its rows are unverified (I4).
         for host in &rollout.canary.wrote {
-            let Some(enrolment) = self.state.hosts.get_mut(host) else { continue };
-            enrolment.drop_orders(&rollout.cluster, |order| {
+            let Some(registration) = self.state.hosts.get_mut(host) else { continue };
+            registration.drop_orders(&rollout.cluster, |order| {
                 order.rollout == *id && order.kind == OrderKind::CanaryCheck
             });
         }

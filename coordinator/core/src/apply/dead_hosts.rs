@@ -13,7 +13,7 @@ use grayfin_types::{
 
 use crate::{
     apply::operator_actions::declare_dead_command,
-    state::{Enrolment, NodesByCluster, Rollout, State, commands::Response},
+    state::{NodesByCluster, Registration, Rollout, State, commands::Response},
     view::{View, cluster::Topology},
 };
 
@@ -99,7 +99,7 @@ fn unaccounted_nodes(
 /// afterwards, not even its repair. A host whose nodes all run may leave, or Grayfin could not be
 /// uninstalled; `join` claims them again.
 pub fn review_removal(state: &State, view: &View, host: &HostId) -> Option<Response> {
-    let enrolment = state.hosts.get(host)?;
+    let registration = state.hosts.get(host)?;
     let mut down_nodes = Vec::new();
     let mut has_running_node = false;
     for (cluster, nodes) in nodes_of(state, view, host) {
@@ -125,26 +125,26 @@ pub fn review_removal(state: &State, view: &View, host: &HostId) -> Option<Respo
     }
 
     let names = join_names(down_nodes);
-    let why = describe_removal_refusal(state, enrolment, host, &names, has_running_node);
+    let why = describe_removal_refusal(state, registration, host, &names, has_running_node);
     Some(Response::refused(Code::NodeUnclaimed, why))
 }
 
 /// Says why a host cannot be removed while its nodes `names` are down, and what to do first.
 fn describe_removal_refusal(
     state: &State,
-    enrolment: &Enrolment,
+    registration: &Registration,
     host: &HostId,
     names: &str,
     has_running_node: bool,
 ) -> String {
-    if enrolment.gone.is_some() {
+    if registration.declared_dead.is_some() {
         format!(
             "DolphinDB still lists `{names}`, so the host stays recorded as dead: \
              {REPLACE_OR_REMOVE}"
         )
     } else if has_running_node {
         let failed_cluster =
-            enrolment.clusters.iter().find(|it| state.failed_host(it, host).is_some());
+            registration.clusters.iter().find(|it| state.failed_host(it, host).is_some());
         let remedy = match failed_cluster {
             Some(cluster) => format!("`{}`", repair_command(cluster)),
             None => "start each node that is down, or remove it from DolphinDB's configuration"
@@ -226,7 +226,7 @@ pub(crate) fn dead_host_reason(
     cluster: &ClusterId,
     host: &HostId,
 ) -> Option<Reason> {
-    let declaration = state.hosts.get(host)?.gone.as_ref()?;
+    let declaration = state.hosts.get(host)?.declared_dead.as_ref()?;
     let mut parts = vec![
         format!("`{}` declared it dead: {}", declaration.by, quoted(&declaration.reason)),
         "its chunks have one copy fewer until DolphinDB has copied them, so another failure can \

@@ -3,7 +3,7 @@
 
 use grayfin_types::{
     Code, HostId, RolloutId,
-    notices::NoticeKind,
+    notifications::NotificationKind,
     reason::Reason,
     rollout::{HostPhase, RolloutState},
     step::Step,
@@ -13,7 +13,7 @@ use grayfin_types::{
 use crate::{
     apply::{
         Applier,
-        notices::{enqueue, rollout_notice},
+        notifications::{enqueue, rollout_notification},
         operator_actions::is_busy,
     },
     legacy::text::promises_automatic_end,
@@ -146,7 +146,8 @@ impl Applier<'_> {
             .iter()
             .find(|why| rollout.is_overdue_for(WaitClass::of(why.code)))
             .or_else(|| waits.first());
-        let notice = rollout_notice(rollout, NoticeKind::Waiting, reason, self.at_ms);
-        enqueue(&mut self.state.notices.pending, notice);
+        let notification =
+            rollout_notification(rollout, NotificationKind::Waiting, reason, self.at_ms);
+        enqueue(&mut self.state.notifications.pending, notification);
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     apply::Applier,
     state::{
         State,
-        commands::{Cmd, Enrol, Response, StampedCmd},
+        commands::{Cmd, Register, Response, StampedCmd},
         fleet::FleetCmd,
         history::Rewind,
     },
@@ -54,7 +54,7 @@ const fn is_operators_request(cmd: &Cmd) -> bool {
     matches!(
         cmd,
         Cmd::Coordinators(_)
-            | Cmd::Admission(_)
+            | Cmd::Join(_)
             | Cmd::Package(_)
             | Cmd::Fleet(FleetCmd::Request(_))
             | Cmd::Start(_)
@@ -73,7 +73,7 @@ impl Applier<'_> {
         let has_effect = !matches!(response, Response::Refused { .. } | Response::Ignored { .. });
         let is_change = self.has_changed_rollout_state
             || is_operators_request(&command.cmd)
-            || matches!(command.cmd, Cmd::AllotToken { .. } | Cmd::Close { .. });
+            || matches!(command.cmd, Cmd::AllocateToken { .. } | Cmd::Close { .. });
         if !(has_effect && is_change && self.is_after_format_16()) {
             return;
         }
@@ -89,7 +89,7 @@ impl Applier<'_> {
 
     /// Holds the clusters of a host agent that knows a change which this state lacks. Its word
     /// counts for no other cluster, so a broken host cannot stop the work of a whole fleet.
-    pub(super) fn detect_rewind(&mut self, hello: &Enrol) {
+    pub(super) fn detect_rewind(&mut self, hello: &Register) {
         let forgotten = hello.history.as_ref().filter(|mark| self.state.has_forgotten(mark));
         let Some(mark) = forgotten.filter(|_| rule_enforced("history-compared")) else { return };
         for cluster in &hello.clusters {

@@ -19,11 +19,11 @@ use crate::{
     apply::{
         Applier,
         locks::{self, is_untrusted},
-        operator_actions,
+        operator_actions::{self, Work},
     },
     state::{
-        CanaryPhase, Enrolment, Lease, LockStage, OrderEntry, OrderKind, Readmission, Witness,
-        commands::{Enrol, OrderAnswered, Response},
+        CanaryPhase, Lease, LockStage, OrderEntry, OrderKind, Readmission, Registration, Witness,
+        commands::{OrderAnswered, Register, Response},
     },
 };
 
@@ -51,10 +51,10 @@ impl Applier<'_> {
         Response::Done
     }
 
-    /// Handles a host agent's hello: creates or updates the host's enrolment, and checks whether
+    /// Handles a host agent's hello: creates or updates the host's registration, and checks whether
     /// its ledger is stale.
-    pub(crate) fn enrol(&mut self, hello: &Enrol) -> Response {
-        let refusal = self.refuse_superseded(hello).or_else(|| self.refuse_enrolment(hello));
+    pub(crate) fn register(&mut self, hello: &Register) -> Response {
+        let refusal = self.refuse_superseded(hello).or_else(|| self.refuse_registration(hello));
         if let Some(refusal) = refusal {
             return refusal;
         }
@@ -63,31 +63,31 @@ impl Applier<'_> {
         self.detect_rewind(hello);
         hello.clusters.iter().for_each(|cluster| self.detach_upgrade_record(cluster));
         let existing = self.state.hosts.get(&hello.host);
-        // This scans every host's floor, so it is done only for a new enrolment.
-        let is_new = existing.is_none_or(|enrolment| hello.generation > enrolment.generation);
+        // This scans every host's floor, so it is done only for a new registration.
+        let is_new = existing.is_none_or(|registration| hello.generation > registration.generation);
         let floor = if is_new { self.highest_floor(&hello.host) } else { Token(0) };
         let witness = self.state.witnessed.get(&hello.host).cloned();
         if self.state.hosts.get(&hello.host).is_some_and(|e| hello.generation > e.generation) {
             self.mark_forgotten_locks(hello);
         }
 
-        self.update_enrolment(hello, floor);
+        self.update_registration(hello, floor);
         // Before the ledger is judged, or a readmitted one would be found stale again.
         self.accept_readmission(hello);
         if is_new {
             self.restage(&hello.host);
         }
 
-        let Some(enrolment) = self.state.hosts.get_mut(&hello.host) else {
+        let Some(registration) = self.state.hosts.get_mut(&hello.host) else {
             return Response::ignored("the host is not enrolled");
         };
-        record_hello_ledger(enrolment, hello, witness.as_ref());
+        record_hello_ledger(registration, hello, witness.as_ref());
 
         let is_for_ledger = |r: &&Readmission| r.ledger == hello.ledger_id;
-        let response = Response::Enrolled {
-            stale_ledger: enrolment.stale_ledger.clone(),
-            committed_position: enrolment.committed_position,
-            readmit: enrolment
+        let response = Response::Registered {
+            stale_ledger: registration.stale_ledger.clone(),
+            committed_position: registration.committed_position,
+            readmit: registration
                 .readmission
                 .as_ref()
                 .filter(is_for_ledger)
@@ -100,45 +100,50 @@ impl Applier<'_> {
         response
     }
 
-    /// Creates the host's enrolment, or replaces it for a newer certificate, and sets its clusters.
-    fn update_enrolment(&mut self, hello: &Enrol, floor: Token) {
+    /// Creates the host's registration, or replaces it for a newer certificate, and sets its
+    /// clusters.
+    fn update_registration(&mut self, hello: &Register, floor: Token) {
         let hosts = &mut self.state.hosts;
-        let enrolment = hosts.get_or_enrol(&hello.host, || {
+        let registration = hosts.get_or_register(&hello.host, || {
             let join_record = self.state.joining.hosts.get(&hello.host);
-            let allotted = join_record.map(|it| it.allotted).unwrap_or_default();
-            Enrolment { allotted, ..new_enrolment(hello, floor, BTreeMap::new()) }
+            let allocated = join_record.map(|it| it.allocated).unwrap_or_default();
+            Registration { allocated, ..new_registration(hello, floor, BTreeMap::new()) }
         });
-        enrolment.clusters.clone_from(&hello.clusters);
-        if hello.generation > enrolment.generation {
-            // An operator issued a new certificate: the host is enrolled anew, its ledger too.
-            let outboxes = std::mem::take(&mut enrolment.outboxes);
+        registration.clusters.clone_from(&hello.clusters);
+        if hello.generation > registration.generation {
+            // An operator issued a new certificate: the host is registered anew, its ledger too.
+            let outboxes = std::mem::take(&mut registration.outboxes);
             // Other host agents still report their promises for its earlier locks. Without this
             // token, those would make the host read-only (S8).
-            let allotted = enrolment.allotted;
-            let own = enrolment.own;
+            let allocated = registration.allocated;
+            let last_own_token = registration.last_own_token;
             let last_orders =
                 outboxes.iter().map(|(cluster, outbox)| (cluster.clone(), outbox.last)).collect();
-            *enrolment =
-                Enrolment { outboxes, allotted, own, ..new_enrolment(hello, floor, last_orders) };
-            for outbox in enrolment.outboxes.values_mut() {
+            *registration = Registration {
+                outboxes,
+                allocated,
+                last_own_token,
+                ..new_registration(hello, floor, last_orders)
+            };
+            for outbox in registration.outboxes.values_mut() {
                 // The pending orders were meant for the old ledger.
                 outbox.pending.clear();
             }
         }
     }
 
-    /// Marks the locks of a host that was re-enrolled meanwhile: its new ledger does not know them,
-    /// so only an operator can end them.
-    fn mark_forgotten_locks(&mut self, hello: &Enrol) {
+    /// Marks the locks of a host that was re-registered meanwhile: its new ledger does not know
+    /// them, so only an operator can end them.
+    fn mark_forgotten_locks(&mut self, hello: &Register) {
         let open_token = hello.ledger.as_ref().and_then(|claims| claims.open_lock);
         for lock in self.state.locks.values_mut().filter(|lock| lock.host == hello.host) {
-            lock.forgotten = lock.stage != LockStage::Asking && open_token != Some(lock.token);
+            lock.forgotten = lock.stage != LockStage::Acquiring && open_token != Some(lock.token);
         }
     }
 
     /// Records the fencing tokens that a host agent has promised for other hosts, and rechecks
     /// those hosts. Promises from a stale ledger count too.
-    fn record_witnesses(&mut self, hello: &Enrol) {
+    fn record_witnesses(&mut self, hello: &Register) {
         let Some(claims) = &hello.ledger else { return };
         for (host, token) in claims.promised_for.iter().filter(|(host, _)| **host != hello.host) {
             let witness = Witness { token: *token, by: hello.host.clone() };
@@ -147,19 +152,19 @@ impl Applier<'_> {
             if recorded.token < witness.token {
                 *recorded = witness;
             }
-            if let Some(enrolment) = self.state.hosts.get_mut(host)
-                && enrolment.stale_ledger.is_none()
+            if let Some(registration) = self.state.hosts.get_mut(host)
+                && registration.stale_ledger.is_none()
             {
-                enrolment.stale_ledger = unaccounted_token(enrolment, Some(&*recorded));
+                registration.stale_ledger = unaccounted_token(registration, Some(&*recorded));
             }
         }
     }
 
-    fn refuse_enrolment(&self, hello: &Enrol) -> Option<Response> {
+    fn refuse_registration(&self, hello: &Register) -> Option<Response> {
         let host = &hello.host;
-        let enrolment = self.state.hosts.get(host)?;
-        if hello.generation < enrolment.generation {
-            let (presented, current) = (hello.generation, enrolment.generation);
+        let registration = self.state.hosts.get(host)?;
+        if hello.generation < registration.generation {
+            let (presented, current) = (hello.generation, registration.generation);
             return Some(Response::refused(
                 Code::BadIdentity,
                 format!(
@@ -169,8 +174,8 @@ impl Applier<'_> {
             ));
         }
 
-        if let Some(declaration) = &enrolment.gone
-            && hello.generation == enrolment.generation
+        if let Some(declaration) = &registration.declared_dead
+            && hello.generation == registration.generation
         {
             return Some(Response::refused(
                 Code::StaleLedger,
@@ -179,7 +184,7 @@ impl Applier<'_> {
                      again, with a certificate of generation {}",
                     declaration.by,
                     quoted(&declaration.reason),
-                    enrolment.generation.next()
+                    registration.generation.next()
                 ),
             ));
         }
@@ -187,8 +192,8 @@ impl Applier<'_> {
         // The ledger's mark may have moved since the proof was requested. Comparing the two would
         // make an intact ledger look stale.
         let proof = hello.ledger.as_ref().and_then(|claims| claims.proof.as_ref());
-        if let (Some(proof), Some(mark)) = (proof, &enrolment.mark)
-            && hello.generation == enrolment.generation
+        if let (Some(proof), Some(mark)) = (proof, &registration.ledger_head)
+            && hello.generation == registration.generation
             && proof.position != mark.position
         {
             return Some(Response::ignored("more was heard of its ledger meanwhile: hello again"));
@@ -196,7 +201,7 @@ impl Applier<'_> {
 
         // The host's ledger may have an open lock that these coordinators do not know.
         let has_open_lock = hello.ledger.as_ref().is_some_and(|claims| claims.open_lock.is_some());
-        if enrolment.clusters != hello.clusters && (has_open_lock || self.is_locked(host)) {
+        if registration.clusters != hello.clusters && (has_open_lock || self.is_locked(host)) {
             return Some(Response::refused(
                 Code::LockOpen,
                 format!(
@@ -213,11 +218,11 @@ impl Applier<'_> {
             || self.state.broken.iter().any(|b| &b.host == host)
     }
 
-    /// Updates the locks that are still being requested to match the enrolled hosts.
+    /// Updates the locks that are still being requested to match the registered hosts.
     pub(crate) fn refresh_promises(&mut self) {
         let mut updates: BTreeMap<ClusterId, _> = BTreeMap::new();
         let pending_locks =
-            self.state.locks.iter().filter(|(_, lock)| lock.stage == LockStage::Asking);
+            self.state.locks.iter().filter(|(_, lock)| lock.stage == LockStage::Acquiring);
         for (cluster, lock) in pending_locks {
             let covers = locks::covered_clusters(self.state, &lock.host, cluster);
             let required = locks::required_promises(self.state, &lock.host, &covers);
@@ -233,74 +238,82 @@ impl Applier<'_> {
 }
 
 /// Records whether the ledger in a hello is stale. If it is not, takes over what the hello reports.
-fn record_hello_ledger(enrolment: &mut Enrolment, hello: &Enrol, witness: Option<&Witness>) {
+fn record_hello_ledger(
+    registration: &mut Registration,
+    hello: &Register,
+    witness: Option<&Witness>,
+) {
     // `own` is the largest token that the ledger accounts for. Take the current ledger's.
-    enrolment.own = hello.ledger.as_ref().map_or(enrolment.own, |claims| claims.own);
-    enrolment.stale_ledger =
-        detect_stale_ledger(enrolment, hello).or_else(|| unaccounted_token(enrolment, witness));
-    if enrolment.stale_ledger.is_some() {
+    registration.last_own_token =
+        hello.ledger.as_ref().map_or(registration.last_own_token, |claims| claims.last_own_token);
+    registration.stale_ledger = detect_stale_ledger(registration, hello)
+        .or_else(|| unaccounted_token(registration, witness));
+    if registration.stale_ledger.is_some() {
         return;
     }
 
-    enrolment.record_ledger_position(hello.ledger_position, ledger_hash(hello));
-    enrolment.floor = hello.ledger.as_ref().map_or(enrolment.floor, |claims| claims.floor);
-    hello.agent_version.clone_into(&mut enrolment.agent_version);
+    registration.record_ledger_position(hello.ledger_position, ledger_hash(hello));
+    registration.fenced_up_to =
+        hello.ledger.as_ref().map_or(registration.fenced_up_to, |claims| claims.fenced_up_to);
+    hello.agent_version.clone_into(&mut registration.agent_version);
     for (cluster, last) in &hello.last_orders {
         // A restored coordinator state may be behind; an order number is never reused.
-        let outbox = enrolment.outboxes.entry(cluster.clone()).or_default();
+        let outbox = registration.outboxes.entry(cluster.clone()).or_default();
         outbox.last = outbox.last.max(*last);
     }
 }
 
-/// Creates a host's enrolment. A host with a new ledger first adopts the token floor of the others,
-/// and the order numbers that it was `issued`: orders for its previous ledger may still be in
-/// flight.
-fn new_enrolment(
-    hello: &Enrol,
-    floor: Token,
+/// Creates a host's registration. A host with a new ledger first adopts the token floor of the
+/// others, and the order numbers that it was `issued`: orders for its previous ledger may still be
+/// in flight.
+fn new_registration(
+    hello: &Register,
+    fenced_up_to: Token,
     issued: BTreeMap<ClusterId, OrderNumber>,
-) -> Enrolment {
+) -> Registration {
     let last_received = |cluster| hello.last_orders.get(cluster).copied().unwrap_or_default();
     let is_behind = issued.iter().any(|(cluster, last)| last_received(cluster) < *last);
-    let takes_floor = hello.ledger.as_ref().is_some_and(|claims| is_behind || claims.floor < floor)
-        && rule_enforced("new-ledger-takes-floor");
+    let takes_floor =
+        hello.ledger.as_ref().is_some_and(|claims| is_behind || claims.fenced_up_to < fenced_up_to)
+            && rule_enforced("new-ledger-takes-floor");
 
     let readmit = Readmit {
-        act: format!("enrolment {}", hello.generation),
-        floor,
+        act_id: format!("enrolment {}", hello.generation),
+        fenced_up_to,
         closes: None,
         orders: issued,
         forget: false,
     };
     let readmission = Readmission { ledger: hello.ledger_id.clone(), readmit };
 
-    Enrolment {
+    Registration {
         host: hello.host.clone(),
         clusters: hello.clusters.clone(),
         generation: hello.generation,
         ledger_id: hello.ledger_id.clone(),
         ledger_position: hello.ledger_position,
-        mark: None,
+        ledger_head: None,
         committed_position: 0,
         stale_ledger: None,
-        allotted: Token(0),
-        own: Token(0),
+        allocated: Token(0),
+        last_own_token: Token(0),
         readmission: takes_floor.then_some(readmission),
-        floor: Token(0),
-        gone: None,
+        fenced_up_to: Token(0),
+        declared_dead: None,
         agent_version: hello.agent_version.clone(),
         outboxes: BTreeMap::new(),
     }
 }
 
-fn ledger_hash(hello: &Enrol) -> &str {
+fn ledger_hash(hello: &Register) -> &str {
     hello.ledger.as_ref().map_or("", |claims| &claims.chain)
 }
 
 /// Explains why a host is untrusted that was to be held under a fencing token unknown to both these
 /// coordinators and its own ledger (S8): one of them was restored, and the host may be disturbed.
-fn unaccounted_token(enrolment: &Enrolment, witness: Option<&Witness>) -> Option<String> {
-    let witness = witness.filter(|w| w.token > enrolment.allotted.max(enrolment.own))?;
+fn unaccounted_token(registration: &Registration, witness: Option<&Witness>) -> Option<String> {
+    let witness =
+        witness.filter(|w| w.token > registration.allocated.max(registration.last_own_token))?;
     (rule_enforced("witnesses-heard")).then(|| {
         format!(
             "`{}` promised fencing token {} away so that it could be held, of which neither its \
@@ -311,24 +324,24 @@ fn unaccounted_token(enrolment: &Enrolment, witness: Option<&Witness>) -> Option
     })
 }
 
-fn detect_stale_ledger(enrolment: &Enrolment, hello: &Enrol) -> Option<String> {
+fn detect_stale_ledger(registration: &Registration, hello: &Register) -> Option<String> {
     if test_breaks_rule("ledger-not-older") {
         return None;
     }
-    if enrolment.ledger_id != hello.ledger_id {
+    if registration.ledger_id != hello.ledger_id {
         return Some(format!(
             "its ledger is `{}`, not `{}` with which it enrolled",
-            hello.ledger_id, enrolment.ledger_id
+            hello.ledger_id, registration.ledger_id
         ));
     }
-    if hello.ledger_position < enrolment.ledger_position {
+    if hello.ledger_position < registration.ledger_position {
         return Some(format!(
             "its ledger ends at position {}, but position {} was seen before",
-            hello.ledger_position, enrolment.ledger_position
+            hello.ledger_position, registration.ledger_position
         ));
     }
 
-    if let Some(mark) = &enrolment.mark {
+    if let Some(mark) = &registration.ledger_head {
         let proof = hello.ledger.as_ref().and_then(|claims| claims.proof.as_ref());
         if !check_rule("ledger-not-regrown", proof == Some(mark)) {
             let problem = if proof.is_some() {
@@ -351,27 +364,28 @@ fn detect_stale_ledger(enrolment: &Enrolment, hello: &Enrol) -> Option<String> {
     // coordinators do not know. That ledger is intact, and its host agent first finishes the host's
     // sequence.
     let pending =
-        enrolment.readmission.as_ref().filter(|it| it.readmit.forget || !it.readmit.is_proven());
+        registration.readmission.as_ref().filter(|it| it.readmit.forget || !it.readmit.is_proven());
     pending.map(|_| "its ledger has not taken the token floor yet".to_owned())
 }
 
 impl Applier<'_> {
     pub(crate) fn order_answered(&mut self, answer: &OrderAnswered) -> Response {
-        let Some(enrolment) = self.state.hosts.get_mut(&answer.host) else {
+        let Some(registration) = self.state.hosts.get_mut(&answer.host) else {
             return Response::ignored("the host is not enrolled");
         };
-        if enrolment.stale_ledger.is_some() {
+        if registration.stale_ledger.is_some() {
             return Response::ignored("the host agent is read-only");
         }
-        let Some(order) = enrolment.pending_order(&answer.cluster, answer.number).cloned() else {
+        let Some(order) = registration.pending_order(&answer.cluster, answer.number).cloned()
+        else {
             return Response::ignored("the order is answered already");
         };
         if order.token != answer.token {
             return Response::ignored("the answer names another fencing token");
         }
 
-        enrolment.record_ledger_position(answer.ledger_position, &answer.chain);
-        enrolment.drop_orders(&answer.cluster, |o| o.number == answer.number);
+        registration.record_ledger_position(answer.ledger_position, &answer.chain);
+        registration.drop_orders(&answer.cluster, |o| o.number == answer.number);
         match order.kind {
             OrderKind::Stage => self.handle_stage_response(&order, answer),
             OrderKind::Vouch => self.handle_vouch_response(&order, answer),
@@ -558,7 +572,7 @@ impl Applier<'_> {
         token: Token,
     ) -> bool {
         self.state.lock_of(rollout).is_some_and(|lock| {
-            lock.token == token && &lock.host == host && lock.stage != LockStage::Asking
+            lock.token == token && &lock.host == host && lock.stage != LockStage::Acquiring
         })
     }
 
@@ -571,8 +585,9 @@ impl Applier<'_> {
         message: &str,
     ) -> Reason {
         let rollout = self.state.rollouts.get(id);
-        let read_only = rollout
-            .and_then(|it| operator_actions::read_only_reason(self.state, &it.cluster, host, true));
+        let read_only = rollout.and_then(|it| {
+            operator_actions::read_only_reason(self.state, &it.cluster, host, Work::UnderLock)
+        });
         let remedy = match (read_only, rollout.filter(|it| it.plan.kind().controls_nodes())) {
             (Some(why), _) => why.remedy,
             (None, Some(rollout)) => self

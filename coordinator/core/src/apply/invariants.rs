@@ -12,7 +12,7 @@ use grayfin_types::{
     rollout::{HostPhase, RolloutState},
 };
 
-use crate::state::{Enrolment, HostLock, LockStage, OrderEntry, OrderKind, Rollout, State};
+use crate::state::{HostLock, LockStage, OrderEntry, OrderKind, Registration, Rollout, State};
 
 /// The invariants, one line each.
 pub const ALL: &[(&str, &str)] = &[
@@ -77,7 +77,7 @@ pub fn check_transition(before: Token, state: &State) -> Vec<Violation> {
 fn check_locks(state: &State, checker: &mut InvariantChecker) {
     let mut covered: BTreeMap<&ClusterId, &HostLock> = BTreeMap::new();
     for (cluster, lock) in &state.locks {
-        if lock.stage != LockStage::Asking {
+        if lock.stage != LockStage::Acquiring {
             for covered_cluster in &lock.covers {
                 let other = covered.insert(covered_cluster, lock);
                 checker.expect("I1", other.is_none(), || {
@@ -107,17 +107,17 @@ fn check_locks(state: &State, checker: &mut InvariantChecker) {
 }
 
 fn check_outboxes(state: &State, checker: &mut InvariantChecker) {
-    for enrolment in state.hosts.with_orders() {
-        for (cluster, outbox) in &enrolment.outboxes {
+    for registration in state.hosts.with_orders() {
+        for (cluster, outbox) in &registration.outboxes {
             let mut previous = OrderNumber(0);
             for order in &outbox.pending {
                 checker.expect(
                     "I6",
                     order.number > previous && order.number <= outbox.last,
-                    || format!("order {} to `{}` is out of turn", order.number, enrolment.host),
+                    || format!("order {} to `{}` is out of turn", order.number, registration.host),
                 );
                 previous = order.number;
-                check_pending_order(state, enrolment, cluster, order, checker);
+                check_pending_order(state, registration, cluster, order, checker);
             }
         }
     }
@@ -126,7 +126,7 @@ fn check_outboxes(state: &State, checker: &mut InvariantChecker) {
 /// Checks that a work order has a lock (I8), and that no order outlives its rollout (I4).
 fn check_pending_order(
     state: &State,
-    enrolment: &Enrolment,
+    registration: &Registration,
     cluster: &ClusterId,
     order: &OrderEntry,
     checker: &mut InvariantChecker,
@@ -141,15 +141,17 @@ fn check_pending_order(
             | OrderKind::Vouch
     );
     let is_in_force = state.locks.get(cluster).is_some_and(|lock| {
-        lock.token == order.token && lock.host == enrolment.host && lock.stage != LockStage::Asking
+        lock.token == order.token
+            && lock.host == registration.host
+            && lock.stage != LockStage::Acquiring
     });
     let is_for_broken_lock = state.broken.iter().any(|lock| {
         lock.token == order.token
-            && lock.host == enrolment.host
+            && lock.host == registration.host
             && matches!(order.kind, OrderKind::Abort | OrderKind::Retry | OrderKind::LeaveDown)
     });
     checker.expect("I8", !is_work || is_in_force || is_for_broken_lock, || {
-        format!("order {} to `{}` has no lock in force", order.number, enrolment.host)
+        format!("order {} to `{}` has no lock in force", order.number, registration.host)
     });
 
     let has_ended = state.rollouts.get(&order.rollout).is_none_or(|r| r.state.is_final());
@@ -159,7 +161,7 @@ fn check_pending_order(
         || reads_back
         || matches!(order.kind, OrderKind::Close | OrderKind::CanaryStop | OrderKind::Acknowledge);
     checker.expect("I4", !has_ended || may_stay, || {
-        format!("order {} to `{}` outlived its rollout", order.number, enrolment.host)
+        format!("order {} to `{}` outlived its rollout", order.number, registration.host)
     });
 }
 
@@ -220,7 +222,7 @@ fn check_runs_against_lock(
     });
     for run in rollout.hosts.iter().filter(|h| h.is_disturbed()) {
         let is_in_force =
-            lock.is_some_and(|lock| lock.host == run.host && lock.stage != LockStage::Asking);
+            lock.is_some_and(|lock| lock.host == run.host && lock.stage != LockStage::Acquiring);
         checker.expect("I12", is_in_force, || {
             format!("`{}` is disturbed without a lock in force", run.host)
         });

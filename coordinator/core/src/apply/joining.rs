@@ -10,10 +10,10 @@ use grayfin_types::{Code, Generation, HostId, events::EventBody};
 use crate::{
     apply::Applier,
     state::{
-        Enrolment, GroupAction, GroupChangeRecord, HostLock, JoinRecord, JoinToken, TOKEN_SHOWN_MS,
-        TOKENS_KEPT, TokenScope, TokenUse,
-        commands::{Enrol, Response},
-        joining::{Admission, GroupChangeRequest, Join, Joiner},
+        GroupAction, GroupChangeRecord, HostLock, JoinRecord, JoinToken, Registration,
+        TOKEN_SHOWN_MS, TOKENS_KEPT, TokenScope, TokenUse,
+        commands::{Register, Response},
+        joining::{GroupChangeRequest, Join, JoinCmd, Joiner},
     },
 };
 
@@ -36,9 +36,9 @@ fn lock_refusal(lock: &HostLock) -> Response {
 }
 
 impl Applier<'_> {
-    pub(crate) fn apply_admission(&mut self, request: &Admission) -> Response {
+    pub(crate) fn apply_admission(&mut self, request: &JoinCmd) -> Response {
         match request {
-            Admission::Offer { id, secret, admits, until_ms, by } => {
+            JoinCmd::Offer { id, secret, admits, until_ms, by } => {
                 self.evict_old_tokens();
                 if self.state.joining.tokens.len() >= TOKENS_KEPT {
                     return join_refusal(format!(
@@ -56,7 +56,7 @@ impl Applier<'_> {
                 self.state.joining.tokens.insert(id.clone(), token);
                 Response::Done
             }
-            Admission::Withdraw { id, .. } => match self.state.joining.tokens.remove(id) {
+            JoinCmd::Withdraw { id, .. } => match self.state.joining.tokens.remove(id) {
                 Some(_) => Response::Done,
                 None => {
                     let why =
@@ -64,9 +64,9 @@ impl Applier<'_> {
                     Response::refused(Code::NoSuchObject, why)
                 }
             },
-            Admission::Join(join) => self.join(join),
-            Admission::Leave { host, reason, by } => self.leave(host, reason, by),
-            Admission::ClusterReturned { cluster } => self.reattach_upgrade_record(cluster),
+            JoinCmd::Join(join) => self.join(join),
+            JoinCmd::Leave { host, reason, by } => self.leave(host, reason, by),
+            JoinCmd::ClusterReturned { cluster } => self.reattach_upgrade_record(cluster),
         }
     }
 
@@ -132,14 +132,14 @@ impl Applier<'_> {
                 let machine = machine.clone();
                 let addresses = addresses.clone();
                 let previous = self.state.joining.hosts.get(name);
-                let allotted = previous.map(|it| it.allotted).unwrap_or_default();
+                let allocated = previous.map(|it| it.allocated).unwrap_or_default();
                 let record = JoinRecord {
                     dead_nodes: crate::state::NodesByCluster::new(),
                     former_clusters: BTreeSet::new(),
                     generation,
                     machine,
                     addresses,
-                    allotted,
+                    allocated,
                     left: false,
                 };
                 self.state.joining.hosts.insert(name.clone(), record);
@@ -213,7 +213,7 @@ impl Applier<'_> {
     /// Removes a host. Its promise is no longer required afterwards, so nothing that it began may
     /// still be open.
     fn leave(&mut self, host: &HostId, reason: &str, by: &str) -> Response {
-        let Some(enrolment) = self.state.hosts.get(host) else {
+        let Some(registration) = self.state.hosts.get(host) else {
             if let Some(record) = self.state.joining.hosts.get_mut(host) {
                 // The host joined, but its agent never connected.
                 record.left = true;
@@ -224,17 +224,17 @@ impl Applier<'_> {
             return Response::refused(Code::NoSuchObject, why);
         };
 
-        if let Some(refusal) = self.refuse_leaving(host, enrolment) {
+        if let Some(refusal) = self.refuse_leaving(host, registration) {
             return refusal;
         }
 
-        let allotted = enrolment.allotted.max(enrolment.own);
+        let allocated = registration.allocated.max(registration.last_own_token);
         let generation = self.state.generation_of(host).unwrap_or_default();
         let former_clusters =
-            enrolment.clusters.iter().filter(|_| self.is_after_format_15()).cloned().collect();
+            registration.clusters.iter().filter(|_| self.is_after_format_15()).cloned().collect();
         let record = JoinRecord {
             generation,
-            allotted,
+            allocated,
             former_clusters,
             left: true,
             ..JoinRecord::default()
@@ -252,7 +252,7 @@ impl Applier<'_> {
     }
 
     /// Refuses to remove a host while a lock, a rollout or a temporary setting concerns it.
-    fn refuse_leaving(&self, host: &HostId, enrolment: &Enrolment) -> Option<Response> {
+    fn refuse_leaving(&self, host: &HostId, registration: &Registration) -> Option<Response> {
         if let Some(held) = self.state.lock_in_force(host) {
             return Some(lock_refusal(held));
         }
@@ -267,7 +267,7 @@ impl Applier<'_> {
         }
 
         let active =
-            enrolment.clusters.iter().find_map(|cluster| self.state.active_rollout(cluster));
+            registration.clusters.iter().find_map(|cluster| self.state.active_rollout(cluster));
         if let Some(active) = active {
             return Some(Response::refused(
                 Code::ClusterBusy,
@@ -279,7 +279,7 @@ impl Applier<'_> {
             ));
         }
         let has_unrestored_settings =
-            enrolment.clusters.iter().any(|it| !self.state.settings_to_restore(it).is_empty());
+            registration.clusters.iter().any(|it| !self.state.settings_to_restore(it).is_empty());
         if has_unrestored_settings {
             let why = "a setting of its cluster is not restored yet: wait a minute and try again";
             return Some(Response::refused(Code::DebtOpen, why));
@@ -288,7 +288,7 @@ impl Applier<'_> {
     }
 
     /// Refuses a host agent whose host has left, or has a newer certificate.
-    pub(crate) fn refuse_superseded(&self, hello: &Enrol) -> Option<Response> {
+    pub(crate) fn refuse_superseded(&self, hello: &Register) -> Option<Response> {
         let record = self.state.joining.hosts.get(&hello.host)?;
         let host = &hello.host;
         let generation = record.generation;
@@ -338,7 +338,7 @@ impl Applier<'_> {
         group.record(GroupChangeRecord {
             at_ms: self.at_ms,
             by: request.by.clone(),
-            signed_with: self.signed_with.clone(),
+            cert_serial: self.cert_serial.clone(),
             what: request.what,
             id: request.id,
             address: request.address.clone(),

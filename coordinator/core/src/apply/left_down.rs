@@ -22,13 +22,13 @@ use crate::{
         failures::is_failed_start,
         lost_state::refuse_without_reason,
         operator_actions::{
-            RolloutAction, is_busy, locked_host, read_only_reason, start_agent_remedy,
+            RolloutAction, Work, is_busy, locked_host, read_only_reason, start_agent_remedy,
         },
         temporary_settings::{is_up, would_fill_others},
     },
     state::{
         Failure, OrderBody, OrderEntry, OrderKind, Rollout, State,
-        commands::{Control, ControlAction, Enrol, OrderAnswered, Response},
+        commands::{Control, ControlAction, OrderAnswered, Register, Response},
     },
     view::View,
 };
@@ -108,7 +108,7 @@ pub(crate) fn acknowledgement_blocker(
         return None;
     }
     if view.is_connected(host) {
-        return read_only_reason(state, cluster, host, true);
+        return read_only_reason(state, cluster, host, Work::UnderLock);
     }
     let evidence = "its host agent is not connected";
     Some(Reason::new(Code::AgentMissing, host.as_str(), evidence, agent_remedy(state, view, host)))
@@ -121,7 +121,7 @@ fn refuse_without_agent(host: &HostId) -> Response {
 }
 
 fn refuse_read_only(state: &State, cluster: &ClusterId, host: &HostId) -> Option<Response> {
-    let why = read_only_reason(state, cluster, host, true)?;
+    let why = read_only_reason(state, cluster, host, Work::UnderLock)?;
     Some(Response::refused(why.code, format!("{}: {}", why.evidence, why.remedy)))
 }
 
@@ -226,7 +226,7 @@ impl Applier<'_> {
     }
 
     /// Restored coordinators learn of a left-down host from its hello.
-    pub(crate) fn adopt_left_down(&mut self, hello: &Enrol) {
+    pub(crate) fn adopt_left_down(&mut self, hello: &Register) {
         if self.state.hosts.get(&hello.host).is_some_and(|it| it.stale_ledger.is_none()) {
             for mark in hello.ledger.iter().flat_map(|claims| &claims.left_down) {
                 self.record_left_down(&hello.host, mark);
@@ -248,11 +248,10 @@ impl Applier<'_> {
             .active_rollout(&mark.cluster)
             .and_then(|it| it.host(host))
             .is_some_and(|run| run.soaked && run.token > Some(mark.token));
-        let is_member = self
-            .state
-            .hosts
-            .get(host)
-            .is_some_and(|it| it.gone.is_none() && it.clusters.contains(&mark.cluster));
+        let is_member =
+            self.state.hosts.get(host).is_some_and(|it| {
+                it.declared_dead.is_none() && it.clusters.contains(&mark.cluster)
+            });
         if is_known || is_repaired || !is_member {
             return;
         }

@@ -7,7 +7,7 @@ use grayfin_types::{
     events::EventBody,
     host_sequence::SequenceState,
     plan::PauseAfter,
-    reason::{Finding, Reason},
+    reason::{CheckReport, Reason},
     rollout::{HostPhase, RolloutState},
     rule::{check_rule, rule_enforced, test_breaks_rule},
     temporary_settings::TemporarySetting,
@@ -36,8 +36,8 @@ pub fn covered_clusters(state: &State, host: &HostId, cluster: &ClusterId) -> BT
 }
 
 /// Returns who must promise before a lock over `covers` takes effect on `host`: every other
-/// enrolled host of each of those clusters, once per cluster. Hosts that were declared dead do not
-/// count; they must enrol again.
+/// registered host of each of those clusters, once per cluster. Hosts that were declared dead do
+/// not count; they must register again.
 pub fn required_promises(
     state: &State,
     host: &HostId,
@@ -72,7 +72,7 @@ fn is_other_left_down(state: &State, host: &HostId, covers: &BTreeSet<ClusterId>
         && state.left_down_hosts(covers).any(|(_, it)| it.failure.host != *host)
 }
 
-/// Returns the hosts whose promises are missing, including hosts that enrolled after the promises
+/// Returns the hosts whose promises are missing, including hosts that registered after the promises
 /// were requested.
 pub fn missing_promises(state: &State, lock: &HostLock) -> Vec<(HostId, ClusterId)> {
     if test_breaks_rule("every-promise-needed") {
@@ -106,10 +106,10 @@ pub fn outdated_reason(state: &State, lock: &HostLock) -> Option<String> {
     // Nobody promises a later token before the earlier one is closed, so a later promise proves the
     // close.
     let is_unknown = |host: &HostId, token: Token| {
-        let enrolled_token = state.hosts.get(host).map(|it| it.allotted);
+        let registered_token = state.hosts.get(host).map(|it| it.allocated);
         // Another cluster's host may have been locked meanwhile, and have left since.
-        let departed_token = || state.joining.hosts.get(host).map(|it| it.allotted);
-        token > lock.token && token > enrolled_token.or_else(departed_token).unwrap_or_default()
+        let departed_token = || state.joining.hosts.get(host).map(|it| it.allocated);
+        token > lock.token && token > registered_token.or_else(departed_token).unwrap_or_default()
     };
     let (host, witness) =
         state.witnessed.iter().find(|(host, promise)| is_unknown(host, promise.token))?;
@@ -121,9 +121,9 @@ pub fn outdated_reason(state: &State, lock: &HostLock) -> Option<String> {
     ))
 }
 
-/// Syncs the list of promises with the enrolled hosts.
+/// Syncs the list of promises with the registered hosts.
 pub(crate) fn sync_promises(lock: &mut HostLock, required: Vec<(HostId, ClusterId)>) {
-    if lock.stage != LockStage::Asking {
+    if lock.stage != LockStage::Acquiring {
         return;
     }
     let mut unlisted: BTreeSet<(HostId, ClusterId)> = required.into_iter().collect();
@@ -172,9 +172,9 @@ impl Applier<'_> {
             host: host.clone(),
             rollout: id.clone(),
             covers,
-            stage: LockStage::Asking,
+            stage: LockStage::Acquiring,
             promises: Vec::new(),
-            allotted_ms: self.at_ms,
+            allocated_ms: self.at_ms,
             granted_ms: None,
             restored_since: false,
             forgotten: false,
@@ -184,21 +184,21 @@ impl Applier<'_> {
 
         // Other host agents will report their promises for this token. Without this record, those
         // would look like proof of a restored state or ledger (S8).
-        if let Some(enrolment) = self.state.hosts.get_mut(host) {
-            enrolment.allotted = token;
+        if let Some(registration) = self.state.hosts.get_mut(host) {
+            registration.allocated = token;
         }
         if let Some(run) = self.run_mut(id, host) {
             run.on_lock_asked(token);
         }
-        self.emit(id, "coordinator", EventBody::TokenAllotted { host: host.clone(), token });
-        Response::Allotted { token }
+        self.emit(id, "coordinator", EventBody::TokenAllocated { host: host.clone(), token });
+        Response::Allocated { token }
     }
 
     pub(crate) fn abandon_token(&mut self, rollout: &RolloutId, token: Token) -> Response {
         let lock_matches = self
             .state
             .lock_of(rollout)
-            .is_some_and(|it| it.token == token && it.stage == LockStage::Asking);
+            .is_some_and(|it| it.token == token && it.stage == LockStage::Acquiring);
         if !lock_matches {
             return Response::ignored("there is no such fencing token to abandon");
         }
@@ -210,7 +210,7 @@ impl Applier<'_> {
     pub(crate) fn drop_pending(&mut self, id: &RolloutId) {
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
         let cluster_lock = self.state.locks.get(&rollout.cluster);
-        let Some(lock) = cluster_lock.filter(|it| it.stage == LockStage::Asking) else { return };
+        let Some(lock) = cluster_lock.filter(|it| it.stage == LockStage::Acquiring) else { return };
         let host = lock.host.clone();
         self.state.locks.remove(&rollout.cluster);
         if let Some(run) = rollout.host_mut(&host) {
@@ -226,16 +226,16 @@ impl Applier<'_> {
     }
 
     pub(crate) fn record_promise(&mut self, response: &PromiseAnswered) -> Response {
-        let Some(enrolment) = self.state.hosts.get_mut(&response.host) else {
+        let Some(registration) = self.state.hosts.get_mut(&response.host) else {
             return Response::ignored("the host is not enrolled");
         };
-        if enrolment.stale_ledger.is_some() {
+        if registration.stale_ledger.is_some() {
             return Response::ignored("the host agent is read-only");
         }
 
-        enrolment.record_ledger_position(response.ledger_position, &response.chain);
+        registration.record_ledger_position(response.ledger_position, &response.chain);
         if response.promised {
-            enrolment.floor = enrolment.floor.max(response.token);
+            registration.fenced_up_to = registration.fenced_up_to.max(response.token);
         }
 
         let Some(lock) = self.state.locks.values_mut().find(|it| it.token == response.token) else {
@@ -272,7 +272,7 @@ impl Applier<'_> {
         host: &HostId,
         token: Token,
         reason: &str,
-        findings: &[Finding],
+        findings: &[CheckReport],
         skipped: &[(NodeAlias, TemporarySetting)],
     ) -> Response {
         let Some(rollout) = self.state.rollouts.get(id) else {
@@ -298,7 +298,7 @@ impl Applier<'_> {
         let lock_matches = &lock.rollout == id
             && &lock.host == host
             && lock.token == token
-            && lock.stage == LockStage::Asking;
+            && lock.stage == LockStage::Acquiring;
         if !lock_matches || !missing_promises(self.state, lock).is_empty() {
             return Response::ignored("the lock changed, or promises are missing");
         }
@@ -307,12 +307,13 @@ impl Applier<'_> {
         {
             return Response::ignored("another lock covers the machine");
         }
-        let Some(enrolment) = self.state.hosts.get_mut(host).filter(|e| e.stale_ledger.is_none())
+        let Some(registration) =
+            self.state.hosts.get_mut(host).filter(|e| e.stale_ledger.is_none())
         else {
             return Response::ignored("the host agent may not work");
         };
 
-        enrolment.push_order(&cluster, token, OrderKind::Run, id, OrderBody::Plan);
+        registration.push_order(&cluster, token, OrderKind::Run, id, OrderBody::Plan);
         if let Some(lock) = self.state.locks.get_mut(&cluster) {
             lock.stage = LockStage::Held;
             lock.granted_ms = Some(self.at_ms);
@@ -437,8 +438,8 @@ impl Applier<'_> {
         if let Some(run) = rollout.host_mut(host) {
             run.on_close_ordered(close_as.into());
         }
-        if let Some(enrolment) = self.state.hosts.get_mut(host) {
-            enrolment.push_order(&cluster, token, OrderKind::Close, id, OrderBody::Nothing);
+        if let Some(registration) = self.state.hosts.get_mut(host) {
+            registration.push_order(&cluster, token, OrderKind::Close, id, OrderBody::Nothing);
         }
     }
 
@@ -454,8 +455,14 @@ impl Applier<'_> {
         let host = broken.host.clone();
         let cluster = broken.cluster.clone();
         let rollout = broken.rollout.clone();
-        if let Some(enrolment) = self.state.hosts.get_mut(&host) {
-            enrolment.push_order(&cluster, token, OrderKind::Close, &rollout, OrderBody::Nothing);
+        if let Some(registration) = self.state.hosts.get_mut(&host) {
+            registration.push_order(
+                &cluster,
+                token,
+                OrderKind::Close,
+                &rollout,
+                OrderBody::Nothing,
+            );
         }
         Response::Done
     }
@@ -465,9 +472,9 @@ impl Applier<'_> {
         let hosts = &mut self.state.hosts;
         self.state.broken.retain(|broken| {
             if broken.token == token
-                && let Some(enrolment) = hosts.get_mut(&broken.host)
+                && let Some(registration) = hosts.get_mut(&broken.host)
             {
-                enrolment.drop_orders(&broken.cluster, |order| order.token == token);
+                registration.drop_orders(&broken.cluster, |order| order.token == token);
             }
             broken.token != token
         });
@@ -486,9 +493,9 @@ impl Applier<'_> {
         if test_breaks_rule("close-ends-one-lock") {
             self.state.locks.clear();
         }
-        if let Some(enrolment) = self.state.hosts.get_mut(host) {
+        if let Some(registration) = self.state.hosts.get_mut(host) {
             // Whatever was still to be sent under this token would be refused.
-            enrolment.drop_orders(&cluster, |order| order.token == token);
+            registration.drop_orders(&cluster, |order| order.token == token);
         }
 
         let skip_reason = rollout.host_mut(host).and_then(|run| run.on_released(self.at_ms));
@@ -538,7 +545,7 @@ fn is_read_only(hosts: &Hosts, host: &HostId) -> bool {
 }
 
 /// Returns whether an agent's reports about a lock in force on its host must be ignored (S8): it is
-/// read-only, or has re-enrolled since.
+/// read-only, or has re-registered since.
 pub(crate) fn is_untrusted(state: &State, host: &HostId) -> bool {
     is_read_only(&state.hosts, host)
         || state.locks.values().any(|lock| &lock.host == host && lock.forgotten)

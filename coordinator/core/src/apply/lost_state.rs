@@ -22,9 +22,9 @@ use crate::{
         operator_actions::{self, reprobe_remedy, start_agent_remedy},
     },
     state::{
-        BrokenLock, CanaryPhase, DeadHostRecord, Enrolment, JoinRecord, LockStage, NodesByCluster,
-        OrderBody, OrderKind, Readmission, StagingProgress, State,
-        commands::{Control, ControlAction, Enrol, Response, wrong_state},
+        BrokenLock, CanaryPhase, DeadHostRecord, JoinRecord, LockStage, NodesByCluster, OrderBody,
+        OrderKind, Readmission, Registration, StagingProgress, State,
+        commands::{Control, ControlAction, Register, Response, wrong_state},
     },
     view::View,
 };
@@ -39,8 +39,8 @@ pub fn check_readmission(
     host: &HostId,
     now_ms: u64,
 ) -> Result<ControlAction, Vec<Reason>> {
-    let enrolment = state.hosts.get(host).filter(|e| e.clusters.contains(cluster));
-    let Some(enrolment) = enrolment else {
+    let registration = state.hosts.get(host).filter(|e| e.clusters.contains(cluster));
+    let Some(registration) = registration else {
         return Err(vec![Reason::new(
             Code::NoSuchObject,
             host.to_string(),
@@ -54,14 +54,14 @@ pub fn check_readmission(
 
     let mut blockers = Vec::new();
     // One ledger serves all clusters of the machine, so it may have forgotten work in any of them.
-    for cluster in &enrolment.clusters {
-        blockers.extend(unproven_nodes(view, enrolment, cluster, now_ms));
+    for cluster in &registration.clusters {
+        blockers.extend(unproven_nodes(view, registration, cluster, now_ms));
     }
 
     // The coordinators may have been restored too. Then only the other host agents know which
     // tokens the lost ledger may have promised (S2).
     let mut floor = state.last_token;
-    for peer in peer_agents(state, enrolment) {
+    for peer in peer_agents(state, registration) {
         match token_floor(view, peer) {
             Some(peer_floor) => floor = floor.max(peer_floor),
             None => {
@@ -77,10 +77,10 @@ pub fn check_readmission(
         return Err(blockers);
     }
 
-    let closes = enrolment.clusters.iter().find_map(|cluster| view.open_lock(host, cluster));
+    let closes = registration.clusters.iter().find_map(|cluster| view.open_lock(host, cluster));
     let host = host.clone();
     let ledger = connection.ledger_id.clone();
-    Ok(ControlAction::Readmit { host, ledger, floor, closes })
+    Ok(ControlAction::Readmit { host, ledger, fenced_up_to: floor, closes })
 }
 
 pub fn readmission_refusal(host: &HostId, blockers: &[Reason]) -> Response {
@@ -98,28 +98,31 @@ pub fn readmission_refusal(host: &HostId, blockers: &[Reason]) -> Response {
 /// Returns the other host agents that share a cluster with this one.
 fn peer_agents<'a>(
     state: &'a State,
-    enrolment: &'a Enrolment,
-) -> impl Iterator<Item = &'a Enrolment> {
+    registration: &'a Registration,
+) -> impl Iterator<Item = &'a Registration> {
     state.hosts.values().filter(|e| {
-        e.host != enrolment.host && e.gone.is_none() && !e.clusters.is_disjoint(&enrolment.clusters)
+        e.host != registration.host
+            && e.declared_dead.is_none()
+            && !e.clusters.is_disjoint(&registration.clusters)
     })
 }
 
 /// Returns the largest token that a connected host agent refuses or works under.
-fn token_floor(view: &View, enrolment: &Enrolment) -> Option<Token> {
-    let fences = &view.hosts.get(&enrolment.host)?.connection.as_ref()?.fences;
-    let floors = fences.values().map(|fence| fence.floor.max(fence.open_lock.unwrap_or_default()));
+fn token_floor(view: &View, registration: &Registration) -> Option<Token> {
+    let fences = &view.hosts.get(&registration.host)?.connection.as_ref()?.fences;
+    let floors =
+        fences.values().map(|fence| fence.fenced_up_to.max(fence.open_lock.unwrap_or_default()));
     floors.max()
 }
 
 /// Returns the reasons why a host's nodes in one cluster are not proven to be up.
 fn unproven_nodes(
     view: &View,
-    enrolment: &Enrolment,
+    registration: &Registration,
     cluster: &ClusterId,
     now_ms: u64,
 ) -> Vec<Reason> {
-    let host = &enrolment.host;
+    let host = &registration.host;
     let limit_ms = Policy::default().fact_age_max_ms;
     let facts = view.facts(host, cluster);
     let Some(facts) = facts.filter(|facts| now_ms.saturating_sub(facts.at_ms) <= limit_ms) else {
@@ -181,13 +184,14 @@ impl Applier<'_> {
         control: &Control,
         host: &HostId,
         ledger: &LedgerId,
-        floor: Token,
+        fenced_up_to: Token,
         closes: Option<Token>,
     ) -> Response {
         if let Some(refusal) = refuse_without_reason(control) {
             return refusal;
         }
-        let Some(enrolment) = self.state.hosts.get(host).filter(|e| e.gone.is_none()) else {
+        let Some(registration) = self.state.hosts.get(host).filter(|e| e.declared_dead.is_none())
+        else {
             let why = format!("no host agent `{host}` is enrolled");
             return Response::refused(Code::NoSuchObject, why);
         };
@@ -200,7 +204,7 @@ impl Applier<'_> {
                 ),
             );
         }
-        let is_stale = enrolment.stale_ledger.is_some();
+        let is_stale = registration.stale_ledger.is_some();
         let has_foreign_lock = closes.is_some_and(|token| !self.state.knows_lock(host, token));
         if !is_stale && !has_foreign_lock {
             return wrong_state(format!("`{host}` needs no readmission: its ledger is the newest"));
@@ -209,10 +213,10 @@ impl Applier<'_> {
         // The agent will refuse a token that is still pending.
         self.drop_all_pending(host);
         self.state.broken.retain(|broken| &broken.host != host);
-        let floor = floor.max(self.highest_floor(host));
-        let Some(enrolment) = self.state.hosts.get_mut(host) else { return Response::Done };
+        let fenced_up_to = fenced_up_to.max(self.highest_floor(host));
+        let Some(registration) = self.state.hosts.get_mut(host) else { return Response::Done };
         let mut orders = BTreeMap::new();
-        for (cluster, outbox) in &mut enrolment.outboxes {
+        for (cluster, outbox) in &mut registration.outboxes {
             // Keep only the orders that need no lock, and note the number just before the next one.
             outbox.pending.retain(|order| order.token == Token(0));
             let next =
@@ -220,11 +224,16 @@ impl Applier<'_> {
             orders.insert(cluster.clone(), OrderNumber(next.0.saturating_sub(1)));
         }
 
-        let readmit =
-            Readmit { act: control.request_id.clone(), floor, closes, orders, forget: is_stale };
-        enrolment.readmission = Some(Readmission { ledger: ledger.clone(), readmit });
+        let readmit = Readmit {
+            act_id: control.request_id.clone(),
+            fenced_up_to,
+            closes,
+            orders,
+            forget: is_stale,
+        };
+        registration.readmission = Some(Readmission { ledger: ledger.clone(), readmit });
         self.refresh_promises();
-        self.emit_readmitted(control, host, floor, closes);
+        self.emit_readmitted(control, host, fenced_up_to, closes);
         Response::Done
     }
 
@@ -243,49 +252,51 @@ impl Applier<'_> {
 
     /// Handles a host agent's hello: if the agent has applied its readmission, it is trusted again
     /// from here on.
-    pub(crate) fn accept_readmission(&mut self, hello: &Enrol) {
-        let Some(enrolment) = self.state.hosts.get_mut(&hello.host) else { return };
+    pub(crate) fn accept_readmission(&mut self, hello: &Register) {
+        let Some(registration) = self.state.hosts.get_mut(&hello.host) else { return };
         let Some(claims) = &hello.ledger else { return };
-        let readmission = enrolment.readmission.take_if(|pending| {
+        let readmission = registration.readmission.take_if(|pending| {
             pending.ledger == hello.ledger_id
-                && claims.readmitted.as_ref() == Some(&pending.readmit.act)
+                && claims.readmitted.as_ref() == Some(&pending.readmit.act_id)
         });
         let Some(readmission) = readmission else { return };
 
         if readmission.readmit.is_proven() {
-            enrolment.own = enrolment.own.max(readmission.readmit.floor);
+            registration.last_own_token =
+                registration.last_own_token.max(readmission.readmit.fenced_up_to);
         }
         let is_ledger_replaced = readmission.readmit.forget;
         if !is_ledger_replaced {
             return;
         }
 
-        enrolment.ledger_id = hello.ledger_id.clone();
-        enrolment.mark = None;
-        enrolment.ledger_position = hello.ledger_position;
-        enrolment.committed_position = hello.ledger_position;
+        registration.ledger_id = hello.ledger_id.clone();
+        registration.ledger_head = None;
+        registration.ledger_position = hello.ledger_position;
+        registration.committed_position = hello.ledger_position;
         self.restage(&hello.host);
     }
 
     /// What a stale ledger reported about staging, or would have reported, does not count; nor does
     /// an order that was meant for it.
     pub(crate) fn restage(&mut self, host: &HostId) {
-        let Some(enrolment) = self.state.hosts.get_mut(host) else { return };
+        let Some(registration) = self.state.hosts.get_mut(host) else { return };
         for rollout in self.state.rollouts.values().filter(|r| !r.state.is_final()) {
             let id = &rollout.id;
             let cluster = &rollout.cluster;
             let is_staging =
                 rollout.host(host).is_some_and(|run| run.staging == StagingProgress::Ordered);
-            if is_staging && !enrolment.is_order_pending(cluster, id, OrderKind::Stage) {
-                enrolment.push_order(cluster, Token(0), OrderKind::Stage, id, OrderBody::Plan);
+            if is_staging && !registration.is_order_pending(cluster, id, OrderKind::Stage) {
+                registration.push_order(cluster, Token(0), OrderKind::Stage, id, OrderBody::Plan);
             }
         }
     }
 
-    /// Returns the largest token that was allotted, or that any other host agent is known to
+    /// Returns the largest token that was allocated, or that any other host agent is known to
     /// refuse.
     pub(crate) fn highest_floor(&self, host: &HostId) -> Token {
-        let peer_floors = self.state.hosts.values().filter(|e| &e.host != host).map(|e| e.floor);
+        let peer_floors =
+            self.state.hosts.values().filter(|e| &e.host != host).map(|e| e.fenced_up_to);
         let witnessed = self.state.witnessed.get(host).map_or(Token(0), |witness| witness.token);
         peer_floors.max().unwrap_or_default().max(self.state.last_token).max(witnessed)
     }
@@ -320,7 +331,7 @@ impl Applier<'_> {
 
         let host = lock.host.clone();
         let stage = lock.stage;
-        if stage == LockStage::Asking {
+        if stage == LockStage::Acquiring {
             self.drop_pending(id);
         } else {
             self.move_to_broken(id, &host, token);
@@ -365,8 +376,8 @@ impl Applier<'_> {
         }
 
         self.state.locks.remove(&cluster);
-        if let Some(enrolment) = self.state.hosts.get_mut(host) {
-            enrolment.drop_orders(&cluster, |order| order.token == token);
+        if let Some(registration) = self.state.hosts.get_mut(host) {
+            registration.drop_orders(&cluster, |order| order.token == token);
         }
         let rollout = id.clone();
         let host = host.clone();
@@ -382,17 +393,17 @@ impl Applier<'_> {
     ) -> Option<Response> {
         let broken = self.state.broken.iter().find(|b| &b.rollout == id && !b.settled)?.clone();
         let (kind, body) = bring_up_order(self.state.rollouts.get(id)?.host(&broken.host)?, action);
-        let enrolment = self.state.hosts.get_mut(&broken.host)?;
-        if !enrolment.is_order_pending(&broken.cluster, id, kind) {
+        let registration = self.state.hosts.get_mut(&broken.host)?;
+        if !registration.is_order_pending(&broken.cluster, id, kind) {
             // The operator's latest command wins.
-            enrolment.drop_orders(&broken.cluster, |order| {
+            registration.drop_orders(&broken.cluster, |order| {
                 order.token == broken.token
                     && matches!(
                         order.kind,
                         OrderKind::Abort | OrderKind::Retry | OrderKind::LeaveDown
                     )
             });
-            enrolment.push_order(&broken.cluster, broken.token, kind, id, body);
+            registration.push_order(&broken.cluster, broken.token, kind, id, body);
         }
         Some(Response::Done)
     }
@@ -407,7 +418,7 @@ impl Applier<'_> {
     }
 
     /// Records an operator's attestation that a host is permanently powered off. Its promise is no
-    /// longer required, and its agent must re-enrol with a certificate of a higher generation.
+    /// longer required, and its agent must re-register with a certificate of a higher generation.
     pub(crate) fn declare_dead(
         &mut self,
         control: &Control,
@@ -431,13 +442,13 @@ impl Applier<'_> {
             return Response::Done;
         }
 
-        let Some(enrolment) = self.state.hosts.get(host) else {
+        let Some(registration) = self.state.hosts.get(host) else {
             return Response::refused(
                 Code::NoSuchObject,
                 format!("there is no host `{host}`: `grayfin hosts` lists all"),
             );
         };
-        if let Some(declaration) = &enrolment.gone {
+        if let Some(declaration) = &registration.declared_dead {
             return wrong_state(format!("`{}` declared `{host}` dead already", declaration.by));
         }
         if let Some(lock) = self.state.lock_in_force(host)
@@ -485,11 +496,11 @@ impl Applier<'_> {
     fn mark_dead(&mut self, host: &HostId, control: &Control) {
         // A pending token for this host will never be used.
         self.drop_all_pending(host);
-        let Some(enrolment) = self.state.hosts.get_mut(host) else { return };
+        let Some(registration) = self.state.hosts.get_mut(host) else { return };
         let by = control.by.clone();
         let reason = control.reason.clone();
-        enrolment.gone = Some(DeadHostRecord { by, reason, at_ms: self.at_ms });
-        for outbox in enrolment.outboxes.values_mut() {
+        registration.declared_dead = Some(DeadHostRecord { by, reason, at_ms: self.at_ms });
+        for outbox in registration.outboxes.values_mut() {
             outbox.pending.clear();
         }
         self.state.broken.retain(|b| &b.host != host);
@@ -521,7 +532,7 @@ impl Applier<'_> {
 
     /// Records in a rollout's log who declared a host dead, and why.
     pub(crate) fn emit_host_gone(&mut self, id: &RolloutId, host: &HostId) {
-        let declaration = self.state.hosts.get(host).and_then(|e| e.gone.clone());
+        let declaration = self.state.hosts.get(host).and_then(|e| e.declared_dead.clone());
         let Some(DeadHostRecord { by, reason, .. }) = declaration else { return };
         let reason = format!("`{host}` is powered off: {reason}");
         let action = "attest-powered-off".to_owned();

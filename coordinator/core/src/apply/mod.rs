@@ -23,7 +23,7 @@ pub(crate) mod joining;
 pub mod left_down;
 pub mod locks;
 pub mod lost_state;
-pub mod notices;
+pub mod notifications;
 pub mod operator_actions;
 pub(crate) mod remaining;
 pub mod requests;
@@ -44,7 +44,7 @@ use grayfin_types::{
 
 pub use self::invariants::{ALL, Violation, check_invariants, check_transition};
 use crate::{
-    FORM, Hasher,
+    FORMAT_VERSION, Hasher,
     state::{
         CanaryPhase, HostRun, LockStage, OrderKind, State,
         commands::{Cmd, Response, StampedCmd},
@@ -66,9 +66,9 @@ pub struct Applied {
 /// Applies a command.
 pub fn apply(state: &mut State, command: &StampedCmd, hasher: Hasher<'_>) -> Applied {
     run_applier(state, command.at_ms, hasher, |applier| {
-        applier.signed_with.clone_from(&command.signed_with);
+        applier.cert_serial.clone_from(&command.cert_serial);
         applier.request_digest.clone_from(&command.request_digest);
-        applier.form = command.form;
+        applier.format_version = command.format_version;
         applier.convert_failures();
         let response = applier.dispatch(&command.cmd);
         applier.record_history(command, &response);
@@ -107,11 +107,11 @@ pub(crate) struct Applier<'a> {
     pub(crate) state: &'a mut State,
     pub(crate) at_ms: u64,
     /// Serial number of the requester's certificate.
-    pub(crate) signed_with: String,
+    pub(crate) cert_serial: String,
     /// See [`StampedCmd::request_digest`].
     pub(crate) request_digest: String,
-    /// See [`StampedCmd::form`].
-    pub(crate) form: u8,
+    /// See [`StampedCmd::format_version`].
+    pub(crate) format_version: u8,
     hasher: Hasher<'a>,
     events: Vec<Event>,
     pub(crate) forgotten: Vec<RolloutId>,
@@ -123,9 +123,9 @@ impl<'a> Applier<'a> {
         Self {
             state,
             at_ms,
-            signed_with: String::new(),
+            cert_serial: String::new(),
             request_digest: String::new(),
-            form: FORM,
+            format_version: FORMAT_VERSION,
             hasher,
             events: Vec::new(),
             forgotten: Vec::new(),
@@ -135,25 +135,25 @@ impl<'a> Applier<'a> {
 
     fn dispatch(&mut self, cmd: &Cmd) -> Response {
         match cmd {
-            Cmd::Found { group, incarnation } => self.found_group(group, *incarnation),
+            Cmd::Bootstrap { group, incarnation } => self.found_group(group, *incarnation),
             Cmd::Lease { coordinator, term } => self.record_lease(*coordinator, *term),
             Cmd::ClockChanged { jump_ms } => self.follow_clock(*jump_ms),
             Cmd::Coordinators(request) => self
                 .run_idempotent(&request.request_id, |applier| applier.apply_group_change(request)),
-            Cmd::Admission(request) => self.apply_admission(request),
+            Cmd::Join(request) => self.apply_admission(request),
             Cmd::Package(request) => {
                 self.run_idempotent(&request.request_id, |applier| applier.apply_package(request))
             }
-            Cmd::Notice(action) => self.apply_notice(action),
+            Cmd::Notification(action) => self.apply_notification(action),
             Cmd::Fleet(cmd) => self.apply_fleet_cmd(cmd),
-            Cmd::Enrol(enrol) => self.enrol(enrol),
+            Cmd::Register(register) => self.register(register),
             Cmd::Start(start) => {
                 self.run_idempotent(&start.request_id, |applier| applier.start_rollout(start))
             }
             Cmd::Control(control) => {
                 self.run_idempotent(&control.request_id, |applier| applier.apply_control(control))
             }
-            Cmd::Trial(observation) => self.record_trial_observation(observation),
+            Cmd::Proof(observation) => self.record_candidate_observation(observation),
             Cmd::Turn { rollout, change } => self.change_turn(rollout, *change),
             Cmd::Stage { rollout, hosts, watched } => {
                 self.order_staging(rollout, hosts, watched.as_ref())
@@ -178,7 +178,7 @@ impl<'a> Applier<'a> {
             Cmd::RecordPipelines { rollout, healthy, unjudged } => {
                 self.record_pipelines(rollout, healthy, unjudged)
             }
-            Cmd::AllotToken { rollout, host } => self.allocate_token(rollout, host),
+            Cmd::AllocateToken { rollout, host } => self.allocate_token(rollout, host),
             Cmd::AbandonToken { rollout, token } => self.abandon_token(rollout, *token),
             Cmd::RecordPromise(answer) => self.record_promise(answer),
             Cmd::Grant { rollout, host, token, reason, findings, skipped } => {
@@ -192,8 +192,8 @@ impl<'a> Applier<'a> {
             }
             Cmd::CloseBroken { token } => self.close_broken(*token),
             Cmd::SkipDone { rollout, host, reason } => self.skip_done(rollout, host, reason),
-            Cmd::SetBaseline { rollout, chunks, lists, lists_of } => {
-                self.set_baseline(rollout, chunks, lists, lists_of.as_ref())
+            Cmd::SetBaseline { rollout, chunks, baselines, baselines_of } => {
+                self.set_baseline(rollout, chunks, baselines, baselines_of.as_ref())
             }
             Cmd::CanaryStart { rollout, host, idle } => self.canary_start(rollout, host, *idle),
             Cmd::CanaryStop { rollout, end } => self.canary_stop(rollout, *end),
@@ -246,7 +246,7 @@ impl<'a> Applier<'a> {
 
     /// Appends the requester's action to a rollout's log, with the certificate that was used.
     pub(crate) fn emit_action(&mut self, rollout: &RolloutId, by: &str, body: EventBody) {
-        self.append(rollout, by, self.signed_with.clone(), body);
+        self.append(rollout, by, self.cert_serial.clone(), body);
     }
 
     /// Appends an event to a rollout's log.
@@ -255,7 +255,7 @@ impl<'a> Applier<'a> {
     }
 
     /// Appends a numbered, hash-chained event to a rollout's log, unless the rollout has ended.
-    fn append(&mut self, id: &RolloutId, by: &str, signed_with: String, body: EventBody) {
+    fn append(&mut self, id: &RolloutId, by: &str, cert_serial: String, body: EventBody) {
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
         if rollout.ended_ms.is_some() {
             return;
@@ -266,7 +266,7 @@ impl<'a> Applier<'a> {
             seq: rollout.last_seq.next(),
             at_ms: self.at_ms,
             by: by.to_owned(),
-            signed_with,
+            cert_serial,
             body,
             previous: rollout.last_hash.clone(),
             hash: String::new(),
@@ -310,7 +310,7 @@ impl<'a> Applier<'a> {
         }
 
         self.notify_state_change(id, new_state);
-        self.advance_trial(id, new_state);
+        self.advance_candidate(id, new_state);
         self.update_fleet_rollout_member(id, new_state);
     }
 
@@ -390,8 +390,8 @@ impl<'a> Applier<'a> {
     fn drop_obsolete_orders(&mut self, id: &RolloutId, cluster: &grayfin_types::ClusterId) {
         let hosts_with_orders = self.state.hosts.with_orders().map(|e| e.host.clone());
         for host in hosts_with_orders.collect::<Vec<HostId>>() {
-            let Some(enrolment) = self.state.hosts.get_mut(&host) else { continue };
-            enrolment.drop_orders(cluster, |order| {
+            let Some(registration) = self.state.hosts.get_mut(&host) else { continue };
+            registration.drop_orders(cluster, |order| {
                 &order.rollout == id
                     && !matches!(order.kind, OrderKind::Close | OrderKind::CanaryStop)
             });
@@ -471,7 +471,7 @@ pub fn restore(
 }
 
 impl Applier<'_> {
-    /// Adapts a restored state: skips the tokens that may have been allotted since it was saved,
+    /// Adapts a restored state: skips the tokens that may have been allocated since it was saved,
     /// marks the granted locks as outdated, and aborts all unfinished rollouts.
     fn apply_restore(&mut self, incarnation: Incarnation, why: &str) -> Response {
         self.state.incarnation = incarnation;
@@ -483,7 +483,7 @@ impl Applier<'_> {
         }
 
         for lock in self.state.locks.values_mut() {
-            lock.restored_since |= lock.stage != LockStage::Asking;
+            lock.restored_since |= lock.stage != LockStage::Acquiring;
         }
         for id in self.unfinished_ids() {
             let body = EventBody::Operator { action: "abort".to_owned(), reason: why.to_owned() };

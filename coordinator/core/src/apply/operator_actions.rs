@@ -49,7 +49,7 @@ pub(crate) fn declare_dead_command(state: &State, host: &HostId) -> String {
 }
 
 /// Returns the fencing tokens that an operator may have seen for a host. For each of its clusters:
-/// those of the current lock and of broken locks, or the last one allotted if there is neither.
+/// those of the current lock and of broken locks, or the last one allocated if there is neither.
 pub fn known_tokens(state: &State, host: &HostId) -> BTreeSet<Token> {
     let mut tokens = BTreeSet::new();
     let clusters = state.hosts.get(host).map(|e| e.clusters.clone()).unwrap_or_default();
@@ -122,7 +122,7 @@ pub fn possible_actions(state: &State, rollout: &Rollout) -> Vec<RolloutAction> 
     let is_stuck = |run: &HostRun| {
         can_leave_down(run.sequence())
             && !is_busy(run)
-            && read_only_reason(state, &rollout.cluster, &run.host, true).is_none()
+            && read_only_reason(state, &rollout.cluster, &run.host, Work::UnderLock).is_none()
     };
     if rollout.plan.kind().controls_nodes() && locked_host(state, rollout).is_some_and(is_stuck) {
         actions.push(RolloutAction::LeaveDown);
@@ -241,7 +241,7 @@ fn halted_host_actions(state: &State, rollout: &Rollout, run: &HostRun) -> Vec<R
         // Skipping the host closes its lock, which must not rest on the report of a read-only
         // agent (S8).
         Some(SequenceState::Refused { .. } | SequenceState::Undone { .. })
-            if read_only_reason(state, &rollout.cluster, &run.host, true).is_some() =>
+            if read_only_reason(state, &rollout.cluster, &run.host, Work::UnderLock).is_some() =>
         {
             vec![RolloutAction::Retry, RolloutAction::Abort]
         }
@@ -399,15 +399,23 @@ fn format_break_command(cluster: &ClusterId, lock: &HostLock) -> String {
     format!("grayfin lock break {cluster} --token {}", lock.token)
 }
 
+/// What a host agent is needed for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Work {
+    /// Its host is locked. A host that has rejoined since may work, but not under that lock.
+    UnderLock,
+    WithoutLock,
+}
+
 /// Returns why a host's agent is read-only, and how to recover the host (S8); `None` if it may
-/// work. `is_locked` means that the host is locked: a host that has rejoined since may work, but
-/// not under that lock.
+/// work.
 pub(crate) fn read_only_reason(
     state: &State,
     cluster: &ClusterId,
     host: &HostId,
-    is_locked: bool,
+    work: Work,
 ) -> Option<Reason> {
+    let is_locked = work == Work::UnderLock;
     let is_forgotten = |it: &&HostLock| is_locked && &it.host == host && it.forgotten;
     if let Some(lock) = state.locks.values().find(is_forgotten) {
         return Some(Reason::new(

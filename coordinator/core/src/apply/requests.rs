@@ -40,7 +40,7 @@ pub fn digest(command: &Cmd, hasher: Hasher<'_>) -> String {
     } else if let Cmd::Package(request) = command {
         json_digest((&request.what, &request.file), hasher)
     } else if let Cmd::Fleet(FleetCmd::Request(request)) = command {
-        json_digest((&request.act, &request.reason), hasher)
+        json_digest((&request.action, &request.reason), hasher)
     } else {
         String::new()
     }

@@ -13,7 +13,7 @@ use grayfin_types::{
     rollout::{HostPhase, RolloutState},
     rule::test_breaks_rule,
     serving::{ProbeResults, ProbeSnapshot},
-    step::Step,
+    step::{Direction, Step},
 };
 
 use crate::{
@@ -59,10 +59,10 @@ impl Applier<'_> {
         }
 
         let planned_hosts: BTreeSet<&HostId> = start.plan.hosts.iter().map(|h| &h.host).collect();
-        let enrolled_hosts: BTreeSet<&HostId> =
+        let registered_hosts: BTreeSet<&HostId> =
             self.state.hosts_of(cluster).map(|e| &e.host).collect();
         let names_host_twice = planned_hosts.len() != start.plan.hosts.len();
-        if names_host_twice || planned_hosts != enrolled_hosts || planned_hosts.is_empty() {
+        if names_host_twice || planned_hosts != registered_hosts || planned_hosts.is_empty() {
             return Response::refused(
                 Code::BadRequest,
                 "the cluster's hosts have changed since the plan was made: start the rollout again",
@@ -74,7 +74,7 @@ impl Applier<'_> {
 
         self.insert_rollout(start);
         if start.plan.kind().replaces_software() {
-            self.begin_trial(&start.plan, &start.rollout);
+            self.begin_candidate(&start.plan, &start.rollout);
         }
 
         let plan = Box::new(start.plan.for_event());
@@ -120,8 +120,8 @@ impl Applier<'_> {
             ended_ms: None,
             hosts,
             baseline: None,
-            lists: BTreeMap::new(),
-            lists_of: None,
+            baselines: BTreeMap::new(),
+            baselines_of: None,
             watched: None,
             canary: CanaryRun::new(start.plan.canary == CanarySpec::Off),
             loss: None,
@@ -247,7 +247,7 @@ impl Applier<'_> {
         id: &RolloutId,
         chunks: &[UnsettledChunk],
         lists: &BTreeMap<HostId, BaselineRef>,
-        lists_of: Option<&RolloutId>,
+        baselines_of: Option<&RolloutId>,
     ) -> Response {
         let baseline_ms = self.is_after_format_14().then_some(self.at_ms);
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
@@ -260,8 +260,8 @@ impl Applier<'_> {
         }
 
         rollout.baseline = Some(chunks.to_vec());
-        rollout.lists.clone_from(lists);
-        rollout.lists_of = lists_of.cloned();
+        rollout.baselines.clone_from(lists);
+        rollout.baselines_of = baselines_of.cloned();
         rollout.baseline_ms = baseline_ms;
         let kept = lists.values().map(|list| list.chunks).max().unwrap_or_default();
         self.emit(id, "coordinator", EventBody::Baseline { chunks: chunks.to_vec(), kept });
@@ -468,30 +468,30 @@ const UNITS_MAX: usize = 16;
 
 impl Applier<'_> {
     pub(crate) fn commit_report(&mut self, report: &Report) -> Response {
-        let Some(enrolment) = self.state.hosts.get_mut(&report.host) else {
+        let Some(registration) = self.state.hosts.get_mut(&report.host) else {
             return Response::ignored("the host is not enrolled");
         };
-        if enrolment.stale_ledger.is_some() {
+        if registration.stale_ledger.is_some() {
             return Response::ignored("the host agent is read-only");
         }
 
         let is_durable = report.position > 0;
         // Durable reports are resent after a reconnect. Applying one again could take its host back
         // to an earlier state.
-        if is_durable && report.position <= enrolment.committed_position {
-            return Response::Committed { position: enrolment.committed_position };
+        if is_durable && report.position <= registration.committed_position {
+            return Response::Committed { position: registration.committed_position };
         }
         if is_durable {
-            enrolment.committed_position = report.position;
-            enrolment.record_ledger_position(report.position, &report.chain);
+            registration.committed_position = report.position;
+            registration.record_ledger_position(report.position, &report.chain);
         }
-        let position = enrolment.committed_position;
+        let position = registration.committed_position;
 
-        if let ReportKind::LeftDown { mark } = &report.happened
-            && mark.token == report.token
-            && mark.token <= self.state.last_token
+        if let ReportKind::LeftDown { left_down } = &report.kind
+            && left_down.token == report.token
+            && left_down.token <= self.state.last_token
         {
-            self.record_left_down(&report.host, mark);
+            self.record_left_down(&report.host, left_down);
         }
         if let Some(rollout) = self.rollout_for_report(report) {
             let by = format!("host {}", report.host);
@@ -540,7 +540,7 @@ impl Applier<'_> {
 
         self.record_reported_workload(rollout, report);
         self.record_failed_scripts(rollout, report);
-        if let ReportKind::Finished { missing_objects, .. } = &report.happened
+        if let ReportKind::Finished { missing_objects, .. } = &report.kind
             && !report.undo
             && self.is_after_format_15()
             && let Some(run) = self.run_mut(rollout, host)
@@ -548,12 +548,14 @@ impl Applier<'_> {
             run.record_missing_objects(report.step, missing_objects);
         }
 
-        match &report.happened {
+        match &report.kind {
             ReportKind::State { state } => self.apply_sequence_state(rollout, host, token, state),
-            ReportKind::LeftDown { mark } => self.release_left_down(rollout, host, token, mark),
+            ReportKind::LeftDown { left_down } => {
+                self.release_left_down(rollout, host, token, left_down)
+            }
             ReportKind::Started if self.is_lock_in_force(rollout, host, token) => {
                 if let Some(run) = self.run_mut(rollout, host) {
-                    run.on_step_began(report.step, report.undo);
+                    run.on_step_began(report.step, Direction::from_undo_flag(report.undo));
                 }
             }
             ReportKind::Progress { done, total, .. } => {
@@ -597,7 +599,7 @@ impl Applier<'_> {
     }
 
     fn record_failed_scripts(&mut self, rollout: &RolloutId, report: &Report) {
-        if let ReportKind::Finished { failed_scripts, .. } = &report.happened
+        if let ReportKind::Finished { failed_scripts, .. } = &report.kind
             && let Some(Rollout { caveats, plan, .. }) = self.state.rollouts.get_mut(rollout)
             && let Some(host_plan) = plan.host(&report.host)
         {

@@ -14,8 +14,11 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{Applier, operator_actions},
-    state::{DesiredTemporarySettings, Enrolment, Rollout, State, commands::Response},
+    apply::{
+        Applier,
+        operator_actions::{self, Work},
+    },
+    state::{DesiredTemporarySettings, Registration, Rollout, State, commands::Response},
     view::{OBSERVER_SILENT_MS, View},
 };
 
@@ -37,7 +40,7 @@ pub(crate) fn needed_settings(
     let suspends = rollout.plan.policy.recovery == RecoveryPolicy::Suspend;
     // With a restart interval, a controller would restart stopped nodes during their upgrade. Where
     // the interval cannot be read, the interlock alone keeps nodes from starting (S6).
-    let interval_s = |host: &Enrolment| {
+    let interval_s = |host: &Registration| {
         let facts = view.facts(&host.host, &rollout.cluster)?;
         facts.value.temporary.as_ref()?.restart_interval_s.known().copied()
     };
@@ -144,10 +147,10 @@ fn reapplied_reason(
     state: &State,
     view: &View,
     cluster: &ClusterId,
-    enrolment: &Enrolment,
+    registration: &Registration,
 ) -> Option<Reason> {
-    let host = &enrolment.host;
-    let read_only = operator_actions::read_only_reason(state, cluster, host, false)?;
+    let host = &registration.host;
+    let read_only = operator_actions::read_only_reason(state, cluster, host, Work::WithoutLock)?;
     let report = view.facts(host, cluster)?.value.temporary.as_ref()?;
     if report.changed.is_empty() {
         return None;
@@ -166,10 +169,10 @@ fn unconfirmed_reason(
     state: &State,
     view: &View,
     cluster: &ClusterId,
-    enrolment: &Enrolment,
+    registration: &Registration,
     now_ms: u64,
 ) -> Option<Reason> {
-    let host = &enrolment.host;
+    let host = &registration.host;
     let requested = state.requested_settings(cluster);
     let facts = view.facts(host, cluster);
     let fresh_facts = facts.filter(|it| now_ms.saturating_sub(it.at_ms) <= OBSERVER_SILENT_MS);
@@ -195,7 +198,7 @@ fn unconfirmed_reason(
         return None;
     }
 
-    let why = why_unconfirmed(enrolment, fresh_facts.map(|it| &it.value));
+    let why = why_unconfirmed(registration, fresh_facts.map(|it| &it.value));
     let subject = controller.map_or_else(|| host.to_string(), |node| node.alias.to_string());
     let status =
         if requested.lock.is_some() { "lacks what was asked" } else { "is not restored yet" };
@@ -232,8 +235,8 @@ fn reported_or_planned_nodes<'a>(
 }
 
 /// Says what keeps a host agent from confirming the settings.
-fn why_unconfirmed(enrolment: &Enrolment, fresh_facts: Option<&HostFacts>) -> String {
-    if enrolment.stale_ledger.is_some() {
+fn why_unconfirmed(registration: &Registration, fresh_facts: Option<&HostFacts>) -> String {
+    if registration.stale_ledger.is_some() {
         return "its host agent is read-only".to_owned();
     }
     let Some(facts) = fresh_facts else { return "its host agent is not connected".to_owned() };

@@ -154,7 +154,7 @@ impl Applier<'_> {
     ) -> bool {
         // Only a granted lock counts (I12). In an old copy of the coordinators' state, the lock of
         // a lent host may still be waiting for promises.
-        let lock = self.state.lock_of(id).filter(|lock| lock.stage != LockStage::Asking);
+        let lock = self.state.lock_of(id).filter(|lock| lock.stage != LockStage::Acquiring);
         let is_locked = lock.is_some_and(|lock| lock.token == token);
         let is_open = is_locked || self.state.broken.iter().any(|broken| broken.token == token);
         let Some(run) = self.turn_run_mut(id).filter(|run| is_open && run.token == Some(token))
@@ -206,8 +206,14 @@ impl Applier<'_> {
         };
         // A host that was readmitted or declared dead has no lock to work under (I8).
         let is_open = self.state.knows_lock(&run.host, token);
-        if let Some(enrolment) = self.state.hosts.get_mut(&run.host).filter(|_| is_open) {
-            enrolment.push_order(&rollout.cluster, token, OrderKind::Retry, id, OrderBody::Nothing);
+        if let Some(registration) = self.state.hosts.get_mut(&run.host).filter(|_| is_open) {
+            registration.push_order(
+                &rollout.cluster,
+                token,
+                OrderKind::Retry,
+                id,
+                OrderBody::Nothing,
+            );
         }
     }
 
@@ -261,12 +267,12 @@ pub(crate) fn silence_ms(view: &View, rollout: &Rollout, now_ms: u64) -> u64 {
         .saturating_sub(view.renewals.get(&rollout.id).copied().or(first_seen_ms).unwrap_or(now_ms))
 }
 
-/// Returns a reason if no client has renewed a turn both recently and since its token was allotted.
-/// `None` for an upgrade.
+/// Returns a reason if no client has renewed a turn both recently and since its token was
+/// allocated. `None` for an upgrade.
 pub(crate) fn unrenewed_reason(view: &View, rollout: &Rollout, now_ms: u64) -> Option<Reason> {
     let turn = rollout.plan.turn.as_ref()?;
-    let allotted_ms = view.held.get(&rollout.id).map_or(0, |lock| lock.at_ms);
-    let since_ms = allotted_ms.max(now_ms.saturating_sub(RENEWAL_FRESH_MS));
+    let allocated_ms = view.held.get(&rollout.id).map_or(0, |lock| lock.at_ms);
+    let since_ms = allocated_ms.max(now_ms.saturating_sub(RENEWAL_FRESH_MS));
     let is_renewed = view.renewals.get(&rollout.id).is_some_and(|at_ms| *at_ms >= since_ms);
     (!check_rule("turn-needs-client", is_renewed)).then(|| {
         Reason::new(

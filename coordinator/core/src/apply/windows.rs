@@ -30,7 +30,7 @@ pub(crate) fn hold_reason(state: &State, rollout: &Rollout) -> Option<Reason> {
 
 /// Returns why no host of any cluster may begin, including those of rollouts in progress.
 pub(crate) fn fleet_hold_reason(state: &State, fleet_rollout: &FleetRollout) -> Option<Reason> {
-    if let Some(objection) = &fleet_rollout.against {
+    if let Some(objection) = &fleet_rollout.version_failure {
         let evidence = format!(
             "{} speaks against {}: {}",
             objection.cluster, fleet_rollout.target, objection.reason.evidence

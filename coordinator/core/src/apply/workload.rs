@@ -8,7 +8,7 @@ use grayfin_types::{
     events::EventBody,
     pipelines::PipelineId,
     plan::{HostPlan, Plan},
-    reason::Finding,
+    reason::CheckReport,
 };
 
 use crate::{
@@ -56,7 +56,7 @@ impl Applier<'_> {
         &mut self,
         id: &RolloutId,
         healthy: &BTreeSet<PipelineId>,
-        unjudged: &[Finding],
+        unjudged: &[CheckReport],
     ) -> Response {
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(|it| !it.state.is_final())
         else {

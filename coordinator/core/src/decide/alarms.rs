@@ -14,7 +14,7 @@ use crate::{
     state::{
         State,
         alarms::Alarm,
-        commands::{Cmd, NoticeAction},
+        commands::{Cmd, NotificationAction},
     },
     view::{View, timers::Duty},
 };
@@ -224,8 +224,10 @@ pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
     let mut actions = Vec::new();
     for (cluster, duty) in &view.duties {
         if !is_recorded(state, cluster, duty.alarm.as_ref()) {
-            actions
-                .push(NoticeAction::Alarm { cluster: cluster.clone(), alarm: duty.alarm.clone() });
+            actions.push(NotificationAction::Alarm {
+                cluster: cluster.clone(),
+                alarm: duty.alarm.clone(),
+            });
         }
     }
 
@@ -234,11 +236,14 @@ pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
             let is_locked_anew =
                 state.lock_in_force(host).is_some_and(|lock| lock.token > mute.token);
             if is_locked_anew || is_healthy(state, view, cluster, host, now_ms) {
-                actions.push(NoticeAction::Unmute { cluster: cluster.clone(), host: host.clone() });
+                actions.push(NotificationAction::Unmute {
+                    cluster: cluster.clone(),
+                    host: host.clone(),
+                });
             }
         }
     }
-    actions.into_iter().map(Cmd::Notice).collect()
+    actions.into_iter().map(Cmd::Notification).collect()
 }
 
 fn is_recorded(state: &State, cluster: &ClusterId, alarm: Option<&Alarm>) -> bool {

@@ -60,8 +60,14 @@ impl Applier<'_> {
         if is_writer && rollout.canary.idle != idle {
             rollout.canary.idle = idle;
             let body = OrderBody::Canary(CanaryOrder { idle, ..rollout.canary_writer() });
-            if let Some(enrolment) = self.state.hosts.get_mut(host) {
-                enrolment.push_order(&rollout.cluster, Token(0), OrderKind::CanaryStart, id, body);
+            if let Some(registration) = self.state.hosts.get_mut(host) {
+                registration.push_order(
+                    &rollout.cluster,
+                    Token(0),
+                    OrderKind::CanaryStart,
+                    id,
+                    body,
+                );
             }
             return Response::Done;
         }
@@ -69,7 +75,8 @@ impl Applier<'_> {
         if rollout.canary.phase != CanaryPhase::Idle || is_locked {
             return Response::ignored("the canary is not idle, or the host is held");
         }
-        let Some(enrolment) = self.state.hosts.get_mut(host).filter(|e| e.stale_ledger.is_none())
+        let Some(registration) =
+            self.state.hosts.get_mut(host).filter(|e| e.stale_ledger.is_none())
         else {
             return Response::ignored("the host agent may not work");
         };
@@ -81,7 +88,7 @@ impl Applier<'_> {
         // If a later writer cleared the table, the rows of this rollout would count as lost.
         let reset = rollout.canary.epoch == 1 && !rollout.has_begun();
         let body = OrderBody::Canary(CanaryOrder { idle, reset, ..rollout.canary_writer() });
-        enrolment.push_order(&rollout.cluster, Token(0), OrderKind::CanaryStart, id, body);
+        registration.push_order(&rollout.cluster, Token(0), OrderKind::CanaryStart, id, body);
         self.emit_canary_event(id);
         Response::Done
     }
@@ -94,8 +101,8 @@ impl Applier<'_> {
         match rollout.canary.phase.clone() {
             CanaryPhase::Starting { host } | CanaryPhase::Writing { host } => {
                 let body = rollout.canary_order();
-                if let Some(enrolment) = self.state.hosts.get_mut(&host) {
-                    enrolment.push_order(
+                if let Some(registration) = self.state.hosts.get_mut(&host) {
+                    registration.push_order(
                         &rollout.cluster,
                         Token(0),
                         OrderKind::CanaryStop,
@@ -128,11 +135,11 @@ impl Applier<'_> {
 
         let is_stopping = matches!(rollout.canary.phase, CanaryPhase::Stopping { .. });
         rollout.canary.phase = CanaryPhase::Idle;
-        if !is_stopping && let Some(enrolment) = self.state.hosts.get_mut(&host) {
+        if !is_stopping && let Some(registration) = self.state.hosts.get_mut(&host) {
             // When the host agent reconnects, its writer must not run concurrently with the next
             // one.
             let body = rollout.canary_order();
-            enrolment.push_order(&rollout.cluster, Token(0), OrderKind::CanaryStop, id, body);
+            registration.push_order(&rollout.cluster, Token(0), OrderKind::CanaryStop, id, body);
         }
         self.emit_canary_event(id);
         Response::Done
@@ -149,14 +156,19 @@ impl Applier<'_> {
         let mut previous_checks = std::mem::take(&mut rollout.canary.checks);
         purpose.clone_into(&mut rollout.canary.purpose);
         for host in rollout.canary.wrote.clone() {
-            let Some(enrolment) = self.state.hosts.get_mut(&host) else { continue };
+            let Some(registration) = self.state.hosts.get_mut(&host) else { continue };
             // The response to an older check would be ignored.
-            enrolment.drop_orders(&rollout.cluster, |order| {
+            registration.drop_orders(&rollout.cluster, |order| {
                 &order.rollout == id && order.kind == OrderKind::CanaryCheck
             });
             let body = rollout.canary_order();
-            let number =
-                enrolment.push_order(&rollout.cluster, Token(0), OrderKind::CanaryCheck, id, body);
+            let number = registration.push_order(
+                &rollout.cluster,
+                Token(0),
+                OrderKind::CanaryCheck,
+                id,
+                body,
+            );
             let before =
                 previous_checks.remove(&host).and_then(|check| check.result.or(check.before));
             rollout.canary.checks.insert(host, ReadBackRound { number, result: None, before });
@@ -190,8 +202,8 @@ impl Applier<'_> {
             .and_then(|e| e.pending_order(&rollout.cluster, report.order))
             .is_some_and(|order| order.kind == OrderKind::CanaryStop);
         if answers_stop {
-            if let Some(enrolment) = self.state.hosts.get_mut(&report.host) {
-                enrolment.drop_orders(&rollout.cluster, |order| order.number == report.order);
+            if let Some(registration) = self.state.hosts.get_mut(&report.host) {
+                registration.drop_orders(&rollout.cluster, |order| order.number == report.order);
             }
             if rollout.canary.phase == (CanaryPhase::Stopping { host: report.host.clone() }) {
                 rollout.canary.phase = CanaryPhase::Idle;
@@ -221,8 +233,8 @@ impl Applier<'_> {
         let cluster = rollout.cluster.clone();
         let is_round_done = rollout.canary.is_round_answered();
 
-        if let Some(enrolment) = self.state.hosts.get_mut(&report.host) {
-            enrolment.drop_orders(&cluster, |order| order.number == report.order);
+        if let Some(registration) = self.state.hosts.get_mut(&report.host) {
+            registration.drop_orders(&cluster, |order| order.number == report.order);
         }
         if is_round_done {
             self.emit_canary_event(&report.rollout);
@@ -262,17 +274,24 @@ fn store_writer_status(
     Ok(())
 }
 
+/// How fast the canary writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CanaryRate {
+    Full,
+    Idle,
+}
+
 impl RolloutDecider<'_> {
     /// Keeps a writer running at the full rate, on a host that is neither held nor about to be.
     pub(crate) fn run_canary(&mut self, avoid: Option<&HostId>) {
-        self.ensure_writer(avoid, false);
+        self.ensure_writer(avoid, CanaryRate::Full);
     }
 
     /// Slows the writer down while no host will begin soon. Before the first host it stops the
     /// writer, since there is nothing to prove.
     pub(crate) fn idle_canary(&mut self, avoid: Option<&HostId>) {
         if self.rollout.has_judged_hosts() {
-            self.ensure_writer(avoid, true);
+            self.ensure_writer(avoid, CanaryRate::Idle);
         } else if let Some(host) = self.rollout.canary.phase.host() {
             let rollout = self.rollout.id.clone();
             if self.is_writer_lost(host) {
@@ -300,7 +319,8 @@ impl RolloutDecider<'_> {
     }
 
     /// Changes the rate of a running writer. Never starts or moves one.
-    pub(crate) fn set_canary_rate(&mut self, idle: bool) {
+    pub(crate) fn set_canary_rate(&mut self, rate: CanaryRate) {
+        let idle = rate == CanaryRate::Idle;
         if let CanaryPhase::Writing { host } = &self.rollout.canary.phase
             && self.rollout.canary.idle != idle
         {
@@ -310,7 +330,7 @@ impl RolloutDecider<'_> {
         }
     }
 
-    fn ensure_writer(&mut self, avoid: Option<&HostId>, idle: bool) {
+    fn ensure_writer(&mut self, avoid: Option<&HostId>, rate: CanaryRate) {
         let rollout = self.rollout.id.clone();
         match &self.rollout.canary.phase {
             CanaryPhase::Off | CanaryPhase::Ended => {}
@@ -318,6 +338,7 @@ impl RolloutDecider<'_> {
                 let may_start =
                     matches!(self.rollout.state, RolloutState::Running | RolloutState::Paused);
                 if may_start && let Some(host) = self.choose_writer(avoid) {
+                    let idle = rate == CanaryRate::Idle;
                     self.commands.push(Cmd::CanaryStart { rollout, host, idle });
                 }
             }
@@ -327,7 +348,7 @@ impl RolloutDecider<'_> {
                 } else if Some(host) == avoid || self.state.lock_in_force(host).is_some() {
                     self.commands.push(Cmd::CanaryStop { rollout, end: false });
                 } else {
-                    self.set_canary_rate(idle);
+                    self.set_canary_rate(rate);
                 }
             }
             CanaryPhase::Starting { host } | CanaryPhase::Stopping { host } => {
@@ -380,7 +401,7 @@ impl RolloutDecider<'_> {
 
     /// Whether a writer has been silent for so long that another must take over. Its host agent is
     /// disconnected, is connected but silent, or will never get the order: one with a stale
-    /// ledger gets no orders, and one that re-enrolled has lost the earlier ones.
+    /// ledger gets no orders, and one that re-registered has lost the earlier ones.
     fn is_writer_lost(&self, host: &HostId) -> bool {
         let timeout_ms = self.rollout.plan.policy.fact_age_max_ms.saturating_mul(2);
         let phase = self.view.canary_phases.get(&self.rollout.id);
@@ -392,8 +413,8 @@ impl RolloutDecider<'_> {
             .filter(|report| report.value.epoch == self.rollout.canary.epoch)
             .map_or(since_ms, |report| report.at_ms.max(since_ms));
 
-        let enrolment = self.state.hosts.get(host);
-        let is_stale = enrolment.is_none_or(|e| e.stale_ledger.is_some());
+        let registration = self.state.hosts.get(host);
+        let is_stale = registration.is_none_or(|e| e.stale_ledger.is_some());
         // A host agent with a stale ledger may still report its writes, but cannot be ordered to
         // stop.
         let last_heard_ms = if is_stale { since_ms } else { last_heard_ms };
@@ -402,7 +423,7 @@ impl RolloutDecider<'_> {
         let is_pending = |kind| {
             let cluster = &self.rollout.cluster;
             let id = &self.rollout.id;
-            enrolment.is_some_and(|e| e.is_order_pending(cluster, id, kind))
+            registration.is_some_and(|e| e.is_order_pending(cluster, id, kind))
         };
         let counts_silence = match self.rollout.canary.phase {
             CanaryPhase::Writing { .. } => true,

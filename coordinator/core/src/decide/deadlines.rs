@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_types::{
     ClusterId,
     rollout::{HostPhase, RolloutState},
-    step::Step,
+    step::{Direction, Step},
 };
 
 use crate::{
     apply::{deadlines::running_step, operator_actions::is_busy},
     state::{
         Rollout, State,
-        commands::{Cmd, NoticeAction},
+        commands::{Cmd, NotificationAction},
         deadlines::{WaitClass, WaitClocks},
     },
     view::{View, timers::WaitTimer},
@@ -67,8 +67,8 @@ impl Deadlines<'_> {
                 .get(host)
                 .is_some_and(|report| report.undo && report.step == step);
         let timeout_ms = plan
-            .step_timeout_ms(step, false, nodes)
-            .max(plan.step_timeout_ms(step, is_undo, nodes));
+            .step_timeout_ms(step, Direction::Forward, nodes)
+            .max(plan.step_timeout_ms(step, Direction::from_undo_flag(is_undo), nodes));
         // After a crash, the upgrade may repeat the backup.
         let backup_ms = if step == Step::Upgrade { plan.policy.backup_timeout_ms } else { 0 };
         timeout_ms.saturating_add(backup_ms)
@@ -240,6 +240,9 @@ pub(super) fn checkpoint(view: &View, rollout: &Rollout) -> Option<Cmd> {
         || has_notified_changed
         || stored.into_iter().chain([clocks]).flat_map(|it| it.elapsed_ms.keys()).any(has_moved);
     is_due.then(|| {
-        Cmd::Notice(NoticeAction::Clocks { rollout: rollout.id.clone(), clocks: clocks.clone() })
+        Cmd::Notification(NotificationAction::Clocks {
+            rollout: rollout.id.clone(),
+            clocks: clocks.clone(),
+        })
     })
 }

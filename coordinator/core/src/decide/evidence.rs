@@ -5,7 +5,7 @@ use grayfin_types::{
     CanaryState, Code, HostId,
     host::MemoryObject,
     memory::describe_objects,
-    reason::{Finding, Reason},
+    reason::{CheckReport, Reason},
     rollout::RolloutState,
     text::pluralize,
     ways_out::halt_remedy,
@@ -31,7 +31,7 @@ const CONFIRMATION_MS: u64 = 20_000;
 
 impl RolloutDecider<'_> {
     /// Called when `hosts` have passed their soak with these findings.
-    pub(super) fn record_caveats(&mut self, hosts: &[HostId], findings: &[Finding]) {
+    pub(super) fn record_caveats(&mut self, hosts: &[HostId], findings: &[CheckReport]) {
         let rollout = self.rollout;
         if !rollout.plan.kind().controls_nodes() {
             return;

@@ -21,7 +21,7 @@ pub(super) fn is_probe_due(view: &View, rollout: &Rollout, host: &HostId) -> boo
         && view.stages.get(&rollout.id).zip(view.facts(host, &rollout.cluster)).is_some_and(
             |(stage, facts)| {
                 facts.value.has_reliable_settings()
-                    && facts.value.asked_ms.is_some_and(|at_ms| at_ms < stage.at_ms)
+                    && facts.value.requested_at_ms.is_some_and(|at_ms| at_ms < stage.at_ms)
             },
         )
 }

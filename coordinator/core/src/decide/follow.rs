@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use super::canary::CanaryRate;
 use grayfin_types::{
     ClusterId, Code, HostId, Token,
     cluster::ClusterFacts,
     host::{HostFacts, NodeFacts, NodeSpec, ProcessState},
-    reason::{Finding, Observed, Reason},
+    reason::{CheckReport, Observed, Reason},
     rollout::{HostPhase, RolloutState},
     rule::{check_rule, rule_enforced},
     text::{format_duration, format_time_progress},
@@ -19,7 +20,7 @@ use crate::{
         data_loss, operator_actions, temporary_settings::outstanding_settings, turns,
         windows::is_postponed,
     },
-    decide::{Decision, RolloutDecider, proofs, vouching},
+    decide::{Actions, RolloutDecider, proofs, vouching},
     gates::{self, GatePhase},
     state::read_back::ReadBackPurpose,
     state::{HostRun, LockStage, State, commands::Cmd, verdicts::verdict},
@@ -163,7 +164,7 @@ impl<'a> RolloutDecider<'a> {
         &mut self,
         run: &HostRun,
         soak: &Soak,
-        findings: &[Finding],
+        findings: &[CheckReport],
     ) -> Option<u64> {
         let blockers = gates::failures(findings);
         if !blockers.is_empty() {
@@ -287,8 +288,8 @@ impl<'a> RolloutDecider<'a> {
 
     /// In an abort: gives up the current host's pending token, or follows the host until it is up.
     fn drive_aborted_host(&mut self, run: &HostRun) {
-        self.set_canary_rate(false);
-        if self.lock_stage() == Some(LockStage::Asking)
+        self.set_canary_rate(CanaryRate::Full);
+        if self.lock_stage() == Some(LockStage::Acquiring)
             && let Some(token) = run.token
         {
             let rollout = self.rollout.id.clone();
@@ -381,7 +382,7 @@ impl View {
 
     /// Holds back a rollout's wait reasons until the wait has lasted a moment. Call it after each
     /// [`crate::decide::decide()`] whose commands are proposed.
-    pub fn debounce(&mut self, decision: &mut Decision, now_ms: u64) {
+    pub fn debounce(&mut self, decision: &mut Actions, now_ms: u64) {
         let mut waits_since = BTreeMap::new();
         decision.commands.retain(|command| {
             let Cmd::Waiting { rollout, reasons } = command else { return true };
@@ -541,12 +542,12 @@ impl RolloutDecider<'_> {
     fn newly_joined_hosts(&self) -> Vec<HostId> {
         let view = self.view;
         let rollout = self.rollout;
-        let enrolled = self.state.hosts_of(&rollout.cluster).map(|it| &it.host);
+        let registered = self.state.hosts_of(&rollout.cluster).map(|it| &it.host);
         let has_nodes = |host: &&HostId| {
             let facts = view.facts(host, &rollout.cluster);
             facts.is_some_and(|facts| !facts.value.nodes.is_empty())
         };
-        enrolled.filter(|host| rollout.host(host).is_none()).filter(has_nodes).cloned().collect()
+        registered.filter(|host| rollout.host(host).is_none()).filter(has_nodes).cloned().collect()
     }
 
     /// Lists every node with its role and the version that it reports, or what was observed

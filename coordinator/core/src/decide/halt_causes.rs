@@ -5,7 +5,7 @@ use grayfin_types::{
     Code,
     host::MemoryObject,
     memory::describe_objects,
-    reason::{Decision, Reason},
+    reason::{CheckDecision, Reason},
     rollout::{HostPhase, RolloutState},
     status_view::CheckResult,
 };
@@ -100,7 +100,7 @@ impl RolloutDecider<'_> {
     fn new_causes(&self, input: &GateInput<'_>) -> Vec<Reason> {
         let rollout = self.rollout;
         let mut findings = gates::evaluate_gates([Gate::Serves, Gate::AcceptsWrites], input);
-        findings.retain(|it| matches!(it.decision, Decision::Block { .. }));
+        findings.retain(|it| matches!(it.decision, CheckDecision::Block { .. }));
         let mut causes = gates::failures(&findings);
         causes.retain(|why| verdict(why.code).fails_clients());
 

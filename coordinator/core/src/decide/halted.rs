@@ -1,8 +1,9 @@
 //! Watches a halted rollout: whether more nodes fail.
 
+use super::canary::CanaryRate;
 use grayfin_types::{
     Code,
-    reason::{Decision, Reason},
+    reason::{CheckDecision, Reason},
 };
 
 use crate::{
@@ -25,7 +26,7 @@ pub(super) fn needs_chunks(rollout: &Rollout) -> bool {
 
 impl RolloutDecider<'_> {
     pub(super) fn watch_halt(&mut self) {
-        self.set_canary_rate(true);
+        self.set_canary_rate(CanaryRate::Idle);
         self.count_vanished_rows();
         let rollout = self.rollout;
         let still_applies = |why: &&Reason| {
@@ -43,7 +44,7 @@ impl RolloutDecider<'_> {
     fn report_failing_clients(&mut self) {
         let input = self.gate_input(GatePhase::Grant, None);
         let mut findings = gates::evaluate_gates([Gate::Serves, Gate::AcceptsWrites], &input);
-        findings.retain(|it| matches!(it.decision, Decision::Block { .. }));
+        findings.retain(|it| matches!(it.decision, CheckDecision::Block { .. }));
         for why in
             gates::failures(&findings).into_iter().filter(|it| verdict(it.code).fails_clients())
         {

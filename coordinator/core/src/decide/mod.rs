@@ -22,15 +22,17 @@
 //!
 //! Deadlines and alarms stand outside these steps, so no state of a rollout escapes them.
 //!
-//! # What the driver does with a [`Decision`]
+//! # What the driver does with a [`CheckDecision`]
 //!
 //! In this order:
 //!
-//! 1. Send the [`wanted`](Decision::wanted) requests to the host agents, and resend them until they
+//! 1. Send the [`wanted`](CheckDecision::wanted) requests to the host agents, and resend them until
+//! they
 //!    respond. They follow from committed state, so they need no further commit.
-//! 2. Propose the [`commands`](Decision::commands), in order. Nothing that follows from them may be
+//! 2. Propose the [`commands`](CheckDecision::commands), in order. Nothing that follows from them
+//! may be
 //!    sent before they are committed and applied.
-//! 3. Decide again, on the new state. [`waiting`](Decision::waiting) is for operators, and
+//! 3. Decide again, on the new state. [`waiting`](CheckDecision::waiting) is for operators, and
 //!    determines how soon to probe.
 
 mod alarms;
@@ -72,12 +74,18 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{absent_agents::agent_remedy, history::rewind_reason, locks, operator_actions, turns},
+    apply::{
+        absent_agents::agent_remedy,
+        history::rewind_reason,
+        locks,
+        operator_actions::{self, Work},
+        turns,
+    },
     gates::{
         GateInput, GatePhase, cluster::host_agents::login_failures, workload::traffic::Traffic,
     },
     state::{
-        BrokenLock, Enrolment, HostLock, LockStage, OrderEntry, Rollout, StagingProgress, State,
+        BrokenLock, HostLock, LockStage, OrderEntry, Registration, Rollout, StagingProgress, State,
         commands::{CanaryReported, Cmd},
     },
     view::View,
@@ -129,7 +137,7 @@ pub struct ProbeDemand {
     /// Also scan the chunks.
     pub chunks: bool,
     /// The baseline list that the scan compares the chunks with, or creates.
-    pub list: Option<BaselineRequest>,
+    pub baseline: Option<BaselineRequest>,
     /// Also query each data and compute node.
     pub reads: Option<ReadProbe>,
     /// The data nodes through which this host's canary is to write in turn.
@@ -169,7 +177,7 @@ pub struct PendingOrder {
 
 /// What should happen next.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Decision {
+pub struct Actions {
     /// Commands to propose, in order. The next decision is made after they were applied.
     pub commands: Vec<Cmd>,
     /// Requests to send. They follow from durable state, so they may be sent immediately.
@@ -180,8 +188,8 @@ pub struct Decision {
 
 /// Computes the next decision. Only the leader calls it, after [`View::tick`], whenever the state
 /// or the view changed, and at least once a second.
-pub fn decide(state: &State, view: &View, now_ms: u64) -> Decision {
-    let mut decision = Decision::default();
+pub fn decide(state: &State, view: &View, now_ms: u64) -> Actions {
+    let mut decision = Actions::default();
     let mut active: Vec<&Rollout> = state.unfinished_rollouts().collect();
     // Oldest first: if two rollouts want the same machine, the first command gets the token.
     active.sort_by_key(|r| (r.started_ms, r.id.clone()));
@@ -222,7 +230,7 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> Decision {
     decision
 }
 
-/// Computes one rollout's share of a [`Decision`].
+/// Computes one rollout's share of a [`CheckDecision`].
 pub(crate) struct RolloutDecider<'a> {
     pub(crate) state: &'a State,
     pub(crate) view: &'a View,
@@ -239,7 +247,7 @@ impl<'a> RolloutDecider<'a> {
             return;
         }
         if self.awaits_recovery() {
-            self.set_canary_rate(true);
+            self.set_canary_rate(canary::CanaryRate::Idle);
             return;
         }
         if self.wait_for_duplicates() || self.watch_new_version() {
@@ -346,7 +354,7 @@ impl<'a> RolloutDecider<'a> {
     }
 
     /// Adds this rollout's commands and wait reasons to the decision.
-    fn finish(mut self, decision: &mut Decision) {
+    fn finish(mut self, decision: &mut Actions) {
         self.report_login_failures();
         self.report_rewind();
         if self.waiting.iter().any(|why| why.code == Code::WritesFail) {
@@ -390,8 +398,9 @@ impl<'a> RolloutDecider<'a> {
         for run in &self.rollout.hosts {
             let Some(report) = self.view.progress.get(&run.host) else { continue };
             // Do not propose a report that would be ignored: it would be proposed for ever.
-            let enrolment = self.state.hosts.get(&run.host);
-            let is_trusted = enrolment.is_some_and(|enrolment| enrolment.stale_ledger.is_none());
+            let registration = self.state.hosts.get(&run.host);
+            let is_trusted =
+                registration.is_some_and(|registration| registration.stale_ledger.is_none());
             let is_same_cluster =
                 report.cluster.as_ref().is_none_or(|cluster| cluster == &self.rollout.cluster);
             let is_for_lock = run.token == Some(report.token) && run.is_current();
@@ -468,8 +477,12 @@ impl<'a> RolloutDecider<'a> {
     /// Waits for an operator if the host's agent is read-only (S8), in which case none of its
     /// reports count. Returns false if it may work.
     fn wait_for_readmission(&mut self, host: &HostId) -> bool {
-        let read_only =
-            operator_actions::read_only_reason(self.state, &self.rollout.cluster, host, true);
+        let read_only = operator_actions::read_only_reason(
+            self.state,
+            &self.rollout.cluster,
+            host,
+            Work::UnderLock,
+        );
         let Some(why) = read_only.filter(|_| rule_enforced("old-ledger-decides-nothing")) else {
             return false;
         };
@@ -480,8 +493,10 @@ impl<'a> RolloutDecider<'a> {
     /// Waits for an operator if the host is declared dead, since it will not return. Returns false
     /// otherwise.
     pub(crate) fn wait_if_dead(&mut self, host: &HostId) -> bool {
-        let enrolment = self.state.hosts.get(host);
-        let Some(declaration) = enrolment.and_then(|enrolment| enrolment.gone.as_ref()) else {
+        let registration = self.state.hosts.get(host);
+        let Some(declaration) =
+            registration.and_then(|registration| registration.declared_dead.as_ref())
+        else {
             return false;
         };
         self.wait(Reason::new(
@@ -544,9 +559,9 @@ fn are_all_connected(state: &State, view: &View, lock: &HostLock) -> bool {
 }
 
 /// Whether a host agent is connected, and neither read-only nor declared dead.
-fn can_take_orders(view: &View, enrolment: &Enrolment) -> bool {
-    let is_eligible = enrolment.stale_ledger.is_none() && enrolment.gone.is_none();
-    is_eligible && view.is_connected(&enrolment.host)
+fn can_take_orders(view: &View, registration: &Registration) -> bool {
+    let is_eligible = registration.stale_ledger.is_none() && registration.declared_dead.is_none();
+    is_eligible && view.is_connected(&registration.host)
 }
 
 fn pending_hooks(state: &State, view: &View, now_ms: u64) -> Vec<PendingHook> {
@@ -584,7 +599,7 @@ fn desired_requests(state: &State, view: &View) -> DesiredRequests {
 
 /// Adds the promises that pending locks lack, once all their host agents are connected.
 fn request_promises(state: &State, view: &View, requests: &mut DesiredRequests) {
-    for lock in state.locks.values().filter(|it| it.stage == LockStage::Asking) {
+    for lock in state.locks.values().filter(|it| it.stage == LockStage::Acquiring) {
         if !are_all_connected(state, view, lock) {
             continue;
         }
@@ -600,8 +615,8 @@ fn request_promises(state: &State, view: &View, requests: &mut DesiredRequests) 
 fn request_temporary_settings(state: &State, view: &View, requests: &mut DesiredRequests) {
     for (cluster, temporary) in &state.temporary {
         let requested = &temporary.asked;
-        for enrolment in state.hosts_of(cluster).filter(|it| can_take_orders(view, it)) {
-            let facts = view.facts(&enrolment.host, cluster);
+        for registration in state.hosts_of(cluster).filter(|it| can_take_orders(view, it)) {
+            let facts = view.facts(&registration.host, cluster);
             let reported = facts.and_then(|facts| facts.value.temporary.as_ref());
             // A host agent that has restored its controller need not learn that all others have,
             // too.
@@ -610,7 +625,7 @@ fn request_temporary_settings(state: &State, view: &View, requests: &mut Desired
                     && (report.lock.is_some() || !requested.changes.is_empty())
             });
             if is_outdated && requested.version > 0 {
-                let host = enrolment.host.clone();
+                let host = registration.host.clone();
                 let cluster = cluster.clone();
                 requests.temporary.push(DesiredSettings {
                     host,
@@ -624,12 +639,12 @@ fn request_temporary_settings(state: &State, view: &View, requests: &mut Desired
 
 /// Adds the first pending order of each outbox.
 fn request_orders(state: &State, view: &View, requests: &mut DesiredRequests) {
-    for enrolment in state.hosts.with_orders().filter(|it| can_take_orders(view, it)) {
-        for (cluster, outbox) in &enrolment.outboxes {
+    for registration in state.hosts.with_orders().filter(|it| can_take_orders(view, it)) {
+        for (cluster, outbox) in &registration.outboxes {
             // One at a time: a host agent remembers only its last response, and refuses an order
             // that arrives after a later one.
             requests.orders.extend(outbox.pending.first().map(|order| PendingOrder {
-                host: enrolment.host.clone(),
+                host: registration.host.clone(),
                 cluster: cluster.clone(),
                 order: order.clone(),
             }));
@@ -646,25 +661,25 @@ fn request_probes(state: &State, view: &View, requests: &mut DesiredRequests) {
         let package = demand.and_then(|d| d.package.clone());
         let needs_chunks = chunk_scans::is_needed(state, view, &cluster);
 
-        for enrolment in state.hosts_of(&cluster).filter(|e| view.is_connected(&e.host)) {
+        for registration in state.hosts_of(&cluster).filter(|e| view.is_connected(&e.host)) {
             // Only the observer is asked about the whole cluster: such facts from any other host
             // are dropped (S9).
-            let whole_cluster = observer.is_some_and(|o| o.host == enrolment.host);
-            let writes = active.and_then(|rollout| view.write_probe(rollout, &enrolment.host));
+            let whole_cluster = observer.is_some_and(|o| o.host == registration.host);
+            let writes = active.and_then(|rollout| view.write_probe(rollout, &registration.host));
             // The final comparison of the settings needs a full probe, and a host agent runs one
             // only when it is asked about a package.
             let verifying =
-                active.filter(|it| final_settings::is_probe_due(view, it, &enrolment.host));
+                active.filter(|it| final_settings::is_probe_due(view, it, &registration.host));
             let package = package.clone().or_else(|| verifying.map(|it| it.plan.target.clone()));
             if whole_cluster || package.is_some() || writes.is_some() {
                 requests.probes.push(ProbeDemand {
-                    host: enrolment.host.clone(),
+                    host: registration.host.clone(),
                     cluster: cluster.clone(),
                     whole_cluster,
                     chunks: whole_cluster && needs_chunks,
-                    list: active
+                    baseline: active
                         .filter(|_| whole_cluster)
-                        .and_then(|rollout| view.baseline_request(rollout, &enrolment.host)),
+                        .and_then(|rollout| view.baseline_request(rollout, &registration.host)),
                     reads: whole_cluster.then(|| view.read_probe(state, &cluster)).flatten(),
                     writes,
                     package,

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    reason::{Decision, Finding, Reason},
+    reason::{CheckDecision, CheckReport, Reason},
     rollout::{HostPhase, RolloutState},
     rule::test_breaks_rule,
     ways_out::halt_remedy,
@@ -83,7 +83,8 @@ impl RolloutDecider<'_> {
             &self.gate_input(GatePhase::Grant, None),
         );
         let mut failed = findings.iter().filter(|finding| !gates::is_passing(finding));
-        let blocking = failed.find(|finding| matches!(finding.decision, Decision::Block { .. }))?;
+        let blocking =
+            failed.find(|finding| matches!(finding.decision, CheckDecision::Block { .. }))?;
         let why = blocking.decision.reasons().first()?;
         if verdict(why.code).fails_clients() {
             return Some(self.with_halt_remedy(why));
@@ -93,7 +94,11 @@ impl RolloutDecider<'_> {
 
     fn old_node_halt_reason(&self) -> Option<Reason> {
         let decision = Gate::OldNodesServe.evaluate(&self.gate_input(GatePhase::Grant, None));
-        decision.reasons().first().filter(|_| matches!(decision, Decision::Block { .. })).cloned()
+        decision
+            .reasons()
+            .first()
+            .filter(|_| matches!(decision, CheckDecision::Block { .. }))
+            .cloned()
     }
 
     /// Adds the upgraded nodes that fail or are slow to the waits of a pause.
@@ -107,7 +112,7 @@ impl RolloutDecider<'_> {
 
     /// After a soak has passed, clears the failures from which upgraded hosts have recovered. The
     /// soak of a turn clears none.
-    pub(super) fn clear_recovered_hosts(&mut self, findings: &[Finding]) {
+    pub(super) fn clear_recovered_hosts(&mut self, findings: &[CheckReport]) {
         let rollout = self.rollout;
         let input = self.gate_input(GatePhase::After, None);
         for run in rollout.upgraded_hosts().filter(|_| rollout.keeps_verdicts()) {

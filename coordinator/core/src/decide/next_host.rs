@@ -87,7 +87,7 @@ impl RolloutDecider<'_> {
         {
             self.record_workloads();
             let rollout = self.rollout.id.clone();
-            self.commands.push(Cmd::AllotToken { rollout, host: choice.host });
+            self.commands.push(Cmd::AllocateToken { rollout, host: choice.host });
         }
     }
 
@@ -175,7 +175,7 @@ impl RolloutDecider<'_> {
     /// Proposes the chunks with fewer than `factor` replicas as the baseline, or records a wait.
     fn take_baseline_from_scan(&mut self, input: &GateInput<'_>, chunks: &ChunkFacts, factor: u32) {
         let mut lacking_replicas = under_replicated(chunks, factor);
-        let mut lists = BTreeMap::new();
+        let mut baselines = BTreeMap::new();
         if !lacking_replicas.is_empty() {
             // A chunk that is being recovered is not on the list, though it may still lack
             // replicas afterwards.
@@ -188,7 +188,7 @@ impl RolloutDecider<'_> {
             if exceeds_baseline_max(chunks, factor, input.policy.baseline_max) {
                 lacking_replicas.clear();
                 match self.view.baseline_lists(self.state, self.rollout) {
-                    Ok(baseline_lists) => lists = baseline_lists,
+                    Ok(baseline_lists) => baselines = baseline_lists,
                     Err(why) => {
                         self.wait(why);
                         return;
@@ -199,7 +199,7 @@ impl RolloutDecider<'_> {
 
         let rollout = self.rollout.id.clone();
         let chunks = lacking_replicas.into_iter().cloned().collect();
-        self.commands.push(Cmd::SetBaseline { rollout, chunks, lists, lists_of: None });
+        self.commands.push(Cmd::SetBaseline { rollout, chunks, baselines, baselines_of: None });
     }
 
     /// The rollouts that ended during the soaks which this one makes up for.
@@ -243,8 +243,8 @@ impl RolloutDecider<'_> {
         Cmd::SetBaseline {
             rollout: self.rollout.id.clone(),
             chunks: source.and_then(|it| it.baseline.clone()).unwrap_or_default(),
-            lists: source.map(|it| it.lists.clone()).unwrap_or_default(),
-            lists_of: source.map(|it| it.lists_id().clone()),
+            baselines: source.map(|it| it.baselines.clone()).unwrap_or_default(),
+            baselines_of: source.map(|it| it.baselines_id().clone()),
         }
     }
 
@@ -260,10 +260,10 @@ impl RolloutDecider<'_> {
             return;
         }
 
-        // A host may have joined another cluster since the token was allotted, so pending locks
+        // A host may have joined another cluster since the token was allocated, so pending locks
         // can conflict. The later one yields, to avoid a deadlock.
         let earlier_lock = locks::conflicting_lock(self.state, &self.rollout.cluster, &lock.covers)
-            .filter(|other| other.stage == LockStage::Asking && other.token < token);
+            .filter(|other| other.stage == LockStage::Acquiring && other.token < token);
         if earlier_lock.is_some() {
             self.commands.push(Cmd::AbandonToken { rollout, token });
             return;

@@ -12,7 +12,12 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{locks, operator_actions, temporary_settings::missing_protection, turns},
+    apply::{
+        locks,
+        operator_actions::{self, Work},
+        temporary_settings::missing_protection,
+        turns,
+    },
     gates::{self, GateInput, GatePhase},
     state::{
         HostLock, LockStage, Rollout, State,
@@ -245,7 +250,7 @@ pub(crate) fn lost_promises(state: &State, lock: &HostLock) -> Vec<Reason> {
     let promises = required.iter();
     promises
         .filter_map(|(peer, cluster)| {
-            operator_actions::read_only_reason(state, cluster, peer, false)
+            operator_actions::read_only_reason(state, cluster, peer, Work::WithoutLock)
         })
         .collect()
 }

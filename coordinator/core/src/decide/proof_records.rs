@@ -17,16 +17,17 @@ use crate::{
     apply::Applier,
     gates::software::proofs,
     state::{
-        PROVEN_MAX, ProofRecord, Trial, TrialStage, VersionPair,
+        PROVEN_MAX, ProofCandidate, ProofRecord, ProofStage, VersionPair,
         commands::Response,
-        proofs::{TrialFact, TrialObservation},
+        proofs::{ProofFact, ProofObservation},
     },
 };
 
 impl Applier<'_> {
     /// Handles the start of a rollout. If it relies on a proof, the consent to that is recorded. If
-    /// it relies on a waiver, it begins a trial: an upgrade that becomes a proof if it goes well.
-    pub(crate) fn begin_trial(&mut self, plan: &Plan, rollout: &RolloutId) {
+    /// it relies on a waiver, it begins a candidate: an upgrade that becomes a proof if it goes
+    /// well.
+    pub(crate) fn begin_candidate(&mut self, plan: &Plan, rollout: &RolloutId) {
         let clusters = self.state.clusters();
         let proofs = &mut self.state.proofs;
         let kind = plan.compatibility.evidence.as_ref().map(|evidence| evidence.kind);
@@ -42,106 +43,110 @@ impl Applier<'_> {
         }
 
         let removed_clusters: Vec<ClusterId> =
-            proofs.trials.keys().filter(|it| !clusters.contains(it)).cloned().collect();
+            proofs.candidates.keys().filter(|it| !clusters.contains(it)).cloned().collect();
         for cluster in &removed_clusters {
-            proofs.trials.remove(cluster);
+            proofs.candidates.remove(cluster);
         }
 
         if kind == Some(EvidenceKind::Operator) && !plan.is_repair() {
-            proofs.trials.insert(plan.cluster.clone(), proofs::begin_trial(plan, rollout));
-        } else if proofs.trials.get(&plan.cluster).is_some_and(Trial::is_open) {
-            self.void_trial(&plan.cluster, "its next upgrade began");
+            proofs.candidates.insert(plan.cluster.clone(), proofs::begin_candidate(plan, rollout));
+        } else if proofs.candidates.get(&plan.cluster).is_some_and(ProofCandidate::is_open) {
+            self.void_candidate(&plan.cluster, "its next upgrade began");
         }
     }
 
-    /// Records that a trial proves nothing, and how much of its day of observation had passed.
-    pub(crate) fn void_trial(&mut self, cluster: &ClusterId, why: &str) {
-        let Some(trial) = self.state.proofs.trials.get_mut(cluster) else { return };
-        let why = match trial.stage {
-            TrialStage::Watched => {
-                format!("{why} {} after the upgrade", format_duration(trial.watched_ms))
+    /// Records that a candidate proves nothing, and how much of its day of observation had passed.
+    pub(crate) fn void_candidate(&mut self, cluster: &ClusterId, why: &str) {
+        let Some(candidate) = self.state.proofs.candidates.get_mut(cluster) else { return };
+        let why = match candidate.stage {
+            ProofStage::Watched => {
+                format!("{why} {} after the upgrade", format_duration(candidate.watched_ms))
             }
-            TrialStage::Upgrading | TrialStage::Void { .. } => why.to_owned(),
+            ProofStage::Upgrading | ProofStage::Void { .. } => why.to_owned(),
         };
-        trial.stage = TrialStage::Void { why };
-        trial.processes.clear();
+        candidate.stage = ProofStage::Void { why };
+        candidate.processes.clear();
     }
 
-    /// Handles a rollout's state change, which may end its trial or begin its day of observation.
-    pub(crate) fn advance_trial(&mut self, id: &RolloutId, new_state: RolloutState) {
+    /// Handles a rollout's state change, which may end its candidate or begin its day of
+    /// observation.
+    pub(crate) fn advance_candidate(&mut self, id: &RolloutId, new_state: RolloutState) {
         let Some(cluster) = self.state.proofs.cluster_of(id).cloned() else { return };
         match new_state {
             RolloutState::Staging
             | RolloutState::Running
             | RolloutState::Paused
             | RolloutState::Verifying => {}
-            RolloutState::Halted => self.void_trial(&cluster, "its rollout halted"),
+            RolloutState::Halted => self.void_candidate(&cluster, "its rollout halted"),
             RolloutState::Aborting
             | RolloutState::Aborted
             | RolloutState::Incomplete
             | RolloutState::Failed => {
-                self.void_trial(&cluster, "its rollout did not upgrade every host");
+                self.void_candidate(&cluster, "its rollout did not upgrade every host");
             }
             RolloutState::Succeeded => {
-                let trial = self.state.proofs.trials.get(&cluster);
-                let shortfall = trial
+                let candidate = self.state.proofs.candidates.get(&cluster);
+                let shortfall = candidate
                     .zip(self.state.rollouts.get(id))
-                    .and_then(|(trial, rollout)| proofs::proof_shortfall(trial, rollout));
+                    .and_then(|(candidate, rollout)| proofs::proof_shortfall(candidate, rollout));
                 if let Some(why) = shortfall
                     && rule_enforced("proof-lacks-nothing")
                 {
-                    self.void_trial(&cluster, &why);
-                } else if let Some(trial) = self.state.proofs.trials.get_mut(&cluster) {
-                    trial.stage = TrialStage::Watched;
+                    self.void_candidate(&cluster, &why);
+                } else if let Some(candidate) = self.state.proofs.candidates.get_mut(&cluster) {
+                    candidate.stage = ProofStage::Watched;
                 }
             }
         }
     }
 
-    /// Updates a trial with an observation. The trial becomes a proof if its processes are still
-    /// the same after the whole observation period.
-    pub(crate) fn record_trial_observation(&mut self, observation: &TrialObservation) -> Response {
+    /// Updates a candidate with an observation. The candidate becomes a proof if its processes are
+    /// still the same after the whole observation period.
+    pub(crate) fn record_candidate_observation(
+        &mut self,
+        observation: &ProofObservation,
+    ) -> Response {
         let Some(cluster) = self.state.proofs.cluster_of(&observation.rollout).cloned() else {
             return Response::ignored("this rollout proves nothing any more");
         };
-        let Some(trial) = self.state.proofs.trials.get_mut(&cluster) else {
+        let Some(candidate) = self.state.proofs.candidates.get_mut(&cluster) else {
             return Response::ignored("there is no such trial");
         };
 
-        let is_watched = trial.stage == TrialStage::Watched;
+        let is_watched = candidate.stage == ProofStage::Watched;
         match &observation.fact {
-            TrialFact::SideBySide { ms, uses } if !is_watched => {
-                trial.side_by_side_ms = trial.side_by_side_ms.saturating_add(*ms);
+            ProofFact::SideBySide { ms, uses } if !is_watched => {
+                candidate.side_by_side_ms = candidate.side_by_side_ms.saturating_add(*ms);
                 if let Some(uses) = uses {
-                    trial.uses = Some(intersect_features(trial.uses.take(), uses));
+                    candidate.uses = Some(intersect_features(candidate.uses.take(), uses));
                 }
             }
-            TrialFact::Run { processes } => record_processes(trial, processes),
-            TrialFact::Watched { ms } if is_watched => {
-                let watched_ms = trial.watched_ms.saturating_add(*ms);
-                trial.watched_ms = watched_ms.min(proofs::WATCHED_MS);
+            ProofFact::Run { processes } => record_processes(candidate, processes),
+            ProofFact::Watched { ms } if is_watched => {
+                let watched_ms = candidate.watched_ms.saturating_add(*ms);
+                candidate.watched_ms = watched_ms.min(proofs::WATCHED_MS);
             }
-            TrialFact::Same if is_watched && trial.watched_ms >= proofs::WATCHED_MS => {
+            ProofFact::Same if is_watched && candidate.watched_ms >= proofs::WATCHED_MS => {
                 self.record_proof(&cluster);
             }
-            TrialFact::Void { why } => self.void_trial(&cluster, why),
-            TrialFact::SideBySide { .. } | TrialFact::Watched { .. } | TrialFact::Same => {
+            ProofFact::Void { why } => self.void_candidate(&cluster, why),
+            ProofFact::SideBySide { .. } | ProofFact::Watched { .. } | ProofFact::Same => {
                 return Response::ignored("the trial is not there now");
             }
         }
         Response::Done
     }
 
-    /// Turns the cluster's trial into a proof. Drops the oldest proofs beyond the limit, and the
-    /// consents that no proof supports any more.
+    /// Turns the cluster's candidate into a proof. Drops the oldest proofs beyond the limit, and
+    /// the consents that no proof supports any more.
     fn record_proof(&mut self, cluster: &ClusterId) {
         let proofs = &mut self.state.proofs;
         let at_ms = self.at_ms;
-        let Some(trial) = proofs.trials.get(cluster).cloned() else { return };
-        let FeaturesInUse { engines, features, .. } = trial.uses.unwrap_or_default();
-        let pair = trial.pair;
+        let Some(candidate) = proofs.candidates.get(cluster).cloned() else { return };
+        let FeaturesInUse { engines, features, .. } = candidate.uses.unwrap_or_default();
+        let pair = candidate.pair;
         let cluster = cluster.clone();
-        proofs.trials.remove(&cluster);
+        proofs.candidates.remove(&cluster);
         proofs.proven.retain(|it| it.pair != pair || it.cluster != cluster);
         proofs.proven.push(ProofRecord { pair, cluster, engines, features, at_ms });
 
@@ -154,9 +159,9 @@ impl Applier<'_> {
 
 /// Records the processes that run after the upgrade. If some are reported again, their machine was
 /// rebooted, and the day of observation restarts.
-fn record_processes(trial: &mut Trial, processes: &BTreeMap<HostId, Processes>) {
-    trial.watched_ms = 0;
-    trial.processes.extend(processes.clone());
+fn record_processes(candidate: &mut ProofCandidate, processes: &BTreeMap<HostId, Processes>) {
+    candidate.watched_ms = 0;
+    candidate.processes.extend(processes.clone());
 }
 
 /// Returns the features that were in use at every probe.

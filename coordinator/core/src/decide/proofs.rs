@@ -15,9 +15,9 @@ use grayfin_types::{
 use crate::{
     gates::{is_target, software::proofs::WATCHED_MS},
     state::{
-        Enrolment, Rollout, State, Trial, TrialStage,
+        ProofCandidate, ProofStage, Registration, Rollout, State,
         commands::Cmd,
-        proofs::{TrialFact, TrialObservation},
+        proofs::{ProofFact, ProofObservation},
     },
     view::{OBSERVER_SILENT_MS, Timestamped, View},
 };
@@ -30,17 +30,20 @@ const SIDE_BY_SIDE_INCREMENT_MS: u64 = 60 * 1_000;
 const WATCHED_INCREMENT_MS: u64 = 10 * 60 * 1_000;
 
 impl View {
-    /// Tracks since when time counts for each trial: since the last increment was recorded and,
+    /// Tracks since when time counts for each candidate: since the last increment was recorded and,
     /// while its rollout is in progress, only as long as both versions run.
-    pub(crate) fn track_trials(&mut self, state: &State, now_ms: u64) {
+    pub(crate) fn track_candidates(&mut self, state: &State, now_ms: u64) {
         let mut timers = BTreeMap::new();
-        for (cluster, trial) in state.proofs.trials.iter().filter(|(_, trial)| trial.is_open()) {
-            let is_counting = trial.stage == TrialStage::Watched
-                || is_side_by_side(state, self, cluster, trial, now_ms);
-            let value = (trial.side_by_side_ms, trial.watched_ms, is_counting);
-            let previous = self.trials.remove(&trial.rollout).filter(|timer| timer.value == value);
+        for (cluster, candidate) in
+            state.proofs.candidates.iter().filter(|(_, candidate)| candidate.is_open())
+        {
+            let is_counting = candidate.stage == ProofStage::Watched
+                || is_side_by_side(state, self, cluster, candidate, now_ms);
+            let value = (candidate.side_by_side_ms, candidate.watched_ms, is_counting);
+            let previous =
+                self.trials.remove(&candidate.rollout).filter(|timer| timer.value == value);
             let timer = previous.unwrap_or(Timestamped { at_ms: now_ms, value });
-            timers.insert(trial.rollout.clone(), timer);
+            timers.insert(candidate.rollout.clone(), timer);
         }
         self.trials = timers;
     }
@@ -51,7 +54,7 @@ fn is_side_by_side(
     state: &State,
     view: &View,
     cluster: &ClusterId,
-    trial: &Trial,
+    candidate: &ProofCandidate,
     now_ms: u64,
 ) -> bool {
     let host_facts = state.hosts_of(cluster).filter_map(|host| view.facts(&host.host, cluster));
@@ -59,24 +62,26 @@ fn is_side_by_side(
     let (mut runs_old, mut runs_new) = (false, false);
     for node in fresh.flat_map(|facts| &facts.value.nodes) {
         if let (ProcessState::Running(_), Some(version)) = (&node.process, node.version.known()) {
-            runs_old |= is_target(version, &trial.pair.from);
-            runs_new |= is_target(version, &trial.pair.to);
+            runs_old |= is_target(version, &candidate.pair.from);
+            runs_new |= is_target(version, &candidate.pair.to);
         }
     }
     runs_old && runs_new
 }
 
-/// The commands that record new observations of every trial.
+/// The commands that record new observations of every candidate.
 pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
-    let trials = state.proofs.trials.iter();
-    let commands = trials.filter_map(|(cluster, trial)| {
-        let timer = view.trials.get(&trial.rollout)?;
-        let fact = match trial.stage {
-            TrialStage::Upgrading => side_by_side_fact(view, cluster, timer, now_ms),
-            TrialStage::Watched => watched_fact(state, view, cluster, trial, timer.at_ms, now_ms),
-            TrialStage::Void { .. } => None,
+    let trials = state.proofs.candidates.iter();
+    let commands = trials.filter_map(|(cluster, candidate)| {
+        let timer = view.trials.get(&candidate.rollout)?;
+        let fact = match candidate.stage {
+            ProofStage::Upgrading => side_by_side_fact(view, cluster, timer, now_ms),
+            ProofStage::Watched => {
+                watched_fact(state, view, cluster, candidate, timer.at_ms, now_ms)
+            }
+            ProofStage::Void { .. } => None,
         };
-        Some(Cmd::Trial(TrialObservation { rollout: trial.rollout.clone(), fact: fact? }))
+        Some(Cmd::Proof(ProofObservation { rollout: candidate.rollout.clone(), fact: fact? }))
     });
     commands.collect()
 }
@@ -86,12 +91,12 @@ fn side_by_side_fact(
     cluster: &ClusterId,
     timer: &Timestamped<(u64, u64, bool)>,
     now_ms: u64,
-) -> Option<TrialFact> {
+) -> Option<ProofFact> {
     let ms = now_ms.saturating_sub(timer.at_ms);
     let (_, _, runs_both) = timer.value;
     let facts = view.clusters.get(cluster).and_then(|it| it.facts.as_ref());
     let uses = facts.and_then(|it| it.value.uses.known()).cloned();
-    (runs_both && ms >= SIDE_BY_SIDE_INCREMENT_MS).then_some(TrialFact::SideBySide { ms, uses })
+    (runs_both && ms >= SIDE_BY_SIDE_INCREMENT_MS).then_some(ProofFact::SideBySide { ms, uses })
 }
 
 /// Whether a watched host's nodes still have the same processes.
@@ -106,22 +111,23 @@ enum WatchedNodes {
     Restarted(String),
 }
 
-/// Compares a trial's recorded processes with the running ones, and returns what to record, if
+/// Compares a candidate's recorded processes with the running ones, and returns what to record, if
 /// anything. The time from `since_ms` on is not yet counted as watched.
 fn watched_fact(
     state: &State,
     view: &View,
     cluster: &ClusterId,
-    trial: &Trial,
+    candidate: &ProofCandidate,
     since_ms: u64,
     now_ms: u64,
-) -> Option<TrialFact> {
+) -> Option<ProofFact> {
     let mut rebooted = BTreeMap::new();
     let mut all_same = true;
-    for (host, recorded) in &trial.processes {
-        let is_member = |it: &Enrolment| it.gone.is_none() && it.clusters.contains(cluster);
+    for (host, recorded) in &candidate.processes {
+        let is_member =
+            |it: &Registration| it.declared_dead.is_none() && it.clusters.contains(cluster);
         if !state.hosts.get(host).is_some_and(is_member) {
-            return Some(TrialFact::Void { why: format!("{host} left the cluster") });
+            return Some(ProofFact::Void { why: format!("{host} left the cluster") });
         }
         let facts = view.facts(host, cluster);
         let comparison = facts
@@ -133,20 +139,20 @@ fn watched_fact(
             WatchedNodes::Rebooted(processes) => {
                 rebooted.insert(host.clone(), processes);
             }
-            WatchedNodes::Restarted(why) => return Some(TrialFact::Void { why }),
+            WatchedNodes::Restarted(why) => return Some(ProofFact::Void { why }),
         }
     }
 
     if !rebooted.is_empty() {
-        return Some(TrialFact::Run { processes: rebooted });
+        return Some(ProofFact::Run { processes: rebooted });
     }
-    if trial.watched_ms >= WATCHED_MS {
-        return all_same.then_some(TrialFact::Same);
+    if candidate.watched_ms >= WATCHED_MS {
+        return all_same.then_some(ProofFact::Same);
     }
 
     let ms = now_ms.saturating_sub(since_ms);
-    let increment_ms = WATCHED_INCREMENT_MS.min(WATCHED_MS.saturating_sub(trial.watched_ms));
-    (ms >= increment_ms).then_some(TrialFact::Watched { ms })
+    let increment_ms = WATCHED_INCREMENT_MS.min(WATCHED_MS.saturating_sub(candidate.watched_ms));
+    (ms >= increment_ms).then_some(ProofFact::Watched { ms })
 }
 
 fn compare_processes(host: &HostId, recorded: &Processes, facts: &HostFacts) -> WatchedNodes {
@@ -183,16 +189,16 @@ fn running_processes(facts: &HostFacts) -> Option<Processes> {
 }
 
 /// The command that records the processes of a rollout's hosts at its end, if the rollout is an
-/// open trial.
+/// open candidate.
 pub(super) fn final_observation(state: &State, view: &View, rollout: &Rollout) -> Option<Cmd> {
-    let trial = state.proofs.trials.get(&rollout.cluster)?;
-    if trial.rollout != rollout.id || !trial.is_open() {
+    let candidate = state.proofs.candidates.get(&rollout.cluster)?;
+    if candidate.rollout != rollout.id || !candidate.is_open() {
         return None;
     }
     let hosts = rollout.hosts.iter().filter_map(|run| {
         let facts = view.facts(&run.host, &rollout.cluster)?;
         Some((run.host.clone(), running_processes(&facts.value)?))
     });
-    let fact = TrialFact::Run { processes: hosts.collect() };
-    Some(Cmd::Trial(TrialObservation { rollout: rollout.id.clone(), fact }))
+    let fact = ProofFact::Run { processes: hosts.collect() };
+    Some(Cmd::Proof(ProofObservation { rollout: rollout.id.clone(), fact }))
 }

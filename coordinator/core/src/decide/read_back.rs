@@ -4,7 +4,11 @@
 use grayfin_types::{Code, HostId, reason::Reason, rollout::CanaryStatus, rule::check_rule};
 
 use crate::{
-    apply::{absent_agents::remedy_or_declare_dead, data_loss, operator_actions},
+    apply::{
+        absent_agents::remedy_or_declare_dead,
+        data_loss,
+        operator_actions::{self, Work},
+    },
     decide::RolloutDecider,
     state::read_back::ReadBackPurpose,
     state::{CanaryPhase, ReadBackRound, Rollout, commands::Cmd},
@@ -116,7 +120,7 @@ impl RolloutDecider<'_> {
         };
 
         let cluster = &self.rollout.cluster;
-        match operator_actions::read_only_reason(self.state, cluster, host, false) {
+        match operator_actions::read_only_reason(self.state, cluster, host, Work::WithoutLock) {
             Some(read_only) => reason(&format!("wait: {}", read_only.evidence), read_only.remedy),
             None if self.view.is_connected(host) => {
                 let remedy = "it ends automatically, as long as the host agent is connected";
@@ -242,10 +246,10 @@ impl RolloutDecider<'_> {
             } else {
                 read_back_timeout_ms(rollout)
             };
-            let enrolment = self.state.hosts.get(host);
+            let registration = self.state.hosts.get(host);
             !check.is_complete()
                 && self.round_age_ms(rollout, host, check) > timeout_ms
-                && enrolment
+                && registration
                     .is_some_and(|it| it.pending_order(&rollout.cluster, check.number).is_none())
         })
     }

@@ -8,7 +8,7 @@ use grayfin_types::{
     events::EventBody,
     host::NodeSpec,
     plan::Plan,
-    reason::{Decision, Finding, Reason},
+    reason::{CheckDecision, CheckReport, Reason},
     rollout::RolloutState,
 };
 use serde::Serialize;
@@ -21,7 +21,7 @@ use crate::{
         CheckMoment, CheckVerdict, Rollout, State,
         commands::{Cmd, Response},
     },
-    view::CheckResult,
+    view::SiteCheckResult,
 };
 
 /// What the check reads from its standard input.
@@ -88,9 +88,12 @@ pub fn for_preflight(plan: &Plan) -> Option<CheckInput> {
 
 /// Converts the site check's result in a preflight, or the reason why there is none, to a finding.
 /// A failure is only a wait: the check may pass by the time a host is to be stopped.
-pub fn preflight_finding(cluster: &ClusterId, result: Result<&CheckResult, &str>) -> Finding {
+pub fn preflight_finding(
+    cluster: &ClusterId,
+    result: Result<&SiteCheckResult, &str>,
+) -> CheckReport {
     let decision = match result.ok().map(gates::new_version::site_check::describe) {
-        Some((Some(code), evidence)) => Decision::Wait {
+        Some((Some(code), evidence)) => CheckDecision::Wait {
             reasons: vec![Reason::new(
                 code,
                 cluster.as_str(),
@@ -98,11 +101,11 @@ pub fn preflight_finding(cluster: &ClusterId, result: Result<&CheckResult, &str>
                 "find the cause now: no host is stopped until the check passes",
             )],
         },
-        Some((None, _)) | None => Decision::Pass,
+        Some((None, _)) | None => CheckDecision::Pass,
     };
 
     let note = result.err().map(str::to_owned);
-    Finding {
+    CheckReport {
         gate: CheckName::SiteCheck,
         rule: Gate::SiteCheck.rule().to_owned(),
         decision,
@@ -164,7 +167,7 @@ impl Applier<'_> {
         &mut self,
         id: &RolloutId,
         result: &(CheckMoment, CheckVerdict),
-        findings: &[Finding],
+        findings: &[CheckReport],
     ) -> Response {
         let rollout = self.state.rollouts.get_mut(id).filter(|it| !it.state.is_final());
         let Some(rollout) = rollout.filter(|it| it.site_check.as_ref() != Some(result)) else {

@@ -46,9 +46,9 @@ impl Applier<'_> {
                 continue;
             };
             run.staging = StagingProgress::Ordered;
-            if let Some(enrolment) = self.state.hosts.get_mut(host) {
+            if let Some(registration) = self.state.hosts.get_mut(host) {
                 let kind = OrderKind::Stage;
-                enrolment.push_order(&cluster, Token(0), kind, id, OrderBody::Plan);
+                registration.push_order(&cluster, Token(0), kind, id, OrderBody::Plan);
             }
         }
 
@@ -102,7 +102,7 @@ impl Applier<'_> {
 
     pub(crate) fn apply_staging_report(&mut self, rollout: &RolloutId, report: &Report) {
         let host = &report.host;
-        match &report.happened {
+        match &report.kind {
             ReportKind::Finished { .. } if report.step == Step::Stage && !report.undo => {
                 self.mark_staged(rollout, host);
             }

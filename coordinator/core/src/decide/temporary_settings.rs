@@ -130,8 +130,8 @@ fn trusted_reports<'a>(
     let ignores_reports = test_breaks_rule("host-agents-know-settings");
     state
         .hosts_of(cluster)
-        .filter(|enrolment| enrolment.stale_ledger.is_none() && !ignores_reports)
-        .filter_map(|enrolment| view.facts(&enrolment.host, cluster))
+        .filter(|registration| registration.stale_ledger.is_none() && !ignores_reports)
+        .filter_map(|registration| view.facts(&registration.host, cluster))
         .filter_map(|facts| facts.value.temporary.as_ref())
         .collect()
 }
@@ -156,7 +156,7 @@ fn needs_settings(state: &State, view: &View, lock: &HostLock, now_ms: u64) -> b
         && is_up(view, &rollout.cluster, &lock.host, now_ms);
 
     let is_in_progress = match lock.stage {
-        LockStage::Asking => true,
+        LockStage::Acquiring => true,
         LockStage::Held => !has_ended && !runs_again,
         LockStage::Closing => false,
     };

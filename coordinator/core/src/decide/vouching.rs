@@ -169,7 +169,7 @@ impl Applier<'_> {
             EventBody::Operator { action, reason: vouch.reason.clone() },
         );
         if let Some(cluster) = self.state.proofs.cluster_of(id).cloned() {
-            self.void_trial(&cluster, "an operator had to vouch for a host");
+            self.void_candidate(&cluster, "an operator had to vouch for a host");
         }
         self.order_vouch(id, host, vouch);
     }
@@ -188,9 +188,9 @@ impl Applier<'_> {
         let cluster = self.state.rollouts.get(id).map(|rollout| rollout.cluster.clone());
         if let Some(token) = lock.map(|lock| lock.token)
             && let Some(cluster) = cluster
-            && let Some(enrolment) = self.state.hosts.get_mut(host)
+            && let Some(registration) = self.state.hosts.get_mut(host)
         {
-            enrolment.push_order(
+            registration.push_order(
                 &cluster,
                 token,
                 OrderKind::Vouch,

@@ -31,7 +31,7 @@ const ACTS_KEPT: usize = 400;
 
 impl Applier<'_> {
     fn apply_fleet_request(&mut self, request: &FleetChangeRequest) -> Response {
-        let (action, response) = match &request.act {
+        let (action, response) = match &request.action {
             FleetAction::Declare { settings } => {
                 ("fleet apply".to_owned(), self.apply_fleet_config(settings, request))
             }
@@ -59,9 +59,9 @@ impl Applier<'_> {
         let record = self.action_record(action, request);
         if let Some(fleet_rollout) = id.and_then(|id| self.state.fleet.fleet_rollouts.get_mut(&id))
         {
-            fleet_rollout.acts.push(record);
-            let surplus = fleet_rollout.acts.len().saturating_sub(ACTS_KEPT);
-            fleet_rollout.acts.drain(..surplus);
+            fleet_rollout.audit_log.push(record);
+            let surplus = fleet_rollout.audit_log.len().saturating_sub(ACTS_KEPT);
+            fleet_rollout.audit_log.drain(..surplus);
         }
     }
 
@@ -69,7 +69,7 @@ impl Applier<'_> {
         ActionRecord {
             at_ms: self.at_ms,
             by: request.by.clone(),
-            signed_with: self.signed_with.clone(),
+            cert_serial: self.cert_serial.clone(),
             what: action.to_owned(),
             reason: request.reason.clone(),
         }
@@ -97,7 +97,7 @@ impl Applier<'_> {
     /// Stores a market's calendar, or the reason why DolphinDB did not return it; the previous one
     /// then stays valid.
     fn update_calendar(&mut self, facts: &CalendarFacts) -> Response {
-        let asked_ms = self.at_ms;
+        let requested_at_ms = self.at_ms;
         let fleet = &mut self.state.fleet;
         if fleet.market(&facts.cluster) != Some(facts.market.as_str()) {
             return Response::ignored("the cluster has another calendar by now");
@@ -115,7 +115,7 @@ impl Applier<'_> {
         }
 
         let market = facts.market.clone();
-        let calendar = MarketCalendar { market, asked_ms, problem, trading_days };
+        let calendar = MarketCalendar { market, requested_at_ms, problem, trading_days };
         fleet.calendars.insert(facts.cluster.clone(), calendar);
         Response::Done
     }
@@ -207,7 +207,7 @@ impl Applier<'_> {
             target: launch.target.clone(),
             strategy_name: launch.strategy.clone(),
             strategy,
-            terms: launch.terms.clone(),
+            options: launch.options.clone(),
             packages,
             by: request.by.clone(),
             started_ms: self.at_ms,
@@ -217,10 +217,10 @@ impl Applier<'_> {
             stage_ms: self.at_ms,
             paused: false,
             stopped: false,
-            against: None,
+            version_failure: None,
             approved: std::collections::BTreeSet::new(),
             members: members.collect(),
-            acts: vec![self.action_record("start", request)],
+            audit_log: vec![self.action_record("start", request)],
         };
 
         self.state.fleet.fleet_rollouts.insert(launch.fleet_rollout.clone(), fleet_rollout);
@@ -292,8 +292,9 @@ impl Applier<'_> {
     }
 
     fn resume_fleet_rollout(&mut self, id: &FleetRolloutId) -> Response {
-        let is_stalled =
-            |fleet_rollout: &FleetRollout| fleet_rollout.paused || fleet_rollout.against.is_some();
+        let is_stalled = |fleet_rollout: &FleetRollout| {
+            fleet_rollout.paused || fleet_rollout.version_failure.is_some()
+        };
         if !self.state.fleet.fleet_rollouts.get(id).is_some_and(is_stalled) {
             return wrong_state(
                 "the fleet rollout is not paused, and nothing speaks against the new version; \
@@ -305,7 +306,7 @@ impl Applier<'_> {
         let at_ms = self.at_ms;
         self.update_fleet_rollout(id, |fleet_rollout| {
             fleet_rollout.paused = false;
-            fleet_rollout.against = None;
+            fleet_rollout.version_failure = None;
             // Any soak restarts from the beginning.
             fleet_rollout.stage_ms = at_ms;
         })
@@ -557,7 +558,7 @@ impl Applier<'_> {
             (Some(_), false) => RECHECK_DELAY_MS,
             (Some(_), true) => BLOCKED_RECHECK_DELAY_MS,
         };
-        member.again_ms = at_ms.saturating_add(delay_ms);
+        member.next_check_ms = at_ms.saturating_add(delay_ms);
         if outcome.done {
             member.state = ClusterState::Succeeded;
             member.ended_ms = Some(at_ms);
@@ -626,7 +627,7 @@ impl Applier<'_> {
             return no_such_fleet_rollout();
         };
         // A pause or a failure may have been committed since the leader decided to advance.
-        let is_stalled = fleet_rollout.paused || fleet_rollout.against.is_some();
+        let is_stalled = fleet_rollout.paused || fleet_rollout.version_failure.is_some();
         if fleet_rollout.stage != from || is_stalled {
             return Response::ignored("the fleet rollout is not there any more");
         }
@@ -709,7 +710,7 @@ impl Applier<'_> {
 /// The first failure wins: later ones are often the same.
 fn record_version_failure(fleet_rollout: &mut FleetRollout, cluster: &ClusterId, reason: &Reason) {
     let failure = || VersionFailure { cluster: cluster.clone(), reason: reason.clone() };
-    fleet_rollout.against.get_or_insert_with(failure);
+    fleet_rollout.version_failure.get_or_insert_with(failure);
 }
 
 fn no_such_fleet_rollout() -> Response {

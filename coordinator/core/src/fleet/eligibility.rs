@@ -44,7 +44,7 @@ pub(super) enum Reachability {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Blocker<'a> {
     /// Some of its host agents are not connected.
-    Away,
+    Disconnected,
     /// Its last check found this, and the next one is not due.
     Found(&'a Reason),
     /// This blocks every cluster.
@@ -131,11 +131,12 @@ impl<'a> FleetRolloutView<'a> {
 
     /// How many more clusters of a wave may begin now.
     pub(super) fn free_slots(&self, wave: usize) -> usize {
-        let at_once = self.fleet_rollout.planned_wave(wave).map_or(1, |planned| planned.at_once);
+        let concurrency =
+            self.fleet_rollout.planned_wave(wave).map_or(1, |planned| planned.concurrency);
         let running = self.fleet_rollout.wave_members(wave).filter(|(cluster, member)| {
             member.state == ClusterState::Running && !self.is_cut_off(cluster, member)
         });
-        usize::try_from(at_once).unwrap_or(usize::MAX).saturating_sub(running.count())
+        usize::try_from(concurrency).unwrap_or(usize::MAX).saturating_sub(running.count())
     }
 
     /// Returns when a wave's soak began, and how long it must last. A late cluster soaks as long as
@@ -157,7 +158,7 @@ impl<'a> FleetRolloutView<'a> {
     /// The same for one cluster. A left-down host does not wait for a wave's other clusters: they
     /// may be waiting for it.
     pub(super) fn blocker_of_all(&self, is_repair: bool) -> Option<&Reason> {
-        let is_held = self.fleet_rollout.paused || self.fleet_rollout.against.is_some();
+        let is_held = self.fleet_rollout.paused || self.fleet_rollout.version_failure.is_some();
         self.global_blocker().filter(|_| is_held || !is_repair)
     }
 
@@ -168,11 +169,11 @@ impl<'a> FleetRolloutView<'a> {
         member: &'s FleetRolloutMember,
     ) -> Option<Blocker<'s>> {
         if self.reachability(cluster) != Reachability::Reachable {
-            return Some(Blocker::Away);
+            return Some(Blocker::Disconnected);
         }
         // The reason from the last preflight applies until the next preflight is due.
         if let Some(why) = &member.found.reason
-            && self.wall_ms() < member.again_ms
+            && self.wall_ms() < member.next_check_ms
         {
             return Some(Blocker::Found(why));
         }
@@ -208,7 +209,7 @@ impl<'a> FleetRolloutView<'a> {
 
     /// Whether a cluster's rollout may not begin before its next maintenance window.
     fn must_await_window(&self, cluster: &ClusterId, member: &FleetRolloutMember) -> bool {
-        let terms = &self.fleet_rollout.terms;
+        let terms = &self.fleet_rollout.options;
         let repairs_now = terms.overrides.iter().any(|(name, _)| name == REPAIR_WINDOW)
             && self.state.has_failed_hosts(cluster);
         if ignores_windows(terms) || repairs_now {
@@ -234,19 +235,19 @@ impl<'a> FleetRolloutView<'a> {
         let queued_reason =
             |text: &str| Reason::new(Code::TurnToCome, "", text, "its turn comes automatically");
         let why = match blocker {
-            Blocker::Away if self.state.hosts_of(cluster).next().is_none() => Reason::new(
+            Blocker::Disconnected if self.state.hosts_of(cluster).next().is_none() => Reason::new(
                 Code::AgentMissing,
                 name,
                 "it has no host agents any more, and nobody waits for it",
                 format!("`grayfin fleet skip {name}` leaves it out"),
             ),
-            Blocker::Away => Reason::new(
+            Blocker::Disconnected => Reason::new(
                 Code::AgentMissing,
                 name,
                 "not every host agent is connected: the cluster waits, and nobody waits for it",
                 "start its host agents; `grayfin hosts` names them",
             ),
-            Blocker::Found(why) => return Some((why.clone(), Some(member.again_ms))),
+            Blocker::Found(why) => return Some((why.clone(), Some(member.next_check_ms))),
             Blocker::All(why) => why.clone(),
             Blocker::Checks => {
                 queued_reason("every cluster is checked before the first wave begins")
@@ -285,7 +286,7 @@ fn next_host_ms(member: &FleetRolloutMember) -> u64 {
     member.found.hosts_ms.first().copied().unwrap_or_default()
 }
 
-/// Finds the clusters with a disconnected host agent. A single merge pass over the enrolled hosts
+/// Finds the clusters with a disconnected host agent. A single merge pass over the registered hosts
 /// and the view's hosts, which are sorted alike: this runs every second, for thousands of hosts.
 fn disconnected_clusters<'a>(
     state: &'a State,
@@ -296,11 +297,11 @@ fn disconnected_clusters<'a>(
     let Some(began_ms) = view.fleet.since_ms else { return disconnected };
 
     let mut host_views = view.hosts.iter().peekable();
-    for enrolment in state.hosts.values().filter(|it| it.gone.is_none()) {
+    for registration in state.hosts.values().filter(|it| it.declared_dead.is_none()) {
         // Skip the views of hosts that sort before this one.
-        while host_views.next_if(|(host, _)| **host < enrolment.host).is_some() {}
+        while host_views.next_if(|(host, _)| **host < registration.host).is_some() {}
         let host_view = host_views
-            .next_if(|(host, _)| **host == enrolment.host)
+            .next_if(|(host, _)| **host == registration.host)
             .map(|(_, host_view)| host_view);
         if host_view.is_some_and(|it| it.connection.is_some()) {
             continue;
@@ -309,7 +310,7 @@ fn disconnected_clusters<'a>(
         let lost_ms = host_view.and_then(|it| it.lost_ms);
         let since_ms = lost_ms.unwrap_or(began_ms).max(began_ms);
         let is_offline = now_ms.saturating_sub(since_ms) >= AWAY_AFTER_MS;
-        for cluster in &enrolment.clusters {
+        for cluster in &registration.clusters {
             let reachability = disconnected.entry(cluster).or_insert(Reachability::Unsure);
             if is_offline {
                 *reachability = Reachability::Unreachable;
@@ -325,7 +326,7 @@ pub enum Candidate {
     /// It was checked.
     Checked(CheckOutcome),
     /// Some of its host agents are not connected.
-    Away,
+    Disconnected,
 }
 
 /// The predicted start and end of a cluster's upgrade, in Unix milliseconds.
@@ -362,13 +363,13 @@ impl<'a> ScheduleForecast<'a> {
 
         let mut begins_ms = now_ms;
         for (number, wave) in strategy.waves.iter().enumerate() {
-            let at_once = usize::try_from(wave.at_once).unwrap_or(usize::MAX);
+            let concurrency = usize::try_from(wave.concurrency).unwrap_or(usize::MAX);
             let members = clusters
                 .clone()
                 .filter(|(_, cluster_wave, hosts)| *cluster_wave == number && !hosts.is_empty());
 
             // One lane per concurrent cluster; each takes the next cluster when it is free.
-            let mut lanes = vec![begins_ms; at_once.min(members.clone().count())];
+            let mut lanes = vec![begins_ms; concurrency.min(members.clone().count())];
             for (cluster, _, hosts) in members {
                 let Some(lane) = lanes.iter_mut().min() else { continue };
                 let times = forecast.predict_cluster(cluster, hosts, *lane);
@@ -469,7 +470,7 @@ pub fn plan(
             .collect();
         waves.push(WavePlan {
             name: wave.name.clone(),
-            at_once: wave.at_once,
+            concurrency: wave.concurrency,
             soak_ms: wave.soak_ms,
             approval: wave.approval,
             tolerate: wave.tolerate,
@@ -518,7 +519,7 @@ pub fn plan(
 /// Who is responsible for a cluster that is not ready.
 fn who_must_act(readiness: Readiness, reason: Option<&Reason>) -> Option<Responsible> {
     let Some(reason) = reason else {
-        return (readiness == Readiness::Away).then_some(Responsible::HostAdmin);
+        return (readiness == Readiness::Disconnected).then_some(Responsible::HostAdmin);
     };
     let who = reason.code.responsible();
     // A blocker does not clear automatically, whatever its code means elsewhere.
@@ -572,9 +573,9 @@ fn unknown_partners_hint<'a>(
 fn classify_readiness(target: &DdbVersion, candidate: Option<&Candidate>) -> (Readiness, String) {
     let outcome = match candidate {
         None => return (Readiness::Unknown, "not inspected".to_owned()),
-        Some(Candidate::Away) => {
+        Some(Candidate::Disconnected) => {
             let text = "not every host agent is connected: it waits, and nobody waits for it";
-            return (Readiness::Away, text.to_owned());
+            return (Readiness::Disconnected, text.to_owned());
         }
         Some(Candidate::Checked(outcome)) => outcome,
     };
@@ -590,7 +591,7 @@ fn classify_readiness(target: &DdbVersion, candidate: Option<&Candidate>) -> (Re
 fn pending_hosts_ms(candidate: Option<&Candidate>) -> &[u64] {
     match candidate {
         Some(Candidate::Checked(outcome)) if !outcome.done => outcome.hosts_ms.as_slice(),
-        Some(Candidate::Checked(_) | Candidate::Away) | None => &[],
+        Some(Candidate::Checked(_) | Candidate::Disconnected) | None => &[],
     }
 }
 
@@ -608,7 +609,7 @@ fn plan_cluster(
     let (mut readiness, mut text) = classify_readiness(target, candidate);
     let mut reason = match candidate {
         Some(Candidate::Checked(outcome)) => outcome.reason.clone(),
-        Some(Candidate::Away) | None => None,
+        Some(Candidate::Disconnected) | None => None,
     };
 
     if readiness == Readiness::Ready && forecast.is_unschedulable(cluster, hosts_ms, now_ms) {
@@ -626,7 +627,7 @@ fn plan_cluster(
         readiness,
         text,
         code: reason.as_ref().map(|reason| reason.code),
-        who: who_must_act(readiness, reason.as_ref()),
+        responsible: who_must_act(readiness, reason.as_ref()),
         remedy: reason.map(|reason| reason.remedy).unwrap_or_default(),
         takes_ms: (!hosts_ms.is_empty()).then_some(takes_ms),
         begins_ms: times.and_then(|times| times.begins_ms),
@@ -656,7 +657,7 @@ fn readiness_summary<'a>(clusters: impl Iterator<Item = &'a ClusterPlan> + Clone
         (count(Readiness::Done), "done already"),
         (count(Readiness::Waits), "not ready yet"),
         (count(Readiness::Blocked), "to be fixed first"),
-        (count(Readiness::Away), "away"),
+        (count(Readiness::Disconnected), "away"),
         (count(Readiness::Unknown), "not inspected"),
     ];
     let parts: Vec<String> = parts

@@ -165,7 +165,7 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> FleetDecision {
 
     // A failure is recorded before anything advances or starts, or the version would reach more
     // clusters.
-    if fleet_rollout.against.is_none()
+    if fleet_rollout.version_failure.is_none()
         && let Some((cluster, reason)) = fleet_view.find_failed_node()
     {
         let failure = FleetCmd::VersionFailed { fleet_rollout: id(), cluster, reason };
@@ -193,7 +193,7 @@ pub fn preflight_outcome(response: &PlanResponse) -> CheckOutcome {
         blocking_check.or_else(|| preflight.checks.first()).filter(|_| !response.ready);
     let check_reason = failed_check.and_then(|check| {
         let code = check.code?;
-        Some(Reason::new(code, check.name.clone(), check.seen.clone(), check.remedy.clone()))
+        Some(Reason::new(code, check.name.clone(), check.detail.clone(), check.remedy.clone()))
     });
     let last_copies = response.plan.as_ref().filter(|_| response.ready).and_then(last_copies_risk);
 
@@ -336,7 +336,7 @@ impl View {
             let current_boot = self.facts(host, cluster).map(|observed| &observed.value.boot_id);
             previous_boot.zip(current_boot).is_some_and(|(previous, current)| previous != current)
         };
-        let hosts = state.hosts_of(cluster).map(|enrolment| &enrolment.host);
+        let hosts = state.hosts_of(cluster).map(|registration| &registration.host);
         let hosts = hosts.filter(|host| was_restarted(host) == restarted);
         hosts.flat_map(|host| self.exited_host_nodes(host, cluster)).collect()
     }
@@ -354,7 +354,7 @@ impl FleetRolloutView<'_> {
     /// Describes an upgraded node that has gone down, with the end of its log.
     fn node_down_reason(&self, cluster: &ClusterId, node: &NodeAlias) -> Reason {
         let hosts = self.state.hosts_of(cluster);
-        let facts = hosts.filter_map(|enrolment| self.view.facts(&enrolment.host, cluster));
+        let facts = hosts.filter_map(|registration| self.view.facts(&registration.host, cluster));
         let mut nodes = facts.flat_map(|observed| &observed.value.nodes);
         let exited = nodes.find(|it| it.spec.alias == *node && !it.last_words.is_empty());
         let log_suffix = exited.map(|it| format!("; {}", it.last_words)).unwrap_or_default();
@@ -389,7 +389,7 @@ impl FleetRolloutView<'_> {
     /// The stage that the fleet rollout should advance to, if any.
     fn next_stage(&self) -> Option<FleetRolloutStage> {
         let fleet_rollout = self.fleet_rollout;
-        if fleet_rollout.against.is_some() || fleet_rollout.paused {
+        if fleet_rollout.version_failure.is_some() || fleet_rollout.paused {
             return None;
         }
 
@@ -501,7 +501,7 @@ impl FleetRolloutView<'_> {
         let mut waiting: Vec<(&ClusterId, &FleetRolloutMember)> = waiting.collect();
         // Within a wave, clusters that are refused repeatedly must not starve the others.
         waiting.sort_by_key(|(cluster, member)| {
-            (member.wave, !self.state.has_failed_hosts(cluster), member.again_ms, *cluster)
+            (member.wave, !self.state.has_failed_hosts(cluster), member.next_check_ms, *cluster)
         });
 
         let waves = 0..fleet_rollout.strategy.waves.len();
@@ -532,8 +532,8 @@ impl FleetRolloutView<'_> {
     /// Builds a cluster's plan request. The fleet rollout's `failed-version` override covers only
     /// failures from before its start. A later failure needs a consent for this cluster.
     fn plan_request(&self, cluster: &ClusterId, member: &FleetRolloutMember) -> PlanRequest {
-        let FleetRollout { terms, target, by, started_ms, .. } = self.fleet_rollout;
-        let mut request = terms.plan_request(cluster, target, by);
+        let FleetRollout { options, target, by, started_ms, .. } = self.fleet_rollout;
+        let mut request = options.plan_request(cluster, target, by);
         let check = Gate::FailedVersion.name();
         let Some(failure) = self.state.newest_blocking_failure(cluster, target) else {
             return request;
@@ -555,7 +555,7 @@ impl FleetRolloutView<'_> {
         let is_unchecked =
             self.fleet_rollout.stage == FleetRolloutStage::Checking && !member.found.supplied;
         (is_unchecked || member.found.blocked)
-            && self.wall_ms() >= member.again_ms
+            && self.wall_ms() >= member.next_check_ms
             && !self.fleet_rollout.paused
             && self.reachability(cluster) == Reachability::Reachable
     }

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use grayfin_types::{
     ClusterId, Code,
     fleet::{
-        ClusterLine, ClusterState, ClusterStatus, FleetOverview, FleetRolloutState,
+        ClusterInfo, ClusterState, ClusterStatus, FleetOverview, FleetRolloutState,
         FleetRolloutStatus, WaveState, WaveStatus, WindowStatus,
     },
     reason::Reason,
@@ -36,7 +36,7 @@ pub fn fleet_overview(state: &State, view: &View) -> FleetOverview {
         let openings =
             view.fleet.openings.get(&cluster).filter(|_| fleet.has_time_limits(&cluster));
         let next = openings.into_iter().flat_map(|it| it.iter());
-        ClusterLine {
+        ClusterInfo {
             labels: fleet.labels(&cluster),
             hosts: state.hosts_of(&cluster).count(),
             connected: state.hosts_of(&cluster).filter(|it| view.is_connected(&it.host)).count(),
@@ -91,12 +91,12 @@ pub fn fleet_rollout_status(
         at_ms: view.fleet.wall_ms,
         state: fleet_rollout.state(),
         code: stall.as_ref().map(|why| why.code),
-        who: stall.as_ref().map(|why| why.code.responsible()),
+        responsible: stall.as_ref().map(|why| why.code.responsible()),
         remedy: stall.as_ref().map(|why| why.remedy.clone()).unwrap_or_default(),
         text: stall.map_or_else(|| fleet_view.headline(), |why| why.evidence),
         ends_ms: fleet_view.predicted_end_ms().filter(|_| !is_overdue),
         waves,
-        acts: fleet_rollout.acts.clone(),
+        audit_log: fleet_rollout.audit_log.clone(),
         ways_out: Vec::new(),
         health: health::worst(state, view, started_members.map(|(cluster, _)| cluster), now_ms),
     }
@@ -222,10 +222,10 @@ impl FleetRolloutView<'_> {
             | FleetRolloutStage::Finished => 0,
         };
 
-        let FleetRollout { strategy, terms, .. } = self.fleet_rollout;
+        let FleetRollout { strategy, options, .. } = self.fleet_rollout;
         let from_ms = self.wall_ms().max(soak_end_ms);
         let forecast =
-            ScheduleForecast::new(self.state, self.view, (strategy, terms), remaining, from_ms);
+            ScheduleForecast::new(self.state, self.view, (strategy, options), remaining, from_ms);
         let ends: Option<Vec<u64>> = forecast.times.values().map(|times| times.ends_ms).collect();
         ends?.into_iter().max()
     }
@@ -294,7 +294,7 @@ impl FleetRolloutView<'_> {
         } else if self.fleet_rollout.ended_ms.is_some() {
             let request = match rollout {
                 Some(rollout) => crate::apply::operator_actions::next_request(self.state, rollout),
-                None => self.fleet_rollout.terms.plan_request(cluster, target, ""),
+                None => self.fleet_rollout.options.plan_request(cluster, target, ""),
             };
             format!("`{}`", request.start_command())
         } else if self.state.newest_blocking_failure(cluster, target).is_some() {
@@ -368,7 +368,7 @@ impl FleetRolloutView<'_> {
             state: member.state,
             text,
             code: reason.as_ref().map(|why| why.code),
-            who: reason.as_ref().map(responsible_for),
+            responsible: reason.as_ref().map(responsible_for),
             remedy: reason.map(|why| why.remedy).unwrap_or_default(),
             until_ms,
             rollout: member.rollout.clone(),

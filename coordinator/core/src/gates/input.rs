@@ -80,8 +80,7 @@ pub struct GateInput<'a> {
 
 impl<'a> GateInput<'a> {
     pub(crate) fn is_overridden(&self, check: impl Into<CheckName>) -> bool {
-        let check = check.into();
-        self.overrides.iter().any(|it| it.gate == check)
+        Override::any_for(self.overrides, &check.into())
     }
 
     /// The nodes to which the override of a check is limited.
@@ -567,7 +566,7 @@ pub(super) fn unidentified_executable(facts: &HostFacts) -> Option<Reason> {
     let why = facts.installed.why_unknown()?;
     let is_down =
         !facts.nodes.is_empty() && facts.nodes.iter().all(|it| it.process == ProcessState::Absent);
-    (is_down && facts.standing.open_lock.is_none()).then(|| Reason {
+    (is_down && facts.agent_status.open_lock.is_none()).then(|| Reason {
         remedy: "start one node, so that its version is known. Take the DolphinDB agent, which \
                  keeps no metadata; but first call `setDatanodeRestartInterval(0)` on the \
                  controllers, if they restart data nodes"

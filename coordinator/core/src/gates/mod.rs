@@ -19,7 +19,7 @@ pub(crate) mod workload;
 use grayfin_types::{
     CheckName, ClusterId, Code, HostId,
     host::HostFacts,
-    reason::{Decision, Finding, Reason},
+    reason::{CheckDecision, CheckReport, Reason},
     rule::test_breaks_rule,
     text::quoted,
 };
@@ -140,14 +140,14 @@ impl Gate {
         matches!(self, Self::ChunksSettled | Self::ReplicasWhole)
     }
 
-    pub fn evaluate(self, input: &GateInput<'_>) -> Decision {
+    pub fn evaluate(self, input: &GateInput<'_>) -> CheckDecision {
         self.evaluate_with_note(input).0
     }
 
     /// Evaluates the check, and returns any note that operators should see although it passes.
-    fn evaluate_with_note(self, input: &GateInput<'_>) -> (Decision, Option<String>) {
+    fn evaluate_with_note(self, input: &GateInput<'_>) -> (CheckDecision, Option<String>) {
         if test_breaks_rule(self.name()) {
-            return (Decision::Pass, None);
+            return (CheckDecision::Pass, None);
         }
 
         let (decision, note) = match (self.spec().check)(input) {
@@ -158,12 +158,12 @@ impl Gate {
                 verdict.prefer(|why| !input.is_in_override_scope(self, why));
                 (verdict.into_decision(), note)
             }
-            Err(why) => (Decision::Wait { reasons: vec![why] }, None),
+            Err(why) => (CheckDecision::Wait { reasons: vec![why] }, None),
         };
 
         let all_unknown = decision.reasons().iter().all(|why| why.code == Code::FactUnknown);
         if all_unknown && test_breaks_rule("gate-knows") {
-            (Decision::Pass, None)
+            (CheckDecision::Pass, None)
         } else {
             (decision, note)
         }
@@ -174,7 +174,7 @@ impl Gate {
 pub fn evaluate_gates(
     gates: impl IntoIterator<Item = Gate>,
     input: &GateInput<'_>,
-) -> Vec<Finding> {
+) -> Vec<CheckReport> {
     gates
         .into_iter()
         .map(|gate| build_finding(gate, gate.evaluate_with_note(input), input))
@@ -182,7 +182,7 @@ pub fn evaluate_gates(
 }
 
 /// Evaluates every check of the input's phase.
-pub fn evaluate_all(input: &GateInput<'_>) -> Vec<Finding> {
+pub fn evaluate_all(input: &GateInput<'_>) -> Vec<CheckReport> {
     let mut findings =
         evaluate_gates(Gate::for_phase(input.phase).filter(|it| it.applies(input)), input);
     // Before the start, a pass of these two checks says nothing about the time when a host stops.
@@ -203,7 +203,7 @@ pub fn evaluate_all(input: &GateInput<'_>) -> Vec<Finding> {
 
 /// Evaluates a turn's checks for another cluster on the same host, and returns those that do not
 /// pass. An override of `nodes-up` does not extend to that cluster.
-fn colocated_cluster_findings(cluster: &ClusterId, input: &GateInput<'_>) -> Vec<Finding> {
+fn colocated_cluster_findings(cluster: &ClusterId, input: &GateInput<'_>) -> Vec<CheckReport> {
     let mut overrides = input.overrides.to_vec();
     overrides.retain(|it| it.gate != Gate::NodesUp);
     // These concern the lock, which covers all of the host's clusters.
@@ -220,7 +220,9 @@ fn colocated_cluster_findings(cluster: &ClusterId, input: &GateInput<'_>) -> Vec
     let mut findings = evaluate_gates(gates, &input);
     findings.retain(|finding| !finding.decision.is_pass());
     for finding in &mut findings {
-        if let Decision::Wait { reasons } | Decision::Block { reasons } = &mut finding.decision {
+        if let CheckDecision::Wait { reasons } | CheckDecision::Block { reasons } =
+            &mut finding.decision
+        {
             reasons
                 .iter_mut()
                 .for_each(|it| it.evidence = format!("in {cluster}, {}", it.evidence));
@@ -231,9 +233,9 @@ fn colocated_cluster_findings(cluster: &ClusterId, input: &GateInput<'_>) -> Vec
 
 fn build_finding(
     gate: Gate,
-    (decision, note): (Decision, Option<String>),
+    (decision, note): (CheckDecision, Option<String>),
     input: &GateInput<'_>,
-) -> Finding {
+) -> CheckReport {
     // Once a rollout has begun, the check itself knows which nodes or failures the override covers.
     let is_scoped = input.rollout.is_some_and(|rollout| {
         (gate == Gate::NodesUp && rollout.plan.down.is_some()) || gate == Gate::FailedVersion
@@ -245,7 +247,7 @@ fn build_finding(
         gate.is_overridable() && is_in_scope && !is_scoped && !is_mandatory && !decision.is_pass();
     let applied_override = input.overrides.iter().find(|o| may_override && o.gate == gate);
 
-    Finding {
+    CheckReport {
         gate: gate.into(),
         rule: gate.rule().to_owned(),
         overridden: applied_override.map(|o| format!("{} (`{}`)", quoted(&o.reason), o.by)),
@@ -255,19 +257,19 @@ fn build_finding(
 }
 
 /// Whether the check passes, or an operator overrode it.
-pub fn is_passing(finding: &Finding) -> bool {
+pub fn is_passing(finding: &CheckReport) -> bool {
     finding.overridden.is_some() || finding.decision.is_pass()
 }
 
 /// Whether a finding lets a rollout start: it passes, or it only waits.
-pub fn allows_start(finding: &Finding) -> bool {
-    let may_wait = matches!(finding.decision, Decision::Wait { .. })
+pub fn allows_start(finding: &CheckReport) -> bool {
+    let may_wait = matches!(finding.decision, CheckDecision::Wait { .. })
         && Gate::from_check(&finding.gate).is_some_and(|gate| gate.spec().may_wait);
     is_passing(finding) || may_wait
 }
 
 /// Returns the reasons of all findings that do not pass.
-pub fn failures(findings: &[Finding]) -> Vec<Reason> {
+pub fn failures(findings: &[CheckReport]) -> Vec<Reason> {
     findings.iter().filter(|f| !is_passing(f)).flat_map(|f| f.decision.reasons().to_vec()).collect()
 }
 
@@ -278,7 +280,7 @@ pub fn evaluate_after_host(
     rollout: &Rollout,
     host: &HostId,
     now_ms: u64,
-) -> Vec<Finding> {
+) -> Vec<CheckReport> {
     evaluate_all(&GateInput::for_rollout(state, view, rollout, After, Some(host), now_ms))
 }
 
@@ -290,7 +292,7 @@ pub(crate) fn evaluate_late_soak(
     view: &View,
     rollout: &Rollout,
     now_ms: u64,
-) -> Vec<Finding> {
+) -> Vec<CheckReport> {
     let cluster_input = GateInput::for_rollout(state, view, rollout, After, None, now_ms);
     let hosts: Vec<HostId> = rollout.unsoaked_hosts().map(|run| run.host.clone()).collect();
     let input = GateInput { hosts: &hosts, ..cluster_input };
@@ -310,7 +312,7 @@ pub fn evaluate_before_host(
     rollout: &Rollout,
     host: &HostId,
     now_ms: u64,
-) -> Vec<Finding> {
+) -> Vec<CheckReport> {
     evaluate_all(&GateInput::for_rollout(state, view, rollout, Grant, Some(host), now_ms))
 }
 
@@ -403,12 +405,12 @@ impl GateVerdict {
         }
     }
 
-    fn into_decision(self) -> Decision {
+    fn into_decision(self) -> CheckDecision {
         let is_blocked = !self.blocks.is_empty();
         let mut reasons = self.blocks;
         reasons.extend(self.waits);
         if reasons.is_empty() {
-            return Decision::Pass;
+            return CheckDecision::Pass;
         }
 
         let omitted = reasons.len().saturating_sub(REASONS_MAX).saturating_add(self.omitted);
@@ -418,7 +420,7 @@ impl GateVerdict {
                 last.evidence.push_str(&format!("; and {omitted} more like this"));
             }
         }
-        if is_blocked { Decision::Block { reasons } } else { Decision::Wait { reasons } }
+        if is_blocked { CheckDecision::Block { reasons } } else { CheckDecision::Wait { reasons } }
     }
 }
 

@@ -281,7 +281,7 @@ fn lacks_copies(facts: &HealthFacts<'_>) -> bool {
         facts.observed.and_then(|it| it.recovery_tasks.known()).is_some_and(|tasks| *tasks > 0);
     is_copying
         || facts.chunks.is_some_and(|chunks| {
-            let short = chunks.short.as_ref().zip(facts.baseline_chunks);
+            let short = chunks.under_replicated.as_ref().zip(facts.baseline_chunks);
             short.is_some_and(|(short, baseline)| short.complete > baseline)
                 || chunks.chunk_groups().any(|(state, ..)| *state == ChunkState::Recovering)
         })

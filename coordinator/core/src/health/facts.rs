@@ -101,9 +101,9 @@ impl<'a> HealthFacts<'a> {
             active.map_or(view.limits.fact_age_max_ms, |it| it.plan.policy.fact_age_max_ms);
         let is_fresh = |at_ms: u64| now_ms.saturating_sub(at_ms) <= age_max_ms;
 
-        let hosts = BTreeMap::from_iter(state.hosts_of(cluster).map(|enrolment| {
-            let facts = view.facts(&enrolment.host, cluster).filter(|it| is_fresh(it.at_ms));
-            (&enrolment.host, facts.map(|it| &it.value))
+        let hosts = BTreeMap::from_iter(state.hosts_of(cluster).map(|registration| {
+            let facts = view.facts(&registration.host, cluster).filter(|it| is_fresh(it.at_ms));
+            (&registration.host, facts.map(|it| &it.value))
         }));
         // To a host agent that cannot log in, healthy nodes seem to fail. Ignore its probes.
         let can_log_in = |host: &HostId| {
@@ -193,8 +193,8 @@ impl<'a> HealthFacts<'a> {
         cluster: &'a ClusterId,
         latest: Option<&'a Rollout>,
     ) {
-        for enrolment in state.hosts.in_cluster(cluster) {
-            let host = &enrolment.host;
+        for registration in state.hosts.in_cluster(cluster) {
+            let host = &registration.host;
             if matches!(self.hosts.get(host), Some(Some(_))) {
                 continue;
             }
@@ -202,7 +202,7 @@ impl<'a> HealthFacts<'a> {
             let planned =
                 latest.and_then(|it| it.plan.host(host)).into_iter().flat_map(|it| &it.nodes);
             for spec in reported.chain(planned) {
-                if enrolment.gone.is_none() {
+                if registration.declared_dead.is_none() {
                     self.nodes.entry(&spec.alias).or_insert_with(|| ObservedNode::unseen(spec));
                 }
                 if let Some(node) = self.nodes.get_mut(&spec.alias) {
@@ -243,5 +243,5 @@ impl<'a> HealthFacts<'a> {
 
 fn count_baseline(rollout: &Rollout) -> Option<u64> {
     let listed = u64::try_from(rollout.baseline.as_ref()?.len()).ok()?;
-    Some(rollout.lists.values().map(|list| list.chunks).fold(listed, u64::max))
+    Some(rollout.baselines.values().map(|list| list.chunks).fold(listed, u64::max))
 }

@@ -11,7 +11,7 @@ impl Applier<'_> {
     ///
     /// Needed up to format 13.
     pub(crate) const fn knows_causes(&self) -> bool {
-        self.form >= 14
+        self.format_version >= 14
     }
 
     /// A command of an earlier format treats every host as if it had an undo, and stores no time of
@@ -20,7 +20,7 @@ impl Applier<'_> {
     ///
     /// Needed up to format 14.
     pub(crate) const fn is_after_format_14(&self) -> bool {
-        self.form > 14
+        self.format_version > 14
     }
 
     /// A command of an earlier format records nothing about the objects that were gone before a
@@ -28,7 +28,7 @@ impl Applier<'_> {
     ///
     /// Needed up to format 15.
     pub(crate) const fn is_after_format_15(&self) -> bool {
-        self.form > 15
+        self.format_version > 15
     }
 
     /// A command of an earlier format notifies only one remedy of an alarm, and no mute as the
@@ -36,7 +36,7 @@ impl Applier<'_> {
     ///
     /// Needed up to format 16.
     pub(crate) const fn is_after_format_16(&self) -> bool {
-        self.form > 16
+        self.format_version > 16
     }
 
     /// The refusal of `rollback-host` after the first start. `None` for a command of a later
@@ -49,7 +49,7 @@ impl Applier<'_> {
         host: &HostId,
         remains: &str,
     ) -> Option<String> {
-        if self.form > 13 {
+        if self.format_version > 13 {
             return None;
         }
         Some(format!(

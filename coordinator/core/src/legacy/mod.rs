@@ -5,7 +5,7 @@ mod evidence;
 mod failures;
 pub mod halt_cause;
 mod log;
-mod notices;
+mod notifications;
 pub(crate) mod peers;
 pub(crate) mod state;
 pub mod status_view;

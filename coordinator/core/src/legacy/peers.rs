@@ -56,13 +56,13 @@ pub(crate) fn too_old_for_option(host: &HostId, option: &str) -> Reason {
 pub(crate) fn report_for_event(report: &Report) -> Report {
     let mut stripped = report.clone();
     if let ReportKind::Finished { processes, missing_objects, failed_scripts, .. } =
-        &mut stripped.happened
+        &mut stripped.kind
     {
         missing_objects.clear();
         failed_scripts.clear();
         *processes = None;
-    } else if let ReportKind::LeftDown { .. } = stripped.happened {
-        stripped.happened = ReportKind::State { state: SequenceState::Closed };
+    } else if let ReportKind::LeftDown { .. } = stripped.kind {
+        stripped.kind = ReportKind::State { state: SequenceState::Closed };
     }
     stripped
 }

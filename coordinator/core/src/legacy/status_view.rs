@@ -17,7 +17,7 @@ pub fn view_from_reasons(
     actions: Vec<OperatorAction>,
     wall_ms: u64,
 ) -> StatusView {
-    let standing = if state == RolloutState::Halted {
+    let rollout_health = if state == RolloutState::Halted {
         RolloutHealth::Halted
     } else if state.is_final() {
         RolloutHealth::Ended
@@ -30,7 +30,7 @@ pub fn view_from_reasons(
     StatusView {
         health: None,
         at_ms: wall_ms,
-        standing,
+        rollout_health,
         now: state.to_string(),
         since_ms: None,
         limit_ms: None,

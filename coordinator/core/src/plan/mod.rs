@@ -11,14 +11,14 @@ use std::collections::BTreeSet;
 
 use grayfin_types::{
     CheckName, Code, DdbVersion, HostId, NodeAlias, VolumePurpose,
-    cluster::Outage,
+    cluster::PlannedStop,
     host::{BackupClass, HostFacts, MemoryObject},
     ids::NodeRole,
     plan::{
         AcceptedFinding, HostPlan, MaintenanceTurn, Override, Package, Plan, PlanRequest,
         PlanResponse, Policy, RecoveryPolicy, RemainingCapacity, UpgradeMode,
     },
-    reason::{Decision, Finding, Observed, Reason},
+    reason::{CheckDecision, CheckReport, Observed, Reason},
     rollback::RollbackConsent,
     start_command::split_override,
     status_view::Preflight,
@@ -191,7 +191,7 @@ pub(crate) fn build_for(
 fn response_with_preflight(
     input: &GateInput<'_>,
     plan: Option<Plan>,
-    findings: Vec<Finding>,
+    findings: Vec<CheckReport>,
     expect_back: Option<String>,
 ) -> PlanResponse {
     let ready = plan.is_some() && findings.iter().all(gates::allows_start);
@@ -218,7 +218,7 @@ fn append_first_stop(preflight: &mut Preflight) {
 
 /// Adds what the coordinator has found outside the checks. It does not change whether a rollout can
 /// start.
-pub fn add_finding(response: &mut PlanResponse, finding: Finding) {
+pub fn add_finding(response: &mut PlanResponse, finding: CheckReport) {
     let note = finding.note.as_ref().map(|note| format!("{}: {note}", finding.gate));
     response.findings.push(finding);
     let Preflight { text, checks, .. } = lists::preflight_summary(response);
@@ -344,10 +344,10 @@ fn suggest_version(state: &State, view: &View, request: &PlanRequest) -> String 
     }
 
     let hosts = state.hosts_of(&request.cluster);
-    let packages = hosts.flat_map(|enrolment| {
-        let observed = view.facts(&enrolment.host, &request.cluster);
+    let packages = hosts.flat_map(|registration| {
+        let observed = view.facts(&registration.host, &request.cluster);
         let packages = observed.into_iter().flat_map(|it| &it.value.packages);
-        packages.map(move |package| (&package.version, &enrolment.host))
+        packages.map(move |package| (&package.version, &registration.host))
     });
     match packages.max() {
         Some((version, host)) => format!("name a version; {host} has the package of {version}"),
@@ -374,23 +374,23 @@ fn unknown_cluster(state: &State, request: &PlanRequest) -> PlanResponse {
     )
 }
 
-fn blocking_finding(gate: &str, reason: Reason) -> Finding {
-    Finding {
+fn blocking_finding(gate: &str, reason: Reason) -> CheckReport {
+    CheckReport {
         gate: gate.into(),
         rule: Gate::from_name(gate).map_or("S9", Gate::rule).to_owned(),
-        decision: Decision::Block { reasons: vec![reason] },
+        decision: CheckDecision::Block { reasons: vec![reason] },
         overridden: None,
         note: None,
     }
 }
 
 /// So `preflight` and the event log say what the overrides of probes cover.
-fn coverage_finding(plan: &Plan) -> Option<Finding> {
+fn coverage_finding(plan: &Plan) -> Option<CheckReport> {
     let notes = overrides::coverage_notes(plan);
-    (!notes.is_empty()).then(|| Finding {
+    (!notes.is_empty()).then(|| CheckReport {
         gate: CheckName::Overrides,
         rule: Gate::Serves.rule().to_owned(),
-        decision: Decision::Pass,
+        decision: CheckDecision::Pass,
         overridden: None,
         note: Some(notes.join("; ")),
     })
@@ -408,7 +408,7 @@ fn blocked_response(gate: &str, reason: Reason) -> PlanResponse {
 const CHANGE_MAX: usize = 80;
 
 /// A ticket goes into titles and subjects.
-fn invalid_change(request: &PlanRequest) -> Option<Finding> {
+fn invalid_change(request: &PlanRequest) -> Option<CheckReport> {
     let change = request.schedule.change.as_ref()?;
     let is_line = !change.trim().is_empty() && !change.contains(char::is_control);
     (!is_line || change.chars().count() > CHANGE_MAX).then(|| {
@@ -688,7 +688,7 @@ fn pinned_plugins(input: &GateInput<'_>) -> Vec<Package> {
 }
 
 /// The vendor's script installs the package alone.
-fn plugins_in_script_mode(plan: &Plan) -> Option<Finding> {
+fn plugins_in_script_mode(plan: &Plan) -> Option<CheckReport> {
     let archive = &plan.plugins.first()?.file;
     let mut pending_hosts = plan.hosts.iter().filter(|host| !host.already_done);
     let host = pending_hosts.find(|host| host.mode.unwrap_or(plan.mode) == UpgradeMode::Script)?;
@@ -813,7 +813,8 @@ fn remaining_capacity(input: &GateInput<'_>, host: &HostId) -> RemainingCapacity
     let (data_nodes, data_nodes_of) = count(NodeRole::DataNode);
     let groups = input.cluster_facts().ok().and_then(|facts| facts.raft_groups.known());
     let groups = groups.into_iter().flatten().map(|group| {
-        let margin = Outage { up: &alive, gone: &host_nodes }.raft_group_margin(group);
+        let margin =
+            PlannedStop { up: &alive, stopping_nodes: &host_nodes }.raft_group_margin(group);
         (format!("{} {}", group.kind, group.id), to_u32(margin.stay), to_u32(margin.of))
     });
 

@@ -54,14 +54,14 @@ pub(super) fn start_command(
     let mut completed = with_missing_consents(request, plan, preflight, lacks)?;
 
     // The placeholder of the vendor's reference confirms nothing, so the trial needs another value.
-    let mut trial = completed.clone();
+    let mut candidate = completed.clone();
     if lacks(Code::RollbackUnconfirmed) {
         completed.rollback.as_mut()?.vendor_reference =
             RollbackConsent::template(true).vendor_reference;
-        trial.rollback.as_mut()?.vendor_reference = Some(YOUR_REASON.to_owned());
+        candidate.rollback.as_mut()?.vendor_reference = Some(YOUR_REASON.to_owned());
     }
-    let has_added_consent = trial != *request;
-    (has_added_consent && is_ready(&trial)).then(|| StartCommand {
+    let has_added_consent = candidate != *request;
+    (has_added_consent && is_ready(&candidate)).then(|| StartCommand {
         command: completed.start_command() + " --watch",
         warning: (!completed.expect_back.is_empty()).then(|| loss_warning(&hosts)),
     })

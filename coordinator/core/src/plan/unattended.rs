@@ -4,19 +4,19 @@ use grayfin_types::{
     CheckName,
     host::HostFacts,
     ids::NodeRole,
-    reason::{Decision, Finding},
+    reason::{CheckDecision, CheckReport},
     text::join_names,
 };
 
 use crate::gates::GateInput;
 
 /// Builds a finding that passes, with a note.
-pub fn note_finding(gate: CheckName, note: String) -> Finding {
+pub fn note_finding(gate: CheckName, note: String) -> CheckReport {
     let rule = "S9".to_owned();
-    Finding { gate, rule, decision: Decision::Pass, overridden: None, note: Some(note) }
+    CheckReport { gate, rule, decision: CheckDecision::Pass, overridden: None, note: Some(note) }
 }
 
-pub(super) fn findings(input: &GateInput<'_>) -> Vec<Finding> {
+pub(super) fn findings(input: &GateInput<'_>) -> Vec<CheckReport> {
     if !input.kind.controls_nodes() {
         return Vec::new();
     }

@@ -13,7 +13,7 @@ use grayfin_types::{
     host::PendingSetting,
     host_sequence::{Report, SequenceState},
     lost_state::{HistoryMark, LedgerMark, Readmit},
-    reason::{Finding, Reason},
+    reason::{CheckReport, Reason},
     rollout::CanaryStatus,
     serving::{ProbeResults, ProbeSnapshot},
     temporary_settings::{TemporarySetting, TemporarySettings},
@@ -22,7 +22,7 @@ use grayfin_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    FORM,
+    FORMAT_VERSION,
     legacy::halt_cause::HaltCause,
     state::NodesByCluster,
     state::read_back::ReadBackPurpose,
@@ -31,8 +31,8 @@ use crate::{
         alarms::Alarm,
         deadlines::WaitClocks,
         fleet::FleetCmd,
-        joining::{Admission, GroupChangeRequest},
-        proofs::TrialObservation,
+        joining::{GroupChangeRequest, JoinCmd},
+        proofs::ProofObservation,
         rollout::RolloutStart,
     },
 };
@@ -47,15 +47,16 @@ pub struct StampedCmd {
     /// Milliseconds since 1970; for display only.
     pub at_ms: u64,
     /// Serial number of the requester's certificate; empty if no person requested the command.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub signed_with: String,
+    #[serde(rename = "signed_with", default, skip_serializing_if = "String::is_empty")]
+    pub cert_serial: String,
     /// Binds a request ID to the request made under it. Empty if there was no request, and in the
     /// log of earlier releases.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub request_digest: String,
-    /// The proposer's [`FORM`]; 0 before 14. A command has the effect that it had in that format.
-    #[serde(default, skip_serializing_if = "super::is_default")]
-    pub form: u8,
+    /// The proposer's [`FORMAT_VERSION`]; 0 before 14. A command has the effect that it had in that
+    /// format.
+    #[serde(rename = "form", default, skip_serializing_if = "super::is_default")]
+    pub format_version: u8,
     /// The command.
     pub cmd: Cmd,
 }
@@ -63,7 +64,13 @@ pub struct StampedCmd {
 impl StampedCmd {
     /// Stamps a command that no person requested.
     pub const fn new(at_ms: u64, cmd: Cmd) -> Self {
-        Self { at_ms, signed_with: String::new(), request_digest: String::new(), form: FORM, cmd }
+        Self {
+            at_ms,
+            cert_serial: String::new(),
+            request_digest: String::new(),
+            format_version: FORMAT_VERSION,
+            cmd,
+        }
     }
 }
 
@@ -76,7 +83,8 @@ const fn is_zero(count: &u64) -> bool {
 #[serde(rename_all = "snake_case")]
 pub enum Cmd {
     /// Names a new group. Ignored when it has a name, unless the incarnation is larger.
-    Found {
+    #[serde(rename = "found")]
+    Bootstrap {
         /// Random id.
         group: String,
         /// 1 for a new group; larger after a restore (S2).
@@ -95,21 +103,25 @@ pub enum Cmd {
     /// An operator changes the group of coordinators; recorded before it is done.
     Coordinators(GroupChangeRequest),
     /// A change to join tokens, or a join or leave.
-    Admission(Admission),
+    #[serde(rename = "admission")]
+    Join(JoinCmd),
     /// An operator adds or removes a package.
     Package(PackageRequest),
     /// A notification is to be sent, or was sent.
-    Notice(NoticeAction),
+    #[serde(rename = "notice")]
+    Notification(NotificationAction),
     /// A command about the fleet.
     Fleet(FleetCmd),
     /// A host agent sent its hello.
-    Enrol(Enrol),
+    #[serde(rename = "enrol")]
+    Register(Register),
     /// An operator starts a rollout.
     Start(Box<RolloutStart>),
     /// An operator acts on a rollout or a lock.
     Control(Control),
     /// An observation of an upgrade that may prove that two versions work side by side.
-    Trial(TrialObservation),
+    #[serde(rename = "trial")]
+    Proof(ProofObservation),
     /// The coordinators act on the turn of another tool.
     Turn {
         /// The turn.
@@ -173,10 +185,11 @@ pub enum Cmd {
         healthy: BTreeSet<grayfin_types::pipelines::PipelineId>,
         /// The checks that can no longer read them.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        unjudged: Vec<Finding>,
+        unjudged: Vec<CheckReport>,
     },
     /// Requests a fencing token for this host; its number is assigned when the command is applied.
-    AllotToken {
+    #[serde(rename = "allot_token")]
+    AllocateToken {
         rollout: RolloutId,
         /// The host to lock.
         host: HostId,
@@ -193,7 +206,7 @@ pub enum Cmd {
         /// Why this host is next.
         reason: String,
         /// The results of the checks.
-        findings: Vec<Finding>,
+        findings: Vec<CheckReport>,
         /// The temporary settings that a DolphinDB controller cannot take.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         skipped: Vec<(NodeAlias, TemporarySetting)>,
@@ -231,11 +244,11 @@ pub enum Cmd {
         /// The list.
         chunks: Vec<UnsettledChunk>,
         /// The hosts whose agents store the list, if it is too long.
-        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-        lists: BTreeMap<HostId, BaselineRef>,
+        #[serde(rename = "lists", default, skip_serializing_if = "BTreeMap::is_empty")]
+        baselines: BTreeMap<HostId, BaselineRef>,
         /// The earlier rollout that made the lists.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        lists_of: Option<RolloutId>,
+        #[serde(rename = "lists_of", default, skip_serializing_if = "Option::is_none")]
+        baselines_of: Option<RolloutId>,
     },
     /// The canary's writer is to start on this host, or to change its rate there.
     CanaryStart {
@@ -295,7 +308,7 @@ pub enum Cmd {
         rollout: RolloutId,
         result: (super::CheckMoment, super::CheckVerdict),
         /// Its finding, for the event log.
-        findings: Vec<Finding>,
+        findings: Vec<CheckReport>,
     },
     /// What a rollout waits for changed.
     Waiting {
@@ -343,18 +356,18 @@ macro_rules! kinds {
 }
 
 kinds! {
-    Found => "found",
+    Bootstrap => "found",
     Lease => "lease",
     ClockChanged => "clock_changed",
     Coordinators => "coordinators",
-    Admission => "admission",
+    Join => "admission",
     Package => "package",
-    Notice => "notice",
+    Notification => "notice",
     Fleet => "fleet",
-    Enrol => "enrol",
+    Register => "enrol",
     Start => "start",
     Control => "control",
-    Trial => "trial",
+    Proof => "trial",
     Turn => "turn",
     Stage => "stage",
     StagingDisturbed => "staging_disturbed",
@@ -365,7 +378,7 @@ kinds! {
     RecordLosses => "record_losses",
     RecordFailure => "record_failure",
     RecordPipelines => "record_pipelines",
-    AllotToken => "allot_token",
+    AllocateToken => "allot_token",
     AbandonToken => "abandon_token",
     RecordPromise => "record_promise",
     Grant => "grant",
@@ -488,7 +501,8 @@ pub enum ControlAction {
         /// The ledger that its agent has.
         ledger: LedgerId,
         /// Tokens up to this one are to be refused there.
-        floor: Token,
+        #[serde(rename = "floor")]
+        fenced_up_to: Token,
         /// The lock that is open there.
         closes: Option<Token>,
     },
@@ -575,8 +589,9 @@ pub enum Response {
         /// A human-readable message.
         why: String,
     },
-    /// The host agent is enrolled.
-    Enrolled {
+    /// The host agent is registered.
+    #[serde(rename = "enrolled")]
+    Registered {
         /// Why it is read-only, if so (S8).
         #[serde(rename = "amnesic")]
         stale_ledger: Option<String>,
@@ -590,8 +605,9 @@ pub enum Response {
     Started {
         rollout: RolloutId,
     },
-    /// A token was allotted.
-    Allotted {
+    /// A token was allocated.
+    #[serde(rename = "allotted")]
+    Allocated {
         token: Token,
     },
     /// Reports up to this position are committed.
@@ -652,7 +668,7 @@ pub enum PackageAction {
 /// A change to what the site is told.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "notice")]
-pub enum NoticeAction {
+pub enum NotificationAction {
     /// A cluster's alarm is raised, has changed, or has ended.
     Alarm { cluster: ClusterId, alarm: Option<Alarm> },
     /// A muted host is healthy again, or is being repaired.
@@ -672,7 +688,7 @@ pub enum NoticeAction {
 
 /// A host agent's hello.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Enrol {
+pub struct Register {
     /// The host, as its certificate names it.
     pub host: HostId,
     /// The clusters that it has installations of.
@@ -704,7 +720,8 @@ pub struct LedgerClaims {
     /// time; `None` if it was not requested.
     pub proof: Option<LedgerMark>,
     /// Tokens up to this one are refused.
-    pub floor: Token,
+    #[serde(rename = "floor")]
+    pub fenced_up_to: Token,
     /// The lock that is open there.
     #[serde(rename = "open_hold")]
     pub open_lock: Option<Token>,
@@ -712,8 +729,8 @@ pub struct LedgerClaims {
     pub readmitted: Option<String>,
     /// The largest token that it accounts for: opened or closed there, or covered by a
     /// readmission.
-    #[serde(default)]
-    pub own: Token,
+    #[serde(rename = "own", default)]
+    pub last_own_token: Token,
     /// For each host: the largest token that this agent promised for a lock on it.
     #[serde(default)]
     pub promised_for: BTreeMap<HostId, Token>,

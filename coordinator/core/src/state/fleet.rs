@@ -47,8 +47,7 @@ pub struct Fleet {
     #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
     pub calendars: SharedMap<ClusterId, MarketCalendar>,
     /// Fleet rollouts by id; at most one is unfinished.
-    #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
-    #[serde(rename = "campaigns")]
+    #[serde(rename = "campaigns", default, skip_serializing_if = "SharedMap::is_empty")]
     pub fleet_rollouts: SharedMap<FleetRolloutId, FleetRollout>,
 }
 
@@ -68,7 +67,8 @@ pub struct AppliedSettings {
 pub struct MarketCalendar {
     pub market: String,
     /// When DolphinDB was last queried, milliseconds since 1970; 0 to query immediately.
-    pub asked_ms: u64,
+    #[serde(rename = "asked_ms")]
+    pub requested_at_ms: u64,
     /// Why that query returned nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
@@ -81,7 +81,7 @@ impl MarketCalendar {
     /// Returns whether DolphinDB is due to be queried again.
     fn is_due(&self, wall_ms: u64) -> bool {
         let interval_ms = if self.problem.is_none() { CALENDAR_AGAIN_MS } else { PROBLEM_AGAIN_MS };
-        wall_ms.abs_diff(self.asked_ms) >= interval_ms
+        wall_ms.abs_diff(self.requested_at_ms) >= interval_ms
     }
 }
 
@@ -115,7 +115,8 @@ pub struct FleetRollout {
     pub strategy_name: String,
     pub strategy: Strategy,
     /// How each cluster is upgraded.
-    pub terms: RolloutOptions,
+    #[serde(rename = "terms")]
+    pub options: RolloutOptions,
     /// SHA-256 by file name: every cluster gets the same packages.
     pub packages: BTreeMap<String, String>,
     /// Who started it.
@@ -138,14 +139,15 @@ pub struct FleetRollout {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,
     /// A failure that counts against the new version: no host of any cluster begins.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub against: Option<VersionFailure>,
+    #[serde(rename = "against", default, skip_serializing_if = "Option::is_none")]
+    pub version_failure: Option<VersionFailure>,
     /// Waves that were approved.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub approved: BTreeSet<usize>,
     pub members: BTreeMap<ClusterId, FleetRolloutMember>,
     /// What operators did, oldest first.
-    pub acts: Vec<ActionRecord>,
+    #[serde(rename = "acts")]
+    pub audit_log: Vec<ActionRecord>,
 }
 
 /// A failure that counts against the new version.
@@ -169,8 +171,8 @@ pub struct FleetRolloutMember {
     #[serde(flatten)]
     pub found: CheckOutcome,
     /// It is not checked again before this time, milliseconds since 1970.
-    #[serde(default)]
-    pub again_ms: u64,
+    #[serde(rename = "again_ms", default)]
+    pub next_check_ms: u64,
     /// Its newest rollout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<RolloutId>,
@@ -207,7 +209,7 @@ impl FleetRolloutMember {
             wave,
             state: ClusterState::Waiting,
             found: CheckOutcome::default(),
-            again_ms: 0,
+            next_check_ms: 0,
             rollout: None,
             started_ms: None,
             ended_ms: None,
@@ -298,7 +300,7 @@ impl Fleet {
         let applicable = clusters
             .filter_map(|cluster| Some((cluster.clone(), self.market_calendar(cluster)?.clone())));
         applicable
-            .map(|(cluster, calendar)| (cluster, MarketCalendar { asked_ms: 0, ..calendar }))
+            .map(|(cluster, calendar)| (cluster, MarketCalendar { requested_at_ms: 0, ..calendar }))
             .collect()
     }
 
@@ -385,7 +387,7 @@ impl FleetRollout {
             } else {
                 FleetRolloutState::Incomplete
             }
-        } else if self.against.is_some() {
+        } else if self.version_failure.is_some() {
             // A cluster has a failure that may come from the new version.
             FleetRolloutState::Halted
         } else if self.paused {
@@ -478,7 +480,8 @@ pub struct FleetChangeRequest {
     /// Unique per request.
     pub request_id: String,
     /// What is to be done.
-    pub act: FleetAction,
+    #[serde(rename = "act")]
+    pub action: FleetAction,
     /// The operator's reason, if one was given.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
@@ -532,7 +535,8 @@ pub struct FleetRolloutSpec {
     /// The strategy's name; empty for the default.
     pub strategy: String,
     /// How each cluster is upgraded.
-    pub terms: RolloutOptions,
+    #[serde(rename = "terms")]
+    pub options: RolloutOptions,
 }
 
 /// An operator's action on a running fleet rollout.

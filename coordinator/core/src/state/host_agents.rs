@@ -16,9 +16,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::state::SharedMap;
 
-/// A host whose agent has enrolled.
+/// A host whose agent has registered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Enrolment {
+pub struct Registration {
     pub host: HostId,
     /// The clusters that it has installations of.
     pub clusters: BTreeSet<ClusterId>,
@@ -29,8 +29,8 @@ pub struct Enrolment {
     /// The largest ledger position ever reported (S8).
     pub ledger_position: u64,
     /// What the ledger held at the newest position for which that was reported (S8).
-    #[serde(default)]
-    pub mark: Option<LedgerMark>,
+    #[serde(rename = "mark", default)]
+    pub ledger_head: Option<LedgerMark>,
     /// Reports up to this position are in the event log.
     pub committed_position: u64,
     /// Why the host agent is read-only (S8): its ledger is unknown or older than it was.
@@ -40,16 +40,17 @@ pub struct Enrolment {
     #[serde(default)]
     pub readmission: Option<Readmission>,
     /// The agent refuses tokens up to this one, as far as it has reported.
-    #[serde(default)]
-    pub floor: Token,
-    /// The largest token that was allotted here to lock this host.
-    #[serde(default)]
-    pub allotted: Token,
+    #[serde(rename = "floor", default)]
+    pub fenced_up_to: Token,
+    /// The largest token that was allocated here to lock this host.
+    #[serde(rename = "allotted", default)]
+    pub allocated: Token,
     /// The largest token that its ledger was reported to account for.
-    #[serde(default)]
-    pub own: Token,
+    #[serde(rename = "own", default)]
+    pub last_own_token: Token,
     /// An operator declared the host dead (S2).
-    pub gone: Option<DeadHostRecord>,
+    #[serde(rename = "gone")]
+    pub declared_dead: Option<DeadHostRecord>,
     /// Version of the host agent.
     pub agent_version: String,
     /// Orders by cluster.
@@ -151,7 +152,7 @@ pub enum OrderBody {
     Vouch(grayfin_types::vouch::Vouch),
 }
 
-impl Enrolment {
+impl Registration {
     /// Puts an order into the outbox and returns its number.
     pub fn push_order(
         &mut self,
@@ -172,8 +173,10 @@ impl Enrolment {
     /// Records the ledger's position and its running hash there, as the host agent reported them.
     pub(crate) fn record_ledger_position(&mut self, position: u64, chain: &str) {
         self.ledger_position = self.ledger_position.max(position);
-        if !chain.is_empty() && self.mark.as_ref().is_none_or(|mark| mark.position <= position) {
-            self.mark = Some(LedgerMark { position, chain: chain.to_owned() });
+        if !chain.is_empty()
+            && self.ledger_head.as_ref().is_none_or(|mark| mark.position <= position)
+        {
+            self.ledger_head = Some(LedgerMark { position, chain: chain.to_owned() });
         }
     }
 
@@ -211,15 +214,15 @@ impl Enrolment {
     }
 }
 
-// Every enrolled host, with an index of which hosts a cluster has and which hosts have orders.
+// Every registered host, with an index of which hosts a cluster has and which hosts have orders.
 //
 // With ten thousand hosts, most queries are about three of them. The index follows each change
 // automatically, and queries re-check the hosts themselves, so the index can only ever save work.
 
-/// Enrolled hosts by name.
+/// Registered hosts by name.
 #[derive(Clone, Default)]
 pub struct Hosts {
-    enrolments: SharedMap<HostId, Enrolment>,
+    registrations: SharedMap<HostId, Registration>,
     /// The hosts that claim each cluster, or did once.
     claims: BTreeMap<ClusterId, Arc<BTreeSet<HostId>>>,
     /// The hosts that have unanswered orders, or once had.
@@ -232,34 +235,34 @@ pub struct Hosts {
 }
 
 impl Hosts {
-    pub fn get(&self, host: &HostId) -> Option<&Enrolment> {
-        self.enrolments.get(host)
+    pub fn get(&self, host: &HostId) -> Option<&Registration> {
+        self.registrations.get(host)
     }
 
-    pub fn get_mut(&mut self, host: &HostId) -> Option<&mut Enrolment> {
+    pub fn get_mut(&mut self, host: &HostId) -> Option<&mut Registration> {
         self.sync_index();
-        let enrolment = self.enrolments.get_mut(host)?;
+        let registration = self.registrations.get_mut(host)?;
         self.dirty_host = Some(host.clone());
-        Some(enrolment)
+        Some(registration)
     }
 
-    /// Returns a host mutably, enrolling it first if it is absent.
-    pub fn get_or_enrol(
+    /// Returns a host mutably, registering it first if it is absent.
+    pub fn get_or_register(
         &mut self,
         host: &HostId,
-        enrolment: impl FnOnce() -> Enrolment,
-    ) -> &mut Enrolment {
+        registration: impl FnOnce() -> Registration,
+    ) -> &mut Registration {
         self.sync_index();
-        if !self.enrolments.contains_key(host) {
-            self.enrolments.insert(host.clone(), enrolment());
+        if !self.registrations.contains_key(host) {
+            self.registrations.insert(host.clone(), registration());
         }
         self.dirty_host = Some(host.clone());
-        self.enrolments.get_mut(host).expect("it was just put in")
+        self.registrations.get_mut(host).expect("it was just put in")
     }
 
     pub fn remove(&mut self, host: &HostId) {
         self.sync_index();
-        self.enrolments.remove(host);
+        self.registrations.remove(host);
     }
 
     pub fn clear(&mut self) {
@@ -268,36 +271,39 @@ impl Hosts {
 
     /// Returns the number of hosts.
     pub fn len(&self) -> usize {
-        self.enrolments.len()
+        self.registrations.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.enrolments.is_empty()
+        self.registrations.is_empty()
     }
 
     /// Returns all names in order.
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = &HostId> + Clone {
-        self.enrolments.keys()
+        self.registrations.keys()
     }
 
     /// Returns all hosts in the order of their names.
-    pub fn values(&self) -> impl DoubleEndedIterator<Item = &Enrolment> + Clone {
-        self.enrolments.values()
+    pub fn values(&self) -> impl DoubleEndedIterator<Item = &Registration> + Clone {
+        self.registrations.values()
     }
 
-    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Enrolment> {
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Registration> {
         self.is_index_stale = true;
-        self.enrolments.values_mut()
+        self.registrations.values_mut()
     }
 
     /// Returns the hosts that claim a cluster, in order, including those declared dead.
-    pub fn in_cluster<'a>(&'a self, cluster: &'a ClusterId) -> impl Iterator<Item = &'a Enrolment> {
+    pub fn in_cluster<'a>(
+        &'a self,
+        cluster: &'a ClusterId,
+    ) -> impl Iterator<Item = &'a Registration> {
         let members = self.claims.get(cluster).map(AsRef::as_ref);
         self.indexed(members).filter(move |host| host.clusters.contains(cluster))
     }
 
     /// Returns the hosts with unanswered orders, in order.
-    pub fn with_orders(&self) -> impl Iterator<Item = &Enrolment> {
+    pub fn with_orders(&self) -> impl Iterator<Item = &Registration> {
         self.indexed(Some(&self.with_orders)).filter(|host| host.has_pending_orders())
     }
 
@@ -317,7 +323,7 @@ impl Hosts {
     fn indexed<'a>(
         &'a self,
         index: Option<&'a BTreeSet<HostId>>,
-    ) -> impl Iterator<Item = &'a Enrolment> {
+    ) -> impl Iterator<Item = &'a Registration> {
         let dirty = self.dirty_host.as_ref();
         let end = dirty.map_or(Bound::Unbounded, Bound::Excluded);
         let before = index
@@ -337,59 +343,59 @@ impl Hosts {
     /// Updates the index for the hosts that were last borrowed mutably.
     fn sync_index(&mut self) {
         if std::mem::take(&mut self.is_index_stale) {
-            let enrolments = std::mem::take(&mut self.enrolments);
-            *self = Self::from(enrolments);
+            let registrations = std::mem::take(&mut self.registrations);
+            *self = Self::from(registrations);
             return;
         }
         let Some(host) = self.dirty_host.take() else { return };
-        let Some(enrolment) = self.enrolments.get(&host) else { return };
-        Self::index_host(&mut self.claims, &mut self.with_orders, enrolment);
+        let Some(registration) = self.registrations.get(&host) else { return };
+        Self::index_host(&mut self.claims, &mut self.with_orders, registration);
     }
 
     /// Updates both indexes for one host: the hosts of each cluster, and those with pending orders.
     fn index_host(
         claims: &mut BTreeMap<ClusterId, Arc<BTreeSet<HostId>>>,
         with_orders: &mut BTreeSet<HostId>,
-        enrolment: &Enrolment,
+        registration: &Registration,
     ) {
-        for cluster in &enrolment.clusters {
+        for cluster in &registration.clusters {
             let hosts = claims.entry(cluster.clone()).or_default();
-            if !hosts.contains(&enrolment.host) {
-                Arc::make_mut(hosts).insert(enrolment.host.clone());
+            if !hosts.contains(&registration.host) {
+                Arc::make_mut(hosts).insert(registration.host.clone());
             }
         }
 
-        if enrolment.has_pending_orders() {
-            with_orders.insert(enrolment.host.clone());
+        if registration.has_pending_orders() {
+            with_orders.insert(registration.host.clone());
         } else {
-            with_orders.remove(&enrolment.host);
+            with_orders.remove(&registration.host);
         }
     }
 }
 
-impl From<SharedMap<HostId, Enrolment>> for Hosts {
-    fn from(enrolments: SharedMap<HostId, Enrolment>) -> Self {
+impl From<SharedMap<HostId, Registration>> for Hosts {
+    fn from(registrations: SharedMap<HostId, Registration>) -> Self {
         let mut claims = BTreeMap::new();
         let mut with_orders = BTreeSet::new();
-        enrolments
+        registrations
             .values()
-            .for_each(|enrolment| Self::index_host(&mut claims, &mut with_orders, enrolment));
-        Self { enrolments, claims, with_orders, dirty_host: None, is_index_stale: false }
+            .for_each(|registration| Self::index_host(&mut claims, &mut with_orders, registration));
+        Self { registrations, claims, with_orders, dirty_host: None, is_index_stale: false }
     }
 }
 
 impl Index<&HostId> for Hosts {
-    type Output = Enrolment;
+    type Output = Registration;
 
-    fn index(&self, host: &HostId) -> &Enrolment {
-        &self.enrolments[host]
+    fn index(&self, host: &HostId) -> &Registration {
+        &self.registrations[host]
     }
 }
 
 /// The index is not part of the replicated state.
 impl PartialEq for Hosts {
     fn eq(&self, other: &Self) -> bool {
-        self.enrolments == other.enrolments
+        self.registrations == other.registrations
     }
 }
 
@@ -397,13 +403,13 @@ impl Eq for Hosts {}
 
 impl fmt::Debug for Hosts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.enrolments.fmt(f)
+        self.registrations.fmt(f)
     }
 }
 
 impl Serialize for Hosts {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.enrolments.serialize(serializer)
+        self.registrations.serialize(serializer)
     }
 }
 

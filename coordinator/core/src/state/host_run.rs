@@ -27,7 +27,7 @@ use grayfin_types::{
     host_sequence::{LeaveDownStatus, Report, SequenceState},
     rollout::{HostPhase, LossAcknowledgement},
     rule::rule_enforced,
-    step::Step,
+    step::{Direction, Step},
     vouch::Vouch,
 };
 use serde::{Deserialize, Serialize};
@@ -259,7 +259,7 @@ impl HostRun {
         self.phase = HostPhase::Skipped;
     }
 
-    /// A fencing token is allotted to the host: a new run begins, in which nothing of an earlier
+    /// A fencing token is allocated to the host: a new run begins, in which nothing of an earlier
     /// one counts.
     pub fn on_lock_asked(&mut self, token: Token) {
         self.phase = HostPhase::Granting;
@@ -284,13 +284,13 @@ impl HostRun {
     }
 
     /// Its agent has begun a step, or to undo one.
-    pub fn on_step_began(&mut self, step: Step, undo: bool) {
+    pub fn on_step_began(&mut self, step: Step, direction: Direction) {
         self.watched = None;
         if matches!(self.phase, HostPhase::Working { .. })
             && !(self.is_lent() && self.awaits_tool())
         {
             self.phase = HostPhase::Working { step };
-            if !undo {
+            if !direction.is_undo() {
                 self.sequence = Some(SequenceState::Running { step });
             }
         }

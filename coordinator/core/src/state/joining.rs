@@ -71,10 +71,10 @@ pub struct JoinRecord {
     pub machine: String,
     /// Where its nodes are, as `cluster.nodes` has it.
     pub addresses: BTreeSet<String>,
-    /// The largest fencing token that was allotted to lock the host before it left: other agents
+    /// The largest fencing token that was allocated to lock the host before it left: other agents
     /// remember having promised it.
-    #[serde(default)]
-    pub allotted: Token,
+    #[serde(rename = "allotted", default)]
+    pub allocated: Token,
     /// The host has left: its certificates are no longer valid.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub left: bool,
@@ -119,9 +119,9 @@ impl State {
     /// Returns the generation of a host's newest certificate; none for a name that nobody has or
     /// had.
     pub fn generation_of(&self, host: &HostId) -> Option<Generation> {
-        let enrolled = self.hosts.get(host).map(|enrolment| enrolment.generation);
+        let registered = self.hosts.get(host).map(|registration| registration.generation);
         let joined = self.joining.hosts.get(host).map(|record| record.generation);
-        enrolled.max(joined)
+        registered.max(joined)
     }
 
     /// Returns whether a certificate of this generation is no longer valid: there is a newer one,
@@ -136,7 +136,7 @@ impl State {
 /// A command about join tokens, joining or leaving.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "admission")]
-pub enum Admission {
+pub enum JoinCmd {
     /// An operator created a token.
     Offer {
         id: String,
@@ -207,7 +207,8 @@ const ACTS_KEPT: usize = 200;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupHistory {
     /// Oldest first.
-    pub acts: VecDeque<GroupChangeRecord>,
+    #[serde(rename = "acts")]
+    pub audit_log: VecDeque<GroupChangeRecord>,
     /// Ids that are never reused: their former owner may come back with an old directory.
     pub removed: BTreeSet<u64>,
     /// Serial numbers of certificates that are not accepted any more.
@@ -221,9 +222,9 @@ pub struct GroupHistory {
 impl GroupHistory {
     /// Appends a change, evicting the oldest beyond the limit.
     pub fn record(&mut self, change: GroupChangeRecord) {
-        self.acts.push_back(change);
-        while self.acts.len() > ACTS_KEPT {
-            self.acts.pop_front();
+        self.audit_log.push_back(change);
+        while self.audit_log.len() > ACTS_KEPT {
+            self.audit_log.pop_front();
         }
     }
 }
@@ -236,8 +237,8 @@ pub struct GroupChangeRecord {
     /// The operator's name, from the certificate.
     pub by: String,
     /// Serial number of the certificate that was used.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub signed_with: String,
+    #[serde(rename = "signed_with", default, skip_serializing_if = "String::is_empty")]
+    pub cert_serial: String,
     /// What happened to the group.
     pub what: GroupAction,
     /// Which coordinator.

@@ -1,4 +1,4 @@
-//! The coordinators' replicated state: enrolments, locks, outboxes, rollouts.
+//! The coordinators' replicated state: registrations, locks, outboxes, rollouts.
 //!
 //! Everything here is plain data with a JSON representation, versioned by [`STATE_VERSION`]. Only
 //! [`crate::apply()`] changes it.
@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, Incarnation, NodeAlias, RolloutId, Term, Token,
-    notices::Notice, plan::MaintenanceTurn, temporary_settings::TemporarySettings,
+    notifications::Notification, plan::MaintenanceTurn, temporary_settings::TemporarySettings,
 };
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +39,7 @@ pub use fleet::{
     FleetRolloutStage, MarketCalendar, VersionFailure,
 };
 pub use host_agents::{
-    DeadHostRecord, Enrolment, Hosts, OrderBody, OrderEntry, OrderKind, Outbox, Readmission,
+    DeadHostRecord, Hosts, OrderBody, OrderEntry, OrderKind, Outbox, Readmission, Registration,
     Witness,
 };
 pub use host_run::{
@@ -50,7 +50,7 @@ pub use joining::{
     GroupAction, GroupChangeRecord, GroupHistory, JoinRecord, JoinToken, Joining, NodesByCluster,
     TOKEN_SHOWN_MS, TOKENS_KEPT, TokenScope, TokenUse,
 };
-pub use proofs::{PROVEN_MAX, ProofRecord, Proofs, Trial, TrialStage, VersionPair};
+pub use proofs::{PROVEN_MAX, ProofCandidate, ProofRecord, ProofStage, Proofs, VersionPair};
 pub use rollout::{
     CanaryPhase, CanaryRun, CheckMoment, CheckVerdict, ReadBackRound, Rollout, StagingWatch,
     WriterStatus,
@@ -75,7 +75,7 @@ pub const TURNS_KEPT: usize = 100;
 pub struct State {
     /// [`STATE_VERSION`] of the writer.
     pub version: u32,
-    /// Random id of the group, empty until [`crate::state::commands::Cmd::Found`].
+    /// Random id of the group, empty until [`crate::state::commands::Cmd::Bootstrap`].
     pub group: String,
     /// Raised by an operator's act when the state was restored or forced (S2).
     pub incarnation: Incarnation,
@@ -89,9 +89,9 @@ pub struct State {
     pub joining: Joining,
     /// The leader that drives rollouts.
     pub lease: Option<Lease>,
-    /// The last token allotted; it only ever grows.
+    /// The last token allocated; it only ever grows.
     pub last_token: Token,
-    /// Every host whose agent has enrolled.
+    /// Every host whose agent has registered.
     pub hosts: Hosts,
     /// For each host, the token that other host agents have promised for a lock on it.
     #[serde(default)]
@@ -114,8 +114,8 @@ pub struct State {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub packages: BTreeMap<String, PackageRecord>,
     /// Notifications still to be sent.
-    #[serde(default, skip_serializing_if = "NoticeQueue::is_empty")]
-    pub notices: NoticeQueue,
+    #[serde(rename = "notices", default, skip_serializing_if = "NotificationQueue::is_empty")]
+    pub notifications: NotificationQueue,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub alarms: BTreeMap<ClusterId, alarms::Alarm>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -166,7 +166,7 @@ impl Default for State {
             temporary: BTreeMap::new(),
             rollouts: SharedMap::default(),
             packages: BTreeMap::new(),
-            notices: NoticeQueue::default(),
+            notifications: NotificationQueue::default(),
             alarms: BTreeMap::new(),
             muted_hosts: BTreeMap::new(),
             fleet: Fleet::default(),
@@ -193,9 +193,9 @@ impl State {
     /// and waves.
     pub fn names(&self) -> Vec<&str> {
         let mut names = Vec::new();
-        for enrolment in self.hosts.values() {
-            names.push(enrolment.host.as_str());
-            names.extend(enrolment.clusters.iter().map(ClusterId::as_str));
+        for registration in self.hosts.values() {
+            names.push(registration.host.as_str());
+            names.extend(registration.clusters.iter().map(ClusterId::as_str));
         }
 
         for rollout in self.rollouts.values() {
@@ -273,8 +273,11 @@ impl State {
     }
 
     /// Returns the hosts that claim a cluster, except those that were declared dead.
-    pub fn hosts_of<'a>(&'a self, cluster: &'a ClusterId) -> impl Iterator<Item = &'a Enrolment> {
-        self.hosts.in_cluster(cluster).filter(|e| e.gone.is_none())
+    pub fn hosts_of<'a>(
+        &'a self,
+        cluster: &'a ClusterId,
+    ) -> impl Iterator<Item = &'a Registration> {
+        self.hosts.in_cluster(cluster).filter(|e| e.declared_dead.is_none())
     }
 
     /// Returns whether a lock that is open at a host can be ended from here: it is in force, or
@@ -286,7 +289,7 @@ impl State {
 
     /// Returns the hosts of a cluster that an operator declared dead.
     pub fn dead_hosts(&self, cluster: &ClusterId) -> BTreeSet<HostId> {
-        let dead = self.hosts.in_cluster(cluster).filter(|e| e.gone.is_some());
+        let dead = self.hosts.in_cluster(cluster).filter(|e| e.declared_dead.is_some());
         dead.map(|e| e.host.clone()).collect()
     }
 
@@ -304,7 +307,8 @@ impl State {
             .filter_map(|host| rollouts.iter().rev().find_map(|r| r.plan.host(host)));
         let mut dead: BTreeSet<NodeAlias> =
             planned.flat_map(|host| host.nodes.iter().map(|n| n.alias.clone())).collect();
-        let is_alive = |host: &HostId| self.hosts.get(host).is_some_and(|it| it.gone.is_none());
+        let is_alive =
+            |host: &HostId| self.hosts.get(host).is_some_and(|it| it.declared_dead.is_none());
         for (host, record) in &self.joining.hosts {
             if let Some(declared_dead) = record.dead_nodes.get(cluster)
                 && !is_alive(host)
@@ -339,7 +343,7 @@ impl State {
 
     /// Returns the lock under which a host is worked on.
     pub(crate) fn lock_in_force(&self, host: &HostId) -> Option<&HostLock> {
-        self.locks.values().find(|lock| &lock.host == host && lock.stage != LockStage::Asking)
+        self.locks.values().find(|lock| &lock.host == host && lock.stage != LockStage::Acquiring)
     }
 
     /// Returns the temporary settings that are requested of host agents.
@@ -372,7 +376,8 @@ pub struct Lease {
 #[serde(rename_all = "snake_case")]
 pub enum LockStage {
     /// Promises are being requested; no order carries the token yet.
-    Asking,
+    #[serde(rename = "asking")]
+    Acquiring,
     /// In force: the host's agent may work under it.
     Held,
     /// The host's agent was ordered to close it.
@@ -383,7 +388,7 @@ impl LockStage {
     /// Returns the word that `lock show` prints.
     pub const fn label(self) -> &'static str {
         match self {
-            Self::Asking => "asking",
+            Self::Acquiring => "asking",
             Self::Held => "held",
             Self::Closing => "closing",
         }
@@ -403,16 +408,16 @@ pub struct HostLock {
     pub stage: LockStage,
     /// Who must promise, and who has (S2).
     pub promises: Vec<Promise>,
-    /// When the token was allotted, milliseconds since 1970.
-    pub allotted_ms: u64,
+    /// When the token was allocated, milliseconds since 1970.
+    #[serde(rename = "allotted_ms")]
+    pub allocated_ms: u64,
     /// When it took effect.
     pub granted_ms: Option<u64>,
     /// The coordinators' state was restored since: it may have been closed, and nothing more goes
     /// down under it.
-    #[serde(default)]
-    #[serde(rename = "put_back_since")]
+    #[serde(rename = "put_back_since", default)]
     pub restored_since: bool,
-    /// The host has re-enrolled since, and its ledger does not know this lock: only an operator
+    /// The host has re-registered since, and its ledger does not know this lock: only an operator
     /// can end it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forgotten: bool,
@@ -470,15 +475,15 @@ pub const WAITING_MAX: usize = 500;
 
 /// Notifications that are not delivered yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NoticeQueue {
+pub struct NotificationQueue {
     /// Still to be sent, oldest first.
-    pub pending: VecDeque<Notice>,
+    pub pending: VecDeque<Notification>,
     /// Up to format 15: the start of the last wait that was notified, by rollout.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub waits: BTreeMap<RolloutId, u64>,
 }
 
-impl NoticeQueue {
+impl NotificationQueue {
     /// Returns whether there is nothing to store.
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty() && self.waits.is_empty()

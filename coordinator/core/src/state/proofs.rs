@@ -12,13 +12,13 @@ use crate::state::SharedMap;
 /// The maximum number of stored proofs; the newest are kept.
 pub const PROVEN_MAX: usize = 50;
 
-/// Completed proofs, and trials in progress.
+/// Completed proofs, and candidates in progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proofs {
     /// The newest upgrade of each cluster for which an operator had to accept the risk. It may
     /// prove that there is no risk.
-    #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
-    pub trials: SharedMap<ClusterId, Trial>,
+    #[serde(rename = "trials", default, skip_serializing_if = "SharedMap::is_empty")]
+    pub candidates: SharedMap<ClusterId, ProofCandidate>,
     /// What was proven, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub proven: Vec<ProofRecord>,
@@ -49,10 +49,10 @@ pub struct ProofRecord {
     pub at_ms: u64,
 }
 
-/// The stage of a trial.
+/// The stage of a candidate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "stage")]
-pub enum TrialStage {
+pub enum ProofStage {
     /// Its rollout is in progress.
     Upgrading,
     /// Every host is upgraded: no node may restart spontaneously for a day.
@@ -66,12 +66,12 @@ pub enum TrialStage {
 
 /// An upgrade that may prove that two versions work side by side.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trial {
+pub struct ProofCandidate {
     pub pair: VersionPair,
     pub rollout: RolloutId,
     /// The current stage.
     #[serde(flatten)]
-    pub stage: TrialStage,
+    pub stage: ProofStage,
     /// For how long nodes of both versions were seen to run at the same time.
     pub side_by_side_ms: u64,
     /// What the cluster used all that time; none until it was seen.
@@ -88,12 +88,12 @@ impl VersionPair {
     }
 }
 
-impl Trial {
-    /// Returns whether the trial may still prove something.
+impl ProofCandidate {
+    /// Returns whether the candidate may still prove something.
     pub const fn is_open(&self) -> bool {
         match self.stage {
-            TrialStage::Upgrading | TrialStage::Watched => true,
-            TrialStage::Void { .. } => false,
+            ProofStage::Upgrading | ProofStage::Watched => true,
+            ProofStage::Void { .. } => false,
         }
     }
 }
@@ -101,27 +101,27 @@ impl Trial {
 impl Proofs {
     /// Returns whether there is nothing to store.
     pub(crate) fn is_empty(&self) -> bool {
-        self.trials.is_empty() && self.proven.is_empty() && self.agreed.is_empty()
+        self.candidates.is_empty() && self.proven.is_empty() && self.agreed.is_empty()
     }
 
-    /// Finds the cluster whose open trial is this rollout.
+    /// Finds the cluster whose open candidate is this rollout.
     pub(crate) fn cluster_of(&self, rollout: &RolloutId) -> Option<&ClusterId> {
-        let mut trials = self.trials.iter();
+        let mut trials = self.candidates.iter();
         trials.find(|(_, it)| &it.rollout == rollout && it.is_open()).map(|(cluster, _)| cluster)
     }
 }
 
 /// An observation about an upgrade that may prove a version pair.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TrialObservation {
+pub struct ProofObservation {
     pub rollout: RolloutId,
-    pub fact: TrialFact,
+    pub fact: ProofFact,
 }
 
-/// What was observed about a trial.
+/// What was observed about a candidate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "what")]
-pub enum TrialFact {
+pub enum ProofFact {
     /// Nodes of both versions have run at the same time.
     SideBySide {
         /// The time since this was last recorded.

@@ -10,7 +10,7 @@ use grayfin_types::{
     host_sequence::SequenceState,
     pipelines::PipelineId,
     plan::{CanaryOrder, Plan, PlanRequest},
-    reason::{Finding, Reason},
+    reason::{CheckReport, Reason},
     rollout::{CanaryStatus, DataLoss, EngineRows, HostPhase, RolloutState, UnverifiedRows},
     rule::check_rule,
     scheduled_jobs::MissedRuns,
@@ -40,7 +40,7 @@ pub struct RolloutStart {
     /// The plan; its hash was computed by the proposer.
     pub plan: Plan,
     /// The results of the checks.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<CheckReport>,
     /// The operator who started it, from the certificate.
     pub by: String,
 }
@@ -69,11 +69,11 @@ pub struct Rollout {
     pub baseline: Option<Vec<UnsettledChunk>>,
     /// The hosts whose agents store the list of these chunks, if there are too many for the
     /// baseline, which is then empty.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub lists: BTreeMap<HostId, BaselineRef>,
+    #[serde(rename = "lists", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub baselines: BTreeMap<HostId, BaselineRef>,
     /// The earlier rollout that made these lists, before a host failed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub lists_of: Option<RolloutId>,
+    #[serde(rename = "lists_of", default, skip_serializing_if = "Option::is_none")]
+    pub baselines_of: Option<RolloutId>,
     /// When the baseline was scanned or inherited, milliseconds since 1970. `None` before format
     /// 15.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -405,8 +405,8 @@ impl Rollout {
     }
 
     /// The rollout under which host agents store its lists.
-    pub(crate) fn lists_id(&self) -> &RolloutId {
-        self.lists_of.as_ref().unwrap_or(&self.id)
+    pub(crate) fn baselines_id(&self) -> &RolloutId {
+        self.baselines_of.as_ref().unwrap_or(&self.id)
     }
 
     /// The request for the hosts that this rollout has not finished, with its options.
@@ -438,7 +438,7 @@ impl Rollout {
 
     /// Returns whether its baseline lets any chunk have fewer replicas than the factor.
     pub(crate) fn has_under_replicated_baseline(&self) -> bool {
-        !self.lists.is_empty() || self.baseline.iter().any(|chunks| !chunks.is_empty())
+        !self.baselines.is_empty() || self.baseline.iter().any(|chunks| !chunks.is_empty())
     }
 
     /// Returns whether any host has been locked in this rollout.

@@ -288,7 +288,7 @@ pub const fn verdict(code: Code) -> Verdict {
         | Code::VolumeSilent
         | Code::TurnInDoubt
         | Code::TurnLost
-        | Code::NoticeFailed
+        | Code::NotificationFailed
         | Code::RestoreUnfinished => site(CanWait).stops_fleet(AfterStart),
 
         // The cause is in Grayfin itself.

@@ -62,7 +62,7 @@ impl HostWorkload {
         let runs_jobs = |alias: &NodeAlias| {
             nodes.iter().any(|it| it.alias == *alias && it.role != NodeRole::DdbAgent)
         };
-        match &report.happened {
+        match &report.kind {
             ReportKind::Node { alias, state }
                 if runs_jobs(alias)
                     && state == node_state::STOPPING

@@ -4,7 +4,7 @@ use grayfin_types::{
     Code, HostId, NodeAlias, RolloutId, RolloutKind,
     host::ProcessState,
     host_sequence::{ReportKind, SequenceState},
-    reason::{Finding, HasReasons, Reason},
+    reason::{CheckReport, HasReasons, Reason},
     rollout::{Explanation, HostPhase, HostStatus, RolloutState, RolloutStatus},
     status_view::{HostGroup, HostSummary, Progress},
     step::{Precondition, Step},
@@ -13,7 +13,10 @@ use grayfin_types::{
 
 use crate::{
     apply::{
-        data_loss, failures, operator_actions, temporary_settings::outstanding_settings, turns,
+        data_loss, failures,
+        operator_actions::{self, Work},
+        temporary_settings::outstanding_settings,
+        turns,
     },
     decide::{decide, next_host, permit::lost_promises},
     gates::{self, Gate, GateInput, GatePhase},
@@ -309,11 +312,11 @@ fn add_step_progress(live: &LeadersView<'_>, run: &HostRun, step: Step, line: &m
     if report.undo {
         line.step = describe_undo(step);
     }
-    if let ReportKind::Progress { done, total, unit } = &report.happened {
+    if let ReportKind::Progress { done, total, unit } = &report.kind {
         let activity = report.activity().unwrap_or(&line.step);
         line.step = format!("{activity}, {}", format_progress(*done, *total, unit));
         line.progress = Some(Progress { done: *done, total: *total, unit: unit.clone() });
-    } else if let ReportKind::Node { alias, state } = &report.happened {
+    } else if let ReportKind::Node { alias, state } = &report.kind {
         line.step = format!("{}, {alias} {state}", line.step);
     }
 }
@@ -461,7 +464,7 @@ fn next_action_obstacles(state: &State, rollout: &Rollout, run: &HostRun) -> Vec
         state,
         &rollout.cluster,
         &run.host,
-        true,
+        Work::UnderLock,
     ));
     if let Some(lock) = state.lock_of(&rollout.id)
         && !operator_actions::may_have_started_new(run)
@@ -549,7 +552,7 @@ fn current_findings(
     rollout: &Rollout,
     host: Option<&HostId>,
     now_ms: u64,
-) -> Vec<Finding> {
+) -> Vec<CheckReport> {
     let Some(host) = host else { return Vec::new() };
     let run = rollout.host(host);
     let phase = if run.is_some_and(|run| run.sequence() == Some(&SequenceState::Up)) {
@@ -653,7 +656,12 @@ fn broken_lock_obstacles(state: &State, rollout: &Rollout) -> Vec<Reason> {
     for broken in unsettled {
         let cluster = &broken.cluster;
         let host = &broken.host;
-        obstacles.extend(operator_actions::read_only_reason(state, cluster, host, false));
+        obstacles.extend(operator_actions::read_only_reason(
+            state,
+            cluster,
+            host,
+            Work::WithoutLock,
+        ));
 
         let Some(run) = rollout.host(host) else { continue };
         if operator_actions::is_undo_impossible(run) {

@@ -6,9 +6,9 @@ use grayfin_types::{
     ClusterId, Code, HostId, RolloutId,
     host::{HostFacts, NodeFacts, Problem, ProcessState},
     plan::{HostPlan, PlanResponse},
-    reason::{Finding, Observed, Reason, Responsible},
+    reason::{CheckReport, Observed, Reason, Responsible},
     rollout::{
-        Explanation, FailureLine, HostLine, HostPhase, HostStatus, LockStatus, RolloutStatus,
+        Explanation, FailureInfo, HostInfo, HostPhase, HostStatus, LockStatus, RolloutStatus,
     },
     status_view::{Check, CheckResult, HostTime, Preflight, PreflightOutcome},
     text::pluralize,
@@ -24,7 +24,7 @@ use crate::{
     forecast::Forecast,
     gates::{Gate, cluster::open_locks::unknown_lock, software::same_software::describe_drift},
     health,
-    state::{Enrolment, HostRun, LockStage, Rollout},
+    state::{HostRun, LockStage, Registration, Rollout},
     status_view::{self, hosts::explain, join_alike},
     view::{
         cluster::{Topology, join_remedy},
@@ -217,8 +217,8 @@ fn later_exit(rollout: &Rollout) -> Option<Reason> {
 
 /// Lists all hosts. The first host of a cluster also carries what concerns the whole cluster: its
 /// health, mixed versions, machines without a host agent, and lost rows.
-pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
-    let mut lines = enrolled_hosts(state, view, now_ms);
+pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostInfo> {
+    let mut lines = registered_hosts(state, view, now_ms);
     for cluster in state.clusters() {
         let first_host = state.hosts.in_cluster(&cluster).next();
         let index =
@@ -264,10 +264,10 @@ fn topology_in_use(state: &State, view: &View, cluster: &ClusterId) -> Topology 
 }
 
 /// Makes each unacknowledged loss the first problem of its cluster's first host.
-fn add_lost_rows(state: &State, lines: &mut [HostLine]) {
+fn add_lost_rows(state: &State, lines: &mut [HostInfo]) {
     for loss in state.rollouts.values().filter_map(data_loss::unacknowledged) {
         let is_in_cluster =
-            |line: &&mut HostLine| line.clusters.iter().any(|it| it.as_str() == loss.subject);
+            |line: &&mut HostInfo| line.clusters.iter().any(|it| it.as_str() == loss.subject);
         if let Some(first) = lines.iter_mut().find(is_in_cluster) {
             let code = loss.code;
             let subject = loss.subject;
@@ -278,7 +278,7 @@ fn add_lost_rows(state: &State, lines: &mut [HostLine]) {
 }
 
 /// Removes what has failed in the other clusters of a cluster's machines.
-pub fn keep_failures_of(state: &State, cluster: &ClusterId, lines: &mut [HostLine]) {
+pub fn keep_failures_of(state: &State, cluster: &ClusterId, lines: &mut [HostInfo]) {
     for line in lines {
         line.failures.retain(|it| it.cluster == *cluster);
         for other in line.clusters.iter().filter(|it| *it != cluster) {
@@ -290,11 +290,11 @@ pub fn keep_failures_of(state: &State, cluster: &ClusterId, lines: &mut [HostLin
     }
 }
 
-fn failure_lines(state: &State, cluster: &ClusterId, host: &HostId) -> Vec<FailureLine> {
+fn failure_lines(state: &State, cluster: &ClusterId, host: &HostId) -> Vec<FailureInfo> {
     let host_entries = state.acknowledged_entries(cluster, host, false);
     let entries = state.acknowledged_entries(cluster, host, true).into_iter();
     entries
-        .map(|entry| FailureLine {
+        .map(|entry| FailureInfo {
             cluster: cluster.clone(),
             text: entry.describe(),
             holds_host: host_entries.contains(&entry),
@@ -307,17 +307,17 @@ fn to_problem(Reason { code, subject, evidence, remedy, .. }: Reason) -> Problem
 }
 
 /// All hosts, without cluster-wide problems.
-pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
-    state.hosts.values().map(|enrolment| host_line(state, view, enrolment, now_ms)).collect()
+pub fn registered_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostInfo> {
+    state.hosts.values().map(|registration| host_line(state, view, registration, now_ms)).collect()
 }
 
 /// Describes one host, with its nodes and its own problems.
-fn host_line(state: &State, view: &View, enrolment: &Enrolment, now_ms: u64) -> HostLine {
-    let host_view = view.hosts.get(&enrolment.host);
+fn host_line(state: &State, view: &View, registration: &Registration, now_ms: u64) -> HostInfo {
+    let host_view = view.hosts.get(&registration.host);
     let facts: Vec<_> = host_view.map(|it| it.facts.values().collect()).unwrap_or_default();
     let reports: Vec<&HostFacts> = facts.iter().map(|it| &it.value).collect();
-    let mut problems = machine_problems(view, enrolment, &reports);
-    problems.extend(rollout_problems(state, view, enrolment));
+    let mut problems = machine_problems(view, registration, &reports);
+    problems.extend(rollout_problems(state, view, registration));
     for report in reports {
         let traffic = crate::gates::workload::traffic::Traffic {
             state,
@@ -328,17 +328,17 @@ fn host_line(state: &State, view: &View, enrolment: &Enrolment, now_ms: u64) -> 
         problems.extend(traffic.note(report).map(to_problem));
     }
 
-    HostLine {
-        failures: enrolment
+    HostInfo {
+        failures: registration
             .clusters
             .iter()
-            .flat_map(|it| failure_lines(state, it, &enrolment.host))
+            .flat_map(|it| failure_lines(state, it, &registration.host))
             .collect(),
-        host: enrolment.host.clone(),
-        clusters: enrolment.clusters.iter().cloned().collect(),
+        host: registration.host.clone(),
+        clusters: registration.clusters.iter().cloned().collect(),
         connected: host_view.is_some_and(|it| it.connection.is_some()),
-        agent_version: enrolment.agent_version.clone(),
-        boot_id: view.boot_id(&enrolment.host).map(str::to_owned),
+        agent_version: registration.agent_version.clone(),
+        boot_id: view.boot_id(&registration.host).map(str::to_owned),
         facts_age_ms: facts.iter().map(|it| now_ms.saturating_sub(it.at_ms)).max(),
         nodes: facts
             .iter()
@@ -347,11 +347,11 @@ fn host_line(state: &State, view: &View, enrolment: &Enrolment, now_ms: u64) -> 
                 facts.value.nodes.iter().map(move |node| node_line(node, is_fresh))
             })
             .collect(),
-        open_lock: enrolment
+        open_lock: registration
             .clusters
             .iter()
-            .find_map(|cluster| view.open_lock(&enrolment.host, cluster)),
-        lent_to: facts.iter().find_map(|it| it.value.standing.lent_to.clone()),
+            .find_map(|cluster| view.open_lock(&registration.host, cluster)),
+        lent_to: facts.iter().find_map(|it| it.value.agent_status.lent_to.clone()),
         problems,
         ways_out: Vec::new(),
         health: Vec::new(),
@@ -359,45 +359,50 @@ fn host_line(state: &State, view: &View, enrolment: &Enrolment, now_ms: u64) -> 
 }
 
 /// What a host agent reports, and what is wrong with its host's executables, clock or ledger.
-fn machine_problems(view: &View, enrolment: &Enrolment, reports: &[&HostFacts]) -> Vec<Problem> {
+fn machine_problems(
+    view: &View,
+    registration: &Registration,
+    reports: &[&HostFacts],
+) -> Vec<Problem> {
     let mut problems: Vec<_> = reports.iter().flat_map(|it| it.problems.iter().cloned()).collect();
     let mut notes = reports.iter().flat_map(|it| &it.notes);
     problems.extend(notes.find(|it| it.code == Code::CertificateEnds).cloned());
 
-    let host_problem = |code, detail| Problem { code, subject: enrolment.host.to_string(), detail };
+    let host_problem =
+        |code, detail| Problem { code, subject: registration.host.to_string(), detail };
     let drift = reports.iter().copied().filter_map(describe_drift);
     problems.extend(drift.map(|finding| {
         host_problem(Code::ExecutableReplaced, format!("{finding}; its upgrade would have no undo"))
     }));
-    let skew = crate::apply::clocks::host_skew(view, &enrolment.host);
+    let skew = crate::apply::clocks::host_skew(view, &registration.host);
     problems.extend(skew.map(|it| host_problem(Code::ClockSkew, it)));
-    if let Some(why) = &enrolment.stale_ledger {
+    if let Some(why) = &registration.stale_ledger {
         problems.push(host_problem(Code::StaleLedger, why.clone()));
     }
     problems
 }
 
 /// Why a host may hold rollouts back: it is dead, has an unknown lock, or has failed.
-fn rollout_problems(state: &State, view: &View, enrolment: &Enrolment) -> Vec<Problem> {
+fn rollout_problems(state: &State, view: &View, registration: &Registration) -> Vec<Problem> {
     let mut problems = Vec::new();
     // A dead host is reported for one cluster, preferably one whose rollouts are blocked.
-    let mut clusters = Vec::from_iter(&enrolment.clusters);
+    let mut clusters = Vec::from_iter(&registration.clusters);
     clusters.sort_by_key(|cluster| {
-        enrolment.gone.is_none() || !dead_hosts::blocks_rollouts(state, cluster)
+        registration.declared_dead.is_none() || !dead_hosts::blocks_rollouts(state, cluster)
     });
     let dead_reason =
-        clusters.first().and_then(|it| dead_hosts::dead_host_reason(state, it, &enrolment.host));
+        clusters.first().and_then(|it| dead_hosts::dead_host_reason(state, it, &registration.host));
     problems.extend(dead_reason.map(to_problem));
-    problems.extend(renamed_remedy(state, view, &enrolment.host).map(|detail| Problem {
+    problems.extend(renamed_remedy(state, view, &registration.host).map(|detail| Problem {
         code: Code::AgentMissing,
-        subject: enrolment.host.to_string(),
+        subject: registration.host.to_string(),
         detail,
     }));
-    let lock = clusters.iter().find_map(|it| unknown_lock(state, view, it, enrolment));
+    let lock = clusters.iter().find_map(|it| unknown_lock(state, view, it, registration));
     problems.extend(lock.map(to_problem));
 
-    for cluster in &enrolment.clusters {
-        let record = state.failed_host(cluster, &enrolment.host);
+    for cluster in &registration.clusters {
+        let record = state.failed_host(cluster, &registration.host);
         problems.extend(
             record.map(|it| to_problem(failures::host_reason(state, cluster, &it.failure))),
         );
@@ -456,7 +461,7 @@ fn cluster_lock_status(state: &State, cluster: ClusterId) -> LockStatus {
         hosts.dedup();
         hosts
     };
-    let is_asking = lock.is_some_and(|lock| lock.stage == LockStage::Asking);
+    let is_asking = lock.is_some_and(|lock| lock.stage == LockStage::Acquiring);
     LockStatus {
         token: lock.map_or(state.last_token, |lock| lock.token),
         host: lock.map(|lock| lock.host.clone()),
@@ -583,13 +588,13 @@ const fn is_transient(code: Code) -> bool {
 }
 
 /// Describes the results of the checks, those that block or wait first.
-pub fn describe_checks(findings: &[Finding]) -> Vec<Check> {
+pub fn describe_checks(findings: &[CheckReport]) -> Vec<Check> {
     let mut checks: Vec<Check> = findings
         .iter()
         .enumerate()
         .map(|(index, finding)| {
             let earlier = findings.get(..index).unwrap_or_default();
-            let has_same_reasons = |other: &&Finding| {
+            let has_same_reasons = |other: &&CheckReport| {
                 !other.decision.is_pass() && other.decision.reasons() == finding.decision.reasons()
             };
             describe_check(finding, findings, earlier.iter().find(has_same_reasons))
@@ -600,12 +605,16 @@ pub fn describe_checks(findings: &[Finding]) -> Vec<Check> {
 }
 
 /// Builds one line; `same` is an earlier check with the same reasons.
-fn describe_check(finding: &Finding, siblings: &[Finding], same: Option<&Finding>) -> Check {
+fn describe_check(
+    finding: &CheckReport,
+    siblings: &[CheckReport],
+    same: Option<&CheckReport>,
+) -> Check {
     let reasons = finding.decision.reasons();
     let result = finding.outcome(siblings);
     let note = finding.note.as_deref().or_else(|| finding.why_unjudged(siblings));
 
-    let seen = if reasons.is_empty() {
+    let detail = if reasons.is_empty() {
         let pass_text =
             Gate::from_check(&finding.gate).map_or("nothing speaks against it", Gate::pass_text);
         note.unwrap_or(pass_text).to_owned()
@@ -625,9 +634,9 @@ fn describe_check(finding: &Finding, siblings: &[Finding], same: Option<&Finding
     Check {
         name: finding.gate.to_string(),
         result,
-        seen,
+        detail,
         code: obstacle.map(|why| why.code),
-        who: obstacle.map(|why| who_clears(why.code, result)),
+        responsible: obstacle.map(|why| who_clears(why.code, result)),
         remedy: remedy.unwrap_or_default(),
     }
 }

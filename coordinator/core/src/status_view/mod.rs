@@ -18,6 +18,7 @@ use grayfin_types::{
     reason::{Reason, Responsible},
     rollout::{CanaryStatus, EngineRows, HostPhase, HostStatus, RolloutState, RolloutStatus},
     status_view::{HostGroup, OperatorAction, Progress, RolloutHealth, StatusView, Wait},
+    step::Direction,
     text::{format_count, format_duration, format_time_progress, join_names, pluralize},
     vouch::VouchedFact,
 };
@@ -26,7 +27,7 @@ use crate::{
     apply::{
         data_loss,
         failures::spares_version,
-        locks, notices,
+        locks, notifications,
         operator_actions::{self, RolloutAction},
         turns,
         windows::is_postponement,
@@ -54,7 +55,7 @@ pub fn build(
     wall_ms: u64,
 ) -> StatusView {
     let mut situation = from_status(status, wall_ms);
-    if situation.standing == RolloutHealth::Halted {
+    if situation.rollout_health == RolloutHealth::Halted {
         // Count from the halt itself, because a later alarm resets the start of the wait.
         situation.since_ms = rollout.halted_ms.or(situation.since_ms);
     }
@@ -85,7 +86,7 @@ pub fn build(
         |code| leaders_view.responsible_for(code),
     );
     leaders_view.postpone_decision(&mut situation.waits);
-    situation.standing = rollout_health(status, &situation.waits);
+    situation.rollout_health = rollout_health(status, &situation.waits);
 
     let traffic =
         gates::workload::traffic::Traffic { state, view, cluster: &rollout.cluster, now_ms };
@@ -127,7 +128,7 @@ fn add_elapsed_time(leaders_view: &LeadersView<'_>, situation: &mut StatusView) 
 
 /// Nobody knows when an operator acts or a window opens, and an abort ends the rollout early.
 fn is_end_predictable(rollout: &Rollout, situation: &StatusView) -> bool {
-    matches!(situation.standing, RolloutHealth::Working | RolloutHealth::Waiting)
+    matches!(situation.rollout_health, RolloutHealth::Working | RolloutHealth::Waiting)
         && !matches!(rollout.state, RolloutState::Halted | RolloutState::Aborting)
         && !situation.waits.iter().any(|wait| is_postponement(wait.code))
 }
@@ -135,25 +136,25 @@ fn is_end_predictable(rollout: &Rollout, situation: &StatusView) -> bool {
 /// Builds the view from a status alone. `wall_ms` is the current time.
 pub fn from_status(status: &RolloutStatus, wall_ms: u64) -> StatusView {
     let waits = rollout_waits(status.state, &status.waiting);
-    let standing = rollout_health(status, &waits);
+    let rollout_health = rollout_health(status, &waits);
     // The status has the start of a wait, but not the start of the current host's step.
-    let is_idle = standing == RolloutHealth::Halted || current_host(status).is_none();
+    let is_idle = rollout_health == RolloutHealth::Halted || current_host(status).is_none();
 
     StatusView {
         at_ms: wall_ms,
-        standing,
+        rollout_health,
         health: None,
         now: loss_prefix(status)
             + &headline(status)
             + data_loss::unverified_suffix(status.unverified_rows.as_ref())
             + &units_down_suffix(status)
-            + &notices::missing_objects_suffix(
+            + &notifications::missing_objects_suffix(
                 status.hosts.iter().map(|it| it.missing_objects.len()),
             )
             + &vouched_suffix(status)
-            + &notices::unapplied_suffix(&status.unapplied_settings)
-            + &notices::missed_suffix(&status.missed_jobs)
-            + &notices::unjudged_suffix(&status.unjudged_checks)
+            + &notifications::unapplied_suffix(&status.unapplied_settings)
+            + &notifications::missed_suffix(&status.missed_jobs)
+            + &notifications::unjudged_suffix(&status.unjudged_checks)
             + &final_caveats_suffix(status),
         since_ms: status.waiting_since_ms.filter(|_| is_idle),
         limit_ms: None,
@@ -192,7 +193,7 @@ fn rollout_health(status: &RolloutStatus, waits: &[Wait]) -> RolloutHealth {
         RolloutHealth::Ended
     } else if status.state == RolloutState::Halted && !is_busy {
         RolloutHealth::Halted
-    } else if waits.iter().any(|wait| wait.who != Responsible::Automatic) {
+    } else if waits.iter().any(|wait| wait.responsible != Responsible::Automatic) {
         RolloutHealth::NeedsOperator
     } else if waits.is_empty() {
         RolloutHealth::Working
@@ -297,15 +298,19 @@ fn loss_prefix(status: &RolloutStatus) -> String {
 
 fn vouched_suffix(status: &RolloutStatus) -> String {
     let hosts = status.hosts.iter().filter(|run| !run.vouches.is_empty());
-    notices::vouched_suffix(hosts.map(|run| &run.host).filter(|_| status.state.is_final()))
+    notifications::vouched_suffix(hosts.map(|run| &run.host).filter(|_| status.state.is_final()))
 }
 
 fn final_caveats_suffix(status: &RolloutStatus) -> String {
-    if status.state.is_final() { notices::caveats_suffix(&status.caveats) } else { String::new() }
+    if status.state.is_final() {
+        notifications::caveats_suffix(&status.caveats)
+    } else {
+        String::new()
+    }
 }
 
 fn units_down_suffix(status: &RolloutStatus) -> String {
-    notices::units_down_suffix(
+    notifications::units_down_suffix(
         status.hosts.iter().map(|run| (&run.host, run.units_down.as_slice())),
     )
 }
@@ -502,7 +507,7 @@ impl LeadersView<'_> {
         let is_busy = |run: &&HostRun| run.is_current() && operator_actions::is_busy(run);
         let Some(run) = self.rollout.hosts.iter().find(is_busy) else { return };
         for wait in waits.iter_mut().filter(|wait| wait.code == halted.code) {
-            wait.who = Responsible::Automatic;
+            wait.responsible = Responsible::Automatic;
             wait.remedy =
                 format!("when the work on {} has ended, you decide what comes next", run.host);
         }
@@ -565,7 +570,11 @@ impl LeadersView<'_> {
         {
             let node_count = self.rollout.plan.host(&run.host).map_or(0, |host| host.nodes.len());
             let is_undo = is_rolling_back(run.phase(), run.sequence(), self.rollout.state);
-            Some(self.rollout.plan.step_timeout_ms(step, is_undo, node_count))
+            Some(self.rollout.plan.step_timeout_ms(
+                step,
+                Direction::from_undo_flag(is_undo),
+                node_count,
+            ))
         } else {
             None
         };
@@ -643,13 +652,13 @@ fn group_waits(
             code: reason.code,
             text: text.unwrap_or_else(|| join_alike(&alike)),
             progress,
-            who: who(reason.code),
+            responsible: who(reason.code),
             remedy: reason.remedy.clone(),
         });
     }
 
     // Waits that need a person come first.
-    waits.sort_by_key(|wait| wait.who == Responsible::Automatic);
+    waits.sort_by_key(|wait| wait.responsible == Responsible::Automatic);
     waits
 }
 

@@ -18,7 +18,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    state::{Enrolment, LockStage, Rollout, State},
+    state::{LockStage, Registration, Rollout, State},
     view::{OBSERVER_SILENT_MS, Timestamped, View},
 };
 
@@ -78,7 +78,7 @@ pub struct ClusterView {
     pub stuck: Vec<String>,
     /// The host agents that have listed the under-replicated chunks, each with the rollout that it
     /// did so for, and the list.
-    pub lists: BTreeMap<HostId, (RolloutId, BaselineRef)>,
+    pub baselines: BTreeMap<HostId, (RolloutId, BaselineRef)>,
     /// An ad hoc request for probes.
     pub demand: Option<AdHocProbe>,
 }
@@ -93,7 +93,7 @@ impl ClusterView {
     ) -> bool {
         // `look` numbers the probes of one host agent.
         let is_older = self.facts.as_ref().is_some_and(|stored| {
-            stored.value.seen_from == facts.seen_from && stored.value.look > facts.look
+            stored.value.seen_from == facts.seen_from && stored.value.probe_seq > facts.probe_seq
         });
         if is_older {
             return false;
@@ -160,9 +160,9 @@ impl ClusterView {
             .collect();
 
         if let Some(comparison) = baseline_comparison(&chunks) {
-            let list = (comparison.rollout.clone(), comparison.list.clone());
-            self.lists.retain(|_, (rollout, _)| *rollout == comparison.rollout);
-            self.lists.insert(seen_from.clone(), list);
+            let list = (comparison.rollout.clone(), comparison.baseline.clone());
+            self.baselines.retain(|_, (rollout, _)| *rollout == comparison.rollout);
+            self.baselines.insert(seen_from.clone(), list);
         }
         let seen_from = seen_from.clone();
         let facts = Arc::new(chunks);
@@ -199,11 +199,11 @@ impl ClusterView {
     /// are to make. Empty if any host may.
     fn list_keepers(&self, rollout: &Rollout, eligible: &[HostId]) -> Vec<HostId> {
         let has_list =
-            |host: &HostId| self.lists.get(host).is_some_and(|(id, _)| *id == rollout.id);
+            |host: &HostId| self.baselines.get(host).is_some_and(|(id, _)| *id == rollout.id);
         let needs_keepers = self.needs_chunk_list(rollout)
             && eligible.iter().filter(|host| has_list(host)).count() < KEEPERS;
         let is_keeper = |host: &&HostId| {
-            rollout.lists.contains_key(*host) || (needs_keepers && !has_list(host))
+            rollout.baselines.contains_key(*host) || (needs_keepers && !has_list(host))
         };
         eligible.iter().filter(is_keeper).cloned().collect()
     }
@@ -221,10 +221,10 @@ impl View {
     /// Returns which list a host's agent is to compare the chunks with, or to make.
     pub fn baseline_request(&self, rollout: &Rollout, host: &HostId) -> Option<BaselineRequest> {
         let cluster_view = self.clusters.get(&rollout.cluster);
-        let list = rollout.lists.get(host).map(|list| list.digest.clone());
+        let list = rollout.baselines.get(host).map(|list| list.digest.clone());
         let is_needed =
             list.is_some() || cluster_view.is_some_and(|it| it.needs_chunk_list(rollout));
-        is_needed.then(|| BaselineRequest { rollout: rollout.lists_id().clone(), digest: list })
+        is_needed.then(|| BaselineRequest { rollout: rollout.baselines_id().clone(), digest: list })
     }
 
     /// Returns which hosts store a list of the under-replicated chunks, once enough host agents do.
@@ -234,12 +234,13 @@ impl View {
         rollout: &Rollout,
     ) -> Result<BTreeMap<HostId, BaselineRef>, Reason> {
         let cluster_view = self.clusters.get(&rollout.cluster);
-        let lists = cluster_view.into_iter().flat_map(|it| &it.lists);
+        let lists = cluster_view.into_iter().flat_map(|it| &it.baselines);
         let rollout_lists = lists.filter(|(_, (id, _))| *id == rollout.id);
         let lists_by_host: BTreeMap<HostId, BaselineRef> =
             rollout_lists.map(|(host, (_, list))| (host.clone(), list.clone())).collect();
 
-        let is_eligible = |host: &&Enrolment| host.gone.is_none() && host.stale_ledger.is_none();
+        let is_eligible =
+            |host: &&Registration| host.declared_dead.is_none() && host.stale_ledger.is_none();
         let needed = state.hosts_of(&rollout.cluster).filter(is_eligible).count().min(KEEPERS);
         if lists_by_host.len() >= needed {
             return Ok(lists_by_host);
@@ -293,7 +294,7 @@ impl View {
 
     /// The connected hosts of a cluster that are not locked, and whose ledger is not stale.
     fn eligible_observers(&self, state: &State, cluster: &ClusterId) -> Vec<HostId> {
-        let locks = state.locks.values().filter(|lock| lock.stage != LockStage::Asking);
+        let locks = state.locks.values().filter(|lock| lock.stage != LockStage::Acquiring);
         let locked_hosts: BTreeSet<&HostId> = locks.map(|lock| &lock.host).collect();
         let is_locked =
             |host: &HostId| locked_hosts.contains(host) && rule_enforced("observer-not-held");
@@ -309,7 +310,7 @@ impl View {
 
 /// Returns how the chunks compare with a list from before a rollout, if a host agent reports that.
 fn baseline_comparison(chunks: &ChunkFacts) -> Option<&BaselineComparison> {
-    chunks.short.as_ref()?.list.as_ref()?.known()
+    chunks.under_replicated.as_ref()?.comparison.as_ref()?.known()
 }
 
 /// Counts the controllers that name this leader.
@@ -364,20 +365,20 @@ impl Topology {
     /// Builds the topology from the latest facts of a cluster's host agents.
     pub fn from_view(state: &State, view: &View, cluster: &ClusterId) -> Self {
         let mut topology = Self::default();
-        for enrolment in state.hosts_of(cluster) {
-            let Some(facts) = view.facts(&enrolment.host, cluster) else {
-                topology.unheard.insert(enrolment.host.clone());
+        for registration in state.hosts_of(cluster) {
+            let Some(facts) = view.facts(&registration.host, cluster) else {
+                topology.unheard.insert(registration.host.clone());
                 continue;
             };
 
             if facts.value.nodes.is_empty()
                 && let Observed::Unknown(why) = &facts.value.nodes_digest
             {
-                topology.list_errors.insert(enrolment.host.clone(), why.clone());
+                topology.list_errors.insert(registration.host.clone(), why.clone());
             }
             for node in &facts.value.nodes {
                 let alias = node.spec.alias.clone();
-                let host = enrolment.host.clone();
+                let host = registration.host.clone();
                 topology.owners.entry(alias.clone()).or_default().insert(host.clone());
                 topology.configured.entry(alias.clone()).or_insert_with(|| node.spec.clone());
                 if matches!(node.process, ProcessState::Running(_)) {
@@ -477,7 +478,7 @@ pub(crate) fn exceeds_baseline_max(chunks: &ChunkFacts, factor: u32, max: u32) -
     let listed = under_replicated(chunks, factor).len() as u64;
     // Older host agents do not count those that they do not list.
     let all_listed = chunks
-        .short
+        .under_replicated
         .as_ref()
         .map_or(listed == 0 || !chunks.truncated, |short| short.chunks <= listed);
     !check_rule("baseline-bounded", listed <= u64::from(max) && all_listed)

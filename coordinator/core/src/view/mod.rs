@@ -23,7 +23,7 @@ use grayfin_types::{
     ids::NodeRole,
     packages::{PackageTransfer, TransferState},
     plan::{CanarySpec, ReadProbe},
-    reason::Finding,
+    reason::CheckReport,
     rollout::{CanaryStatus, HostPhase, RolloutState},
     traffic::TrafficState,
     windows::Span,
@@ -57,7 +57,7 @@ pub struct Timestamped<T> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fence {
     /// Tokens up to this one are refused.
-    pub floor: Token,
+    pub fenced_up_to: Token,
     /// The token of the lock that is open there.
     pub open_lock: Option<Token>,
     /// The last order that it ran.
@@ -139,7 +139,7 @@ pub struct ActiveHost {
 
 /// The result of a run of the site check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CheckResult {
+pub struct SiteCheckResult {
     /// The rollout's moment when the run began.
     pub moment: CheckMoment,
     pub verdict: CheckVerdict,
@@ -221,7 +221,7 @@ pub struct View {
     /// whether it counts.
     pub trials: BTreeMap<RolloutId, Timestamped<(u64, u64, bool)>>,
     /// The latest result of each rollout's site check.
-    pub site_checks: BTreeMap<RolloutId, CheckResult>,
+    pub site_checks: BTreeMap<RolloutId, SiteCheckResult>,
     /// What each host with the hook `admit` has reported last. Unlike its facts, this outlasts its
     /// session.
     pub traffic: BTreeMap<(ClusterId, HostId), TrafficState>,
@@ -247,7 +247,7 @@ impl View {
             // number, so that its next probe counts as newer.
             let last = self.clusters.get_mut(cluster).and_then(|it| it.facts.as_mut());
             if let Some(last) = last.filter(|last| last.value.seen_from == *host) {
-                last.value.look = 0;
+                last.value.probe_seq = 0;
             }
         }
         entry.connection = Some(connection);
@@ -278,8 +278,10 @@ impl View {
 
         let cluster = facts.cluster.clone();
         // `look` numbers the probes of one host agent.
-        let is_newer =
-            entry.facts.get(&cluster).is_none_or(|stored| stored.value.look <= facts.look);
+        let is_newer = entry
+            .facts
+            .get(&cluster)
+            .is_none_or(|stored| stored.value.probe_seq <= facts.probe_seq);
         if !is_newer {
             return false;
         }
@@ -307,7 +309,7 @@ impl View {
         probe_number: u64,
     ) -> Option<HostFacts> {
         let facts = &mut self.hosts.get_mut(host)?.facts;
-        facts.get(cluster).filter(|it| it.value.look == probe_number)?;
+        facts.get(cluster).filter(|it| it.value.probe_seq == probe_number)?;
         Some(Arc::unwrap_or_clone(facts.remove(cluster)?).value)
     }
 
@@ -377,7 +379,7 @@ impl View {
 
     /// Records a host agent's transient report, for status displays.
     pub fn record_last_report(&mut self, report: &Report) {
-        if matches!(report.happened, ReportKind::Progress { .. } | ReportKind::Node { .. }) {
+        if matches!(report.kind, ReportKind::Progress { .. } | ReportKind::Node { .. }) {
             self.transient_reports.insert(report.host.clone(), report.clone());
         }
     }
@@ -385,10 +387,10 @@ impl View {
     /// Records that a host agent cannot start a node yet. A failure that ends its step is durable,
     /// and is not recorded here.
     pub fn record_problem(&mut self, report: &Report, now_ms: u64) {
-        if report.position == 0 && matches!(report.happened, ReportKind::Failed { .. }) {
+        if report.position == 0 && matches!(report.kind, ReportKind::Failed { .. }) {
             let trouble = Timestamped { at_ms: now_ms, value: report.clone() };
             self.troubles.insert(report.host.clone(), trouble);
-        } else if report.position > 0 || matches!(report.happened, ReportKind::Progress { .. }) {
+        } else if report.position > 0 || matches!(report.kind, ReportKind::Progress { .. }) {
             self.troubles.remove(&report.host);
         }
     }
@@ -400,7 +402,7 @@ impl View {
         let trouble = self.troubles.get(&run.host)?;
         let report = &trouble.value;
         let is_fresh = now_ms.saturating_sub(trouble.at_ms) <= TROUBLE_MS;
-        let ReportKind::Failed { code, message } = &report.happened else { return None };
+        let ReportKind::Failed { code, message } = &report.kind else { return None };
         let is_current =
             is_fresh && run.token == Some(report.token) && (report.undo || report.step == step);
         is_current.then_some((*code, message))
@@ -558,7 +560,7 @@ impl View {
         self.track_stages(state, now_ms);
         self.track_checks(state, now_ms);
         self.track_locks(state, now_ms);
-        self.track_trials(state, now_ms);
+        self.track_candidates(state, now_ms);
     }
 
     /// Returns a host's facts about a cluster.
@@ -581,7 +583,7 @@ impl View {
     pub fn open_lock(&self, host: &HostId, cluster: &ClusterId) -> Option<Token> {
         let entry = self.hosts.get(host)?;
         if let Some(facts) = entry.facts.get(cluster) {
-            return facts.value.standing.open_lock;
+            return facts.value.agent_status.open_lock;
         }
         entry.connection.as_ref()?.fences.get(cluster)?.open_lock
     }
@@ -740,7 +742,7 @@ impl PackageTransfers {
     ) -> Option<&TransferState> {
         let (_, transfers) = self.by_host.get(host)?;
         let transfer = transfers.iter().find(|it| &it.cluster == cluster && it.file == file);
-        Some(transfer.map_or(&TransferState::Unknown, |it| &it.arrival))
+        Some(transfer.map_or(&TransferState::Unknown, |it| &it.transfer_state))
     }
 }
 
@@ -791,7 +793,7 @@ pub struct Soak {
     /// How often the soak restarted.
     pub restarts: u32,
     /// The results of the checks in the last sample.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<CheckReport>,
 }
 
 impl Soak {

@@ -15,7 +15,7 @@ use crate::{
         assume,
         left_down::disk_risk,
         operator_actions::{
-            has_failed_before_start, host_without_undo, is_busy, is_left_down_at_abort,
+            Work, has_failed_before_start, host_without_undo, is_busy, is_left_down_at_abort,
             is_undo_impossible, locked_host, read_only_reason,
         },
     },
@@ -30,7 +30,8 @@ pub(super) fn is_decision_due(state: &State, rollout: &Rollout) -> bool {
         || rollout.state != RolloutState::Aborting
             && (rollout.is_overdue() || rollout.waiting.iter().any(|why| is_suspect(why.code)));
     let is_out_of_reach = |run: &HostRun| {
-        is_busy(run) || read_only_reason(state, &rollout.cluster, &run.host, true).is_some()
+        is_busy(run)
+            || read_only_reason(state, &rollout.cluster, &run.host, Work::UnderLock).is_some()
     };
     is_stuck
         && rollout.plan.kind().controls_nodes()
@@ -150,7 +151,7 @@ fn assume_installed(
 /// A machine has one lock, which it reports for each of its clusters.
 fn assume_closed(host: &mut HostView) {
     for facts in host.facts.values_mut() {
-        Arc::make_mut(facts).value.standing.open_lock = None;
+        Arc::make_mut(facts).value.agent_status.open_lock = None;
     }
     for fence in host.connection.iter_mut().flat_map(|it| it.fences.values_mut()) {
         fence.open_lock = None;

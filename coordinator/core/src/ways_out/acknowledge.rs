@@ -108,7 +108,7 @@ impl Situation<'_> {
             acknowledgement_blocker(self.state, self.judge.view, self.cluster, host)
         };
         let way = self.judge.after_abort(WayKind::Acknowledge, title, steps);
-        WayOut { lacks: hosts.iter().filter_map(blocker).collect(), notes, ..way }
+        WayOut { blockers: hosts.iter().filter_map(blocker).collect(), notes, ..way }
     }
 
     /// All hosts that have failed with a version with which one of `hosts` has failed.

@@ -537,12 +537,12 @@ impl Situation<'_> {
         }
 
         // Now the request would stop the host and install the version again, so block the way.
-        let mut lacks = self.down_nodes(host);
+        let mut blockers = self.down_nodes(host);
         let evidence = format!("not every node is seen to run the installed {version}");
         let remedy = "`grayfin hosts` shows its nodes";
-        lacks.push(Reason::new(Code::FactUnknown, host.as_str(), evidence, remedy));
+        blockers.push(Reason::new(Code::FactUnknown, host.as_str(), evidence, remedy));
         let steps = vec![WayStep::Start(Box::new(soak))];
-        WayOut { lacks, ..self.judge.after_abort(WayKind::Undo, title, steps) }
+        WayOut { blockers, ..self.judge.after_abort(WayKind::Undo, title, steps) }
     }
 
     /// Whether an upgrade to this version would only soak the host.
@@ -723,7 +723,7 @@ impl Situation<'_> {
         let way = self.judge.after_abort(WayKind::Stop, title, Vec::new());
         let missing_agent = silent
             .map(|host| gates::cluster::restart::unknown_host(self.state, self.judge.view, host));
-        Ok(WayOut { fallback, lacks: missing_agent.into_iter().collect(), ..way })
+        Ok(WayOut { fallback, blockers: missing_agent.into_iter().collect(), ..way })
     }
 
     /// Says what becomes of the alarms, which host comes up, and which nodes stay down.

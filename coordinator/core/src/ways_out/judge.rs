@@ -3,7 +3,7 @@
 use grayfin_types::{
     ClusterId, Code, DdbVersion,
     plan::{PlanRequest, PlanResponse, Policy, REPAIR_WINDOW, undo_loss_name},
-    reason::{Decision, Finding, Reason, Responsible},
+    reason::{CheckDecision, CheckReport, Reason, Responsible},
     rollback::{RISK, RollbackConsent},
     start_command::split_override,
     ways_out::{Consent, Risk, WayKind, WayOut, WayStep, WaysRequest},
@@ -94,7 +94,7 @@ impl Judge<'_> {
         steps.push(WayStep::Start(Box::new(self.limit_consent(request))));
         let mut way = self.after_abort(kind, title, steps);
         way.risks.extend(risks);
-        way.lacks = obstacles;
+        way.blockers = obstacles;
         way.edits_note = edits_note;
 
         self.record_findings(&findings, target, &mut way);
@@ -119,7 +119,7 @@ impl Judge<'_> {
         &self,
         mut request: PlanRequest,
         target: Target<'_>,
-    ) -> (PlanRequest, Vec<Finding>, Vec<Risk>) {
+    ) -> (PlanRequest, Vec<CheckReport>, Vec<Risk>) {
         let mut risks = Vec::new();
         // One consent can uncover the need for another, so plan again until none is missing.
         let mut findings = self.plan(&request, target);
@@ -164,15 +164,15 @@ impl Judge<'_> {
     }
 
     /// Adds the findings that do not pass to `way`, and a first step if it needs a package.
-    fn record_findings(&self, findings: &[Finding], target: Target<'_>, way: &mut WayOut) {
+    fn record_findings(&self, findings: &[CheckReport], target: Target<'_>, way: &mut WayOut) {
         let mut needs_package = matches!(target, Target::FixOf(_));
         for finding in findings {
             needs_package |= self.record_finding(finding, way);
         }
-        if !way.lacks.is_empty() {
+        if !way.blockers.is_empty() {
             // Name the hung nodes of other hosts too: once one exits, its host may go first.
-            let others = self.hung_nodes_of_all_hosts().filter(|why| !way.lacks.contains(why));
-            way.lacks.extend(Vec::from_iter(others));
+            let others = self.hung_nodes_of_all_hosts().filter(|why| !way.blockers.contains(why));
+            way.blockers.extend(Vec::from_iter(others));
         }
         if needs_package {
             way.steps.insert(0, WayStep::AddPackage);
@@ -195,7 +195,7 @@ impl Judge<'_> {
         }
     }
 
-    fn plan(&self, request: &PlanRequest, target: Target<'_>) -> Vec<Finding> {
+    fn plan(&self, request: &PlanRequest, target: Target<'_>) -> Vec<CheckReport> {
         // Reuse the last plan's policy, but not an `--allow-kill` that came from its request.
         let policy = self.last.map_or_else(Policy::default, |last| Policy {
             allow_kill: last.plan.policy.allow_kill && !last.plan.to_request().allow_kill,
@@ -219,7 +219,7 @@ impl Judge<'_> {
             if let [first, rest @ ..] = finding.decision.reasons()
                 && first.code == Code::RollbackUnconfirmed
             {
-                finding.decision = Decision::Wait { reasons: rest.to_vec() };
+                finding.decision = CheckDecision::Wait { reasons: rest.to_vec() };
             }
         }
         findings
@@ -227,7 +227,7 @@ impl Judge<'_> {
 
     /// Adds a finding that does not pass to `way`. A reason that needs a person becomes an obstacle
     /// (`lacks`); others mark the way as unchecked. Returns whether a package must be added.
-    fn record_finding(&self, finding: &Finding, way: &mut WayOut) -> bool {
+    fn record_finding(&self, finding: &CheckReport, way: &mut WayOut) -> bool {
         let is_package = finding.gate == Gate::Package;
         // If the abort starts nodes first, the finding may no longer hold afterwards.
         let is_in_doubt = self.ending.is_some_and(|it| it.starts_nodes) && !is_package;
@@ -235,13 +235,13 @@ impl Judge<'_> {
         let mut needs_package = false;
         for why in finding.decision.reasons() {
             let is_fact_missing = matches!(why.code, Code::FactUnknown | Code::FactStale);
-            let needs_person = matches!(finding.decision, Decision::Block { .. })
+            let needs_person = matches!(finding.decision, CheckDecision::Block { .. })
                 || (!is_fact_missing && why.code.responsible() != Responsible::Automatic);
             let holds_after_abort = !is_in_doubt || OF_REQUEST.contains(&why.code);
             if is_package && why.code == Code::PackageMissing && !self.has_package(way) {
                 needs_package = true;
             } else if needs_person && holds_after_abort && !gates::allows_start(finding) {
-                way.lacks.push(why.clone());
+                way.blockers.push(why.clone());
             } else {
                 way.unchecked = true;
                 if is_package && way.package_wait.is_none() {
@@ -294,7 +294,7 @@ impl Judge<'_> {
 
     /// The consents with which a finding would pass. Most overrides are offered only if the last
     /// rollout needed them too.
-    fn needed_consents(&self, request: &PlanRequest, finding: &Finding) -> Vec<Risk> {
+    fn needed_consents(&self, request: &PlanRequest, finding: &CheckReport) -> Vec<Risk> {
         let (Some(gate), Some(first)) =
             (Gate::from_check(&finding.gate), finding.decision.reasons().first())
         else {
@@ -303,7 +303,7 @@ impl Judge<'_> {
 
         let reasons = finding.decision.reasons().iter();
         let override_of = |check: &str| Consent::Override(check.to_owned());
-        let is_blocked = matches!(finding.decision, Decision::Block { .. });
+        let is_blocked = matches!(finding.decision, CheckDecision::Block { .. });
         let was_overridden = self.last.is_some_and(|it| it.plan.is_overridden(gate));
 
         let mut needed = if gates::is_passing(finding) {

@@ -142,8 +142,8 @@ fn refuse_invalid_overrides(request: &WaysRequest, ways: &mut [WayOut]) {
     let checks = request.overrides.iter().map(String::as_str);
     let request =
         checks.fold(PlanRequest::new(request.cluster.clone(), ""), PlanRequest::with_override);
-    for way in ways.iter_mut().filter(|it| it.lacks.is_empty()) {
-        way.lacks.extend(plan::overrides::invalid(&request));
+    for way in ways.iter_mut().filter(|it| it.blockers.is_empty()) {
+        way.blockers.extend(plan::overrides::invalid(&request));
     }
 }
 

@@ -4,7 +4,7 @@ use grayfin_types::{
     ClusterId, Code,
     fleet::{ClusterState, FleetRolloutStatus},
     reason::Reason,
-    rollout::{Explanation, HostLine, RolloutState, RolloutStatus},
+    rollout::{Explanation, HostInfo, RolloutState, RolloutStatus},
     status_view::{OperatorAction, StatusView},
     ways_out::{Outcome, WayKind, WaysOut, WaysRequest, halt_remedy, repair_command},
 };
@@ -78,8 +78,10 @@ pub fn add_to_explanation(state: &State, view: &View, explanation: &mut Explanat
         explanation.ways_out.as_ref().zip(explanation.situation.as_mut())
     {
         align_advice(rollout, ways_out, situation);
-        let rollback =
-            ways_out.ways.iter().find(|way| way.kind == WayKind::Rollback && way.lacks.is_empty());
+        let rollback = ways_out
+            .ways
+            .iter()
+            .find(|way| way.kind == WayKind::Rollback && way.blockers.is_empty());
         if let Some(way) = rollback
             && ways_out.rollout.is_some()
             && !ways_out.failed_hosts.is_empty()
@@ -145,7 +147,7 @@ pub fn for_fleet(state: &State, view: &View, now_ms: u64) -> Vec<WaysOut> {
         .collect()
 }
 
-pub fn add_to_hosts(state: &State, view: &View, lines: &mut [HostLine], now_ms: u64) {
+pub fn add_to_hosts(state: &State, view: &View, lines: &mut [HostInfo], now_ms: u64) {
     for ways_out in for_fleet(state, view, now_ms) {
         if let Some(first) = lines.iter_mut().find(|line| line.clusters.contains(&ways_out.cluster))
         {

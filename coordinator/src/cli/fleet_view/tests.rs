@@ -9,14 +9,14 @@ use grayfin_coordinator_core::{
     Cmd, Response, StampedCmd, State, View, apply,
     fleet::{self, Candidate},
     state::{
-        commands::Enrol,
+        commands::Register,
         fleet::{CheckOutcome, FleetAction, FleetChangeRequest, FleetCmd},
     },
     view::AgentConnection,
 };
 use grayfin_types::{
     ClusterId, Generation, HostId, LedgerId,
-    fleet::{ClusterLine, RolloutOptions},
+    fleet::{ClusterInfo, RolloutOptions},
 };
 use jiff::tz::TimeZone;
 
@@ -60,7 +60,7 @@ fn site() -> (State, View) {
             let connection =
                 AgentConnection { session: 1, since_ms: 0, ledger_id: ledger_id.clone(), fences };
             view.on_connected(&host, connection);
-            commands.push(Cmd::Enrol(Enrol {
+            commands.push(Cmd::Register(Register {
                 host,
                 clusters: BTreeSet::from([ClusterId::new(cluster).unwrap()]),
                 generation: Generation(1),
@@ -80,11 +80,11 @@ fn site() -> (State, View) {
         until_ms: ms("2027-01-03T16:00:00Z"),
         select: "env=prod".parse().unwrap(),
     };
-    for (act, reason) in
+    for (action, reason) in
         [(FleetAction::Declare { settings: Box::new(declared) }, ""), (freeze, "annual accounts")]
     {
         let (request_id, by) = (commands.len().to_string(), "ann".to_owned());
-        let request = FleetChangeRequest { request_id, act, reason: reason.to_owned(), by };
+        let request = FleetChangeRequest { request_id, action, reason: reason.to_owned(), by };
         commands.push(Cmd::Fleet(FleetCmd::Request(request)));
     }
     for command in commands {
@@ -103,7 +103,7 @@ fn fleet_show_and_window_next_render_the_declared_settings() {
     let (state, view) = site();
     let mut shown = fleet::fleet_overview(&state, &view);
     shows("fleet show", &windows::draw_overview(&shown, &zone(), WIDTH));
-    let trade: Vec<&ClusterLine> =
+    let trade: Vec<&ClusterInfo> =
         shown.clusters.iter().filter(|line| line.cluster.as_str() == "trade").collect();
     shows("window next trade", &windows::draw_windows(&trade, shown.at_ms, &zone(), WIDTH));
     // One that was misspelt has no host.
@@ -116,7 +116,7 @@ fn fleet_show_and_window_next_render_the_declared_settings() {
 fn a_narrow_terminal_has_every_window() {
     let (state, view) = site();
     let shown = fleet::fleet_overview(&state, &view);
-    let all: Vec<&ClusterLine> = shown.clusters.iter().collect();
+    let all: Vec<&ClusterInfo> = shown.clusters.iter().collect();
     let expected = "\
 CLUSTER   WINDOW
 research  always open

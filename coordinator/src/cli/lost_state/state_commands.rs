@@ -217,7 +217,7 @@ fn raise_incarnation(
         group: store.group(),
         from,
         to: next_incarnation(from, at_ms),
-        act: action.to_string(),
+        command: action.to_string(),
         reason: args.reason.clone(),
         at_ms,
     };

@@ -40,7 +40,7 @@ pub(crate) struct PlanArgs {
     #[arg(long = "host", value_name = "HOST")]
     hosts: Vec<HostId>,
     #[command(flatten)]
-    terms: RolloutOptionArgs,
+    options: RolloutOptionArgs,
     /// Who replaces the software; if not given, `upgrade_mode` in each `agent.toml` decides
     #[arg(long, value_enum)]
     mode: Option<Mode>,
@@ -104,7 +104,7 @@ impl RollbackArgs {
             cluster,
         } = self.clone();
         let mut args = PlanArgs::new(run, cluster);
-        args.terms.edited_files = edited_files;
+        args.options.edited_files = edited_files;
         PlanArgs {
             rollback: true,
             vendor_confirmed,
@@ -225,7 +225,7 @@ pub(super) const START: &str = "rollout start";
 
 impl PlanArgs {
     const fn new(run: RunArgs, cluster: ClusterArgs) -> Self {
-        let terms = RolloutOptionArgs {
+        let options = RolloutOptionArgs {
             accept_compat_risk: None,
             accept_proof: false,
             edited_files: None,
@@ -239,7 +239,7 @@ impl PlanArgs {
             rollback_reason: String::new(),
             confirm: None,
             hosts: Vec::new(),
-            terms,
+            options,
             mode: None,
             cluster,
         }
@@ -298,7 +298,7 @@ impl RolloutOptionArgs {
 }
 
 pub(super) fn build_request(args: &PlanArgs, cluster: ClusterId) -> PlanRequest {
-    let options = args.terms.to_options();
+    let options = args.options.to_options();
     let accept_losses = options.losses_in(&cluster);
     let RolloutOptions {
         accept_losses: _,

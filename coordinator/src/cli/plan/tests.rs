@@ -13,10 +13,11 @@ use crate::cli::tests::{
     plans::{answer, sample_plan},
 };
 
-fn finding(stop: bool, code: Code) -> Finding {
+fn finding(stop: bool, code: Code) -> CheckReport {
     let reasons = vec![Reason::new(code, "db1", "seen", "do")];
-    let decision = if stop { Decision::Block { reasons } } else { Decision::Wait { reasons } };
-    Finding { gate: "g".into(), rule: "S4".to_owned(), decision, overridden: None, note: None }
+    let decision =
+        if stop { CheckDecision::Block { reasons } } else { CheckDecision::Wait { reasons } };
+    CheckReport { gate: "g".into(), rule: "S4".to_owned(), decision, overridden: None, note: None }
 }
 
 #[test]

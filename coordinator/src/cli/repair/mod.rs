@@ -382,9 +382,9 @@ impl Repair<'_> {
                 error
             });
         }
-        if !way.lacks.is_empty() {
+        if !way.blockers.is_empty() {
             return Err(
-                Error::from_reasons("that way is not possible yet", &way.lacks).hint(retry_hint)
+                Error::from_reasons("that way is not possible yet", &way.blockers).hint(retry_hint)
             );
         }
 

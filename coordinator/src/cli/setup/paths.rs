@@ -483,10 +483,11 @@ fn describe_dependents(
         )];
     }
 
-    let enrolled = state.hosts.values().filter(|it| it.gone.is_none()).map(|it| &it.host);
+    let registered =
+        state.hosts.values().filter(|it| it.declared_dead.is_none()).map(|it| &it.host);
     let joined = state.joining.hosts.iter().filter(|(_, it)| !it.left).map(|(host, _)| host);
     let hosts: BTreeSet<&HostId> =
-        enrolled.chain(joined).filter(|host| Some(host.as_str()) != local_host).collect();
+        registered.chain(joined).filter(|host| Some(host.as_str()) != local_host).collect();
 
     let mut lines = Vec::new();
     if !hosts.is_empty() {

@@ -100,7 +100,8 @@ impl HaltScreen<'_> {
 
     /// Each with its translation, which is too slow to repeat for every level of detail.
     fn causes(&self) -> Vec<(Wait, String)> {
-        let for_people = self.view.waits.iter().filter(|it| it.who != Responsible::Automatic);
+        let for_people =
+            self.view.waits.iter().filter(|it| it.responsible != Responsible::Automatic);
         for_people.map(|wait| (wait.clone(), translate_cause(wait))).collect()
     }
 

@@ -7,7 +7,7 @@ use grayfin_types::{
     host_sequence::{Report, ReportKind, SequenceState},
     reason::Reason,
     rollout::{
-        CanaryStatus, Explanation, HostLine, HostPhase, LockStatus, RolloutState, RolloutStatus,
+        CanaryStatus, Explanation, HostInfo, HostPhase, LockStatus, RolloutState, RolloutStatus,
     },
     step::Step,
 };
@@ -22,15 +22,15 @@ use crate::cli::{
 };
 
 pub(super) fn events() -> Vec<Event> {
-    let report = |step, happened, seen: &str| EventBody::Reported {
+    let report = |step, kind, seen: &str| EventBody::Reported {
         report: Report {
             host: "db2".parse().unwrap(),
             token: Token(7),
             cluster: None,
             step,
             undo: false,
-            happened,
-            seen: seen.to_owned(),
+            kind,
+            detail: seen.to_owned(),
             position: 1,
             chain: String::new(),
             at_ms: 0,
@@ -46,7 +46,7 @@ pub(super) fn events() -> Vec<Event> {
     let bodies = vec![
         (0, EventBody::Started { plan: Box::new(sample_plan()) }),
         (100, EventBody::State { state: RolloutState::Running }),
-        (1_000, EventBody::TokenAllotted { host: db2(), token: Token(7) }),
+        (1_000, EventBody::TokenAllocated { host: db2(), token: Token(7) }),
         (1_100, EventBody::Promised { host: "db1".parse().unwrap(), token: Token(7) }),
         (
             1_200,
@@ -98,7 +98,7 @@ pub(super) fn events() -> Vec<Event> {
             seq: Seq(seq),
             at_ms: START_MS + ms,
             by: "ann".to_owned(),
-            signed_with: String::new(),
+            cert_serial: String::new(),
             body,
             previous: String::new(),
             hash: String::new(),
@@ -191,7 +191,7 @@ fn hosts_fit_in_chinese() {
                       in half a minute";
         let (code, subject) = (Code::AgentMissing, name.to_owned());
         let problem = Problem { code, subject, detail: detail.to_owned() };
-        HostLine {
+        HostInfo {
             health: Vec::new(),
             ways_out: Vec::new(),
             failures: Vec::new(),

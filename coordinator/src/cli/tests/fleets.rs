@@ -29,7 +29,7 @@ fn cluster(name: &str, state: ClusterState, text: &str) -> ClusterStatus {
         state,
         text: text.to_owned(),
         code: None,
-        who: None,
+        responsible: None,
         remedy: String::new(),
         until_ms: None,
         rollout: None,
@@ -43,7 +43,7 @@ fn cluster(name: &str, state: ClusterState, text: &str) -> ClusterStatus {
 }
 
 fn stands((code, who): (Code, Responsible), remedy: &str, cluster: ClusterStatus) -> ClusterStatus {
-    ClusterStatus { code: Some(code), who: Some(who), remedy: remedy.to_owned(), ..cluster }
+    ClusterStatus { code: Some(code), responsible: Some(who), remedy: remedy.to_owned(), ..cluster }
 }
 
 fn wave(name: &str, state: WaveState, text: &str, clusters: Vec<ClusterStatus>) -> WaveStatus {
@@ -79,25 +79,25 @@ pub(crate) fn fleet() -> FleetRolloutStatus {
         state: FleetRolloutState::Running,
         text: "wave `others`: 0 under way; 1 of 3 clusters on 2.00.8.12".to_owned(),
         code: None,
-        who: None,
+        responsible: None,
         remedy: String::new(),
         ends_ms: Some(START_MS + 6_000 * MINUTE_MS),
         waves: vec![
             wave("first", WaveState::Finished, "1 of 1 cluster done", vec![first]),
             wave("others", WaveState::Running, "0 of 2 clusters done", vec![second, third]),
         ],
-        acts: vec![
+        audit_log: vec![
             ActionRecord {
                 at_ms: START_MS,
                 by: "ann".to_owned(),
-                signed_with: String::new(),
+                cert_serial: String::new(),
                 what: "start".to_owned(),
                 reason: String::new(),
             },
             ActionRecord {
                 at_ms: START_MS + 15 * MINUTE_MS,
                 by: "bob".to_owned(),
-                signed_with: String::new(),
+                cert_serial: String::new(),
                 what: "freeze add".to_owned(),
                 reason: "end of the quarter".to_owned(),
             },
@@ -126,7 +126,7 @@ pub(crate) fn halted() -> FleetRolloutStatus {
         state: FleetRolloutState::Halted,
         text: held,
         code: Some(Code::FleetRolloutHeld),
-        who: Some(Responsible::You),
+        responsible: Some(Responsible::You),
         remedy: format!(
             "`grayfin fleet stop`, then {fix}. Only if the version is not at fault: `grayfin \
              fleet resume`"
@@ -232,7 +232,7 @@ fn planned(name: &str, readiness: Readiness, text: &str) -> ClusterPlan {
         readiness,
         text: text.to_owned(),
         code: None,
-        who: None,
+        responsible: None,
         remedy: String::new(),
         takes_ms: Some(15 * MINUTE_MS),
         begins_ms: Some(START_MS),
@@ -250,7 +250,7 @@ fn three() -> FleetPlan {
     };
     let blocked = ClusterPlan {
         code: Some(Code::CompatRisk),
-        who: Some(Responsible::You),
+        responsible: Some(Responsible::You),
         remedy: "ask the vendor; then `--accept-compat-risk REASON` accepts it".to_owned(),
         ..planned(
             "research",
@@ -261,7 +261,7 @@ fn three() -> FleetPlan {
     };
     let first = WavePlan {
         name: "first".to_owned(),
-        at_once: 1,
+        concurrency: 1,
         soak_ms: 60 * MINUTE_MS,
         approval: false,
         tolerate: 0,
@@ -271,7 +271,7 @@ fn three() -> FleetPlan {
     };
     let others = WavePlan {
         name: "others".to_owned(),
-        at_once: 2,
+        concurrency: 2,
         soak_ms: 0,
         approval: true,
         clusters: vec![blocked, late],

@@ -169,7 +169,7 @@ pub(crate) fn running() -> RolloutStatus {
     let now = StatusView {
         health: None,
         at_ms: START_MS + 450_000,
-        standing: RolloutHealth::Working,
+        rollout_health: RolloutHealth::Working,
         now: "upgrading db3, host 2 of 3".to_owned(),
         since_ms: Some(START_MS + 388_000),
         limit_ms: Some(1_860_000),
@@ -202,14 +202,14 @@ fn changed(status: RolloutStatus, change: impl FnOnce(&mut StatusView)) -> Rollo
 fn waiting() -> RolloutStatus {
     changed(running(), |now| {
         "checking the cluster after db3, host 2 of 3".clone_into(&mut now.now);
-        now.standing = RolloutHealth::Waiting;
+        now.rollout_health = RolloutHealth::Waiting;
         (now.since_ms, now.limit_ms) = (Some(START_MS + 440_000), Some(3_600_000));
         "up, being checked".clone_into(&mut now.hosts[1].step);
         now.waits.push(Wait {
             code: Code::NotCaughtUp,
             text: "Waiting for a stable DolphinDB leader: 6 of 16 s".to_owned(),
             progress: Some(Progress { done: 6_000, total: 16_000, unit: "ms".to_owned() }),
-            who: Responsible::Automatic,
+            responsible: Responsible::Automatic,
             remedy: "it catches up automatically".to_owned(),
         });
     })
@@ -223,7 +223,7 @@ fn halted() -> RolloutStatus {
     };
     let halted = changed(running(), |now| {
         "halted, db3 failed while starting".clone_into(&mut now.now);
-        now.standing = RolloutHealth::Halted;
+        now.rollout_health = RolloutHealth::Halted;
         (now.since_ms, now.limit_ms, now.left) = (Some(START_MS + 430_000), None, None);
         now.hosts[1].group = HostGroup::Failed;
         "failed while starting".clone_into(&mut now.hosts[1].step);
@@ -234,7 +234,7 @@ fn halted() -> RolloutStatus {
                    license has expired."
                 .to_owned(),
             progress: None,
-            who: Responsible::You,
+            responsible: Responsible::You,
             remedy: "fix the cause, then `grayfin rollout retry 4f1c`; if that does not help, see \
                      `grayfin explain 4f1c`"
                 .to_owned(),

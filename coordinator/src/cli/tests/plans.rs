@@ -9,7 +9,7 @@ use grayfin_types::{
         RemainingCapacity, UpgradeMode,
     },
     proofs::Compatibility,
-    reason::{Decision, Finding, Observed, Reason},
+    reason::{CheckDecision, CheckReport, Observed, Reason},
     status_view::{Estimate, HostTime},
 };
 
@@ -116,13 +116,13 @@ pub(crate) fn sample_plan() -> Plan {
     }
 }
 
-fn finding(gate: &str, decision: Decision) -> Finding {
-    Finding { gate: gate.into(), rule: "S4".to_owned(), decision, overridden: None, note: None }
+fn finding(gate: &str, decision: CheckDecision) -> CheckReport {
+    CheckReport { gate: gate.into(), rule: "S4".to_owned(), decision, overridden: None, note: None }
 }
 
 /// What a coordinator answers that says how long it takes.
 pub(crate) fn answer(plan: Plan) -> PlanResponse {
-    let findings = vec![finding("agents-connected", Decision::Pass)];
+    let findings = vec![finding("agents-connected", CheckDecision::Pass)];
     let answer =
         PlanResponse { plan: Some(plan), findings, ready: true, assessment: None, preflight: None };
     let mut said = status_view::preflight_result(&answer);
@@ -189,7 +189,7 @@ fn a_plan_always_shows_overrides_and_accepted_losses() {
         node: "node2".parse().unwrap(),
         kind: "stream_table".into(),
         name: "quotes".to_owned(),
-        provided_for: false,
+        survives_restart: false,
         user: None,
         age_ms: None,
         publisher_peers: Vec::new(),
@@ -222,7 +222,7 @@ fn alike_hosts_of_a_large_cluster_share_a_row() {
     assert!(text.lines().count() < 24, "{text}");
 }
 
-fn preflight_of(findings: Vec<Finding>) -> String {
+fn preflight_of(findings: Vec<CheckReport>) -> String {
     let answer =
         PlanResponse { plan: None, findings, ready: false, assessment: None, preflight: None };
     status_view::draw_preflight(&answer, false, 80).render(false)
@@ -244,15 +244,15 @@ fn a_preflight_lists_what_blocks_first() {
     );
     let room =
         Reason::new(Code::PartitionCapacity, "db1", "1 live data node would stay", "accept it");
-    let aside = Finding {
+    let aside = CheckReport {
         overridden: Some("no new partitions (`ann`)".to_owned()),
-        ..finding("partition-capacity", Decision::Block { reasons: vec![room] })
+        ..finding("partition-capacity", CheckDecision::Block { reasons: vec![room] })
     };
     let findings = vec![
-        finding("agents-connected", Decision::Pass),
+        finding("agents-connected", CheckDecision::Pass),
         aside,
-        finding("chunks-settled", Decision::Wait { reasons: vec![chunk] }),
-        finding("package", Decision::Block { reasons: vec![package] }),
+        finding("chunks-settled", CheckDecision::Wait { reasons: vec![chunk] }),
+        finding("package", CheckDecision::Block { reasons: vec![package] }),
     ];
     assert_screen("plans-a_preflight_lists_what_blocks_first", &preflight_of(findings));
 }
@@ -264,8 +264,8 @@ fn checks_that_say_the_same_say_it_once() {
     };
     let reasons = vec![away("db2"), away("db3")];
     let findings = vec![
-        finding("agents-connected", Decision::Block { reasons: reasons.clone() }),
-        finding("facts-fresh", Decision::Wait { reasons }),
+        finding("agents-connected", CheckDecision::Block { reasons: reasons.clone() }),
+        finding("facts-fresh", CheckDecision::Wait { reasons }),
     ];
     let text = preflight_of(findings);
     assert_screen("plans-repeated_reasons", &text);

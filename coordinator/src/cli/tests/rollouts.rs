@@ -58,7 +58,7 @@ fn a_pause_and_a_long_wait_are_told_as_such() {
     let mut paused = waiting();
     let now = paused.situation.as_mut().unwrap();
     "paused, 1 of 3 hosts done".clone_into(&mut now.now);
-    (now.standing, now.limit_ms) = (RolloutHealth::NeedsOperator, None);
+    (now.rollout_health, now.limit_ms) = (RolloutHealth::NeedsOperator, None);
     now.hosts[1].group = HostGroup::Pending;
     assert_screen("rollouts-paused", &drawn(&paused, 60));
     let long = RolloutStatus { waiting_since_ms: Some(START_MS + 300_000), ..waiting() };
@@ -70,7 +70,7 @@ fn a_leader_without_a_row_is_named_and_nobody_is_told_to_watch_who_watches() {
     let mut many = hundred();
     let now = many.situation.as_mut().unwrap();
     (now.leader, now.hosts[99].leads) = (Some("ctl1".to_owned()), true);
-    now.standing = RolloutHealth::NeedsOperator;
+    now.rollout_health = RolloutHealth::NeedsOperator;
     let action = |command: &str| OperatorAction {
         command: format!("grayfin rollout {command} 4f1c"),
         effect: "do it".to_owned(),

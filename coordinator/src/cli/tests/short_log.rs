@@ -72,11 +72,11 @@ fn waits(code: Code, evidence: &str) -> EventBody {
 
 const CONTINUES: EventBody = EventBody::Waiting { reasons: Vec::new() };
 
-fn reports(step: Step, happened: ReportKind) -> EventBody {
+fn reports(step: Step, kind: ReportKind) -> EventBody {
     let sample = events().into_iter().find_map(|it| {
         if let EventBody::Reported { report } = it.body { Some(report) } else { None }
     });
-    EventBody::Reported { report: Report { step, happened, ..sample.unwrap() } }
+    EventBody::Reported { report: Report { step, kind, ..sample.unwrap() } }
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn a_retried_step_shows_and_a_first_attempt_does_not() {
             panic!("it is a report")
         };
         report.undo = false;
-        report.seen = if is_retry { "attempt 2".to_owned() } else { String::new() };
+        report.detail = if is_retry { "attempt 2".to_owned() } else { String::new() };
         short_log(&timeline(vec![(0, EventBody::Reported { report })])).len()
     };
     assert_eq!([lines(false), lines(true)], [0, 1]);
@@ -234,7 +234,7 @@ fn a_warning_among_routine_details_stays_whole() {
     let mut reports = events.filter_map(|it| {
         if let EventBody::Reported { report } = it.body { Some(report) } else { None }
     });
-    let finished = reports.find(|it| matches!(it.happened, ReportKind::Finished { .. })).unwrap();
+    let finished = reports.find(|it| matches!(it.kind, ReportKind::Finished { .. })).unwrap();
 
     for warning in [
         "`node1` has flushed, but not everything: no right",
@@ -244,9 +244,9 @@ fn a_warning_among_routine_details_stays_whole() {
         "`drain` ended well after 2 s; it said: «warning: »»; down: lb2; 3 files verified; 再试»",
         "something that a newer host agent reports",
     ] {
-        let seen =
+        let detail =
             format!("`node2` has flushed; {warning}; node2 ended after 1m 05s; down: `node2`");
-        let report = Report { seen, ..finished.clone() };
+        let report = Report { detail, ..finished.clone() };
         let lines = short_log(&timeline(vec![(0, EventBody::Reported { report })]));
         assert!(lines[0].ends_with(&format!(" s ({warning})")), "{lines:?}");
     }

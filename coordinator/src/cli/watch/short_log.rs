@@ -10,7 +10,7 @@ use grayfin_types::{
     CanaryState, Code, HostId, NodeAlias, Seq,
     events::{Event, EventBody},
     host_sequence::{Report, ReportKind, SequenceState, node_state},
-    reason::{Finding, Reason},
+    reason::{CheckReport, Reason},
     rollout::{CanaryStatus, RolloutState},
     step::Step,
 };
@@ -72,7 +72,7 @@ pub(crate) struct ShortLog {
     /// The reasons of the newest permit that was denied.
     denial: Vec<ReasonKey>,
     canary: CanaryStatus,
-    site_check: Option<(Option<HostId>, Finding)>,
+    site_check: Option<(Option<HostId>, CheckReport)>,
     /// When a node's remark was last printed, by its text up to the first number.
     remarks: BTreeMap<(NodeAlias, String), u64>,
 }
@@ -167,7 +167,7 @@ impl ShortLog {
             | EventBody::State { .. }
             | EventBody::FinalVerification { .. }
             | EventBody::Lease { .. } => true,
-            EventBody::TokenAllotted { .. }
+            EventBody::TokenAllocated { .. }
             | EventBody::Promised { .. }
             | EventBody::Released { .. } => false,
             EventBody::Gates { host, findings } => match event.body.site_check() {
@@ -194,7 +194,7 @@ impl ShortLog {
     }
 
     /// Remembers the result of a site check. Returns whether it differs from the last one.
-    fn update_site_check(&mut self, host: Option<&HostId>, finding: &Finding) -> bool {
+    fn update_site_check(&mut self, host: Option<&HostId>, finding: &CheckReport) -> bool {
         let result = Some((host.cloned(), finding.clone()));
         let has_changed = result != self.site_check;
         self.site_check = result;
@@ -243,8 +243,8 @@ impl ShortLog {
     }
 
     fn is_report_shown(&mut self, report: &Report, at_ms: u64) -> bool {
-        match &report.happened {
-            ReportKind::Started => report.undo || !report.seen.is_empty(),
+        match &report.kind {
+            ReportKind::Started => report.undo || !report.detail.is_empty(),
             ReportKind::Progress { .. } => at_ms.saturating_sub(self.last_line_ms) >= PROGRESS_MS,
             ReportKind::Finished { .. } => report.undo || is_milestone(report),
             ReportKind::Failed { .. } | ReportKind::LeftDown { .. } => true,
@@ -253,7 +253,7 @@ impl ShortLog {
                 self.release(&WaitKind::Permit);
                 match state {
                     SequenceState::Running { .. } => false,
-                    SequenceState::Closed => !report.seen.is_empty(),
+                    SequenceState::Closed => !report.detail.is_empty(),
                     SequenceState::Lent
                     | SequenceState::Up
                     | SequenceState::Refused { .. }

@@ -64,10 +64,10 @@ pub(super) fn describe_briefly(event: &Event) -> String {
             .take_if(|it| matches!(it.kind, EvidenceKind::Level | EvidenceKind::Tutorial));
     }
     if let EventBody::Reported { report } = &mut brief.body
-        && matches!(report.happened, ReportKind::Finished { .. })
+        && matches!(report.kind, ReportKind::Finished { .. })
         && !report.undo
     {
-        report.seen = without_routine_details(&report.seen);
+        report.detail = without_routine_details(&report.detail);
     }
     describe_event(&brief)
 }

@@ -16,7 +16,7 @@ use grayfin_proto::{
     server::{self, RejectedClient, RejectionReason},
     v1,
 };
-use grayfin_types::{Code, HostId, host::Problem, rollout::HostLine};
+use grayfin_types::{Code, HostId, host::Problem, rollout::HostInfo};
 use parking_lot::Mutex;
 use tonic::Status;
 
@@ -141,7 +141,7 @@ impl Refusals {
     }
 
     /// Adds the known refusals to the host list, including hosts that were never admitted.
-    pub(crate) fn annotate_hosts(&self, lines: &mut Vec<HostLine>, state: &State, config: &Config) {
+    pub(crate) fn annotate_hosts(&self, lines: &mut Vec<HostInfo>, state: &State, config: &Config) {
         for (host, code, detail) in self.list(state, config) {
             let existing = lines.iter_mut().find(|line| line.host == host);
             // A refusal is outdated once the host agent has connected.
@@ -161,7 +161,7 @@ impl Refusals {
     }
 
     /// Flags connected hosts whose name a second host agent also uses.
-    pub(super) fn annotate_duplicates(&self, lines: &mut [HostLine]) {
+    pub(super) fn annotate_duplicates(&self, lines: &mut [HostInfo]) {
         let duplicates = self.doubles.lock();
         for line in lines.iter_mut().filter(|line| line.connected) {
             let recent = duplicates.get(&line.host).filter(|it| it.at.elapsed() < REMEMBERED);
@@ -180,8 +180,8 @@ impl Refusals {
 pub(super) const BACK_WITHIN_MS: u64 = 30_000;
 
 /// Notes that disconnected hosts may still be reconnecting, if this coordinator has just started.
-pub(super) fn annotate_reconnecting(lines: &mut [HostLine], running_ms: u64) {
-    let is_unexplained = |line: &&mut HostLine| !line.connected && line.problems.is_empty();
+pub(super) fn annotate_reconnecting(lines: &mut [HostInfo], running_ms: u64) {
+    let is_unexplained = |line: &&mut HostInfo| !line.connected && line.problems.is_empty();
     for line in lines.iter_mut().filter(is_unexplained).filter(|_| running_ms < BACK_WITHIN_MS) {
         let detail = "its agent is awaited: this coordinator has just been started. Check again \
                       in half a minute";
@@ -192,7 +192,7 @@ pub(super) fn annotate_reconnecting(lines: &mut [HostLine], running_ms: u64) {
 }
 
 /// Adds hosts that have joined, but whose agents never connected.
-pub(super) fn add_never_connected(lines: &mut Vec<HostLine>, state: &State) {
+pub(super) fn add_never_connected(lines: &mut Vec<HostInfo>, state: &State) {
     let joined = state.joining.hosts.iter().filter(|(_, joined)| !joined.left);
     for (host, _) in joined.filter(|(host, _)| state.hosts.get(host).is_none()) {
         if lines.iter().all(|line| line.host != *host) {
@@ -206,8 +206,8 @@ pub(super) fn add_never_connected(lines: &mut Vec<HostLine>, state: &State) {
     }
 }
 
-pub(super) fn unknown_host_line(host: HostId, problem: Problem) -> HostLine {
-    HostLine {
+pub(super) fn unknown_host_line(host: HostId, problem: Problem) -> HostInfo {
+    HostInfo {
         ways_out: Vec::new(),
         failures: Vec::new(),
         health: Vec::new(),
@@ -232,7 +232,7 @@ fn describe_tls_rejection(
 ) -> Option<(HostId, Code, String)> {
     // On a dual-stack socket, 10.0.0.1 is ::ffff:10.0.0.1.
     let address = client.address.to_canonical().to_string();
-    let host = match &client.who {
+    let host = match &client.identity {
         Some(Identity::HostAgent { host, .. }) => host.clone(),
         Some(Identity::Coordinator(_) | Identity::Operator(_) | Identity::Viewer(_)) => {
             return None;
@@ -247,13 +247,13 @@ fn describe_tls_rejection(
 
     let reason = &client.reason;
     let is_expired = matches!(reason, RejectionReason::Expired(_));
-    let remedy = if is_expired && let Some(enrolment) = state.hosts.get(&host) {
-        expired_certificate_remedy(state, enrolment, config.join_address())
+    let remedy = if is_expired && let Some(registration) = state.hosts.get(&host) {
+        expired_certificate_remedy(state, registration, config.join_address())
     } else {
         certificate_remedy(&host, config)
     };
     // The name is unverified: anybody can create a certificate with it.
-    let summary = if client.who.is_some() {
+    let summary = if client.identity.is_some() {
         format!("somebody at {address} calls itself {host}, but {reason}")
     } else {
         format!("somebody calls again and again from {address}: {reason}")

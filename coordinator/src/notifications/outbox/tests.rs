@@ -18,7 +18,7 @@ const TICK: Duration = Duration::from_millis(500);
 struct Sender {
     outbox: Outbox,
     settings: NotifyConfig,
-    pending: Vec<Notice>,
+    pending: Vec<Notification>,
     start: Instant,
     elapsed: Arc<Mutex<Duration>>,
 }
@@ -39,26 +39,33 @@ impl Sender {
 
     fn queue(&mut self, cluster: &str, state: RolloutState) {
         let text = format!("The upgrade of {cluster} to 2.00.16.2 is {state}");
-        let event = if state.is_final() { NoticeKind::Ended } else { NoticeKind::Halted };
-        let notice = Notice::for_test(cluster.to_owned(), text, 0);
-        self.pending.push(Notice {
+        let event =
+            if state.is_final() { NotificationKind::Ended } else { NotificationKind::Halted };
+        let notification = Notification::for_test(cluster.to_owned(), text, 0);
+        self.pending.push(Notification {
             event,
             state: Some(state),
             cluster: cluster.parse().ok(),
-            ..notice
+            ..notification
         });
     }
 
     /// An alarm, or without a code its end.
     fn queue_alarm(&mut self, cluster: &str, id: &str, code: Option<Code>) {
-        let event = if code.is_some() { NoticeKind::Waiting } else { NoticeKind::Resolved };
-        let notice = Notice::for_test(id.to_owned(), id.to_owned(), 0);
-        self.pending.push(Notice { event, code, cluster: cluster.parse().ok(), ..notice });
+        let event =
+            if code.is_some() { NotificationKind::Waiting } else { NotificationKind::Resolved };
+        let notification = Notification::for_test(id.to_owned(), id.to_owned(), 0);
+        self.pending.push(Notification {
+            event,
+            code,
+            cluster: cluster.parse().ok(),
+            ..notification
+        });
     }
 
     /// Lets time pass once at most `hanging` deliveries are in flight.
     async fn tick(&mut self, time: Duration, hanging: usize) {
-        let message = &|notice: &Notice| Message::for_test(notice.clone());
+        let message = &|notification: &Notification| Message::for_test(notification.clone());
         let ctx = DeliveryContext {
             settings: &self.settings,
             unsent: &DeliveryFailures::default(),
@@ -197,7 +204,7 @@ async fn only_the_channel_that_failed_is_retried_and_not_for_ever() {
 
 /// The ID of each document that a webhook has got.
 fn posted_ids(requests: &Requests) -> Vec<String> {
-    let id = |body: &str| serde_json::from_str::<Notice>(body).unwrap().id;
+    let id = |body: &str| serde_json::from_str::<Notification>(body).unwrap().id;
     requests.lock().iter().map(|(_, body)| id(body)).collect()
 }
 

@@ -10,7 +10,7 @@ use grayfin_types::{
 };
 use jiff::Timestamp;
 
-use super::world::{World, cluster, target};
+use super::world::{FleetWorld, cluster, target};
 
 const CLUSTER: &str = r#"
 [cluster.a]
@@ -93,7 +93,7 @@ fn trading_days_are_refused_as_holidays() {
 }
 
 /// The days on which the next five windows begin.
-fn next_windows(world: &World, now: &str) -> String {
+fn next_windows(world: &FleetWorld, now: &str) -> String {
     let now = format!("{now}T00:00:00Z").parse().unwrap();
     let windows = cluster_windows(&world.state.fleet, &cluster("a"), now);
     let day = |ms: u64| Timestamp::from_millisecond(i64::try_from(ms).unwrap()).unwrap();
@@ -104,7 +104,7 @@ fn next_windows(world: &World, now: &str) -> String {
 #[test]
 fn the_vendors_holiday_file_closes_weekends_and_knows_only_its_own_years() {
     let dir = tempfile::tempdir().unwrap();
-    let mut world = World::new("2026-12-21T00:00:00Z", &[("a", 3)]);
+    let mut world = FleetWorld::new("2026-12-21T00:00:00Z", &[("a", 3)]);
     let holidays = "holidayDate\n2026.01.01\n2026.01.02\n2026.10.01\n2028.01.03\n";
     world.declare(&settings(dir.path(), "holidays_file", holidays));
     world.take_over();
@@ -122,7 +122,7 @@ fn a_stored_calendar_keeps_its_meaning_and_a_fleet_plan_says_if_it_looks_inverte
         (&format!("{inverted}\nmostly_closed = true"), "12-21", false),
         ("holidays = [2026-01-01, 2026-10-01]", "12-26", false),
     ] {
-        let mut world = World::new("2026-12-21T00:00:00Z", &[("a", 3)]);
+        let mut world = FleetWorld::new("2026-12-21T00:00:00Z", &[("a", 3)]);
         world.declare(&format!("{CLUSTER}{calendar}"));
         assert!(next_windows(&world, "2026-12-21").starts_with(first_window), "{calendar}");
         let (strategy, options) = (find_strategy(None, "").unwrap(), RolloutOptions::default());

@@ -19,7 +19,7 @@ use jiff::{
     civil::{Date, Weekday},
 };
 
-use super::world::{MINUTE, World, cluster, target};
+use super::world::{FleetWorld, MINUTE, cluster, target};
 
 /// A Monday.
 const NOW: &str = "2026-12-21T00:00:00Z";
@@ -30,8 +30,8 @@ window = { zone = "UTC", days = ["closed"], start = "10:00", duration = "6h" }
 calendar = { market = "XSHG" }
 "#;
 
-fn world() -> World {
-    let mut world = World::new(NOW, &[("a", 3)]);
+fn world() -> FleetWorld {
+    let mut world = FleetWorld::new(NOW, &[("a", 3)]);
     world.declare(SETTINGS);
     world
 }
@@ -46,7 +46,7 @@ fn trading_days(first: &str, last: &str, holidays: &[&str]) -> BTreeSet<String> 
 }
 
 /// What a host agent says of the calendar.
-fn tell(world: &mut World, trading_days: Observed<BTreeSet<String>>) -> Response {
+fn tell(world: &mut FleetWorld, trading_days: Observed<BTreeSet<String>>) -> Response {
     let (cluster, market) = (cluster("a"), "XSHG".to_owned());
     let said = CalendarFacts { cluster, market, trading_days };
     world.apply(Cmd::Fleet(FleetCmd::Calendar(said)))
@@ -57,7 +57,7 @@ fn no_rights() -> Observed<BTreeSet<String>> {
 }
 
 /// The days on which windows begin.
-fn opens(world: &World, now: &str) -> Vec<String> {
+fn opens(world: &FleetWorld, now: &str) -> Vec<String> {
     let all = cluster_windows(&world.state.fleet, &cluster("a"), now.parse().unwrap());
     let day = |ms: u64| Timestamp::from_millisecond(i64::try_from(ms).unwrap()).unwrap();
     all.iter().map(|it| day(it.span.from_ms).strftime("%m-%d").to_string()).collect()
@@ -96,7 +96,7 @@ fn dolphindb_is_asked_once_a_day_and_when_the_setting_is_new() {
     let mut world = world();
     let of = cluster("a");
     let now_ms = world.now_ms;
-    let wanted = |world: &World, after: u64| {
+    let wanted = |world: &FleetWorld, after: u64| {
         world.state.fleet.market_to_query(&of, now_ms + after * MINUTE).map(str::to_owned)
     };
     let market = Some("XSHG".to_owned());
@@ -126,7 +126,7 @@ fn a_missing_calendar_keeps_hosts_up_and_everybody_is_told_why() {
     let status = world.status();
     let a = &status.waves[0].clusters[0];
     let why = "its DolphinDB does not tell calendar `XSHG`: no permission";
-    assert_eq!((a.code, a.who), (Some(Code::NoWindow), Some(Responsible::You)));
+    assert_eq!((a.code, a.responsible), (Some(Code::NoWindow), Some(Responsible::You)));
     assert!(a.text.ends_with(why) && a.remedy.contains("list the trading days"), "{a:?}");
     assert!(world.begun.is_empty());
 
@@ -140,7 +140,10 @@ fn a_missing_calendar_keeps_hosts_up_and_everybody_is_told_why() {
     let wished = (&target(), &RolloutOptions::default());
     let planned = plan(&world.state, &world.view, ("", &usual), wished, &candidates);
     let a = &planned.waves[0].clusters[0];
-    assert_eq!((a.readiness, a.who, a.ends_ms), (Readiness::Blocked, Some(Responsible::You), None));
+    assert_eq!(
+        (a.readiness, a.responsible, a.ends_ms),
+        (Readiness::Blocked, Some(Responsible::You), None)
+    );
     assert!(a.text.ends_with(why), "{a:?}");
 
     // It continues by itself when the calendar is there: on the Saturday that follows.

@@ -15,7 +15,7 @@ use grayfin_types::{
 use super::{
     fleet_rollouts::WAVES,
     watching,
-    world::{MINUTE, World, cluster, reason, target},
+    world::{FleetWorld, MINUTE, cluster, reason, target},
 };
 
 const NOW: &str = "2026-12-21T10:00:00Z";
@@ -38,7 +38,7 @@ fn a_node_that_goes_down_after_the_upgrade_is_named_with_the_end_of_its_log() {
 }
 
 /// Returns how cluster `b` stands, which is in the first wave.
-fn b(world: &World) -> ClusterStatus {
+fn b(world: &FleetWorld) -> ClusterStatus {
     let status = world.status();
     let mut clusters = status.waves.into_iter().flat_map(|wave| wave.clusters);
     clusters.find(|it| it.cluster == cluster("b")).unwrap()
@@ -48,7 +48,7 @@ fn b(world: &World) -> ClusterStatus {
 fn a_cluster_that_waits_for_a_rollout_names_the_command_that_shows_it() {
     const ALL: &str =
         "[cluster.a]\nnever_with = [\"b\"]\n[strategy.all]\nwaves = [{ at_once = 3 }]";
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
     world.declare(ALL);
     world.launch("all");
     world.until("its partner", |it| b(it).code == Some(Code::PartnerBusy));
@@ -56,7 +56,7 @@ fn a_cluster_that_waits_for_a_rollout_names_the_command_that_shows_it() {
     assert!(b(&world).remedy.ends_with(&format!("`grayfin rollout status {id}`")));
 
     // Somebody upgrades it without the fleet rollout.
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3)]);
     let hosts = world.sites[&cluster("b")].hosts.iter().cloned().map(HostPlan::minimal).collect();
     let start = RolloutStart {
         request_id: "own".to_owned(),
@@ -75,7 +75,7 @@ fn a_cluster_that_waits_for_a_rollout_names_the_command_that_shows_it() {
 
 #[test]
 fn a_campaign_keeps_the_strategy_that_it_began_with() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
     world.declare(WAVES);
     world.launch("careful");
     world.until("the first wave", |it| !it.begun.is_empty());
@@ -87,7 +87,7 @@ fn a_campaign_keeps_the_strategy_that_it_began_with() {
 #[test]
 fn a_bad_version_halts_the_fleet_rollout_however_many_failures_are_tolerated() {
     let next_begins = |code| {
-        let mut world = World::new(NOW, &[("a", 3), ("b", 4), ("c", 5)]);
+        let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 4), ("c", 5)]);
         world.declare("[strategy.s]\nwaves = [{ at_once = 2, tolerate = 5 }]");
         world.sites.get_mut(&cluster("a")).unwrap().halts = Some(code);
         assert_eq!(world.launch("s"), Response::Done);
@@ -104,7 +104,7 @@ fn a_bad_version_halts_the_fleet_rollout_however_many_failures_are_tolerated() {
     }
 }
 
-fn fail_a_host(world: &mut World, name: &str) {
+fn fail_a_host(world: &mut FleetWorld, name: &str) {
     let host = world.sites[&cluster(name)].hosts[0].clone();
     let failure = serde_json::json!({
         "rollout": "earlier", "host": host, "version": "2.00.8.11", "at_ms": 0, "code": "GF0423", "evidence": "",
@@ -117,7 +117,7 @@ fn fail_a_host(world: &mut World, name: &str) {
 
 #[test]
 fn a_cluster_with_a_failed_host_goes_first_within_its_wave() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
     fail_a_host(&mut world, "c");
     world.declare("[strategy.s]\nwaves = [{ take = 1 }, { at_once = 1 }]");
     world.launch("s");
@@ -136,7 +136,7 @@ fn a_left_down_host_that_would_block_an_earlier_wave_refuses_the_start() {
         ("c", "a", false, false),
         ("a", "c", true, false),
     ] {
-        let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
+        let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
         fail_a_host(&mut world, failed);
         for record in world.state.failures.get_mut(&cluster(failed)).unwrap().hosts.values_mut() {
             record.left_down = is_left_down.then_some(grayfin_types::Token(0));
@@ -152,7 +152,7 @@ fn a_left_down_host_that_would_block_an_earlier_wave_refuses_the_start() {
 
 #[test]
 fn a_cluster_that_waits_for_the_repair_of_a_shared_machine_does_not_halt_the_fleet_rollout() {
-    let mut world = World::new(NOW, &[("a", 3), ("c", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("c", 3)]);
     fail_a_host(&mut world, "c");
     let host = world.sites[&cluster("c")].hosts[0].clone();
     let mut hosts = serde_json::to_value(&world.state.hosts).unwrap();
@@ -176,7 +176,7 @@ fn a_cluster_that_waits_for_the_repair_of_a_shared_machine_does_not_halt_the_fle
 
 #[test]
 fn a_failed_host_does_not_take_its_cluster_past_an_approval() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3), ("d", 3), ("e", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3), ("c", 3), ("d", 3), ("e", 3)]);
     fail_a_host(&mut world, "e");
     world.declare(WAVES);
     world.launch("careful");

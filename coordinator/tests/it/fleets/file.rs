@@ -39,8 +39,8 @@ fn a_whole_file_is_read() {
     assert_eq!(settings.clusters[&risk].windows[0].start.to_string(), "01:00");
     assert_eq!(settings.calendars["sse"].trading_days.len(), 2);
     let waves = &settings.strategies["careful"].waves;
-    assert_eq!((waves[0].at_once, waves[0].soak_ms), (5, 3_600_000));
-    assert_eq!((waves[1].name.as_str(), waves[1].at_once, waves[1].tolerate), ("2", 1, 1));
+    assert_eq!((waves[0].concurrency, waves[0].soak_ms), (5, 3_600_000));
+    assert_eq!((waves[1].name.as_str(), waves[1].concurrency, waves[1].tolerate), ("2", 1, 1));
 }
 
 #[test]

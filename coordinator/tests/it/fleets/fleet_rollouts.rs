@@ -2,7 +2,7 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    apply::notices::WaitTracker,
+    apply::notifications::WaitTracker,
     fleet::{self, Candidate, preflight_outcome},
     gates::Gate,
     state::{
@@ -15,16 +15,16 @@ use grayfin_types::{
     Code, FleetRolloutId, RolloutId,
     fleet::{ClusterState, FleetRolloutState, RolloutOptions, WaveState},
     plan::{Plan, PlanResponse},
-    reason::{Decision, Finding},
+    reason::{CheckDecision, CheckReport},
     windows::Selector,
 };
 
-use super::world::{HOUR, MINUTE, World, cluster, reason, target};
+use super::world::{FleetWorld, HOUR, MINUTE, cluster, reason, target};
 
 /// A Monday.
 const NOW: &str = "2026-12-21T10:00:00Z";
 
-fn running(world: &World) -> Vec<&str> {
+fn running(world: &FleetWorld) -> Vec<&str> {
     let active = world.state.rollouts.values().filter(|it| !it.state.is_final());
     let mut names: Vec<&str> = active.map(|it| it.cluster.as_str()).collect();
     names.sort_unstable();
@@ -33,7 +33,7 @@ fn running(world: &World) -> Vec<&str> {
 
 #[test]
 fn without_a_strategy_the_smallest_cluster_goes_first_and_then_one_at_a_time() {
-    let mut world = World::new(NOW, &[("a", 4), ("b", 3), ("c", 5)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 4), ("b", 3), ("c", 5)]);
     world.launch("");
     assert_eq!(world.status().state, FleetRolloutState::Checking);
     world.pass(MINUTE);
@@ -66,7 +66,7 @@ waves = [
 
 #[test]
 fn the_next_wave_waits_for_the_soak_and_for_a_person() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3), ("d", 3), ("e", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3), ("c", 3), ("d", 3), ("e", 3)]);
     world.declare(WAVES);
     world.launch("careful");
     world.until("both at once", |it| running(it) == ["a", "b"]);
@@ -89,21 +89,24 @@ fn the_next_wave_waits_for_the_soak_and_for_a_person() {
 
 #[test]
 fn a_campaign_that_needs_a_person_is_told_and_every_leader_gives_it_the_same_id() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
     world.declare(WAVES);
     world.launch("careful");
     world.until("the approval", |it| it.status().code == Some(Code::ApprovalMissing));
-    let late = |waits: &mut WaitTracker, world: &World| {
-        waits.overdue_fleet_notice(&world.state, world.now_ms, 15 * MINUTE)
+    let late = |waits: &mut WaitTracker, world: &FleetWorld| {
+        waits.overdue_fleet_notification(&world.state, world.now_ms, 15 * MINUTE)
     };
     let (mut first, mut next) = (WaitTracker::default(), WaitTracker::default());
     assert_eq!(late(&mut first, &world), None);
     world.pass(15 * MINUTE);
-    let notice = late(&mut first, &world).unwrap();
-    assert!(notice.text.ends_with("waits for your approval of wave `prod`"), "{notice:?}");
+    let notification = late(&mut first, &world).unwrap();
+    assert!(
+        notification.text.ends_with("waits for your approval of wave `prod`"),
+        "{notification:?}"
+    );
     assert_eq!(late(&mut next, &world), None);
     world.pass(15 * MINUTE);
-    assert_eq!(late(&mut next, &world).map(|it| it.id), Some(notice.id));
+    assert_eq!(late(&mut next, &world).map(|it| it.id), Some(notification.id));
     world.steer(FleetRolloutAction::Approve);
     assert_eq!(late(&mut first, &world), None);
     world.until("the next wave", |it| running(it) == ["c"]);
@@ -116,7 +119,7 @@ fn a_campaign_that_needs_a_person_is_told_and_every_leader_gives_it_the_same_id(
 
 #[test]
 fn a_cluster_that_comes_late_is_watched_as_long_as_the_others() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
     world.declare(WAVES);
     world.disconnect(&cluster("b"));
     world.launch("careful");
@@ -131,7 +134,7 @@ fn a_cluster_that_comes_late_is_watched_as_long_as_the_others() {
 
 #[test]
 fn a_version_failure_stops_every_cluster_between_two_hosts() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
     world.declare(WAVES);
     world.launch("careful");
     world.until("both at once", |it| running(it) == ["a", "b"]);
@@ -155,7 +158,7 @@ fn a_version_failure_stops_every_cluster_between_two_hosts() {
 
 #[test]
 fn a_fault_of_a_site_counts_against_its_wave() {
-    let mut world = World::new(NOW, &[("a", 3), ("c", 3), ("d", 3), ("e", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("c", 3), ("d", 3), ("e", 3)]);
     world.declare(WAVES);
     world.launch("careful");
     world.until("the approval", |it| it.status().code == Some(Code::ApprovalMissing));
@@ -179,7 +182,7 @@ fn a_fault_of_a_site_counts_against_its_wave() {
 
 #[test]
 fn a_cluster_that_is_away_blocks_nobody_and_follows_when_it_is_back() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
     world.disconnect(&cluster("a"));
     world.launch("");
     world.pass(MINUTE);
@@ -197,7 +200,7 @@ fn a_cluster_that_is_away_blocks_nobody_and_follows_when_it_is_back() {
 
 #[test]
 fn a_cluster_without_hosts_blocks_nobody_and_can_be_left_out() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
     world.launch("");
     world.until("the first host", |it| it.begun.len() == 1);
     for host in world.sites[&cluster("b")].hosts.clone() {
@@ -212,7 +215,7 @@ fn a_cluster_without_hosts_blocks_nobody_and_can_be_left_out() {
 
 #[test]
 fn a_cluster_that_goes_offline_between_two_hosts_blocks_nobody() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3)]);
     world.launch("");
     world.until("the first host", |it| it.begun.len() == 1);
     world.disconnect(&cluster("a"));
@@ -227,7 +230,7 @@ fn a_cluster_that_goes_offline_between_two_hosts_blocks_nobody() {
 
 #[test]
 fn a_new_leader_does_not_take_clusters_for_away_that_it_has_not_seen() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
     world.declare(WAVES);
     world.launch("careful");
     world.until("both at once", |it| running(it) == ["a", "b"]);
@@ -238,8 +241,8 @@ fn a_new_leader_does_not_take_clusters_for_away_that_it_has_not_seen() {
 
 #[test]
 fn a_cluster_blocked_on_a_manual_fix_is_rechecked_automatically() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3)]);
-    let site = |world: &mut World, against| {
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3)]);
+    let site = |world: &mut FleetWorld, against| {
         world.sites.get_mut(&cluster("a")).unwrap().against = against;
     };
     site(&mut world, Some((reason(Code::DiskTooSmall), true)));
@@ -260,7 +263,7 @@ window = { zone = "Asia/Shanghai", start = "20:00", duration = "1h" }
 
 #[test]
 fn a_host_begins_only_if_it_fits_and_the_next_window_goes_on() {
-    let mut world = World::new(NOW, &[("a", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3)]);
     world.declare(WINDOWS);
     world.launch("");
     world.until("the end", |it| it.status().state == FleetRolloutState::Succeeded);
@@ -277,7 +280,7 @@ fn a_host_begins_only_if_it_fits_and_the_next_window_goes_on() {
 
 #[test]
 fn a_plan_says_who_runs_both_versions_between_windows_and_whose_partner_is_unknown() {
-    let mut world = World::new(NOW, &[("a", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3)]);
     world.declare(&format!("{WINDOWS}never_with = [\"old-name\"]"));
     world.pass(MINUTE);
     let found =
@@ -298,14 +301,14 @@ fn a_plan_says_who_runs_both_versions_between_windows_and_whose_partner_is_unkno
 
 #[test]
 fn a_campaign_that_sets_windows_aside_does_not_wait_for_them() {
-    let mut world = World::new(NOW, &[("a", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3)]);
     world.declare(WINDOWS);
     let overrides = vec![(Gate::Window.name().to_owned(), "an urgent fix".to_owned())];
     let launch = FleetRolloutSpec {
         fleet_rollout: FleetRolloutId::new("urgent").unwrap(),
         target: target(),
         strategy: String::new(),
-        terms: RolloutOptions { overrides, ..RolloutOptions::default() },
+        options: RolloutOptions { overrides, ..RolloutOptions::default() },
     };
     assert_eq!(world.wish(FleetAction::Launch(Box::new(launch))), Response::Done);
     world.pass(MINUTE);
@@ -315,7 +318,7 @@ fn a_campaign_that_sets_windows_aside_does_not_wait_for_them() {
 
 #[test]
 fn times_are_learned_from_the_hosts_before() {
-    let mut world = World::new(NOW, &[("a", 2)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 2)]);
     world.declare(WINDOWS);
     world.sites.get_mut(&cluster("a")).unwrap().pace = 130;
     world.launch("");
@@ -326,7 +329,7 @@ fn times_are_learned_from_the_hosts_before() {
 
 #[test]
 fn the_predicted_end_counts_on_the_host_that_is_in_turn() {
-    let mut world = World::new(NOW, &[("a", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3)]);
     world.declare(WINDOWS);
     world.launch("");
     world.until("the second host", |it| it.begun.len() == 2);
@@ -338,7 +341,7 @@ fn the_predicted_end_counts_on_the_host_that_is_in_turn() {
 
 #[test]
 fn a_calendar_that_has_ended_is_named() {
-    let mut world = World::new(NOW, &[("a", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3)]);
     world.declare(
         r#"
 [cluster.a]
@@ -358,7 +361,7 @@ trading_days = [2026-12-17, 2026-12-18]
 
 #[test]
 fn a_freeze_keeps_hosts_from_their_turn_and_says_so() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3)]);
     world.launch("");
     world.until("the first host", |it| it.begun.len() == 1);
     let (from_ms, until_ms) = (world.now_ms, world.now_ms + 48 * HOUR);
@@ -375,7 +378,7 @@ fn a_freeze_keeps_hosts_from_their_turn_and_says_so() {
 
 #[test]
 fn partners_take_turns() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
     world.declare(
         r#"
 [cluster.a]
@@ -394,9 +397,9 @@ waves = [{ at_once = 3 }]
 
 #[test]
 fn every_cluster_gets_the_same_package() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3)]);
     world.declare("[strategy.all]\nwaves = [{ at_once = 2 }]");
-    let site = |world: &mut World, against| {
+    let site = |world: &mut FleetWorld, against| {
         world.sites.get_mut(&cluster("b")).unwrap().against = against;
     };
     site(&mut world, Some((reason(Code::FactStale), false)));
@@ -422,10 +425,10 @@ fn every_cluster_gets_the_same_package() {
 
 #[test]
 fn a_check_names_what_keeps_a_rollout_from_starting() {
-    let waits = |gate: Gate, code| Finding {
+    let waits = |gate: Gate, code| CheckReport {
         gate: gate.into(),
         rule: gate.rule().to_owned(),
-        decision: Decision::Wait { reasons: vec![reason(code)] },
+        decision: CheckDecision::Wait { reasons: vec![reason(code)] },
         overridden: None,
         note: None,
     };

@@ -14,7 +14,7 @@ use grayfin_types::{
     windows::Selector,
 };
 
-use super::world::{HOUR, MINUTE, World, cluster};
+use super::world::{FleetWorld, HOUR, MINUTE, cluster};
 
 const NOW: &str = "2026-12-21T10:00:00Z";
 
@@ -24,7 +24,7 @@ fn refused(answer: &Response) -> Option<Code> {
 
 #[test]
 fn a_pause_acts_between_two_hosts_of_every_cluster() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3)]);
     assert_eq!(refused(&world.steer(FleetRolloutAction::Pause)), Some(Code::WrongState));
     world.launch("");
     assert_eq!(refused(&world.launch("")), Some(Code::WrongState));
@@ -37,13 +37,13 @@ fn a_pause_acts_between_two_hosts_of_every_cluster() {
     assert_eq!((world.begun.len(), world.status().state), (1, FleetRolloutState::Paused));
     assert_eq!(world.steer(FleetRolloutAction::Resume), Response::Done);
     world.until("the end", |it| it.status().state == FleetRolloutState::Succeeded);
-    let acts: Vec<String> = world.status().acts.into_iter().map(|act| act.what).collect();
+    let acts: Vec<String> = world.status().audit_log.into_iter().map(|act| act.what).collect();
     assert_eq!(acts, ["start", "pause", "resume"]);
 }
 
 #[test]
 fn a_cluster_that_is_skipped_makes_the_campaign_incomplete() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
     world.launch("");
     world.until("the first host", |it| it.begun.len() == 1);
     let skip = |name| FleetRolloutAction::Skip { cluster: cluster(name) };
@@ -55,7 +55,7 @@ fn a_cluster_that_is_skipped_makes_the_campaign_incomplete() {
     assert_eq!(world.of("b"), ClusterState::Waiting);
     let request = FleetChangeRequest {
         request_id: "without a reason".to_owned(),
-        act: FleetAction::Control { fleet_rollout: None, steer: skip("b") },
+        action: FleetAction::Control { fleet_rollout: None, steer: skip("b") },
         reason: String::new(),
         by: "ann".to_owned(),
     };
@@ -67,7 +67,7 @@ fn a_cluster_that_is_skipped_makes_the_campaign_incomplete() {
 
 #[test]
 fn a_cluster_whose_rollout_was_aborted_says_so_and_can_be_left_out() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3)]);
     world.launch("");
     world.until("the first host", |it| it.begun.len() == 1);
     let rollout = world.state.rollouts.keys().next().unwrap().clone();
@@ -89,7 +89,7 @@ fn a_cluster_whose_rollout_was_aborted_says_so_and_can_be_left_out() {
 
 #[test]
 fn a_stop_leaves_the_rollouts_paused_in_peoples_hands() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3)]);
     world.launch("");
     world.until("the first host", |it| it.begun.len() == 1);
     assert_eq!(world.steer(FleetRolloutAction::Stop), Response::Done);
@@ -105,7 +105,7 @@ fn a_stop_leaves_the_rollouts_paused_in_peoples_hands() {
 
 #[test]
 fn invalid_fleet_requests_are_refused() {
-    let mut world = World::new(NOW, &[("a", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3)]);
     assert_eq!(refused(&world.launch("careful")), Some(Code::NoSuchObject));
     let (now_ms, select) = (world.now_ms, Selector::default());
     let freeze =

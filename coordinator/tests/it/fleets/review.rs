@@ -4,7 +4,7 @@ use std::path::Path;
 
 use grayfin_coordinator::fleet::{file, review};
 use grayfin_types::{
-    fleet::{ClusterLine, FleetOverview, WindowStatus},
+    fleet::{ClusterInfo, FleetOverview, WindowStatus},
     windows::Freeze,
 };
 
@@ -23,7 +23,7 @@ waves = [{ name = "prod", select = "env=prod", approval = true }, { name = "othe
 /// The changes, those that remove protection marked with `!`, and the warnings.
 pub(super) fn review(text: &str) -> (Vec<String>, Vec<String>) {
     let path = Path::new("fleet.toml");
-    let line = |name: &str| ClusterLine {
+    let line = |name: &str| ClusterInfo {
         cluster: name.parse().unwrap(),
         labels: [].into(),
         hosts: 3,

@@ -14,7 +14,7 @@ use grayfin_types::{
 };
 use jiff::{Timestamp, ToSpan, tz::TimeZone};
 
-use super::world::{HOUR, MINUTE, World, cluster};
+use super::world::{FleetWorld, HOUR, MINUTE, cluster};
 
 const CLUSTERS: usize = 500;
 
@@ -86,7 +86,7 @@ fn is_open(number: usize, at_ms: u64) -> bool {
 }
 
 struct Simulation {
-    world: World,
+    world: FleetWorld,
     dice: Dice,
     numbers: BTreeMap<ClusterId, usize>,
     away: BTreeSet<ClusterId>,
@@ -107,7 +107,7 @@ impl Simulation {
         named.last_mut().unwrap().0 += &format!("+{last}");
         let sized: Vec<(&str, usize)> =
             named.iter().map(|(name, hosts)| (name.as_str(), *hosts)).collect();
-        let mut world = World::new(NOW, &sized);
+        let mut world = FleetWorld::new(NOW, &sized);
         for site in world.sites.values_mut() {
             site.pace = 85 + dice.roll(30);
         }
@@ -154,7 +154,7 @@ impl Simulation {
         let halted =
             fleet_rollout.members.iter().filter(|(_, it)| it.state == ClusterState::Halted);
         let halted: Vec<ClusterId> = halted.map(|(cluster, _)| cluster.clone()).collect();
-        let resume = fleet_rollout.against.is_some();
+        let resume = fleet_rollout.version_failure.is_some();
         for cluster in halted {
             self.halts += 1;
             self.world.steer(FleetRolloutAction::Retry { cluster });

@@ -9,7 +9,7 @@ use grayfin_types::{
 
 use super::{
     fleet_rollouts::WAVES,
-    world::{HOUR, MINUTE, World, cluster},
+    world::{FleetWorld, HOUR, MINUTE, cluster},
 };
 
 const NOW: &str = "2026-12-21T10:00:00Z";
@@ -17,7 +17,7 @@ const NOW: &str = "2026-12-21T10:00:00Z";
 const SECOND: u64 = 1_000;
 
 /// The host agent of a cluster's first host sees three nodes, of which one may have no process.
-pub(super) fn see(world: &mut World, name: &str, down: Option<&str>) {
+pub(super) fn see(world: &mut FleetWorld, name: &str, down: Option<&str>) {
     let model = crate::world::World::new(&["db1"]);
     let facts = model.host_facts(&HostId::new("db1").unwrap());
     let node = facts.nodes.first().unwrap().clone();
@@ -32,8 +32,8 @@ pub(super) fn see(world: &mut World, name: &str, down: Option<&str>) {
     world.view.ingest_host_facts(&world.state, facts, world.now_ms);
 }
 
-pub(super) fn watched() -> World {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
+pub(super) fn watched() -> FleetWorld {
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
     world.declare(WAVES);
     world.launch("careful");
     world.until("the first wave to be done", |it| {
@@ -61,7 +61,7 @@ fn a_node_that_goes_down_after_the_upgrade_speaks_against_the_version() {
 
 #[test]
 fn a_node_of_an_upgraded_host_counts_while_other_hosts_wait() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3)]);
     world.launch("");
     world.until("the second host", |it| it.begun.len() == 2);
     see(&mut world, "a", Some("n1"));
@@ -103,7 +103,7 @@ fn nodes_that_nobody_has_started_since_a_reboot_hold_the_watch_and_speak_against
 
 #[test]
 fn a_cluster_that_comes_after_its_wave_is_watched_before_the_campaign_ends() {
-    let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
+    let mut world = FleetWorld::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
     world.declare(WAVES);
     world.disconnect(&cluster("b"));
     world.launch("careful");

@@ -9,7 +9,7 @@ use grayfin_coordinator_core::{
     gates::{Gate, GateInput, GatePhase, evaluate_gates, failures},
     state::{
         CloseAs, Rollout, StagingProgress,
-        commands::Enrol,
+        commands::Register,
         fleet::{
             CheckOutcome, FleetAction, FleetChangeRequest, FleetCmd, FleetRolloutAction,
             FleetRolloutSpec,
@@ -48,7 +48,7 @@ pub(crate) fn reason(code: Code) -> Reason {
 
 /// A cluster as it is out there.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Site {
+pub(crate) struct FakeCluster {
     pub(crate) hosts: Vec<HostId>,
     /// Its next preflight says this.
     pub(crate) against: Option<(Reason, bool)>,
@@ -60,14 +60,14 @@ pub(crate) struct Site {
     pub(crate) done_ms: Option<u64>,
 }
 
-pub(crate) struct World {
+pub(crate) struct FleetWorld {
     pub(crate) state: State,
     pub(crate) view: View,
     pub(crate) now_ms: u64,
-    pub(crate) sites: BTreeMap<ClusterId, Site>,
+    pub(crate) sites: BTreeMap<ClusterId, FakeCluster>,
     /// Hosts that began: when, and for which cluster.
     pub(crate) begun: Vec<(u64, ClusterId)>,
-    wishes: u64,
+    request_count: u64,
     /// For which settings, and until when, the view knows the openings.
     renewed: (u64, u64),
 }
@@ -76,7 +76,7 @@ fn hasher(bytes: &[u8]) -> String {
     bytes.len().to_string()
 }
 
-impl World {
+impl FleetWorld {
     /// Makes clusters with so many hosts each. Two with a `+` between their names are on the same machines.
     pub(crate) fn new(now: &str, clusters: &[(&str, usize)]) -> Self {
         let now: Timestamp = now.parse().unwrap();
@@ -86,7 +86,7 @@ impl World {
             now_ms: u64::try_from(now.as_millisecond()).unwrap(),
             sites: BTreeMap::new(),
             begun: Vec::new(),
-            wishes: 0,
+            request_count: 0,
             renewed: (u64::MAX, 0),
         };
         for (names, hosts) in clusters {
@@ -95,10 +95,11 @@ impl World {
             let hosts: Vec<HostId> =
                 (1..=*hosts).map(|host| HostId::new(format!("{name}-{host}")).unwrap()).collect();
             for host in &hosts {
-                world.enrol(host, &served);
+                world.register(host, &served);
             }
             for of in &served {
-                let site = Site { hosts: hosts.clone(), pace: 100, ..Site::default() };
+                let site =
+                    FakeCluster { hosts: hosts.clone(), pace: 100, ..FakeCluster::default() };
                 world.sites.insert(of.clone(), site);
                 world.connect(of);
             }
@@ -106,8 +107,8 @@ impl World {
         world
     }
 
-    fn enrol(&mut self, host: &HostId, clusters: &BTreeSet<ClusterId>) {
-        let enrol = Enrol {
+    fn register(&mut self, host: &HostId, clusters: &BTreeSet<ClusterId>) {
+        let register = Register {
             host: host.clone(),
             clusters: clusters.clone(),
             generation: Generation(1),
@@ -118,7 +119,7 @@ impl World {
             last_orders: BTreeMap::new(),
             ledger: None,
         };
-        assert!(matches!(self.apply(Cmd::Enrol(enrol)), Response::Enrolled { .. }));
+        assert!(matches!(self.apply(Cmd::Register(register)), Response::Registered { .. }));
     }
 
     pub(crate) fn connect(&mut self, cluster: &ClusterId) {
@@ -165,10 +166,10 @@ impl World {
         applied.response
     }
 
-    pub(crate) fn wish(&mut self, act: FleetAction) -> Response {
-        self.wishes += 1;
-        let (request_id, by) = (self.wishes.to_string(), "lab".to_owned());
-        let wish = FleetChangeRequest { request_id, act, reason: "because".to_owned(), by };
+    pub(crate) fn wish(&mut self, action: FleetAction) -> Response {
+        self.request_count += 1;
+        let (request_id, by) = (self.request_count.to_string(), "lab".to_owned());
+        let wish = FleetChangeRequest { request_id, action, reason: "because".to_owned(), by };
         self.apply(Cmd::Fleet(FleetCmd::Request(wish)))
     }
 
@@ -186,10 +187,10 @@ impl World {
 
     pub(crate) fn launch(&mut self, strategy: &str) -> Response {
         self.wish(FleetAction::Launch(Box::new(FleetRolloutSpec {
-            fleet_rollout: FleetRolloutId::new(format!("c{}", self.wishes)).unwrap(),
+            fleet_rollout: FleetRolloutId::new(format!("c{}", self.request_count)).unwrap(),
             target: target(),
             strategy: strategy.to_owned(),
-            terms: RolloutOptions::default(),
+            options: RolloutOptions::default(),
         })))
     }
 
@@ -261,7 +262,7 @@ impl World {
             self.apply(Cmd::Fleet(FleetCmd::Checked { fleet_rollout, cluster, found }));
             return;
         }
-        self.wishes += 1;
+        self.request_count += 1;
         let part = || BackupPart {
             node: String::new(),
             class: BackupClass::Must,
@@ -273,8 +274,8 @@ impl World {
         let hosts = hosts.map(|host| HostPlan { backup: vec![part()], ..HostPlan::minimal(host) });
         let plan = Plan::minimal(cluster.clone(), target(), hosts.collect());
         let start = Box::new(RolloutStart {
-            request_id: self.wishes.to_string(),
-            rollout: RolloutId::new(format!("r{}", self.wishes)).unwrap(),
+            request_id: self.request_count.to_string(),
+            rollout: RolloutId::new(format!("r{}", self.request_count)).unwrap(),
             plan,
             findings: Vec::new(),
             by: "lab".to_owned(),
@@ -356,8 +357,8 @@ impl World {
     /// Takes a host down, if the coordinators give it the lock. Whether another one is down is for them to know.
     fn begin(&mut self, id: &RolloutId, cluster: &ClusterId, next: usize) {
         let host = self.state.rollouts[id].hosts[next].host.clone();
-        let allot = Cmd::AllotToken { rollout: id.clone(), host };
-        if !matches!(self.apply(allot), Response::Allotted { .. }) {
+        let allocate = Cmd::AllocateToken { rollout: id.clone(), host };
+        if !matches!(self.apply(allocate), Response::Allocated { .. }) {
             return;
         }
         let now_ms = self.now_ms;
@@ -372,7 +373,7 @@ impl World {
             && let Some(other) = other
         {
             let host = other.host.clone();
-            self.apply(Cmd::AllotToken { rollout: id.clone(), host });
+            self.apply(Cmd::AllocateToken { rollout: id.clone(), host });
         }
     }
 

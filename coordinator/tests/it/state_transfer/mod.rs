@@ -37,7 +37,7 @@ impl Drop for Process {
     }
 }
 
-struct Site {
+struct ProcessGroup {
     /// First, so that they end before their directories are removed.
     running: BTreeMap<u64, Process>,
     pki: Pki,
@@ -48,7 +48,7 @@ struct Site {
     revocations: u64,
 }
 
-impl Site {
+impl ProcessGroup {
     /// Makes the directory of coordinator 1, with hosts and a rollout. Nothing runs yet.
     fn new() -> Self {
         let mut site = Self {
@@ -62,8 +62,8 @@ impl Site {
         site.configure();
         common::process(async {
             let store = site.pki.open_store(&site.folder(1)).await;
-            let found = Cmd::Found { group: GROUP.to_owned(), incarnation: Incarnation(1) };
-            let hosts = ["db1", "db2", "db3"].map(common::enrol);
+            let found = Cmd::Bootstrap { group: GROUP.to_owned(), incarnation: Incarnation(1) };
+            let hosts = ["db1", "db2", "db3"].map(common::register);
             let commands = [found].into_iter().chain(hosts).chain([common::start("wish")]);
             store.propose_all(commands.collect()).await.unwrap();
             store.close().await.unwrap();
@@ -198,7 +198,7 @@ impl Site {
 }
 
 /// Says what was still wrong when a wait failed, and how each log ends.
-struct Complaint<'a>(&'a Site, String);
+struct Complaint<'a>(&'a ProcessGroup, String);
 
 impl Drop for Complaint<'_> {
     #[expect(clippy::print_stderr, reason = "it is shown with the failure")]

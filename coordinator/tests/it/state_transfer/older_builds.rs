@@ -21,7 +21,7 @@ use openraft::{
 };
 use serde_json::Value;
 
-use super::{GROUP, Site};
+use super::{GROUP, ProcessGroup};
 use crate::{common, coordinator::operator};
 
 const SECOND_GROUP: &str = "founded-by-an-empty-leader";
@@ -62,8 +62,8 @@ fn revocation(serial: &str) -> Cmd {
 }
 
 /// Writes the directories. Nothing runs.
-fn left_behind(history: History) -> Site {
-    let mut site = Site::new();
+fn left_behind(history: History) -> ProcessGroup {
+    let mut site = ProcessGroup::new();
     site.start(1);
     site.revoke_one();
     site.backup(1, "backup");
@@ -89,7 +89,7 @@ fn left_behind(history: History) -> Site {
         Entry { log_id: log_id(leader, index), payload: EntryPayload::Membership(membership) }
     };
     let lease = |coordinator, term| Cmd::Lease { coordinator, term: Term(term) };
-    let found = || Cmd::Found { group: SECOND_GROUP.to_owned(), incarnation: Incarnation(1) };
+    let found = || Cmd::Bootstrap { group: SECOND_GROUP.to_owned(), incarnation: Incarnation(1) };
     let whole = [
         members((0, 0), 0, 1),
         commands((1, 1), 1, vec![lease(1, 1)]),
@@ -124,7 +124,7 @@ fn left_behind(history: History) -> Site {
 }
 
 /// Waits until `coordinator status` calls these diverged, and returns its text.
-fn status_with_diverged(site: &Site, wanted: &[u64]) -> String {
+fn status_with_diverged(site: &ProcessGroup, wanted: &[u64]) -> String {
     site.until(|| {
         let ran = site.grayfin(&["coordinator", "status", "--json"]);
         let status: Value = serde_json::from_str(&ran.out).map_err(|_| ran.err.clone())?;
@@ -137,14 +137,14 @@ fn status_with_diverged(site: &Site, wanted: &[u64]) -> String {
     site.grayfin(&["coordinator", "status"]).expect(3).out
 }
 
-fn saved_copies(site: &Site, id: u64) -> Vec<PathBuf> {
+fn saved_copies(site: &ProcessGroup, id: u64) -> Vec<PathBuf> {
     let all = fs::read_dir(site.folder(id)).unwrap().map(|entry| entry.unwrap().path());
     all.filter(|file| file.file_name().unwrap().to_string_lossy().starts_with("before-repair-"))
         .collect()
 }
 
 /// Returns the group id in the one copy that a coordinator has saved.
-fn saved_group(site: &Site, id: u64) -> String {
+fn saved_group(site: &ProcessGroup, id: u64) -> String {
     let [saved] = saved_copies(site, id).try_into().unwrap();
     let elsewhere = tempfile::tempdir().unwrap();
     fs::copy(saved, elsewhere.path().join(FILE_NAME)).unwrap();
@@ -152,7 +152,7 @@ fn saved_group(site: &Site, id: u64) -> String {
 }
 
 /// Repairs the group as `coordinator status` says, then lets a repaired one lead and pass the state on.
-fn repair_as_told(site: &mut Site, group_before: &str) {
+fn repair_as_told(site: &mut ProcessGroup, group_before: &str) {
     let told = status_with_diverged(site, &[2, 3]);
     assert!(
         told.contains("GF0609: coordinator 2 ") && told.contains("GF0609: coordinator 3 "),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 
-use super::Site;
+use super::ProcessGroup;
 
 #[derive(Debug, Clone, Copy)]
 enum Step {
@@ -20,7 +20,7 @@ enum Step {
 }
 
 struct Run {
-    site: Site,
+    site: ProcessGroup,
     random: StdRng,
     /// For each backup, which certificates were revoked then.
     backups: Vec<BTreeSet<String>>,
@@ -28,7 +28,7 @@ struct Run {
 
 impl Run {
     fn new(seed: u64) -> Self {
-        let mut site = Site::new();
+        let mut site = ProcessGroup::new();
         site.start(1);
         site.revoke_one();
         Self { site, random: StdRng::seed_from_u64(seed), backups: Vec::new() }
@@ -100,7 +100,7 @@ impl Run {
 }
 
 /// Kills it as soon as the leader has it as a member: before, while or after it copies the state.
-fn kill_newcomer(site: &mut Site) {
+fn kill_newcomer(site: &mut ProcessGroup) {
     let id = site.configure();
     site.start(id);
     let (number, address) = (id.to_string(), site.address(id));

@@ -6,14 +6,14 @@ use grayfin_proto::{certificate_files::TlsFiles, certificates::CertParams, clock
 
 use super::*;
 
-fn issue(site: &Site, name: &str, life: Duration) -> TlsFiles {
+fn issue(site: &ProcessGroup, name: &str, life: Duration) -> TlsFiles {
     let identity = Identity::Operator(name.to_owned());
     site.pki.issue(&CertParams { identity: &identity, clusters: &[], life }, name)
 }
 
 #[test]
 fn a_revoked_or_expired_signer_changes_nothing() {
-    let mut site = Site::new();
+    let mut site = ProcessGroup::new();
     let revoked = issue(&site, "bob", grayfin_proto::certificates::YEAR);
     let expired = issue(&site, "eve", Duration::ZERO);
     site.start(1);

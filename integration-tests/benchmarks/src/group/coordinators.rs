@@ -10,8 +10,8 @@ use rustix::process::Signal;
 use tonic::transport::Channel;
 
 use super::{FAILOVER_LIMIT, Group, wait_for_leader};
-use integration_tests::suite::{self, TO};
-use integration_tests::{Lab, Target, wait};
+use lab_harness::suite::{self, TO};
+use lab_harness::{Lab, Target, wait};
 
 /// A lab's coordinators with a paused rollout. Each write is one more pause request, which is recorded, checked and
 /// answered, and changes nothing.
@@ -19,7 +19,7 @@ pub(super) struct Coordinators<'lab> {
     lab: &'lab Lab,
     clients: Vec<OperatorClient<Channel>>,
     rollout: String,
-    wishes: u64,
+    request_count: u64,
 }
 
 impl<'lab> Coordinators<'lab> {
@@ -31,7 +31,7 @@ impl<'lab> Coordinators<'lab> {
         let done = lab.cli(&["rollout", "pause", &rollout]).await?;
         ensure!(done.code == Some(0), "{}", suite::combined_output(&done));
         lab.wait_state(&rollout, RolloutState::Paused).await?;
-        Ok(Self { lab, clients: lab.operators()?, rollout, wishes: 0 })
+        Ok(Self { lab, clients: lab.operators()?, rollout, request_count: 0 })
     }
 
     fn number(at: usize) -> anyhow::Result<u8> {
@@ -51,9 +51,9 @@ impl Group for Coordinators<'_> {
     }
 
     async fn write(&mut self, at: usize) -> Result<(), String> {
-        self.wishes += 1;
+        self.request_count += 1;
         let request = ControlRequest {
-            request_id: format!("bench-{}", self.wishes),
+            request_id: format!("bench-{}", self.request_count),
             rollout: self.rollout.clone(),
             action: ControlAction::Pause.into(),
             reason: "a benchmark".to_owned(),

@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
 use super::{Group, wait_for_leader};
-use integration_tests::Lab;
+use lab_harness::Lab;
 
 /// Last bytes of the members' addresses, less one.
 const FIRST_LAST: u8 = 200;
@@ -127,7 +127,7 @@ impl Etcd {
     /// Waits until a member responds and knows the leader.
     async fn wait_for_leader(&self, at: usize) -> anyhow::Result<()> {
         let channel = self.channels.get(at).context("three members")?.clone();
-        integration_tests::wait::until("the member to follow", super::FAILOVER_LIMIT, || async {
+        lab_harness::wait::until("the member to follow", super::FAILOVER_LIMIT, || async {
             let path = "/etcdserverpb.Maintenance/Status";
             let asked = call(channel.clone(), path, StatusRequest {}).await;
             let status: StatusResponse = asked?;

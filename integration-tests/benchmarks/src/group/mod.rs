@@ -18,9 +18,9 @@ use anyhow::Context;
 use self::coordinators::Coordinators;
 use self::etcd::Etcd;
 use super::table::{Figure, Goal, Row};
-use integration_tests::demo::print_line;
-use integration_tests::suite;
-use integration_tests::{Lab, Options, wait};
+use lab_harness::demo::print_line;
+use lab_harness::suite;
+use lab_harness::{Lab, Options, wait};
 
 /// A call that is not answered in this time is made to another member.
 const CALL_LIMIT: Duration = Duration::from_millis(400);

@@ -21,8 +21,8 @@ use tonic::transport::Channel;
 
 use super::{Latencies, options, retry_on_survivors};
 use crate::first_line_releases;
-use integration_tests::suite::{self, ROLLOUT_LIMIT};
-use integration_tests::{Lab, Options, Target};
+use lab_harness::suite::{self, ROLLOUT_LIMIT};
+use lab_harness::{Lab, Options, Target};
 
 /// Hosts, so that few labs are enough.
 const HOSTS: u8 = 6;
@@ -133,7 +133,7 @@ async fn start_times_ms(lab: &Lab, id: &str) -> anyhow::Result<Vec<u64>> {
             serde_json::from_slice(line.as_bytes()).with_context(|| format!("no event: {line}"))?;
         if let EventBody::Reported { report } = event.body
             && report.token.0 > 0
-            && report.happened == ReportKind::Started
+            && report.kind == ReportKind::Started
         {
             began.entry(report.token).or_insert(report.at_ms);
         }

@@ -27,7 +27,7 @@ use tonic::{Status, transport::Channel};
 use super::coordinator::CoordinatorProcess;
 use super::facts::Cluster;
 use crate::table::Figure;
-use integration_tests::{suite::FROM, wait};
+use lab_harness::{suite::FROM, wait};
 
 /// How often each of them looks, as real ones do.
 const LOOK: Duration = Duration::from_secs(5);
@@ -245,14 +245,14 @@ impl World for Host {
         if !self.has_looked.swap(true, Ordering::Relaxed) {
             self.fleet.looked.fetch_add(1, Ordering::Relaxed);
         }
-        let (look, full_ms) = self.with_host(host, |machine| {
+        let (probe_seq, full_ms) = self.with_host(host, |machine| {
             machine.look += 1;
             (machine.look, machine.weighed.0)
         });
         let mut facts =
-            HostFacts { look, ..read(&self.cluster).host_facts(self.at, host, full_ms) };
+            HostFacts { probe_seq, ..read(&self.cluster).host_facts(self.at, host, full_ms) };
         // Its database is written to.
-        facts.volumes.iter_mut().for_each(|volume| volume.free_bytes -= look);
+        facts.volumes.iter_mut().for_each(|volume| volume.free_bytes -= probe_seq);
         facts
     }
 

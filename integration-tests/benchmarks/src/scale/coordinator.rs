@@ -15,9 +15,9 @@ use tokio::process::{Child, Command};
 use tonic::transport::Channel;
 
 use super::reference::{RECORDING_FILE, Recording};
-use integration_tests::binaries::Binaries;
-use integration_tests::processes::ProcessId;
-use integration_tests::wait;
+use lab_harness::binaries::Binaries;
+use lab_harness::processes::ProcessId;
+use lab_harness::wait;
 
 /// For a coordinator to start, also with ten thousand hosts in its state.
 const START_MAX: Duration = Duration::from_secs(60);

@@ -11,7 +11,7 @@ use grayfin_types::{
     reason::Observed,
 };
 
-use integration_tests::suite::{FROM, TO};
+use lab_harness::suite::{FROM, TO};
 
 /// Controllers of a cluster.
 const CONTROLLERS: usize = 3;
@@ -108,7 +108,7 @@ impl Cluster {
     pub(super) fn host_facts(&self, at: usize, host: &HostId, asked_ms: u64) -> HostFacts {
         HostFacts {
             boot_id: "b1f7c0de-0000-4000-8000-000000000000".to_owned(),
-            asked_ms: Some(asked_ms),
+            requested_at_ms: Some(asked_ms),
             server_dir: "/opt/ddb/server".to_owned(),
             installed: version(FROM),
             nodes: self.specs(at, host).into_iter().map(|spec| self.node(spec)).collect(),
@@ -153,7 +153,7 @@ impl Cluster {
         let controllers = self.hosts.iter().take(CONTROLLERS).map(|host| alias("ctl", host));
         let votes = controllers.filter_map(|it| Some((it, self.leader().known()?.clone())));
         ClusterFacts {
-            asked_ms: Some(asked_ms),
+            requested_at_ms: Some(asked_ms),
             leader: self.leader(),
             leader_votes: votes.collect(),
             nodes: Observed::Known(nodes.collect()),

@@ -17,9 +17,9 @@ use super::agents::Fleet;
 use super::coordinator::CoordinatorProcess;
 use super::{Arguments, idle, record_row};
 use crate::table::{Figure, Goal, Row, kib, ms};
-use integration_tests::demo::print_line;
-use integration_tests::suite::TO;
-use integration_tests::wait;
+use lab_harness::demo::print_line;
+use lab_harness::suite::TO;
+use lab_harness::wait;
 
 /// Hosts of each cluster.
 pub(super) const HOSTS: usize = 3;
@@ -79,7 +79,7 @@ async fn start(site: &CoordinatorProcess) -> anyhow::Result<()> {
     let request = FleetRequest {
         target: TO.to_owned(),
         strategy: STRATEGY.to_owned(),
-        terms: RolloutOptions { canary: CanarySpec::Off, ..RolloutOptions::default() },
+        options: RolloutOptions { canary: CanarySpec::Off, ..RolloutOptions::default() },
     };
     let message = CampaignStart {
         request_id: "bench-campaign".to_owned(),

@@ -15,8 +15,8 @@ use super::{
     time_plan,
 };
 use crate::table::{Figure, Goal, Row, kib, ms};
-use integration_tests::demo::print_line;
-use integration_tests::processes::ProcessId;
+use lab_harness::demo::print_line;
+use lab_harness::processes::ProcessId;
 
 /// The row that says how many sessions ended while nothing was wrong.
 pub const LOST: &str = "sessions lost while nothing happens";

@@ -28,9 +28,9 @@ use grayfin_types::{
 use self::coordinator::CoordinatorProcess;
 use super::table::Row;
 use super::{Part, idle};
-use integration_tests::binaries::Binaries;
-use integration_tests::demo::print_line;
-use integration_tests::suite::{TO, blocking_reasons};
+use lab_harness::binaries::Binaries;
+use lab_harness::demo::print_line;
+use lab_harness::suite::{TO, blocking_reasons};
 
 pub use self::hosts::LOST;
 

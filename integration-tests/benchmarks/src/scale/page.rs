@@ -14,7 +14,7 @@ use super::agents::Fleet;
 use super::coordinator::CoordinatorProcess;
 use super::{ANSWER_MAX, Arguments, fleet_rollout, idle, record_row, watchers};
 use crate::table::{Goal, Row, Samples, kib, ms};
-use integration_tests::browser::send;
+use lab_harness::browser::send;
 
 /// Between two events: a page rests after it was drawn.
 const QUIET: Duration = Duration::from_millis(300);

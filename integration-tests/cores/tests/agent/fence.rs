@@ -29,12 +29,12 @@ fn a_promise_closes_the_way_to_every_token_up_to_it() {
     let mut driver = Driver::default();
     assert_eq!(promise(&mut driver, 0), Err(Code::BadRequest));
     assert_eq!(promise(&mut driver, 5), Ok(()));
-    assert_eq!(driver.state.floor, Token(5), "the promise is not kept");
+    assert_eq!(driver.state.fenced_up_to, Token(5), "the promise is not kept");
     let entries = driver.entries.len();
     assert_eq!(promise(&mut driver, 5), Ok(()), "again");
     assert_eq!(promise(&mut driver, 3), Ok(()), "a late one says nothing new");
     assert_eq!(driver.entries.len(), entries);
-    assert_eq!(driver.state.floor, Token(5));
+    assert_eq!(driver.state.fenced_up_to, Token(5));
     for late in [4, 5] {
         assert!(!driver.order(late, Task::Run { plan: plan() }), "token {late} was taken up");
     }
@@ -67,24 +67,24 @@ fn a_promise_says_for_which_host_it_was_given() {
     };
     let first = ask(&mut driver, 5, "db2");
     assert_eq!(ask(&mut driver, 5, "db2"), first, "again");
-    // The same token for another host: a clone of the coordinators allotted it too.
+    // The same token for another host: a clone of the coordinators allocated it too.
     assert_eq!(ask(&mut driver, 5, "db3"), first + 1);
     ask(&mut driver, 9, "db3");
     let known: Vec<_> =
         driver.state.promised_for.iter().map(|(host, token)| (host.as_str(), token.0)).collect();
     assert_eq!(known, [("db2", 5), ("db3", 9)]);
-    assert_eq!(driver.state.own, Token(0), "a promise is no lock");
+    assert_eq!(driver.state.last_own_token, Token(0), "a promise is no lock");
 }
 
 #[test]
 fn a_ledger_accounts_for_what_was_opened_closed_or_readmitted_here() {
     let mut driver = Driver::running();
-    assert_eq!(driver.state.own, Token(5));
+    assert_eq!(driver.state.last_own_token, Token(5));
     driver.finish_well();
     assert!(driver.order(5, Task::Close));
     let readmit = |act: &str, floor, forget| grayfin_types::lost_state::Readmit {
-        act: act.to_owned(),
-        floor: Token(floor),
+        act_id: act.to_owned(),
+        fenced_up_to: Token(floor),
         closes: None,
         orders: [].into(),
         forget,
@@ -94,9 +94,13 @@ fn a_ledger_accounts_for_what_was_opened_closed_or_readmitted_here() {
         readmit: readmit("enrolment 2", 8, false),
         authority: authority.clone(),
     });
-    assert_eq!((driver.state.floor, driver.state.own), (Token(8), Token(5)), "it proves nothing");
+    assert_eq!(
+        (driver.state.fenced_up_to, driver.state.last_own_token),
+        (Token(8), Token(5)),
+        "it proves nothing"
+    );
     driver.write(EntryBody::Readmitted { readmit: readmit("act", 9, true), authority });
-    assert_eq!(driver.state.own, Token(9));
+    assert_eq!(driver.state.last_own_token, Token(9));
 }
 
 #[test]
@@ -119,7 +123,7 @@ fn one_lock_covers_the_whole_machine() {
 fn authorities_only_ever_grow() {
     let mut driver = Driver::default();
     assert_eq!(fence::check_authority(&driver.state, &authority(1, 1)), Ok(AuthorityRank::Higher));
-    driver.write(EntryBody::Raised { authority: authority(2, 7) });
+    driver.write(EntryBody::EpochAdvanced { authority: authority(2, 7) });
     assert_eq!(fence::check_authority(&driver.state, &authority(2, 7)), Ok(AuthorityRank::Known));
     assert_eq!(fence::check_authority(&driver.state, &authority(2, 8)), Ok(AuthorityRank::Higher));
     let unproven = fence::check_authority(&driver.state, &authority(3, 1)).unwrap_err();
@@ -136,7 +140,7 @@ fn authorities_only_ever_grow() {
         let cluster = CLUSTER.parse().unwrap();
         let asked = fence::check_promise(&driver.state, &old, &cluster, Token(9), None);
         assert!(matches!(asked, PromiseVerdict::Refuse(_)));
-        assert!(!driver.try_write(EntryBody::Raised { authority: old }));
+        assert!(!driver.try_write(EntryBody::EpochAdvanced { authority: old }));
     }
 }
 
@@ -317,7 +321,7 @@ fn a_higher_incarnation_needs_the_operators_act_for_it() {
         group: group.to_owned(),
         from: Incarnation(from),
         to: Incarnation(to),
-        act: "restore".to_owned(),
+        command: "restore".to_owned(),
         reason: "the disk died".to_owned(),
         at_ms: 1,
     };

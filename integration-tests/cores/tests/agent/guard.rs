@@ -83,7 +83,7 @@ fn ask_with(
     let gone: BTreeSet<NodeAlias> = gone.iter().map(|name| alias(name)).collect();
     let question = GuardInput {
         facts,
-        gone: &gone,
+        stopping_nodes: &gone,
         runs: true,
         is_rollback: false,
         hosts,
@@ -189,7 +189,7 @@ fn a_host_of_which_nothing_runs_takes_no_replica_away() {
     let judged = |facts: &ClusterFacts, is_rollback| {
         let question = GuardInput {
             facts,
-            gone: &gone,
+            stopping_nodes: &gone,
             runs: false,
             is_rollback,
             hosts: &hosts,

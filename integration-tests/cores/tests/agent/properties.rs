@@ -77,9 +77,9 @@ fn send(driver: &mut Driver, order: &entries::Order) -> bool {
 
 /// What must hold after every entry.
 fn check(before: &State, entry: &LedgerEntry, after: &State) {
-    assert!(after.floor >= before.floor, "the floor only grows");
+    assert!(after.fenced_up_to >= before.fenced_up_to, "the floor only grows");
     if let Some(lock) = &after.lock {
-        assert!(lock.token > after.floor, "an open token is above the floor");
+        assert!(lock.token > after.fenced_up_to, "an open token is above the floor");
         if lock.first_start {
             for step in [Step::Stop, Step::Backup, Step::Upgrade] {
                 assert!(lock.is_done(step), "nothing is undone after the first start: {step}");

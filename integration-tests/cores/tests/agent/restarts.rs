@@ -101,8 +101,8 @@ fn a_ledger_whose_lock_closed_right_after_a_reboot_is_read() {
 #[test]
 fn an_operators_close_waits_until_the_host_is_at_an_end() {
     let readmit = Readmit {
-        act: "readmission".to_owned(),
-        floor: Token(9),
+        act_id: "readmission".to_owned(),
+        fenced_up_to: Token(9),
         closes: Some(Token(5)),
         orders: [].into(),
         forget: false,

@@ -397,7 +397,7 @@ fn each_order_in_each_ended_state_is_answered_as_the_table_says() {
         let now = driver.finish_well();
         assert_eq!(now.as_ref().map_or("closed", kind), end, "{name} when {state}");
         if end == "closed" {
-            assert_eq!(driver.state.floor.0, 5);
+            assert_eq!(driver.state.fenced_up_to.0, 5);
             assert!(!driver.order(5, Task::Run { plan: common::plan() }), "closed for ever");
         }
     }
@@ -539,7 +539,7 @@ fn a_backup_is_reported_with_its_name_and_size() {
         driver.entries.iter().filter_map(|entry| entries::entry_report(&host, 1, "", entry));
     let taken: Vec<(Step, VerifiedBackup)> = reports
         .filter_map(|report| {
-            let ReportKind::Finished { backup, .. } = report.happened else { return None };
+            let ReportKind::Finished { backup, .. } = report.kind else { return None };
             Some((report.step, backup?))
         })
         .collect();

@@ -22,8 +22,11 @@ fn unknown_status_fields_of_a_newer_coordinator_are_ignored() {
         "waits":[{"code":"GF0699","text":"sheep","who":"shepherd","remedy":""}],
         "hosts":[{"host":"db1","group":"in_bed","step":"asleep"}]}"#;
     let read: StatusView = serde_json::from_str(text).unwrap();
-    assert_eq!((read.standing, read.now.as_str()), (RolloutHealth::Other, "dreaming"));
-    assert_eq!((read.waits[0].who, read.waits[0].code), (Responsible::Somebody, Code::Internal));
+    assert_eq!((read.rollout_health, read.now.as_str()), (RolloutHealth::Other, "dreaming"));
+    assert_eq!(
+        (read.waits[0].responsible, read.waits[0].code),
+        (Responsible::Somebody, Code::Internal)
+    );
     assert_eq!(read.hosts[0].group, HostGroup::Other);
     assert!(read.actions.is_empty() && read.left.is_none());
 }
@@ -72,8 +75,8 @@ fn a_download_may_have_what_browsers_add_to_its_name() {
 fn a_transfer_state_of_a_newer_host_agent_parses_as_unknown() {
     let said = r#"{"cluster":"trade","file":"f","arrival":"beamed","by":"whom"}"#;
     let said: PackageTransfer = serde_json::from_str(said).unwrap();
-    assert_eq!(said.arrival, TransferState::Unknown);
-    let coming = PackageTransfer { arrival: TransferState::InTransit { bytes: 7 }, ..said };
+    assert_eq!(said.transfer_state, TransferState::Unknown);
+    let coming = PackageTransfer { transfer_state: TransferState::InTransit { bytes: 7 }, ..said };
     let text = serde_json::to_string(&coming).unwrap();
     assert_eq!(serde_json::from_str::<PackageTransfer>(&text).unwrap(), coming, "{text}");
 }

@@ -4,7 +4,7 @@
 use grayfin_types::{
     events::Event,
     plan::PlanResponse,
-    rollout::{Explanation, HostLine, LockStatus, RolloutStatus},
+    rollout::{Explanation, HostInfo, LockStatus, RolloutStatus},
 };
 use serde_json::{Value, json};
 
@@ -96,7 +96,7 @@ fn documents_have_every_field_that_they_had() {
         })
     );
     stays!(
-        HostLine,
+        HostInfo,
         json!({
             "host": "db1", "clusters": ["trade"], "connected": true, "agent_version": "0.1.0",
             "facts_age_ms": 12, "nodes": [["node1", "data node", "up", "2.00.8.12"]],

@@ -454,7 +454,7 @@ impl<W: World> Agent<W> {
         let state = &disk.core.state;
         let last_order = state.last_order_number(&self.world.cluster()).0;
         self.world.with_host(&self.host, |m| {
-            (m.position, m.floor) = (state.position, state.floor);
+            (m.position, m.floor) = (state.position, state.fenced_up_to);
             (m.open_lock, m.last_order) = (state.open_token(), last_order);
         });
         state.position

@@ -13,11 +13,11 @@ use standin::config::Role;
 use standin_lang::value::{Value, format::text};
 
 use super::{Trial, degraded_writes, probes};
-use integration_tests::ddb::Ddb;
-use integration_tests::hostns::Finished;
-use integration_tests::topology::Node;
-use integration_tests::vendor::Vendor;
-use integration_tests::{Lab, Options, processes, wait};
+use lab_harness::ddb::Ddb;
+use lab_harness::hostns::Finished;
+use lab_harness::topology::Node;
+use lab_harness::vendor::Vendor;
+use lab_harness::{Lab, Options, processes, wait};
 
 /// An assumption about the real server.
 #[derive(Debug)]
@@ -143,7 +143,7 @@ pub(super) async fn check_running_cluster(lab: &Lab, trial: &mut Trial) {
         let product = key(&leader(lab).await?.eval("license()").await?, "productKey");
         let product = product.as_ref().map(text).unwrap_or_default();
         ensure!(product == "SHARK", "this is no such package: its licence is for {product:?}");
-        let name = integration_tests::vendor::name(
+        let name = lab_harness::vendor::name(
             lab.options().vendor.server.as_deref().context("no package")?,
         );
         Ok((name.to_ascii_uppercase().contains("SHARK"), name))

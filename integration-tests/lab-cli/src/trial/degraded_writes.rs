@@ -1,7 +1,7 @@
 //! Asks which writes succeed while one of two data nodes is down. The manual contradicts itself on that.
 
 use anyhow::{anyhow, ensure};
-use integration_tests::{Lab, ddb::Ddb, wait};
+use lab_harness::{Lab, ddb::Ddb, wait};
 use standin::config::Role;
 
 use super::Trial;

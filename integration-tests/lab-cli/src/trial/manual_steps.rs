@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, ensure};
 use grayfin_types::DdbVersion;
 use grayfin_types::text::{shell_quote, truncate_foreign};
-use integration_tests::{Lab, demo::site, topology::Node, vendor, wait};
+use lab_harness::{Lab, demo::site, topology::Node, vendor, wait};
 use rustix::process::Signal;
 use standin::config::Role;
 

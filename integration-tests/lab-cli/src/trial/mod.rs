@@ -19,10 +19,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
-use integration_tests::demo::{Arguments, print_line};
-use integration_tests::lab::net;
-use integration_tests::vendor::Vendor;
-use integration_tests::{Lab, Options};
+use lab_harness::demo::{Arguments, print_line};
+use lab_harness::lab::net;
+use lab_harness::vendor::Vendor;
+use lab_harness::{Lab, Options};
 use rustix::fs::Mode;
 
 pub use record::Trial;
@@ -95,7 +95,7 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     rustix::process::umask(Mode::WGRP | Mode::WOTH);
     let folder = std::path::absolute(match &arguments.dir {
         Some(dir) => dir.clone(),
-        None => integration_tests::lab::temp_lab_dir("grayfin-trial-")?.keep(),
+        None => lab_harness::lab::temp_lab_dir("grayfin-trial-")?.keep(),
     })?;
     for dir in LAB_DIRS.map(|name| folder.join(name)) {
         ensure!(!dir.exists(), "`{}` exists already: name another `--dir`", dir.display());

@@ -17,9 +17,9 @@ use standin_lang::value::Value;
 use walkdir::WalkDir;
 
 use super::{Trial, assumptions, manual_steps, record::ScanTime};
-use integration_tests::topology::Node;
-use integration_tests::vendor::{self, LICENCE, PROGRAM};
-use integration_tests::{Lab, ddb};
+use lab_harness::topology::Node;
+use lab_harness::vendor::{self, LICENCE, PROGRAM};
+use lab_harness::{Lab, ddb};
 
 /// So many of a node's last errors are kept, and of its lines about starts and stops.
 const ERRORS_KEPT: usize = 5;

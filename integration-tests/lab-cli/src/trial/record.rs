@@ -14,11 +14,11 @@ use serde_json::Value;
 
 use super::assumptions::{self, Assumption};
 use super::log_tails::LogTails;
-use integration_tests::demo::print_line;
-use integration_tests::{ddb, vendor};
+use lab_harness::demo::print_line;
+use lab_harness::{ddb, vendor};
 
 /// The form of the file; one with a higher number is refused.
-const FORM: u32 = 2;
+const FORMAT_VERSION: u32 = 2;
 
 const STAND_IN_NOTICE: &str =
     "STAND-IN, NOT DOLPHINDB: these are test packages, and show nothing about a real server.";
@@ -103,7 +103,7 @@ impl Trial {
             )
         };
         let mut trial = Self {
-            form: FORM,
+            form: FORMAT_VERSION,
             grayfin: env!("CARGO_PKG_VERSION").to_owned(),
             packages: packages.map(vendor::name).into(),
             questions: assumptions::ALL.iter().map(unasked).collect(),
@@ -238,7 +238,12 @@ impl Trial {
         let other = || format!("`{}` is not the file of a trial", file.display());
         let trial: Self = serde_json::from_str(&text).with_context(other)?;
         ensure!(trial.form > 0, other());
-        ensure!(trial.form <= FORM, "`{}` is of the newer lab {}", file.display(), trial.grayfin);
+        ensure!(
+            trial.form <= FORMAT_VERSION,
+            "`{}` is of the newer lab {}",
+            file.display(),
+            trial.grayfin
+        );
         Ok(trial)
     }
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, anyhow};
 use grayfin_types::DdbVersion;
-use integration_tests::{Lab, demo::site, vendor};
+use lab_harness::{Lab, demo::site, vendor};
 use standin::config::Role;
 
 use super::assumptions::{OLDER_PATCH, restarted_host};

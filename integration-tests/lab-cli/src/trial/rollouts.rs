@@ -6,12 +6,12 @@ use anyhow::{Context, anyhow, ensure};
 use grayfin_coordinator_core::gates::failures;
 use grayfin_types::Code;
 use grayfin_types::plan::PlanResponse;
-use grayfin_types::reason::Decision;
+use grayfin_types::reason::CheckDecision;
 use grayfin_types::rollout::{RolloutState, RolloutStatus};
 use grayfin_types::text::shell_quote;
-use integration_tests::demo::CANARY_RATE;
-use integration_tests::suite::{blocking_reasons, combined_output, summary};
-use integration_tests::{Lab, wait};
+use lab_harness::demo::CANARY_RATE;
+use lab_harness::suite::{blocking_reasons, combined_output, summary};
+use lab_harness::{Lab, wait};
 
 use super::consents::{self, Waiver};
 use super::{ROLLOUT_LIMIT, Trial};
@@ -197,10 +197,9 @@ async fn preflight(
             .map_err(|error| format!("{error:#}"))?;
         let response: PlanResponse =
             serde_json::from_str(&output.out).map_err(|_| combined_output(&output))?;
-        let is_blocked = response
-            .findings
-            .iter()
-            .any(|it| it.overridden.is_none() && matches!(it.decision, Decision::Block { .. }));
+        let is_blocked = response.findings.iter().any(|it| {
+            it.overridden.is_none() && matches!(it.decision, CheckDecision::Block { .. })
+        });
         // Time does not make an answer readable.
         let is_unreadable = response.ready
             || failures(&response.findings).iter().all(|why| why.code == Code::FactUnknown);

@@ -7,9 +7,9 @@ use std::path::Path;
 use anyhow::{Context, anyhow, ensure};
 use grayfin_types::rollout::{RolloutState, RolloutStatus};
 use grayfin_types::{Code, DdbVersion};
-use integration_tests::demo::{checks, print_line, site};
-use integration_tests::vendor::{self, Vendor};
-use integration_tests::{Lab, suite};
+use lab_harness::demo::{checks, print_line, site};
+use lab_harness::vendor::{self, Vendor};
+use lab_harness::{Lab, suite};
 use standin::config::Role;
 
 use super::assumptions::{self, OLDER_PATCH};

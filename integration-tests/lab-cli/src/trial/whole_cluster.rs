@@ -5,10 +5,10 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use grayfin_types::Code;
 use grayfin_types::rollout::RolloutState;
-use integration_tests::demo::{self, Verdict, print_line};
-use integration_tests::suite::combined_output;
-use integration_tests::vendor::{self, Vendor};
-use integration_tests::{Lab, Options};
+use lab_harness::demo::{self, Verdict, print_line};
+use lab_harness::suite::combined_output;
+use lab_harness::vendor::{self, Vendor};
+use lab_harness::{Lab, Options};
 
 use super::{Trial, assumptions, probes, rollback, rollouts};
 

@@ -9,9 +9,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use integration_tests::hostns::{Command, Isolation, Machine};
-use integration_tests::processes::{self, ProcessId};
-use integration_tests::wait;
+use lab_harness::hostns::{Command, Isolation, Machine};
+use lab_harness::processes::{self, ProcessId};
+use lab_harness::wait;
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -147,7 +147,7 @@ async fn a_machine_goes_with_its_owner() {
         .await
         .unwrap();
         let mut owner = machine.switch_on(None).await.unwrap();
-        integration_tests::hostns::disown(&mut owner).await.unwrap();
+        lab_harness::hostns::disown(&mut owner).await.unwrap();
         drop(owner);
         machine.run(command(&machine, "true"), LIMIT).await.unwrap();
         assert!(machine.is_on());

@@ -5,7 +5,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::Context;
 use clap::Parser;
-use integration_tests::{binaries::Binaries, demo};
+use lab_harness::{binaries::Binaries, demo};
 
 fn main() -> anyhow::Result<ExitCode> {
     let arguments = demo::Arguments::parse();

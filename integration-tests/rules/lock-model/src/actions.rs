@@ -6,8 +6,8 @@ use grayfin_coordinator_core::{
     Cmd, State,
     apply::operator_actions,
     state::commands::{
-        Control, ControlAction, Enrol, LedgerClaims, OrderAnswered, PermitDecision,
-        PromiseAnswered, TurnChange,
+        Control, ControlAction, LedgerClaims, OrderAnswered, PermitDecision, PromiseAnswered,
+        Register, TurnChange,
     },
 };
 use grayfin_types::{
@@ -41,12 +41,12 @@ pub enum OperatorAction {
         last_orders: [u8; CLUSTERS],
         /// Tokens up to this one are refused there.
         floor: u8,
-        /// The enrolment whose floor it has taken over, by its generation; 0 for none.
+        /// The registration whose floor it has taken over, by its generation; 0 for none.
         taken: u8,
         left_down: Option<Mark>,
     },
-    /// A token is allotted for this host.
-    Allot(u8, u8),
+    /// A token is allocated for this host.
+    Allocate(u8, u8),
     /// The token is given up.
     Abandon(u8),
     /// The lock takes effect.
@@ -144,7 +144,7 @@ pub(crate) fn command(state: &State, deed: OperatorAction) -> Option<Cmd> {
         }
         OperatorAction::Raise => {
             let incarnation = Incarnation(state.incarnation.0.saturating_add(1));
-            Cmd::Found { group: GROUP.to_owned(), incarnation }
+            Cmd::Bootstrap { group: GROUP.to_owned(), incarnation }
         }
         OperatorAction::Hello {
             host: of,
@@ -159,7 +159,7 @@ pub(crate) fn command(state: &State, deed: OperatorAction) -> Option<Cmd> {
         } => {
             let served =
                 || (0..).zip(last_orders).filter(|(number, _)| serves & (1 << number) != 0);
-            Cmd::Enrol(Enrol {
+            Cmd::Register(Register {
                 host: host(of),
                 clusters: served().map(|(number, _)| cluster(number)).collect(),
                 generation: Generation(generation.into()),
@@ -173,19 +173,19 @@ pub(crate) fn command(state: &State, deed: OperatorAction) -> Option<Cmd> {
                 ledger: Some(LedgerClaims {
                     chain: String::new(),
                     proof: None,
-                    floor: Token(floor.into()),
+                    fenced_up_to: Token(floor.into()),
                     open_lock: None,
-                    readmitted: (taken > 0).then(|| enrolment_id(taken)),
-                    own: Token(0),
+                    readmitted: (taken > 0).then(|| registration_id(taken)),
+                    last_own_token: Token(0),
                     promised_for: BTreeMap::new(),
                     lost: None,
                     left_down: left_down.map(Mark::to_left_down).into_iter().collect(),
                 }),
             })
         }
-        OperatorAction::Allot(of, to) => {
+        OperatorAction::Allocate(of, to) => {
             let rollout = state.active_rollout(&cluster(of))?.id.clone();
-            Cmd::AllotToken { rollout, host: host(to) }
+            Cmd::AllocateToken { rollout, host: host(to) }
         }
         OperatorAction::Abandon(of) => {
             let held = held(of)?;
@@ -283,12 +283,12 @@ fn agent_command(deed: OperatorAction) -> Option<Cmd> {
                 cluster: None,
                 step: Step::Stop,
                 undo: false,
-                happened: if let SequenceKind::LeftDown(mark) = told {
-                    ReportKind::LeftDown { mark: Box::new(mark.to_left_down()) }
+                kind: if let SequenceKind::LeftDown(mark) = told {
+                    ReportKind::LeftDown { left_down: Box::new(mark.to_left_down()) }
                 } else {
                     ReportKind::State { state: told.to_state() }
                 },
-                seen: String::new(),
+                detail: String::new(),
                 position: position.into(),
                 chain: String::new(),
                 at_ms: 0,
@@ -297,7 +297,7 @@ fn agent_command(deed: OperatorAction) -> Option<Cmd> {
         OperatorAction::Lead
         | OperatorAction::Raise
         | OperatorAction::Hello { .. }
-        | OperatorAction::Allot(..)
+        | OperatorAction::Allocate(..)
         | OperatorAction::Abandon(_)
         | OperatorAction::Grant(_)
         | OperatorAction::Close(_)
@@ -353,7 +353,7 @@ fn ledger_id(of: u8, ledger: u8) -> LedgerId {
     format!("ledger-{of}-{ledger}").parse().expect("a word is a ledger's id")
 }
 
-/// Names an enrolment as the coordinators do.
-pub(crate) fn enrolment_id(generation: u8) -> String {
+/// Names a registration as the coordinators do.
+pub(crate) fn registration_id(generation: u8) -> String {
     format!("enrolment {generation}")
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use grayfin_agent_core::{
     EntryBody, LedgerEntry, State,
-    entries::{self, Authority, Event, Order, Task},
+    entries::{self, Event, LeaderEpoch, Order, Task},
     fence::{self, OrderVerdict, PromiseVerdict, ReadmissionVerdict},
     host_sequence::{
         self, ActionOutcome, NextAction, PrecheckResult, SequenceInput, StepFailure, StepSuccess,
@@ -21,7 +21,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    actions::enrolment_id,
+    actions::registration_id,
     intern::{Interner, Memo},
     rules::Rule,
     values::{
@@ -66,7 +66,7 @@ pub enum Input {
     /// A new ledger takes the floor of the others over, as it came with a welcome.
     TakeFloor {
         floor: u8,
-        /// Of the enrolment.
+        /// Of the registration.
         generation: u8,
         /// The incarnation of who says so.
         incarnation: u8,
@@ -118,7 +118,7 @@ pub enum Reply {
 impl AgentProcess {
     /// Tokens up to this one are refused.
     pub fn floor(&self) -> u8 {
-        to_u8(self.state.floor.0)
+        to_u8(self.state.fenced_up_to.0)
     }
 
     /// The open lock's token.
@@ -148,7 +148,7 @@ impl AgentProcess {
         known.map_or((0, 0), |a| (to_u8(a.incarnation.0), to_u8(a.term.0)))
     }
 
-    /// The enrolment whose floor it has taken over, by its generation; 0 for none.
+    /// The registration whose floor it has taken over, by its generation; 0 for none.
     pub fn floor_generation(&self) -> u8 {
         let act = self.state.readmitted.as_deref().and_then(|act| act.rsplit_once(' '));
         act.and_then(|(_, generation)| generation.parse().ok()).unwrap_or(0)
@@ -171,7 +171,7 @@ impl AgentProcess {
         }
         let made = entries::entry_report(&host(self.host), self.state.position, "", &entry);
         if let Some(made) = made
-            && let Some(told) = reported_state(&made.happened)
+            && let Some(told) = reported_state(&made.kind)
         {
             let next = self.reports.len().saturating_add(1);
             let counted = u16::try_from(next).unwrap_or(u16::MAX);
@@ -280,7 +280,7 @@ impl Agents {
             group: GROUP.to_owned(),
             from: Incarnation(u64::from(incarnation).saturating_sub(1)),
             to: Incarnation(incarnation.into()),
-            act: "restore".to_owned(),
+            command: "restore".to_owned(),
             reason: String::new(),
             at_ms: 0,
         });
@@ -291,10 +291,10 @@ impl Agents {
         }
     }
 
-    fn take_floor(&self, life: &mut AgentProcess, floor: u8, generation: u8, by: &Authority) {
+    fn take_floor(&self, life: &mut AgentProcess, floor: u8, generation: u8, by: &LeaderEpoch) {
         let readmit = Readmit {
-            act: enrolment_id(generation),
-            floor: Token(floor.into()),
+            act_id: registration_id(generation),
+            fenced_up_to: Token(floor.into()),
             closes: None,
             orders: BTreeMap::new(),
             forget: false,
@@ -337,16 +337,16 @@ impl Agents {
         };
         match fence::check_order(&life.state, &order, &life.boot_id()) {
             OrderVerdict::Record(body, answer) => {
-                let (floor, lock) = (life.state.floor, life.state.lock.clone());
+                let (floor, lock) = (life.state.fenced_up_to, life.state.lock.clone());
                 if !life.write(*body, self.exact) {
                     return Reply::Order { yes: false, told: None, fresh: false };
                 }
                 if kind == OrderKind::Close && self.rule == Some(Rule::CloseKept) {
-                    life.state.floor = floor;
+                    life.state.fenced_up_to = floor;
                 }
                 if kind == OrderKind::Close && self.rule == Some(Rule::CloseRecorded) {
                     // It says closed and continues under the lock.
-                    life.state.floor = floor;
+                    life.state.fenced_up_to = floor;
                     life.state.lock = lock;
                 }
                 let told = answer.state.as_ref().map(SequenceKind::from_state);
@@ -423,8 +423,8 @@ impl Agents {
 }
 
 fn reported_state(report: &ReportKind) -> Option<SequenceKind> {
-    if let ReportKind::LeftDown { mark } = report {
-        return Some(SequenceKind::LeftDown(Mark::from_left_down(mark)));
+    if let ReportKind::LeftDown { left_down } = report {
+        return Some(SequenceKind::LeftDown(Mark::from_left_down(left_down)));
     }
     let ReportKind::State { state } = report else { return None };
     Some(SequenceKind::from_state(state))
@@ -434,12 +434,12 @@ fn fresh_agent(of: u8, ledger: u8) -> AgentProcess {
     let id = format!("ledger-{of}-{ledger}").parse().expect("a word is a ledger's id");
     let mut life =
         AgentProcess { host: of, ledger, boot: 1, state: State::default(), reports: Vec::new() };
-    life.write(EntryBody::Made { ledger: id, host: host(of) }, true);
+    life.write(EntryBody::Created { ledger: id, host: host(of) }, true);
     life
 }
 
-fn authority(incarnation: u8, term: u8) -> Authority {
-    Authority {
+fn authority(incarnation: u8, term: u8) -> LeaderEpoch {
+    LeaderEpoch {
         group: GROUP.to_owned(),
         incarnation: Incarnation(incarnation.into()),
         term: Term(term.into()),
@@ -474,5 +474,5 @@ fn failure(step: Step) -> StepFailure {
 }
 
 const fn success() -> StepSuccess {
-    StepSuccess { seen: String::new(), took_ms: 1 }
+    StepSuccess { detail: String::new(), took_ms: 1 }
 }

@@ -51,14 +51,14 @@ impl CoordinatorProcess {
     /// A cluster's lock: token, host, and whether it is in force or being closed.
     pub fn lock(&self, of: u8) -> Option<(u8, u8, bool)> {
         let held = self.state.locks.get(&cluster(of))?;
-        let in_force = held.stage != LockStage::Asking;
+        let in_force = held.stage != LockStage::Acquiring;
         Some((to_u8(held.token.0), host_number(&held.host), in_force))
     }
 
     /// Tells whether this host's token is held in force, or broken and not closed yet.
     pub fn remembers(&self, of: u8, token: u8) -> bool {
         let token = Token(token.into());
-        let in_force = |held: &HostLock| held.stage != LockStage::Asking;
+        let in_force = |held: &HostLock| held.stage != LockStage::Acquiring;
         let held = |held: &HostLock| held.token == token && held.host == host(of) && in_force(held);
         self.state.locks.values().any(held)
             || self.state.broken.iter().any(|b| b.token == token && b.host == host(of))
@@ -74,7 +74,7 @@ impl CoordinatorProcess {
 
     /// Tells whether an operator attested that this host is powered off.
     pub fn is_attested_off(&self, of: u8) -> bool {
-        self.state.hosts.get(&host(of)).is_some_and(|e| e.gone.is_some())
+        self.state.hosts.get(&host(of)).is_some_and(|e| e.declared_dead.is_some())
     }
 
     /// Tells whether the host's agent is told that its ledger is an old one.
@@ -82,11 +82,11 @@ impl CoordinatorProcess {
         self.state.hosts.get(&host(of)).is_some_and(|e| e.stale_ledger.is_some())
     }
 
-    /// Returns the floor that a host's new ledger is to take over, with the enrolment's generation.
+    /// Returns the floor that a host's new ledger is to take over, with the registration's generation.
     pub fn floor_for(&self, of: u8) -> Option<(u8, u8)> {
-        let enrolment = self.state.hosts.get(&host(of))?;
-        let readmit = &enrolment.readmission.as_ref()?.readmit;
-        Some((to_u8(readmit.floor.0), to_u8(enrolment.generation.0)))
+        let registration = self.state.hosts.get(&host(of))?;
+        let readmit = &registration.readmission.as_ref()?.readmit;
+        Some((to_u8(readmit.fenced_up_to.0), to_u8(registration.generation.0)))
     }
 
     /// Returns up to which position this host's reports are in the event log.
@@ -127,7 +127,7 @@ impl Coordinators {
     pub fn initial(&self, bounds: &Bounds) -> u32 {
         let mut state = State::default();
         let mut take = |cmd| drop(run(&mut state, cmd));
-        take(Cmd::Found { group: GROUP.to_owned(), incarnation: Incarnation(1) });
+        take(Cmd::Bootstrap { group: GROUP.to_owned(), incarnation: Incarnation(1) });
         take(Cmd::Lease { coordinator: 1, term: Term(1) });
         for (number, serves) in (0..).zip(bounds.cluster_masks()) {
             let hello = OperatorAction::Hello {
@@ -181,9 +181,9 @@ impl Coordinators {
                     Some(Response::Permit { allowed, .. }) => allowed,
                     Some(
                         Response::Done
-                        | Response::Enrolled { .. }
+                        | Response::Registered { .. }
                         | Response::Started { .. }
-                        | Response::Allotted { .. }
+                        | Response::Allocated { .. }
                         | Response::Committed { .. },
                     ) => true,
                 }
@@ -252,8 +252,8 @@ fn start(state: &mut State, number: u8, tool: bool) -> bool {
         Cmd::SetBaseline {
             rollout: rollout(number),
             chunks: Vec::new(),
-            lists: BTreeMap::new(),
-            lists_of: None,
+            baselines: BTreeMap::new(),
+            baselines_of: None,
         },
     ));
     true
@@ -263,14 +263,14 @@ fn start(state: &mut State, number: u8, tool: bool) -> bool {
 fn strip(state: &mut State, exact: bool) {
     state.requests.clear();
     state.request_order.clear();
-    for enrolment in state.hosts.values_mut() {
-        if let Some(why) = &mut enrolment.stale_ledger {
+    for registration in state.hosts.values_mut() {
+        if let Some(why) = &mut registration.stale_ledger {
             "stale".clone_into(why);
         }
         // What witnesses are judged by; the model's promises name no host.
-        (enrolment.allotted, enrolment.own) = (Token(0), Token(0));
+        (registration.allocated, registration.last_own_token) = (Token(0), Token(0));
         if !exact {
-            enrolment.ledger_position = 0;
+            registration.ledger_position = 0;
         }
     }
     for held in state.locks.values_mut() {
@@ -300,14 +300,14 @@ fn strip(state: &mut State, exact: bool) {
 /// Asks the real decision what is to be sent while every host agent is connected.
 fn outgoing_messages(state: &State) -> BTreeSet<OutgoingMessage> {
     let mut view = View::default();
-    for enrolment in state.hosts.values() {
+    for registration in state.hosts.values() {
         let connection = AgentConnection {
             session: 1,
             since_ms: 0,
-            ledger_id: enrolment.ledger_id.clone(),
+            ledger_id: registration.ledger_id.clone(),
             fences: BTreeMap::new(),
         };
-        view.on_connected(&enrolment.host, connection);
+        view.on_connected(&registration.host, connection);
     }
     let wanted = decide(state, &view, 1).requests;
     let promises = wanted.promises.iter().map(|p| OutgoingMessage {

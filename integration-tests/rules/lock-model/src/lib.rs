@@ -38,7 +38,7 @@
 //!   locked.
 //! - **S2**: at most one lock of each cluster is open, and every other host agent of its clusters has promised the token of
 //!   a disturbed host. Host agents that were told that their ledger is old, or that have spoken to nobody since, do not
-//!   count: they promise nothing and take no order. A host that is enrolled anew takes the token floor over before it
+//!   count: they promise nothing and take no order. A host that is registered anew takes the token floor over before it
 //!   works.
 //! - **S3**: the coordinators that gave a lock remember it until the host's agent has closed it, and a closed token is
 //!   never opened again.

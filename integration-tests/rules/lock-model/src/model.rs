@@ -12,7 +12,7 @@ use crate::{
     properties,
     rules::{Bounds, Rule},
     values::{HOSTS, Message, MessageKind, cluster_of, to_u8},
-    world::{Budget, Host, Tool, World},
+    world::{Budget, Host, ModelState, Tool},
 };
 
 /// A turn is withdrawn again each time that its host agent refuses to close, until the agent's report says that it is at
@@ -106,7 +106,13 @@ impl Protocol {
     }
 
     /// What the group's coordinators decide automatically, and what operators may do.
-    fn coordinator_events(&self, world: &World, group: u8, life: u32, out: &mut Vec<ModelEvent>) {
+    fn coordinator_events(
+        &self,
+        world: &ModelState,
+        group: u8,
+        life: u32,
+        out: &mut Vec<ModelEvent>,
+    ) {
         let mut offer = |deed| {
             if self.coordinators.step(life, deed).life != life {
                 out.push(ModelEvent::Deed(group, deed));
@@ -116,10 +122,10 @@ impl Protocol {
         if known.state.last_token.0 < self.bounds.tokens.into() {
             if self.is_untouched(world) {
                 let firsts = self.bounds.first_locks().iter();
-                firsts.for_each(|(of, host)| offer(OperatorAction::Allot(*of, *host)));
+                firsts.for_each(|(of, host)| offer(OperatorAction::Allocate(*of, *host)));
             } else {
                 let all = self.clusters().flat_map(|of| Self::hosts().map(move |h| (of, h)));
-                all.for_each(|(of, host)| offer(OperatorAction::Allot(of, host)));
+                all.for_each(|(of, host)| offer(OperatorAction::Allocate(of, host)));
             }
         }
         for of in self.clusters() {
@@ -139,7 +145,7 @@ impl Protocol {
 
     /// What the tool and its client do, and what follows its turn. Whether the client, an operator or a reboot of the
     /// tool's own machine gives the host back makes no difference here.
-    fn tool_events(&self, world: &World, group: u8, life: u32, out: &mut Vec<ModelEvent>) {
+    fn tool_events(&self, world: &ModelState, group: u8, life: u32, out: &mut Vec<ModelEvent>) {
         let gives_back = match world.tool {
             // Where coordinators are restored, the second rollout is theirs.
             Tool::Absent if self.bounds.repair && group == self.bounds.restores => false,
@@ -170,7 +176,7 @@ impl Protocol {
     }
 
     /// What operators may do about a cluster.
-    fn offer_controls(world: &World, mut offer: impl FnMut(ControlVerb)) {
+    fn offer_controls(world: &ModelState, mut offer: impl FnMut(ControlVerb)) {
         for act in [
             ControlVerb::Pause,
             ControlVerb::Resume,
@@ -193,7 +199,7 @@ impl Protocol {
         }
     }
 
-    fn is_untouched(&self, world: &World) -> bool {
+    fn is_untouched(&self, world: &ModelState) -> bool {
         let none = |group: Option<u32>| {
             group.is_none_or(|life| self.coordinators.get(life).state.last_token.0 == 0)
         };
@@ -201,7 +207,7 @@ impl Protocol {
     }
 
     /// What happens at a host.
-    fn host_events(&self, world: &World, number: u8, out: &mut Vec<ModelEvent>) {
+    fn host_events(&self, world: &ModelState, number: u8, out: &mut Vec<ModelEvent>) {
         let host = world.host(number);
         if host.off {
             return;
@@ -248,7 +254,7 @@ impl Protocol {
     /// What happens between a group and a host.
     fn session_events(
         &self,
-        world: &World,
+        world: &ModelState,
         group: u8,
         life: u32,
         number: u8,
@@ -264,8 +270,8 @@ impl Protocol {
             out.push(ModelEvent::Hello(group, number));
             return;
         }
-        let enrolled = state.state.hosts.get(&crate::values::host(number));
-        if enrolled.is_some_and(|e| e.stale_ledger.is_some()) {
+        let registered = state.state.hosts.get(&crate::values::host(number));
+        if registered.is_some_and(|e| e.stale_ledger.is_some()) {
             out.push(ModelEvent::Readmit(group, number));
         }
         if host.stale_ledger {
@@ -290,7 +296,7 @@ impl Protocol {
         }
     }
 
-    fn delivery_events(&self, world: &World, out: &mut Vec<ModelEvent>) {
+    fn delivery_events(&self, world: &ModelState, out: &mut Vec<ModelEvent>) {
         for message in &world.net {
             let host = world.host(message.to);
             if host.stale_ledger {
@@ -310,7 +316,7 @@ impl Protocol {
     /// Returns the state of the sending group after the reply; none if it ignores the reply.
     fn state_after_reply(
         &self,
-        world: &World,
+        world: &ModelState,
         message: Message,
         life: u32,
         reply: Reply,
@@ -341,7 +347,7 @@ impl Protocol {
         Some(self.coordinators.step(group, deed).life)
     }
 
-    pub(crate) fn deliver(&self, world: &World, message: Message, heard: bool) -> World {
+    pub(crate) fn deliver(&self, world: &ModelState, message: Message, heard: bool) -> ModelState {
         let mut next = world.clone();
         let of = world.host(message.to).life;
         let before = self.agents.get(of);
@@ -377,11 +383,11 @@ impl Protocol {
 
     /// Takes the shortest way to the start of [`Bounds::repair`]. A copy of the coordinators' state is from before the
     /// lock, or from the halt.
-    fn leave_first_host_down(&self, mut world: World) -> Vec<World> {
+    fn leave_first_host_down(&self, mut world: ModelState) -> Vec<ModelState> {
         let (budget, mut copies) = (world.left, vec![world.group(0)]);
         let leave_down = ModelEvent::Deed(0, OperatorAction::Operator(0, ControlVerb::LeaveDown));
         for event in [
-            ModelEvent::Deed(0, OperatorAction::Allot(0, 0)),
+            ModelEvent::Deed(0, OperatorAction::Allocate(0, 0)),
             ModelEvent::Deed(0, OperatorAction::Grant(0)),
             ModelEvent::Begin(0),
             ModelEvent::Report(0, 0),
@@ -404,12 +410,12 @@ impl Protocol {
         }
         copies
             .into_iter()
-            .map(|state_copy| World { state_copy, left: budget, ..world.clone() })
+            .map(|state_copy| ModelState { state_copy, left: budget, ..world.clone() })
             .collect()
     }
 
     /// Sends what every group wants to send, and drops what can change nothing any more.
-    fn settle(&self, mut world: World) -> World {
+    fn settle(&self, mut world: ModelState) -> ModelState {
         for group in 0..2 {
             let Some(life) = world.group(group) else { continue };
             let state = self.coordinators.get(life);
@@ -439,7 +445,7 @@ impl Protocol {
 
     /// Tells whether a message can still change anything, as long as the ledger is not lost (which
     /// ends every session, and every message with it).
-    fn can_have_effect(&self, world: &World, message: &Message) -> bool {
+    fn can_have_effect(&self, world: &ModelState, message: &Message) -> bool {
         let Some(group) = world.group(message.from) else { return false };
         let host = world.host(message.to);
         if host.off {
@@ -467,10 +473,10 @@ impl Protocol {
 }
 
 impl Model for Protocol {
-    type State = World;
+    type State = ModelState;
     type Action = ModelEvent;
 
-    fn init_states(&self) -> Vec<World> {
+    fn init_states(&self) -> Vec<ModelState> {
         let mut numbers = Self::hosts();
         let hosts = self.bounds.cluster_masks().map(|serves| Host {
             life: self.agents.initial(numbers.next().unwrap_or(0)),
@@ -488,7 +494,7 @@ impl Model for Protocol {
             reopened: false,
         });
         let Bounds { acts, faults, leads, restores, clones, ledgers, power, .. } = self.bounds;
-        let world = World {
+        let world = ModelState {
             groups: [Some(self.coordinators.initial(&self.bounds)), None],
             hosts,
             net: Vec::new(),
@@ -510,7 +516,7 @@ impl Model for Protocol {
         if self.bounds.repair { self.leave_first_host_down(world) } else { vec![world] }
     }
 
-    fn actions(&self, world: &World, out: &mut Vec<ModelEvent>) {
+    fn actions(&self, world: &ModelState, out: &mut Vec<ModelEvent>) {
         for group in 0..2 {
             let Some(life) = world.group(group) else { continue };
             self.coordinator_events(world, group, life, out);
@@ -545,7 +551,7 @@ impl Model for Protocol {
         }
     }
 
-    fn next_state(&self, last: &World, action: ModelEvent) -> Option<World> {
+    fn next_state(&self, last: &ModelState, action: ModelEvent) -> Option<ModelState> {
         let mut world = last.clone();
         self.apply_event(&mut world, action);
         let world = self.settle(world);

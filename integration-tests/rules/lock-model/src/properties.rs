@@ -5,7 +5,7 @@ use stateright::Property;
 use crate::{
     model::Protocol,
     values::{MessageKind, TOOL_HOST, to_u8},
-    world::{Host, Tool, World},
+    world::{Host, ModelState, Tool},
 };
 
 /// S1: at most one host of each cluster is disturbed.
@@ -33,11 +33,11 @@ pub fn all() -> Vec<Property<Protocol>> {
     vec![
         Property::always(S1, one_disturbed),
         Property::always(S1_TOOL, tool_is_alone),
-        Property::sometimes(AFTER_TOOL, |protocol, world: &World| {
+        Property::sometimes(AFTER_TOOL, |protocol, world: &ModelState| {
             let done = world.tool == Tool::Ended && world.host(TOOL_HOST).closed != 0;
             done && another_is_locked(protocol, world)
         }),
-        Property::sometimes(REPAIR, |_, world: &World| {
+        Property::sometimes(REPAIR, |_, world: &ModelState| {
             world.hosts.iter().any(|host| host.left_down && host.disturbed)
         }),
         Property::always(S2_OPEN, one_open),
@@ -45,20 +45,23 @@ pub fn all() -> Vec<Property<Protocol>> {
         Property::always(S3_KEPT, lock_is_remembered),
         Property::always(S3_CLOSED, stays_closed),
         Property::always(ORDERS_END, orders_end),
-        Property::sometimes("a host is disturbed after another was closed", |_, world: &World| {
-            let closed = world.hosts.iter().any(|host| host.closed != 0);
-            closed && world.hosts.iter().any(|host| host.disturbed)
-        }),
+        Property::sometimes(
+            "a host is disturbed after another was closed",
+            |_, world: &ModelState| {
+                let closed = world.hosts.iter().any(|host| host.closed != 0);
+                closed && world.hosts.iter().any(|host| host.disturbed)
+            },
+        ),
     ]
 }
 
-fn tool_is_alone(protocol: &Protocol, world: &World) -> bool {
+fn tool_is_alone(protocol: &Protocol, world: &ModelState) -> bool {
     let lives =
         matches!(world.tool, Tool::Lives | Tool::Orphaned) && is_present(world.host(TOOL_HOST));
     !lives || !another_is_locked(protocol, world)
 }
 
-fn another_is_locked(protocol: &Protocol, world: &World) -> bool {
+fn another_is_locked(protocol: &Protocol, world: &ModelState) -> bool {
     let others = Protocol::hosts().filter(|number| *number != TOOL_HOST);
     others.map(|number| world.host(number)).any(|other| {
         other.serves & world.host(TOOL_HOST).serves != 0
@@ -66,11 +69,11 @@ fn another_is_locked(protocol: &Protocol, world: &World) -> bool {
     })
 }
 
-fn stays_closed(_: &Protocol, world: &World) -> bool {
+fn stays_closed(_: &Protocol, world: &ModelState) -> bool {
     world.hosts.iter().all(|host| !host.reopened)
 }
 
-fn orders_end(_: &Protocol, world: &World) -> bool {
+fn orders_end(_: &Protocol, world: &ModelState) -> bool {
     let is_late = |asked| matches!(asked, MessageKind::Order { number, .. } if number > ORDERS_MAX);
     !world.net.iter().any(|message| is_late(message.asked))
 }
@@ -90,7 +93,7 @@ fn share_no_cluster<'a>(mut hosts: impl Iterator<Item = &'a Host>) -> bool {
     })
 }
 
-fn one_disturbed(_: &Protocol, world: &World) -> bool {
+fn one_disturbed(_: &Protocol, world: &ModelState) -> bool {
     share_no_cluster(
         world.hosts.iter().filter(|host| (host.disturbed || host.left_down) && is_present(host)),
     )
@@ -102,7 +105,7 @@ const fn is_operational(host: &Host) -> bool {
     host.sessions != 0 && !host.stale_ledger
 }
 
-fn one_open(protocol: &Protocol, world: &World) -> bool {
+fn one_open(protocol: &Protocol, world: &ModelState) -> bool {
     let lost = protocol.bounds.ledgers > 0;
     let open = world.hosts.iter().filter(|host| {
         let counts = is_present(host) && !host.stale_ledger && (is_operational(host) || !lost);
@@ -111,7 +114,7 @@ fn one_open(protocol: &Protocol, world: &World) -> bool {
     share_no_cluster(open)
 }
 
-fn promised(protocol: &Protocol, world: &World) -> bool {
+fn promised(protocol: &Protocol, world: &ModelState) -> bool {
     let lost = protocol.bounds.ledgers > 0;
     let mut held = world.hosts.iter().enumerate().filter(|(_, host)| {
         host.disturbed && protocol.agents.get(host.life).open_token().is_some()
@@ -129,7 +132,7 @@ fn promised(protocol: &Protocol, world: &World) -> bool {
     })
 }
 
-fn lock_is_remembered(protocol: &Protocol, world: &World) -> bool {
+fn lock_is_remembered(protocol: &Protocol, world: &ModelState) -> bool {
     let mut hosts = world.hosts.iter().enumerate();
     hosts.all(|(number, host)| {
         let number = to_u8(u64::try_from(number).unwrap_or(0));

@@ -8,11 +8,11 @@ use crate::{
     model::{ModelEvent, Protocol},
     rules::Rule,
     values::{Mark, SequenceKind, cluster_number, host_number, to_u8},
-    world::{Host, World},
+    world::{Host, ModelState},
 };
 
 impl Protocol {
-    pub(crate) fn apply_event(&self, world: &mut World, action: ModelEvent) {
+    pub(crate) fn apply_event(&self, world: &mut ModelState, action: ModelEvent) {
         match action {
             ModelEvent::Deed(group, deed) => {
                 let Some(life) = world.group(group) else { return };
@@ -92,7 +92,7 @@ impl Protocol {
         }
     }
 
-    fn apply_host_event(&self, world: &mut World, action: ModelEvent) {
+    fn apply_host_event(&self, world: &mut ModelState, action: ModelEvent) {
         match action {
             ModelEvent::Down(number) => {
                 let host = world.host_mut(number);
@@ -159,20 +159,20 @@ impl Protocol {
         }
     }
 
-    fn new_ledger(&self, world: &mut World, number: u8, ledger: u8) {
+    fn new_ledger(&self, world: &mut ModelState, number: u8, ledger: u8) {
         Self::end_sessions(world, number);
         let host = world.host_mut(number);
         host.life = self.agents.step(host.life, Input::Lose(ledger)).0;
     }
 
     /// The host agent's process is another one: what was said to the old one is lost.
-    fn end_sessions(world: &mut World, number: u8) {
+    fn end_sessions(world: &mut ModelState, number: u8) {
         world.net.retain(|message| message.to != number);
         let host = world.host_mut(number);
         (host.sessions, host.stale_ledger, host.go) = (0, false, false);
     }
 
-    fn change_leader(&self, world: &mut World, group: u8) {
+    fn change_leader(&self, world: &mut ModelState, group: u8) {
         let Some(life) = world.group(group) else { return };
         world.set_group(group, self.coordinators.step(life, OperatorAction::Lead).life);
         for host in &mut world.hosts {
@@ -180,7 +180,7 @@ impl Protocol {
         }
     }
 
-    fn report(&self, world: &mut World, group: u8, number: u8) {
+    fn report(&self, world: &mut ModelState, group: u8, number: u8) {
         let Some(life) = world.group(group) else { return };
         let committed = self.coordinators.get(life).committed(number);
         let agent = self.agents.get(world.host(number).life);
@@ -192,7 +192,7 @@ impl Protocol {
         }
     }
 
-    fn hello(&self, world: &mut World, group: u8, number: u8, generation: u8) {
+    fn hello(&self, world: &mut ModelState, group: u8, number: u8, generation: u8) {
         let Some(life) = world.group(group) else { return };
         let host = *world.host(number);
         let agent = self.agents.get(host.life);
@@ -245,7 +245,7 @@ impl Protocol {
         let mut deeds = Vec::new();
         for held in known.state.locks.values() {
             let token = to_u8(held.token.0);
-            if held.stage != LockStage::Asking {
+            if held.stage != LockStage::Acquiring {
                 if self.rule == Some(Rule::ReleaseByEvidence) {
                     let (host, told) = (host_number(&held.host), SequenceKind::Closed);
                     deeds.push(OperatorAction::Report { host, token, told, position: 0 });

@@ -71,7 +71,7 @@ pub enum Tool {
 
 /// A state of the model.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct World {
+pub struct ModelState {
     /// The group that leads, and the one that has a restored or cloned state.
     pub groups: [Option<u32>; 2],
     pub hosts: [Host; HOSTS],
@@ -86,7 +86,7 @@ pub struct World {
     pub left: Budget,
 }
 
-impl World {
+impl ModelState {
     pub fn host(&self, number: u8) -> &Host {
         self.hosts.get(usize::from(number)).expect("hosts are numbered from 0 to 2")
     }

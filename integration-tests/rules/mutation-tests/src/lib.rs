@@ -14,11 +14,9 @@ use std::{
 use grayfin_types::rule::{BREAKABLE, VARIABLE};
 
 mod mutations;
-mod ports;
 mod test_cases;
 
 pub use mutations::{MUTATIONS, Mutation};
-pub use ports::free_port;
 pub use test_cases::{JUDGED, MutationCase};
 
 /// More side by side would only wait for each other, and for the tests beside them.

@@ -4,7 +4,7 @@
 //! after every write and in the middle of every action.
 
 use grayfin_agent_core::{
-    EntryBody, HostLock, LedgerEntry, State, entries, fold,
+    EntryBody, LedgerEntry, SequenceRun, State, entries, fold,
     host_sequence::{ActionOutcome, PrecheckResult, StepFailure, StepSuccess},
 };
 use grayfin_types::{
@@ -221,7 +221,7 @@ impl HostAgent {
     pub fn new_ledger(&mut self) {
         self.line += 1;
         let ledger = LedgerId::new(format!("{}-l{}", self.id, self.line)).expect("a plain name");
-        let body = EntryBody::Made { ledger, host: self.id.clone() };
+        let body = EntryBody::Created { ledger, host: self.id.clone() };
         self.entries = vec![LedgerEntry { at_ms: 0, body }];
         self.state = fold(&self.entries).expect("the first entry fits");
         self.writes += 1;
@@ -422,7 +422,7 @@ impl World {
         let Some(call) = self.agents[h].call.take() else { return };
         let step = call.step;
         let failed = |(code, message)| StepFailure { step, code, message };
-        let success = StepSuccess { seen: "done".to_owned(), took_ms: 1 };
+        let success = StepSuccess { detail: "done".to_owned(), took_ms: 1 };
         let agent = &mut self.agents[h];
         match call.what {
             CallKind::Check => {
@@ -450,7 +450,7 @@ impl World {
     }
 
     /// The open lock of a host agent.
-    pub(crate) fn lock(&self, h: usize) -> Option<&HostLock> {
+    pub(crate) fn lock(&self, h: usize) -> Option<&SequenceRun> {
         self.agents[h].state.lock.as_ref()
     }
 }
@@ -464,8 +464,8 @@ fn summarize_entry(body: &EntryBody) -> String {
             let name: String = task.chars().take_while(|c| c.is_alphanumeric()).collect();
             format!("{accepted} order {} {name} token {}", order.number, order.token)
         }
-        EntryBody::Made { .. }
-        | EntryBody::Raised { .. }
+        EntryBody::Created { .. }
+        | EntryBody::EpochAdvanced { .. }
         | EntryBody::Welcomed { .. }
         | EntryBody::Promised { .. }
         | EntryBody::Readmitted { .. }

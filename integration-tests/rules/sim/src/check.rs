@@ -2,7 +2,7 @@
 //! down, and after every event.
 
 use grayfin_agent_core::{
-    EntryBody, HostLock,
+    EntryBody, SequenceRun,
     entries::{Event, Task},
 };
 use grayfin_types::{Code, Token, step::Step};
@@ -18,7 +18,7 @@ const PERMIT_FRESH_MS: u64 = 200;
 
 impl World {
     /// Checks what a host agent just made durable.
-    pub(crate) fn check_entry(&mut self, h: usize, before: Option<&HostLock>, body: &EntryBody) {
+    pub(crate) fn check_entry(&mut self, h: usize, before: Option<&SequenceRun>, body: &EntryBody) {
         let position = self.agents[h].entries.len() as u64;
         self.check_authority(h, before, body);
         let truth = &mut self.truth.hosts[h];
@@ -52,7 +52,7 @@ impl World {
                 self.check_order(h, before, &order.task, order.token);
             }
             EntryBody::Sequence { token, event } => self.check_event(h, before, *token, event),
-            EntryBody::Raised { authority } | EntryBody::Welcomed { authority, .. } => {
+            EntryBody::EpochAdvanced { authority } | EntryBody::Welcomed { authority, .. } => {
                 let new = (authority.incarnation.0, authority.term.0);
                 let truth = &mut self.truth.hosts[h];
                 truth.authority = std::cmp::max(truth.authority, new);
@@ -61,7 +61,7 @@ impl World {
                 let (readmit, by) = (readmit.clone(), (authority.incarnation.0, authority.term.0));
                 self.check_readmitted(h, &readmit, by);
             }
-            EntryBody::Made { .. }
+            EntryBody::Created { .. }
             | EntryBody::Ordered { .. }
             | EntryBody::Staging { .. }
             | EntryBody::CanaryAnswered { .. }
@@ -70,7 +70,7 @@ impl World {
         }
     }
 
-    fn check_order(&mut self, h: usize, before: Option<&HostLock>, task: &Task, token: Token) {
+    fn check_order(&mut self, h: usize, before: Option<&SequenceRun>, task: &Task, token: Token) {
         if !task.needs_token() {
             return;
         }
@@ -148,7 +148,7 @@ impl World {
         }
     }
 
-    fn check_event(&mut self, h: usize, before: Option<&HostLock>, token: Token, event: &Event) {
+    fn check_event(&mut self, h: usize, before: Option<&SequenceRun>, token: Token, event: &Event) {
         match event {
             Event::Started { step: Step::Upgrade, .. } => {
                 let aborted = self.truth.hosts[h].aborted == Some(token);

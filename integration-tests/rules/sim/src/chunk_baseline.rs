@@ -41,7 +41,7 @@ impl StoredBaseline {
         let digest = hasher(format!("{self:?}").as_bytes());
         BaselineComparison {
             rollout: self.rollout.clone(),
-            list: BaselineRef { digest, chunks: self.replicas.len() as u64 },
+            baseline: BaselineRef { digest, chunks: self.replicas.len() as u64 },
             fewer: examples.len() as u64,
             examples,
         }
@@ -70,8 +70,8 @@ impl World {
         }
         let lost = || Observed::Unknown("the list is lost".to_owned());
         let said = machine.list.as_ref().map(|list| Observed::Known(list.compare(&short, factor)));
-        if let Some(told) = &mut chunks.short {
-            told.list = Some(said.unwrap_or_else(lost));
+        if let Some(told) = &mut chunks.under_replicated {
+            told.comparison = Some(said.unwrap_or_else(lost));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! More rules as predicates over the ground truth: one for each clause that has its own mutation.
 
-use grayfin_agent_core::{EntryBody, HostLock};
+use grayfin_agent_core::{EntryBody, SequenceRun};
 use grayfin_coordinator_core::{
     Cmd, Response,
     state::{CanaryPhase, LockStage},
@@ -143,7 +143,7 @@ impl World {
     }
 
     /// Commitment: an operator's request reverses nothing after the first start.
-    pub(crate) fn check_no_late_reversal(&mut self, before: Option<&HostLock>, step: Step) {
+    pub(crate) fn check_no_late_reversal(&mut self, before: Option<&SequenceRun>, step: Step) {
         let late = before.is_some_and(|lock| lock.first_start);
         self.truth.expect("Commitment", !late, || {
             format!("`{step}` is given up for an operator's wish after the first start")
@@ -190,7 +190,7 @@ impl World {
     fn check_observer(&mut self, g: usize, host: &HostId) {
         let group = &self.groups[g];
         let held = group.state.locks.get(&self.cluster.id);
-        let granted = held.filter(|x| x.stage != LockStage::Asking).and_then(|x| x.granted_ms);
+        let granted = held.filter(|x| x.stage != LockStage::Acquiring).and_then(|x| x.granted_ms);
         let Some(granted_ms) = granted.map(|ms| ms.saturating_sub(1_700_000_000_000)) else {
             return;
         };
@@ -215,16 +215,16 @@ impl World {
     pub(crate) fn check_authority(
         &mut self,
         h: usize,
-        before: Option<&HostLock>,
+        before: Option<&SequenceRun>,
         body: &EntryBody,
     ) {
         let by = match body {
-            EntryBody::Raised { authority }
+            EntryBody::EpochAdvanced { authority }
             | EntryBody::Welcomed { authority, .. }
             | EntryBody::Promised { authority, .. }
             | EntryBody::Readmitted { authority, .. } => authority,
             EntryBody::Ordered { order, .. } => &order.authority,
-            EntryBody::Made { .. }
+            EntryBody::Created { .. }
             | EntryBody::Staging { .. }
             | EntryBody::CanaryAnswered { .. }
             | EntryBody::Temporary { .. }
@@ -239,7 +239,7 @@ impl World {
         });
         let now = self.lock(h).map(|lock| (lock.token, lock.wanted, lock.phase.clone()));
         let was = before.map(|lock| (lock.token, lock.wanted, lock.phase.clone()));
-        let greeted = matches!(body, EntryBody::Raised { .. } | EntryBody::Welcomed { .. });
+        let greeted = matches!(body, EntryBody::EpochAdvanced { .. } | EntryBody::Welcomed { .. });
         self.truth.expect("S2", !greeted || now == was, || {
             format!("a newer authority changed a sequence from {was:?} to {now:?}")
         });

@@ -37,7 +37,7 @@ impl World {
         let state = &self.groups[g].state;
         let now = state.locks.get(&self.cluster.id).map(|h| (h.token, h.host.clone(), h.stage));
         if let Some((token, host, stage)) = &before.lock
-            && *stage != LockStage::Asking
+            && *stage != LockStage::Acquiring
             && now.as_ref().is_none_or(|(t, _, _)| t != token)
         {
             self.check_lock_ended(cmd, *token, host);
@@ -71,20 +71,20 @@ impl World {
             }
             Cmd::Finish { rollout, ok: true, .. } => self.check_success(g, rollout),
             Cmd::Finish { .. } => self.tally.record("rollout ended without the new version"),
-            Cmd::Found { .. }
+            Cmd::Bootstrap { .. }
             | Cmd::Coordinators(_)
-            | Cmd::Admission(_)
+            | Cmd::Join(_)
             | Cmd::Package(_)
-            | Cmd::Notice(_)
+            | Cmd::Notification(_)
             | Cmd::Fleet(_)
             | Cmd::Temporary { .. }
             | Cmd::Former {}
             | Cmd::Lease { .. }
             | Cmd::ClockChanged { .. }
-            | Cmd::Enrol(_)
+            | Cmd::Register(_)
             | Cmd::Start(_)
             | Cmd::Control(_)
-            | Cmd::Trial(_)
+            | Cmd::Proof(_)
             | Cmd::Turn { .. }
             | Cmd::Stage { .. }
             | Cmd::StagingDisturbed { .. }
@@ -95,7 +95,7 @@ impl World {
             | Cmd::RecordLosses { .. }
             | Cmd::RecordFailure { .. }
             | Cmd::RecordPipelines { .. }
-            | Cmd::AllotToken { .. }
+            | Cmd::AllocateToken { .. }
             | Cmd::AbandonToken { .. }
             | Cmd::RecordPromise(_)
             | Cmd::OrderAnswered(_)

@@ -36,7 +36,7 @@ impl World {
             group: state.group.clone(),
             from: state.incarnation,
             to: Incarnation(highest + 1),
-            act: GroupAction::Restore.to_string(),
+            command: GroupAction::Restore.to_string(),
             reason: "because".to_owned(),
             at_ms: self.now_ms,
         };
@@ -72,7 +72,7 @@ impl World {
         if self.chaos.side.percent(25) {
             // Somebody raised the incarnation without an operator's signature.
             self.tally.record("clone with an incarnation that nobody signed");
-            self.commit(1, Cmd::Found { group, incarnation: next });
+            self.commit(1, Cmd::Bootstrap { group, incarnation: next });
         }
         self.elect_soon(1);
         let after = self.dice.between(500, 4_000);

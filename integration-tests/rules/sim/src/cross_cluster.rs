@@ -7,7 +7,7 @@
 //!   further host before the other has ended.
 
 use grayfin_coordinator_core::{
-    Cmd, Decision, Response,
+    Actions, Cmd, Response,
     state::{FleetRolloutStage, LockStage, Rollout, commands::ControlAction, fleet::FleetCmd},
 };
 use grayfin_types::{
@@ -29,13 +29,13 @@ fn is_broadcast(cmd: &Cmd) -> bool {
     let readmits = |action: &ControlAction| matches!(action, ControlAction::Readmit { .. });
     matches!(
         cmd,
-        Cmd::Found { .. }
+        Cmd::Bootstrap { .. }
             | Cmd::Lease { .. }
             | Cmd::ClockChanged { .. }
             | Cmd::Coordinators(_)
-            | Cmd::Admission(_)
+            | Cmd::Join(_)
             | Cmd::Package(_)
-            | Cmd::Notice(_)
+            | Cmd::Notification(_)
             | Cmd::Fleet(FleetCmd::Request(_))
     ) || matches!(cmd, Cmd::Control(control) if readmits(&control.action))
 }
@@ -55,7 +55,7 @@ impl World {
             | Cmd::RecordLosses { rollout, .. }
             | Cmd::RecordFailure { rollout, .. }
             | Cmd::RecordPipelines { rollout, .. }
-            | Cmd::AllotToken { rollout, .. }
+            | Cmd::AllocateToken { rollout, .. }
             | Cmd::AbandonToken { rollout, .. }
             | Cmd::Grant { rollout, .. }
             | Cmd::Close { rollout, .. }
@@ -78,7 +78,7 @@ impl World {
             | Cmd::Finish { rollout, .. }
             | Cmd::FinishAbort { rollout } => rollout,
             Cmd::CanaryReported(report) => &report.rollout,
-            Cmd::Trial(seen) => &seen.rollout,
+            Cmd::Proof(seen) => &seen.rollout,
             Cmd::Reported { report } => return self.host_index(&report.host).is_some(),
             Cmd::Temporary { cluster, .. } => return *cluster == self.cluster.id,
             Cmd::CloseBroken { token } => {
@@ -86,15 +86,15 @@ impl World {
                 return broken.is_some_and(|broken| broken.cluster == self.cluster.id);
             }
             // Nobody decides these: people wish them, or host agents say them.
-            Cmd::Found { .. }
+            Cmd::Bootstrap { .. }
             | Cmd::ClockChanged { .. }
             | Cmd::Lease { .. }
             | Cmd::Coordinators(_)
-            | Cmd::Admission(_)
+            | Cmd::Join(_)
             | Cmd::Package(_)
-            | Cmd::Notice(_)
+            | Cmd::Notification(_)
             | Cmd::Fleet(_)
-            | Cmd::Enrol(_)
+            | Cmd::Register(_)
             | Cmd::Start(_)
             | Cmd::Control(_)
             | Cmd::RecordPromise(_)
@@ -110,7 +110,7 @@ impl World {
     pub(crate) fn drop_foreign_decisions(
         &mut self,
         (g, r): (usize, usize),
-        decision: &mut Decision,
+        decision: &mut Actions,
     ) {
         if self.fleet.is_none() {
             return;

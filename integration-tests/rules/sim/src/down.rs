@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use grayfin_agent_core::{EntryBody, HostLock, entries::Event};
+use grayfin_agent_core::{EntryBody, SequenceRun, entries::Event};
 use grayfin_coordinator_core::decide::permit::Request;
 use grayfin_types::{Code, NodeAlias, ids::NodeRole};
 use serde_json::json;
@@ -141,7 +141,7 @@ impl World {
         if let Err((code, why)) = self.guard_host(h) {
             return fail(code, &why);
         }
-        if self.lock(h).is_some_and(HostLock::is_turn) {
+        if self.lock(h).is_some_and(SequenceRun::is_turn) {
             // The tool stops them.
             return FINE;
         }

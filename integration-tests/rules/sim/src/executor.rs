@@ -1,7 +1,7 @@
 //! What steps do on the model's machines: the contract of the real executor, in small pieces between
 //! which the process can die.
 
-use grayfin_agent_core::host_sequence::{HostLock, PrecheckResult};
+use grayfin_agent_core::host_sequence::{PrecheckResult, SequenceRun};
 use grayfin_types::{
     Code, Token,
     ids::NodeRole,
@@ -56,7 +56,7 @@ impl World {
             }
             return;
         }
-        let turned = self.lock(h).is_some_and(HostLock::must_roll_back);
+        let turned = self.lock(h).is_some_and(SequenceRun::must_roll_back);
         let gone = call.what != CallKind::Stage && self.lock(h).is_none();
         let life = self.agents[h].life;
         let flow = if gone {
@@ -156,7 +156,7 @@ impl World {
 
     fn run_piece(&mut self, h: usize, call: &mut Call) -> Flow {
         call.at += 1;
-        let is_turn = self.lock(h).is_some_and(HostLock::is_turn);
+        let is_turn = self.lock(h).is_some_and(SequenceRun::is_turn);
         match (call.what, call.step.effect()) {
             (CallKind::Check, _) if is_turn => FINE,
             (CallKind::Run, _) if is_turn && call.step == Step::Guard => {

@@ -55,7 +55,7 @@ impl Cluster {
 pub fn cluster_facts(
     cluster: &Cluster,
     from: &HostId,
-    look: u64,
+    probe_seq: u64,
     blur: ProbeFault,
 ) -> ClusterFacts {
     let unknown = || UNKNOWN.to_owned();
@@ -72,7 +72,7 @@ pub fn cluster_facts(
     let nodes = leader.map(|_| cluster.nodes.iter().map(|n| cluster_node(n, blur)).collect());
     let chunks = leader.filter(|_| blur != ProbeFault::NoChunks).map(|_| chunk_facts(cluster));
     ClusterFacts {
-        look,
+        probe_seq,
         leader: named.clone().map_or_else(|| Observed::Unknown(unknown()), Observed::Known),
         leader_votes: votes.collect(),
         nodes: nodes.map_or_else(|| Observed::Unknown(unknown()), Observed::Known),
@@ -162,11 +162,11 @@ fn chunk_facts(cluster: &Cluster) -> ChunkFacts {
         chunks: short.len() as u64,
         complete: short.len() as u64,
         example: short.first().map(|chunk| chunk.path.clone()).unwrap_or_default(),
-        list: None,
+        comparison: None,
     };
     ChunkFacts {
         total: cluster.chunks.len() as u64,
-        short: Some(short),
+        under_replicated: Some(short),
         placements: placements.collect(),
         unsettled,
         truncated: false,
@@ -177,7 +177,12 @@ fn chunk_facts(cluster: &Cluster) -> ChunkFacts {
 }
 
 /// What a host agent sees of its own host.
-pub fn host_facts(cluster: &Cluster, host: usize, standing: AgentStatus, look: u64) -> HostFacts {
+pub fn host_facts(
+    cluster: &Cluster,
+    host: usize,
+    agent_status: AgentStatus,
+    probe_seq: u64,
+) -> HostFacts {
     let machine = &cluster.hosts[host];
     let installed = match machine.tree {
         InstalledSoftware::Old => Observed::Known(parse_version(OLD)),
@@ -195,8 +200,8 @@ pub fn host_facts(cluster: &Cluster, host: usize, standing: AgentStatus, look: u
     let volumes = ["backup", "package", "installation", "ledger"].map(volume).into_iter();
     HostFacts {
         boot_id: machine.boot_id(),
-        look,
-        standing,
+        probe_seq,
+        agent_status,
         installed,
         nodes: cluster.nodes_of(host).map(|n| node_facts(cluster, n)).collect(),
         configured: cluster.nodes.iter().map(|n| n.spec.clone()).collect(),
@@ -225,11 +230,11 @@ pub fn host_facts(cluster: &Cluster, host: usize, standing: AgentStatus, look: u
 fn memory_objects(cluster: &Cluster, host: usize) -> Vec<MemoryObject> {
     let data = cluster.nodes_of(host).find(|n| cluster.nodes[*n].spec.role == NodeRole::DataNode);
     let Some(node) = data.filter(|n| cluster.nodes[*n].up) else { return Vec::new() };
-    let object = |name: &str, provided_for| MemoryObject {
+    let object = |name: &str, survives_restart| MemoryObject {
         node: cluster.nodes[node].spec.alias.clone(),
         kind: "shared_table".into(),
         name: name.to_owned(),
-        provided_for,
+        survives_restart,
         user: None,
         age_ms: None,
         publisher_peers: Vec::new(),
@@ -285,7 +290,7 @@ pub fn guard(
         .collect();
     let question = grayfin_agent_core::guard::GuardInput {
         facts: &facts,
-        gone: &gone,
+        stopping_nodes: &gone,
         runs: cluster.any_running(host),
         is_rollback: false,
         hosts: &hosts,

@@ -47,7 +47,7 @@ pub struct FleetMembership {
     /// How many hosts they have together.
     pub hosts: usize,
     /// What operators do with the fleet as a whole.
-    pub wishes: FleetRolloutRequests,
+    pub requests: FleetRolloutRequests,
     /// Since when a fleet rollout has wanted to know whether the cluster is ready.
     pub asked_ms: Option<u64>,
     /// Group and number of each coordinator that has just ended its sessions: the others' end, too.
@@ -91,7 +91,7 @@ impl Fleet {
         }
         let clusters: Vec<ClusterId> = worlds.iter().map(|it| it.cluster.id.clone()).collect();
         let hosts: usize = worlds.iter().map(|it| it.agents.len()).sum();
-        let wishes = FleetRolloutRequests::new(&mut dice, &clusters);
+        let requests = FleetRolloutRequests::new(&mut dice, &clusters);
         let last_ms = worlds.iter().map(|it| it.chaos.until_ms).max().unwrap_or(0);
         let until_ms = if undisturbed { 0 } else { last_ms };
         for (number, world) in worlds.iter_mut().enumerate() {
@@ -100,13 +100,13 @@ impl Fleet {
             if number > 0 {
                 world.groups.clear();
             }
-            if wishes.fleet_rollout {
+            if requests.fleet_rollout {
                 world.settings.use_default_recovery(world.site.crowded);
             }
             world.fleet = Some(FleetMembership {
                 clusters: clusters.clone(),
                 hosts,
-                wishes: wishes.clone(),
+                requests: requests.clone(),
                 asked_ms: None,
                 ended: Vec::new(),
                 decided: None,

@@ -90,7 +90,7 @@ fn fleet_config(clusters: &[ClusterId], partners: bool) -> FleetConfig {
         };
         (id.clone(), settings)
     };
-    let wave = Wave { at_once: 2, tolerate: 3, ..Wave::catch_all("all") };
+    let wave = Wave { concurrency: 2, tolerate: 3, ..Wave::catch_all("all") };
     let settings = FleetConfig {
         clusters: clusters.iter().enumerate().map(one).collect(),
         strategies: BTreeMap::from([(STRATEGY.to_owned(), Strategy { waves: vec![wave] })]),
@@ -125,13 +125,13 @@ impl World {
     /// Declares the fleet, starts its fleet rollout, and has its windows close.
     fn manage_fleet(&mut self) {
         let Some(among) = &self.fleet else { return };
-        let (wishes, now_ms) = (among.wishes.clone(), self.now_ms);
-        let partners = wishes.partners_ms.is_some_and(|at_ms| now_ms >= at_ms);
+        let (requests, now_ms) = (among.requests.clone(), self.now_ms);
+        let partners = requests.partners_ms.is_some_and(|at_ms| now_ms >= at_ms);
         let settings = fleet_config(&among.clusters, partners);
         let state = &self.groups[0].state;
         let all_there = state.hosts.len() >= among.hosts;
         let to_launch =
-            wishes.fleet_rollout && state.fleet.newest().is_none() && now_ms < LAUNCHED_MS;
+            requests.fleet_rollout && state.fleet.newest().is_none() && now_ms < LAUNCHED_MS;
         if state.fleet.settings() != Some(&settings) {
             let what = if partners { "clusters declared to be partners" } else { "fleet declared" };
             self.request_fleet_action(FleetAction::Declare { settings: Box::new(settings) }, what);
@@ -141,13 +141,13 @@ impl World {
                     .expect("a short plain name"),
                 target: parse_version(NEW),
                 strategy: STRATEGY.to_owned(),
-                terms: RolloutOptions::default(),
+                options: RolloutOptions::default(),
             };
             self.request_fleet_action(
                 FleetAction::Launch(Box::new(launch)),
                 "fleet rollout started",
             );
-        } else if let Some(freeze) = wishes.freeze.filter(|it| now_ms >= it.at_ms) {
+        } else if let Some(freeze) = requests.freeze.filter(|it| now_ms >= it.at_ms) {
             let from_ms = self.clock_ms();
             let until_ms = from_ms + freeze.lasts_ms;
             let name = freeze.cluster.map(|id| format!("name={id}")).unwrap_or_default();
@@ -156,16 +156,16 @@ impl World {
             if self.request_fleet_action(act, "windows closed in the middle")
                 && let Some(among) = &mut self.fleet
             {
-                among.wishes.freeze = None;
+                among.requests.freeze = None;
             }
         }
     }
 
     /// True if the coordinators did it.
-    fn request_fleet_action(&mut self, act: FleetAction, what: &'static str) -> bool {
+    fn request_fleet_action(&mut self, action: FleetAction, what: &'static str) -> bool {
         let request = FleetChangeRequest {
             request_id: format!("{what}, {} at {} ms", self.cluster.id, self.now_ms),
-            act,
+            action,
             reason: "because".to_owned(),
             by: "ann".to_owned(),
         };
@@ -179,7 +179,7 @@ impl World {
     /// Operators attend to a stalled fleet rollout. While faults are active they do so only occasionally.
     fn unblock_fleet_rollout(&mut self) {
         let Some(fleet_rollout) = self.groups[0].state.fleet.active() else { return };
-        let held = fleet_rollout.paused || fleet_rollout.against.is_some();
+        let held = fleet_rollout.paused || fleet_rollout.version_failure.is_some();
         let stands = fleet_rollout.members.get(&self.cluster.id).is_some_and(|it| {
             let refused = it.state == ClusterState::Waiting && it.found.reason.is_some();
             refused || it.state == ClusterState::Failed
@@ -213,7 +213,7 @@ impl World {
 
     /// Tells whether a fleet rollout upgrades this cluster, or is about to.
     pub(crate) fn is_left_to_fleet_rollout(&self) -> bool {
-        if !self.fleet.as_ref().is_some_and(|among| among.wishes.fleet_rollout) {
+        if !self.fleet.as_ref().is_some_and(|among| among.requests.fleet_rollout) {
             return false;
         }
         let fleet = &self.groups[0].state.fleet;

@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use grayfin_agent_core::entries::{Authority, Order, Task};
+use grayfin_agent_core::entries::{LeaderEpoch, Order, Task};
 use grayfin_coordinator_core::{
-    Applied, Cmd, Decision, Response, StampedCmd, State, View, apply,
+    Actions, Applied, Cmd, Response, StampedCmd, State, View, apply,
     decide::{
         PendingOrder, decide,
         permit::{self, permit},
@@ -86,8 +86,8 @@ impl Group {
     }
 
     /// Says in whose name the leader of this state speaks.
-    pub fn authority(state: &State) -> Authority {
-        Authority {
+    pub fn authority(state: &State) -> LeaderEpoch {
+        LeaderEpoch {
             group: state.group.clone(),
             incarnation: state.incarnation,
             term: state.lease.as_ref().map_or(Term(0), |lease| lease.term),
@@ -223,7 +223,7 @@ impl World {
         let term = self.groups[g].state.lease.as_ref().map_or(Term(1), |l| l.term.next());
         if self.groups[g].state.group.is_empty() {
             let group = "g".to_owned();
-            self.commit(g, Cmd::Found { group, incarnation: Incarnation(1) });
+            self.commit(g, Cmd::Bootstrap { group, incarnation: Incarnation(1) });
         }
         let place = self.planned_commit_crash();
         if place != Some(true) {
@@ -268,9 +268,9 @@ impl World {
                     Some(Response::Ignored { .. } | Response::Refused { .. }) => {}
                     Some(
                         Response::Done
-                        | Response::Enrolled { .. }
+                        | Response::Registered { .. }
                         | Response::Started { .. }
-                        | Response::Allotted { .. }
+                        | Response::Allocated { .. }
                         | Response::Committed { .. }
                         | Response::Permit { .. },
                     ) => progress = true,
@@ -307,7 +307,7 @@ impl World {
     }
 
     /// Sends what is wanted; a deposed coordinator does so from the state that it knew.
-    fn send_wanted(&mut self, g: usize, r: usize, decision: &Decision, stale: Option<&State>) {
+    fn send_wanted(&mut self, g: usize, r: usize, decision: &Actions, stale: Option<&State>) {
         let by = Group::authority(stale.unwrap_or(&self.groups[g].state));
         for wanted in &decision.requests.promises {
             if let Some(h) = self.host_index(&wanted.host)
@@ -374,9 +374,9 @@ impl World {
                         Response::Done
                         | Response::Ignored { .. }
                         | Response::Refused { .. }
-                        | Response::Enrolled { .. }
+                        | Response::Registered { .. }
                         | Response::Started { .. }
-                        | Response::Allotted { .. }
+                        | Response::Allocated { .. }
                         | Response::Committed { .. },
                     )
                     | None => continue,
@@ -398,7 +398,7 @@ impl World {
 }
 
 /// Makes an order as it goes over the wire; none if its rollout is gone.
-fn wire_order(state: &State, wanted: &PendingOrder, by: &Authority) -> Option<Order> {
+fn wire_order(state: &State, wanted: &PendingOrder, by: &LeaderEpoch) -> Option<Order> {
     let order = &wanted.order;
     let plan =
         || state.rollouts.get(&order.rollout).map(|r| Box::new(r.plan.for_host(&wanted.host)));

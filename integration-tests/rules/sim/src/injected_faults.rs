@@ -139,7 +139,7 @@ impl World {
             return;
         }
         let held = self.groups[0].state.locks.get(&self.cluster.id);
-        let held = held.filter(|x| x.host == self.agents[h].id && x.stage != LockStage::Asking);
+        let held = held.filter(|x| x.host == self.agents[h].id && x.stage != LockStage::Acquiring);
         let Some((rollout, token)) = held.map(|x| (x.rollout.clone(), x.token)) else { return };
         if self.control(&rollout, ControlAction::BreakLock { token }) == Some(Response::Done) {
             self.tally.record("lock of a host agent that stands still broken");

@@ -98,8 +98,8 @@ impl World {
     pub(crate) fn witness(&self, g: usize, h: usize) -> (bool, bool) {
         let id: &HostId = &self.agents[h].id;
         let state = &self.groups[g].state;
-        let allotted = state.hosts.get(id).map_or_else(Default::default, |e| e.allotted);
-        let accounted = self.agents[h].state.own.max(allotted);
+        let allocated = state.hosts.get(id).map_or_else(Default::default, |e| e.allocated);
+        let accounted = self.agents[h].state.last_own_token.max(allocated);
         let alive = |o: &usize| {
             *o != h && !self.cluster.hosts[*o].dead && !self.operator.is_attested_off(*o)
         };

@@ -1,6 +1,6 @@
 //! Messages and simulation events.
 
-use grayfin_agent_core::entries::{Authority, Order};
+use grayfin_agent_core::entries::{LeaderEpoch, Order};
 use grayfin_coordinator_core::{
     decide::permit::Request,
     state::commands::{CanaryReported, OrderAnswered, PromiseAnswered},
@@ -16,14 +16,14 @@ use crate::late::DelayedEffect;
 #[derive(Debug, Clone)]
 pub enum ToHost {
     /// A promise is asked for, so that this host can be held.
-    Promise(Authority, Token, HostId),
+    Promise(LeaderEpoch, Token, HostId),
     Order(Box<Order>),
     /// Temporary settings are asked for.
-    Temporary(Authority, TemporarySettings),
+    Temporary(LeaderEpoch, TemporarySettings),
     /// The answer to a request for a permit.
     Go {
         /// Who answers.
-        by: Authority,
+        by: LeaderEpoch,
         /// The lock.
         token: Token,
         request: u64,

@@ -1,6 +1,6 @@
 //! The network: the messages between host agents and coordinators, and their sessions.
 
-use grayfin_agent_core::{entries::Authority, fence};
+use grayfin_agent_core::{entries::LeaderEpoch, fence};
 use grayfin_coordinator_core::Cmd;
 use grayfin_types::Token;
 
@@ -170,7 +170,7 @@ impl World {
     fn on_permit_reply(
         &mut self,
         h: usize,
-        by: &Authority,
+        by: &LeaderEpoch,
         token: Token,
         request: u64,
         allowed: bool,

@@ -385,7 +385,7 @@ impl World {
     /// abort is not. If neither is, the run does not end, and fails.
     fn last_resort(&mut self, id: &RolloutId) {
         let lock = self.groups[0].state.locks.get(&self.cluster.id);
-        let held = lock.filter(|h| h.stage != LockStage::Asking).map(|h| h.token);
+        let held = lock.filter(|h| h.stage != LockStage::Acquiring).map(|h| h.token);
         let state = self.groups[0].state.rollouts.get(id).map(|r| r.state);
         let breaks = state == Some(RolloutState::Aborting)
             || self.missing_suggestion(id, &ControlAction::Abort).is_some();

@@ -1,7 +1,7 @@
 //! A host agent's replies to promise requests and orders: decided by the core, and durable before they are sent.
 
 use grayfin_agent_core::{
-    entries::{Authority, Order, OrderResponse},
+    entries::{LeaderEpoch, Order, OrderResponse},
     fence::{self, OrderVerdict, PromiseVerdict},
 };
 use grayfin_coordinator_core::state::commands::{OrderAnswered, PromiseAnswered};
@@ -18,7 +18,7 @@ impl World {
     pub(crate) fn on_promise_request(
         &mut self,
         h: usize,
-        by: &Authority,
+        by: &LeaderEpoch,
         token: Token,
         held: &HostId,
     ) {

@@ -150,12 +150,13 @@ impl World {
 
     fn attest(&mut self, h: usize, id: &HostId) {
         let known = self.groups[0].state.hosts.get(id);
-        if known.is_none_or(|e| e.gone.is_some()) {
+        if known.is_none_or(|e| e.declared_dead.is_some()) {
             return;
         }
         let Some(rollout) = self.any_rollout() else { return };
         let lock = self.groups[0].state.locks.get(&self.cluster.id);
-        let held = lock.filter(|x| &x.host == id && x.stage != LockStage::Asking).map(|x| x.token);
+        let held =
+            lock.filter(|x| &x.host == id && x.stage != LockStage::Acquiring).map(|x| x.token);
         if let Some(token) = held {
             if self.control(&rollout, ControlAction::BreakLock { token }) == Some(Response::Done) {
                 self.tally.record("lock of a dead host broken");
@@ -183,7 +184,7 @@ impl World {
     fn readmit(&mut self, h: usize) {
         let id = self.agents[h].id.clone();
         let held = self.groups[0].state.locks.get(&self.cluster.id);
-        let held = held.filter(|x| x.host == id && x.stage != LockStage::Asking);
+        let held = held.filter(|x| x.host == id && x.stage != LockStage::Acquiring);
         let wiped = self.truth.hosts[h].stale_ledger && self.agents[h].entries.len() < 4;
         // Now and then its machine is replaced, and nobody thinks of the lock before.
         let replaced = wiped && held.is_some_and(|held| held.token.0 % 3 == 0);
@@ -232,7 +233,7 @@ impl World {
             if replaced {
                 self.tally.record("held host enrolled anew");
             }
-            self.enrol_anew(h);
+            self.register_anew(h);
             return;
         }
         self.readmit_proven(h);
@@ -257,7 +258,7 @@ impl World {
             return;
         };
         let pending = group.state.hosts.get(&id).and_then(|e| e.readmission.as_ref());
-        if pending.is_some_and(|pending| pending.readmit.act.starts_with("control"))
+        if pending.is_some_and(|pending| pending.readmit.act_id.starts_with("control"))
             && self.dice.percent(80)
         {
             // It was done: the host agent takes it in when it says hello.
@@ -272,7 +273,7 @@ impl World {
     }
 
     /// An operator issues a new certificate to a host whose ledger is lost.
-    fn enrol_anew(&mut self, h: usize) {
+    fn register_anew(&mut self, h: usize) {
         self.kill_agent(h);
         self.agents[h].generation += 1;
         let known = self.groups[0].state.hosts.get(&self.agents[h].id);

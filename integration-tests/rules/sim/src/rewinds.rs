@@ -119,14 +119,15 @@ impl World {
 
     /// Nothing is stopped once a witness has said hello, and nothing else looks like a snapshot.
     pub(crate) fn check_history(&mut self, g: usize, cmd: &Cmd, response: &Response) {
-        let speaker = if let Cmd::Enrol(hello) = cmd { self.host_index(&hello.host) } else { None };
+        let speaker =
+            if let Cmd::Register(hello) = cmd { self.host_index(&hello.host) } else { None };
         let has_copies = self.has_coordinator_copies();
         let Some(rewinds) = self.rewinds.as_mut().filter(|_| g == 0) else { return };
 
-        let is_change = matches!(cmd, Cmd::Start(_) | Cmd::Control(_) | Cmd::AllotToken { .. })
+        let is_change = matches!(cmd, Cmd::Start(_) | Cmd::Control(_) | Cmd::AllocateToken { .. })
             && !matches!(response, Response::Refused { .. } | Response::Ignored { .. });
         rewinds.changes += u64::from(is_change);
-        rewinds.is_known |= matches!(response, Response::Enrolled { .. })
+        rewinds.is_known |= matches!(response, Response::Registered { .. })
             && speaker.is_some_and(|h| rewinds.witnesses.contains(&h));
 
         let lets_stop = matches!(

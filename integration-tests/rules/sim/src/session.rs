@@ -1,11 +1,11 @@
-//! How a host agent establishes a session: hello, enrolment, welcome.
+//! How a host agent establishes a session: hello, registration, welcome.
 
 use std::collections::BTreeMap;
 
 use grayfin_agent_core::fence::{self, ReadmissionVerdict};
 use grayfin_coordinator_core::{
     Cmd, Response,
-    state::commands::{Enrol, LedgerClaims},
+    state::commands::{LedgerClaims, Register},
     view::{AgentConnection, Fence},
 };
 use grayfin_types::lost_state::{LedgerMark, Readmit, RecoveryAct, SignedRecoveryAct};
@@ -51,7 +51,7 @@ impl World {
         let position = self.agents[h].state.position;
         let hello = self.hello(h, g);
         let fence = Fence {
-            floor: self.agents[h].state.floor,
+            fenced_up_to: self.agents[h].state.fenced_up_to,
             open_lock: self.agents[h].state.open_token(),
             last_order: self.agents[h].state.last_order_number(&self.cluster.id),
         };
@@ -60,13 +60,13 @@ impl World {
         let known = known.map(|e| {
             let agent = &self.agents[h];
             // What this group has heard of the very copy that speaks tells nothing against it.
-            let same = e.mark.as_ref().is_some_and(|mark| {
+            let same = e.ledger_head.as_ref().is_some_and(|mark| {
                 mark.position <= agent.state.position && agent.chain_at(mark.position) == mark.chain
             });
             (e.ledger_id.clone(), if same { 0 } else { e.ledger_position })
         });
-        let Some(Response::Enrolled { committed_position, stale_ledger, readmit }) =
-            self.propose(g, Cmd::Enrol(hello))
+        let Some(Response::Registered { committed_position, stale_ledger, readmit }) =
+            self.propose(g, Cmd::Register(hello))
         else {
             return;
         };
@@ -131,22 +131,22 @@ impl World {
         true
     }
 
-    fn hello(&self, h: usize, g: usize) -> Enrol {
+    fn hello(&self, h: usize, g: usize) -> Register {
         let agent = &self.agents[h];
         let known = self.groups[g].state.hosts.get(&agent.id);
-        let mark = known.and_then(|e| e.mark.as_ref()).map(|mark| mark.position);
+        let mark = known.and_then(|e| e.ledger_head.as_ref()).map(|mark| mark.position);
         let said = LedgerClaims {
             chain: agent.chain_at(agent.state.position),
             proof: mark.map(|position| LedgerMark { position, chain: agent.chain_at(position) }),
-            floor: agent.state.floor,
+            fenced_up_to: agent.state.fenced_up_to,
             open_lock: agent.state.open_token(),
             readmitted: agent.state.readmitted.clone(),
-            own: agent.state.own,
+            last_own_token: agent.state.last_own_token,
             left_down: agent.state.left_down().cloned().collect(),
             promised_for: agent.state.promised_for.clone(),
             lost: agent.lost.then(|| "a mark says more".to_owned()),
         };
-        Enrol {
+        Register {
             host: agent.id.clone(),
             clusters: std::collections::BTreeSet::from([self.cluster.id.clone()]),
             generation: agent.generation(),

@@ -4,7 +4,7 @@
 //!
 //! Only seeds from [`SITES_FROM`] on have any of it, drawn from a chance of its own: the others stay what they were.
 
-use grayfin_agent_core::HostLock;
+use grayfin_agent_core::SequenceRun;
 use grayfin_types::{Code, Token, host::Problem, plan::RecoveryPolicy};
 
 use crate::{cluster::InstalledSoftware, rng::Rng, world::World};
@@ -137,7 +137,7 @@ impl World {
     /// that they could start again.
     pub(crate) fn guard_host(&mut self, h: usize) -> Result<(), (Code, String)> {
         self.guard_now(h)?;
-        if self.lock(h).is_some_and(HostLock::is_disturbed) {
+        if self.lock(h).is_some_and(SequenceRun::is_disturbed) {
             return Ok(());
         }
         let unproven = grayfin_types::rule::test_breaks_rule("next-start-proven");

@@ -20,8 +20,8 @@ use crate::{cluster::InstalledSoftware, world::World};
 impl World {
     /// S8: nothing is decided on what an old ledger said, once that is known.
     pub(crate) fn check_ledger(&mut self, g: usize, host: &HostId) {
-        let enrolment = self.groups[g].state.hosts.get(host);
-        let known = enrolment.is_some_and(|e| e.stale_ledger.is_some());
+        let registration = self.groups[g].state.hosts.get(host);
+        let known = registration.is_some_and(|e| e.stale_ledger.is_some());
         self.truth.expect("S8", !known, || format!("a close of `{host}`, whose ledger is stale"));
     }
 
@@ -30,7 +30,7 @@ impl World {
         let others = self.agents.iter().enumerate().filter(|(other, _)| *other != h);
         let tokens = others.flat_map(|(_, agent)| {
             let state = &agent.state;
-            state.promised_for.values().chain([&state.floor, &state.own]).copied()
+            state.promised_for.values().chain([&state.fenced_up_to, &state.last_own_token]).copied()
         });
         tokens.chain([self.groups[0].state.last_token]).max().unwrap_or_default()
     }
@@ -38,17 +38,17 @@ impl World {
     /// S8: a host that continues is proven, and refuses all that its lost ledger had promised away.
     pub(crate) fn check_readmitted(&mut self, h: usize, readmit: &Readmit, by: (u64, u64)) {
         let id = self.agents[h].id.clone();
-        let operators = !readmit.act.starts_with("enrolment");
+        let operators = !readmit.act_id.starts_with("enrolment");
         let (up, half) =
             (self.cluster.all_up(h), self.cluster.hosts[h].tree == InstalledSoftware::Half);
         self.truth.expect("S8", !operators || up && !half, || {
             format!("`{id}` is readmitted while it is not up, or half-way")
         });
-        let floor = self.agents[h].state.floor;
+        let floor = self.agents[h].state.fenced_up_to;
         let told = self.largest_known_token(h);
         let truth = &mut self.truth.hosts[h];
         let promised = truth.promised;
-        // What a copy of the coordinators had allotted is known to nobody, once that has ended and all who promised it
+        // What a copy of the coordinators had allocated is known to nobody, once that has ended and all who promised it
         // have lost their ledgers. No host obeys that copy any more.
         let all = floor >= promised.min(told);
         truth.promised = promised.max(floor);

@@ -10,7 +10,7 @@ use std::{
 
 use grayfin_agent_core::{
     EntryBody,
-    entries::Authority,
+    entries::LeaderEpoch,
     fence,
     state::RecordedSettings,
     temporary_settings::{may_have_pending_calls, planned_changes},
@@ -201,7 +201,7 @@ impl World {
     pub(crate) fn on_settings_request(
         &mut self,
         h: usize,
-        by: &Authority,
+        by: &LeaderEpoch,
         asked: TemporarySettings,
     ) {
         let counts = fence::check_authority(&self.agents[h].state, by).is_ok();
@@ -442,7 +442,7 @@ impl World {
             return;
         }
         let state = &self.groups[0].state;
-        if matches!(answer, Response::Allotted { .. })
+        if matches!(answer, Response::Allocated { .. })
             && state.requested_settings(&self.cluster.id).changes.is_empty()
         {
             self.settings.before = Some(state.clone());

@@ -345,7 +345,7 @@ impl World {
             generation: agent.generation(),
             ledger_id: agent.state.ledger.clone().expect("every ledger begins with its id"),
             ledger_position: agent.state.position,
-            floor: agent.state.floor,
+            fenced_up_to: agent.state.fenced_up_to,
             open_lock: agent.state.open_token(),
             lent_to: None,
             wall_ms: None,

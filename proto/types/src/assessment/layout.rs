@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     NodeAlias,
-    cluster::Outage,
+    cluster::PlannedStop,
     host::NodeSpec,
     ids::NodeRole,
     known_problems::{Evidence, Risk, Severity},
@@ -40,12 +40,12 @@ impl Layout<'_> {
     }
 
     /// The hosts whose outage is too much, each with its nodes.
-    fn needed_hosts(&self, is_too_much: impl Fn(Outage<'_>) -> bool) -> Vec<Evidence> {
+    fn needed_hosts(&self, is_too_much: impl Fn(PlannedStop<'_>) -> bool) -> Vec<Evidence> {
         let up = self.aliases(|_| true);
         let addresses = BTreeSet::from_iter(self.nodes.iter().map(|it| &it.address));
         let evidence = |address: &String| {
             let host_nodes = self.aliases(|it| it.address == *address);
-            is_too_much(Outage { up: &up, gone: &host_nodes }).then(|| Evidence {
+            is_too_much(PlannedStop { up: &up, stopping_nodes: &host_nodes }).then(|| Evidence {
                 host: None,
                 subject: address.clone(),
                 value: crate::text::join_names(&host_nodes),
@@ -88,8 +88,9 @@ impl Layout<'_> {
         }
 
         let data_nodes = self.aliases(|it| it.role == NodeRole::DataNode);
-        let has_all =
-            |outage: Outage<'_>| !data_nodes.is_empty() && data_nodes.is_subset(outage.gone);
+        let has_all = |outage: PlannedStop<'_>| {
+            !data_nodes.is_empty() && data_nodes.is_subset(outage.stopping_nodes)
+        };
         risk("one host has all data nodes").with_evidence(self.needed_hosts(has_all))
     }
 
@@ -97,8 +98,9 @@ impl Layout<'_> {
     fn shared_host_risk(&self) -> Option<Risk> {
         let factor = self.replication_factor.filter(|_| self.reliability_level == 0)?;
         let data_nodes = self.aliases(|it| it.role == NodeRole::DataNode);
-        let may_have_all =
-            |outage: Outage<'_>| data_nodes.intersection(outage.gone).count() >= factor;
+        let may_have_all = |outage: PlannedStop<'_>| {
+            data_nodes.intersection(outage.stopping_nodes).count() >= factor
+        };
 
         Risk::new(
             "replica-elsewhere",
@@ -115,7 +117,7 @@ impl Layout<'_> {
         let factor = self.replication_factor?;
         let data_nodes = self.nodes.iter().filter(|it| it.role == NodeRole::DataNode);
         let hosts = BTreeMap::from_iter(data_nodes.map(|it| (&it.alias, it.address.clone())));
-        let is_short = |outage: Outage<'_>| {
+        let is_short = |outage: PlannedStop<'_>| {
             let requirement = (String::new(), factor, hosts.keys().copied().collect());
             !outage.shortages(vec![requirement], self.reliability_level, &hosts).is_empty()
         };

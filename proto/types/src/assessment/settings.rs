@@ -79,7 +79,7 @@ impl<'a> ClusterNodeSettings<'a> {
             node: node.clone(),
             key: key.to_owned(),
             value: value.to_owned(),
-            place: place.to_owned(),
+            source_file: place.to_owned(),
         };
         self.pending.insert((node, key), setting);
     }
@@ -237,7 +237,7 @@ impl<'a> ClusterNodeSettings<'a> {
         {
             value.push_str(&format!(", {MEMORY}={}", memory.value));
         }
-        Evidence { value, ..node_evidence(node, &setting.place) }
+        Evidence { value, ..node_evidence(node, &setting.source_file) }
     }
 }
 

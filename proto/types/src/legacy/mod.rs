@@ -12,7 +12,7 @@ use crate::{
     known_problems::SettingsFacts,
     plan::{Plan, Policy, RecoveryPolicy, RequestedOptions, UpgradeMode},
     proofs::{EvidenceKind, FeaturesInUse},
-    reason::{Finding, Observed, Reason},
+    reason::{CheckReport, Observed, Reason},
     temporary_settings::TemporarySetting,
 };
 
@@ -131,7 +131,7 @@ impl PendingSetting {
     ///
     /// Needed up to format 15.
     pub(crate) fn is_in_live_config(&self) -> bool {
-        self.place == LIVE_CONFIG
+        self.source_file == LIVE_CONFIG
     }
 }
 
@@ -148,7 +148,7 @@ impl Reason {
     }
 }
 
-impl Finding {
+impl CheckReport {
     /// Why this check was not judged, or `None` if it was. The answer is read from the note,
     /// because a new field would make older clients compute a wrong hash for the event.
     ///

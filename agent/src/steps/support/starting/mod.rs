@@ -617,7 +617,7 @@ async fn record_start_intent(ctx: &Context) -> Result<(), StepError> {
 mod tests {
     use std::{collections::BTreeMap, fs, sync::Arc};
 
-    use grayfin_types::step::Step;
+    use grayfin_types::step::{Direction, Step};
 
     use super::*;
     use crate::{
@@ -641,8 +641,12 @@ mod tests {
         let work_dir = dir.path().to_path_buf();
         let work = StepInput { work_dir, installation: Arc::new(installation), ..step_input() };
         let ctx = Arc::new(FakeEnvironment::default()).context(work, Step::Start);
-        let ctx =
-            ctx.for_step(Step::Start, false, Duration::from_secs(1_000), Canceller::default());
+        let ctx = ctx.for_step(
+            Step::Start,
+            Direction::Forward,
+            Duration::from_secs(1_000),
+            Canceller::default(),
+        );
         let spec = NodeAddress::parse("h:1:ctl43").unwrap().to_spec(NodeRole::Controller);
         let owner = Owner { uid: 0, gid: 0, groups: Vec::new() };
         let unit = "ddbcontroller.service".to_owned();

@@ -145,13 +145,13 @@ impl Applier<'_> {
         let has_entries = self.is_after_format_15();
         for (cluster, failures) in self.state.failures.iter_mut().filter(|(it, _)| is_selected(it))
         {
-            let enrolment = self.state.hosts.get_mut(host);
+            let registration = self.state.hosts.get_mut(host);
             if let Some(record) = failures.hosts.get(host)
                 && let Some(token) = record.left_down
-                && let Some(enrolment) = enrolment
+                && let Some(registration) = registration
             {
                 let id = &record.failure.rollout;
-                enrolment.push_order(
+                registration.push_order(
                     cluster,
                     token,
                     OrderKind::Acknowledge,

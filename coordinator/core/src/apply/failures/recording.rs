@@ -228,7 +228,7 @@ impl Applier<'_> {
         let Some(rollout) = self.state.rollouts.get(id).filter(|it| it.keeps_verdicts()) else {
             return;
         };
-        if self.state.hosts.get(host).is_none_or(|it| it.gone.is_some()) {
+        if self.state.hosts.get(host).is_none_or(|it| it.declared_dead.is_some()) {
             return;
         }
 
@@ -353,7 +353,7 @@ fn objects_meant_to_survive(rollout: &Rollout, host: &HostId) -> Vec<MemoryObjec
         let name = object.loss_name();
         let is_excused =
             |run: &HostRun| run.was_gone_before_stop(&name) || run.missing_objects.contains(&name);
-        object.provided_for
+        object.survives_restart
             && !rollout.plan.accepted_losses.contains(&name)
             && !rollout.host(host).is_some_and(is_excused)
     });

@@ -122,8 +122,8 @@ fn check_start_markers(
     exempt: &BTreeSet<NodeAlias>,
     verdict: &mut GateVerdict,
 ) {
-    for enrolment in input.state.hosts_of(input.cluster) {
-        let Some(observed) = input.view.facts(&enrolment.host, input.cluster) else { continue };
+    for registration in input.state.hosts_of(input.cluster) {
+        let Some(observed) = input.view.facts(&registration.host, input.cluster) else { continue };
         let host_controllers =
             observed.value.nodes.iter().filter(|n| n.spec.role == NodeRole::Controller);
         // The marker's text differs between versions, so the node's own response takes precedence.

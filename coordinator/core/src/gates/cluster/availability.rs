@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, DdbVersion, HostId, NodeAlias,
-    cluster::{ClusterNode, DataNodeShortage, LaggingMember, Outage, Placement, ReplicaLoss},
+    cluster::{ClusterNode, DataNodeShortage, LaggingMember, Placement, PlannedStop, ReplicaLoss},
     host::HostFacts,
     ids::NodeRole,
     known_problems::{ReleaseNote, controller_sigterm_fault},
@@ -43,7 +43,8 @@ pub(in crate::gates) fn controller_quorum(input: &GateInput<'_>) -> GateResult {
 
     let mut verdict = GateVerdict::default();
     for (host, host_nodes) in outage_hosts(input, &mut verdict) {
-        let margin = Outage { up: &alive, gone: &host_nodes }.controller_margin(&controllers);
+        let margin =
+            PlannedStop { up: &alive, stopping_nodes: &host_nodes }.controller_margin(&controllers);
         if margin.enough {
             continue;
         }
@@ -88,7 +89,8 @@ pub(in crate::gates) fn raft_groups(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     for (host, host_nodes) in outage_hosts(input, &mut verdict) {
         for group in groups {
-            let margin = Outage { up: &alive, gone: &host_nodes }.raft_group_margin(group);
+            let margin =
+                PlannedStop { up: &alive, stopping_nodes: &host_nodes }.raft_group_margin(group);
             if !margin.enough {
                 let why = Reason::new(
                     Code::GroupAtRisk,
@@ -320,9 +322,9 @@ pub(in crate::gates) fn partition_capacity(input: &GateInput<'_>) -> GateResult 
     let mut verdict = GateVerdict::default();
     for host in input.hosts_going_down() {
         let host_nodes = input.nodes_of(host)?;
-        let outage = Outage { up: &alive, gone: &host_nodes };
+        let stop = PlannedStop { up: &alive, stopping_nodes: &host_nodes };
         for DataNodeShortage { stay, what, zone, needed } in
-            outage.data_node_shortages(facts, nodes, (factor, level), location_of)
+            stop.data_node_shortages(facts, nodes, (factor, level), location_of)
         {
             let why = Reason::new(
                 Code::PartitionCapacity,

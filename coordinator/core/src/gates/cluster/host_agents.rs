@@ -21,7 +21,8 @@ use crate::{
         absent_agents::{expired_certificate_remedy, remedy_or_declare_dead},
         dead_hosts::removed_host_remedy,
         history::rewind_reason,
-        operator_actions, turns,
+        operator_actions::{self, Work},
+        turns,
     },
     gates::{
         Gate, GateInput, GatePhase, GateResult, GateVerdict,
@@ -74,11 +75,11 @@ pub(in crate::gates) fn cluster_free(input: &GateInput<'_>) -> GateResult {
 pub(in crate::gates) fn agents_connected(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     let mut has_agents = false;
-    for enrolment in input.state.hosts_of(input.cluster) {
+    for registration in input.state.hosts_of(input.cluster) {
         has_agents = true;
-        let host = &enrolment.host;
+        let host = &registration.host;
         if let Some(why) =
-            operator_actions::read_only_reason(input.state, input.cluster, host, false)
+            operator_actions::read_only_reason(input.state, input.cluster, host, Work::WithoutLock)
         {
             verdict.block(why);
         } else if !input.view.is_connected(host) {
@@ -113,11 +114,11 @@ pub(in crate::gates) fn agents_connected(input: &GateInput<'_>) -> GateResult {
 /// Hosts whose agent has a duplicate. Their facts may be those of the copy, so nothing else about
 /// them counts.
 pub(crate) fn duplicates(input: &GateInput<'_>) -> impl Iterator<Item = Reason> {
-    input.state.hosts_of(input.cluster).filter_map(|enrolment| {
-        let facts = &input.view.facts(&enrolment.host, input.cluster)?.value;
+    input.state.hosts_of(input.cluster).filter_map(|registration| {
+        let facts = &input.view.facts(&registration.host, input.cluster)?.value;
         let problem = facts.problems.iter().find(|it| it.code == Code::BadIdentity)?;
         let remedy = "it continues a minute after the copy is gone";
-        Some(Reason::new(Code::BadIdentity, enrolment.host.as_str(), &problem.detail, remedy))
+        Some(Reason::new(Code::BadIdentity, registration.host.as_str(), &problem.detail, remedy))
     })
 }
 
@@ -134,8 +135,8 @@ pub(crate) fn login_failures(input: &GateInput<'_>) -> Vec<Reason> {
 
 pub(in crate::gates) fn facts_fresh(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict { waits: login_failures(input), ..GateVerdict::default() };
-    for enrolment in input.state.hosts_of(input.cluster) {
-        if let Err(why) = input.host_facts(&enrolment.host) {
+    for registration in input.state.hosts_of(input.cluster) {
+        if let Err(why) = input.host_facts(&registration.host) {
             verdict.wait(why);
         }
     }
@@ -230,9 +231,9 @@ fn problem_reason(
     Problem { code, subject, detail }: Problem,
 ) -> Reason {
     let remedy = match input.state.hosts.get(host).filter(|_| code == Code::CertificateEnds) {
-        Some(enrolment) => {
+        Some(registration) => {
             let join_address = input.view.coordinator.join_address.as_deref();
-            expired_certificate_remedy(input.state, enrolment, join_address)
+            expired_certificate_remedy(input.state, registration, join_address)
         }
         None if code == Code::CredentialsRefused => LOGIN_REMEDY.to_owned(),
         None => format!("fix it on {host}; `grayfin help {code}` says how"),
@@ -504,8 +505,8 @@ fn add_nodes_without_process(
     isolated: &[DownNode],
     down: &mut Vec<DownNode>,
 ) {
-    for enrolment in input.state.hosts_of(input.cluster) {
-        let Some(observed) = input.view.facts(&enrolment.host, input.cluster) else { continue };
+    for registration in input.state.hosts_of(input.cluster) {
+        let Some(observed) = input.view.facts(&registration.host, input.cluster) else { continue };
         if test_breaks_rule("node-answers-itself") {
             continue;
         }

@@ -7,7 +7,7 @@ use grayfin_types::{ClusterId, Code, HostId, Token, reason::Reason, rule::rule_e
 use crate::{
     apply::{locks, operator_actions, turns},
     gates::{GateInput, GatePhase, GateResult, GateVerdict},
-    state::{Enrolment, State},
+    state::{Registration, State},
     view::View,
 };
 
@@ -36,20 +36,20 @@ fn check_reported_locks(
 ) {
     let rollout_lock = input.rollout.and_then(|rollout| input.state.lock_of(&rollout.id));
     for cluster in covered {
-        for enrolment in input.state.hosts_of(cluster) {
-            let Some(token) = input.view.open_lock(&enrolment.host, cluster) else { continue };
-            let is_rollout_lock =
-                rollout_lock.is_some_and(|lock| lock.host == enrolment.host && lock.token == token);
+        for registration in input.state.hosts_of(cluster) {
+            let Some(token) = input.view.open_lock(&registration.host, cluster) else { continue };
+            let is_rollout_lock = rollout_lock
+                .is_some_and(|lock| lock.host == registration.host && lock.token == token);
             if is_rollout_lock {
                 continue;
             }
 
-            match unknown_lock(input.state, input.view, cluster, enrolment) {
+            match unknown_lock(input.state, input.view, cluster, registration) {
                 // The pending readmission will close the lock.
-                Some(why) if enrolment.readmission.is_some() => verdict.wait(why),
+                Some(why) if registration.readmission.is_some() => verdict.wait(why),
                 Some(why) => verdict.block_at_start(input, why),
                 None => {
-                    for why in known_lock_reasons(input, cluster, &enrolment.host, token) {
+                    for why in known_lock_reasons(input, cluster, &registration.host, token) {
                         verdict.wait(why);
                     }
                 }
@@ -141,22 +141,23 @@ pub(crate) fn unknown_lock(
     state: &State,
     view: &View,
     cluster: &ClusterId,
-    enrolment: &Enrolment,
+    registration: &Registration,
 ) -> Option<Reason> {
-    let host = &enrolment.host;
+    let host = &registration.host;
     let token = view.open_lock(host, cluster).filter(|token| !state.knows_lock(host, *token))?;
-    let standing = view.facts(host, cluster).map(|it| &it.value.standing);
+    let agent_status = view.facts(host, cluster).map(|it| &it.value.agent_status);
     // The close is reported immediately, but the facts show it only after the next probe.
-    let is_outdated = standing.is_none_or(|it| it.ledger_position < enrolment.ledger_position);
+    let is_outdated =
+        agent_status.is_none_or(|it| it.ledger_position < registration.ledger_position);
     let was_just_closed =
-        token == enrolment.allotted && is_outdated && enrolment.stale_ledger.is_none();
+        token == registration.allocated && is_outdated && registration.stale_ledger.is_none();
     if was_just_closed {
         return None;
     }
 
     let lock_open =
         |evidence, remedy| Some(Reason::new(Code::LockOpen, host.as_str(), evidence, remedy));
-    if let Some(tool) = standing.and_then(|it| it.lent_to.as_ref()) {
+    if let Some(tool) = agent_status.and_then(|it| it.lent_to.as_ref()) {
         let evidence = format!(
             "it is lent to `{tool}` under fencing token {token}, which the coordinators do not \
              know"

@@ -61,7 +61,7 @@ pub(in crate::gates) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
 
     let remedy = remedy(input);
     let rollout_with_lists =
-        input.rollout.filter(|rollout| !is_other_cluster && !rollout.lists.is_empty());
+        input.rollout.filter(|rollout| !is_other_cluster && !rollout.baselines.is_empty());
     let excused_count = match rollout_with_lists {
         Some(rollout) => check_against_host_lists(input, rollout, chunks, &remedy, &mut verdict)?,
         None => check_against_baseline(&short_chunks, baseline, factor, &remedy, &mut verdict),
@@ -104,7 +104,7 @@ pub(crate) fn recent_baseline_source<'a>(
         .values()
         .filter(|it| it.cluster == rollout.cluster && it.started_ms < rollout.started_ms);
     let previous = earlier.filter(|it| it.baseline.is_some()).max_by_key(|it| it.started_ms)?;
-    let scanner = state.rollouts.get(previous.lists_id())?;
+    let scanner = state.rollouts.get(previous.baselines_id())?;
     (at_ms.abs_diff(baseline_ms(scanner)) <= DAY_MS).then_some(previous)
 }
 
@@ -176,7 +176,7 @@ fn check_against_host_lists<'a>(
     let worsened_count = usize::try_from(comparison.fewer).unwrap_or(usize::MAX);
     verdict.add_omitted(worsened_count.saturating_sub(comparison.examples.len()));
     // Each under-replicated chunk is either within the baseline, or was reported above.
-    Ok(chunks.short.as_ref().map_or(0, |short| short.complete))
+    Ok(chunks.under_replicated.as_ref().map_or(0, |short| short.complete))
 }
 
 /// Adds waits for the chunks with fewer replicas than `baseline` allows. Returns how many complete
@@ -223,9 +223,9 @@ fn check_before_baseline(
     let short_chunks = under_replicated(chunks, factor);
     let max = input.policy.baseline_max;
     let listed = short_chunks.len() as u64;
-    let total = chunks.short.as_ref().map_or(listed, |it| it.chunks.max(listed));
+    let total = chunks.under_replicated.as_ref().map_or(listed, |it| it.chunks.max(listed));
 
-    if chunks.short.is_none() && exceeds_baseline_max(chunks, factor, max) {
+    if chunks.under_replicated.is_none() && exceeds_baseline_max(chunks, factor, max) {
         let example = short_chunks.first().map_or("", |chunk| &chunk.path);
         verdict.block(legacy::peers::too_old_for_chunk_list(example, total, factor, max));
     } else if total > 0 {
@@ -247,10 +247,10 @@ fn baseline_comparison<'a>(
     chunks: &'a ChunkFacts,
 ) -> Result<&'a BaselineComparison, Reason> {
     let fact = "how many replicas the chunks had before the rollout";
-    let reported = chunks.short.as_ref().and_then(|short| short.list.as_ref());
+    let reported = chunks.under_replicated.as_ref().and_then(|short| short.comparison.as_ref());
     let is_known = |comparison: &BaselineComparison| {
-        comparison.rollout == *rollout.lists_id()
-            && rollout.lists.values().any(|list| *list == comparison.list)
+        comparison.rollout == *rollout.baselines_id()
+            && rollout.baselines.values().any(|list| *list == comparison.baseline)
     };
     match reported {
         Some(Observed::Known(comparison))
@@ -262,7 +262,7 @@ fn baseline_comparison<'a>(
         Some(Observed::Known(_)) | None => {}
     }
 
-    let list_hosts = rollout.lists.keys();
+    let list_hosts = rollout.baselines.keys();
     let can_any_scan =
         list_hosts.clone().any(|host| input.view.is_connected(host) && !input.hosts.contains(host));
     if can_any_scan {

@@ -89,7 +89,7 @@ pub(crate) fn missing_objects<'a>(
     let expected = MemoryObject::missing(planned, owed)
         .into_iter()
         // The host agent has seen the jobs come back. They may end during the soak.
-        .filter(|it| it.provided_for && !it.is_batch_job())
+        .filter(|it| it.survives_restart && !it.is_batch_job())
         .filter(|it| !run.is_some_and(|run| run.was_gone_before_stop(&it.loss_name())))
         .chain(owed);
 

@@ -13,7 +13,7 @@ pub(super) mod writes;
 use grayfin_types::{
     NodeAlias,
     caveats::{Caveats, Exemption},
-    reason::{Finding, Reason},
+    reason::{CheckReport, Reason},
     rollout::RolloutState,
 };
 
@@ -224,7 +224,7 @@ pub(super) fn is_proven(input: &GateInput<'_>, check: Gate) -> bool {
 }
 
 /// What a soak that has passed with these findings does not vouch for.
-pub(crate) fn caveats(input: &GateInput<'_>, findings: &[Finding]) -> Caveats {
+pub(crate) fn caveats(input: &GateInput<'_>, findings: &[CheckReport]) -> Caveats {
     let mut caveats = Caveats::default();
     let overridden = findings.iter().filter(|finding| finding.overridden.is_some());
     let mut unchecked =

@@ -185,7 +185,7 @@ impl<'a> Subscriber<'_, 'a> {
         let is_given_up = rollout.caveats.given_up.contains(&name)
             || run.missing_objects.contains(&name)
             || input.accepted_losses.contains(&name);
-        let is_dead = input.state.hosts.get(&run.host).is_none_or(|it| it.gone.is_some());
+        let is_dead = input.state.hosts.get(&run.host).is_none_or(|it| it.declared_dead.is_some());
         if is_dead || run.may_be_down() || facts.as_ref().is_ok_and(|it| !is_running(it, node)) {
             return EvidenceState::NotChecked(Exemption::NodeUnavailable);
         }

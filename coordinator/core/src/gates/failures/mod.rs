@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutKind,
     plan::CanarySpec,
-    reason::{Finding, Reason},
+    reason::{CheckReport, Reason},
     text::quoted,
 };
 
@@ -177,7 +177,7 @@ pub(crate) fn clearing_checks(record: &FailedHost) -> impl Iterator<Item = Gate>
 pub(crate) fn has_recovered(
     input: &GateInput<'_>,
     record: &FailedHost,
-    findings: &[Finding],
+    findings: &[CheckReport],
 ) -> bool {
     let input = GateInput { hosts: std::slice::from_ref(&record.failure.host), ..*input };
     let mut reasons = findings.iter().flat_map(|finding| finding.decision.reasons());
@@ -191,7 +191,7 @@ pub(crate) fn has_recovered(
 pub(crate) fn ended_codes(
     input: &GateInput<'_>,
     record: &FailedHost,
-    findings: &[Finding],
+    findings: &[CheckReport],
 ) -> Option<BTreeSet<Code>> {
     // A node that is down, or fails queries, may hide any other fault.
     let may_hide_faults = [Gate::NodesUp, Gate::Serves].iter().any(|it| input.is_overridden(*it));
@@ -269,7 +269,7 @@ fn has_script_completed_since(state: &State, failure: &Failure) -> bool {
 pub(crate) fn proves_version(
     input: &GateInput<'_>,
     rollout: &Rollout,
-    findings: &[Finding],
+    findings: &[CheckReport],
 ) -> bool {
     let is_last = input.kind.is_upgrade()
         && !rollout.plan.is_repair()
@@ -285,7 +285,7 @@ fn disproves(
     input: &GateInput<'_>,
     rollout: &Rollout,
     failure: &Failure,
-    findings: &[Finding],
+    findings: &[CheckReport],
 ) -> bool {
     let earlier_losses =
         input.state.rollouts.get(&failure.rollout).map(|it| &it.plan.accepted_losses);
@@ -308,7 +308,7 @@ fn disproves(
 }
 
 /// Whether a check has judged the hosts of `input` during a soak, and passes.
-fn has_passed(input: &GateInput<'_>, gate: Gate, findings: &[Finding]) -> bool {
+fn has_passed(input: &GateInput<'_>, gate: Gate, findings: &[CheckReport]) -> bool {
     if input.is_overridden(gate) {
         return false;
     }

@@ -6,11 +6,11 @@ use crate::{
     apply::failures::spares_version,
     gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, remedies::override_verdict},
     state::CheckVerdict,
-    view::CheckResult,
+    view::SiteCheckResult,
 };
 
 /// The latest result, if it is of the rollout's present moment and not outdated.
-pub(crate) fn current_result<'a>(input: &GateInput<'a>) -> Option<&'a CheckResult> {
+pub(crate) fn current_result<'a>(input: &GateInput<'a>) -> Option<&'a SiteCheckResult> {
     let rollout = input.rollout?;
     let result = input.view.site_checks.get(&rollout.id)?;
     let is_current = rollout.check_moment().as_ref() == Some(&result.moment);
@@ -18,7 +18,7 @@ pub(crate) fn current_result<'a>(input: &GateInput<'a>) -> Option<&'a CheckResul
 }
 
 /// A result's code, unless it passes, and its text.
-pub(crate) fn describe(result: &CheckResult) -> (Option<Code>, String) {
+pub(crate) fn describe(result: &SiteCheckResult) -> (Option<Code>, String) {
     let (code, text) = match result.verdict {
         CheckVerdict::Pass => (None, "the site check passes".to_owned()),
         CheckVerdict::Wait => {

@@ -70,7 +70,7 @@ pub(crate) fn replaced_executables(input: &GateInput<'_>) -> impl Iterator<Item 
 pub(crate) fn process_changes<'a>(
     input: &GateInput<'a>,
 ) -> impl Iterator<Item = (&'a HostId, ProcessChanges)> {
-    let is_alive = |host| input.state.hosts.get(host).is_some_and(|it| it.gone.is_none());
+    let is_alive = |host| input.state.hosts.get(host).is_some_and(|it| it.declared_dead.is_none());
     let runs = input.rollout.into_iter().flat_map(crate::state::Rollout::upgraded_hosts);
     runs.filter(move |run| is_alive(&run.host)).map(|run| {
         let changes = compare_host(input, run).unwrap_or_else(|why| ProcessChanges {
@@ -86,7 +86,7 @@ pub(crate) fn process_changes<'a>(
 fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, Reason> {
     let host = &run.host;
     let facts = input.host_facts(&run.host)?;
-    let position = facts.standing.ledger_position;
+    let position = facts.agent_status.ledger_position;
     let mut running = facts.running_processes();
     // Older facts may still show the processes from before the restart. They would be recorded, or
     // taken for exits.

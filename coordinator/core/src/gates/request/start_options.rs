@@ -107,9 +107,9 @@ fn check_recovery_space(input: &GateInput<'_>) -> GateResult {
     }
 
     let mut cluster_usable_bytes = 0u64;
-    for enrolment in input.state.hosts_of(input.cluster) {
+    for registration in input.state.hosts_of(input.cluster) {
         cluster_usable_bytes =
-            cluster_usable_bytes.saturating_add(usable_bytes(input, &enrolment.host)?);
+            cluster_usable_bytes.saturating_add(usable_bytes(input, &registration.host)?);
     }
 
     for host in input.hosts {
@@ -242,8 +242,8 @@ fn canary_placement_risk(input: &GateInput<'_>) -> Option<Reason> {
 /// Whether the canary's writer has yet to show that it writes at its full rate, in every storage
 /// engine.
 fn is_ramping_up(input: &GateInput<'_>, rollout: &Rollout, live: &LiveCanary) -> bool {
-    let enrolment = input.state.hosts.get(&live.host);
-    let is_start_pending = enrolment
+    let registration = input.state.hosts.get(&live.host);
+    let is_start_pending = registration
         .is_some_and(|it| it.is_order_pending(input.cluster, &rollout.id, OrderKind::CanaryStart));
     rollout.canary.idle
         || is_start_pending
@@ -381,7 +381,7 @@ pub(in crate::gates) fn partners(input: &GateInput<'_>) -> GateResult {
     for partner in state.fleet.partners(cluster) {
         let active = state.active_rollout(partner);
         let lock = active.and_then(|rollout| state.lock_of(&rollout.id));
-        let is_locked = lock.is_some_and(|lock| lock.stage != LockStage::Asking);
+        let is_locked = lock.is_some_and(|lock| lock.stage != LockStage::Acquiring);
         // A disturbed host is finished first, because the partner waits for its lock. Making that
         // host wait for the partner, for example after a failed undo, would deadlock.
         let is_finished_first = is_disturbed && !is_locked;
@@ -411,7 +411,7 @@ fn partner_lock_conflict(
             input.phase == GatePhase::Grant
                 && state.rollouts.get(&lock.rollout).is_some_and(&started_earlier)
         };
-        rollout_id != Some(&lock.rollout) && (lock.stage != LockStage::Asking || has_priority())
+        rollout_id != Some(&lock.rollout) && (lock.stage != LockStage::Acquiring || has_priority())
     };
 
     for served in locks::covered_clusters(state, host, cluster) {

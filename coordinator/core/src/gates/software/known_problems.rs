@@ -162,7 +162,7 @@ fn read_settings<'a>(input: &GateInput<'a>) -> ClusterNodeSettings<'a> {
             // An empty value counts as unset.
             let removed = must_be_removed(&pending.key).then_some("");
             if let Some(value) = pending.next.as_deref().or(removed) {
-                settings.add_pending(&pending.node, &pending.key, value, &pending.place);
+                settings.add_pending(&pending.node, &pending.key, value, &pending.source_file);
             }
         }
         match &facts.settings {

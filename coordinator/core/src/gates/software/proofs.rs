@@ -1,8 +1,8 @@
 //! Whether two versions are known to work side by side: because the vendor says so, or because
 //! another cluster of this site took the same upgrade path.
 //!
-//! An upgrade for which an operator has to accept the risk is a [`Trial`]. It proves its pair of
-//! versions if
+//! An upgrade for which an operator has to accept the risk is a [`ProofCandidate`]. It proves its
+//! pair of versions if
 //!
 //! - its rollout never halted, and took every host of the cluster from the one version to the
 //!   other,
@@ -30,7 +30,7 @@ use grayfin_types::{
 
 use crate::{
     gates::{GateInput, host_version, is_target},
-    state::{ProofRecord, Rollout, State, Trial, TrialStage, VersionPair},
+    state::{ProofCandidate, ProofRecord, ProofStage, Rollout, State, VersionPair},
     view::View,
 };
 
@@ -97,8 +97,10 @@ pub(crate) fn path_evidence<'a>(input: &GateInput<'a>, from: &DdbVersion) -> Pat
         path.lacking.push((&proof.cluster, why));
     }
 
-    let trials = proofs.trials.iter().filter(|(cluster, it)| it.pair == pair && is_other(cluster));
-    path.lacking.extend(trials.map(|(cluster, trial)| (cluster, describe_trial(trial))));
+    let trials =
+        proofs.candidates.iter().filter(|(cluster, it)| it.pair == pair && is_other(cluster));
+    path.lacking
+        .extend(trials.map(|(cluster, candidate)| (cluster, describe_candidate(candidate))));
     path.lacking.truncate(NAMED_MAX);
     path
 }
@@ -175,25 +177,25 @@ fn unproven_features(proof: &ProofRecord, uses: &FeaturesInUse) -> Vec<String> {
 }
 
 /// Describes another cluster's progress towards a proof.
-fn describe_trial(trial: &Trial) -> String {
-    match &trial.stage {
-        TrialStage::Upgrading => format!(
+fn describe_candidate(candidate: &ProofCandidate) -> String {
+    match &candidate.stage {
+        ProofStage::Upgrading => format!(
             "it is being upgraded; both versions have run side by side for {}",
-            format_time_progress(trial.side_by_side_ms, SIDE_BY_SIDE_MS)
+            format_time_progress(candidate.side_by_side_ms, SIDE_BY_SIDE_MS)
         ),
-        TrialStage::Watched if trial.watched_ms >= WATCHED_MS => {
+        ProofStage::Watched if candidate.watched_ms >= WATCHED_MS => {
             "it is upgraded, but not all its nodes were seen again after a day".to_owned()
         }
-        TrialStage::Watched => format!(
+        ProofStage::Watched => format!(
             "it is upgraded, and no node has restarted unexpectedly for {}",
-            format_time_progress(trial.watched_ms, WATCHED_MS)
+            format_time_progress(candidate.watched_ms, WATCHED_MS)
         ),
-        TrialStage::Void { why } => format!("it is no proof: {why}"),
+        ProofStage::Void { why } => format!("it is no proof: {why}"),
     }
 }
 
-/// Creates a rollout's trial. It is void unless all hosts start from the same old version.
-pub(crate) fn begin_trial(plan: &Plan, rollout: &grayfin_types::RolloutId) -> Trial {
+/// Creates a rollout's candidate. It is void unless all hosts start from the same old version.
+pub(crate) fn begin_candidate(plan: &Plan, rollout: &grayfin_types::RolloutId) -> ProofCandidate {
     let from_versions: BTreeSet<&DdbVersion> =
         plan.hosts.iter().filter_map(|it| it.from.as_ref()).collect();
     let upgraded_host = plan.hosts.iter().find(|host| host.already_done);
@@ -207,10 +209,10 @@ pub(crate) fn begin_trial(plan: &Plan, rollout: &grayfin_types::RolloutId) -> Tr
 
     let pending = plan.hosts.iter().filter(|host| !host.already_done);
     let from = pending.filter_map(|host| host.from.as_ref()).next().unwrap_or(&plan.target);
-    Trial {
+    ProofCandidate {
         pair: VersionPair::new(from, &plan.target),
         rollout: rollout.clone(),
-        stage: void_reason.map_or(TrialStage::Upgrading, |why| TrialStage::Void { why }),
+        stage: void_reason.map_or(ProofStage::Upgrading, |why| ProofStage::Void { why }),
         side_by_side_ms: 0,
         uses: None,
         processes: std::collections::BTreeMap::new(),
@@ -219,8 +221,8 @@ pub(crate) fn begin_trial(plan: &Plan, rollout: &grayfin_types::RolloutId) -> Tr
 }
 
 /// Why a successful rollout cannot prove its pair after the day of watching; `None` if it can.
-pub(crate) fn proof_shortfall(trial: &Trial, rollout: &Rollout) -> Option<String> {
-    let Some(uses) = &trial.uses else {
+pub(crate) fn proof_shortfall(candidate: &ProofCandidate, rollout: &Rollout) -> Option<String> {
+    let Some(uses) = &candidate.uses else {
         return Some("it was not known what it uses of DolphinDB".to_owned());
     };
     if uses.stand_in {
@@ -230,15 +232,15 @@ pub(crate) fn proof_shortfall(trial: &Trial, rollout: &Rollout) -> Option<String
     if let Some(run) = rollout.hosts.iter().find(|run| run.phase() != HostPhase::Done) {
         return Some(format!("{} was left out", run.host));
     }
-    if trial.side_by_side_ms < SIDE_BY_SIDE_MS {
+    if candidate.side_by_side_ms < SIDE_BY_SIDE_MS {
         return Some(format!(
             "both versions ran side by side for {}, not for an hour (`--pause-after first` gives \
              the time)",
-            format_duration(trial.side_by_side_ms)
+            format_duration(candidate.side_by_side_ms)
         ));
     }
     if let Some(unobserved) =
-        rollout.hosts.iter().find(|run| !trial.processes.contains_key(&run.host))
+        rollout.hosts.iter().find(|run| !candidate.processes.contains_key(&run.host))
     {
         return Some(format!("the nodes of {} were not seen at its end", unobserved.host));
     }

@@ -99,7 +99,7 @@ fn running_fleet_reason(input: &GateInput<'_>) -> Option<Reason> {
         fleet_rollout.ended_ms.is_none()
             && !fleet_rollout.paused
             && !fleet_rollout.stopped
-            && fleet_rollout.against.is_none()
+            && fleet_rollout.version_failure.is_none()
             && fleet_rollout.members.contains_key(input.cluster)
     };
     let target = &input.state.fleet.fleet_rollouts.values().find(is_running)?.target;

@@ -9,7 +9,7 @@ use grayfin_types::{
     host::{HostFacts, MemoryObject},
     memory::{ExpectedBack, UNGROUPED_MAX, describe_objects, is_shared_kind},
     plan::{HostPlan, Plan, PlanRequest},
-    reason::{Decision, Finding, Observed, Reason},
+    reason::{CheckDecision, CheckReport, Observed, Reason},
     rule::check_rule,
     text::{join_names, pluralize},
     vouch::VouchedFact,
@@ -69,7 +69,7 @@ fn objects<'a>(input: &GateInput<'a>) -> impl Iterator<Item = &'a MemoryObject> 
 
 /// Whether `--expect-back` is for this object.
 pub(crate) fn is_unmentioned(object: &MemoryObject) -> bool {
-    !object.provided_for && !object.is_batch_job()
+    !object.survives_restart && !object.is_batch_job()
 }
 
 /// The nodes that have such objects, and no startup script that could create them.
@@ -135,7 +135,7 @@ pub(crate) fn consent_to_store(input: &GateInput<'_>, hosts: &[HostPlan]) -> Opt
 }
 
 pub(crate) fn is_expected(object: &MemoryObject, consent: Option<&ExpectedBack>) -> bool {
-    object.provided_for || consent.is_some_and(|it| it.names.contains(&object.loss_name()))
+    object.survives_restart || consent.is_some_and(|it| it.names.contains(&object.loss_name()))
 }
 
 fn check_at_risk(
@@ -189,10 +189,10 @@ fn at_risk_reason(input: &GateInput<'_>, object: &MemoryObject) -> Reason {
 
 /// Offers `--expect-back` in a plan's findings, where many objects become one reason. Returns the
 /// digest that the rollout needs, or has.
-pub(crate) fn offer_consent(input: &GateInput<'_>, findings: &mut [Finding]) -> Option<String> {
+pub(crate) fn offer_consent(input: &GateInput<'_>, findings: &mut [CheckReport]) -> Option<String> {
     let consent_digest = consent(input).map(|it| it.digest.clone());
     let finding = findings.iter_mut().find(|it| it.gate == Gate::MemoryLoss)?;
-    let Decision::Block { reasons } = &mut finding.decision else { return consent_digest };
+    let CheckDecision::Block { reasons } = &mut finding.decision else { return consent_digest };
 
     let list = current_list(input);
     let (mut uncovered, others): (Vec<Reason>, Vec<Reason>) =
@@ -288,13 +288,14 @@ fn expected_objects_note(input: &GateInput<'_>, consent: Option<&ExpectedBack>) 
             count = pluralize(lost.len(), "object")
         ));
     }
-    let covered = others.iter().filter(|it| !it.provided_for && is_expected(it, consent)).count();
+    let covered =
+        others.iter().filter(|it| !it.survives_restart && is_expected(it, consent)).count();
     if covered > 0 {
         notes.push(format!("`--expect-back` covers {count}", count = pluralize(covered, "object")));
     }
 
     let mut shared = others;
-    shared.retain(|it| it.provided_for && is_shared_kind(&it.kind));
+    shared.retain(|it| it.survives_restart && is_shared_kind(&it.kind));
     if !shared.is_empty() && input.phase == GatePhase::Start {
         let names = describe_objects(shared.into_iter().map(MemoryObject::loss_name));
         notes.push(format!(
@@ -307,7 +308,7 @@ fn expected_objects_note(input: &GateInput<'_>, consent: Option<&ExpectedBack>) 
 /// Names what a plan merely expects back. Scheduled jobs are on disk.
 pub(crate) fn plan_note(plan: &Plan) -> Option<String> {
     let objects = plan.hosts.iter().filter(|it| !it.already_done).flat_map(|it| &it.memory);
-    let expected = objects.filter(|it| it.provided_for && it.kind != ObjectKind::ScheduledJob);
+    let expected = objects.filter(|it| it.survives_restart && it.kind != ObjectKind::ScheduledJob);
     let mut names = Vec::from_iter(expected.map(MemoryObject::loss_name));
     names.retain(|name| !plan.accepted_losses.contains(name));
 

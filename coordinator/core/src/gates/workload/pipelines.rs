@@ -8,7 +8,7 @@ use grayfin_types::{
     host::NodeFacts,
     ids::NodeRole,
     pipelines::{OrcaSetting, Pipeline, PipelineHealth, PipelineId, is_orca_on_by_default},
-    reason::{Finding, Observed, Reason},
+    reason::{CheckReport, Observed, Reason},
     text::{join_names, quoted},
 };
 
@@ -111,7 +111,7 @@ pub(crate) fn next_baseline(input: &GateInput<'_>) -> BTreeSet<PipelineId> {
 }
 
 /// The findings of the checks whose pipelines worked before, and cannot be read now.
-pub(crate) fn unjudged_findings(input: &GateInput<'_>) -> Vec<Finding> {
+pub(crate) fn unjudged_findings(input: &GateInput<'_>) -> Vec<CheckReport> {
     let checks = [(Kind::Replication, Gate::Replication), (Kind::Graphs, Gate::StreamGraphs)];
     let unreadable = checks.into_iter().filter(|(kind, _)| {
         kind.read(input).is_err() && baseline(input).any(|id| Kind::of(id) == *kind)
@@ -335,7 +335,7 @@ fn nodes_losing_orca<'a>(input: &GateInput<'a>) -> BTreeMap<&'a str, Vec<&'a Nod
             .unwrap_or_else(|| node.version.known().is_none_or(is_orca_on_by_default));
         let is_on_after_start = setting.next.unwrap_or_else(|| is_orca_on_by_default(input.target));
         if is_on_now && !is_on_after_start {
-            nodes_by_place.entry(&setting.place).or_default().push(&setting.node);
+            nodes_by_place.entry(&setting.source_file).or_default().push(&setting.node);
         }
     }
     nodes_by_place

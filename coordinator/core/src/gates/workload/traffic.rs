@@ -63,8 +63,8 @@ impl<'a> Traffic<'a> {
 
     /// The last report of each host whose agent is connected.
     fn hosts(self) -> impl Iterator<Item = &'a HostFacts> {
-        let enrolled = self.state.hosts_of(self.cluster).filter(|it| it.gone.is_none());
-        enrolled.filter_map(move |it| Some(&self.view.facts(&it.host, self.cluster)?.value))
+        let registered = self.state.hosts_of(self.cluster).filter(|it| it.declared_dead.is_none());
+        registered.filter_map(move |it| Some(&self.view.facts(&it.host, self.cluster)?.value))
     }
 
     fn rollout(self) -> Option<&'a Rollout> {
@@ -216,8 +216,12 @@ impl<'a> Traffic<'a> {
 
     /// Names the hosts that are out, and the failed ones that are not.
     pub(crate) fn notes(self) -> Vec<String> {
-        let hosts =
-            || self.state.hosts_of(self.cluster).filter(|it| it.gone.is_none()).map(|it| &it.host);
+        let hosts = || {
+            self.state
+                .hosts_of(self.cluster)
+                .filter(|it| it.declared_dead.is_none())
+                .map(|it| &it.host)
+        };
         let last_state =
             |host: &HostId| self.view.traffic.get(&(self.cluster.clone(), host.clone()));
         if hosts().all(|host| last_state(host).is_none()) {

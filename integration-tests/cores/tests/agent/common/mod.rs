@@ -2,7 +2,7 @@
 
 use grayfin_agent_core::{
     EntryBody, LedgerEntry, State,
-    entries::{Authority, Event, Order, Task},
+    entries::{Event, LeaderEpoch, Order, Task},
     fence::{self, OrderVerdict},
     host_sequence::{
         self, ActionOutcome, NextAction, PrecheckResult, SequenceInput, StepFailure, StepSuccess,
@@ -27,8 +27,8 @@ pub(crate) fn plan() -> Box<Plan> {
     })
 }
 
-pub(crate) fn authority(incarnation: u64, term: u64) -> Authority {
-    Authority { group: "g".to_owned(), incarnation: Incarnation(incarnation), term: Term(term) }
+pub(crate) fn authority(incarnation: u64, term: u64) -> LeaderEpoch {
+    LeaderEpoch { group: "g".to_owned(), incarnation: Incarnation(incarnation), term: Term(term) }
 }
 
 pub(crate) fn order(number: u64, token: u64, task: Task) -> Order {
@@ -47,7 +47,7 @@ pub(crate) fn failure(step: Step) -> StepFailure {
 }
 
 pub(crate) fn success() -> StepSuccess {
-    StepSuccess { seen: "fine".to_owned(), took_ms: 1 }
+    StepSuccess { detail: "fine".to_owned(), took_ms: 1 }
 }
 
 /// Makes the first run of `step` fail.
@@ -94,7 +94,7 @@ impl Default for Driver {
             number: 0,
             outcome: None,
         };
-        new.write(EntryBody::Made { ledger: "l".parse().unwrap(), host: HOST.parse().unwrap() });
+        new.write(EntryBody::Created { ledger: "l".parse().unwrap(), host: HOST.parse().unwrap() });
         new
     }
 }
@@ -116,7 +116,7 @@ impl Driver {
         driver
     }
 
-    pub(crate) fn lock(&self) -> &grayfin_agent_core::HostLock {
+    pub(crate) fn lock(&self) -> &grayfin_agent_core::SequenceRun {
         self.state.lock.as_ref().unwrap()
     }
 
@@ -215,7 +215,7 @@ impl Driver {
     ) -> Option<SequenceState> {
         for _ in 0..1000 {
             if !self.turn(&mut world) {
-                return self.state.lock.as_ref().map(grayfin_agent_core::HostLock::state);
+                return self.state.lock.as_ref().map(grayfin_agent_core::SequenceRun::state);
             }
         }
         panic!("it never ends: {:#?}", self.state.lock);
@@ -235,8 +235,8 @@ impl Driver {
 /// A word or three for an entry.
 pub(crate) fn words(body: &EntryBody) -> String {
     match body {
-        EntryBody::Made { .. } => "made".to_owned(),
-        EntryBody::Raised { .. } => "raised".to_owned(),
+        EntryBody::Created { .. } => "made".to_owned(),
+        EntryBody::EpochAdvanced { .. } => "raised".to_owned(),
         EntryBody::Welcomed { .. } => "welcomed".to_owned(),
         EntryBody::Promised { token, .. } => format!("promised {token}"),
         EntryBody::Readmitted { .. } => "readmitted".to_owned(),

@@ -11,7 +11,7 @@ use grayfin_coordinator_core::{
 use grayfin_types::{Code, plan::CanarySpec};
 
 use crate::support::{
-    bench::{Bench, unknown},
+    bench::{GateFixture, unknown},
     model::{cluster, host},
     world::{World, request},
 };
@@ -24,7 +24,7 @@ fn remedies(world: &World) -> BTreeSet<String> {
 }
 
 /// Records that db3 has joined with the address of its nodes, and returns that.
-fn join_db3(bench: &mut Bench) -> String {
+fn join_db3(bench: &mut GateFixture) -> String {
     let address = bench.host(3).nodes[0].spec.address.clone();
     let record = JoinRecord { addresses: [address.clone()].into(), ..JoinRecord::default() };
     bench.world.state.joining.hosts.insert(host(3), record);
@@ -33,7 +33,7 @@ fn join_db3(bench: &mut Bench) -> String {
 
 #[test]
 fn every_check_names_the_refusal_of_a_host_agent_and_none_declares_it_dead() {
-    let mut world = Bench::new(3).world;
+    let mut world = GateFixture::new(3).world;
     world.disconnect(&host(2));
     assert!(remedies(&world).iter().any(|it| it.contains("declare-dead")));
 
@@ -54,7 +54,7 @@ fn an_expired_host_joins_again_where_that_works() {
 
 #[test]
 fn a_host_whose_nodes_another_name_has_is_to_be_removed() {
-    let mut bench = Bench::new(4);
+    let mut bench = GateFixture::new(4);
     let nodes = bench.host(3).nodes.clone();
     bench.host(4).nodes = nodes;
     let world = &mut bench.world;
@@ -68,7 +68,7 @@ fn a_host_whose_nodes_another_name_has_is_to_be_removed() {
 
 #[test]
 fn a_new_name_is_refused_only_for_the_address_of_an_absent_host_of_its_cluster() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     let addresses = [join_db3(&mut bench)];
     let refusal = |world: &World, number, cluster| {
         former_name_refusal(&world.state, &world.view, &host(number), &[cluster].into(), &addresses)
@@ -88,7 +88,7 @@ fn a_new_name_is_refused_only_for_the_address_of_an_absent_host_of_its_cluster()
 
 #[test]
 fn the_last_report_of_a_copy_does_not_give_its_original_away() {
-    let mut bench = Bench::new(4);
+    let mut bench = GateFixture::new(4);
     join_db3(&mut bench);
     let nodes = bench.host(4).nodes.clone();
     let addresses = [nodes[0].spec.address.clone()];
@@ -104,7 +104,7 @@ fn the_last_report_of_a_copy_does_not_give_its_original_away() {
 
 #[test]
 fn the_address_of_a_join_counts_until_the_host_has_moved() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     let address = join_db3(&mut bench);
     let confirmed = |world: &World| confirmed_addresses(&world.state, &world.view, &host(3));
     assert_eq!(confirmed(&bench.world), [address].into());
@@ -118,7 +118,7 @@ fn the_address_of_a_join_counts_until_the_host_has_moved() {
 
 #[test]
 fn a_host_agent_that_cannot_read_the_list_of_nodes_is_not_told_to_join() {
-    let mut bench = Bench::new(4);
+    let mut bench = GateFixture::new(4);
     bench.host(4).nodes.clear();
     assert_eq!(bench.ask(Gate::NodesClaimed).reasons()[0].code, Code::NodeUnclaimed);
 

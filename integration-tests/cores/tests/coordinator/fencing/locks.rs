@@ -11,7 +11,7 @@ use grayfin_coordinator_core::{
     gates::{Gate, GateInput, GatePhase, evaluate_gates, is_passing},
     state::{
         StagingProgress,
-        commands::{Control, ControlAction, Enrol, LedgerClaims, PromiseAnswered},
+        commands::{Control, ControlAction, LedgerClaims, PromiseAnswered, Register},
         rollout::RolloutStart,
     },
 };
@@ -26,7 +26,7 @@ use crate::{
     scheduling::fleets::{apart, wished},
     support::{
         model::host,
-        world::{World, enrol, hasher, request},
+        world::{World, hasher, register, request},
     },
 };
 
@@ -35,7 +35,7 @@ struct Group(State);
 impl Group {
     fn new() -> Self {
         let mut group = Self(State::default());
-        group.apply(Cmd::Found { group: "g".to_owned(), incarnation: Incarnation(1) });
+        group.apply(Cmd::Bootstrap { group: "g".to_owned(), incarnation: Incarnation(1) });
         group
     }
 
@@ -45,8 +45,8 @@ impl Group {
         applied.response
     }
 
-    fn enrol(&mut self, host: &HostId, clusters: &[&str]) -> Response {
-        self.apply(Cmd::Enrol(hello(host, clusters)))
+    fn register(&mut self, host: &HostId, clusters: &[&str]) -> Response {
+        self.apply(Cmd::Register(hello(host, clusters)))
     }
 
     /// Starts a rollout of a cluster and brings it to where hosts are taken.
@@ -55,10 +55,10 @@ impl Group {
         let hosts: Vec<HostId> = self.0.hosts_of(&cluster(name)).map(|e| e.host.clone()).collect();
         hosts.iter().for_each(|host| self.staged(host, name));
         self.apply(Cmd::SetBaseline {
-            lists_of: None,
+            baselines_of: None,
             rollout: id.clone(),
             chunks: Vec::new(),
-            lists: BTreeMap::new(),
+            baselines: BTreeMap::new(),
         });
         id
     }
@@ -67,15 +67,15 @@ impl Group {
         self.report(host, name, Token(0), ReportKind::finished(1));
     }
 
-    fn report(&mut self, host: &HostId, name: &str, token: Token, happened: ReportKind) {
+    fn report(&mut self, host: &HostId, name: &str, token: Token, kind: ReportKind) {
         let report = Report {
             host: host.clone(),
             token,
             cluster: Some(cluster(name)),
             step: Step::Stage,
             undo: false,
-            happened,
-            seen: String::new(),
+            kind,
+            detail: String::new(),
             position: self.0.hosts[host].committed_position + 1,
             chain: String::new(),
             at_ms: 0,
@@ -111,10 +111,10 @@ impl Group {
         id
     }
 
-    fn allot(&mut self, rollout: &RolloutId, host: &HostId) -> Option<Token> {
+    fn allocate(&mut self, rollout: &RolloutId, host: &HostId) -> Option<Token> {
         let (rollout, host) = (rollout.clone(), host.clone());
-        match self.apply(Cmd::AllotToken { rollout, host }) {
-            Response::Allotted { token } => Some(token),
+        match self.apply(Cmd::AllocateToken { rollout, host }) {
+            Response::Allocated { token } => Some(token),
             Response::Ignored { .. } => None,
             other => panic!("{other:?}"),
         }
@@ -170,10 +170,10 @@ impl Group {
     }
 }
 
-fn hello(host: &HostId, clusters: &[&str]) -> Enrol {
-    Enrol {
+fn hello(host: &HostId, clusters: &[&str]) -> Register {
+    Register {
         clusters: clusters.iter().map(|c| cluster(c)).collect(),
-        ..enrol(host, 1, &format!("l-{host}"))
+        ..register(host, 1, &format!("l-{host}"))
     }
 }
 
@@ -184,35 +184,35 @@ fn cluster(name: &str) -> ClusterId {
 #[test]
 fn a_machine_that_serves_two_clusters_has_one_lock_over_both() {
     let mut group = Group::new();
-    group.enrol(&host(1), &["a"]);
-    group.enrol(&host(2), &["a", "b"]);
-    group.enrol(&host(3), &["b"]);
+    group.register(&host(1), &["a"]);
+    group.register(&host(2), &["a", "b"]);
+    group.register(&host(3), &["b"]);
     let (a, b) = (group.rollout("a"), group.rollout("b"));
     // db2 is in both: everybody of either cluster must promise.
-    let token = group.allot(&a, &host(2)).unwrap();
+    let token = group.allocate(&a, &host(2)).unwrap();
     let held = &group.0.locks[&cluster("a")];
     assert_eq!(held.covers, BTreeSet::from([cluster("a"), cluster("b")]));
     let missing = locks::missing_promises(&group.0, held);
     assert_eq!(missing, [(host(1), cluster("a")), (host(3), cluster("b"))]);
     // Meanwhile no host of the other cluster is taken, not even one that is in that alone.
-    assert_eq!(group.allot(&b, &host(3)), None);
+    assert_eq!(group.allocate(&b, &host(3)), None);
     group.promise(&host(1), "a", token);
     assert!(!group.grant(&a, &host(2), token), "a promise is missing");
     group.promise(&host(3), "b", token);
     assert!(group.grant(&a, &host(2), token));
-    assert_eq!(group.allot(&b, &host(3)), None);
+    assert_eq!(group.allocate(&b, &host(3)), None);
     assert!(!group.free(&b, &host(3)));
 }
 
 #[test]
 fn hosts_of_two_clusters_that_share_none_of_them_are_held_side_by_side() {
     let mut group = Group::new();
-    group.enrol(&host(1), &["a"]);
-    group.enrol(&host(2), &["a", "b"]);
-    group.enrol(&host(3), &["b"]);
+    group.register(&host(1), &["a"]);
+    group.register(&host(2), &["a", "b"]);
+    group.register(&host(3), &["b"]);
     let (a, b) = (group.rollout("a"), group.rollout("b"));
-    let first = group.allot(&a, &host(1)).unwrap();
-    let second = group.allot(&b, &host(3)).unwrap();
+    let first = group.allocate(&a, &host(1)).unwrap();
+    let second = group.allocate(&b, &host(3)).unwrap();
     assert!(second > first);
     // Neither waits for the other: that would be for ever.
     assert!(group.free(&a, &host(1)) && group.free(&b, &host(3)));
@@ -225,10 +225,10 @@ fn hosts_of_two_clusters_that_share_none_of_them_are_held_side_by_side() {
 #[test]
 fn a_machine_counts_for_the_partners_of_every_cluster_that_it_serves() {
     let mut group = Group::new();
-    group.enrol(&host(1), &["research", "trade"]);
-    group.enrol(&host(2), &["research"]);
-    group.enrol(&host(3), &["copy"]);
-    group.enrol(&host(4), &["copy"]);
+    group.register(&host(1), &["research", "trade"]);
+    group.register(&host(2), &["research"]);
+    group.register(&host(3), &["copy"]);
+    group.register(&host(4), &["copy"]);
     let declared = group.apply(wished(apart(cluster("trade"), cluster("copy")), 1));
     assert_eq!(declared, Response::Done);
     let (copy, research) = (group.rollout("copy"), group.rollout("research"));
@@ -238,8 +238,8 @@ fn a_machine_counts_for_the_partners_of_every_cluster_that_it_serves() {
     assert!(may(&group, &copy, 3) && may(&group, &research, 1), "no host is held");
 
     // Both ask, and only one of them continues.
-    let first = group.allot(&copy, &host(3)).unwrap();
-    let second = group.allot(&research, &host(1)).unwrap();
+    let first = group.allocate(&copy, &host(3)).unwrap();
+    let second = group.allocate(&research, &host(1)).unwrap();
     assert!(may(&group, &copy, 3) && !may(&group, &research, 1));
     group.apply(Cmd::AbandonToken { rollout: research.clone(), token: second });
     group.promise(&host(4), "copy", first);
@@ -250,7 +250,7 @@ fn a_machine_counts_for_the_partners_of_every_cluster_that_it_serves() {
     assert!(may(&group, &research, 1));
 
     // The other way round.
-    let third = group.allot(&research, &host(1)).unwrap();
+    let third = group.allocate(&research, &host(1)).unwrap();
     group.promise(&host(2), "research", third);
     assert!(group.grant(&research, &host(1), third));
     assert!(!may(&group, &copy, 3) && !may(&group, &copy, 4));
@@ -259,7 +259,7 @@ fn a_machine_counts_for_the_partners_of_every_cluster_that_it_serves() {
     // Whoever breaks the lock of a host does not bring it up.
     group.break_lock(&research, third);
     assert!(!may(&group, &copy, 3));
-    let fourth = group.allot(&copy, &host(4)).unwrap();
+    let fourth = group.allocate(&copy, &host(4)).unwrap();
     group.promise(&host(3), "copy", fourth);
     assert!(group.grant(&copy, &host(4), fourth));
     group.break_lock(&copy, fourth);
@@ -270,25 +270,25 @@ fn a_machine_counts_for_the_partners_of_every_cluster_that_it_serves() {
 fn a_host_that_enrols_while_promises_are_asked_for_must_promise_too() {
     let mut group = Group::new();
     for number in 1..=3 {
-        group.enrol(&host(number), &["a"]);
+        group.register(&host(number), &["a"]);
     }
     let a = group.rollout("a");
-    let token = group.allot(&a, &host(1)).unwrap();
+    let token = group.allocate(&a, &host(1)).unwrap();
     group.promise(&host(2), "a", token);
     group.promise(&host(3), "a", token);
-    group.enrol(&host(4), &["a"]);
+    group.register(&host(4), &["a"]);
     assert!(!group.grant(&a, &host(1), token));
     group.promise(&host(4), "a", token);
     assert!(group.grant(&a, &host(1), token));
     // Its clusters cannot change while the lock is in force.
-    let changed = group.enrol(&host(1), &["a", "b"]);
+    let changed = group.register(&host(1), &["a", "b"]);
     assert!(matches!(changed, Response::Refused { .. }), "{changed:?}");
 }
 
 #[test]
 fn staging_for_one_cluster_does_not_count_for_another() {
     let mut group = Group::new();
-    group.enrol(&host(1), &["a", "b"]);
+    group.register(&host(1), &["a", "b"]);
     let (a, b) = (group.start("a"), group.start("b"));
     group.staged(&host(1), "b");
     let staging = |group: &Group, of: &RolloutId| group.0.rollouts[of].hosts[0].staging.clone();
@@ -303,7 +303,7 @@ fn staging_for_one_cluster_does_not_count_for_another() {
 #[test]
 fn progress_of_preparing_a_machine_for_one_cluster_is_recorded_once_and_for_that_one() {
     let mut group = Group::new();
-    group.enrol(&host(1), &["a", "b"]);
+    group.register(&host(1), &["a", "b"]);
     group.start("a");
     group.start("b");
     let mut view = View::default();
@@ -313,8 +313,8 @@ fn progress_of_preparing_a_machine_for_one_cluster_is_recorded_once_and_for_that
         cluster: Some(cluster("a")),
         step: Step::Stage,
         undo: false,
-        happened: ReportKind::Progress { done: 1, total: 2, unit: "bytes".to_owned() },
-        seen: String::new(),
+        kind: ReportKind::Progress { done: 1, total: 2, unit: "bytes".to_owned() },
+        detail: String::new(),
         position: 0,
         chain: String::new(),
         at_ms: 10_000,
@@ -332,11 +332,11 @@ fn progress_of_preparing_a_machine_for_one_cluster_is_recorded_once_and_for_that
 #[test]
 fn the_later_of_two_deadlocked_lock_requests_gives_way() {
     let mut group = Group::new();
-    group.enrol(&host(1), &["a"]);
-    group.enrol(&host(2), &["b"]);
+    group.register(&host(1), &["a"]);
+    group.register(&host(2), &["b"]);
     let (a, b) = (group.rollout("a"), group.rollout("b"));
-    let first = group.allot(&a, &host(1)).unwrap();
-    let second = group.allot(&b, &host(2)).unwrap();
+    let first = group.allocate(&a, &host(1)).unwrap();
+    let second = group.allocate(&b, &host(2)).unwrap();
     let given_up = |group: &Group| {
         let commands = decide(&group.0, &View::default(), 1).commands;
         let tokens = commands.into_iter().filter_map(|command| match command {
@@ -347,7 +347,7 @@ fn the_later_of_two_deadlocked_lock_requests_gives_way() {
     };
     assert_eq!(given_up(&group), []);
     // Now the second machine serves the first one's cluster too.
-    group.enrol(&host(2), &["a", "b"]);
+    group.register(&host(2), &["a", "b"]);
     assert!(!group.free(&a, &host(1)) && !group.free(&b, &host(2)));
     assert_eq!(given_up(&group), [second]);
     group.apply(Cmd::AbandonToken { rollout: b, token: second });
@@ -358,14 +358,14 @@ fn the_later_of_two_deadlocked_lock_requests_gives_way() {
 #[test]
 fn a_host_keeps_its_clusters_until_its_lock_is_closed_also_when_it_is_broken() {
     let mut group = Group::new();
-    group.enrol(&host(1), &["a"]);
-    group.enrol(&host(2), &["b"]);
+    group.register(&host(1), &["a"]);
+    group.register(&host(2), &["b"]);
     let b = group.rollout("b");
-    let token = group.allot(&b, &host(2)).unwrap();
+    let token = group.allocate(&b, &host(2)).unwrap();
     assert!(group.grant(&b, &host(2), token));
     group.break_lock(&b, token);
     // It may be down: a host of the other cluster must not follow.
-    let changed = group.enrol(&host(2), &["a", "b"]);
+    let changed = group.register(&host(2), &["a", "b"]);
     assert!(matches!(changed, Response::Refused { .. }), "{changed:?}");
     // Coordinators that know nothing of the lock are told by the host agent.
     group.0.broken.clear();
@@ -373,23 +373,23 @@ fn a_host_keeps_its_clusters_until_its_lock_is_closed_also_when_it_is_broken() {
     let mut said = LedgerClaims { chain: String::new(), open_lock, ..witness::said(token.0, &[]) };
     let mut come = |said: &LedgerClaims| {
         let ledger = Some(said.clone());
-        group.apply(Cmd::Enrol(Enrol { ledger, ..hello(&host(2), &["a", "b"]) }))
+        group.apply(Cmd::Register(Register { ledger, ..hello(&host(2), &["a", "b"]) }))
     };
     assert!(matches!(come(&said), Response::Refused { .. }));
     said.open_lock = None;
-    assert!(matches!(come(&said), Response::Enrolled { .. }));
+    assert!(matches!(come(&said), Response::Registered { .. }));
 }
 
 #[test]
 fn a_token_is_never_allotted_twice() {
     let mut group = Group::new();
     for number in 1..=3 {
-        group.enrol(&host(number), &["a"]);
+        group.register(&host(number), &["a"]);
     }
     let a = group.rollout("a");
-    let first = group.allot(&a, &host(1)).unwrap();
+    let first = group.allocate(&a, &host(1)).unwrap();
     group.apply(Cmd::AbandonToken { rollout: a.clone(), token: first });
-    let second = group.allot(&a, &host(1)).unwrap();
+    let second = group.allocate(&a, &host(1)).unwrap();
     assert!(second > first);
     // The promise of the token before is none of this one.
     group.promise(&host(2), "a", first);

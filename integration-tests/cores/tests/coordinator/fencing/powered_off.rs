@@ -2,7 +2,7 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    state::commands::{Control, ControlAction, Enrol},
+    state::commands::{Control, ControlAction, Register},
     status_view::lists,
 };
 use grayfin_types::{
@@ -18,7 +18,7 @@ use crate::{
     support::{
         agent::Fault,
         model::{alias, host},
-        world::{World, enrol, request},
+        world::{World, register, request},
     },
 };
 
@@ -70,7 +70,7 @@ fn an_attestation_needs_a_known_host_that_is_not_held_its_token_and_a_reason() {
         by: "ann".to_owned(),
     });
     assert_eq!(code(&world.apply(silent)), Some(Code::BadRequest));
-    assert!(world.state.hosts[&host(5)].gone.is_none());
+    assert!(world.state.hosts[&host(5)].declared_dead.is_none());
     assert_eq!(attest(&mut world, &host(5), token), Response::Done);
     assert_eq!(code(&attest(&mut world, &host(5), token)), Some(Code::WrongState));
     assert_eq!(told(&world, "attest-powered-off"), ["`db5` is powered off: because"]);
@@ -96,11 +96,14 @@ fn a_host_that_dies_before_its_turn_blocks_until_it_is_attested_and_left_out() {
     assert_eq!(world.granted(), [host(2), host(3), host(4), host(1)]);
     // It may not come back as it was.
     let hello = |generation| {
-        Cmd::Enrol(Enrol { ledger_position: 999, ..enrol(&host(5), generation, "ledger-db5") })
+        Cmd::Register(Register {
+            ledger_position: 999,
+            ..register(&host(5), generation, "ledger-db5")
+        })
     };
     assert_eq!(code(&world.apply(hello(1))), Some(Code::StaleLedger));
-    assert!(matches!(world.apply(hello(2)), Response::Enrolled { stale_ledger: None, .. }));
-    assert!(world.state.hosts[&host(5)].gone.is_none());
+    assert!(matches!(world.apply(hello(2)), Response::Registered { stale_ledger: None, .. }));
+    assert!(world.state.hosts[&host(5)].declared_dead.is_none());
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use grayfin_coordinator_core::{
     Cmd, Response,
     apply::lost_state,
-    state::commands::{ControlAction, Enrol, LedgerClaims},
+    state::commands::{ControlAction, LedgerClaims, Register},
     status_view::hosts::explain,
 };
 use grayfin_types::{
@@ -20,7 +20,7 @@ use crate::{
     support::{
         agent::{FakeHostAgent, Fault},
         model::{alias, cluster, host},
-        world::{World, enrol},
+        world::{World, register},
     },
 };
 
@@ -30,8 +30,8 @@ fn prove(world: &World, number: usize) -> Result<ControlAction, Vec<Code>> {
         .map_err(|against| against.iter().map(|why| why.code).collect())
 }
 
-fn hello(ledger: &str, position: u64, said: Option<LedgerClaims>) -> Enrol {
-    Enrol { ledger_position: position, ledger: said, ..enrol(&host(2), 1, ledger) }
+fn hello(ledger: &str, position: u64, said: Option<LedgerClaims>) -> Register {
+    Register { ledger_position: position, ledger: said, ..register(&host(2), 1, ledger) }
 }
 
 fn said(chain: &str, proof: Option<(u64, &str)>) -> LedgerClaims {
@@ -43,9 +43,9 @@ fn said(chain: &str, proof: Option<(u64, &str)>) -> LedgerClaims {
     }
 }
 
-fn enrolled(response: Response) -> (Option<String>, Option<Readmit>) {
+fn registered(response: Response) -> (Option<String>, Option<Readmit>) {
     match response {
-        Response::Enrolled { stale_ledger, readmit, .. } => (stale_ledger, readmit),
+        Response::Registered { stale_ledger, readmit, .. } => (stale_ledger, readmit),
         other => panic!("{other:?}"),
     }
 }
@@ -54,24 +54,24 @@ fn enrolled(response: Response) -> (Option<String>, Option<Readmit>) {
 fn an_old_copy_that_grew_to_its_known_length_is_told_by_its_running_hash() {
     let mut world = World::new(3);
     let say = |world: &mut World, position, said| {
-        world.apply(Cmd::Enrol(hello("ledger-db2", position, Some(said))))
+        world.apply(Cmd::Register(hello("ledger-db2", position, Some(said))))
     };
-    assert_eq!(enrolled(say(&mut world, 7, said("seven", None))).0, None);
-    assert_eq!(enrolled(say(&mut world, 9, said("nine", Some((7, "seven"))))).0, None);
+    assert_eq!(registered(say(&mut world, 7, said("seven", None))).0, None);
+    assert_eq!(registered(say(&mut world, 9, said("nine", Some((7, "seven"))))).0, None);
     // As long as it was, or longer, and another one.
     for position in [9, 12] {
-        let old = enrolled(say(&mut world, position, said("other", Some((9, "other")))));
+        let old = registered(say(&mut world, position, said("other", Some((9, "other")))));
         assert!(old.0.is_some_and(|why| why.contains("position 9")));
     }
-    let silent = enrolled(say(&mut world, 12, said("twelve", None)));
+    let silent = registered(say(&mut world, 12, said("twelve", None)));
     assert!(silent.0.is_some(), "what is not proven is not believed");
-    let older_build = enrolled(world.apply(Cmd::Enrol(hello("ledger-db2", 12, None))));
+    let older_build = registered(world.apply(Cmd::Register(hello("ledger-db2", 12, None))));
     assert!(older_build.0.is_some(), "nor by a host agent that knows nothing of it any more");
     // More was heard since it was asked.
     let late = say(&mut world, 12, said("twelve", Some((7, "seven"))));
     assert!(matches!(late, Response::Ignored { .. }), "{late:?}");
     // The newest copy is found.
-    assert_eq!(enrolled(say(&mut world, 12, said("twelve", Some((9, "nine"))))).0, None);
+    assert_eq!(registered(say(&mut world, 12, said("twelve", Some((9, "nine"))))).0, None);
 }
 
 /// The world whose `db2` has a stale ledger, and a rollout that waits.
@@ -114,21 +114,21 @@ fn a_readmitted_host_is_whole_when_its_agent_has_taken_the_floor() {
     let healthy = ControlAction::Readmit {
         host: host(1),
         ledger: LedgerId::new("ledger-db1").unwrap(),
-        floor: Token(1),
+        fenced_up_to: Token(1),
         closes: None,
     };
     assert!(matches!(world.control(healthy), Response::Refused { code: Code::WrongState, .. }));
     let held = ControlAction::Readmit {
         host: host(3),
         ledger: LedgerId::new("ledger-db3").unwrap(),
-        floor: Token(1),
+        fenced_up_to: Token(1),
         closes: None,
     };
     assert!(matches!(world.control(held), Response::Refused { code: Code::LockOpen, .. }));
     world.steps(100);
     let Ok(action) = prove(&world, 2) else { panic!("it is up") };
-    let ControlAction::Readmit { floor, closes, .. } = &action else { panic!("{action:?}") };
-    assert_eq!((*floor, *closes), (world.state.last_token, None));
+    let ControlAction::Readmit { fenced_up_to, closes, .. } = &action else { panic!("{action:?}") };
+    assert_eq!((*fenced_up_to, *closes), (world.state.last_token, None));
     assert_eq!(world.control(action), Response::Done);
     let told = world.bodies().any(|body| {
         matches!(body, EventBody::Operator { action, reason } if action == "readmit" && reason.contains("db2"))
@@ -136,19 +136,22 @@ fn a_readmitted_host_is_whole_when_its_agent_has_taken_the_floor() {
     assert!(told);
     assert!(world.state.hosts[&host(2)].stale_ledger.is_some(), "not before its agent took it in");
     // Its agent says hello: it is handed the act; then it says that it has taken it in.
-    let first = world.apply(Cmd::Enrol(hello("another", 4, Some(said("four", None)))));
-    let (still, readmit) = enrolled(first);
+    let first = world.apply(Cmd::Register(hello("another", 4, Some(said("four", None)))));
+    let (still, readmit) = registered(first);
     let readmit = readmit.unwrap();
-    assert!(still.is_some() && readmit.floor == world.state.last_token && readmit.forget);
-    let taken =
-        LedgerClaims { floor: readmit.floor, readmitted: Some(readmit.act), ..said("five", None) };
-    let last = world.apply(Cmd::Enrol(hello("another", 5, Some(taken))));
-    assert_eq!(enrolled(last), (None, None));
+    assert!(still.is_some() && readmit.fenced_up_to == world.state.last_token && readmit.forget);
+    let taken = LedgerClaims {
+        fenced_up_to: readmit.fenced_up_to,
+        readmitted: Some(readmit.act_id),
+        ..said("five", None)
+    };
+    let last = world.apply(Cmd::Register(hello("another", 5, Some(taken))));
+    assert_eq!(registered(last), (None, None));
     assert_eq!(world.state.hosts[&host(2)].ledger_position, 5);
     let agent = world.agents.get_mut(&host(2)).unwrap();
     agent.position = 6;
-    agent.floor = readmit.floor;
-    world.state.hosts.get_mut(&host(2)).unwrap().mark = None;
+    agent.fenced_up_to = readmit.fenced_up_to;
+    world.state.hosts.get_mut(&host(2)).unwrap().ledger_head = None;
     world.disconnect(&host(2));
     world.connect(&host(2));
     assert!(world.state.hosts[&host(2)].stale_ledger.is_none());
@@ -161,15 +164,18 @@ fn a_readmitted_host_is_whole_when_its_agent_has_taken_the_floor() {
 fn a_host_that_is_enrolled_anew_takes_the_floor_before_it_works() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until("db3 is held", |w| w.held() == Some(host(3)));
-    let anew = |said| Enrol { generation: Generation(2), ..hello("new", 1, Some(said)) };
-    let (stale_ledger, readmit) = enrolled(world.apply(Cmd::Enrol(anew(said("one", None)))));
+    let anew = |said| Register { generation: Generation(2), ..hello("new", 1, Some(said)) };
+    let (stale_ledger, readmit) = registered(world.apply(Cmd::Register(anew(said("one", None)))));
     let readmit = readmit.unwrap();
     assert!(stale_ledger.is_some());
-    assert_eq!((readmit.floor, readmit.closes), (world.state.last_token, None));
-    let taken =
-        LedgerClaims { floor: readmit.floor, readmitted: Some(readmit.act), ..said("two", None) };
-    let whole = Enrol { ledger_position: 2, ..anew(taken) };
-    assert_eq!(enrolled(world.apply(Cmd::Enrol(whole))), (None, None));
+    assert_eq!((readmit.fenced_up_to, readmit.closes), (world.state.last_token, None));
+    let taken = LedgerClaims {
+        fenced_up_to: readmit.fenced_up_to,
+        readmitted: Some(readmit.act_id),
+        ..said("two", None)
+    };
+    let whole = Register { ledger_position: 2, ..anew(taken) };
+    assert_eq!(registered(world.apply(Cmd::Register(whole))), (None, None));
 }
 
 /// A held host's machine is replaced by a new one: its host agent has never heard of that lock.
@@ -227,12 +233,12 @@ fn orders_of_before_count_no_more_after_an_enrolment_with_an_old_copy() {
     let given = world.state.hosts[&host(2)].outboxes[&cluster()].last;
     assert!(given > OrderNumber(0));
     // It refuses every token already, but has forgotten what it was told.
-    let floor = world.state.last_token;
-    let copy = Enrol {
+    let fenced_up_to = world.state.last_token;
+    let copy = Register {
         generation: Generation(2),
-        ..hello("ledger-db2", 1, Some(LedgerClaims { floor, ..said("one", None) }))
+        ..hello("ledger-db2", 1, Some(LedgerClaims { fenced_up_to, ..said("one", None) }))
     };
-    let (stale_ledger, readmit) = enrolled(world.apply(Cmd::Enrol(copy)));
+    let (stale_ledger, readmit) = registered(world.apply(Cmd::Register(copy)));
     assert!(stale_ledger.is_some());
     assert_eq!(readmit.unwrap().orders, [(cluster(), given)].into());
 }
@@ -242,12 +248,13 @@ fn a_host_at_work_under_a_lock_that_nobody_knows_is_brought_to_its_end_first() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until("db3 is held", |w| w.held() == Some(host(3)));
     let unknown = Token(77);
-    let at_work = LedgerClaims { open_lock: Some(unknown), own: unknown, ..said("ten", None) };
+    let at_work =
+        LedgerClaims { open_lock: Some(unknown), last_own_token: unknown, ..said("ten", None) };
     assert_eq!(witness::hello(&mut world, 2, at_work.clone()), (None, None));
     let action = ControlAction::Readmit {
         host: host(2),
         ledger: LedgerId::new("ledger-db2").unwrap(),
-        floor: unknown,
+        fenced_up_to: unknown,
         closes: Some(unknown),
     };
     assert_eq!(world.control(action), Response::Done);

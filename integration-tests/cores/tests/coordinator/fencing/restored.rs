@@ -51,7 +51,7 @@ fn start_again(world: &mut World) {
 fn a_token_that_was_only_asked_for_is_given_up_and_tokens_leap() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until("a token is allotted", |w| {
-        w.state.locks.values().any(|h| h.stage == LockStage::Asking)
+        w.state.locks.values().any(|h| h.stage == LockStage::Acquiring)
     });
     let token = world.token();
     restore(&mut world);
@@ -160,7 +160,7 @@ fn a_later_token_that_others_promised_away_ends_a_lock_that_a_copy_believes_in()
     let mut world = World::started(3, CanarySpec::Off);
     world.until("db3 is held", |w| w.held() == Some(host(3)));
     let later = Token(world.token().0 + 1);
-    // As after db1's hello: it promised a later token away for db2, which was never allotted here.
+    // As after db1's hello: it promised a later token away for db2, which was never allocated here.
     let word = grayfin_coordinator_core::state::Witness { token: later, by: host(1) };
     world.state.witnessed.insert(host(2), word);
     world.until("a permit is denied", denied);
@@ -174,7 +174,7 @@ fn no_group_is_founded_on_a_log_that_began_with_a_restore() {
     let mut take = |cmd| apply(&mut state, &StampedCmd::new(1, cmd), &hasher).response;
     // A restored leader has its group, and only takes the lease.
     assert_eq!(take(Cmd::Lease { coordinator: 1, term: Term(1) }), Response::Done);
-    let found = take(Cmd::Found { group: "another".to_owned(), incarnation: Incarnation(1) });
+    let found = take(Cmd::Bootstrap { group: "another".to_owned(), incarnation: Incarnation(1) });
     assert!(matches!(found, Response::Ignored { .. }), "{found:?}");
     assert!(state.lacks_origin());
 }

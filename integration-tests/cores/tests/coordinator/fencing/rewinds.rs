@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use grayfin_coordinator_core::{
     Cmd, Response, State,
     state::{
-        commands::{ControlAction, Enrol},
+        commands::{ControlAction, Register},
         history::CHANGES_KEPT,
     },
     status_view::lists,
@@ -22,7 +22,7 @@ use crate::{
     scheduling::fleets::{apart, launch, wish},
     support::{
         model::{cluster, host},
-        world::{World, enrol, request},
+        world::{World, register, request},
     },
 };
 
@@ -35,12 +35,12 @@ fn change(world: &mut World) -> HistoryMark {
 
 fn hello(world: &mut World, number: usize, mark: &HistoryMark) {
     let agent = &world.agents[&host(number)];
-    let hello = Enrol {
+    let hello = Register {
         ledger_position: agent.position,
         history: Some(mark.clone()),
-        ..enrol(&host(number), 1, &agent.ledger)
+        ..register(&host(number), 1, &agent.ledger)
     };
-    assert!(matches!(world.apply(Cmd::Enrol(hello)), Response::Enrolled { .. }));
+    assert!(matches!(world.apply(Cmd::Register(hello)), Response::Registered { .. }));
 }
 
 /// An operator changes something, and the state goes back to before that.
@@ -104,7 +104,11 @@ fn a_host_agent_holds_back_only_its_own_clusters() {
     let mark = lose_a_change(&mut world);
     let far: ClusterId = "far".parse().unwrap();
     let clusters = BTreeSet::from([far.clone()]);
-    world.apply(Cmd::Enrol(Enrol { clusters, history: Some(mark), ..enrol(&host(9), 1, "l9") }));
+    world.apply(Cmd::Register(Register {
+        clusters,
+        history: Some(mark),
+        ..register(&host(9), 1, "l9")
+    }));
 
     assert!(world.state.is_rewound(&far));
     assert!(world.start(&request(CanarySpec::Off)).ready);
@@ -122,7 +126,7 @@ fn a_resumed_rollout_stops_no_host_and_notifies_the_way_on() {
 
     let why = world.until_waiting(Code::CoordinatorRefused);
     assert_eq!(world.pass_deadline(), 1);
-    assert_eq!(world.state.notices.pending.back().unwrap().remedy, why.remedy);
+    assert_eq!(world.state.notifications.pending.back().unwrap().remedy, why.remedy);
     assert_eq!(world.status().waiting, [why]);
     assert_eq!(world.granted().len(), 1);
 

@@ -6,14 +6,14 @@ use grayfin_coordinator_core::{
     Cmd, Response, StampedCmd, State, apply,
     state::{
         TOKEN_SHOWN_MS, TOKENS_KEPT, TokenScope,
-        joining::{Admission, Join, Joiner},
+        joining::{Join, JoinCmd, Joiner},
     },
 };
 use grayfin_types::{Code, Generation, HostId, Incarnation};
 
 use crate::support::{
     model::host,
-    world::{enrol, hasher},
+    world::{hasher, register},
 };
 
 const HOUR_MS: u64 = 60 * 60 * 1_000;
@@ -27,7 +27,7 @@ struct Group {
 impl Group {
     fn new() -> Self {
         let mut group = Self { state: State::default(), now_ms: 1 };
-        group.apply(Cmd::Found { group: "g".to_owned(), incarnation: Incarnation(1) });
+        group.apply(Cmd::Bootstrap { group: "g".to_owned(), incarnation: Incarnation(1) });
         group
     }
 
@@ -38,7 +38,7 @@ impl Group {
     }
 
     fn offer(&mut self, id: &str, admits: TokenScope) -> Response {
-        self.apply(Cmd::Admission(Admission::Offer {
+        self.apply(Cmd::Join(JoinCmd::Offer {
             id: id.to_owned(),
             secret: format!("hash of {id}"),
             admits,
@@ -48,7 +48,7 @@ impl Group {
     }
 
     fn join(&mut self, token: &str, key: &str, party: Joiner) -> Response {
-        self.apply(Cmd::Admission(Admission::Join(Join {
+        self.apply(Cmd::Join(JoinCmd::Join(Join {
             token: token.to_owned(),
             secret: format!("hash of {token}"),
             key: key.to_owned(),
@@ -65,11 +65,11 @@ impl Group {
 
     fn leave(&mut self, host: &HostId) -> Response {
         let (reason, by) = ("moved".to_owned(), "ann".to_owned());
-        self.apply(Cmd::Admission(Admission::Leave { host: host.clone(), reason, by }))
+        self.apply(Cmd::Join(JoinCmd::Leave { host: host.clone(), reason, by }))
     }
 
-    fn enrol(&mut self, host: &HostId, generation: u64) -> Response {
-        self.apply(Cmd::Enrol(enrol(host, generation, &format!("{host}-{generation}"))))
+    fn register(&mut self, host: &HostId, generation: u64) -> Response {
+        self.apply(Cmd::Register(register(host, generation, &format!("{host}-{generation}"))))
     }
 }
 
@@ -95,13 +95,13 @@ fn a_join_token_is_single_use_and_expires() {
     let one = || party(&host(1), "m1", false);
     assert!(refused(group.join("a", "k1", one())).contains("do not know this join token"));
     group.offer("a", TokenScope::Host(None));
-    let wrong = Admission::Join(Join {
+    let wrong = JoinCmd::Join(Join {
         token: "a".to_owned(),
         secret: "another".to_owned(),
         key: "k1".to_owned(),
         party: one(),
     });
-    let unknown = refused(group.apply(Cmd::Admission(wrong)));
+    let unknown = refused(group.apply(Cmd::Join(wrong)));
     assert_eq!(unknown, refused(group.join("b", "k1", one())), "nobody learns which tokens exist");
     assert_eq!(group.join("a", "k1", one()), Response::Done);
     // The answer was lost: whoever has the same key asks again. Nobody else.
@@ -154,7 +154,7 @@ fn a_token_is_good_for_what_it_was_made_for_and_can_be_taken_back() {
     assert_eq!(group.join("c", "k", Joiner::Coordinator(2)), Response::Done);
 
     let withdraw =
-        |id: &str| Cmd::Admission(Admission::Withdraw { id: id.to_owned(), by: "ann".to_owned() });
+        |id: &str| Cmd::Join(JoinCmd::Withdraw { id: id.to_owned(), by: "ann".to_owned() });
     assert_eq!(group.apply(withdraw("a")), Response::Done);
     assert!(refused(group.join("a", "k", party(&host(1), "m1", false))).contains("was revoked"));
     let none = group.apply(withdraw("a"));
@@ -185,31 +185,31 @@ fn a_copy_of_a_machine_does_not_join_and_one_installed_anew_takes_its_own_place(
     assert_eq!(group.take_in(party(&host(3), "", false)), Response::Done);
     assert_eq!(group.take_in(party(&host(4), "", false)), Response::Done);
 
-    assert!(matches!(group.enrol(&host(1), 1), Response::Enrolled { .. }));
+    assert!(matches!(group.register(&host(1), 1), Response::Registered { .. }));
     let again = refused(group.take_in(party(&host(1), "new", false)));
     assert!(again.contains("`--replace`"), "{again}");
     assert_eq!(group.take_in(party(&host(1), "new", true)), Response::Done);
     assert_eq!(group.state.generation_of(&host(1)), Some(Generation(2)));
-    let spent = group.enrol(&host(1), 1);
+    let spent = group.register(&host(1), 1);
     let Response::Refused { code: Code::BadIdentity, why } = spent else { panic!("{spent:?}") };
     assert!(why.contains("a newer certificate was issued"), "{why}");
-    assert!(matches!(group.enrol(&host(1), 2), Response::Enrolled { .. }));
+    assert!(matches!(group.register(&host(1), 2), Response::Registered { .. }));
 }
 
 #[test]
 fn a_host_that_has_left_is_gone_until_it_joins_again() {
     let mut group = Group::new();
     group.take_in(party(&host(1), "m1", false));
-    group.enrol(&host(1), 1);
+    group.register(&host(1), 1);
     assert_eq!(group.leave(&host(1)), Response::Done);
     assert!(group.state.hosts.is_empty());
-    let gone = group.enrol(&host(1), 1);
+    let gone = group.register(&host(1), 1);
     let Response::Refused { why, .. } = gone else { panic!("{gone:?}") };
     assert!(why.contains("has left"), "{why}");
     // Its machine is free for another name, and its name for another machine.
     assert_eq!(group.take_in(party(&host(2), "m1", false)), Response::Done);
     assert_eq!(group.take_in(party(&host(1), "m2", false)), Response::Done);
-    assert!(matches!(group.enrol(&host(1), 2), Response::Enrolled { .. }));
+    assert!(matches!(group.register(&host(1), 2), Response::Registered { .. }));
     let never = group.leave(&host(7));
     assert!(matches!(never, Response::Refused { code: Code::NoSuchObject, .. }), "{never:?}");
     // One that joined, and whose agent never came.

@@ -7,15 +7,15 @@ use grayfin_coordinator_core::{
     decide,
     state::{
         GroupAction, LockStage,
-        commands::{Enrol, LedgerClaims},
-        joining::{Admission, GroupChangeRequest},
+        commands::{LedgerClaims, Register},
+        joining::{GroupChangeRequest, JoinCmd},
     },
 };
 use grayfin_types::{HostId, Token, lost_state::Readmit, plan::CanarySpec};
 
 use crate::support::{
     model::{cluster, host},
-    world::{World, enrol},
+    world::{World, register},
 };
 
 pub(crate) fn said(own: u64, promised_for: &[(usize, u64)]) -> LedgerClaims {
@@ -23,24 +23,24 @@ pub(crate) fn said(own: u64, promised_for: &[(usize, u64)]) -> LedgerClaims {
         left_down: Vec::new(),
         chain: "chain".to_owned(),
         proof: None,
-        floor: Token(0),
+        fenced_up_to: Token(0),
         open_lock: None,
         readmitted: None,
-        own: Token(own),
+        last_own_token: Token(own),
         promised_for: promised_for.iter().map(|(of, token)| (host(*of), Token(*token))).collect(),
         lost: None,
     }
 }
 
 /// What a host agent says first, with its ledger as it is known.
-pub(crate) fn greeting(world: &mut World, host: &HostId, said: LedgerClaims) -> Enrol {
+pub(crate) fn greeting(world: &mut World, host: &HostId, said: LedgerClaims) -> Register {
     let known = world.state.hosts.get_mut(host).unwrap();
     // What was heard of it is not the point here.
-    known.mark = None;
-    Enrol {
+    known.ledger_head = None;
+    Register {
         ledger_position: known.ledger_position,
         ledger: Some(said),
-        ..enrol(host, 1, known.ledger_id.as_str())
+        ..register(host, 1, known.ledger_id.as_str())
     }
 }
 
@@ -50,8 +50,8 @@ pub(crate) fn hello(
     said: LedgerClaims,
 ) -> (Option<String>, Option<Readmit>) {
     let greeting = greeting(world, &host(number), said);
-    match world.apply(Cmd::Enrol(greeting)) {
-        Response::Enrolled { stale_ledger, readmit, .. } => (stale_ledger, readmit),
+    match world.apply(Cmd::Register(greeting)) {
+        Response::Registered { stale_ledger, readmit, .. } => (stale_ledger, readmit),
         other => panic!("{other:?}"),
     }
 }
@@ -64,7 +64,7 @@ fn stale_ledger(state: &State, number: usize) -> Option<&str> {
 fn a_token_that_nobody_knows_makes_a_ledger_stale_whoever_speaks_first() {
     let mut world = World::new(3);
     assert_eq!(hello(&mut world, 2, said(0, &[])).0, None);
-    // db1 promised token 7 away so that db2 could be held; here no token was ever allotted.
+    // db1 promised token 7 away so that db2 could be held; here no token was ever allocated.
     assert_eq!(hello(&mut world, 1, said(0, &[(2, 7)])).0, None);
     assert!(stale_ledger(&world.state, 2).unwrap().contains("token 7"));
     assert!(stale_ledger(&world.state, 1).is_none());
@@ -104,7 +104,7 @@ fn tokens_that_were_allotted_here_are_accounted_for() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until("db3 is held", |w| w.held() == Some(host(3)));
     let token = world.state.locks[&cluster()].token;
-    assert_eq!(world.state.hosts[&host(3)].allotted, token);
+    assert_eq!(world.state.hosts[&host(3)].allocated, token);
     assert_eq!(hello(&mut world, 1, said(0, &[(3, token.0)])).0, None);
     assert!(stale_ledger(&world.state, 3).is_none());
     assert_eq!(hello(&mut world, 1, said(0, &[(3, token.0 + 1)])).0, None);
@@ -117,14 +117,14 @@ fn a_host_that_was_held_later_and_has_left_does_not_end_an_earlier_lock() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until("db2 is held", |w| w.held() == Some(host(2)));
     let later = world.token().next();
-    let other = Cmd::Enrol(Enrol {
+    let other = Cmd::Register(Register {
         clusters: ["other".parse().unwrap()].into(),
-        ..enrol(&host(9), 1, "ledger-db9")
+        ..register(&host(9), 1, "ledger-db9")
     });
-    assert!(matches!(world.apply(other), Response::Enrolled { .. }));
-    world.state.hosts.get_mut(&host(9)).unwrap().allotted = later;
+    assert!(matches!(world.apply(other), Response::Registered { .. }));
+    world.state.hosts.get_mut(&host(9)).unwrap().allocated = later;
     let (reason, by) = ("sold".to_owned(), "ann".to_owned());
-    let leave = Cmd::Admission(Admission::Leave { host: host(9), reason, by });
+    let leave = Cmd::Join(JoinCmd::Leave { host: host(9), reason, by });
     assert_eq!(world.apply(leave), Response::Done);
 
     let why = |w: &World| locks::outdated_reason(&w.state, &w.state.locks[&cluster()]);
@@ -139,13 +139,16 @@ fn a_host_that_was_held_later_and_has_left_does_not_end_an_earlier_lock() {
 fn an_enrolment_proves_nothing_and_an_operators_act_does() {
     let mut world = World::new(3);
     assert_eq!(hello(&mut world, 1, said(0, &[(2, 7)])).0, None);
-    let anew = |said| Cmd::Enrol(Enrol { ledger: Some(said), ..enrol(&host(2), 2, "new") });
-    let Response::Enrolled { readmit: Some(readmit), .. } = world.apply(anew(said(0, &[]))) else {
+    let anew =
+        |said| Cmd::Register(Register { ledger: Some(said), ..register(&host(2), 2, "new") });
+    let Response::Registered { readmit: Some(readmit), .. } = world.apply(anew(said(0, &[])))
+    else {
         panic!("it takes a floor over")
     };
-    assert_eq!((readmit.floor, readmit.is_proven()), (Token(7), false));
-    let taken = LedgerClaims { floor: Token(7), readmitted: Some(readmit.act), ..said(0, &[]) };
-    let Response::Enrolled { stale_ledger, .. } = world.apply(anew(taken)) else { panic!() };
+    assert_eq!((readmit.fenced_up_to, readmit.is_proven()), (Token(7), false));
+    let taken =
+        LedgerClaims { fenced_up_to: Token(7), readmitted: Some(readmit.act_id), ..said(0, &[]) };
+    let Response::Registered { stale_ledger, .. } = world.apply(anew(taken)) else { panic!() };
     assert!(stale_ledger.is_some_and(|why| why.contains("token 7")), "it may still be half-way");
 }
 
@@ -160,7 +163,7 @@ fn a_host_agent_that_reports_its_own_ledger_as_stale_is_believed() {
 fn promises_are_requested_only_while_all_host_agents_are_connected() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until("a token is allotted", |w| {
-        w.state.locks.values().any(|h| h.stage == LockStage::Asking)
+        w.state.locks.values().any(|h| h.stage == LockStage::Acquiring)
     });
     let held = world.state.locks[&cluster()].host.clone();
     assert_eq!(decide(&world.state, &world.view, world.now_ms).requests.promises.len(), 2);

@@ -5,7 +5,7 @@ use grayfin_types::{
     Code, events::EventBody, host::Problem, reason::Observed, rollout::RolloutState,
 };
 
-use super::site::{Loss, Site, Situation};
+use super::site::{HealthSite, Loss, Situation};
 use crate::support::{
     model::{alias, cluster, host, neighbour},
     typing::type_command,
@@ -13,9 +13,9 @@ use crate::support::{
 
 #[test]
 fn a_successful_rollout_with_an_election_notifies_only_its_end() {
-    let mut site = Site::new(Situation::Ended);
+    let mut site = HealthSite::new(Situation::Ended);
     site.wait_minutes(20);
-    assert_eq!((site.world.model.elections, site.notices().count()), (1, 1));
+    assert_eq!((site.world.model.elections, site.notifications().count()), (1, 1));
 }
 
 #[test]
@@ -23,7 +23,7 @@ fn an_election_and_restarts_of_grayfin_raise_no_alarm() {
     for situation in
         [Situation::Stopping, Situation::Pause, Situation::BetweenWindows, Situation::LeftDown]
     {
-        let mut site = Site::new(situation);
+        let mut site = HealthSite::new(situation);
         site.world.model.leader = None;
         site.world.model.elect_at = Some(site.world.now_ms + 16_000);
         site.wait(30);
@@ -41,8 +41,8 @@ fn an_election_and_restarts_of_grayfin_raise_no_alarm() {
     }
 }
 
-fn announce_reboot() -> Site {
-    let mut site = Site::new(Situation::Pause);
+fn announce_reboot() -> HealthSite {
+    let mut site = HealthSite::new(Situation::Pause);
     site.world.tamper = |facts| {
         let reboot = Problem {
             code: Code::OtherTool,
@@ -72,21 +72,24 @@ fn an_announced_reboot_is_expected_until_its_deadline_and_excuses_no_crash() {
 
 #[test]
 fn an_outage_after_a_lost_node_is_notified_and_so_is_the_end_of_each() {
-    let mut site = Site::new(Situation::Pause);
+    let mut site = HealthSite::new(Situation::Pause);
     for (node, is_up, words) in [
         ("node3", false, "needs you now: node3"),
         ("node1", false, "needs you now: chunks"),
         ("node1", true, "serves again, but still needs you: node3"),
         ("node3", true, "has ended"),
     ] {
-        site.world.state.notices.pending.clear();
+        site.world.state.notifications.pending.clear();
         site.world.model.set_up(&alias(node), is_up, site.world.now_ms);
         site.wait(80);
         site.world.restart_coordinator();
         site.wait(80);
 
-        let notices = Vec::from_iter(site.notices());
-        assert!(notices.len() == 1 && notices[0].text.contains(words), "{notices:?}");
+        let notifications = Vec::from_iter(site.notifications());
+        assert!(
+            notifications.len() == 1 && notifications[0].text.contains(words),
+            "{notifications:?}"
+        );
     }
     // Released command lines read only these.
     assert!(site.world.bodies().any(|it| matches!(it, EventBody::Waiting { reasons } if reasons.iter().any(|why| why.code == Code::PossibleOutage))));
@@ -94,7 +97,7 @@ fn an_outage_after_a_lost_node_is_notified_and_so_is_the_end_of_each() {
 
 #[test]
 fn writes_that_failed_without_a_quorum_blame_no_node() {
-    let mut site = Site::new(Situation::Pause);
+    let mut site = HealthSite::new(Situation::Pause);
     site.lose(Loss::Quorum, &host(3));
     site.wait(120);
     // It takes a moment longer than the controllers.
@@ -110,7 +113,7 @@ fn writes_that_failed_without_a_quorum_blame_no_node() {
 #[test]
 fn only_a_turn_puts_the_other_cluster_of_its_machine_on_duty() {
     for (situation, alarms) in [(Situation::Turn, 1), (Situation::Pause, 0)] {
-        let mut site = Site::with_neighbour(situation);
+        let mut site = HealthSite::with_neighbour(situation);
         for (nodes, expected) in [(&["ctl2", "agent2", "node2"][..], 0), (&["node3"], alarms)] {
             let model = site.world.neighbour.as_mut().unwrap();
             nodes.iter().for_each(|node| model.set_up(&alias(node), false, site.world.now_ms));
@@ -118,50 +121,50 @@ fn only_a_turn_puts_the_other_cluster_of_its_machine_on_duty() {
             site.wait(90);
             assert_eq!(site.alarms(), expected, "{situation:?}");
         }
-        assert!(site.notices().all(|it| it.cluster == Some(neighbour())));
+        assert!(site.notifications().all(|it| it.cluster == Some(neighbour())));
     }
 }
 
 #[test]
 fn an_outage_is_news_after_an_alarm_that_only_said_unknown() {
-    let mut site = Site::new(Situation::Pause);
+    let mut site = HealthSite::new(Situation::Pause);
     site.lose(Loss::AllAgents, &host(1));
     site.wait(60);
     site.mend();
     site.lose(Loss::Quorum, &host(1));
     site.wait(60);
     assert_eq!(site.alarms(), 2);
-    assert!(site.notices().last().unwrap().text.contains("no majority"));
+    assert!(site.notifications().last().unwrap().text.contains("no majority"));
 }
 
 #[test]
 fn writes_that_are_no_longer_tried_are_not_called_mended() {
-    let mut site = Site::new(Situation::Pause);
+    let mut site = HealthSite::new(Situation::Pause);
     site.lose(Loss::Writes, &host(1));
     site.wait(60);
     site.world.abort();
     site.wait(90);
 
-    let text = &site.notices().last().unwrap().text;
+    let text = &site.notifications().last().unwrap().text;
     assert!(text.ends_with("no longer watched: canary: test writes fail: read-only"), "{text}");
     assert!(site.world.impact().urgent);
 }
 
 #[test]
 fn a_flapping_node_is_notified_once() {
-    let mut site = Site::new(Situation::Pause);
+    let mut site = HealthSite::new(Situation::Pause);
     for _ in 0..4 {
         site.lose(Loss::Node, &host(3));
         site.wait(45);
         site.mend();
         site.wait(30);
     }
-    assert_eq!(site.notices().count(), 1);
+    assert_eq!(site.notifications().count(), 1);
 }
 
 #[test]
 fn an_abort_does_not_swallow_an_alarm_that_is_pending() {
-    let mut site = Site::new(Situation::Pause);
+    let mut site = HealthSite::new(Situation::Pause);
     site.lose(Loss::Node, &host(3));
     site.wait(5);
     site.world.abort();
@@ -177,7 +180,7 @@ fn an_abort_does_not_swallow_an_alarm_that_is_pending() {
 #[test]
 fn the_printed_command_ends_the_duty_for_a_machine_that_is_off_and_clears_nothing() {
     for situation in [Situation::LeftDown, Situation::BrokenLock] {
-        let mut site = Site::new(situation);
+        let mut site = HealthSite::new(situation);
         site.lose(Loss::Machine, &host(2));
         site.wait(60);
         let before = site.world.state.clone();
@@ -197,7 +200,7 @@ fn the_printed_command_ends_the_duty_for_a_machine_that_is_off_and_clears_nothin
 
 #[test]
 fn a_mute_does_not_call_an_outage_resolved() {
-    let mut site = Site::new(Situation::LeftDown);
+    let mut site = HealthSite::new(Situation::LeftDown);
     site.world.model.chunks[0].current_on = vec![alias("node2")];
     site.wait(60);
     site.control(ControlAction::MuteHost { host: host(2), cluster: None });
@@ -212,8 +215,8 @@ fn a_mute_does_not_call_an_outage_resolved() {
 
 #[test]
 fn a_mute_excuses_no_outage_in_a_rollout_and_ends_when_the_host_is_back() {
-    let mut site = Site::new(Situation::Pause);
-    let review = |site: &Site| {
+    let mut site = HealthSite::new(Situation::Pause);
+    let review = |site: &HealthSite| {
         review_mute(&site.world.state, &site.world.view, &host(3), None, site.world.now_ms)
     };
     assert!(review(&site).is_some());
@@ -233,7 +236,7 @@ fn a_mute_excuses_no_outage_in_a_rollout_and_ends_when_the_host_is_back() {
     assert!(site.world.state.muted_hosts.is_empty());
 }
 
-fn crash_all(site: &mut Site, nodes: &[&str]) {
+fn crash_all(site: &mut HealthSite, nodes: &[&str]) {
     for node in nodes {
         site.world.model.set_up(&alias(node), false, site.world.now_ms);
     }
@@ -241,11 +244,11 @@ fn crash_all(site: &mut Site, nodes: &[&str]) {
 
 #[test]
 fn an_alarm_has_each_start_in_order_and_the_way_to_mute_it() {
-    let mut site = Site::new(Situation::Pause);
+    let mut site = HealthSite::new(Situation::Pause);
     crash_all(&mut site, &["ctl3", "agent3", "node3"]);
     site.wait(60);
 
-    let remedy = &site.notices().last().unwrap().remedy;
+    let remedy = &site.notifications().last().unwrap().remedy;
     let steps = ["startController", "startAgent", "startDataNode", "rollout status", "mute db3"];
     let positions = steps.map(|it| remedy.find(it));
     assert!(positions[0].is_some() && positions.is_sorted(), "{remedy}");
@@ -253,13 +256,13 @@ fn an_alarm_has_each_start_in_order_and_the_way_to_mute_it() {
 
     site.control(ControlAction::MuteHost { host: host(3), cluster: None });
     site.wait(90);
-    let text = &site.notices().last().unwrap().text;
+    let text = &site.notifications().last().unwrap().text;
     assert!(text.ends_with("only because `db3` is muted"), "{text}");
 }
 
 #[test]
 fn nodes_that_had_exited_before_a_halt_raise_no_alarm() {
-    let mut site = Site::new(Situation::Soak);
+    let mut site = HealthSite::new(Situation::Soak);
     crash_all(&mut site, &["ctl2", "node2"]);
     site.world.until_halted();
     for _ in 0..90 {
@@ -274,14 +277,14 @@ fn nodes_that_had_exited_before_a_halt_raise_no_alarm() {
 
 #[test]
 fn the_alarm_for_a_refused_login_names_the_credentials_file() {
-    let mut site = Site::new(Situation::Pause);
+    let mut site = HealthSite::new(Situation::Pause);
     site.world.tamper = |facts| {
         facts.login_failure = Some("refused: correct `/etc/grayfin/credentials`".to_owned());
         facts.nodes.iter_mut().for_each(|it| it.ready = Observed::Unknown("refused".to_owned()));
     };
     site.wait(60);
 
-    let alarm = site.notices().last().unwrap();
+    let alarm = site.notifications().last().unwrap();
     assert!(alarm.text.contains("/etc/grayfin/credentials"), "{alarm:?}");
     assert!(alarm.remedy.starts_with("correct the credentials file"), "{alarm:?}");
 }

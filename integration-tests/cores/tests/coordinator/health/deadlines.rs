@@ -2,7 +2,7 @@
 
 use grayfin_coordinator_core::{
     Cmd, decide,
-    state::commands::{ControlAction, NoticeAction},
+    state::commands::{ControlAction, NotificationAction},
 };
 use grayfin_types::{
     Code,
@@ -12,7 +12,7 @@ use grayfin_types::{
     ways_out::WayKind,
 };
 
-use super::site::{Loss, Site, Situation};
+use super::site::{HealthSite, Loss, Situation};
 use crate::{
     new_version::serving::CANARY,
     repairs::{
@@ -36,16 +36,16 @@ fn minute_of_notice(world: &mut World, codes: &[Code]) -> Option<usize> {
         world.view.tick(&world.state, world.now_ms);
 
         let commands = decide(&world.state, &world.view, world.now_ms).commands.into_iter();
-        for command in commands.filter(|it| matches!(it, Cmd::Notice(NoticeAction::Clocks { rollout, .. }) if rollout.as_str() == "r1")) {
+        for command in commands.filter(|it| matches!(it, Cmd::Notification(NotificationAction::Clocks { rollout, .. }) if rollout.as_str() == "r1")) {
             world.apply(command);
         }
-        (!world.state.notices.pending.is_empty()).then_some(minute)
+        (!world.state.notifications.pending.is_empty()).then_some(minute)
     })
 }
 
 #[test]
 fn every_code_has_a_deadline_but_a_time_that_is_announced() {
-    let mut world = Site::new(Situation::NotBefore).world;
+    let mut world = HealthSite::new(Situation::NotBefore).world;
     let before = (world.state.clone(), world.view.clone(), world.now_ms);
     for code in Code::ALL {
         (world.state, world.view, world.now_ms) = before.clone();
@@ -57,7 +57,7 @@ fn every_code_has_a_deadline_but_a_time_that_is_announced() {
         assert!(
             world
                 .state
-                .notices
+                .notifications
                 .pending
                 .iter()
                 .all(|it| *code == Code::WrongState || !it.remedy.contains("automatically"))
@@ -76,7 +76,7 @@ fn a_changed_reason_does_not_restart_the_clock() {
         ([Code::ChunksRecovering, Code::RecoveryRunning], 62),
         ([Code::FactStale, Code::WindowClosed], 29),
     ] {
-        let mut world = Site::new(Situation::NotBefore).world;
+        let mut world = HealthSite::new(Situation::NotBefore).world;
         assert_eq!(minute_of_notice(&mut world, &codes), Some(minute), "{codes:?}");
     }
 }
@@ -84,7 +84,7 @@ fn a_changed_reason_does_not_restart_the_clock() {
 #[test]
 fn a_wait_for_a_partner_is_overdue_only_when_that_stands() {
     for (state, minute) in [(RolloutState::Running, None), (RolloutState::Halted, Some(15))] {
-        let mut world = Site::new(Situation::NotBefore).world;
+        let mut world = HealthSite::new(Situation::NotBefore).world;
         let mut partner = world.state.rollouts[&world.id].clone();
         let pair = apart(partner.cluster.clone(), "far".parse().unwrap());
         partner.id = "r0".parse().unwrap();
@@ -99,14 +99,14 @@ fn a_wait_for_a_partner_is_overdue_only_when_that_stands() {
 
 #[test]
 fn a_deadline_outlasts_leaders_ends_no_lock_and_is_forgotten_with_its_cause() {
-    let mut site = Site::new(Situation::Soak);
+    let mut site = HealthSite::new(Situation::Soak);
     site.lose(Loss::OneAgent, &host(3));
     for _ in 0..4 {
         site.world.restart_coordinator();
         site.wait_minutes(5);
     }
     site.check_needs_person().unwrap();
-    assert_eq!((site.overdue_notices(), site.world.held()), (1, Some(host(2))));
+    assert_eq!((site.overdue_notifications(), site.world.held()), (1, Some(host(2))));
     assert_eq!(site.world.status().ways_out.unwrap().recommended, None);
 
     site.mend();
@@ -117,7 +117,7 @@ fn a_deadline_outlasts_leaders_ends_no_lock_and_is_forgotten_with_its_cause() {
 
 #[test]
 fn an_overdue_wait_that_returns_is_overdue_at_once_and_not_notified_again() {
-    let mut site = Site::new(Situation::BetweenWindows);
+    let mut site = HealthSite::new(Situation::BetweenWindows);
     for minutes in [16, 1] {
         site.lose(Loss::OneAgent, &host(3));
         site.wait_minutes(minutes);
@@ -126,7 +126,7 @@ fn an_overdue_wait_that_returns_is_overdue_at_once_and_not_notified_again() {
         site.wait(60);
         assert!(site.check_needs_person().is_err());
     }
-    assert_eq!(site.overdue_notices(), 1);
+    assert_eq!(site.overdue_notifications(), 1);
 }
 
 #[test]
@@ -137,11 +137,11 @@ fn a_soak_that_is_longer_than_every_limit_is_not_overdue() {
     world.view.limits.wait_ms = 5_000;
     assert!(world.start(&request(CANARY)).ready);
     world.finish(RolloutState::Succeeded);
-    assert_eq!(world.state.notices.pending.len(), 1);
+    assert_eq!(world.state.notifications.pending.len(), 1);
 }
 
-fn halted_by_recovery(number: usize) -> Site {
-    let mut site = Site::new(Situation::Soak);
+fn halted_by_recovery(number: usize) -> HealthSite {
+    let mut site = HealthSite::new(Situation::Soak);
     site.world.until_phase(number, HostPhase::Recovering);
     site.lose(Loss::StuckRecovery, &host(number));
     site.wait_minutes(63);
@@ -149,9 +149,9 @@ fn halted_by_recovery(number: usize) -> Site {
     site
 }
 
-fn take(site: &mut Site, kind: WayKind) {
+fn take(site: &mut HealthSite, kind: WayKind) {
     let way = way(&site.world, kind).unwrap();
-    assert_eq!(way.lacks, []);
+    assert_eq!(way.blockers, []);
     for command in &way.commands {
         assert_eq!(type_command(&mut site.world, command, FIX), []);
         site.world
@@ -172,7 +172,7 @@ fn a_stuck_recovery_refuses_the_ways_that_would_wait_and_prints_a_restart() {
                 "{ways:?}"
             );
             for kind in [WayKind::Fix, WayKind::Rollback] {
-                assert_eq!(ways.way(kind).unwrap().lacks[0].code, Code::ChunksRecovering);
+                assert_eq!(ways.way(kind).unwrap().blockers[0].code, Code::ChunksRecovering);
             }
             assert_eq!(ways.way(WayKind::Restart).unwrap().risks.len(), 2);
 
@@ -198,7 +198,7 @@ fn the_restart_for_a_stuck_recovery_never_stops_the_last_current_replica() {
     let mut site = halted_by_recovery(2);
     site.world.model.chunks[0].current_on = vec![alias("node2")];
     site.wait(10);
-    assert_eq!(way(&site.world, WayKind::Restart).unwrap().lacks[0].code, Code::ReplicaAtRisk);
+    assert_eq!(way(&site.world, WayKind::Restart).unwrap().blockers[0].code, Code::ReplicaAtRisk);
 }
 
 #[test]
@@ -212,6 +212,6 @@ fn a_repair_that_is_started_by_hand_inherits_the_time_of_the_recovery() {
     site.wait(60);
 
     site.check_needs_person().unwrap();
-    assert_eq!(site.overdue_notices(), 1);
+    assert_eq!(site.overdue_notifications(), 1);
     take(&mut site, WayKind::Restart);
 }

@@ -4,7 +4,7 @@ use grayfin_types::{HostId, rollout::RolloutState};
 
 use super::{
     oracle::{Checked, require},
-    site::{Loss, Site, Situation},
+    site::{HealthSite, Loss, Situation},
 };
 use crate::support::model::{cluster, host};
 
@@ -49,7 +49,7 @@ impl Cell {
     }
 
     /// The data node of the first host may be down already.
-    fn victim(self, site: &Site) -> HostId {
+    fn victim(self, site: &HealthSite) -> HostId {
         let world = &site.world;
         let chosen = match self.victim {
             Victim::First if matches!(self.loss, Loss::Machine | Loss::OneAgent) => return host(2),
@@ -64,7 +64,7 @@ impl Cell {
         chosen.filter(|it| **it != host(2)).cloned().unwrap_or_else(|| host(3))
     }
 
-    fn is_alarm_due(self, site: &Site, victim: &HostId) -> bool {
+    fn is_alarm_due(self, site: &HealthSite, victim: &HostId) -> bool {
         let is_known_to_be_down = *victim == host(2)
             && matches!(
                 self.situation,
@@ -79,7 +79,7 @@ impl Cell {
     }
 
     fn play(self) -> Checked {
-        let mut site = Site::new(self.situation);
+        let mut site = HealthSite::new(self.situation);
         require(site.alarms() == 0, "an alarm before the loss")?;
         let victim = self.victim(&site);
         let halts = site.world.halts();
@@ -113,7 +113,7 @@ impl Cell {
         require(site.resolved_alarms() == expected, "the end of the alarm is not notified once")
     }
 
-    fn watch_first_minute(self, site: &mut Site) -> Checked {
+    fn watch_first_minute(self, site: &mut HealthSite) -> Checked {
         let mut truth = site.truth();
         let mut stable_seconds = 0;
         let mut checks = 0;
@@ -131,7 +131,7 @@ impl Cell {
         require(checks > 0, "the truth never stood still")
     }
 
-    fn pass_deadline(self, site: &mut Site) -> Checked {
+    fn pass_deadline(self, site: &mut HealthSite) -> Checked {
         if matches!(self.situation, Situation::NotBefore | Situation::BetweenWindows) {
             site.wait_minutes(17);
             let needs_person = match self.loss {
@@ -141,7 +141,7 @@ impl Cell {
                 _ => true,
             };
             require(
-                site.overdue_notices() == usize::from(needs_person),
+                site.overdue_notifications() == usize::from(needs_person),
                 "only a wait for a person is overdue before the window",
             )?;
             return if needs_person { site.check_needs_person() } else { Ok(()) };
@@ -156,7 +156,7 @@ impl Cell {
             {
                 return Ok(());
             }
-            if site.overdue_notices() > 0 {
+            if site.overdue_notifications() > 0 {
                 return site.check_needs_person();
             }
         }

@@ -5,11 +5,11 @@ use grayfin_coordinator_core::{
     status_view::{impact, lists},
 };
 use grayfin_types::{
-    notices::{Notice, NoticeKind},
+    notifications::{Notification, NotificationKind},
     status_view::RolloutHealth,
 };
 
-use super::site::Site;
+use super::site::HealthSite;
 use crate::{repairs::dead_ends::availability, support::world::World};
 
 pub(super) type Checked = Result<(), String>;
@@ -25,7 +25,7 @@ pub(super) struct Truth {
     down: Vec<String>,
 }
 
-impl Site {
+impl HealthSite {
     /// As far as any host agent could tell it. Refused writes need a writer, and a recovery needs an observer.
     pub(super) fn truth(&self) -> Truth {
         let World { model, agents, agent_sessions, probes, .. } = &self.world;
@@ -53,12 +53,12 @@ impl Site {
         Truth { level, down }
     }
 
-    pub(super) fn notices(&self) -> impl Iterator<Item = &Notice> {
-        self.world.state.notices.pending.iter()
+    pub(super) fn notifications(&self) -> impl Iterator<Item = &Notification> {
+        self.world.state.notifications.pending.iter()
     }
 
     fn count(&self, words: &str) -> usize {
-        self.notices().filter(|it| it.text.contains(words)).count()
+        self.notifications().filter(|it| it.text.contains(words)).count()
     }
 
     pub(super) fn alarms(&self) -> usize {
@@ -66,10 +66,10 @@ impl Site {
     }
 
     pub(super) fn resolved_alarms(&self) -> usize {
-        self.notices().filter(|it| it.event == NoticeKind::Resolved).count()
+        self.notifications().filter(|it| it.event == NotificationKind::Resolved).count()
     }
 
-    pub(super) fn overdue_notices(&self) -> usize {
+    pub(super) fn overdue_notifications(&self) -> usize {
         self.count("does not continue") + self.count("is paused as requested")
     }
 
@@ -122,7 +122,7 @@ impl Site {
         let screen = self.world.screen();
         let waits = serde_json::to_string(&screen.waits).unwrap();
         require(
-            screen.standing == RolloutHealth::NeedsOperator && screen.left.is_none(),
+            screen.rollout_health == RolloutHealth::NeedsOperator && screen.left.is_none(),
             format!("it needs nobody: {waits}"),
         )?;
         require(!waits.contains("automatically") && waits.contains("`grayfin "), waits)

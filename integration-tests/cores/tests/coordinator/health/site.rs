@@ -113,14 +113,14 @@ pub(super) enum Loss {
     StuckRecovery,
 }
 
-pub(super) struct Site {
+pub(super) struct HealthSite {
     pub(super) world: World,
     /// What [`Self::mend`] brings back.
     lost_nodes: Vec<NodeAlias>,
     lost_agents: Vec<HostId>,
 }
 
-impl Site {
+impl HealthSite {
     pub(super) fn new(situation: Situation) -> Self {
         Self::in_world(World::new(3), situation)
     }

@@ -8,7 +8,7 @@ use grayfin_coordinator_core::{
 use grayfin_types::{
     Code, RolloutId,
     plan::CanarySpec,
-    reason::Decision,
+    reason::CheckDecision,
     rollout::{HostPhase, RolloutState, RolloutStatus},
     status_view::HostGroup,
 };
@@ -45,7 +45,7 @@ fn is_blocked(world: &mut World) -> bool {
     world.look_around(NEW);
     let answer = world.plan(&request(CANARY));
     let gate = answer.findings.iter().find(|it| it.gate.as_str() == "lost-rows").unwrap();
-    matches!(gate.decision, Decision::Block { .. }) && !answer.ready
+    matches!(gate.decision, CheckDecision::Block { .. }) && !answer.ready
 }
 
 fn assert_stands_first(world: &World) {
@@ -74,7 +74,10 @@ fn a_loss_blocks_the_next_rollout_until_it_is_acknowledged() {
     world.restart_coordinator();
     assert!(is_blocked(&mut world), "the next plan is ready");
     assert_stands_first(&world);
-    assert_eq!(world.state.notices.pending.back().unwrap().code, Some(Code::LossUnacknowledged));
+    assert_eq!(
+        world.state.notifications.pending.back().unwrap().code,
+        Some(Code::LossUnacknowledged)
+    );
     let mut waived = request(CANARY);
     waived.overrides.push(("lost-rows".to_owned(), "for ever".to_owned()));
     assert!(!world.plan(&waived).ready);

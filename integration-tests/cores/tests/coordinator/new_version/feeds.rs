@@ -60,7 +60,7 @@ fn subscribe_to(facts: &mut HostFacts, publisher: &str, flow: Flow) {
         node: node.clone(),
         kind: "subscription".into(),
         name: topic.clone(),
-        provided_for: true,
+        survives_restart: true,
         user: None,
         age_ms: None,
         publisher_peers: publisher_peers(&topic, "2:node1:node3"),
@@ -99,8 +99,8 @@ fn start(tamper: fn(&mut HostFacts), request: &PlanRequest) -> World {
     world
 }
 
-fn feed_notices(world: &World) -> usize {
-    world.state.notices.pending.iter().filter(|it| it.code == Some(Code::FeedStopped)).count()
+fn feed_notifications(world: &World) -> usize {
+    world.state.notifications.pending.iter().filter(|it| it.code == Some(Code::FeedStopped)).count()
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn silence_pauses_after_each_host_and_the_end_names_what_was_accepted() {
         world.steps(50);
         let why = world.until_waiting(Code::FeedStopped);
         assert_eq!((why.subject.as_str(), world.impact().urgent), (node, true));
-        assert_eq!((world.granted().len(), feed_notices(&world)), (count, count));
+        assert_eq!((world.granted().len(), feed_notifications(&world)), (count, count));
         world.follow_remedy(&why, ControlAction::Resume);
     }
 
@@ -178,7 +178,7 @@ fn a_feed_with_gaps_or_one_that_ends_in_a_pause_is_not_missed() {
     world.steps(30);
     world.control(ControlAction::Resume);
     world.finish(RolloutState::Succeeded);
-    assert_eq!(feed_notices(&world), 0);
+    assert_eq!(feed_notifications(&world), 0);
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn a_subscription_that_vanishes_after_its_soak_pauses_once() {
         world.control(ControlAction::Resume);
         world.finish(RolloutState::Succeeded);
         assert!(world.screen().now.contains("given up: «node2/subscription/"));
-        assert_eq!(feed_notices(&world), 1);
+        assert_eq!(feed_notifications(&world), 1);
     }
 }
 

@@ -18,7 +18,7 @@ use crate::{
     new_version::serving::{CANARY, note},
     repairs::failures::{FIX, aborted_after, records},
     support::{
-        bench::Bench,
+        bench::GateFixture,
         model::{alias, host, version},
         typing::type_command,
         world::{REPAIR, World, request},
@@ -197,7 +197,9 @@ fn a_pipeline_that_becomes_unreadable_is_named_to_the_end_and_does_not_pass() {
         world.pipelines = PipelineFacts::default();
         world.finish(RolloutState::Succeeded);
         assert!(world.screen().now.contains(&format!("no longer judged: `{check}`")));
-        assert!(world.state.notices.pending.back().unwrap().text.contains("no longer judged"));
+        assert!(
+            world.state.notifications.pending.back().unwrap().text.contains("no longer judged")
+        );
         let findings = world.bodies().filter_map(|body| match body {
             EventBody::Gates { findings, .. } => Some(findings),
             _ => None,
@@ -231,7 +233,7 @@ fn an_upgrade_that_switches_orca_off_is_blocked_while_a_graph_runs() {
         ("3.00.5.1", None, None, Retired, false, false),
         ("3.00.5.1", None, None, Healthy, true, false),
     ] {
-        let mut bench = Bench { target: target.to_owned(), ..Bench::new(3) };
+        let mut bench = GateFixture { target: target.to_owned(), ..GateFixture::new(3) };
         if is_repair {
             bench.world.state.failures = aborted_after(Code::NodeExited).state.failures;
         }
@@ -240,9 +242,9 @@ fn an_upgrade_that_switches_orca_off_is_blocked_while_a_graph_runs() {
         for node in &mut bench.host(2).nodes {
             node.version = Observed::Known(version("3.00.4.1"));
         }
-        let (node, place) = (alias("ctl2"), "controller.cfg".to_owned());
+        let (node, source_file) = (alias("ctl2"), "controller.cfg".to_owned());
         bench.host(2).orca_settings =
-            vec![grayfin_types::pipelines::OrcaSetting { node, running, next, place }];
+            vec![grayfin_types::pipelines::OrcaSetting { node, running, next, source_file }];
         let decision = bench.ask(Gate::StreamGraphs);
         assert_eq!(!decision.is_pass(), blocks, "{target} {running:?} {next:?}");
         for why in decision.reasons() {

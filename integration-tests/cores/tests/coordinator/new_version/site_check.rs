@@ -3,7 +3,7 @@
 use grayfin_coordinator_core::{
     decide::site_check::{CheckInput, due},
     state::{CheckVerdict, commands::ControlAction},
-    view::CheckResult,
+    view::SiteCheckResult,
 };
 use grayfin_types::{
     Code,
@@ -39,7 +39,7 @@ pub(crate) fn play(
     let mut told = Vec::new();
     for _ in 0..steps {
         for input in due(&world.state) {
-            let result = CheckResult {
+            let result = SiteCheckResult {
                 moment: input.moment.clone(),
                 verdict: check(&input),
                 output: "done".to_owned(),

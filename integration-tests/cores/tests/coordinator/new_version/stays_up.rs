@@ -124,7 +124,7 @@ fn a_node_that_stops_for_an_announced_reboot_or_is_not_seen_is_no_exit() {
         let mut world = paused_after_the_first_host();
         world.control(ControlAction::Resume);
         let mut facts = world.view.facts(&host(2), &cluster()).unwrap().value.clone();
-        (facts.look, facts.other_tools) = (u64::MAX, other_tools);
+        (facts.probe_seq, facts.other_tools) = (u64::MAX, other_tools);
         facts.nodes[2].process = process;
         world.view.ingest_host_facts(&world.state, facts, world.now_ms);
         world.steps(10);
@@ -190,7 +190,7 @@ fn the_report_of_join_reveals_an_exit_before_the_first_probe() {
     restart(&mut world, "node2");
     let committed = world.state.hosts[&host(2)].committed_position;
     for mut report in world.agents[&host(2)].reports_after(committed) {
-        if let ReportKind::Finished { processes, .. } = &mut report.happened {
+        if let ReportKind::Finished { processes, .. } = &mut report.kind {
             *processes = Some(facts.running_processes());
         }
         world.apply(Cmd::Reported { report });
@@ -201,7 +201,7 @@ fn the_report_of_join_reveals_an_exit_before_the_first_probe() {
         matches!(
             body,
             EventBody::Reported {
-                report: Report { happened: ReportKind::Finished { processes: Some(_), .. }, .. }
+                report: Report { kind: ReportKind::Finished { processes: Some(_), .. }, .. }
             }
         )
     };

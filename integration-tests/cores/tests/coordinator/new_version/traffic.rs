@@ -263,7 +263,7 @@ fn the_status_names_a_failed_host_whose_agent_is_gone() {
 
 #[test]
 fn a_warning_of_admit_is_shown() {
-    let mut bench = crate::support::bench::Bench::new(3);
+    let mut bench = crate::support::bench::GateFixture::new(3);
     for warning in [None, Some("node2 is left out".to_owned())] {
         let is_shown = warning.is_some();
         bench.host(2).traffic = Some(TrafficFacts { warning, ..TrafficFacts::default() });

@@ -118,7 +118,7 @@ fn a_broken_lock_leaves_the_rows_unverified() {
 #[test]
 fn the_next_rollout_continues_once_it_has_read_the_unverified_rows() {
     let mut world = unverified();
-    assert!(world.state.notices.pending.back().unwrap().text.contains("unverified"));
+    assert!(world.state.notifications.pending.back().unwrap().text.contains("unverified"));
     start_next(&mut world, CANARY);
     until_held_back(&mut world, "GF0904");
     writer(&mut world).rows_unread = 0;

@@ -205,7 +205,7 @@ fn a_host_agent_that_cannot_probe_writes_clears_no_host_that_refused_them() {
 
     let caveat = "not checked: `accepts-writes` (the host agent of the canary is too old)";
     assert!(world.screen().now.ends_with(caveat), "{}", world.screen().now);
-    assert!(world.state.notices.pending.back().unwrap().text.ends_with(caveat));
+    assert!(world.state.notifications.pending.back().unwrap().text.ends_with(caveat));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use grayfin_types::{
 use super::{
     Cause, Event, Goal, Night,
     oracle::{Property, Violation},
-    site::Site,
+    site::NightSite,
 };
 use crate::{
     new_version::serving::CANARY,
@@ -25,7 +25,7 @@ use crate::{
 const CHOICES_MAX: usize = 6;
 
 pub(super) fn play(night: Night) -> Result<(), Violation> {
-    let mut site = Site::new(night);
+    let mut site = NightSite::new(night);
     site.settle();
     assert_eq!(site.world.rollout_state(), Some(RolloutState::Halted), "{night:?}");
     site.check()?;
@@ -46,7 +46,7 @@ pub(super) fn play(night: Night) -> Result<(), Violation> {
     Err(Property::GoalReached.violation(&format!("no end: {:?}", site.world.screen().waits)))
 }
 
-impl Site {
+impl NightSite {
     fn pursue_goal(&mut self) -> Result<(), Violation> {
         if self.world.rollout_state() == Some(RolloutState::Paused) {
             return self.type_all(&[self.world.screen().actions[0].command.clone()]);
@@ -59,7 +59,7 @@ impl Site {
         let is_untrue = self.night.cause.is_version()
             && way.commands.iter().any(|it| it.contains("--override failed-version"));
         Property::GoalReached.require(!is_untrue, "it needs an untrue consent")?;
-        Property::GoalReached.require(way.lacks.is_empty(), &format!("{:?}", way.lacks))?;
+        Property::GoalReached.require(way.blockers.is_empty(), &format!("{:?}", way.blockers))?;
         self.type_all(&way.commands)
     }
 

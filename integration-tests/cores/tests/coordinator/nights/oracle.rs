@@ -6,7 +6,7 @@ use grayfin_types::{
     ways_out::{MenuItem, Outcome, WayOut},
 };
 
-use super::{Cause, FIRST, Goal, Symptom, site::Site};
+use super::{Cause, FIRST, Goal, Symptom, site::NightSite};
 use crate::{
     new_version::serving::CANARY,
     repairs::failures::{FIX, records, refusals},
@@ -62,7 +62,7 @@ fn risks_data(way: &WayOut) -> bool {
     way.commands.iter().any(|command| risky.iter().any(|it| command.contains(it)))
 }
 
-impl Site {
+impl NightSite {
     const fn requested_version(&self) -> &'static str {
         if matches!(self.night.cause, Cause::Setting(_)) { OLD } else { NEW }
     }

@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-pub(super) struct Site {
+pub(super) struct NightSite {
     pub(super) night: Night,
     pub(super) world: World,
     pub(super) is_mended: bool,
@@ -32,7 +32,7 @@ pub(super) struct Site {
     has_struck: bool,
 }
 
-impl Site {
+impl NightSite {
     pub(super) fn new(night: Night) -> Self {
         let mut world = World::new(3);
         world.reads = Some(ReadProber::new(|_| FAST));
@@ -181,7 +181,7 @@ impl Site {
     }
 
     pub(super) fn alarms(&self) -> usize {
-        let notices = self.world.state.notices.pending.iter();
-        notices.filter(|it| it.text.contains("needs you now")).count()
+        let notifications = self.world.state.notifications.pending.iter();
+        notifications.filter(|it| it.text.contains("needs you now")).count()
     }
 }

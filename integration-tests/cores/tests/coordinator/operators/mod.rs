@@ -1,6 +1,6 @@
 //! What operators type and read.
 
-pub(crate) mod notice_queue;
+pub(crate) mod notification_queue;
 pub(crate) mod notifications;
 pub(crate) mod operator_actions;
 pub(crate) mod operator_commands;

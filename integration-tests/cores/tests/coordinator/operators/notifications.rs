@@ -2,11 +2,11 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    state::commands::{ControlAction, NoticeAction},
+    state::commands::{ControlAction, NotificationAction},
 };
 use grayfin_types::{
     Code,
-    notices::{Notice, NoticeKind},
+    notifications::{Notification, NotificationKind},
     plan::CanarySpec,
     reason::Reason,
     rollout::RolloutState,
@@ -14,15 +14,24 @@ use grayfin_types::{
 
 use crate::support::world::World;
 
-fn pending(world: &World) -> Vec<(NoticeKind, Option<RolloutState>)> {
-    world.state.notices.pending.iter().map(|notice| (notice.event, notice.state)).collect()
+fn pending(world: &World) -> Vec<(NotificationKind, Option<RolloutState>)> {
+    world
+        .state
+        .notifications
+        .pending
+        .iter()
+        .map(|notification| (notification.event, notification.state))
+        .collect()
 }
 
-fn told(world: &mut World) -> Notice {
-    let notice = world.state.notices.pending[0].clone();
-    let ids = vec![notice.id.clone()];
-    assert_eq!(world.apply(Cmd::Notice(NoticeAction::Delivered { ids })), Response::Done);
-    notice
+fn told(world: &mut World) -> Notification {
+    let notification = world.state.notifications.pending[0].clone();
+    let ids = vec![notification.id.clone()];
+    assert_eq!(
+        world.apply(Cmd::Notification(NotificationAction::Delivered { ids })),
+        Response::Done
+    );
+    notification
 }
 
 #[test]
@@ -33,7 +42,7 @@ fn a_halt_and_the_end_are_told_once_and_survive_a_change_of_the_leader() {
     let halt = Cmd::Halt { rollout: world.id.clone(), reason: why };
     world.apply(halt.clone());
     world.apply(halt);
-    assert_eq!(pending(&world), [(NoticeKind::Halted, Some(RolloutState::Halted))]);
+    assert_eq!(pending(&world), [(NotificationKind::Halted, Some(RolloutState::Halted))]);
     world.restart_coordinator();
     let halted = told(&mut world);
     assert!(halted.text.contains("has halted and needs you: db2: `node2` did not"), "{halted:?}");
@@ -42,7 +51,10 @@ fn a_halt_and_the_end_are_told_once_and_survive_a_change_of_the_leader() {
     world.control(ControlAction::Retry);
     world.finish(RolloutState::Succeeded);
     let ended = told(&mut world);
-    assert_eq!((ended.event, ended.state), (NoticeKind::Ended, Some(RolloutState::Succeeded)));
+    assert_eq!(
+        (ended.event, ended.state),
+        (NotificationKind::Ended, Some(RolloutState::Succeeded))
+    );
     assert_ne!(ended.id, halted.id);
     assert_eq!(pending(&world), []);
 }

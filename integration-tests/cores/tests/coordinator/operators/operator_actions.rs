@@ -143,8 +143,8 @@ fn in_trouble(trouble: Trouble) -> World {
         cluster: None,
         step: Step::Stage,
         undo: false,
-        happened: fault,
-        seen: String::new(),
+        kind: fault,
+        detail: String::new(),
         position: agent.position,
         chain: String::new(),
         at_ms: 0,
@@ -524,7 +524,7 @@ fn a_lock_that_is_broken_before_its_host_agent_began_is_closed_by_the_abort_that
     assert_eq!(world.control(ControlAction::Abort), Response::Done);
     world.until_closed();
     assert!(refused(&mut world).contains("begins another one"));
-    assert!(world.agents[&host(2)].floor >= token, "a late order to run is refused");
+    assert!(world.agents[&host(2)].fenced_up_to >= token, "a late order to run is refused");
     world.start_another();
     world.finish(RolloutState::Succeeded);
 }

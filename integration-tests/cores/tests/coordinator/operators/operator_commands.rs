@@ -48,7 +48,7 @@ fn a_host_whose_agent_refused_the_lock_goes_on_with_a_retry() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until("a token is allotted", |w| w.state.locks.contains_key(&cluster()));
     let token = world.token();
-    world.agents.get_mut(&host(2)).unwrap().floor = token;
+    world.agents.get_mut(&host(2)).unwrap().fenced_up_to = token;
     world.until_state(RolloutState::Halted);
     assert_eq!(world.agents[&host(2)].runs, 0);
     assert_eq!(world.control(ControlAction::Retry), Response::Done);

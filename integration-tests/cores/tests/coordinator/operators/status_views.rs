@@ -14,7 +14,7 @@ use grayfin_types::{
     reason::{Observed, Reason, Responsible},
     rollout::{CanaryStatus, EngineRows, HostPhase, RolloutState},
     status_view::{CheckResult, HostGroup, PreflightOutcome, RolloutHealth, StatusView},
-    step::Step,
+    step::{Direction, Step},
 };
 
 use crate::{
@@ -76,7 +76,7 @@ fn a_rollout_says_at_every_moment_what_happens_and_how_far_it_is() {
     assert!(waits.iter().filter(|text| soaks(text)).count() > 2, "{waits:?}");
     assert!(steps.iter().any(|step| step.starts_with("up, healthy for ")), "{steps:?}");
     let ended = now(&world);
-    assert_eq!(ended.standing, RolloutHealth::Ended);
+    assert_eq!(ended.rollout_health, RolloutHealth::Ended);
     assert!(ended.waits.is_empty() && ended.actions.is_empty() && ended.left.is_none());
 }
 
@@ -114,8 +114,8 @@ fn a_node_that_does_not_start_needs_a_person_while_it_is_still_tried() {
         cluster: None,
         step,
         undo: false,
-        happened: ReportKind::Failed { code: Code::StartFailed, message: why.to_owned() },
-        seen: String::new(),
+        kind: ReportKind::Failed { code: Code::StartFailed, message: why.to_owned() },
+        detail: String::new(),
         position,
         chain: String::new(),
         at_ms: 0,
@@ -146,9 +146,9 @@ fn a_halted_rollout_names_the_commands_that_are_accepted_and_what_they_do() {
     ] {
         let world = failing(fault);
         let now = now(&world);
-        assert_eq!(now.standing, RolloutHealth::Halted, "{now:?}");
+        assert_eq!(now.rollout_health, RolloutHealth::Halted, "{now:?}");
         assert!(now.now.starts_with("halted, db2 "), "{}", now.now);
-        assert_ne!(now.waits[0].who, Responsible::Automatic, "{:?}", now.waits);
+        assert_ne!(now.waits[0].responsible, Responsible::Automatic, "{:?}", now.waits);
         let explained = hosts::explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
         let commands: Vec<_> = now.actions.iter().map(|action| action.command.clone()).collect();
         assert_eq!(commands, explained.commands);
@@ -183,7 +183,7 @@ fn a_halted_status_quotes_its_reason_and_needs_an_operator() {
     world.apply(Cmd::Halt { rollout, reason });
     let now = now(&world);
     assert_eq!(
-        (now.standing, now.waits[0].who),
+        (now.rollout_health, now.waits[0].responsible),
         (RolloutHealth::Halted, Responsible::You),
         "{now:?}"
     );
@@ -198,17 +198,20 @@ fn a_host_that_gets_its_old_version_back_is_not_said_to_be_upgraded() {
     let back = now(&world);
     assert_eq!(back.now, "halted, undoing the upgrade of db2");
     assert_eq!(back.hosts[0].step, "undoing: backing up");
-    assert_ne!(back.standing, RolloutHealth::Halted, "its agent is at work");
+    assert_ne!(back.rollout_health, RolloutHealth::Halted, "its agent is at work");
     let halted = back.waits.iter().find(|wait| wait.code == Code::UndoFailed).unwrap();
-    assert!(halted.who == Responsible::Automatic && halted.remedy.contains("db2"), "{halted:?}");
+    assert!(
+        halted.responsible == Responsible::Automatic && halted.remedy.contains("db2"),
+        "{halted:?}"
+    );
 
     // The host agent does the same by itself when a step fails.
     let mut world = World::started(3, CanarySpec::Off);
     world.until_at_work(2);
     let rollout = world.state.rollouts.get_mut(&world.id).unwrap();
     let run = rollout.hosts.iter_mut().find(|run| run.host == host(2)).unwrap();
-    run.on_step_began(Step::Backup, false);
-    run.on_step_began(Step::Stop, true);
+    run.on_step_began(Step::Backup, Direction::Forward);
+    run.on_step_began(Step::Stop, Direction::Undo);
     let back = now(&world);
     assert_eq!(back.now, "undoing the upgrade of db2, host 1 of 3");
     assert_eq!(back.hosts[0].step, "undoing: stopping");
@@ -235,7 +238,7 @@ fn hosts_that_run_the_new_version_need_no_preparing() {
     let mut world = World::started(3, CanarySpec::Off);
     assert_eq!(world.control(ControlAction::Skip { host: Some(host(3)) }), Response::Done);
     world.finish(RolloutState::Incomplete);
-    assert_eq!(now(&world).waits[0].who, Responsible::You, "nobody else starts it again");
+    assert_eq!(now(&world).waits[0].responsible, Responsible::You, "nobody else starts it again");
     world.start_another();
     let now = now(&world);
     assert_eq!(now.now, "preparing the hosts, 0 of 1 ready");
@@ -250,7 +253,7 @@ fn a_host_agent_that_is_away_needs_a_person_and_a_pause_too() {
     world.control(ControlAction::Pause);
     world.step();
     let paused = now(&world);
-    assert_eq!(paused.standing, RolloutHealth::NeedsOperator, "{paused:?}");
+    assert_eq!(paused.rollout_health, RolloutHealth::NeedsOperator, "{paused:?}");
     assert_eq!(paused.actions[0].command, "grayfin rollout resume r1");
     world.control(ControlAction::Resume);
     world.until_at_work(2);
@@ -258,7 +261,10 @@ fn a_host_agent_that_is_away_needs_a_person_and_a_pause_too() {
     world.until("it is missed", |w| !w.state.rollouts[&w.id].waiting.is_empty());
     let now = now(&world);
     let wait = now.waits.iter().find(|wait| wait.code == Code::AgentMissing).unwrap();
-    assert_eq!((now.standing, wait.who), (RolloutHealth::NeedsOperator, Responsible::HostAdmin));
+    assert_eq!(
+        (now.rollout_health, wait.responsible),
+        (RolloutHealth::NeedsOperator, Responsible::HostAdmin)
+    );
     assert!(wait.remedy.contains("`systemctl start grayfin-agent` on db2"), "{}", wait.remedy);
     let at_last = format!("`grayfin lock break trade --token {}`", world.token());
     assert!(wait.remedy.ends_with(&at_last), "{}", wait.remedy);
@@ -350,7 +356,10 @@ fn a_preflight_says_what_stands_in_the_way_or_that_there_is_nothing_to_do() {
     assert_eq!(missing.outcome, PreflightOutcome::Block);
     let first = &missing.checks[0];
     assert_eq!((first.result, first.code), (CheckResult::Block, Some(Code::AgentMissing)));
-    assert!(first.who == Some(Responsible::HostAdmin) && first.remedy.contains("db3"), "{first:?}");
+    assert!(
+        first.responsible == Some(Responsible::HostAdmin) && first.remedy.contains("db3"),
+        "{first:?}"
+    );
     world.connect(&host(3));
     for node in &mut world.model.nodes {
         node.version = version(NEW);

@@ -163,13 +163,13 @@ fn a_vouch_for_memory_covers_only_what_was_unreadable() {
     let (mut world, db2) = (garbled(VouchedFact::Memory, OLD), host(2));
     world.until("a word is asked for", |it| offer(it, &db2, VouchedFact::Memory).is_some());
     assert_eq!(vouch(&mut world, &db2, "memory-loss"), Response::Done);
-    let object = |kind: &str, provided_for| {
+    let object = |kind: &str, survives_restart| {
         let (node, kind, name) = (alias("node2"), kind.to_owned(), "x".to_owned());
         MemoryObject {
             node,
             kind: kind.into(),
             name,
-            provided_for,
+            survives_restart,
             user: None,
             age_ms: None,
             publisher_peers: Vec::new(),

@@ -7,17 +7,17 @@ use grayfin_types::{
     ids::NodeRole,
     known_problems::{Assessment, Risk, SettingValue, SettingsFacts, Severity},
     reason::Observed,
-    rollout::HostLine,
+    rollout::HostInfo,
 };
 
 use crate::support::{
-    bench::{Bench, unknown},
+    bench::{GateFixture, unknown},
     model::{alias, version},
 };
 
 /// A cluster that runs one version and is to run another.
-fn path(from: &str, to: &str) -> Bench {
-    let mut bench = Bench::new(3);
+fn path(from: &str, to: &str) -> GateFixture {
+    let mut bench = GateFixture::new(3);
     bench.target = to.to_owned();
     for number in 1..=3 {
         let facts = bench.host(number);
@@ -30,7 +30,7 @@ fn path(from: &str, to: &str) -> Bench {
 }
 
 /// Sets something on a host's node of a role.
-fn set(bench: &mut Bench, number: usize, role: NodeRole, key: &str, value: &str) {
+fn set(bench: &mut GateFixture, number: usize, role: NodeRole, key: &str, value: &str) {
     let facts = bench.host(number);
     let node = facts.nodes.iter().find(|n| n.spec.role == role).unwrap().spec.alias.clone();
     let Observed::Known(settings) = &mut facts.settings else { panic!("no settings") };
@@ -38,11 +38,11 @@ fn set(bench: &mut Bench, number: usize, role: NodeRole, key: &str, value: &str)
         node,
         key: key.to_owned(),
         value: value.to_owned(),
-        place: "getConfig()".to_owned(),
+        source_file: "getConfig()".to_owned(),
     });
 }
 
-fn assessed(bench: &Bench) -> Assessment {
+fn assessed(bench: &GateFixture) -> Assessment {
     bench.with_input(assess)
 }
 
@@ -104,7 +104,7 @@ fn a_certificate_that_ends_soon_is_mentioned_with_what_follows() {
     assert!(places(risk)[0].starts_with("db2 /etc/grayfin/agent.pem"), "{risk:?}");
     let world = &bench.world;
     let hosts = lists::hosts(&world.state, &world.view, world.now_ms);
-    let told = |line: &HostLine| line.problems.iter().any(|it| it.code == Code::CertificateEnds);
+    let told = |line: &HostInfo| line.problems.iter().any(|it| it.code == Code::CertificateEnds);
     assert_eq!(hosts.iter().map(told).collect::<Vec<_>>(), [false, true, false]);
 }
 
@@ -124,7 +124,7 @@ fn a_cache_above_half_of_the_memory_blocks_and_names_its_node() {
         node: alias("node2"),
         key: "OLAPCacheEngineSize".to_owned(),
         value: "4".to_owned(),
-        place: "cluster.cfg".to_owned(),
+        source_file: "cluster.cfg".to_owned(),
     };
     bench.cluster().settings = Observed::Known(SettingsFacts::from_values(vec![mended]));
     assert_eq!(find(&assessed(&bench), "olap-cache-above-half"), None);

@@ -2,7 +2,7 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response, apply::cluster_names::rename_warnings, gates::Gate, packages::package_lines,
-    state::joining::Admission,
+    state::joining::JoinCmd,
 };
 use grayfin_types::{Code, Generation, host::HostFacts, reason::Observed, rollout::RolloutState};
 
@@ -11,7 +11,7 @@ use crate::{
     preflight::packages::add,
     repairs::failures::{aborted_after, records},
     support::{
-        bench::Bench,
+        bench::GateFixture,
         model::{NEW, OLD, cluster, host, version},
         world::World,
     },
@@ -19,13 +19,12 @@ use crate::{
 
 fn leave(world: &mut World, number: usize) {
     world.disconnect(&host(number));
-    let leave =
-        Admission::Leave { host: host(number), reason: String::new(), by: "ann".to_owned() };
-    assert_eq!(world.apply(Cmd::Admission(leave)), Response::Done);
+    let leave = JoinCmd::Leave { host: host(number), reason: String::new(), by: "ann".to_owned() };
+    assert_eq!(world.apply(Cmd::Join(leave)), Response::Done);
 }
 
 fn rejoined(facts: &mut HostFacts) {
-    facts.standing.generation = Generation(2);
+    facts.agent_status.generation = Generation(2);
 }
 
 /// The same aliases on other machines.
@@ -72,7 +71,7 @@ fn a_changed_name_is_told_its_history_also_after_the_host_has_left() {
 
 #[test]
 fn a_host_of_another_cluster_is_told_to_leave_and_no_file_is_to_be_rewritten() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     copy(bench.host(1));
     bench.host(1).nodes_digest = Observed::Known("other".to_owned());
     bench.stops(Gate::ConfigEqual, Code::NodesDiffer, "db1");

@@ -49,7 +49,7 @@ fn plan_with(
 
 fn listed(answer: &PlanResponse) -> &str {
     let checks = &answer.preflight.as_ref().unwrap().checks;
-    &checks.iter().find(|it| it.name == "host-checks").unwrap().seen
+    &checks.iter().find(|it| it.name == "host-checks").unwrap().detail
 }
 
 fn accepts(plan: &Plan, number: usize, subject: &str) -> bool {

@@ -41,9 +41,10 @@ fn neighbour(world: &mut World) {
     let mut known = world.state.hosts[&host(2)].clone();
     known.host = stranger.clone();
     known.clusters = BTreeSet::from([other.clone()]);
-    world.state.hosts.get_or_enrol(&stranger, || known);
+    world.state.hosts.get_or_register(&stranger, || known);
     world.state.hosts.get_mut(&host(2)).unwrap().clusters.insert(other.clone());
-    let fence = Fence { floor: Token(9), open_lock: Some(Token(9)), last_order: OrderNumber(0) };
+    let fence =
+        Fence { fenced_up_to: Token(9), open_lock: Some(Token(9)), last_order: OrderNumber(0) };
     let connection = AgentConnection {
         session: 99,
         since_ms: world.now_ms,

@@ -62,7 +62,7 @@ fn an_edit_that_only_the_site_has_made_is_kept_without_a_question() {
     let world = site(|facts| report(facts, Some(OLD), NEW, &[("XSHG.csv", EditKind::SiteOnly)]));
     assert!(world.plan(&request(CANARY)).ready);
     assert_eq!(
-        check(&world, &request(CANARY)).seen,
+        check(&world, &request(CANARY)).detail,
         "edits that are kept: «XSHG.csv» (db1, db2, db3)"
     );
 }
@@ -91,7 +91,7 @@ fn other_edits_are_named_and_no_choice_keeps_what_belongs_to_one_version() {
 fn an_older_host_agent_is_not_judged_and_cannot_promise_to_keep_a_file() {
     let world = site(|facts| (facts.schema_max, facts.edited_files) = (Some(SCHEMA_REPAIR), None));
     let unjudged = check(&world, &request(CANARY));
-    assert!(unjudged.result == CheckResult::NotJudged && unjudged.seen.contains("too old"));
+    assert!(unjudged.result == CheckResult::NotJudged && unjudged.detail.contains("too old"));
     assert!(world.plan(&request(CANARY)).ready);
     assert!(!world.plan(&choosing(EditChoice::Keep)).ready);
 }
@@ -100,7 +100,7 @@ fn an_older_host_agent_is_not_judged_and_cannot_promise_to_keep_a_file() {
 fn the_installed_package_is_fetched_last_and_awaited_once_it_is_added() {
     let mut world = site(|facts| report(facts, None, NEW, &[]));
     assert!(world.plan(&request(CANARY)).ready);
-    assert!(check(&world, &request(CANARY)).seen.contains("only calendars"));
+    assert!(check(&world, &request(CANARY)).detail.contains("only calendars"));
 
     let files = [NEW, OLD].map(|it| format!("DolphinDB_Linux64_V{it}.zip"));
     for file in &files {
@@ -153,8 +153,8 @@ fn a_rollback_names_the_edits_that_its_upgrade_replaced() {
         world.tamper = |_| {};
         let notes = world.start_next(&rollback(None)).preflight.unwrap().notes.concat();
         world.finish(RolloutState::Succeeded);
-        let notice = &world.state.notices.pending.back().unwrap().text;
-        for text in [&notes, &world.screen().now, notice] {
+        let notification = &world.state.notifications.pending.back().unwrap().text;
+        for text in [&notes, &world.screen().now, notification] {
             assert_eq!(text.contains("«modules/ta.dos»; your copies are in"), is_named, "{text}");
             assert!(!text.contains("edits on db3"), "{text}");
         }

@@ -36,7 +36,7 @@ fn add_object(facts: &mut HostFacts, kind: &str, name: &str) {
         node: node.spec.alias.clone(),
         kind: kind.into(),
         name: name.into(),
-        provided_for: false,
+        survives_restart: false,
         user: None,
         age_ms: None,
         publisher_peers: Vec::new(),
@@ -354,12 +354,12 @@ fn add_job(facts: &mut HostFacts, id: &str, age_ms: u64, is_in_script: bool) {
     let Observed::Known(memory) = &mut facts.memory else { return };
     let job = memory.last_mut().unwrap();
     job.age_ms = Some(age_ms);
-    job.provided_for = is_in_script;
+    job.survives_restart = is_in_script;
 }
 
 #[test]
 fn young_jobs_hold_nothing_back_and_old_ones_do() {
-    let mut world = site(|facts| add_job(facts, &format!("bars{}", facts.look), 5_000, false));
+    let mut world = site(|facts| add_job(facts, &format!("bars{}", facts.probe_seq), 5_000, false));
     assert!(world.start(&request(CANARY)).ready);
     world.finish(RolloutState::Succeeded);
 

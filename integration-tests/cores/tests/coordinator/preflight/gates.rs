@@ -11,17 +11,17 @@ use grayfin_types::{
     cluster::{UnderReplicatedChunks, ZoneFacts},
     host::{Problem, ProcessState},
     plan::Override,
-    reason::{Decision, Observed},
+    reason::{CheckDecision, Observed},
 };
 
 use crate::support::{
-    bench::{Bench, after_a_while, unknown},
+    bench::{GateFixture, after_a_while, unknown},
     model::{NEW, alias, cluster, host, version},
 };
 
 #[test]
 fn a_healthy_cluster_passes_every_gate() {
-    let bench = Bench::new(3);
+    let bench = GateFixture::new(3);
     // The bench plans an upgrade.
     for gate in Gate::for_phase(GatePhase::Start)
         .filter(|gate| ![Gate::SameNodes, Gate::Rollback].contains(gate))
@@ -69,12 +69,12 @@ fn gates_that_judge_by_facts_hold_when_these_are_missing_or_stale() {
         Gate::SameNodes,
     ];
     let stale = after_a_while(3, 60_000);
-    let mut missing = Bench::new(3);
+    let mut missing = GateFixture::new(3);
     missing.world.view.clusters.clear();
     for seen in missing.world.view.hosts.values_mut() {
         seen.facts.clear();
     }
-    let mut away = Bench::new(3);
+    let mut away = GateFixture::new(3);
     let agents: Vec<_> = away.world.agent_sessions.iter().cloned().collect();
     for agent in &agents {
         away.world.disconnect(agent);
@@ -87,7 +87,7 @@ fn gates_that_judge_by_facts_hold_when_these_are_missing_or_stale() {
             (&away, &[Code::AgentMissing, Code::FactUnknown][..]),
         ] {
             let found = bench.ask(gate);
-            assert!(matches!(found, Decision::Wait { .. }), "{} {found:?}", gate.name());
+            assert!(matches!(found, CheckDecision::Wait { .. }), "{} {found:?}", gate.name());
             assert!(
                 found.reasons().iter().all(|r| codes.contains(&r.code)),
                 "{} {found:?}",
@@ -99,12 +99,12 @@ fn gates_that_judge_by_facts_hold_when_these_are_missing_or_stale() {
 
 #[test]
 fn agents_connected_wants_every_agent_and_no_stale_ledger() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.world.disconnect(&host(2));
     bench.stops(Gate::AgentsConnected, Code::AgentMissing, "db2");
     bench.moment = GatePhase::Grant;
     bench.holds(Gate::AgentsConnected, Code::AgentMissing, "db2");
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.world.state.hosts.get_mut(&host(2)).unwrap().stale_ledger = Some("older".to_owned());
     bench.stops(Gate::AgentsConnected, Code::StaleLedger, "db2");
     bench.world.state.hosts.clear();
@@ -113,21 +113,21 @@ fn agents_connected_wants_every_agent_and_no_stale_ledger() {
 
 #[test]
 fn nodes_claimed_wants_each_live_node_seen_by_one_agent() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.host(2).nodes.retain(|n| n.spec.alias != alias("node2"));
     bench.stops(Gate::NodesClaimed, Code::NodeUnclaimed, "node2");
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     let foreign = bench.host(1).nodes[0].clone();
     bench.host(2).nodes.push(foreign);
     bench.stops(Gate::NodesClaimed, Code::NodeUnclaimed, "ctl1");
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.host(2).nodes[2].process = ProcessState::Absent;
     bench.stops(Gate::NodesClaimed, Code::NodeUnclaimed, "node2");
 }
 
 #[test]
 fn nodes_claimed_does_not_tell_to_join_a_server_whose_host_agent_is_only_away() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.world.view.hosts.remove(&host(2));
     bench.holds(Gate::NodesClaimed, Code::AgentMissing, host(2).as_str());
     assert_eq!(bench.ask(Gate::NodesClaimed).reasons().len(), 1);
@@ -136,7 +136,7 @@ fn nodes_claimed_does_not_tell_to_join_a_server_whose_host_agent_is_only_away() 
 /// The likeliest first mistake: somebody has typed `join` on one server only.
 #[test]
 fn nodes_claimed_and_hosts_say_on_which_servers_nobody_has_joined() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.world.state.hosts.remove(&host(2));
     let decision = bench.ask(Gate::NodesClaimed);
     let reasons = decision.reasons();
@@ -148,23 +148,23 @@ fn nodes_claimed_and_hosts_say_on_which_servers_nobody_has_joined() {
             "{reason:?}"
         );
     }
-    let told = |bench: &Bench| {
+    let told = |bench: &GateFixture| {
         let lines = hosts(&bench.world.state, &bench.world.view, bench.world.now_ms);
         let told = lines.into_iter().flat_map(|line| line.problems);
         told.filter(|it| it.detail.contains("on 127.0.0.2;")).count()
     };
-    assert_eq!((told(&bench), told(&Bench::new(3))), (1, 0));
+    assert_eq!((told(&bench), told(&GateFixture::new(3))), (1, 0));
 }
 
 #[test]
 fn config_equal_compares_hosts_and_the_live_cluster() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.host(3).nodes_digest = Observed::Known("other".to_owned());
     bench.stops(Gate::ConfigEqual, Code::NodesDiffer, "db3");
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.host(3).nodes_digest = unknown();
     bench.holds(Gate::ConfigEqual, Code::FactUnknown, "db3");
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     if let Observed::Known(nodes) = &mut bench.cluster().nodes {
         nodes.retain(|n| n.spec.alias != alias("node3"));
     }
@@ -174,7 +174,7 @@ fn config_equal_compares_hosts_and_the_live_cluster() {
 /// A host without a controller keeps the files of the package, which nobody reads there.
 #[test]
 fn config_equal_passes_over_files_that_no_controller_reads() {
-    let mut bench = Bench::new(4);
+    let mut bench = GateFixture::new(4);
     bench.world.model.nodes.retain(|node| node.spec.alias != alias("ctl4"));
     bench.world.look_around(NEW);
     let host = bench.host(4);
@@ -188,7 +188,7 @@ fn config_equal_passes_over_files_that_no_controller_reads() {
 
 #[test]
 fn partition_capacity_lets_one_zone_be_short() {
-    let mut bench = Bench::new(5);
+    let mut bench = GateFixture::new(5);
     let zone = |name: &str, replicas, nodes: &[&str]| ZoneFacts {
         name: name.to_owned(),
         replicas,
@@ -205,14 +205,14 @@ fn partition_capacity_lets_one_zone_be_short() {
     bench.hosts = vec![host(3)];
     bench.goes(Gate::PartitionCapacity);
     // One zone alone is a cluster like any other.
-    let mut bench = Bench::new(2);
+    let mut bench = GateFixture::new(2);
     bench.cluster().zones = vec![two];
     bench.stops(Gate::PartitionCapacity, Code::PartitionCapacity, "db1");
 }
 
 #[test]
 fn a_reboot_that_is_planned_keeps_every_host_up_and_no_host_from_being_done() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.goes(Gate::OtherTools);
     let (subject, detail) = ("shutdown".to_owned(), "a reboot is planned".to_owned());
     bench.host(2).other_tools.push(Problem { code: Code::OtherTool, subject, detail });
@@ -226,7 +226,7 @@ fn a_reboot_that_is_planned_keeps_every_host_up_and_no_host_from_being_done() {
 
 #[test]
 fn host_checks_pass_problems_on_with_their_codes() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.host(2).problems.push(Problem {
         code: Code::ConfigUnreadable,
         subject: "cluster.cfg:7".to_owned(),
@@ -250,15 +250,15 @@ fn host_checks_pass_problems_on_with_their_codes() {
 
 #[test]
 fn nodes_up_wants_the_leaders_the_observers_and_the_hosts_word() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.node_down("node3");
     bench.stops(Gate::NodesUp, Code::NodeDown, "node3");
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     if let Observed::Known(nodes) = &mut bench.cluster().nodes {
         nodes[4].answers = unknown();
     }
     bench.stops(Gate::NodesUp, Code::NodeDown, "agent2");
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.host(1).nodes[1].process = ProcessState::Unknown("not allowed".to_owned());
     bench.stops(Gate::NodesUp, Code::NodeDown, "agent1");
     // Later a node may come back by itself.
@@ -269,7 +269,7 @@ fn nodes_up_wants_the_leaders_the_observers_and_the_hosts_word() {
 /// What runs need not be started; what ended says why.
 #[test]
 fn nodes_up_tells_a_node_that_ended_from_one_that_the_leader_does_not_see() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     if let Observed::Known(nodes) = &mut bench.cluster().nodes {
         nodes[4].up = false;
     }
@@ -278,7 +278,7 @@ fn nodes_up_tells_a_node_that_ended_from_one_that_the_leader_does_not_see() {
     assert!(reason.evidence.contains("runs and answers, but the leading"), "{reason:?}");
     assert!(!reason.remedy.starts_with("start"), "{reason:?}");
 
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     let node = &mut bench.host(1).nodes[1];
     node.process = ProcessState::Absent;
     node.last_words = "`/ddb/log/a.log` says: <ERROR> :The license has expired.".to_owned();
@@ -294,22 +294,22 @@ fn nodes_up_tells_a_node_that_ended_from_one_that_the_leader_does_not_see() {
 
 #[test]
 fn leader_clear_counts_votes_of_all_configured_controllers() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.cluster().leader_votes.truncate(1);
     bench.holds(Gate::LeaderClear, Code::LeaderUnclear, "trade");
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     // The same voter twice is one vote, and a stranger's does not count.
     let vote = bench.cluster().leader_votes[0].clone();
     bench.cluster().leader_votes = vec![vote.clone(), vote, (alias("x"), alias("ctl1"))];
     bench.holds(Gate::LeaderClear, Code::LeaderUnclear, "trade");
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.cluster().leader = unknown();
     bench.holds(Gate::LeaderClear, Code::LeaderUnclear, "trade");
 }
 
 #[test]
 fn controller_quorum_counts_all_configured_controllers() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.node_down("ctl3");
     bench.stops(Gate::ControllerQuorum, Code::QuorumAtRisk, "db1");
     // With its own controller dead already, taking db3 down costs nothing more.
@@ -319,18 +319,18 @@ fn controller_quorum_counts_all_configured_controllers() {
     bench.moment = GatePhase::Permit;
     bench.holds(Gate::ControllerQuorum, Code::QuorumAtRisk, "db2");
     // Two hosts can never do it.
-    let mut bench = Bench::new(2);
+    let mut bench = GateFixture::new(2);
     bench.moment = GatePhase::Permit;
     bench.stops(Gate::ControllerQuorum, Code::QuorumAtRisk, "db1");
     // Five can, with one down.
-    let mut bench = Bench::new(5);
+    let mut bench = GateFixture::new(5);
     bench.node_down("ctl5");
     bench.goes(Gate::ControllerQuorum);
 }
 
 #[test]
 fn a_controller_that_does_not_answer_directly_does_not_count() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     if let Observed::Known(nodes) = &mut bench.cluster().nodes {
         nodes[0].answers = Observed::Known(false);
     }
@@ -339,7 +339,7 @@ fn a_controller_that_does_not_answer_directly_does_not_count() {
 
 #[test]
 fn replica_elsewhere_names_the_chunk_and_the_host() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.chunks().placements[0].current_on = vec![alias("node2")];
     let path = bench.chunks().placements[0].example.clone();
     bench.stops(Gate::ReplicaElsewhere, Code::ReplicaAtRisk, &path);
@@ -348,21 +348,21 @@ fn replica_elsewhere_names_the_chunk_and_the_host() {
     bench.hosts = vec![host(1)];
     bench.goes(Gate::ReplicaElsewhere);
     // A replica on a node that is down, or that is outdated, is none.
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.node_down("node3");
     bench.stops(Gate::ReplicaElsewhere, Code::ReplicaAtRisk, "/db/");
     // Chunks that were counted and not placed are somewhere.
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.chunks().placements.pop();
     bench.holds(Gate::ReplicaElsewhere, Code::FactUnknown, "trade");
 }
 
 #[test]
 fn a_host_of_which_nothing_runs_takes_no_replica_away() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.hosts = vec![host(2)];
     bench.chunks().placements[0].current_on.clear();
-    let ends = |bench: &mut Bench, name: &str| {
+    let ends = |bench: &mut GateFixture, name: &str| {
         let nodes = &mut bench.host(2).nodes;
         let node = nodes.iter_mut().find(|node| node.spec.alias == alias(name)).unwrap();
         node.process = ProcessState::Absent;
@@ -384,7 +384,7 @@ fn a_host_of_which_nothing_runs_takes_no_replica_away() {
 
 #[test]
 fn a_scan_that_is_rationed_may_be_older_than_other_facts() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     let now_ms = bench.world.now_ms;
     let seen = bench.world.view.clusters.get_mut(&cluster()).unwrap();
     let chunks = seen.chunks.as_mut().unwrap();
@@ -397,7 +397,7 @@ fn a_scan_that_is_rationed_may_be_older_than_other_facts() {
 
 #[test]
 fn partition_capacity_may_be_overridden_and_quorum_may_not() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.cluster().replication_factor = Observed::Known(3);
     bench.stops(Gate::PartitionCapacity, Code::PartitionCapacity, "db1");
     for gate in ["partition-capacity", "controller-quorum", "replica-elsewhere"] {
@@ -412,7 +412,7 @@ fn partition_capacity_may_be_overridden_and_quorum_may_not() {
     assert!(!bench.find(Gate::ControllerQuorum).1);
     bench.chunks().placements[0].current_on.clear();
     assert!(!bench.find(Gate::ReplicaElsewhere).1);
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.cluster().reliability_level = unknown();
     bench.holds(Gate::PartitionCapacity, Code::FactUnknown, "trade");
 }
@@ -420,7 +420,7 @@ fn partition_capacity_may_be_overridden_and_quorum_may_not() {
 #[test]
 fn with_level_0_replicas_may_share_a_host() {
     // Two hosts stay, each with one data node; a second data node on db1 makes three nodes.
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.cluster().replication_factor = Observed::Known(2);
     bench.cluster().reliability_level = Observed::Known(0);
     bench.goes(Gate::PartitionCapacity);
@@ -444,10 +444,10 @@ fn no_override_exists_for_the_rules_that_have_none() {
 
 #[test]
 fn controllers_caught_up_wants_time_agreement_and_start_markers() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.goes(Gate::ControllersCaughtUp);
     let now_ms = bench.world.now_ms;
-    let votes = |bench: &mut Bench, since| {
+    let votes = |bench: &mut GateFixture, since| {
         let seen = bench.world.view.clusters.get_mut(&cluster()).unwrap();
         seen.votes.insert(alias("ctl2"), (alias("ctl1"), since));
     };
@@ -458,7 +458,7 @@ fn controllers_caught_up_wants_time_agreement_and_start_markers() {
     let seen = bench.world.view.clusters.get_mut(&cluster()).unwrap();
     seen.votes.insert(alias("ctl2"), (alias("ctl3"), 0));
     bench.holds(Gate::ControllersCaughtUp, Code::NotCaughtUp, "ctl2");
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.host(3).nodes[0].start_marker = Some(Observed::Known(false));
     bench.goes(Gate::ControllersCaughtUp);
     bench.host(3).nodes[0].ready = Observed::Known(false);
@@ -469,8 +469,8 @@ fn controllers_caught_up_wants_time_agreement_and_start_markers() {
 
 #[test]
 fn controllers_that_elect_more_slowly_are_given_more_time() {
-    let mut bench = Bench::new(3);
-    let settled_for = |bench: &mut Bench, ms: u64| {
+    let mut bench = GateFixture::new(3);
+    let settled_for = |bench: &mut GateFixture, ms: u64| {
         let since_ms = bench.world.now_ms - ms;
         let seen = bench.world.view.clusters.get_mut(&cluster()).unwrap();
         seen.votes.values_mut().for_each(|(_, since)| *since = since_ms);
@@ -486,14 +486,14 @@ fn controllers_that_elect_more_slowly_are_given_more_time() {
 
 #[test]
 fn chunks_settled_knows_recovering_stuck_and_strange_ones() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.chunks().placements[1].state = "RECOVERING".into();
     bench.holds(Gate::ChunksSettled, Code::ChunksRecovering, "/db/");
     bench.chunks().placements[1].state = "CONSTRUCTING".into();
     bench.goes(Gate::ChunksSettled);
     bench.chunks().placements[1].state = "MELTING".into();
     bench.holds(Gate::ChunksSettled, Code::FactUnknown, "/db/");
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     // Too many in construction to be listed: the state of each one is known all the same.
     bench.chunks().truncated = true;
     bench.goes(Gate::ChunksSettled);
@@ -503,7 +503,7 @@ fn chunks_settled_knows_recovering_stuck_and_strange_ones() {
 
 #[test]
 fn replicas_whole_takes_a_bounded_baseline() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.policy.baseline_max = 3;
     let short = |id: usize| grayfin_types::cluster::UnsettledChunk {
         id: format!("c{id}"),
@@ -513,7 +513,7 @@ fn replicas_whole_takes_a_bounded_baseline() {
         replica_count: 1,
     };
     // Older host agents keep no lists.
-    bench.chunks().short = None;
+    bench.chunks().under_replicated = None;
     bench.chunks().unsettled = (0..3).map(short).collect();
     bench.goes(Gate::ReplicasWhole);
     bench.chunks().unsettled = (0..4).map(short).collect();
@@ -523,13 +523,13 @@ fn replicas_whole_takes_a_bounded_baseline() {
         complete: 1_000_000,
         ..UnderReplicatedChunks::default()
     };
-    bench.chunks().short = Some(many);
+    bench.chunks().under_replicated = Some(many);
     bench.goes(Gate::ReplicasWhole);
 }
 
 #[test]
 fn recovery_idle_wants_no_task() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.cluster().recovery_tasks = Observed::Known(2);
     bench.holds(Gate::RecoveryIdle, Code::RecoveryRunning, "trade");
     bench.cluster().recovery_tasks = unknown();
@@ -538,7 +538,7 @@ fn recovery_idle_wants_no_task() {
 
 #[test]
 fn versions_wants_every_node_of_the_host_by_its_own_agent() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.hosts = vec![host(2)];
     bench.holds(Gate::Versions, Code::VersionNotReached, "node2");
     for node in &mut bench.host(2).nodes {
@@ -556,7 +556,7 @@ fn versions_wants_every_node_of_the_host_by_its_own_agent() {
 
 #[test]
 fn a_node_that_ended_is_named_once_and_with_the_end_of_its_log() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     for answers in [Observed::Known(false), unknown(), Observed::Known(true)] {
         bench.node_down("node3");
         let Observed::Known(nodes) = &mut bench.cluster().nodes else { panic!("no nodes") };

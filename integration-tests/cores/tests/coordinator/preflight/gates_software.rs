@@ -11,18 +11,18 @@ use grayfin_types::{
 };
 
 use crate::support::{
-    bench::{Bench, unknown},
+    bench::{GateFixture, unknown},
     model::{NEW, alias, version},
 };
 
 #[test]
 fn memory_loss_is_accepted_by_name_only() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     let table = MemoryObject {
         node: alias("node2"),
         kind: "stream_table".into(),
         name: "ticks".to_owned(),
-        provided_for: false,
+        survives_restart: false,
         user: None,
         age_ms: None,
         publisher_peers: Vec::new(),
@@ -34,7 +34,7 @@ fn memory_loss_is_accepted_by_name_only() {
     bench.losses = vec!["node2/stream_table/ticks".to_owned()];
     bench.goes(Gate::MemoryLoss);
     bench.losses.clear();
-    bench.host(2).memory = Observed::Known(vec![MemoryObject { provided_for: true, ..table }]);
+    bench.host(2).memory = Observed::Known(vec![MemoryObject { survives_restart: true, ..table }]);
     bench.goes(Gate::MemoryLoss);
     bench.host(2).memory = unknown();
     bench.holds(Gate::MemoryLoss, Code::FactUnknown, "db2");
@@ -42,13 +42,13 @@ fn memory_loss_is_accepted_by_name_only() {
 
 #[test]
 fn a_batch_job_is_named_with_its_user_and_is_to_be_waited_for() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     let (node, kind, name) = (alias("node2"), "batch_job".to_owned(), "import".to_owned());
     let job = MemoryObject {
         node,
         kind: kind.into(),
         name,
-        provided_for: false,
+        survives_restart: false,
         user: Some("etl".to_owned()),
         age_ms: None,
         publisher_peers: Vec::new(),
@@ -65,7 +65,7 @@ fn a_batch_job_is_named_with_its_user_and_is_to_be_waited_for() {
 
 #[test]
 fn compat_wants_a_level_a_patch_or_a_reason() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     for (from, goes) in
         [("2.00.8.10", true), ("2.00.7.4", true), ("2.00.6.4", false), ("2.00.8.12", true)]
     {
@@ -90,7 +90,7 @@ fn compat_wants_a_level_a_patch_or_a_reason() {
 
 #[test]
 fn downgrade_and_variant_have_no_way_around() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     // Nobody is sent to the vendor for a version to which there is no way.
     bench.target = "2.00.7.4".to_owned();
     bench.stops(Gate::Compat, Code::Downgrade, "db1");
@@ -104,7 +104,7 @@ fn downgrade_and_variant_have_no_way_around() {
 /// `version()` tells it from no other build.
 #[test]
 fn a_server_for_graphics_processors_is_not_replaced_by_an_ordinary_one() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.goes(Gate::Variant);
     let Observed::Known(licence) = &mut bench.host(2).licence else { panic!("it is known") };
     licence.product = "SHARK".to_owned();
@@ -113,7 +113,7 @@ fn a_server_for_graphics_processors_is_not_replaced_by_an_ordinary_one() {
 
 #[test]
 fn a_build_that_has_ended_is_continued_by_another() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     let mut set = |from: &str, file: &str, target: &str| {
         for number in 1..=3 {
             for node in &mut bench.host(number).nodes {
@@ -133,27 +133,27 @@ fn a_build_that_has_ended_is_continued_by_another() {
 
 #[test]
 fn package_wants_it_there_intact_and_equal() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.target = "2.00.8.14".to_owned();
     bench.stops(Gate::Package, Code::PackageMissing, "db1");
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.host(2).packages[0].intact = Observed::Known(false);
     bench.stops(Gate::Package, Code::PackageCorrupt, "db2");
     let subject = bench.host(2).packages[0].file.clone();
     let code = Code::PackageWrongVersion;
     bench.host(2).problems = vec![Problem { code, subject, detail: "another".to_owned() }];
     bench.stops(Gate::Package, Code::PackageWrongVersion, "db2");
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.host(3).packages[0].sha256 = Observed::Known("cd".repeat(32));
     bench.stops(Gate::Package, Code::PackageDiffers, NEW);
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.host(3).packages[0].intact = unknown();
     bench.holds(Gate::Package, Code::FactUnknown, "db3");
 }
 
 #[test]
 fn a_bad_package_blocks_only_its_own_version() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     let (code, subject) = (Code::PackageCorrupt, "DolphinDB_Linux64_V2.00.9.4.zip".to_owned());
     bench.host(2).problems = vec![Problem { code, subject, detail: "damaged".to_owned() }];
     bench.goes(Gate::Package);
@@ -163,7 +163,7 @@ fn a_bad_package_blocks_only_its_own_version() {
 #[test]
 fn a_bundled_plugin_that_lags_behind_blocks_unless_it_is_known_to_be_unused() {
     let passes = |from: &str, target: &str, installed: &str, loaded: &str| {
-        let mut bench = Bench::new(3);
+        let mut bench = GateFixture::new(3);
         bench.target = target.to_owned();
         let host = bench.host(1);
         host.nodes.iter_mut().for_each(|node| node.version = Observed::Known(version(from)));
@@ -175,7 +175,7 @@ fn a_bundled_plugin_that_lags_behind_blocks_unless_it_is_known_to_be_unused() {
             node: alias("node1"),
             kind: kind.into(),
             name,
-            provided_for: true,
+            survives_restart: true,
             user: None,
             age_ms: None,
             publisher_peers: Vec::new(),
@@ -192,7 +192,7 @@ fn a_bundled_plugin_that_lags_behind_blocks_unless_it_is_known_to_be_unused() {
 
 #[test]
 fn a_cluster_of_two_kinds_of_processors_is_refused_by_that_name() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     let package = &mut bench.host(3).packages[0];
     package.file = package.file.replace("Linux64", "ARM64");
     package.sha256 = Observed::Known("cd".repeat(32));
@@ -203,9 +203,9 @@ fn a_cluster_of_two_kinds_of_processors_is_refused_by_that_name() {
 
 #[test]
 fn room_adds_up_what_goes_onto_one_volume() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     // 1 MiB of backup, 4 MiB unpacked and 64 MiB of the ledger's, with a floor of 1 MiB.
-    let set = |bench: &mut Bench, free: u64| {
+    let set = |bench: &mut GateFixture, free: u64| {
         for volume in &mut bench.host(2).volumes {
             volume.free_bytes = free;
         }
@@ -216,14 +216,14 @@ fn room_adds_up_what_goes_onto_one_volume() {
     bench.stops(Gate::Room, Code::DiskTooSmall, "db2");
     bench.host(2).backup[0].bytes = unknown();
     bench.holds(Gate::Room, Code::FactUnknown, "db2");
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.host(1).volumes.retain(|v| v.purpose.as_str() != "backup");
     bench.holds(Gate::Room, Code::FactUnknown, "db1");
 }
 
 #[test]
 fn plugins_match_in_the_first_three_numbers() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     let plugin = |v: &str| Observed::Known(vec![("mysql".to_owned(), v.to_owned())]);
     bench.host(1).plugins = plugin("2.00.8.1.1");
     bench.goes(Gate::Plugins);
@@ -247,7 +247,7 @@ fn plugins_match_in_the_first_three_numbers() {
 
 #[test]
 fn licence_wants_days_left_and_a_cap_that_covers() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     let licence = |days: Observed<i64>, cap: Option<&str>| {
         Observed::Known(LicenceFacts {
             expires: Observed::Known("2022.01.01".to_owned()),
@@ -280,7 +280,7 @@ fn licence_wants_days_left_and_a_cap_that_covers() {
 
 #[test]
 fn recovery_wait_refuses_what_would_take_longer() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.policy.recovery = RecoveryPolicy::Refuse;
     bench.goes(Gate::RecoveryWait);
     bench.cluster().recovery_wait_ms = Observed::Known(60_000);
@@ -295,7 +295,7 @@ fn recovery_wait_refuses_what_would_take_longer() {
 
 #[test]
 fn copies_are_allowed_only_where_the_other_hosts_have_room_for_them() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.policy.recovery = RecoveryPolicy::Allow;
     bench.policy.free_floor_bytes = 5;
     bench.goes(Gate::RecoveryWait);
@@ -318,7 +318,7 @@ fn copies_are_allowed_only_where_the_other_hosts_have_room_for_them() {
 
 #[test]
 fn a_canary_needs_a_rate() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.canary = CanarySpec::New { rows_per_second: 0 };
     bench.stops(Gate::Canary, Code::BadRequest, "canary");
     bench.canary = CanarySpec::New { rows_per_second: 50 };
@@ -327,7 +327,7 @@ fn a_canary_needs_a_rate() {
 
 #[test]
 fn a_canary_must_not_make_partitions_that_keep_a_host_from_going_down() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.canary = CanarySpec::New { rows_per_second: 50 };
     bench.cluster().reliability_level = Observed::Known(0);
     bench.goes(Gate::Canary);

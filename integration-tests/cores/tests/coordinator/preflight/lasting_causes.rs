@@ -10,16 +10,16 @@ use grayfin_types::{
     Code, LedgerId, Token,
     host::ProcessState,
     plan::CanarySpec,
-    reason::{Decision, Reason},
+    reason::{CheckDecision, Reason},
 };
 
 use crate::support::{
-    bench::{Bench, unknown},
+    bench::{GateFixture, unknown},
     model::host,
     world::request,
 };
 
-fn host_problems(bench: &Bench) -> String {
+fn host_problems(bench: &GateFixture) -> String {
     let lines = hosts(&bench.world.state, &bench.world.view, bench.world.now_ms);
     lines.into_iter().flat_map(|line| line.problems).map(|problem| problem.detail).collect()
 }
@@ -27,8 +27,8 @@ fn host_problems(bench: &Bench) -> String {
 #[test]
 fn a_lock_that_the_coordinators_have_forgotten_blocks_and_is_a_problem_of_its_host() {
     for tool in [None, Some("yum".to_owned())] {
-        let mut bench = Bench::new(3);
-        let standing = &mut bench.host(3).standing;
+        let mut bench = GateFixture::new(3);
+        let standing = &mut bench.host(3).agent_status;
         (standing.open_lock, standing.lent_to) = (Some(Token(9)), tool);
         bench.stops(Gate::LocksClosed, Code::LockOpen, "db3");
         assert!(host_problems(&bench).contains("`grayfin host readmit trade/db3`"));
@@ -39,13 +39,13 @@ fn a_lock_that_the_coordinators_have_forgotten_blocks_and_is_a_problem_of_its_ho
 
 #[test]
 fn a_forgotten_lock_only_waits_once_its_host_is_readmitted() {
-    let mut bench = Bench::new(3);
-    bench.host(3).standing.open_lock = Some(Token(9));
+    let mut bench = GateFixture::new(3);
+    bench.host(3).agent_status.open_lock = Some(Token(9));
     bench.stops(Gate::LocksClosed, Code::LockOpen, "db3");
     let readmit = ControlAction::Readmit {
         host: host(3),
         ledger: LedgerId::new("ledger-db3").unwrap(),
-        floor: Token(9),
+        fenced_up_to: Token(9),
         closes: Some(Token(9)),
     };
     assert_eq!(bench.world.control(readmit), Response::Done);
@@ -54,10 +54,10 @@ fn a_forgotten_lock_only_waits_once_its_host_is_readmitted() {
 
 #[test]
 fn a_lock_that_was_just_closed_only_waits() {
-    let mut bench = Bench::new(3);
-    let enrolment = bench.world.state.hosts.get_mut(&host(3)).unwrap();
-    (enrolment.allotted, enrolment.ledger_position) = (Token(9), 20);
-    let standing = &mut bench.host(3).standing;
+    let mut bench = GateFixture::new(3);
+    let registration = bench.world.state.hosts.get_mut(&host(3)).unwrap();
+    (registration.allocated, registration.ledger_position) = (Token(9), 20);
+    let standing = &mut bench.host(3).agent_status;
     (standing.open_lock, standing.ledger_position) = (Some(Token(9)), 19);
     bench.holds(Gate::LocksClosed, Code::LockOpen, "db3");
     assert_eq!(host_problems(&bench), "");
@@ -65,7 +65,7 @@ fn a_lock_that_was_just_closed_only_waits() {
 
 #[test]
 fn stopped_controllers_block_but_an_election_waits() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.cluster().nodes = unknown();
     bench.holds(Gate::NodesUp, Code::FactUnknown, "trade");
     for number in [1, 2] {
@@ -77,11 +77,11 @@ fn stopped_controllers_block_but_an_election_waits() {
 
 #[test]
 fn only_work_in_progress_may_pass_without_help() {
-    let mut response = Bench::new(3).world.plan(&request(CanarySpec::Off));
+    let mut response = GateFixture::new(3).world.plan(&request(CanarySpec::Off));
     response.ready = false;
     let mut is_promised = |codes: &[Code]| {
         let reasons = codes.iter().map(|code| Reason::new(*code, "db1", "a cause", "a remedy"));
-        response.findings[0].decision = Decision::Wait { reasons: reasons.collect() };
+        response.findings[0].decision = CheckDecision::Wait { reasons: reasons.collect() };
         preflight_summary(&response).text.contains("without help")
     };
     assert!(is_promised(&[Code::RecoveryRunning, Code::PackageTravels]));

@@ -11,14 +11,14 @@ use grayfin_types::{
     Code,
     packages::{PackageTransfer, TransferState},
     plan::{CanarySpec, PlanRequest, UpgradeMode},
-    reason::{Decision, Observed, Responsible},
+    reason::{CheckDecision, Observed, Responsible},
     rollout::RolloutState,
 };
 
 use crate::{
     operators::operator_commands::code,
     support::{
-        bench::Bench,
+        bench::GateFixture,
         model::{NEW, cluster, host, version},
         world::{World, request},
     },
@@ -43,14 +43,14 @@ pub(crate) fn add(world: &mut World, file: &str, digest: &str) -> Response {
     world.apply(wish(&id, file, what))
 }
 
-fn says(bench: &mut Bench, number: usize, file: &str, arrival: TransferState) {
-    let one = PackageTransfer { cluster: cluster(), file: file.to_owned(), arrival };
+fn says(bench: &mut GateFixture, number: usize, file: &str, transfer_state: TransferState) {
+    let one = PackageTransfer { cluster: cluster(), file: file.to_owned(), transfer_state };
     bench.world.view.packages.record_report(&host(number), 1, vec![one]);
 }
 
 #[test]
 fn a_host_without_the_package_waits_while_it_travels() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.host(2).packages.clear();
     bench.stops(Gate::Package, Code::PackageMissing, "db2");
     assert_eq!(add(&mut bench.world, FILE, "ab"), Response::Done);
@@ -61,7 +61,7 @@ fn a_host_without_the_package_waits_while_it_travels() {
     let found = bench.ask(Gate::Package);
     assert!(found.reasons()[0].evidence.contains("100 of 400 MiB"), "{found:?}");
     assert_eq!(
-        describe_waits(found.reasons())[0].who,
+        describe_waits(found.reasons())[0].responsible,
         Responsible::Automatic,
         "nobody has to do anything"
     );
@@ -78,7 +78,7 @@ fn a_host_without_the_package_waits_while_it_travels() {
 
 #[test]
 fn a_plan_can_be_seen_before_any_host_has_the_package() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     assert_eq!(add(&mut bench.world, FILE, "cd"), Response::Done);
     for number in 1..=3 {
         bench.host(number).packages.clear();
@@ -88,13 +88,13 @@ fn a_plan_can_be_seen_before_any_host_has_the_package() {
     assert!(!answer.ready, "no rollout starts before it is there");
     let package = answer.plan.clone().unwrap().package;
     assert_eq!((package.file.as_str(), package.sha256), (FILE, "cd".repeat(32)));
-    let stops = |d: &Decision| matches!(d, Decision::Block { .. });
+    let stops = |d: &CheckDecision| matches!(d, CheckDecision::Block { .. });
     assert!(!answer.findings.iter().any(|finding| stops(&finding.decision)), "{answer:#?}");
 }
 
 #[test]
 fn another_file_under_the_name_of_the_one_that_was_added_is_refused_by_name() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     assert_eq!(add(&mut bench.world, FILE, "ab"), Response::Done);
     bench.goes(Gate::Package);
     bench.host(3).packages[0].sha256 = Observed::Known("cd".repeat(32));
@@ -130,7 +130,7 @@ fn a_package_stays_as_long_as_a_rollout_needs_it() {
 
 #[test]
 fn a_host_fetches_what_its_cluster_could_be_upgraded_to() {
-    let mut bench = Bench::new(2);
+    let mut bench = GateFixture::new(2);
     let files = [
         ("DolphinDB_Linux64_V2.00.8.12.zip", true),
         // The running version shows which files were edited.
@@ -142,7 +142,7 @@ fn a_host_fetches_what_its_cluster_could_be_upgraded_to() {
     for (file, _) in files {
         assert_eq!(add(&mut bench.world, file, "ab"), Response::Done);
     }
-    let needed = |bench: &Bench, file: &str| {
+    let needed = |bench: &GateFixture, file: &str| {
         let all = offers_for(&bench.world.state, &bench.world.view, &host(1));
         all.iter().find(|one| one.file == file).unwrap().needed
     };
@@ -156,7 +156,8 @@ fn a_host_fetches_what_its_cluster_could_be_upgraded_to() {
     assert!(!needed(&bench, FILE), "it runs a newer version");
     let shown = package_lines(&bench.world.state, &bench.world.view);
     let line = shown.iter().find(|line| line.file == FILE).unwrap();
-    let arrivals: Vec<&TransferState> = line.hosts.iter().map(|host| &host.arrival).collect();
+    let arrivals: Vec<&TransferState> =
+        line.hosts.iter().map(|host| &host.transfer_state).collect();
     assert_eq!(arrivals, [&TransferState::NotNeeded, &TransferState::Unknown]);
 }
 
@@ -164,7 +165,7 @@ const ODBC: &str = "odbc-Linux-X86-2.00.8-2.00.8.3.zip";
 
 #[test]
 fn a_plugin_without_an_archive_is_named_until_one_has_arrived() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.host(2).plugins = Observed::Known(vec![("ODBC".to_owned(), "2.00.7.4".to_owned())]);
     for other in [
         "odbc-Linux-ARM64-2.00.8-2.00.8.zip",
@@ -193,7 +194,7 @@ fn a_plugin_without_an_archive_is_named_until_one_has_arrived() {
 
 #[test]
 fn a_plan_pins_the_newest_archive_and_none_that_would_downgrade_a_plugin() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     let newest = "odbc-Linux-X86-2.00.8-2.00.8.10.zip";
     for file in [ODBC, newest, "zip-Linux-X86-2.00.8-2.00.8.1.zip"] {
         add(&mut bench.world, file, "ab");

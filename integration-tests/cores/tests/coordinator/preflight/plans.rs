@@ -14,7 +14,7 @@ use grayfin_types::{
 };
 
 use crate::support::{
-    bench::Bench,
+    bench::GateFixture,
     model::{NEW, OLD, alias, cluster, host, version},
     world::{World, hasher, request},
 };
@@ -48,9 +48,9 @@ fn a_plan_says_order_reasons_and_what_stays_alive() {
 
 #[test]
 fn a_plan_says_what_people_notice_while_a_host_is_down() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     let notes =
-        |bench: &Bench| bench.world.plan(&request(CanarySpec::Off)).preflight.unwrap().notes;
+        |bench: &GateFixture| bench.world.plan(&request(CanarySpec::Off)).preflight.unwrap().notes;
     let all = notes(&bench);
     assert!(all.len() == 3 && all[0].contains("`highAvailabilitySites`"), "{all:?}");
 

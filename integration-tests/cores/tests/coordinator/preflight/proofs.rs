@@ -3,7 +3,7 @@
 use grayfin_coordinator_core::{
     Cmd, State,
     gates::software::proofs::{SIDE_BY_SIDE_MS, WATCHED_MS},
-    state::{Proofs, TrialStage, commands::ControlAction, rollout::RolloutStart},
+    state::{ProofStage, Proofs, commands::ControlAction, rollout::RolloutStart},
 };
 use grayfin_types::{
     Code, HostId,
@@ -75,9 +75,9 @@ const LONG_ENOUGH_MS: u64 = SIDE_BY_SIDE_MS + 3 * MINUTE_MS;
 
 /// Why the cluster proves nothing; empty if it did, or still may.
 fn void(world: &World) -> String {
-    match world.state.proofs.trials.get(&cluster()).map(|trial| &trial.stage) {
-        Some(TrialStage::Void { why }) => why.clone(),
-        Some(TrialStage::Upgrading | TrialStage::Watched) | None => String::new(),
+    match world.state.proofs.candidates.get(&cluster()).map(|candidate| &candidate.stage) {
+        Some(ProofStage::Void { why }) => why.clone(),
+        Some(ProofStage::Upgrading | ProofStage::Watched) | None => String::new(),
     }
 }
 
@@ -85,13 +85,13 @@ fn is_proven(world: &World) -> bool {
     !world.state.proofs.proven.is_empty()
 }
 
-/// What a whole trial leaves behind, as if another cluster had made it.
+/// What a whole candidate leaves behind, as if another cluster had made it.
 fn proofs_of_another() -> Proofs {
     let mut world = world();
     upgraded(&mut world, &wish(), LONG_ENOUGH_MS);
     a_day(&mut world);
     let mut proofs = world.state.proofs;
-    assert_eq!((proofs.proven.len(), proofs.trials.len()), (1, 0), "{proofs:#?}");
+    assert_eq!((proofs.proven.len(), proofs.candidates.len()), (1, 0), "{proofs:#?}");
     proofs.proven[0].cluster = "test".parse().unwrap();
     proofs
 }
@@ -262,7 +262,7 @@ fn the_first_cluster_that_relies_on_a_proof_is_asked_and_no_other() {
     assert_eq!((evidence.kind, evidence.source.as_str()), (EvidenceKind::Site, "test"));
     assert!(evidence.first);
     assert!(world.start(&accepted).ready);
-    assert!(world.state.proofs.trials.is_empty(), "it needs no further proof");
+    assert!(world.state.proofs.candidates.is_empty(), "it needs no further proof");
 
     let (_, answer) = planned(&world.state.proofs, like(), &bare);
     assert!(answer.ready, "{:#?}", answer.findings);
@@ -303,9 +303,9 @@ fn a_proof_in_progress_is_shown_in_the_plan() {
     upgraded(&mut test, &wish(), LONG_ENOUGH_MS);
     pass(&mut test, 3 * HOUR_MS, 10 * MINUTE_MS);
     let mut proofs = test.state.proofs.clone();
-    let trial = proofs.trials.get(&cluster()).unwrap().clone();
-    proofs.trials.remove(&cluster());
-    proofs.trials.insert("test".parse().unwrap(), trial);
+    let candidate = proofs.candidates.get(&cluster()).unwrap().clone();
+    proofs.candidates.remove(&cluster());
+    proofs.candidates.insert("test".parse().unwrap(), candidate);
     let wish = request(CanarySpec::Off);
     let (mut world, _) = planned(&Proofs::default(), FeaturesInUse::default(), &wish);
     world.state.proofs = proofs;

@@ -4,17 +4,17 @@ use grayfin_coordinator_core::gates::Gate;
 use grayfin_types::{
     Code,
     cluster::{GroupProgress, LaggingMember, RaftGroup},
-    reason::{Decision, Observed},
+    reason::{CheckDecision, Observed},
 };
 
 use crate::support::{
-    bench::{Bench, unknown},
+    bench::{GateFixture, unknown},
     model::{alias, host},
 };
 
 #[test]
 fn raft_groups_keep_a_majority_of_their_configured_members() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     let group = |members: &[&str]| RaftGroup {
         kind: "streaming".into(),
         id: "2".to_owned(),
@@ -24,7 +24,7 @@ fn raft_groups_keep_a_majority_of_their_configured_members() {
     bench.goes(Gate::RaftGroups);
     bench.node_down("node3");
     bench.stops(Gate::RaftGroups, Code::GroupAtRisk, "streaming group 2");
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.cluster().raft_groups = Observed::Known(vec![group(&["node1", "node2"])]);
     bench.stops(Gate::RaftGroups, Code::GroupAtRisk, "streaming group 2");
     bench.hosts = vec![host(3)];
@@ -35,7 +35,7 @@ fn raft_groups_keep_a_majority_of_their_configured_members() {
 
 #[test]
 fn members_of_raft_groups_catch_up_before_the_next_host() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     let members = ["node1", "node2", "node3"].map(alias).to_vec();
     let (kind, id) = ("streaming".to_owned(), "2".to_owned());
     let progress = GroupProgress {
@@ -54,7 +54,7 @@ fn members_of_raft_groups_catch_up_before_the_next_host() {
         bench.cluster().group_progress = Some(vec![seen]);
         bench.ask(Gate::GroupsCaughtUp)
     };
-    assert_eq!(see(&|_| {}), Decision::Pass);
+    assert_eq!(see(&|_| {}), CheckDecision::Pass);
     let (node, table) = (alias("node3"), "orders".to_owned());
     let behind = LaggingMember { node, table, has: Some(7), needs: 10 };
     let waits = [
@@ -67,13 +67,13 @@ fn members_of_raft_groups_catch_up_before_the_next_host() {
     ];
     for (found, words) in waits {
         let [reason] = found.reasons() else { panic!("{found:?}") };
-        assert!(matches!(found, Decision::Wait { .. }), "{found:?}");
+        assert!(matches!(found, CheckDecision::Wait { .. }), "{found:?}");
         assert!(reason.code == Code::GroupBehind && reason.evidence.contains(words), "{reason:?}");
     }
     // What DolphinDB never tells is said in the plan, and holds nobody up.
-    assert_eq!(see(&|it| it.behind = unknown()), Decision::Pass);
+    assert_eq!(see(&|it| it.behind = unknown()), CheckDecision::Pass);
     // A group that has lost its majority has no leader: that is another check's matter.
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.cluster().raft_groups =
         Observed::Known(vec![RaftGroup { kind: kind.into(), id, members }]);
     bench.cluster().group_progress =

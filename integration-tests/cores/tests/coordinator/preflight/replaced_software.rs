@@ -24,7 +24,7 @@ use crate::{
     storage::released::ways_for_format_14,
     support::{
         agent::Fault,
-        bench::{Bench, unknown},
+        bench::{GateFixture, unknown},
         model::{NEW, OLD, host, version},
         typing::type_command,
         world::{Dice, World, request},
@@ -171,7 +171,7 @@ fn the_old_files_are_not_advised_if_a_node_may_have_run_the_new_ones() {
 
 #[test]
 fn an_executable_that_nothing_runs_does_not_pass_without_help() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.host(2).installed = unknown();
     for node in &mut bench.host(2).nodes {
         (node.process, node.version) = (ProcessState::Absent, Observed::Unknown(String::new()));
@@ -197,7 +197,7 @@ fn a_repair_asks_for_the_consent() {
     for kind in [WayKind::Fix, WayKind::Rollback] {
         assert!(way(kind).risks.iter().any(|it| it.consent == consent), "{kind:?}");
     }
-    assert_ne!(way(WayKind::Restart).lacks, []);
+    assert_ne!(way(WayKind::Restart).blockers, []);
     type_remedy(&mut world, &way(WayKind::Fix).commands.join("`"));
 }
 

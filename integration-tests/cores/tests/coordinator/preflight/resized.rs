@@ -8,12 +8,12 @@ use grayfin_types::{
     reason::{Observed, Reason},
 };
 
-use crate::support::{bench::Bench, model::alias, world::request};
+use crate::support::{bench::GateFixture, model::alias, world::request};
 
 const FILE: &str = "/ddb/config/cluster.nodes";
 
-fn bench() -> Bench {
-    let mut bench = Bench::new(4);
+fn bench() -> GateFixture {
+    let mut bench = GateFixture::new(4);
     let is_kept = |spec: &NodeSpec| spec.alias != alias("ctl4");
     if let Observed::Known(nodes) = &mut bench.cluster().nodes {
         nodes.retain(|it| is_kept(&it.spec));
@@ -27,14 +27,14 @@ fn bench() -> Bench {
 }
 
 #[track_caller]
-fn only_finding(bench: &Bench) -> Reason {
+fn only_finding(bench: &GateFixture) -> Reason {
     let mut reasons = failures(&bench.world.plan(&request(CanarySpec::Off)).findings);
     reasons.dedup();
     assert_eq!(reasons.len(), 1, "{reasons:#?}");
     reasons.remove(0)
 }
 
-fn data_node(bench: &mut Bench, number: usize) -> NodeFacts {
+fn data_node(bench: &mut GateFixture, number: usize) -> NodeFacts {
     let name = alias(&format!("node{number}"));
     bench.host(number).nodes.iter().find(|it| it.spec.alias == name).unwrap().clone()
 }

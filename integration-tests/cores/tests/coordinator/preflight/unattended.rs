@@ -8,12 +8,12 @@ use grayfin_types::{
     traffic::TrafficFacts,
 };
 
-use crate::support::{bench::Bench, world::request};
+use crate::support::{bench::GateFixture, world::request};
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-fn plan(bench: &Bench) -> PlanResponse {
+fn plan(bench: &GateFixture) -> PlanResponse {
     bench.world.plan(&request(CanarySpec::Off))
 }
 
@@ -30,7 +30,7 @@ fn blocker(response: &PlanResponse) -> &Reason {
     response.findings.iter().flat_map(|it| it.decision.reasons()).next().unwrap()
 }
 
-fn set_days_left(bench: &mut Bench, days: i64) {
+fn set_days_left(bench: &mut GateFixture, days: i64) {
     bench.host(2).licence = Observed::Known(LicenceFacts {
         expires: Observed::Known("2027.02.01".to_owned()),
         days_left: Observed::Known(days),
@@ -41,7 +41,7 @@ fn set_days_left(bench: &mut Bench, days: i64) {
 
 #[test]
 fn a_licence_that_expires_within_30_days_gets_a_note() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     for (days, is_noted) in [(31, false), (30, true), (1, true)] {
         set_days_left(&mut bench, days);
         let note = note(&plan(&bench), &CheckName::Licence);
@@ -51,7 +51,7 @@ fn a_licence_that_expires_within_30_days_gets_a_note() {
 
 #[test]
 fn a_licence_that_expires_before_the_planned_start_blocks_by_the_local_calendar() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     set_days_left(&mut bench, 1);
     // It is 10:00 in Shanghai, and the licence ends at midnight.
     let now_ms = 20_000 * DAY_MS + 2 * HOUR_MS;
@@ -72,7 +72,7 @@ fn a_licence_that_expires_before_the_planned_start_blocks_by_the_local_calendar(
 
 #[test]
 fn any_coordinator_below_its_floor_of_free_space_blocks() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     let coordinator = &mut bench.world.view.coordinator;
     coordinator.free_floor_bytes = 1 << 30;
     coordinator.free_bytes = [(1, 1 << 30), (2, 1 << 29)].into();
@@ -87,7 +87,7 @@ fn any_coordinator_below_its_floor_of_free_space_blocks() {
 
 #[test]
 fn a_sole_coordinator_on_a_host_of_the_cluster_gets_a_note() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     bench.world.view.coordinator.boot_id = Some("shared".to_owned());
     assert_eq!(note(&plan(&bench), &CheckName::Coordinator), None);
 
@@ -99,7 +99,7 @@ fn a_sole_coordinator_on_a_host_of_the_cluster_gets_a_note() {
 
 #[test]
 fn a_host_that_lacks_a_load_balancer_hook_of_its_peers_gets_a_note() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     assert_eq!(note(&plan(&bench), &CheckName::Hooks), None);
 
     let hooks = |has_withdraw_hook| Some(TrafficFacts { has_withdraw_hook, ..Default::default() });

@@ -173,9 +173,9 @@ impl Scenario {
         found
             .ways
             .iter()
-            .flat_map(|way| &way.lacks)
+            .flat_map(|way| &way.blockers)
             .for_each(|why| self.end_processes(&why.remedy));
-        let open = |kind| found.ways.iter().find(|way| way.kind == kind && way.lacks.is_empty());
+        let open = |kind| found.ways.iter().find(|way| way.kind == kind && way.blockers.is_empty());
         let rollback = open(WayKind::Rollback)
             .filter(|way| self.prefers_rollback && !way.title.contains("failed before"));
         let way = rollback.or_else(|| {
@@ -185,7 +185,7 @@ impl Scenario {
             Some(way) => self.type_all(&way.commands),
             // A node that began to fail after the abort is not recorded, and last copies are never excused.
             None => self.follow_lacks(
-                &found.ways.iter().flat_map(|way| way.lacks.clone()).collect::<Vec<_>>(),
+                &found.ways.iter().flat_map(|way| way.blockers.clone()).collect::<Vec<_>>(),
                 found.abort.as_deref(),
             ),
         }

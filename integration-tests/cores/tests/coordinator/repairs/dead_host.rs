@@ -15,7 +15,7 @@ use grayfin_types::{
 };
 
 use crate::support::{
-    bench::Bench,
+    bench::GateFixture,
     model::{NEW, alias, host, version},
     world::{World, request},
 };
@@ -173,8 +173,8 @@ fn a_host_of_which_nothing_runs_is_not_the_one_that_is_prepared_first() {
 }
 
 /// The data node of db2 has ended, and with it the last current copy of a chunk.
-fn half_dead() -> Bench {
-    let mut bench = Bench::new(3);
+fn half_dead() -> GateFixture {
+    let mut bench = GateFixture::new(3);
     bench.hosts = vec![host(2)];
     bench.chunks().placements[0].current_on.clear();
     let nodes = &mut bench.host(2).nodes;
@@ -187,7 +187,7 @@ fn half_dead() -> Bench {
 /// Whoever reads that does it at once.
 #[test]
 fn the_remedy_never_advises_stopping_nodes_that_the_cluster_needs() {
-    let told = |bench: &Bench| {
+    let told = |bench: &GateFixture| {
         let found = bench.ask(Gate::ReplicaElsewhere);
         found.reasons()[0].remedy.contains("end its other nodes too")
     };

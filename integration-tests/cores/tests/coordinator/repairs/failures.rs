@@ -394,7 +394,7 @@ pub(crate) fn launch_fleet(world: &mut World) {
         fleet_rollout: "c1".parse().unwrap(),
         target: version(NEW),
         strategy: String::new(),
-        terms: RolloutOptions { overrides, ..RolloutOptions::default() },
+        options: RolloutOptions { overrides, ..RolloutOptions::default() },
     };
     wish(world, FleetAction::Launch(Box::new(spec)));
     let found = CheckOutcome { supplied: true, ..CheckOutcome::default() };
@@ -454,5 +454,5 @@ fn a_site_check_that_fails_before_the_first_host_blames_nothing() {
     assert_eq!(world.until_halted().code, Code::SiteCheckFailed);
     world.abort();
     assert!(world.state.failures.is_empty());
-    assert_eq!(world.state.fleet.active().unwrap().against, None);
+    assert_eq!(world.state.fleet.active().unwrap().version_failure, None);
 }

@@ -167,7 +167,7 @@ fn with_table(facts: &mut HostFacts) {
         node,
         kind,
         name,
-        provided_for: true,
+        survives_restart: true,
         user: None,
         age_ms: None,
         publisher_peers: Vec::new(),

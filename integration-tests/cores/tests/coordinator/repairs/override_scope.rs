@@ -108,6 +108,6 @@ fn a_node_that_failed_before_does_not_speak_against_the_version() {
     assert!(world.bodies().any(names_it));
     world.follow_override(&why);
     assert_eq!(records(&world), (vec![host(3)], false));
-    assert_eq!(world.state.fleet.active().unwrap().against, None);
+    assert_eq!(world.state.fleet.active().unwrap().version_failure, None);
     world.finish(RolloutState::Succeeded);
 }

@@ -7,7 +7,7 @@ use grayfin_coordinator_core::{
     gates::failures,
     state::{
         CheckVerdict,
-        commands::{ControlAction, Enrol, LedgerClaims, OrderAnswered},
+        commands::{ControlAction, LedgerClaims, OrderAnswered, Register},
     },
 };
 use grayfin_types::{
@@ -23,9 +23,9 @@ use crate::{
     operators::{operator_commands::code, printed_commands::overriding},
     repairs::failures::{FIX, aborted_after, problems, records, refusals, restart},
     support::{
-        agent::{Fault, Said},
+        agent::{AgentMessage, Fault},
         model::{NEW, OLD, alias, cluster, host, version},
-        world::{World, enrol, request},
+        world::{World, register, request},
     },
 };
 
@@ -132,27 +132,27 @@ fn coordinators_without_the_record_get_no_promise_and_learn_it_from_the_hello() 
     world.state.failures.clear();
     world.state.rollouts.remove(&world.id);
     let agent = world.agents.get_mut(&host(2)).unwrap();
-    agent.promise(&cluster(), agent.floor);
+    agent.promise(&cluster(), agent.fenced_up_to);
     assert!(
-        matches!(agent.out.pop(), Some(Said::Promise(answer)) if answer.code == Some(Code::HostLeftDown))
+        matches!(agent.out.pop(), Some(AgentMessage::Promise(answer)) if answer.code == Some(Code::HostLeftDown))
     );
     let claims = LedgerClaims {
         chain: String::new(),
         proof: None,
-        floor: agent.floor,
+        fenced_up_to: agent.fenced_up_to,
         open_lock: None,
         readmitted: None,
-        own: agent.own,
+        last_own_token: agent.last_own_token,
         promised_for: agent.promised_for.clone(),
         lost: None,
         left_down: agent.left_down().cloned().collect(),
     };
-    let hello = Enrol {
+    let hello = Register {
         ledger_position: agent.position,
         ledger: Some(claims),
-        ..enrol(&host(2), 1, &agent.ledger)
+        ..register(&host(2), 1, &agent.ledger)
     };
-    world.apply(Cmd::Enrol(hello));
+    world.apply(Cmd::Register(hello));
     assert_eq!((marks(&world), records(&world)), ([true; 2], (vec![host(2)], true)));
     world.id = "r9".parse().unwrap();
     assert!(world.start(&fix()).ready);
@@ -283,7 +283,7 @@ fn chunks_that_lacked_replicas_before_the_failure_need_no_more() {
         (world.model.factor, world.policy.baseline_max) = (3, baseline_max);
         let mut world = leave_down(world);
         succeed(&mut world, &fix());
-        assert_eq!(world.state.rollouts[&world.id].lists.is_empty(), baseline_max == 100);
+        assert_eq!(world.state.rollouts[&world.id].baselines.is_empty(), baseline_max == 100);
     }
 }
 

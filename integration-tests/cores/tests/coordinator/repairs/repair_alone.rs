@@ -93,7 +93,7 @@ fn a_single_host_repair_proves_and_clears_no_version() {
     let accept_compat_risk = Some("tried".to_owned());
     succeed(&mut world, &only(3, PlanRequest { accept_compat_risk, ..upgrade("2.00.9.4") }));
     assert_eq!(versions(&mut world), [OLD, NEW, "2.00.9.4"]);
-    assert!(world.state.proofs.trials.is_empty());
+    assert!(world.state.proofs.candidates.is_empty());
 }
 
 #[test]

@@ -91,7 +91,7 @@ fn a_rollback_takes_only_the_failed_host_and_the_version_stays_failed() {
         assert!(
             world
                 .state
-                .notices
+                .notifications
                 .pending
                 .iter()
                 .any(|it| it.text.starts_with("The rollback of trade to"))

@@ -4,7 +4,7 @@ use grayfin_coordinator_core::{
     Cmd, Response, StampedCmd,
     apply::{apply, dead_hosts},
     gates::failures,
-    state::{commands::ControlAction, joining::Admission},
+    state::{commands::ControlAction, joining::JoinCmd},
     status_view::{hosts::explain, lists},
 };
 use grayfin_types::{
@@ -134,7 +134,7 @@ fn a_rollback_of_the_last_node_that_serves_is_refused_before_its_start_and_finis
     world.until_state(RolloutState::Paused);
     behave(&mut world, |node| FAST.filter(|_| is_new(node)));
     assert_eq!(world.until_halted().code, Code::OldNodeFails);
-    assert_eq!(way(&world, WayKind::Rollback).unwrap().lacks[0].code, Code::LastServing);
+    assert_eq!(way(&world, WayKind::Rollback).unwrap().blockers[0].code, Code::LastServing);
     world.abort();
     world.model.target = OLD;
     assert_eq!(refusals(&world.start_next(&rollback(None))), [Code::LastServing]);
@@ -162,8 +162,10 @@ fn the_refusal_of_rollback_host_names_the_repair_and_an_older_log_keeps_its_own(
     let refusal = format!("{:?}", world.control(ControlAction::RollbackHost));
     assert!(refusal.contains("`grayfin rollout repair trade`"), "{refusal}");
 
-    let older =
-        StampedCmd { form: 0, ..serde_json::from_str(world.stored.last().unwrap()).unwrap() };
+    let older = StampedCmd {
+        format_version: 0,
+        ..serde_json::from_str(world.stored.last().unwrap()).unwrap()
+    };
     let refusal = format!("{:?}", apply(&mut before, &older, &|_| String::new()).response);
     assert!(
         refusal.contains("ends the rollout; ") && !refusal.contains("rollout repair"),
@@ -178,7 +180,7 @@ fn without_the_agent_of_a_left_down_host_every_way_says_what_it_lacks() {
         let ways = world.status().ways_out.unwrap().ways;
         assert!(ways.iter().any(|it| it.kind == WayKind::Acknowledge), "{ways:?}");
         for way in ways.iter().filter(|it| it.kind != WayKind::Retry) {
-            assert!(way.lacks.iter().any(|it| it.code == Code::AgentMissing), "{way:?}");
+            assert!(way.blockers.iter().any(|it| it.code == Code::AgentMissing), "{way:?}");
         }
     }
 }
@@ -320,8 +322,8 @@ fn a_host_whose_nodes_are_down_is_not_removed_and_one_that_was_can_be_declared_d
     );
 
     // As earlier releases did it. No plan has ever named its nodes.
-    let what = Admission::Leave { host: host(5), reason: String::new(), by: "ann".to_owned() };
-    world.apply(Cmd::Admission(what));
+    let what = JoinCmd::Leave { host: host(5), reason: String::new(), by: "ann".to_owned() };
+    world.apply(Cmd::Join(what));
     world.restart_coordinator();
     let reasons = failures(&world.start_next(&overriding("nodes-up", request(CANARY))).findings);
     assert!(reasons[0].remedy.contains("`grayfin host declare-dead db5 --token"), "{reasons:?}");
@@ -348,7 +350,7 @@ fn one_node_that_is_down_keeps_its_host_until_it_runs_or_the_others_have_left() 
     (1..=3).for_each(|number| world.disconnect(&host(number)));
     assert_ne!(removal_refusal(&world, 2), "None", "an outage changes nothing");
     for host in [1, 3].map(host) {
-        world.apply(Cmd::Admission(Admission::Leave {
+        world.apply(Cmd::Join(JoinCmd::Leave {
             host,
             reason: String::new(),
             by: "ann".to_owned(),
@@ -404,7 +406,7 @@ fn a_machine_with_two_clusters_has_the_same_ways() {
         world.steps(20);
         [WayKind::Fix, WayKind::Rollback, WayKind::Restart].map(|kind| way(&world, kind).unwrap())
     });
-    assert!(alone.iter().all(|way| way.lacks.is_empty()), "{alone:?}");
+    assert!(alone.iter().all(|way| way.blockers.is_empty()), "{alone:?}");
     assert_eq!(shared, alone);
 }
 

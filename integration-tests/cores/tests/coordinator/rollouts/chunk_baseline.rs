@@ -67,13 +67,13 @@ impl Lists {
                 let digest = hasher(format!("{host} {rollout} {list:?}").as_bytes());
                 Observed::Known(BaselineComparison {
                     rollout: rollout.clone(),
-                    list: BaselineRef { digest, chunks: list.len() as u64 },
+                    baseline: BaselineRef { digest, chunks: list.len() as u64 },
                     fewer: examples.len() as u64,
                     examples,
                 })
             },
         );
-        chunks.short.as_mut().unwrap().list = Some(said);
+        chunks.under_replicated.as_mut().unwrap().comparison = Some(said);
     }
 }
 
@@ -89,7 +89,7 @@ fn begun(mut world: World) -> World {
     let answer = world.start(&request(CanarySpec::Off));
     assert!(answer.ready, "{:?}", answer.findings);
     let whole = answer.preflight.unwrap().checks.into_iter().find(|c| c.name == "replicas-whole");
-    let said = whole.unwrap().seen;
+    let said = whole.unwrap().detail;
     assert!(said.starts_with("8 chunks have fewer than 3 replicas"), "{said}");
     world
 }
@@ -99,7 +99,7 @@ fn a_site_that_raised_its_factor_upgrades_and_host_agents_keep_the_list() {
     let mut world = begun(raised());
     world.finish(RolloutState::Succeeded);
     let rollout = &world.state.rollouts[&world.id];
-    assert_eq!((rollout.baseline.as_deref(), rollout.lists.len()), (Some(&[][..]), 3));
+    assert_eq!((rollout.baseline.as_deref(), rollout.baselines.len()), (Some(&[][..]), 3));
     let told = |body: &EventBody| matches!(body, EventBody::Baseline { chunks, kept: 8 } if chunks.is_empty());
     assert!(world.events.iter().any(|event| told(&event.body)));
 }
@@ -128,7 +128,7 @@ fn a_loss_does_not_hide_behind_a_repair() {
 fn another_host_agent_compares_where_one_has_lost_its_list() {
     let mut world = begun(raised());
     world.until("the lists are made", |w| w.state.rollouts[&w.id].baseline.is_some());
-    let keepers: Vec<HostId> = world.state.rollouts[&world.id].lists.keys().cloned().collect();
+    let keepers: Vec<HostId> = world.state.rollouts[&world.id].baselines.keys().cloned().collect();
     world.lists.kept.remove(&keepers[1]);
     world.finish(RolloutState::Succeeded);
 }
@@ -138,7 +138,7 @@ fn a_list_that_was_made_later_is_never_used() {
     let mut world = begun(raised());
     world.until("the first host soaks", |w| codes(w) == [Code::Soaking]);
     let rollout = &world.state.rollouts[&world.id];
-    let keepers: Vec<HostId> = rollout.lists.keys().cloned().collect();
+    let keepers: Vec<HostId> = rollout.baselines.keys().cloned().collect();
     // Copies from another time, which would let every loss pass.
     for keeper in &keepers {
         let (_, list) = world.lists.kept.get_mut(keeper).unwrap();

@@ -7,7 +7,7 @@ use grayfin_coordinator_core::{
     Cmd, Response, gates,
     state::{
         CanaryPhase, LockStage,
-        commands::{ControlAction, Enrol},
+        commands::{ControlAction, Register},
     },
     status_view::hosts::explain,
 };
@@ -23,7 +23,7 @@ use grayfin_types::{
 use crate::support::{
     agent::Fault,
     model::{alias, cluster, host},
-    world::{World, enrol},
+    world::{World, register},
 };
 
 const CANARY: CanarySpec = CanarySpec::New { rows_per_second: 100 };
@@ -320,10 +320,10 @@ fn no_close_is_decided_for_a_host_whose_ledger_is_old() {
 fn an_unknown_ledger_needs_a_new_generation() {
     let mut world = World::new(3);
     let hello = |generation, ledger: &str| {
-        Cmd::Enrol(Enrol { ledger_position: 0, ..enrol(&host(2), generation, ledger) })
+        Cmd::Register(Register { ledger_position: 0, ..register(&host(2), generation, ledger) })
     };
     let stale_ledger = |response: Response| match response {
-        Response::Enrolled { stale_ledger, .. } => stale_ledger.is_some(),
+        Response::Registered { stale_ledger, .. } => stale_ledger.is_some(),
         other => panic!("{other:?}"),
     };
     assert!(stale_ledger(world.apply(hello(1, "another"))));

@@ -40,13 +40,13 @@ fn problem(code: Code) -> Problem {
 fn a_node_that_dies_while_another_host_is_down_is_notified_at_once_with_its_start_command() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until_phase(2, HostPhase::Working { step: Step::Backup });
-    assert!(world.state.notices.pending.is_empty());
+    assert!(world.state.notifications.pending.is_empty());
     world.model.set_up(&alias("node3"), false, world.now_ms);
     let why = world.until_waiting(Code::NodeLost);
     assert!(matches!(world.phase(2), HostPhase::Working { .. }) && why.subject == "node3");
     assert!(why.remedy.contains("`startDataNode([\""), "{}", why.remedy);
     assert!(world.screen().waits.iter().any(|it| it.code == Code::NodeLost));
-    assert_eq!(world.state.notices.pending.len(), 1);
+    assert_eq!(world.state.notifications.pending.len(), 1);
     let rollout = &world.state.rollouts[&world.id];
     assert!(impact::for_rollout(&world.state, &world.view, rollout, world.now_ms).urgent);
 
@@ -102,8 +102,8 @@ fn an_expired_certificate_blocks_a_start_and_the_remedy_keeps_its_generation() {
     assert!(!answer.ready && remedy.contains("agent db1 --generation 1`"), "{remedy}");
 }
 
-fn last_notice(world: &World) -> String {
-    world.state.notices.pending.back().unwrap().text.clone()
+fn last_notification(world: &World) -> String {
+    world.state.notifications.pending.back().unwrap().text.clone()
 }
 
 fn is_urgent(world: &World) -> bool {
@@ -122,13 +122,13 @@ fn a_further_failure_during_a_halt_is_shown_and_notified_until_it_is_fixed() {
         world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Fail(Step::Start));
         let halt = world.until_halted();
         world.steps(50);
-        assert!(last_notice(&world).contains("has halted") && !is_urgent(&world));
+        assert!(last_notification(&world).contains("has halted") && !is_urgent(&world));
 
         world.model.set_up(&alias(node), false, world.now_ms);
         let why = world.until_waiting(Code::NodeLost);
         assert!(why.subject == node && why.remedy.contains(command), "{why:?}");
         assert!(world.until_waiting(Code::PossibleOutage).evidence.contains(outage));
-        assert!(last_notice(&world).contains(outage) && is_urgent(&world));
+        assert!(last_notification(&world).contains(outage) && is_urgent(&world));
         let screen = serde_json::to_string(&world.screen()).unwrap();
         assert!(screen.contains("GF0433") && !screen.contains("\"writes continue"), "{screen}");
 
@@ -179,7 +179,7 @@ fn writes_that_stop_during_a_halt_are_notified() {
         .for_each(|agent| agent.write_problem = Some("No available replica".to_owned()));
     world.until_waiting(Code::PossibleOutage);
     assert!(
-        last_notice(&world)
+        last_notification(&world)
             .ends_with("needs you now: canary: test writes fail: No available replica")
     );
 }
@@ -192,6 +192,6 @@ fn a_last_copy_that_is_lost_on_a_running_node_is_notified() {
     let halted_ms = world.screen().since_ms;
     world.model.chunks[0].current_on = vec![alias("node2")];
     world.steps(400);
-    assert!(last_notice(&world).contains("needs you now: chunks"));
+    assert!(last_notification(&world).contains("needs you now: chunks"));
     assert_eq!(world.screen().since_ms, halted_ms);
 }

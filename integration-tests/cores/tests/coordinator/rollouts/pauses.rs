@@ -125,7 +125,7 @@ fn old_nodes_that_fail_beside_new_ones_are_notified_and_the_operator_may_finish(
         behave(&mut world, |node| FAST.filter(|_| is_new(node)));
         let why = world.until_halted();
         assert_eq!((why.code, world.granted()), (Code::OldNodeFails, vec![host(2)]));
-        assert!(world.state.notices.pending.back().unwrap().text.contains("node1, node3"));
+        assert!(world.state.notifications.pending.back().unwrap().text.contains("node1, node3"));
         assert_eq!(world.screen().comparison.unwrap().rows[0].result, "old node, fails queries");
         assert!(is_urgent(&world) && world.state.failures.is_empty());
         world.restart_coordinator();

@@ -48,7 +48,7 @@ fn every_host_is_backed_up_and_restarted_once_and_nothing_is_replaced() {
     };
     assert_eq!((has(Step::Backup), has(Step::Upgrade)), (true, false));
     assert!(world.model.nodes.iter().all(|node| node.version == version(OLD)));
-    assert!(world.state.proofs.trials.is_empty());
+    assert!(world.state.proofs.candidates.is_empty());
     let caveat = "not checked: `accepts-writes` (the host agent of the canary is too old)";
     assert_eq!(world.screen().now, format!("done, 3 hosts restarted; {caveat}"));
 }
@@ -105,8 +105,8 @@ pub(crate) fn facts(world: &mut World) -> &mut HostFacts {
 
 fn pending(node: &str, key: &str, changes_identity: bool) -> PendingSetting {
     let (running, next) = (Some("a".to_owned()), Some("b".to_owned()));
-    let (node, key, place) = (node.parse().unwrap(), key.to_owned(), "f".to_owned());
-    PendingSetting { node, key, running, next, place, changes_identity, caveat: None }
+    let (node, key, source_file) = (node.parse().unwrap(), key.to_owned(), "f".to_owned());
+    PendingSetting { node, key, running, next, source_file, changes_identity, caveat: None }
 }
 
 #[test]

@@ -43,14 +43,14 @@ fn the_log_tells_everything_in_order() {
     world.finish(RolloutState::Succeeded);
     let position = |what: &dyn Fn(&EventBody) -> bool| world.bodies().position(what).unwrap();
     let db2 = host(2);
-    let allotted =
-        position(&|b| matches!(b, EventBody::TokenAllotted { host, .. } if *host == db2));
+    let allocated =
+        position(&|b| matches!(b, EventBody::TokenAllocated { host, .. } if *host == db2));
     let granted = position(&|b| matches!(b, EventBody::Granted { host, .. } if *host == db2));
     let go =
         position(&|b| matches!(b, EventBody::Permit { host, allowed: true, .. } if *host == db2));
     let verified = position(&|b| matches!(b, EventBody::HostVerified { host, .. } if *host == db2));
     let released = position(&|b| matches!(b, EventBody::Released { host, .. } if *host == db2));
-    assert!(allotted < granted && granted < go && go < verified && verified < released);
+    assert!(allocated < granted && granted < go && go < verified && verified < released);
     // Both other host agents promised before the grant.
     let promises =
         world.bodies().take(granted).filter(|b| matches!(b, EventBody::Promised { .. })).count();
@@ -247,7 +247,7 @@ fn five_hosts_with_a_leader_that_moves_during_the_rollout() {
 fn a_leader_that_moves_onto_the_host_that_is_asked_for_gives_the_token_up() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until("a token is allotted", |w| {
-        w.bodies().any(|b| matches!(b, EventBody::TokenAllotted { .. }))
+        w.bodies().any(|b| matches!(b, EventBody::TokenAllocated { .. }))
     });
     assert!(world.held().is_none());
     // A promise is missing until the new leader is seen.

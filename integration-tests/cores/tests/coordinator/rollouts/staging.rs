@@ -57,7 +57,7 @@ fn after_the_baseline_one_host_is_prepared_and_watched_and_then_the_others_are()
     let baseline = position(&|body| matches!(body, EventBody::Baseline { .. }));
     let staged = position(&|body| {
         matches!(body, EventBody::Reported { report }
-            if report.step == Step::Stage && report.happened == ReportKind::Started)
+            if report.step == Step::Stage && report.kind == ReportKind::Started)
     });
     assert!(baseline < staged, "the baseline shows what was there without us");
     let waits = |body: &EventBody| {

@@ -22,7 +22,7 @@ use crate::support::{
 };
 
 /// A world in which recovery is suspended for each host, and the site's restart interval is 60 s.
-fn suspending() -> World {
+fn world_with_suspended_recovery() -> World {
     let mut world = World::new(3);
     world.model.restart_interval_s = Observed::Known(60);
     let mut message = request(CanarySpec::Off);
@@ -53,7 +53,7 @@ fn open(world: &World) -> Vec<Reason> {
 
 #[test]
 fn temporary_settings_are_applied_before_a_lock_and_restored_when_its_host_is_done() {
-    let mut world = suspending();
+    let mut world = world_with_suspended_recovery();
     down(&mut world);
     assert_eq!(world.model.changed(), ["ctl1", "ctl3"]);
     world.finish(RolloutState::Succeeded);
@@ -76,7 +76,7 @@ fn temporary_settings_are_applied_before_a_lock_and_restored_when_its_host_is_do
 
 #[test]
 fn the_events_name_a_controller_that_goes_without_a_setting() {
-    let mut world = suspending();
+    let mut world = world_with_suspended_recovery();
     world.agents.get_mut(&host(3)).unwrap().unsupported = Some(TemporarySetting::SuspendedRecovery);
     down(&mut world);
     let words = |body: &EventBody| match body {
@@ -96,7 +96,7 @@ fn the_events_name_a_controller_that_goes_without_a_setting() {
 #[test]
 fn a_coordinator_that_dies_at_any_moment_leaves_nothing_behind() {
     for at in (1..300).step_by(23) {
-        let mut world = suspending();
+        let mut world = world_with_suspended_recovery();
         world.steps(at);
         world.restart_coordinator();
         world.finish(RolloutState::Succeeded);
@@ -106,7 +106,7 @@ fn a_coordinator_that_dies_at_any_moment_leaves_nothing_behind() {
 
 #[test]
 fn a_host_is_not_held_before_every_agent_has_confirmed_and_each_missing_one_is_named() {
-    let mut world = suspending();
+    let mut world = world_with_suspended_recovery();
     world.agents.get_mut(&host(3)).unwrap().cannot_reach = true;
     world.steps(200);
     assert!(world.granted().is_empty());
@@ -126,7 +126,7 @@ fn a_host_is_not_held_before_every_agent_has_confirmed_and_each_missing_one_is_n
 
 #[test]
 fn a_host_is_held_also_when_a_controller_is_reached_only_after_hours() {
-    let mut world = suspending();
+    let mut world = world_with_suspended_recovery();
     world.agents.get_mut(&host(3)).unwrap().cannot_reach = true;
     world.until("they are asked for", |w| w.state.requested_settings(&cluster()).lock.is_some());
     world.steps(50);
@@ -140,7 +140,7 @@ fn a_host_is_held_also_when_a_controller_is_reached_only_after_hours() {
 /// A controller is restarted between the grant and the first go, and has forgotten them.
 #[test]
 fn no_node_stops_until_a_restarted_controller_has_its_temporary_settings_again() {
-    let mut world = suspending();
+    let mut world = world_with_suspended_recovery();
     world.until("db2 is granted", |w| !w.granted().is_empty());
     all(&mut world, true);
     let now_ms = world.now_ms;
@@ -157,7 +157,7 @@ fn no_node_stops_until_a_restarted_controller_has_its_temporary_settings_again()
 
 #[test]
 fn no_next_host_and_no_success_while_one_controller_is_not_restored() {
-    let mut world = suspending();
+    let mut world = world_with_suspended_recovery();
     down(&mut world);
     world.agents.get_mut(&host(3)).unwrap().cannot_reach = true;
     world.steps(600);
@@ -177,7 +177,7 @@ fn no_next_host_and_no_success_while_one_controller_is_not_restored() {
 /// A machine is restarted after recovery was suspended for another host and before that one is held.
 #[test]
 fn recovery_is_not_kept_from_what_the_next_host_waits_for() {
-    let mut world = suspending();
+    let mut world = world_with_suspended_recovery();
     all(&mut world, true);
     world.until("it is to be suspended", |w| w.state.requested_settings(&cluster()).lock.is_some());
     world.model.recovery_tasks = 1;
@@ -190,7 +190,7 @@ fn recovery_is_not_kept_from_what_the_next_host_waits_for() {
 
 #[test]
 fn temporary_settings_stay_until_a_failed_host_is_up_or_a_timeout_passes() {
-    let mut world = suspending();
+    let mut world = world_with_suspended_recovery();
     world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Fail(Step::Start));
     world.until_state(RolloutState::Halted);
     world.steps(50);
@@ -211,7 +211,7 @@ fn temporary_settings_stay_until_a_failed_host_is_up_or_a_timeout_passes() {
 /// Its nodes run, and only their version is wrong. Until somebody comes, its replicas catch up.
 #[test]
 fn temporary_settings_are_restored_once_a_failed_host_runs_again() {
-    let mut world = suspending();
+    let mut world = world_with_suspended_recovery();
     world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Fail(Step::Join));
     world.until_state(RolloutState::Halted);
     assert!(world.model.of_host(&host(2)).all(|node| node.up));
@@ -226,7 +226,7 @@ fn temporary_settings_are_restored_once_a_failed_host_runs_again() {
 /// Its controller still runs, and nobody came for so long that they were given up.
 #[test]
 fn a_failed_host_stops_no_further_node_until_temporary_settings_are_reapplied() {
-    let mut world = suspending();
+    let mut world = world_with_suspended_recovery();
     world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Fail(Step::Stop));
     world.until_state(RolloutState::Halted);
     world.now_ms += 10_000_000;
@@ -248,7 +248,7 @@ fn a_failed_host_stops_no_further_node_until_temporary_settings_are_reapplied() 
 /// They would be filled by its replicas, and their data nodes end.
 #[test]
 fn recovery_stays_suspended_while_the_others_have_no_room_for_a_failed_host() {
-    let mut world = suspending();
+    let mut world = world_with_suspended_recovery();
     world.model.crowded = true;
     world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Fail(Step::Start));
     world.until_state(RolloutState::Halted);
@@ -261,13 +261,13 @@ fn recovery_stays_suspended_while_the_others_have_no_room_for_a_failed_host() {
 
 #[test]
 fn an_abort_and_a_break_restore_what_is_changed() {
-    let mut world = suspending();
+    let mut world = world_with_suspended_recovery();
     down(&mut world);
     assert_eq!(world.control(ControlAction::Abort), Response::Done);
     world.finish(RolloutState::Aborted);
     assert!(is_restored(&world));
 
-    let mut world = suspending();
+    let mut world = world_with_suspended_recovery();
     down(&mut world);
     let token = world.token();
     assert_eq!(world.control(ControlAction::BreakLock { token }), Response::Done);
@@ -289,7 +289,7 @@ fn a_restart_interval_that_is_off_or_cannot_be_read_is_left_alone() {
 /// The agent of db3 dies for good while its controller has them.
 #[test]
 fn a_dead_agents_controller_is_waited_for_until_its_host_is_declared_dead() {
-    let mut world = suspending();
+    let mut world = world_with_suspended_recovery();
     down(&mut world);
     world.disconnect(&host(3));
     assert_eq!(world.control(ControlAction::Abort), Response::Done);
@@ -314,7 +314,7 @@ fn a_dead_agents_controller_is_waited_for_until_its_host_is_declared_dead() {
 
 #[test]
 fn coordinators_that_were_put_back_take_over_what_host_agents_know() {
-    let mut world = suspending();
+    let mut world = world_with_suspended_recovery();
     let before = world.state.clone();
     down(&mut world);
     let known = world.state.requested_settings(&cluster()).version;
@@ -362,7 +362,7 @@ fn temporary_settings_stored_by_older_coordinators_are_restored() {
 /// back: they may be real repairs.
 #[test]
 fn the_number_of_pending_replica_copies_is_reported_before_recovery_resumes() {
-    let mut world = suspending();
+    let mut world = world_with_suspended_recovery();
     down(&mut world);
     world.model.recovery_tasks = 9;
     // Those to the host itself bring it up to date.

@@ -21,7 +21,7 @@ use grayfin_types::{
 };
 
 use crate::support::{
-    bench::Bench,
+    bench::GateFixture,
     model::{NEW, cluster, host},
     world::{World, request},
 };
@@ -53,8 +53,8 @@ fn report(world: &mut World, state: SequenceState) {
         cluster: None,
         step: Step::Join,
         undo: false,
-        happened: ReportKind::State { state },
-        seen: String::new(),
+        kind: ReportKind::State { state },
+        detail: String::new(),
         position: 0,
         chain: String::new(),
         at_ms: 0,
@@ -107,11 +107,11 @@ fn turns_and_upgrades_each_keep_their_own_history() {
 
 #[test]
 fn a_plan_keeps_a_boot_id_only_if_it_names_the_locked_host_alone() {
-    let mut bench = Bench::new(3);
+    let mut bench = GateFixture::new(3);
     for (number, boot_id) in [(1, "one"), (2, "two"), (3, "three")] {
         boot_id.clone_into(&mut bench.host(number).boot_id);
     }
-    let kept = |bench: &Bench, boot_id| {
+    let kept = |bench: &GateFixture, boot_id| {
         bench.world.plan(&wish(Some(boot_id))).plan.unwrap().turn.unwrap().boot_id
     };
     assert_eq!(kept(&bench, "one").as_deref(), Some("one"));
@@ -221,11 +221,11 @@ fn in_the_log_of_an_older_build_a_reboot_still_ends_a_turn() {
 
 #[test]
 fn a_lock_that_was_just_closed_is_not_called_unknown() {
-    let mut bench = Bench::new(3);
-    let enrolment = bench.world.state.hosts.get_mut(&host(1)).unwrap();
-    (enrolment.allotted, enrolment.ledger_position) = (Token(5), 20);
+    let mut bench = GateFixture::new(3);
+    let registration = bench.world.state.hosts.get_mut(&host(1)).unwrap();
+    (registration.allocated, registration.ledger_position) = (Token(5), 20);
     let mut said = |token, position| {
-        let standing = &mut bench.host(1).standing;
+        let standing = &mut bench.host(1).agent_status;
         (standing.open_lock, standing.ledger_position) = (Some(Token(token)), position);
         bench.ask(Gate::LocksClosed).reasons()[0].evidence.clone()
     };

@@ -17,7 +17,7 @@ use grayfin_types::{
 
 use crate::{
     scheduling::{fleets::wish, windows::tell},
-    support::{bench::Bench, model::host, world::World},
+    support::{bench::GateFixture, model::host, world::World},
 };
 
 const MINUTE: i64 = 60_000;
@@ -25,8 +25,8 @@ const HOUR: i64 = 60 * MINUTE;
 const NOW_MS: u64 = 1_800_000_000_000;
 
 /// The only window is open between these times, counted from the coordinator's present. Hosts are ahead by `skews`.
-fn bench(window: [i64; 2], skews: [Option<i64>; 3]) -> Bench {
-    let mut bench = Bench::new(3);
+fn bench(window: [i64; 2], skews: [Option<i64>; 3]) -> GateFixture {
+    let mut bench = GateFixture::new(3);
     bench.moment = GatePhase::Grant;
     let select = Selector::default();
     wish(
@@ -41,7 +41,7 @@ fn bench(window: [i64; 2], skews: [Option<i64>; 3]) -> Bench {
     let fleet = &mut bench.world.view.fleet;
     (fleet.wall_ms, fleet.wall_read_ms) = (NOW_MS, bench.world.now_ms);
     for (number, skew) in (1..).zip(skews) {
-        bench.host(number).standing.wall_ms = skew.map(|it| NOW_MS.saturating_add_signed(it));
+        bench.host(number).agent_status.wall_ms = skew.map(|it| NOW_MS.saturating_add_signed(it));
     }
     bench
 }

@@ -8,7 +8,7 @@ use grayfin_coordinator_core::{
     gates::Gate,
     state::{
         CloseAs, FleetRolloutStage, HostLock, LockStage, Rollout,
-        commands::{ControlAction, Enrol},
+        commands::{ControlAction, Register},
         fleet::{
             CheckOutcome, FleetAction, FleetChangeRequest, FleetCmd, FleetRolloutAction,
             FleetRolloutSpec,
@@ -21,7 +21,7 @@ use grayfin_types::{
     ClusterId, Code, FleetRolloutId, Token,
     fleet::{ClusterSettings, FleetConfig, RolloutOptions, Strategy, Wave},
     plan::{CanarySpec, Plan, PlanResponse, RecoveryPolicy},
-    reason::{Decision, Finding, Reason},
+    reason::{CheckDecision, CheckReport, Reason},
     rollout::{HostPhase, RolloutState},
     step::Step,
 };
@@ -31,7 +31,7 @@ use crate::{
     support::{
         agent::Fault,
         model::{NEW, cluster, host, version},
-        world::{World, enrol, request},
+        world::{World, register, request},
     },
 };
 
@@ -41,10 +41,10 @@ pub(crate) fn wish(world: &mut World, act: FleetAction) {
 }
 
 /// What an operator wishes at a time, as a command.
-pub(crate) fn wished(act: FleetAction, at_ms: u64) -> Cmd {
+pub(crate) fn wished(action: FleetAction, at_ms: u64) -> Cmd {
     Cmd::Fleet(FleetCmd::Request(FleetChangeRequest {
-        request_id: format!("{act:?} at {at_ms}"),
-        act,
+        request_id: format!("{action:?} at {at_ms}"),
+        action,
         reason: "because".to_owned(),
         by: "ann".to_owned(),
     }))
@@ -64,7 +64,7 @@ pub(crate) fn launch(world: &mut World, strategy: &str) {
         fleet_rollout: FleetRolloutId::new("c1").unwrap(),
         target: version(NEW),
         strategy: strategy.to_owned(),
-        terms: RolloutOptions::default(),
+        options: RolloutOptions::default(),
     };
     wish(world, FleetAction::Launch(Box::new(launch)));
 }
@@ -97,10 +97,10 @@ fn no_wave_begins_before_every_cluster_has_the_package_or_is_left_out() {
         "no file is in its package directory",
         "`grayfin package add FILE`",
     );
-    let findings = vec![Finding {
+    let findings = vec![CheckReport {
         gate: Gate::Package.name().into(),
         rule: Gate::Package.rule().to_owned(),
-        decision: Decision::Block { reasons: vec![why] },
+        decision: CheckDecision::Block { reasons: vec![why] },
         overridden: None,
         note: None,
     }];
@@ -151,9 +151,9 @@ fn far() -> ClusterId {
 /// A person has to approve the first wave, and its only cluster is away.
 fn to_be_approved() -> World {
     let mut world = World::new(3);
-    world.apply(Cmd::Enrol(Enrol {
+    world.apply(Cmd::Register(Register {
         clusters: BTreeSet::from([far()]),
-        ..enrol(&host(9), 1, "ledger-db9")
+        ..register(&host(9), 1, "ledger-db9")
     }));
     let first =
         Wave { clusters: BTreeSet::from([far()]), approval: true, ..Wave::catch_all("far") };
@@ -296,7 +296,7 @@ fn a_cluster_goes_on_when_the_host_of_a_partner_that_began_later_is_done() {
         covers: [dr.clone()].into(),
         stage: LockStage::Held,
         promises: Vec::new(),
-        allotted_ms: 0,
+        allocated_ms: 0,
         granted_ms: Some(0),
         restored_since: false,
         forgotten: false,

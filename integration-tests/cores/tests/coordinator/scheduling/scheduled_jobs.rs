@@ -113,7 +113,7 @@ fn the_override_misses_the_run_and_the_last_notification_says_so() {
     let reason = world.until_waiting(Code::JobDue);
     world.follow_override(&reason);
     world.finish(RolloutState::Succeeded);
-    let text = &world.state.notices.pending.back().unwrap().text;
+    let text = &world.state.notifications.pending.back().unwrap().text;
     assert!(text.contains("probably missed: «node2/pnl (2023-11-15T06:13+08:00)»"), "{text}");
 }
 
@@ -139,7 +139,7 @@ fn a_job_that_appears_after_the_grant_queues_the_host_again() {
 #[test]
 fn the_clock_of_the_host_counts() {
     let mut world = world_with(vec![job("pnl", [SOON + 59])]);
-    world.tamper = |facts| facts.standing.wall_ms = Some(EPOCH_MS + 60 * MINUTE_MS);
+    world.tamper = |facts| facts.agent_status.wall_ms = Some(EPOCH_MS + 60 * MINUTE_MS);
     world.start(&request(CANARY));
     world.until_waiting(Code::JobDue);
 }

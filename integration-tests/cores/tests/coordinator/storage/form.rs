@@ -1,12 +1,14 @@
 //! What is stored keeps its meaning. A newer coordinator continues with the state and the log of an older
-//! one, so a change of either needs another [`FORM`], which an older one refuses.
+//! one, so a change of either needs another [`FORMAT_VERSION`], which an older one refuses.
 //!
 //! `tests/form.jsonl` has the commands of a rollout as they were stored once; its first line says in
 //! which form, and what applying them made.
 
 use std::{fs, path::Path};
 
-use grayfin_coordinator_core::{FORM, StampedCmd, State, apply, state::commands::ControlAction};
+use grayfin_coordinator_core::{
+    FORMAT_VERSION, StampedCmd, State, apply, state::commands::ControlAction,
+};
 use grayfin_types::{
     plan::{CanarySpec, RecoveryPolicy},
     rollout::RolloutState,
@@ -50,7 +52,7 @@ fn applied<'a>(commands: impl IntoIterator<Item = &'a str>) -> String {
         made += &serde_json::to_string(&applied.events).unwrap();
     }
     made += &serde_json::to_string(&state).unwrap();
-    format!("form {FORM}: {}", hasher(made.as_bytes()))
+    format!("form {FORMAT_VERSION}: {}", hasher(made.as_bytes()))
 }
 
 #[test]
@@ -67,7 +69,7 @@ fn stored_commands_make_what_they_always_made_in_this_form() {
     assert_eq!(
         applied(lines),
         expected,
-        "a command, the state, or what `apply` makes of them has changed: raise `FORM` if a build with \
+        "a command, the state, or what `apply` makes of them has changed: raise `FORMAT_VERSION` if a build with \
          the present one was delivered, then `{WRITE}=1 cargo test --workspace --test coordinator stored_commands`"
     );
 }
@@ -76,11 +78,14 @@ fn stored_commands_make_what_they_always_made_in_this_form() {
 #[test]
 fn a_new_step_takes_a_new_form() {
     let since = |step: Step| step.spec().since.coordinator_state;
-    assert!(Step::ALL.into_iter().all(|step| since(step) <= FORM), "raise `FORM`");
+    assert!(
+        Step::ALL.into_iter().all(|step| since(step) <= FORMAT_VERSION),
+        "raise `FORMAT_VERSION`"
+    );
     let first = Step::ALL.into_iter().filter(|step| since(*step) == 1).map(Step::name);
     assert_eq!(
         first.collect::<Vec<_>>().join(" "),
         "stage guard quiesce stop backup upgrade start join",
-        "older coordinators cannot read reports of another step: a new row takes the next `FORM`"
+        "older coordinators cannot read reports of another step: a new row takes the next `FORMAT_VERSION`"
     );
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_coordinator_core::state::{
-    DeadHostRecord, Enrolment, Hosts, OrderBody, OrderKind, SharedMap,
+    DeadHostRecord, Hosts, OrderBody, OrderKind, Registration, SharedMap,
 };
 use grayfin_types::{ClusterId, Generation, HostId, LedgerId, RolloutId, Token};
 
@@ -30,33 +30,33 @@ fn cluster(number: u64) -> ClusterId {
     ClusterId::new(format!("c{number}")).unwrap()
 }
 
-fn enrolment(host: &HostId) -> Enrolment {
-    Enrolment {
+fn registration(host: &HostId) -> Registration {
+    Registration {
         host: host.clone(),
         clusters: BTreeSet::new(),
         generation: Generation(1),
         ledger_id: LedgerId::new("l").unwrap(),
         ledger_position: 0,
-        mark: None,
+        ledger_head: None,
         committed_position: 0,
         stale_ledger: None,
         readmission: None,
-        floor: Token(0),
-        allotted: Token(0),
-        own: Token(0),
-        gone: None,
+        fenced_up_to: Token(0),
+        allocated: Token(0),
+        last_own_token: Token(0),
+        declared_dead: None,
         agent_version: String::new(),
         outboxes: BTreeMap::new(),
     }
 }
 
 /// Changes a host in one of the ways in which commands do.
-fn change(known: &mut Enrolment, dice: &mut Dice) {
+fn change(known: &mut Registration, dice: &mut Dice) {
     match dice.roll(5) {
         0 => known.clusters = (0..dice.roll(3)).map(|_| cluster(dice.roll(6))).collect(),
         1 => {
             let gone = DeadHostRecord { by: String::new(), reason: String::new(), at_ms: 0 };
-            known.gone = (dice.roll(2) == 0).then_some(gone);
+            known.declared_dead = (dice.roll(2) == 0).then_some(gone);
         }
         2 | 3 => {
             let rollout = RolloutId::new("r").unwrap();
@@ -69,7 +69,7 @@ fn change(known: &mut Enrolment, dice: &mut Dice) {
 
 /// Every answer of the index is what a look at all hosts gives.
 fn check(hosts: &Hosts, what: &str) {
-    let names = |all: Vec<&Enrolment>| all.iter().map(|e| e.host.clone()).collect::<Vec<_>>();
+    let names = |all: Vec<&Registration>| all.iter().map(|e| e.host.clone()).collect::<Vec<_>>();
     for number in 0..7 {
         let cluster = cluster(number);
         let plain = hosts.values().filter(|e| e.clusters.contains(&cluster)).collect();
@@ -98,7 +98,7 @@ fn the_index_says_what_a_look_at_all_hosts_says_after_any_history() {
                     assert_eq!(read, hosts);
                     hosts = read;
                 }
-                2..=6 => change(hosts.get_or_enrol(&host, || enrolment(&host)), &mut dice),
+                2..=6 => change(hosts.get_or_register(&host, || registration(&host)), &mut dice),
                 // Also looked at without being changed.
                 7 => drop(hosts.get_mut(&host).map(|known| known.host.clone())),
                 _ => {

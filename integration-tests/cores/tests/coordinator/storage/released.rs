@@ -9,7 +9,7 @@ use std::{
 };
 
 use grayfin_coordinator_core::{
-    FORM, StampedCmd, State, apply, state::commands::ControlAction, ways_out,
+    FORMAT_VERSION, StampedCmd, State, apply, state::commands::ControlAction, ways_out,
 };
 use grayfin_types::{
     Code,
@@ -117,7 +117,7 @@ fn pin(dir: &Path) {
 
 #[test]
 fn released_logs_keep_their_effect() {
-    let current = released_dir().join(format!("format-{FORM}"));
+    let current = released_dir().join(format!("format-{FORMAT_VERSION}"));
     if std::env::var_os(PIN).is_some() && !current.exists() {
         pin(&current);
     }

@@ -35,11 +35,11 @@ const PERMIT_MS: u64 = 3_000;
 
 /// What a host agent says.
 #[derive(Debug, Clone)]
-pub(crate) enum Said {
+pub(crate) enum AgentMessage {
     Promise(PromiseAnswered),
     Answer(OrderAnswered),
     Report(Report),
-    Go(Request),
+    PermitRequest(Request),
     Canary(CanaryReported),
 }
 
@@ -110,7 +110,7 @@ pub(crate) struct FakeHostAgent {
     /// Since when the writer of an epoch has awaited an acknowledgement.
     unacked_since_ms: BTreeMap<u64, u64>,
     requests: u64,
-    pub(crate) out: Vec<Said>,
+    pub(crate) out: Vec<AgentMessage>,
 }
 
 impl std::ops::Deref for FakeHostAgent {
@@ -165,7 +165,7 @@ impl FakeHostAgent {
     }
 
     fn send_reports(&mut self) {
-        self.out.extend(self.core.reports[self.sent..].iter().cloned().map(Said::Report));
+        self.out.extend(self.core.reports[self.sent..].iter().cloned().map(AgentMessage::Report));
         self.sent = self.core.reports.len();
     }
 
@@ -185,7 +185,7 @@ impl FakeHostAgent {
     /// One ledger stands for all clusters of its machine.
     pub(crate) fn promise(&mut self, served: &grayfin_types::ClusterId, token: Token) {
         let refusal = self.core.promise(&cluster(), token).err();
-        self.out.push(Said::Promise(PromiseAnswered {
+        self.out.push(AgentMessage::Promise(PromiseAnswered {
             host: self.host.clone(),
             cluster: served.clone(),
             token,
@@ -210,7 +210,7 @@ impl FakeHostAgent {
             rollout: order.rollout.clone(),
             task: task(order, &plan.for_host(&self.host)),
         });
-        self.out.push(Said::Answer(OrderAnswered {
+        self.out.push(AgentMessage::Answer(OrderAnswered {
             host: self.host.clone(),
             cluster: cluster(),
             number: order.number,
@@ -267,7 +267,7 @@ impl FakeHostAgent {
                         problem: self.journal_damage.clone(),
                         ..CanaryStatus::default()
                     };
-                    self.out.push(Said::Canary(CanaryReported {
+                    self.out.push(AgentMessage::Canary(CanaryReported {
                         rollout: canary.rollout.clone(),
                         host: self.host.clone(),
                         epoch: canary.epoch,
@@ -420,7 +420,7 @@ impl FakeHostAgent {
             problem,
             ..CanaryStatus::default()
         };
-        self.out.push(Said::Canary(CanaryReported {
+        self.out.push(AgentMessage::Canary(CanaryReported {
             rollout: rollout.clone(),
             host: self.host.clone(),
             epoch: *epoch,
@@ -517,7 +517,13 @@ impl FakeHostAgent {
         self.permit = Some(PendingPermit { request, asked_ms: now_ms, nodes: nodes.clone() });
         // The coordinator must know of the step before it judges the request.
         self.send_reports();
-        self.out.push(Said::Go(Request { cluster: cluster(), host, token, request, nodes }));
+        self.out.push(AgentMessage::PermitRequest(Request {
+            cluster: cluster(),
+            host,
+            token,
+            request,
+            nodes,
+        }));
         None
     }
 }

@@ -8,7 +8,7 @@ use grayfin_types::{
     cluster::ClusterFacts,
     host::HostFacts,
     plan::{CanarySpec, Override, Policy},
-    reason::{Decision, Observed},
+    reason::{CheckDecision, Observed},
 };
 
 use crate::support::{
@@ -17,7 +17,7 @@ use crate::support::{
 };
 
 /// A cluster that is looked at, and what a gate is asked with.
-pub(crate) struct Bench {
+pub(crate) struct GateFixture {
     pub(crate) world: World,
     pub(crate) hosts: Vec<HostId>,
     pub(crate) moment: GatePhase,
@@ -33,7 +33,7 @@ pub(crate) fn unknown<T>() -> Observed<T> {
     Observed::Unknown("it was not readable".to_owned())
 }
 
-impl Bench {
+impl GateFixture {
     pub(crate) fn new(hosts: usize) -> Self {
         let mut world = World::new(hosts);
         world.look_around(NEW);
@@ -71,11 +71,11 @@ impl Bench {
         }
     }
 
-    pub(crate) fn ask(&self, gate: Gate) -> Decision {
+    pub(crate) fn ask(&self, gate: Gate) -> CheckDecision {
         self.find(gate).0
     }
 
-    pub(crate) fn find(&self, gate: Gate) -> (Decision, bool) {
+    pub(crate) fn find(&self, gate: Gate) -> (CheckDecision, bool) {
         let finding = self.with_input(|input| evaluate_gates([gate], input).remove(0));
         let passes = is_passing(&finding);
         (finding.decision, passes)
@@ -112,13 +112,13 @@ impl Bench {
 
     pub(crate) fn goes(&self, gate: Gate) {
         let found = self.ask(gate);
-        assert_eq!(found, Decision::Pass, "{}", gate.name());
+        assert_eq!(found, CheckDecision::Pass, "{}", gate.name());
     }
 
     /// Checks that it stands against it, with a code, naming a subject, and with a remedy.
     pub(crate) fn against(&self, gate: Gate, stop: bool, code: Code, subject: &str) {
         let found = self.ask(gate);
-        let is_stop = matches!(found, Decision::Block { .. });
+        let is_stop = matches!(found, CheckDecision::Block { .. });
         let about =
             |r: &grayfin_types::reason::Reason| r.code == code && r.subject.contains(subject);
         assert!(found.reasons().iter().any(about), "{}: {found:#?}", gate.name());
@@ -135,8 +135,8 @@ impl Bench {
     }
 }
 
-pub(crate) fn after_a_while(hosts: usize, ms: u64) -> Bench {
-    let mut bench = Bench::new(hosts);
+pub(crate) fn after_a_while(hosts: usize, ms: u64) -> GateFixture {
+    let mut bench = GateFixture::new(hosts);
     bench.world.now_ms += ms;
     bench
 }

@@ -318,12 +318,12 @@ impl Model {
             chunks: short.len() as u64,
             complete: complete as u64,
             example: short.first().map(|c| c.path.clone()).unwrap_or_default(),
-            list: None,
+            comparison: None,
         };
         ChunkFacts {
             total: u64::try_from(self.chunks.len()).unwrap(),
             placements,
-            short: Some(short),
+            under_replicated: Some(short),
             unsettled,
             truncated: false,
             scan_ms: 1,
@@ -332,7 +332,7 @@ impl Model {
         }
     }
 
-    pub(crate) fn cluster_facts(&self, from: &HostId, look: u64, now_ms: u64) -> ClusterFacts {
+    pub(crate) fn cluster_facts(&self, from: &HostId, probe_seq: u64, now_ms: u64) -> ClusterFacts {
         let leader = match &self.leader {
             Some(leader) => Observed::Known(leader.clone()),
             None => Observed::Unknown("no majority names a leader".to_owned()),
@@ -359,7 +359,7 @@ impl Model {
             ),
         };
         ClusterFacts {
-            look,
+            probe_seq,
             leader,
             leader_votes,
             nodes,
@@ -391,14 +391,19 @@ impl Model {
         }
     }
 
-    pub(crate) fn host_facts(&self, host: &HostId, standing: AgentStatus, look: u64) -> HostFacts {
+    pub(crate) fn host_facts(
+        &self,
+        host: &HostId,
+        agent_status: AgentStatus,
+        probe_seq: u64,
+    ) -> HostFacts {
         let nodes: Vec<NodeFacts> =
             self.of_host(host).map(|node| node_facts(node, self.leader.as_ref())).collect();
         let on_disk = self.of_host(host).next().map_or_else(|| version(OLD), |n| n.version.clone());
         HostFacts {
             boot_id: self.boots.get(host).unwrap_or(&self.boot).clone(),
-            look,
-            standing,
+            probe_seq,
+            agent_status,
             installed: if self.unstarted.contains(host) {
                 Observed::Unknown("it has never answered".to_owned())
             } else {
@@ -484,7 +489,7 @@ fn node_facts(node: &Node, leader: Option<&NodeAlias>) -> NodeFacts {
 pub(crate) fn standing(
     ledger: &str,
     position: u64,
-    floor: Token,
+    fenced_up_to: Token,
     open: Option<Token>,
 ) -> AgentStatus {
     AgentStatus {
@@ -492,7 +497,7 @@ pub(crate) fn standing(
         generation: Generation(1),
         ledger_id: LedgerId::new(ledger).unwrap(),
         ledger_position: position,
-        floor,
+        fenced_up_to,
         open_lock: open,
         lent_to: None,
         wall_ms: None,

@@ -12,7 +12,7 @@ use grayfin_coordinator_core::{
     plan,
     state::{
         LockStage, StagingProgress,
-        commands::{Control, ControlAction, Enrol},
+        commands::{Control, ControlAction, Register},
         rollout::RolloutStart,
     },
     status_view::impact::{self, ImpactSummary},
@@ -35,7 +35,7 @@ use grayfin_types::{
 use crate::{
     rollouts::chunk_baseline::Lists,
     support::{
-        agent::{FakeHostAgent, Said},
+        agent::{AgentMessage, FakeHostAgent},
         model::{Model, NEW, cluster, host, neighbour, standing, version},
         probes::{ReadProber, WriteProber},
     },
@@ -82,8 +82,8 @@ pub(crate) fn request(canary: CanarySpec) -> PlanRequest {
 }
 
 /// What a host agent of the cluster says first, without a word about its ledger.
-pub(crate) fn enrol(host: &HostId, generation: u64, ledger: &str) -> Enrol {
-    Enrol {
+pub(crate) fn register(host: &HostId, generation: u64, ledger: &str) -> Register {
+    Register {
         host: host.clone(),
         clusters: BTreeSet::from([cluster()]),
         generation: Generation(generation),
@@ -134,7 +134,7 @@ pub(crate) struct World {
     looks: BTreeMap<HostId, u64>,
     requests: u64,
     sessions: u64,
-    late: Vec<Said>,
+    late: Vec<AgentMessage>,
     gos: Vec<permit::Request>,
     /// The chunks with too few replicas, as host agents have listed them.
     pub(crate) lists: Lists,
@@ -191,7 +191,7 @@ impl World {
             hooks: crate::new_version::traffic::Hooks::default(),
             pipelines: PipelineFacts::default(),
         };
-        world.apply(Cmd::Found {
+        world.apply(Cmd::Bootstrap {
             group: "g".to_owned(),
             incarnation: grayfin_types::Incarnation(1),
         });
@@ -260,20 +260,20 @@ impl World {
         let agent = self.agents.get_mut(host).unwrap();
         let clusters =
             BTreeSet::from_iter(self.neighbour.iter().map(|_| neighbour()).chain([cluster()]));
-        let hello = Enrol {
+        let hello = Register {
             clusters: clusters.clone(),
             ledger_position: agent.position,
             last_orders: BTreeMap::from([(cluster(), agent.last_order_number(&cluster()))]),
-            ..enrol(host, agent.generation.0, &agent.ledger)
+            ..register(host, agent.generation.0, &agent.ledger)
         };
         let fence = Fence {
-            floor: agent.floor,
+            fenced_up_to: agent.fenced_up_to,
             open_lock: agent.open_token(),
             last_order: agent.last_order_number(&cluster()),
         };
         let ledger_id = hello.ledger_id.clone();
-        let answer = self.apply(Cmd::Enrol(hello));
-        let Response::Enrolled { committed_position, .. } = answer else {
+        let answer = self.apply(Cmd::Register(hello));
+        let Response::Registered { committed_position, .. } = answer else {
             panic!("{answer:?}");
         };
         self.agents.get_mut(host).unwrap().resend(committed_position);
@@ -347,7 +347,7 @@ impl World {
             self.look(host, connected);
             self.deliver(host, connected);
         }
-        self.answer_gos();
+        self.answer_permit_requests();
         self.decide();
         self.check();
     }
@@ -371,7 +371,8 @@ impl World {
         }
         self.looks.insert(host.clone(), number);
         let agent = &self.agents[host];
-        let standing = standing(&agent.ledger, agent.position, agent.floor, agent.open_token());
+        let standing =
+            standing(&agent.ledger, agent.position, agent.fenced_up_to, agent.open_token());
         self.look_at_neighbour(host, standing.clone(), number);
         let agent = &self.agents[host];
         let mut facts = self.model.host_facts(host, standing, number);
@@ -430,16 +431,16 @@ impl World {
         }
     }
 
-    fn hear(&mut self, said: Said) {
+    fn hear(&mut self, said: AgentMessage) {
         match said {
-            Said::Promise(answer) => drop(self.apply(Cmd::RecordPromise(answer))),
-            Said::Answer(answer) => drop(self.apply(Cmd::OrderAnswered(answer))),
-            Said::Report(mut report) => {
+            AgentMessage::Promise(answer) => drop(self.apply(Cmd::RecordPromise(answer))),
+            AgentMessage::Answer(answer) => drop(self.apply(Cmd::OrderAnswered(answer))),
+            AgentMessage::Report(mut report) => {
                 report.at_ms =
                     self.epoch_ms.map_or(report.at_ms, |epoch_ms| epoch_ms + self.now_ms);
                 if let grayfin_types::host_sequence::ReportKind::Finished {
                     missing_objects, ..
-                } = &mut report.happened
+                } = &mut report.kind
                     && let Some(names) =
                         self.missing_objects.get(&(report.host.clone(), report.step))
                 {
@@ -447,8 +448,8 @@ impl World {
                 }
                 self.apply(Cmd::Reported { report });
             }
-            Said::Go(ask) => self.gos.push(ask),
-            Said::Canary(report) if report.order == OrderNumber(0) => {
+            AgentMessage::PermitRequest(ask) => self.gos.push(ask),
+            AgentMessage::Canary(report) if report.order == OrderNumber(0) => {
                 let mut status = report.status;
                 let (id, host) = (report.rollout, report.host);
                 let named =
@@ -464,12 +465,12 @@ impl World {
                     self.now_ms,
                 );
             }
-            Said::Canary(report) => drop(self.apply(Cmd::CanaryReported(report))),
+            AgentMessage::Canary(report) => drop(self.apply(Cmd::CanaryReported(report))),
         }
     }
 
     /// Answers requests for a permit; those that need more to be seen stay.
-    fn answer_gos(&mut self) {
+    fn answer_permit_requests(&mut self) {
         for ask in std::mem::take(&mut self.gos) {
             let answer = permit(&self.state, &self.view, &ask, self.now_ms);
             if answer.wait {
@@ -532,10 +533,10 @@ impl World {
         let open = self.agents.values().filter(|a| a.lock.is_some()).count();
         let broken = self.state.broken.len();
         assert!(open <= 1 + broken, "S1: {open} locks are open");
-        for held in self.state.locks.values().filter(|h| h.stage != LockStage::Asking) {
+        for held in self.state.locks.values().filter(|h| h.stage != LockStage::Acquiring) {
             for promise in &held.promises {
                 let agent = &self.agents[&promise.host];
-                assert!(agent.floor >= held.token, "S2: `{}` did not promise", promise.host);
+                assert!(agent.fenced_up_to >= held.token, "S2: `{}` did not promise", promise.host);
             }
         }
     }
@@ -582,7 +583,7 @@ impl World {
 
     pub(crate) fn held(&self) -> Option<HostId> {
         let lock = self.state.locks.get(&cluster())?;
-        (lock.stage != LockStage::Asking).then(|| lock.host.clone())
+        (lock.stage != LockStage::Acquiring).then(|| lock.host.clone())
     }
 
     /// Starts a second rollout, against which nothing may stand but a failure of the first.
@@ -766,11 +767,11 @@ impl World {
 
     /// Lets a short `wait_ms` pass. Returns how many waits were notified meanwhile.
     pub(crate) fn pass_deadline(&mut self) -> usize {
-        let before = self.state.notices.pending.len();
+        let before = self.state.notifications.pending.len();
         self.view.limits.wait_ms = 3_000;
         self.steps(40);
         self.view.limits = SiteLimits::default();
-        self.state.notices.pending.len() - before
+        self.state.notifications.pending.len() - before
     }
 
     /// How often the rollout was halted.

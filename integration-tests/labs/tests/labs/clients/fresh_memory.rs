@@ -2,8 +2,8 @@
 
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::RolloutState;
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
-use integration_tests::{Lab, Options, wait};
+use lab_harness::suite::{self, CANARY, NOTICE_LIMIT, TO, options};
+use lab_harness::{Lab, wait};
 use standin::config::Role;
 
 /// Starts a rollout, and runs a script on the first host's data node when that host is about to be stopped.
@@ -15,10 +15,6 @@ async fn run_before_the_stop(lab: &Lab, script: &str) -> anyhow::Result<(String,
     lab.ddb(&node)?.run(script).await?;
     lab.resume_agent(hosts[0]).await?;
     Ok((id, node))
-}
-
-fn options() -> Options {
-    Options { version: FROM.to_owned(), ..Options::default() }
 }
 
 /// A batch job that runs until it is cancelled.

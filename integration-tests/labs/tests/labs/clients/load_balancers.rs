@@ -15,8 +15,8 @@ use std::{
 use anyhow::{Context, ensure};
 use grayfin_agent::ddb::catalogue;
 use grayfin_types::rollout::RolloutState;
-use integration_tests::suite::{self, CANARY, NOTICE_LIMIT, TO};
-use integration_tests::{Lab, Options, Target, ddb::Ddb, wait};
+use lab_harness::suite::{self, CANARY, NOTICE_LIMIT, TO};
+use lab_harness::{Lab, Options, Target, ddb::Ddb, wait};
 use rustix::process::{Pid, Signal, kill_process};
 use standin::{config::Role, faults::Kind};
 use tokio::io::AsyncBufReadExt;

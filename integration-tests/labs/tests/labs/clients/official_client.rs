@@ -14,9 +14,9 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use integration_tests::topology::Node;
-use integration_tests::verdict::MaybeFlaky;
-use integration_tests::{Lab, Options, Target, suite, wait};
+use lab_harness::topology::Node;
+use lab_harness::verdict::MaybeFlaky;
+use lab_harness::{Lab, Options, Target, suite, wait};
 use rustix::fs::FlockOperation;
 use standin::config::Role;
 use standin::faults::{Kind, applied_not_answered};

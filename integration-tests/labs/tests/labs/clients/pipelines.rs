@@ -2,8 +2,8 @@
 
 use anyhow::ensure;
 use grayfin_types::Code;
-use integration_tests::suite::{self, CANARY};
-use integration_tests::{Lab, Options};
+use lab_harness::suite::{self, CANARY};
+use lab_harness::{Lab, Options};
 use standin::{config::Role, faults::Kind};
 
 use crate::{

@@ -7,8 +7,8 @@ use grayfin_types::{
     Code,
     rollout::{RolloutState, RolloutStatus},
 };
-use integration_tests::suite::{self, CANARY, TO};
-use integration_tests::{Lab, Options};
+use lab_harness::suite::{self, CANARY, TO};
+use lab_harness::{Lab, Options};
 use standin::{config::Role, faults::Kind};
 
 use crate::rollouts::restarts::{options, show};

@@ -10,10 +10,10 @@ use grayfin_types::{
     events::{Event, EventBody},
     rollout::HostPhase,
 };
-use integration_tests::hostns::Command;
-use integration_tests::processes::ProcessId;
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::hostns::Command;
+use lab_harness::processes::ProcessId;
+use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
+use lab_harness::{Lab, Options, Target, wait};
 use rustix::process::Signal;
 
 /// Of two others one is elected by chance; so many times in a row the wrong one is one in a thousand.

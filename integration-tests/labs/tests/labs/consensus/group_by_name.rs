@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::HostPhase;
-use integration_tests::processes::ProcessId;
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::processes::ProcessId;
+use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
+use lab_harness::{Lab, Options, Target, wait};
 
 fn options(joined: Option<u8>) -> Options {
     Options {

@@ -14,10 +14,10 @@ use grayfin_types::{
     reason::Reason,
     rollout::{RolloutState, RolloutStatus},
 };
-use integration_tests::suite::{
-    self, CANARY, FROM, NOTICE_LIMIT, RESTART_INTERVAL_S, ROLLOUT_LIMIT, TO,
+use lab_harness::suite::{
+    self, CANARY, FROM, NOTICE_LIMIT, RESTART_INTERVAL_S, ROLLOUT_LIMIT, TO, options,
 };
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::{Lab, Options, Target, wait};
 use standin::config::Role;
 
 use crate::host_faults::faults_of_others::copies;
@@ -26,10 +26,6 @@ use crate::host_faults::faults_of_others::copies;
 const NEXT: &str = "2.00.9.4";
 /// Longer than DolphinDB's wait before it copies replicas, 6 s here.
 const RECOVERY_WAIT: Duration = Duration::from_millis(7_500);
-
-fn options() -> Options {
-    Options { version: FROM.to_owned(), ..Options::default() }
-}
 
 fn sequence(status: &RolloutStatus, name: &str) -> Option<SequenceState> {
     status.hosts.iter().find(|it| it.host.as_str() == name)?.sequence.clone()
@@ -79,9 +75,9 @@ async fn broken_while_it_stands(lab: &Lab) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Enrols a host anew that was attested, as `docs/operate/when-it-waits.md` says: its agent gets a
+/// Registers a host anew that was attested, as `docs/operate/when-it-waits.md` says: its agent gets a
 /// certificate of the next generation and a ledger of its own.
-async fn enrol_anew(lab: &Lab, host: u8, generation: u64) -> anyhow::Result<()> {
+async fn register_anew(lab: &Lab, host: u8, generation: u64) -> anyhow::Result<()> {
     let name = lab.host(host)?.name.clone();
     lab.kill(&Target::Agent(host)).await?;
     let pki_folder = lab.paths().pki();
@@ -268,7 +264,7 @@ async fn recovery_is_suspended_while_a_host_is_down_and_let_go_even_if_it_never_
 
 /// The agent of a host that was attested as switched off only stood still. It continues, brings its host up
 /// and nothing down, and is not listened to any more; what it has started holds the next rollout until it
-/// is enrolled anew.
+/// is registered anew.
 async fn it_was_not_dead(lab: &Lab, host: u8) -> anyhow::Result<()> {
     let observer = lab.observer()?;
     lab.resume_agent(host).await?;
@@ -282,7 +278,7 @@ async fn it_was_not_dead(lab: &Lab, host: u8) -> anyhow::Result<()> {
     let down = seen.nodes.iter().filter(|node| node.host != name && !node.down.is_empty());
     let down: Vec<&str> = down.map(|node| node.alias.as_str()).collect();
     ensure!(down.is_empty(), "others went down with it: {down:?}");
-    enrol_anew(lab, host, 2).await?;
+    register_anew(lab, host, 2).await?;
     whole_rollout(lab, NEXT).await
 }
 

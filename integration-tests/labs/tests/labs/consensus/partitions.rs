@@ -6,8 +6,8 @@
 
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::{HostPhase, HostStatus, RolloutState};
-use integration_tests::suite::{self, CANARY, FROM, ROLLOUT_LIMIT};
-use integration_tests::{Lab, Options, wait};
+use lab_harness::suite::{self, CANARY, FROM, ROLLOUT_LIMIT};
+use lab_harness::{Lab, Options, wait};
 use standin::package::Release;
 
 /// Each kind of partition.

@@ -11,8 +11,8 @@ use grayfin_proto::{
     certificates::{self, Identity},
 };
 use grayfin_types::{Code, rollout::RolloutState};
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
+use lab_harness::{Lab, Options, Target, wait};
 
 use crate::repairs::{goals::ensure_healthy, repair::run};
 
@@ -133,7 +133,7 @@ async fn a_ledger_put_back_with_the_state_is_told_by_its_mark_and_by_the_others_
 async fn a_state_from_before_a_lock_is_put_back_and_a_rollout_runs_again() {
     suite::in_lab(&Options { time_scale: 0.05, ..options() }, async |lab| {
         back_up(lab).await?;
-        // Tokens are allotted and promised and orders are run that the backup knows nothing of.
+        // Tokens are allocated and promised and orders are run that the backup knows nothing of.
         let more = ["--canary", "off", "--pause-after", "first"];
         let first = lab.start_rollout(TO, &more).await?;
         lab.wait_state(&first, RolloutState::Paused).await?;

@@ -1,8 +1,8 @@
 //! A little of what `cargo lab chaos` does for long: three coordinators, rollouts, and faults of every
 //! kind at moments that nobody chose. The seeds choose the faults; when they hit depends on the machine.
 
-use integration_tests::chaos::{self, Arguments, Links};
-use integration_tests::suite;
+use lab_harness::chaos::{self, Arguments, Links};
+use lab_harness::suite;
 
 /// As much as takes about two minutes.
 const fn a_little(links: Links, seed: u64) -> Arguments {

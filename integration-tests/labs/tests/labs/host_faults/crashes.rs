@@ -11,10 +11,10 @@ use std::path::Path;
 
 use anyhow::ensure;
 use grayfin_types::rollout::{HostPhase, RolloutStatus};
-use integration_tests::binaries::Binaries;
-use integration_tests::matrix::{self, CellOutcome, CrashTarget, KillPoints, Reachability, Run};
-use integration_tests::suite::{self, CANARY, FROM, RESTART_INTERVAL_S, ROLLOUT_LIMIT, TO};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::binaries::Binaries;
+use lab_harness::matrix::{self, CellOutcome, CrashTarget, KillPoints, Reachability, Run};
+use lab_harness::suite::{self, CANARY, FROM, RESTART_INTERVAL_S, ROLLOUT_LIMIT, TO};
+use lab_harness::{Lab, Options, Target, wait};
 
 /// Here somebody changes a file of the new software: the upgrade fails and is undone.
 const SPOIL_AT: &str = "act.verify.upgrade.before";

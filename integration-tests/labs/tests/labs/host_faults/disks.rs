@@ -12,9 +12,9 @@ use grayfin_types::{
     rollout::{RolloutState, RolloutStatus},
     step::Step,
 };
-use integration_tests::suite::{self, CANARY, FROM, FileOverride, TO};
-use integration_tests::verdict::MaybeFlaky;
-use integration_tests::{Lab, Options, Target};
+use lab_harness::suite::{self, CANARY, FROM, FileOverride, TO};
+use lab_harness::verdict::MaybeFlaky;
+use lab_harness::{Lab, Options, Target};
 
 /// What a script that does not end is given; the good one takes a second.
 const UPGRADE_LIMIT: &str = "upgrade_timeout_ms=8000";

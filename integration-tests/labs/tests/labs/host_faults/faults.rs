@@ -12,18 +12,14 @@ use grayfin_types::{
     host_sequence::SequenceState,
     rollout::{HostPhase, RolloutState, RolloutStatus},
 };
-use integration_tests::relay::Mode;
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::relay::Mode;
+use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO, options};
+use lab_harness::{Lab, Options, Target, wait};
 use standin::config::Role;
 use standin::faults::Kind;
 
 /// By which a slow link delays everything, in each direction.
 const LATE: Duration = Duration::from_millis(700);
-
-fn options() -> Options {
-    Options { version: FROM.to_owned(), ..Options::default() }
-}
 
 /// Lets each host's agent stand still at a place of its own, starts a rollout, and returns the hosts
 /// in their order and the rollout.

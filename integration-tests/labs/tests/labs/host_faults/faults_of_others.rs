@@ -14,8 +14,10 @@ use grayfin_types::{
     Code,
     rollout::{Explanation, HostPhase, RolloutState, RolloutStatus},
 };
-use integration_tests::suite::{self, CANARY, FROM, FileOverride, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::suite::{
+    self, CANARY, FROM, FileOverride, NOTICE_LIMIT, ROLLOUT_LIMIT, TO, options,
+};
+use lab_harness::{Lab, Options, Target, wait};
 use standin::config::Role;
 use standin::faults::Kind;
 
@@ -28,10 +30,6 @@ pub(crate) type Volume = (u32, u32);
 const FULL: Volume = (256, 170);
 const SMALL: Volume = (80, 0);
 pub(crate) const EMPTY: Volume = (256, 0);
-
-fn options() -> Options {
-    Options { version: FROM.to_owned(), ..Options::default() }
-}
 
 /// What a service of the site may watch: names and sizes around a host's installation, one level deep.
 fn around(lab: &Lab, host: u8) -> anyhow::Result<BTreeMap<PathBuf, u64>> {

@@ -7,8 +7,8 @@
 use std::path::PathBuf;
 
 use anyhow::ensure;
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
+use lab_harness::{Lab, Options, Target, wait};
 
 use crate::repairs::{
     goals::{choose, ensure_healthy},

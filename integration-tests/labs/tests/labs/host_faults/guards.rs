@@ -9,9 +9,9 @@ use grayfin_types::{
     host_sequence::SequenceState,
     rollout::{HostPhase, RolloutState},
 };
-use integration_tests::observer::Report;
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::observer::Report;
+use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO, options};
+use lab_harness::{Lab, Target, wait};
 use standin::config::Role;
 use standin::faults::Kind;
 
@@ -20,10 +20,6 @@ const FIRST_ROWS: &str = "loadTable(\"dfs://grayfin_canary\", \"rows\") where se
 
 /// It is written down that nodes go down now, and they have not been told yet.
 const GOING_DOWN: &str = "step.quiesce.going_down";
-
-fn options() -> Options {
-    Options { version: FROM.to_owned(), ..Options::default() }
-}
 
 /// Waits until a rollout is halted over a host that is as it was, and says why.
 async fn wait_turned_back(lab: &Lab, id: &str, host: u8) -> anyhow::Result<String> {

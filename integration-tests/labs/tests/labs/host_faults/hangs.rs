@@ -8,15 +8,11 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 use grayfin_types::{
     Code,
-    rollout::{Explanation, HostLine, RolloutState},
+    rollout::{Explanation, HostInfo, RolloutState},
     text::{format_duration, millis},
 };
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
-use integration_tests::{Lab, Options, Target, wait};
-
-fn options() -> Options {
-    Options { version: FROM.to_owned(), ..Options::default() }
-}
+use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO, options};
+use lab_harness::{Lab, Options, Target, wait};
 
 /// Waits until `explain` names a volume with these words. Once it names it at all, every host agent stays connected.
 async fn named(lab: &Lab, id: &str, volume: &Path, words: &str) -> anyhow::Result<()> {
@@ -25,7 +21,7 @@ async fn named(lab: &Lab, id: &str, volume: &Path, words: &str) -> anyhow::Resul
     let explained = wait::until(&what, ROLLOUT_LIMIT, || async {
         let said: Explanation =
             lab.cli_json(&["explain", id, "--json"]).await.map_err(|e| format!("{e:#}"))?;
-        let hosts: Vec<HostLine> =
+        let hosts: Vec<HostInfo> =
             lab.cli_json(&["hosts", "--json"]).await.map_err(|e| format!("{e:#}"))?;
         let hangs = said.waiting.iter().find(|why| why.code == Code::VolumeSilent);
         let why = hangs.ok_or_else(|| format!("{:?}", said.waiting))?;
@@ -122,7 +118,7 @@ async fn asked_in_vain(lab: &Lab, id: &str, host: &str) -> anyhow::Result<()> {
         let asked = Instant::now();
         wait::until("news from its host agent", NOTICE_LIMIT, || async {
             let since_ms = millis(asked.elapsed());
-            let hosts: Vec<HostLine> =
+            let hosts: Vec<HostInfo> =
                 lab.cli_json(&["hosts", "--json"]).await.map_err(|e| format!("{e:#}"))?;
             let line = hosts.iter().find(|line| line.host.as_str() == host);
             let age_ms = line.filter(|line| line.connected).and_then(|line| line.facts_age_ms);

@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use integration_tests::processes::{self, ProcessId};
-use integration_tests::suite::{self, CANARY, FROM, FileOverride, NOTICE_LIMIT, TO};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::processes::{self, ProcessId};
+use lab_harness::suite::{self, CANARY, FROM, FileOverride, NOTICE_LIMIT, TO};
+use lab_harness::{Lab, Options, Target, wait};
 use rustix::process::{Pid, Signal, getsid};
 
 /// Before and after the host agent ends what earlier helpers of the step have left.

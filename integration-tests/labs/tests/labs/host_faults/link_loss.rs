@@ -7,9 +7,9 @@
 
 use anyhow::{Context, ensure};
 use grayfin_types::{rollout::RolloutState, step::Step};
-use integration_tests::relay::Mode;
-use integration_tests::suite::{self, CANARY, FROM, ROLLOUT_LIMIT, TO};
-use integration_tests::{Lab, Options, wait};
+use lab_harness::relay::Mode;
+use lab_harness::suite::{self, CANARY, FROM, ROLLOUT_LIMIT, TO};
+use lab_harness::{Lab, Options, wait};
 
 /// What a host agent's log says when it has nothing more to do.
 const ENDED: &str = "the sequence ended";

@@ -3,7 +3,7 @@
 //!
 //! `GRAYFIN_OLDER_BUILD` names the directory with the older `grayfin` and `grayfin-agent`, development
 //! builds. Without it there is nothing to meet, and the suite says that it is skipped. Could run on a
-//! real cluster. Two of its tests want a build with an older `FORM`, and fail with others.
+//! real cluster. Two of its tests want a build with an older `FORMAT_VERSION`, and fail with others.
 //!
 //! ```text
 //! git worktree add ../older COMMIT
@@ -23,9 +23,9 @@ use anyhow::{Context, bail, ensure};
 use grayfin_agent::{ledger::Ledger, testing::take_turn};
 use grayfin_agent_core::entries::VERSION as LEDGER_FORMAT;
 use grayfin_types::rollout::{HostPhase, RolloutState};
-use integration_tests::observer::Observer;
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, RESTART_INTERVAL_S, TO};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::observer::Observer;
+use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, RESTART_INTERVAL_S, TO};
+use lab_harness::{Lab, Options, Target, wait};
 use standin::{config::Role, faults::Kind, package::Release};
 
 use crate::{
@@ -428,7 +428,7 @@ async fn the_pause_of_an_older_build_gets_alarms_that_its_command_line_shows() {
         };
 
         lab.kill(&Target::Host(next)).await?;
-        alarms::wait_for_notice(&file, "needs you now").await?;
+        alarms::wait_for_notification(&file, "needs you now").await?;
         older_cli("status").await?;
 
         lab.lose_power(next, &std::collections::BTreeMap::new()).await?;
@@ -502,7 +502,7 @@ async fn the_alarm_for_an_older_host_agent_names_the_start_script_and_the_accoun
         lab.kill(&Target::Node(lab.alias(next, Role::Controller)?)).await?;
 
         let alarm =
-            alarms::wait_for_notice(&file, "as DolphinDB's account and not as root").await?;
+            alarms::wait_for_notification(&file, "as DolphinDB's account and not as root").await?;
         let script = alarm["remedy"].as_str().and_then(|it| it.split('`').nth(1));
         let (host, script) = (lab.host(next)?, script.context("no script")?);
         let work_dir = lab.paths().work(&host.name, lab.cluster());

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use grayfin_types::Code;
-use integration_tests::suite::{self, CANARY, FROM, TO};
-use integration_tests::{Lab, Options, Target};
+use lab_harness::suite::{self, CANARY, FROM, TO};
+use lab_harness::{Lab, Options, Target};
 use serde::Deserialize;
 use standin::config::Role;
 use standin::faults::Kind;

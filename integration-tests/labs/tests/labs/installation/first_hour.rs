@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use grayfin_proto::certificates::{self, Identity};
-use integration_tests::ddb::{PASSWORD, USER};
-use integration_tests::hostns::Finished;
-use integration_tests::suite::{self, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO, print_line};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::ddb::{PASSWORD, USER};
+use lab_harness::hostns::Finished;
+use lab_harness::suite::{self, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO, print_line};
+use lab_harness::{Lab, Options, Target, wait};
 use serde_json::Value;
 use standin::{config::Role, package::Release};
 

@@ -12,7 +12,7 @@ use grayfin_proto::{
     certificates::{self, CertParams},
 };
 use grayfin_types::host::LOGIN_REMEDY;
-use integration_tests::{
+use lab_harness::{
     Lab, Options,
     ddb::{PASSWORD, USER},
     suite::{self, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO, print_line},

@@ -10,12 +10,12 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use grayfin_types::{
     Code,
-    notices::{Notice, NoticeKind},
-    packages::{PackageLine, TransferState},
+    notifications::{Notification, NotificationKind},
+    packages::{PackageInfo, TransferState},
     rollout::RolloutState,
 };
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
+use lab_harness::{Lab, Options, Target, wait};
 use standin::package::Release;
 
 /// What the hooks write, in the directory where they run.
@@ -72,9 +72,12 @@ async fn a_package_goes_from_the_desk_to_every_host_and_nobody_has_to_watch() {
 
         let added = lab.cli(&["package", "add", &zip, "--json"]).await?;
         ensure!(added.code == Some(0), "{}", suite::combined_output(&added));
-        let lines: Vec<PackageLine> = serde_json::from_str(&added.out)?;
+        let lines: Vec<PackageInfo> = serde_json::from_str(&added.out)?;
         let line = lines.first().context("the package is listed")?;
-        ensure!(line.hosts.iter().all(|host| host.arrival == TransferState::Present), "{line:?}");
+        ensure!(
+            line.hosts.iter().all(|host| host.transfer_state == TransferState::Present),
+            "{line:?}"
+        );
         lab.wait_ready(TO, &CANARY).await?;
 
         let observer = lab.observer()?;
@@ -88,11 +91,11 @@ async fn a_package_goes_from_the_desk_to_every_host_and_nobody_has_to_watch() {
             let text = fs::read_to_string(&heard).map_err(|error| error.to_string())?;
             // The first line is the test at the start.
             let last = text.lines().skip(1).last().unwrap_or_default();
-            serde_json::from_str::<Notice>(last).map_err(|error| format!("{error}: {text}"))
+            serde_json::from_str::<Notification>(last).map_err(|error| format!("{error}: {text}"))
         });
         let told = told.await?;
         ensure!(
-            (told.event, told.state) == (NoticeKind::Ended, Some(RolloutState::Succeeded)),
+            (told.event, told.state) == (NotificationKind::Ended, Some(RolloutState::Succeeded)),
             "{told:?}"
         );
 

@@ -11,10 +11,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use integration_tests::ddb::{PASSWORD, USER};
-use integration_tests::lab::lived_in::{FROM, TO};
-use integration_tests::suite::{self, print_line};
-use integration_tests::{Lab, Options, Target};
+use lab_harness::ddb::{PASSWORD, USER};
+use lab_harness::lab::lived_in::{FROM, TO};
+use lab_harness::suite::{self, print_line};
+use lab_harness::{Lab, Options, Target};
 use standin::config::Role;
 use standin::package::{BESIDE_SERVER, Release};
 

@@ -13,8 +13,8 @@ use grayfin_types::{
     Code,
     rollout::{HostPhase, RolloutState, RolloutStatus},
 };
-use integration_tests::suite::{self, CANARY, FROM, FileOverride, NOTICE_LIMIT, TO};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::suite::{self, CANARY, FROM, FileOverride, NOTICE_LIMIT, TO};
+use lab_harness::{Lab, Options, Target, wait};
 
 /// Where the number of the ledger's form stands: behind its eight letters.
 const FORM_AT: usize = 8;

@@ -6,16 +6,12 @@
 use std::fs;
 
 use anyhow::{Context, ensure};
-use integration_tests::ddb::{PASSWORD, USER};
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::ddb::{PASSWORD, USER};
+use lab_harness::suite::{self, CANARY, NOTICE_LIMIT, ROLLOUT_LIMIT, TO, options};
+use lab_harness::{Lab, Options, Target, wait};
 use standin::{config::Role, package::Release};
 
 use crate::installation::first_hour::{has_new_servers, put, token, wait_connected, works};
-
-fn options() -> Options {
-    Options { version: FROM.to_owned(), ..Options::default() }
-}
 
 /// Starts the nodes of a host again, as services for which `mount` was done and for nobody else.
 async fn start_with_own_mounts(lab: &Lab, number: u8, mount: &str) -> anyhow::Result<()> {

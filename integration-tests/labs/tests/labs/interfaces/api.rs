@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, ensure};
 use grayfin_types::{host_sequence::SequenceState, rollout::RolloutState};
-use integration_tests::{
+use lab_harness::{
     Lab, Options, Target, browser,
     suite::{self, CANARY, FROM, TO},
 };

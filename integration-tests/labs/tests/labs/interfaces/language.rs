@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use integration_tests::ddb::{PASSWORD, USER};
-use integration_tests::suite::{self, FROM, NOTICE_LIMIT, TO, print_line};
-use integration_tests::{Lab, Options, wait};
+use lab_harness::ddb::{PASSWORD, USER};
+use lab_harness::suite::{self, FROM, NOTICE_LIMIT, TO, print_line};
+use lab_harness::{Lab, Options, wait};
 use standin::package::Release;
 use standin::{config::Role, faults::Kind};
 

@@ -4,7 +4,7 @@
 use std::{fs, path::Path, sync::LazyLock};
 
 use anyhow::{Context, ensure};
-use integration_tests::{
+use lab_harness::{
     Options,
     demo::site,
     lab::lived_in::{FROM, TO},

@@ -9,8 +9,8 @@ use std::{
 
 use anyhow::{Context, ensure};
 use grayfin_types::{Code, reason::Reason, rollout::RolloutState};
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO, combined_output};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO, combined_output};
+use lab_harness::{Lab, Options, Target, wait};
 use standin::{config::Role, package::write_executable};
 
 use crate::{

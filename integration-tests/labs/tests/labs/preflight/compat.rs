@@ -5,8 +5,8 @@
 
 use anyhow::ensure;
 use grayfin_types::proofs::EvidenceKind;
-use integration_tests::Options;
-use integration_tests::suite::{self, CANARY, TO};
+use lab_harness::Options;
+use lab_harness::suite::{self, CANARY, TO};
 
 const OLD: &str = "2.00.7.4";
 

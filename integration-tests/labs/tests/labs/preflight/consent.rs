@@ -2,8 +2,8 @@
 
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::RolloutState;
-use integration_tests::suite::{self, CANARY, FROM, TO};
-use integration_tests::{Lab, Options};
+use lab_harness::suite::{self, CANARY, FROM, TO};
+use lab_harness::{Lab, Options};
 use standin::package::{Builder, Release};
 
 /// Gives a file of a host's controller to root, so that the controller could not open it again. Returns its path.

@@ -8,18 +8,14 @@ use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
-use integration_tests::{Lab, Options, wait};
+use lab_harness::suite::{self, CANARY, NOTICE_LIMIT, TO, options};
+use lab_harness::{Lab, Options, wait};
 use standin::config::Role;
 
 use crate::host_faults::faults_of_others::is_missed;
 
 /// An address of another network card, as far as a host's own names go.
 const OTHER: &str = "127.0.1.1";
-
-fn options() -> Options {
-    Options { version: FROM.to_owned(), ..Options::default() }
-}
 
 fn work(lab: &Lab, host: u8) -> anyhow::Result<PathBuf> {
     Ok(lab.paths().work(&lab.host(host)?.name, lab.cluster()))
@@ -163,7 +159,7 @@ async fn host_names_and_ports_that_have_been_reassigned_are_reported() {
         let usual = lab.default_hosts_file();
         let (own, other) = (lab.host(1)?, lab.host(2)?);
         let controller = lab.alias(1, Role::Controller)?;
-        let without = |host: &integration_tests::topology::Host| {
+        let without = |host: &lab_harness::topology::Host| {
             usual.replace(&format!("{} {}\n", host.address, host.node_name()), "")
         };
         let is_now = format!("it is {OTHER} now, and `{controller}` listens on {}", own.address);

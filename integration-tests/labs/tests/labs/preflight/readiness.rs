@@ -4,8 +4,8 @@ use std::{fs, io::Write, path::Path};
 
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::RolloutState;
-use integration_tests::suite::{self, CANARY, TO};
-use integration_tests::{Lab, Options, Target};
+use lab_harness::suite::{self, CANARY, TO};
+use lab_harness::{Lab, Options, Target};
 use standin::{config::Role, faults::Kind};
 
 use crate::rollouts::restarts::{configure, controller_cfg, options, save_live, show};

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use grayfin_types::{Code, rollout::RolloutState};
-use integration_tests::binaries::Binaries;
-use integration_tests::packages::Packages;
-use integration_tests::suite::{self, FROM, FileOverride, NOTICE_LIMIT, Refusal, TO};
-use integration_tests::verdict::Verdict;
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::binaries::Binaries;
+use lab_harness::packages::Packages;
+use lab_harness::suite::{self, FROM, FileOverride, NOTICE_LIMIT, Refusal, TO};
+use lab_harness::verdict::Verdict;
+use lab_harness::{Lab, Options, Target, wait};
 use standin::config::Role;
 use standin::package::{Content, License, PackageFile, Release};
 

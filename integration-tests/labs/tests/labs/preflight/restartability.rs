@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use grayfin_types::rollout::HostPhase;
-use integration_tests::suite::{self, CANARY, FROM, FileOverride, TO};
-use integration_tests::{Lab, Options};
+use lab_harness::Lab;
+use lab_harness::suite::{self, CANARY, FileOverride, TO, options};
 use standin::config::Role;
 use standin::faults::Kind;
 
@@ -19,10 +19,6 @@ use crate::host_faults::faults_of_others::is_missed;
 const SLOW_SECS: u32 = 40;
 /// `preflight` takes less, though it looks for all of this.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-
-fn options() -> Options {
-    Options { version: FROM.to_owned(), ..Options::default() }
-}
 
 fn work(lab: &Lab, host: u8) -> anyhow::Result<PathBuf> {
     Ok(lab.paths().work(&lab.host(host)?.name, lab.cluster()))

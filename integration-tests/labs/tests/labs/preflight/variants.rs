@@ -3,11 +3,11 @@
 
 use anyhow::{Context, ensure};
 use grayfin_types::{Code, rollout::RolloutState};
-use integration_tests::binaries::Binaries;
-use integration_tests::load::run_on_any;
-use integration_tests::packages::Packages;
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, Refusal, TO};
-use integration_tests::{Lab, Options, wait};
+use lab_harness::binaries::Binaries;
+use lab_harness::load::run_on_any;
+use lab_harness::packages::Packages;
+use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, Refusal, TO};
+use lab_harness::{Lab, Options, wait};
 use standin::package::Release;
 
 const INSTALLED: &str = "3.00.4.1_JIT";

@@ -2,8 +2,8 @@
 
 use anyhow::{Context as _, ensure};
 use grayfin_types::rollout::RolloutState;
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::suite::{self, CANARY, NOTICE_LIMIT, TO, options};
+use lab_harness::{Lab, Target, wait};
 use standin::config::Role;
 
 /// Clears the host that an ended rollout has upgraded, and its version.
@@ -41,10 +41,6 @@ async fn abort(lab: &Lab, id: &str) -> anyhow::Result<String> {
         suite::print_line(&lab.cli(&["explain", id, "--lang", language]).await?.out);
     }
     Ok(lab.cli(&["rollout", "status", id]).await?.out)
-}
-
-fn options() -> Options {
-    Options { version: FROM.to_owned(), ..Options::default() }
 }
 
 #[tokio::test(flavor = "multi_thread")]

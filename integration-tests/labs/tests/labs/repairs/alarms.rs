@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::RolloutState;
-use integration_tests::{
+use lab_harness::{
     Lab, Options, Target,
     suite::{self, CANARY, TO},
     wait,
@@ -21,25 +21,25 @@ use crate::{
     rollouts::units,
 };
 
-pub(crate) fn notices(file: &Path, words: &str) -> Vec<Value> {
+pub(crate) fn notifications(file: &Path, words: &str) -> Vec<Value> {
     let text = fs::read_to_string(file).unwrap_or_default();
     text.lines()
         .filter(|line| line.contains(words))
         .filter_map(|line| serde_json::from_str::<Value>(line).ok())
-        .filter(|notice| notice["event"] != "test")
+        .filter(|notification| notification["event"] != "test")
         .collect()
 }
 
-pub(crate) async fn wait_for_notice(file: &Path, words: &str) -> anyhow::Result<Value> {
-    let notice = wait::until(words, Duration::from_mins(3), async || {
-        notices(file, words).pop().ok_or_else(|| format!("{:?}", notices(file, "")))
+pub(crate) async fn wait_for_notification(file: &Path, words: &str) -> anyhow::Result<Value> {
+    let notification = wait::until(words, Duration::from_mins(3), async || {
+        notifications(file, words).pop().ok_or_else(|| format!("{:?}", notifications(file, "")))
     })
     .await?;
     suite::print_line(&format!(
         "notified: {} {} {}",
-        notice["text"], notice["serves"], notice["remedy"]
+        notification["text"], notification["serves"], notification["remedy"]
     ));
-    Ok(notice)
+    Ok(notification)
 }
 
 /// Returns the rollout, the upgraded host, and the one that is next.
@@ -66,7 +66,7 @@ async fn the_power_fails_in_a_pause() {
             lab.kill(&Target::Host(host)).await?;
         }
 
-        let alarm = wait_for_notice(&file, "needs you now").await?;
+        let alarm = wait_for_notification(&file, "needs you now").await?;
         ensure!(alarm["health"] == "outage" && alarm["urgent"] == true, "{alarm}");
         let status = run(lab, &["rollout", "status"], 0).await?;
         ensure!(
@@ -81,8 +81,11 @@ async fn the_power_fails_in_a_pause() {
             lab.lose_power(host, &BTreeMap::new()).await?;
             lab.boot(host).await?;
         }
-        wait_for_notice(&file, "\"resolved\"").await?;
-        ensure!(notices(&file, "needs you now").len() == 1 && notices(&file, "GF0428").is_empty());
+        wait_for_notification(&file, "\"resolved\"").await?;
+        ensure!(
+            notifications(&file, "needs you now").len() == 1
+                && notifications(&file, "GF0428").is_empty()
+        );
         run(lab, &["rollout", "status"], 0).await?;
         lab.steer("resume", &id).await?;
         lab.wait_state(&id, RolloutState::Succeeded).await?;
@@ -102,7 +105,7 @@ async fn a_machine_dies_in_its_turn() {
         lab.wait_agent_stopped(order[0]).await?;
         lab.kill(&Target::Host(order[0])).await?;
 
-        let alarm = wait_for_notice(&file, "the machine may be lost").await?;
+        let alarm = wait_for_notification(&file, "the machine may be lost").await?;
         ensure!(alarm["health"] == "degraded", "{alarm}");
         let status = run(lab, &["rollout", "status"], 0).await?;
         ensure!(
@@ -115,8 +118,8 @@ async fn a_machine_dies_in_its_turn() {
         lab.wait_halted(&id, &["GF0512"]).await?;
         lab.wait_healthy().await?;
         choose(lab, "1", &["Nothing is left to do"]).await?;
-        wait_for_notice(&file, "\"resolved\"").await?;
-        ensure!(notices(&file, "needs you now").len() == 1);
+        wait_for_notification(&file, "\"resolved\"").await?;
+        ensure!(notifications(&file, "needs you now").len() == 1);
         ensure_healthy(lab, TO).await
     })
     .await;
@@ -164,7 +167,7 @@ async fn a_host_that_is_left_down_is_watched_until_it_is_muted() {
         leave_down(lab, &id, 0).await?;
         let second = Target::Node(lab.alias(failed % 3 + 1, Role::DataNode)?);
         lab.kill(&second).await?;
-        wait_for_notice(&file, "needs you now").await?;
+        wait_for_notification(&file, "needs you now").await?;
         lab.restart(&second).await?;
 
         lab.kill(&Target::Host(failed)).await?;
@@ -176,7 +179,7 @@ async fn a_host_that_is_left_down_is_watched_until_it_is_muted() {
         );
         run(lab, &["host", "mute", name, "--reason", "a new disk comes on Monday"], 0).await?;
         run(lab, &["host", "mute", "nowhere", "--reason", "a typo"], 1).await?;
-        wait_for_notice(&file, "\"resolved\"").await?;
+        wait_for_notification(&file, "\"resolved\"").await?;
         let hosts = run(lab, &["hosts"], 0).await?;
         ensure!(hosts.contains("on Monday") && hosts.contains("GF0610"));
 
@@ -231,7 +234,7 @@ async fn follow_alarm(lab: &Lab, start_prefix: &str) -> anyhow::Result<()> {
         lab.kill(&Target::Node(lab.alias(host, role)?)).await?;
     }
 
-    let alarm = wait_for_notice(&file, "needs you now").await?;
+    let alarm = wait_for_notification(&file, "needs you now").await?;
     run(lab, &["--lang", "zh", "explain"], 0).await?;
     let remedy = alarm["remedy"].as_str().context("no remedy")?;
     let [controller, agent, data_node, status, mute] =
@@ -242,7 +245,7 @@ async fn follow_alarm(lab: &Lab, start_prefix: &str) -> anyhow::Result<()> {
     let screen = run(lab, &Vec::from_iter(status.split(' ').skip(1)), 0).await?;
     ensure!([controller, agent, data_node].iter().all(|step| screen.contains(step)), "{screen}");
     run(lab, &Vec::from_iter(mute.split(' ').skip(1)), 0).await?;
-    wait_for_notice(&file, "ends only because").await?;
+    wait_for_notification(&file, "ends only because").await?;
 
     let systemctl_dir = units::home(lab, host)?;
     for command in [controller, agent] {

@@ -9,15 +9,11 @@ use grayfin_types::{
     Code,
     rollout::{RolloutState, RolloutStatus},
 };
-use integration_tests::suite::{self, CANARY, FROM, Refusal, TO};
-use integration_tests::{Lab, Options, Target};
+use lab_harness::suite::{self, CANARY, FROM, Refusal, TO, options};
+use lab_harness::{Lab, Options, Target};
 use rustix::process::Signal;
 use standin::config::Role;
 use standin::faults::Kind;
-
-fn options() -> Options {
-    Options { version: FROM.to_owned(), ..Options::default() }
-}
 
 /// Every host but the first still runs the old version.
 async fn ensure_one_host_upgraded(lab: &Lab, hosts: &[u8]) -> anyhow::Result<()> {

@@ -7,7 +7,7 @@ use std::{fs, time::Duration};
 
 use anyhow::ensure;
 use grayfin_types::rollout::RolloutState;
-use integration_tests::{
+use lab_harness::{
     Lab, Options,
     suite::{self, CANARY, FROM, TO},
 };
@@ -141,7 +141,7 @@ async fn halt_by_password(lab: &Lab, fail_point: &str) -> anyhow::Result<String>
     lab.wait_agent_stopped(first).await?;
     client.run("deleteUser(\"upgrader\")").await?;
     // The node may not have learned of the deletion yet.
-    integration_tests::wait::until("the new password", suite::NOTICE_LIMIT, async || {
+    lab_harness::wait::until("the new password", suite::NOTICE_LIMIT, async || {
         client.run(&create("second horse")).await.map_err(|error| format!("{error:#}"))
     })
     .await?;
@@ -186,7 +186,7 @@ async fn a_changed_password_between_two_stops_brings_the_old_version_up_first() 
 }
 
 async fn wait_for_status(lab: &Lab, text: &str) -> anyhow::Result<String> {
-    integration_tests::wait::until(text, Duration::from_mins(2), async || {
+    lab_harness::wait::until(text, Duration::from_mins(2), async || {
         let output = lab.cli(&["rollout", "status"]).await.map_err(|it| it.to_string())?;
         let screen = output.out;
         if !screen.contains(text) {

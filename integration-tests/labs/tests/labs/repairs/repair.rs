@@ -4,8 +4,8 @@ use std::{fs, time::Duration};
 
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::RolloutState;
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
+use lab_harness::{Lab, Options, Target, wait};
 use serde_json::Value;
 use standin::config::Role;
 use standin::faults::Kind;

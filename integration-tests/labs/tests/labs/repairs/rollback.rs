@@ -2,8 +2,8 @@
 
 use anyhow::ensure;
 use grayfin_types::rollout::RolloutState;
-use integration_tests::suite::{self, CANARY, FROM, TO};
-use integration_tests::{Lab, demo::site, wait};
+use lab_harness::suite::{self, CANARY, FROM, TO};
+use lab_harness::{Lab, demo::site, wait};
 use standin::{config::Role, faults::Kind};
 
 use crate::repairs::repair::{add_package, fail_to_start, leave_down, options, roll_out_fix, run};

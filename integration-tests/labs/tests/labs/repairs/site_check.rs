@@ -3,11 +3,11 @@
 use std::{fs, path::Path};
 
 use anyhow::ensure;
-use integration_tests::{
+use lab_harness::{
     Lab,
     suite::{self, CANARY, FROM, TO},
 };
-use integration_tests::{Options, Target, wait};
+use lab_harness::{Options, Target, wait};
 use standin::config::Role;
 use standin::faults::Kind;
 

@@ -15,8 +15,8 @@ use grayfin_types::{
     host_sequence::SequenceState,
     rollout::{HostPhase, RolloutState, RolloutStatus},
 };
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
+use lab_harness::{Lab, Options, Target, wait};
 use standin::config::Role;
 use standin::faults::Kind;
 

@@ -4,7 +4,7 @@ use std::{fs, time::Duration};
 
 use anyhow::ensure;
 use grayfin_types::rollout::RolloutState;
-use integration_tests::{
+use lab_harness::{
     Lab, Target,
     suite::{self, CANARY, TO},
     wait,
@@ -93,7 +93,7 @@ async fn a_failure_outlives_an_abort_until_the_script_has_completed() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_truncated_log_does_not_end_the_wait_for_a_script() {
-    suite::in_lab(&integration_tests::Options::default(), async |lab| {
+    suite::in_lab(&lab_harness::Options::default(), async |lab| {
         write_script(lab, 1, "sleep(55000)\nshare table(1..3 as id) as loaded")?;
         let id = lab.start_restart(&["--host", &lab.host(1)?.name]).await?;
         let log = log_file(lab, 1)?;

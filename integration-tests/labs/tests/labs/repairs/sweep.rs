@@ -13,7 +13,7 @@ use grayfin_types::{
     health::HealthLevel,
     rollout::{RolloutState, RolloutStatus},
 };
-use integration_tests::{
+use lab_harness::{
     Lab, Options,
     suite::{self, CANARY, TO},
     wait,
@@ -24,7 +24,7 @@ use standin::config::Role;
 use self::faults::Fault;
 use crate::{
     installation::packages::tell,
-    repairs::{alarms::notices, repair::run},
+    repairs::{alarms::notifications, repair::run},
 };
 
 /// Longer than the timeout of a soak, which is the slowest way to a notification.
@@ -42,8 +42,8 @@ struct Cell<'a> {
     lab: &'a Lab,
     moment: Moment,
     rollout: String,
-    notice_file: &'a Path,
-    earlier_notices: usize,
+    notification_file: &'a Path,
+    earlier_notifications: usize,
 }
 
 fn started_hosts(status: &RolloutStatus) -> usize {
@@ -55,8 +55,12 @@ fn health(status: &RolloutStatus) -> Option<HealthLevel> {
 }
 
 impl<'a> Cell<'a> {
-    async fn start(lab: &'a Lab, notice_file: &'a Path, moment: Moment) -> anyhow::Result<Self> {
-        let earlier_notices = notices(notice_file, "").len();
+    async fn start(
+        lab: &'a Lab,
+        notification_file: &'a Path,
+        moment: Moment,
+    ) -> anyhow::Result<Self> {
+        let earlier_notifications = notifications(notification_file, "").len();
         let mut flags = [&CANARY[..], &["--soak", "12s"]].concat();
         if matches!(moment, Moment::Pause | Moment::BeforeAbort) {
             flags.extend(["--pause-after", "first"]);
@@ -68,11 +72,11 @@ impl<'a> Cell<'a> {
             flags.extend(["--host", &lab.host(1)?.name, "--host", &lab.host(2)?.name]);
             lab.start_restart(&flags).await?
         };
-        Ok(Self { lab, moment, rollout, notice_file, earlier_notices })
+        Ok(Self { lab, moment, rollout, notification_file, earlier_notifications })
     }
 
-    fn notices(&self) -> Vec<Value> {
-        notices(self.notice_file, "").split_off(self.earlier_notices)
+    fn notifications(&self) -> Vec<Value> {
+        notifications(self.notification_file, "").split_off(self.earlier_notifications)
     }
 
     async fn status(&self) -> anyhow::Result<RolloutStatus> {
@@ -101,10 +105,10 @@ impl<'a> Cell<'a> {
         let mut watch = self.lab.grayfin(["rollout", "watch", &self.rollout]);
         let mut watch = watch.stdout(Stdio::null()).kill_on_drop(true).spawn()?;
 
-        let notice = self.await_notice().await?;
+        let notification = self.await_notification().await?;
         let status = self.status().await?;
         run(self.lab, &["rollout", "status", &self.rollout], 0).await?;
-        suite::print_line(&format!("notified: {notice}"));
+        suite::print_line(&format!("notified: {notification}"));
         ensure!(!fault.spares_clients(self.lab, &node).await?, "{fault:?} has no effect");
 
         // Clients fail over from a node that has exited.
@@ -114,9 +118,9 @@ impl<'a> Cell<'a> {
             (started_hosts(&status) > started_hosts(&before), "it stops another host"),
             (health(&status) == Some(HealthLevel::Serves), "the status says `serves`"),
             (watch.try_wait()?.is_some_and(|it| it.success()), "`watch` exits with 0"),
-            (notice.is_null(), "nobody is notified"),
-            (notice["health"] == "serves", "the notification says `serves`"),
-            (is_urgent && notice["urgent"] == false, "the notification is not urgent"),
+            (notification.is_null(), "nobody is notified"),
+            (notification["health"] == "serves", "the notification says `serves`"),
+            (is_urgent && notification["urgent"] == false, "the notification is not urgent"),
         ];
 
         fault.remove(self.lab, &node).await?;
@@ -131,13 +135,13 @@ impl<'a> Cell<'a> {
     async fn play_without_fault(&self) -> anyhow::Result<Vec<&'static str>> {
         self.reach_moment().await?;
         self.finish().await?;
-        let notice = self.await_notice().await?;
-        let is_quiet = self.notices().len() == 1 && notice["urgent"] == false;
+        let notification = self.await_notification().await?;
+        let is_quiet = self.notifications().len() == 1 && notification["urgent"] == false;
         Ok(Vec::from_iter((!is_quiet).then_some("it wakes somebody")))
     }
 
     /// The last notification after the fault, or after the abort. Null if none comes.
-    async fn await_notice(&self) -> anyhow::Result<Value> {
+    async fn await_notification(&self) -> anyhow::Result<Value> {
         let aborts = self.moment == Moment::BeforeAbort;
         if aborts {
             wait::until_true("the fault to show", NOTIFICATION_LIMIT, async || {
@@ -147,9 +151,10 @@ impl<'a> Cell<'a> {
             self.lab.steer("abort", &self.rollout).await?;
         }
 
-        let has_come = async || self.notices().iter().any(|it| !aborts || it["event"] == "ended");
+        let has_come =
+            async || self.notifications().iter().any(|it| !aborts || it["event"] == "ended");
         wait::until_true("a notification", NOTIFICATION_LIMIT, has_come).await.ok();
-        Ok(self.notices().pop().unwrap_or_default())
+        Ok(self.notifications().pop().unwrap_or_default())
     }
 
     /// Types the printed commands until the cluster is healthy, and its alarm has ended.
@@ -168,8 +173,10 @@ impl<'a> Cell<'a> {
 
         let rollouts = lab.rollout_ids().await?.len();
         wait::until_true("the last notifications", suite::ROLLOUT_LIMIT, async || {
-            notices(self.notice_file, "-alarm-").last().is_none_or(|it| it["event"] == "resolved")
-                && notices(self.notice_file, "\"ended\"").len() >= rollouts
+            notifications(self.notification_file, "-alarm-")
+                .last()
+                .is_none_or(|it| it["event"] == "resolved")
+                && notifications(self.notification_file, "\"ended\"").len() >= rollouts
         })
         .await?;
         ensure!(!run(lab, &["hosts"], 0).await?.contains("GF0437"));
@@ -185,12 +192,12 @@ async fn sweep(cells: &[(Option<Fault>, Moment)]) {
     };
     suite::in_lab(&options, async |lab| {
         faults::start_feeds(lab).await?;
-        let notice_file = tell(lab).await?;
+        let notification_file = tell(lab).await?;
         drop(lab.write_rows().await?);
 
         let mut failed_cells = Vec::new();
         for (fault, moment) in cells {
-            let cell = Cell::start(lab, &notice_file, *moment).await?;
+            let cell = Cell::start(lab, &notification_file, *moment).await?;
             let contradictions = match fault {
                 Some(fault) => Box::pin(cell.play(*fault)).await?,
                 None => Box::pin(cell.play_without_fault()).await?,

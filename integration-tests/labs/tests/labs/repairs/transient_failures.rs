@@ -4,13 +4,9 @@
 //! Each is a fault that operators of other systems reported. All could run on a real cluster.
 
 use anyhow::ensure;
-use integration_tests::suite::{self, CANARY, FROM, TO};
-use integration_tests::{Lab, Options, Target};
+use lab_harness::suite::{self, CANARY, TO, options};
+use lab_harness::{Lab, Options, Target};
 use standin::config::Role;
-
-fn options() -> Options {
-    Options { version: FROM.to_owned(), ..Options::default() }
-}
 
 /// Takes a port as soon as its node has left it, and keeps it until a file is there. `connect` is for an outgoing
 /// connection, as any program may get it from the kernel.

@@ -2,16 +2,12 @@
 
 use anyhow::ensure;
 use grayfin_types::rollout::{RolloutState, RolloutStatus};
-use integration_tests::suite::{self, CANARY, FROM, TO};
-use integration_tests::{Lab, Options};
 use jiff::{SignedDuration, Timestamp};
+use lab_harness::Lab;
+use lab_harness::suite::{self, CANARY, TO, options};
 
 /// A hardware clock in Chinese local time, read as UTC, is ahead by this much.
 const AHEAD_MS: i64 = 8 * 3_600_000;
-
-fn options() -> Options {
-    Options { version: FROM.to_owned(), ..Options::default() }
-}
 
 fn set_coordinators_clock(lab: &Lab, ahead_ms: i64) -> anyhow::Result<()> {
     Ok(std::fs::write(lab.paths().clock(&lab.coordinator(1)?.name), ahead_ms.to_string())?)

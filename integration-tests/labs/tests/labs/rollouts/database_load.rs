@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use grayfin_types::{Code, rollout::RolloutState};
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
-use integration_tests::{Lab, Options, wait};
+use lab_harness::suite::{self, CANARY, NOTICE_LIMIT, ROLLOUT_LIMIT, TO, options};
+use lab_harness::{Lab, Options, wait};
 use standin::{call_log::CallCounts, config::Role, faults::Kind};
 
 use crate::repairs::{alarms::pause_after_first, goals::ensure_healthy, repair::run};
@@ -16,10 +16,6 @@ const SCAN: &str = "getClusterChunksStatus";
 
 /// Dozens of probes, and less than the half minute for which a host agent keeps its slow facts.
 const WATCHED: Duration = Duration::from_secs(20);
-
-fn options() -> Options {
-    Options { version: FROM.to_owned(), ..Options::default() }
-}
 
 /// Gives all nodes of a role a fault, and has them log their calls.
 fn inject(lab: &Lab, role: Role, kind: Kind, argument: &str) -> anyhow::Result<()> {

@@ -6,13 +6,13 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 use grayfin_types::Code;
 use grayfin_types::fleet::{
-    ClusterLine, ClusterState, ClusterStatus, FleetRolloutState, FleetRolloutStatus,
+    ClusterInfo, ClusterState, ClusterStatus, FleetRolloutState, FleetRolloutStatus,
 };
-use integration_tests::observer::{Observer, Report, Span};
-use integration_tests::suite::{self, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
-use integration_tests::verdict::MaybeFlaky;
-use integration_tests::{Lab, Options, wait};
 use jiff::Timestamp;
+use lab_harness::observer::{Observer, Report, Span};
+use lab_harness::suite::{self, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
+use lab_harness::verdict::MaybeFlaky;
+use lab_harness::{Lab, Options, wait};
 use standin::config::Role;
 use standin::faults::Kind;
 
@@ -92,7 +92,7 @@ const MARKET: &str = "calendar = { market = \"XSHG\" }\n";
 async fn ensure_calendar_is_explained(lab: &Lab, cluster: &str) -> anyhow::Result<()> {
     wait::until("DolphinDB to be asked for its calendar", NOTICE_LIMIT, || async {
         let asked = lab.cli_json(&["window", "next", cluster, "--json"]).await;
-        let lines: Vec<ClusterLine> = asked.map_err(|e| format!("{e:#}"))?;
+        let lines: Vec<ClusterInfo> = asked.map_err(|e| format!("{e:#}"))?;
         let explained = lines.iter().any(|it| it.calendar.contains("has no trading calendars"));
         if explained { Ok(()) } else { Err(format!("{lines:?}")) }
     })

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::RolloutState;
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
+use lab_harness::{Lab, Options, Target, wait};
 
 async fn rows(lab: &Lab) -> anyhow::Result<u64> {
     let count = "exec count(*) from loadTable(\"dfs://grayfin_canary\", \"rows\")";

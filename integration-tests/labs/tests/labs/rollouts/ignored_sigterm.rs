@@ -2,8 +2,8 @@
 //! that defect where the vendor's release notes name it.
 
 use anyhow::{Context, ensure};
-use integration_tests::suite::{self, CANARY};
-use integration_tests::{Lab, Options};
+use lab_harness::suite::{self, CANARY};
+use lab_harness::{Lab, Options};
 use standin::config::Role;
 
 const DEAF: &str = "3.00.4";

@@ -8,7 +8,7 @@ use grayfin_types::{
     known_problems::{Severity, release_notes},
     plan::PlanResponse,
 };
-use integration_tests::{
+use lab_harness::{
     Lab, Options,
     load::run_on_any,
     suite::{self, NOTICE_LIMIT},
@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use crate::{
     clients::official_client::{Client, python},
     installation::packages::tell,
-    repairs::{alarms::notices, goals::ensure_healthy, repair::run},
+    repairs::{alarms::notifications, goals::ensure_healthy, repair::run},
     rollouts::{
         lived_in::{paste, printed_command},
         restarts::{configure, save_live},
@@ -145,7 +145,7 @@ async fn six_hosts_go_through_two_releases_while_the_official_client_writes() {
     };
     suite::in_lab(&options, async |lab| {
         let _job_clients = start_workload(lab).await?;
-        let notice_file = tell(lab).await?;
+        let notification_file = tell(lab).await?;
         let mut client = Client::start(lab, &python)?;
         client.create_for_today().await?;
         client.write_every("0.1").await?;
@@ -171,10 +171,10 @@ async fn six_hosts_go_through_two_releases_while_the_official_client_writes() {
 
         let rows = client.finish().await?;
         client.ensure_rows_stored(rows).await?;
-        let notices = notices(&notice_file, "");
+        let notifications = notifications(&notification_file, "");
         ensure!(
-            notices.iter().all(|it| it["event"] == "ended" && it["urgent"] == false),
-            "{notices:?}"
+            notifications.iter().all(|it| it["event"] == "ended" && it["urgent"] == false),
+            "{notifications:?}"
         );
         ensure_healthy(lab, VERSIONS[2]).await
     })

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, fs};
 
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::RolloutState;
-use integration_tests::{
+use lab_harness::{
     Lab, Options,
     lab::lived_in::{self, EDITED_CALENDAR, EDITED_MODULE, FROM, TO},
     suite::{self, CANARY, NOTICE_LIMIT, ROLLOUT_LIMIT},
@@ -18,7 +18,7 @@ use crate::{
     clients::official_client::{Client, python},
     installation::packages::tell,
     repairs::{
-        alarms::wait_for_notice,
+        alarms::wait_for_notification,
         goals::{choose, ensure_healthy},
         repair::run,
     },
@@ -83,7 +83,7 @@ pub(crate) async fn printed_command(lab: &Lab, options: &[&str]) -> anyhow::Resu
     suite::print_line(&screen);
     let command = screen.lines().last().unwrap_or_default().trim();
     if !command.starts_with("grayfin rollout ") && screen.contains(" WAIT ") {
-        return Err(integration_tests::verdict::MaybeFlaky("a check waits".to_owned()).into());
+        return Err(lab_harness::verdict::MaybeFlaky("a check waits".to_owned()).into());
     }
     ensure!(command.starts_with("grayfin rollout ") && command.len() <= 200, "{command}");
     Ok(command.to_owned())
@@ -251,7 +251,7 @@ async fn no_printed_command_loses_anything_and_a_rollback_names_the_replaced_edi
     const OLD: &str = "3.00.2.1";
     const READY: &str = "Only your consent";
     suite::in_lab(&options(OLD), async |lab| {
-        let notice_file = tell(lab).await?;
+        let notification_file = tell(lab).await?;
         add_packages(lab, [OLD, FROM]).await?;
         let server = lab.paths().server(&lab.host(2)?.name, lab.cluster());
         let node = lab.ddb(&lab.alias(2, Role::DataNode)?)?;
@@ -289,9 +289,9 @@ async fn no_printed_command_loses_anything_and_a_rollback_names_the_replaced_edi
         let screen = run(lab, &[&way[..], &consent].concat(), 0).await?;
         ensure!(screen.matches(EDITED_MODULE.0).count() == 2, "before and after the rollback");
 
-        let notice = wait_for_notice(&notice_file, "The rollback of").await?;
-        ensure!(notice["urgency"] != "Nothing is to be done.");
-        let copies = notice["text"].as_str().and_then(|it| it.rsplit('`').nth(1));
+        let notification = wait_for_notification(&notification_file, "The rollback of").await?;
+        ensure!(notification["urgency"] != "Nothing is to be done.");
+        let copies = notification["text"].as_str().and_then(|it| it.rsplit('`').nth(1));
         let command = format!("cat {}/{}", copies.context("no copies")?, EDITED_MODULE.0);
         let host = lab.rollout_status(&id).await?.hosts.remove(0).host;
         let copy = lab.shell(lab.host_number(&host)?, &command).await?;

@@ -12,10 +12,10 @@ use grayfin_types::{
     host_sequence::SequenceState,
     rollout::{RolloutState, RolloutStatus},
 };
-use integration_tests::suite::{
-    self, CANARY, FROM, NOTICE_LIMIT, TO, combined_output, ensure_untouched,
+use lab_harness::suite::{
+    self, CANARY, NOTICE_LIMIT, TO, combined_output, ensure_untouched, options,
 };
-use integration_tests::{Lab, Options, Target, wait};
+use lab_harness::{Lab, Options, Target, wait};
 use rustix::process::{Pid, Signal, kill_process};
 use standin::config::Role;
 use tokio::process::{Child, Command};
@@ -23,10 +23,6 @@ use tokio::process::{Child, Command};
 const PLAN_REBOOT: &str = "mkdir -p /run/systemd/shutdown && \
     printf 'USEC=%s000000\\nMODE=reboot\\n' $(($(date +%s) + 600)) > /run/systemd/shutdown/scheduled";
 const CANCEL_REBOOT: &str = "rm /run/systemd/shutdown/scheduled";
-
-fn options() -> Options {
-    Options { version: FROM.to_owned(), ..Options::default() }
-}
 
 /// Runs a command on a host that gets a `/run` of its own first.
 async fn with_own_run(lab: &Lab, host: u8, command: &str) -> anyhow::Result<()> {

@@ -8,8 +8,8 @@ use std::fs;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use grayfin_types::rollout::RolloutState;
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
-use integration_tests::{Lab, Options, wait};
+use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
+use lab_harness::{Lab, Options, wait};
 use standin::config::Role;
 use standin::faults::Kind;
 use standin::quirks::Quirk;

@@ -6,8 +6,8 @@ use std::{fs, path::PathBuf};
 
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::RolloutState;
-use integration_tests::suite::{self, CANARY, FROM, TO, combined_output, print_line};
-use integration_tests::{Lab, Options, wait};
+use lab_harness::suite::{self, CANARY, FROM, TO, combined_output, print_line};
+use lab_harness::{Lab, Options, wait};
 use standin::{config::Role, faults::Kind, quirks::Quirk};
 
 use crate::{

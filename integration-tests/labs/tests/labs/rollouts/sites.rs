@@ -4,18 +4,14 @@
 use std::fs;
 
 use anyhow::{Context, ensure};
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
-use integration_tests::{Lab, Options, wait};
+use lab_harness::suite::{self, CANARY, NOTICE_LIMIT, TO, options};
+use lab_harness::{Lab, Options, wait};
 use standin::config::Role;
 
 use crate::preflight::variants::put_package;
 
 /// A host without a controller.
 const NEW: u8 = 4;
-
-fn options() -> Options {
-    Options { version: FROM.to_owned(), ..Options::default() }
-}
 
 fn lines<const N: usize>(lines: [&str; N]) -> Vec<String> {
     lines.map(str::to_owned).to_vec()

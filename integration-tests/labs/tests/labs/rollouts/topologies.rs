@@ -9,9 +9,9 @@ use grayfin_types::{
     plan::PlanResponse,
     rollout::{RolloutState, RolloutStatus},
 };
-use integration_tests::observer::Report;
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
-use integration_tests::{Lab, Options};
+use lab_harness::observer::Report;
+use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
+use lab_harness::{Lab, Options};
 use standin::config::Role;
 
 /// One whole rollout of the first cluster: everything restarted once, the leader moved once at most.

@@ -16,17 +16,13 @@ use grayfin_types::{
     host_sequence::SequenceState,
     rollout::{HostPhase, LockStatus, RolloutState, RolloutStatus},
 };
-use integration_tests::load::run_on_any;
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, Refusal, TO};
-use integration_tests::{Lab, Options, wait};
+use lab_harness::load::run_on_any;
+use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, Refusal, TO, options};
+use lab_harness::{Lab, Options, wait};
 use standin::config::Role;
 use standin::faults::Kind;
 
 use crate::host_faults::faults_of_others::{EMPTY, chunks_on_a_volume, copies};
-
-fn options() -> Options {
-    Options { version: FROM.to_owned(), ..Options::default() }
-}
 
 fn phase_of(status: &RolloutStatus, lab: &Lab, host: u8) -> anyhow::Result<HostPhase> {
     let name = &lab.host(host)?.name;
@@ -308,7 +304,7 @@ async fn an_abort_brings_the_host_back_before_the_upgrade_and_forward_after_the_
 /// A command line that cannot be understood ends with 2, before anybody is asked.
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_command_lines_end_with_2() {
-    let binaries = tokio::task::spawn_blocking(integration_tests::binaries::Binaries::ensure);
+    let binaries = tokio::task::spawn_blocking(lab_harness::binaries::Binaries::ensure);
     let grayfin = binaries.await.expect("it does not panic").expect("it builds").grayfin();
     let lines: [&[&str]; 11] = [
         &["rollout", "start", "trade"],

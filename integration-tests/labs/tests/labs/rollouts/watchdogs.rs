@@ -4,8 +4,8 @@
 
 use anyhow::ensure;
 use grayfin_types::rollout::RolloutState;
-use integration_tests::suite::{self, CANARY, TO};
-use integration_tests::{Lab, Target};
+use lab_harness::suite::{self, CANARY, TO};
+use lab_harness::{Lab, Target};
 use standin::config::Role;
 
 use crate::rollouts::restarts::{options, show};

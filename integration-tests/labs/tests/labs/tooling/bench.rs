@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use benchmarks::{self as bench, Arguments, Row};
-use integration_tests::in_lab::in_lab;
+use lab_harness::in_lab::in_lab;
 
 /// Each figure has a time of ours and one of somebody else's beside it.
 fn ensure_filled(rows: &[Row], count: usize) -> anyhow::Result<()> {
@@ -20,7 +20,7 @@ async fn the_benchmark_fills_its_table() {
     let arguments = Arguments::short();
     let options = bench::options(&arguments).expect("there are enough releases");
     in_lab(&options, async |lab| {
-        let folder = integration_tests::lab::temp_lab_dir("bench-files-")?;
+        let folder = lab_harness::lab::temp_lab_dir("bench-files-")?;
         ensure_filled(&bench::measure_both_backups(&arguments, folder.path()).await?, 4)?;
         ensure_filled(&bench::measure_downtime(lab, &arguments).await?, 2)
     })

@@ -9,15 +9,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use integration_tests::processes::{self, ProcessId};
-use integration_tests::{Lab, Options, Target, address_range, wait};
+use lab_harness::processes::{self, ProcessId};
+use lab_harness::{Lab, Options, Target, address_range, wait};
 use rustix::process::Signal;
 
 const LIMIT: Duration = Duration::from_secs(120);
 
 /// A directory for a lab, in a directory that goes with the test.
 fn folder() -> (tempfile::TempDir, PathBuf) {
-    let outer = integration_tests::lab::temp_lab_dir("lab").unwrap();
+    let outer = lab_harness::lab::temp_lab_dir("lab").unwrap();
     let inner = outer.path().canonicalize().unwrap().join("lab");
     (outer, inner)
 }
@@ -121,7 +121,7 @@ async fn host_agents_and_the_coordinator_can_be_killed_and_started_again() {
 
 /// Starts `lab up` and returns when its machines are on.
 async fn half_way_up(folder: &Path, more: &[&str]) -> Child {
-    let child = Command::new(integration_tests::binaries::Binaries::ensure().unwrap().lab())
+    let child = Command::new(lab_harness::binaries::Binaries::ensure().unwrap().lab())
         .args(["up", "--no-grayfin", "--dir"])
         .arg(folder)
         .args(more)
@@ -167,7 +167,7 @@ async fn a_lab_killed_during_startup_loses_its_machines_and_down_cleans_up() {
     })
     .await
     .unwrap();
-    let mut down = Command::new(integration_tests::binaries::Binaries::ensure().unwrap().lab());
+    let mut down = Command::new(lab_harness::binaries::Binaries::ensure().unwrap().lab());
     assert!(down.args(["down", "--dir"]).arg(&folder).status().unwrap().success());
     assert!(!folder.exists());
 }

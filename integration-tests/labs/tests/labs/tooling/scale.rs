@@ -4,8 +4,8 @@
 use anyhow::{Context, ensure};
 use benchmarks::scale::{self, Arguments};
 use benchmarks::{Figure, Part};
-use integration_tests::suite::print_line;
-use integration_tests::verdict::Verdict;
+use lab_harness::suite::print_line;
+use lab_harness::verdict::Verdict;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "three hundred played host agents: `cargo lab suite` runs it"]
@@ -15,7 +15,7 @@ async fn many_hosts_places_and_watchers_disturb_nobody() -> anyhow::Result<()> {
 
 async fn in_short() -> anyhow::Result<()> {
     for part in scale::PARTS {
-        let folder = integration_tests::lab::temp_lab_dir("bench-scale-")?;
+        let folder = lab_harness::lab::temp_lab_dir("bench-scale-")?;
         let rows = scale::measure(part, &Arguments::short(), folder.path()).await;
         let rows = rows.with_context(|| format!("{part:?}"))?;
         print_line(&format!("{rows:#?}"));

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::ensure;
-use integration_tests::binaries::Binaries;
-use integration_tests::packages::Packages;
-use integration_tests::{lab, suite};
 use lab_cli::trial::Trial;
+use lab_harness::binaries::Binaries;
+use lab_harness::packages::Packages;
+use lab_harness::{lab, suite};
 use standin::package::Release;
 
 const VERSIONS: [&str; 2] = ["3.00.4.1", "3.00.5"];

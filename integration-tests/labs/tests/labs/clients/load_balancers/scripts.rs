@@ -10,14 +10,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use integration_tests::suite::{NOTICE_LIMIT, print_line};
+use lab_harness::suite::{NOTICE_LIMIT, print_line};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{Balancer, free_port, has_balancers, repository};
 
 /// The hooks run on a host with the nodes 1 and 4. No balancer knows the second.
-struct Site {
+struct HookFixture {
     dir: tempfile::TempDir,
     nodes: Vec<u16>,
     _runtime: tokio::runtime::Runtime,
@@ -55,7 +55,7 @@ fn session_with(port: u16, node: u8) -> Option<TcpStream> {
     (0..30).map(|_| connect(port)).find(|it| query(it) == Some(node))
 }
 
-impl Site {
+impl HookFixture {
     fn new() -> Option<Self> {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let start = |number| {
@@ -137,7 +137,7 @@ const COMPUTE_NODE: &str = "compute_node node4 127.0.0.1 4";
 #[test]
 #[ignore = "it needs HAProxy and nginx: `cargo lab suite` runs it"]
 fn haproxy_drains_first_and_closes_afterwards() {
-    let Some(site) = Site::new() else { return };
+    let Some(site) = HookFixture::new() else { return };
     let (_balancer, port, api) = site.haproxy("");
     let command = format!("haproxy.sh --drain 0 {api} ddb");
     let (own, other) = (session_with(port, 1).unwrap(), session_with(port, 2).unwrap());
@@ -155,7 +155,7 @@ fn haproxy_drains_first_and_closes_afterwards() {
 #[test]
 #[ignore = "it needs HAProxy and nginx: `cargo lab suite` runs it"]
 fn nginx_closes_no_session_and_reloads_only_for_a_change() {
-    let Some(site) = Site::new() else { return };
+    let Some(site) = HookFixture::new() else { return };
     let (_balancer, port, arguments) = site.nginx();
     let command = format!("nginx.sh {arguments}");
     let failing_reload = command.replace(" nginx ", " false ");
@@ -172,7 +172,7 @@ fn nginx_closes_no_session_and_reloads_only_for_a_change() {
 #[test]
 #[ignore = "it needs HAProxy and nginx: `cargo lab suite` runs it"]
 fn the_samples_hold_512_clients_for_each_node() {
-    let Some(site) = Site::new() else { return };
+    let Some(site) = HookFixture::new() else { return };
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
     for (_balancer, port, _) in [site.haproxy(""), site.nginx()] {
@@ -184,7 +184,7 @@ fn the_samples_hold_512_clients_for_each_node() {
 #[test]
 #[ignore = "it needs HAProxy and nginx: `cargo lab suite` runs it"]
 fn a_check_changes_nothing_and_only_skipped_nodes_may_be_unknown() {
-    let Some(site) = Site::new() else { return };
+    let Some(site) = HookFixture::new() else { return };
     let ((_haproxy, first, api), (_nginx, second, files)) = (site.haproxy(""), site.nginx());
     site.hook("before_stop", &format!("haproxy.sh --drain 0 {api} dbd")).unwrap_err();
     site.run(&[], &format!("haproxy.sh --check node1 {api} ddb dbd")).unwrap_err();
@@ -210,7 +210,7 @@ fn a_check_changes_nothing_and_only_skipped_nodes_may_be_unknown() {
 #[test]
 #[ignore = "it needs HAProxy and nginx: `cargo lab suite` runs it"]
 fn a_balancer_that_is_down_holds_back_only_a_host_that_serves() {
-    let Some(site) = Site::new() else { return };
+    let Some(site) = HookFixture::new() else { return };
     let ((_balancer, port, api), (_, _, spare)) = (site.haproxy(""), site.haproxy(""));
     let haproxy = format!("haproxy.sh --drain 0 {spare},{api} ddb");
     let nginx = format!("nginx.sh {}", site.nginx().2);
@@ -229,7 +229,7 @@ fn a_balancer_that_is_down_holds_back_only_a_host_that_serves() {
 #[test]
 #[ignore = "it needs HAProxy and nginx: `cargo lab suite` runs it"]
 fn a_server_that_an_administrator_has_disabled_stays_out() {
-    let Some(site) = Site::new() else { return };
+    let Some(site) = HookFixture::new() else { return };
     let ((_haproxy, port, api), (_nginx, _, files)) = (site.haproxy("disabled"), site.nginx());
     let servers = fs::read_to_string(site.path("servers")).unwrap().replacen(';', "down;", 1);
     fs::write(site.path("servers"), &servers).unwrap();

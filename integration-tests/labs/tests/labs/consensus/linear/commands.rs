@@ -1,17 +1,17 @@
-//! Ready-made commands: a host enrols, a rollout over all hosts starts.
+//! Ready-made commands: a host registers, a rollout over all hosts starts.
 
 use super::history::Host;
 use grayfin_coordinator_core::{
     Cmd,
-    state::{commands::Enrol, rollout::RolloutStart},
+    state::{commands::Register, rollout::RolloutStart},
 };
 use grayfin_types::plan::{HostPlan, Plan};
 use grayfin_types::{Generation, LedgerId, RolloutId};
 
 use super::parties::{HOSTS, cluster, host_id};
 
-pub(crate) fn enrol(host: Host) -> Cmd {
-    Cmd::Enrol(Enrol {
+pub(crate) fn register(host: Host) -> Cmd {
+    Cmd::Register(Register {
         host: host_id(host),
         clusters: [cluster()].into(),
         generation: Generation(1),

@@ -22,7 +22,7 @@ pub(super) type Host = u8;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Op {
     /// A token for a host.
-    Allot(Host),
+    Allocate(Host),
     /// A host's promise for a token is recorded.
     Promise(Host, u64),
     /// The lock is to take effect.
@@ -150,7 +150,7 @@ impl SequentialSpec for Locks {
 
     fn invoke(&mut self, op: &Op) -> Ret {
         let done = match *op {
-            Op::Allot(host) => {
+            Op::Allocate(host) => {
                 if self.held.is_some() {
                     return Ret::No;
                 }
@@ -348,7 +348,7 @@ mod tests {
     fn held(host: Host, token: u64) -> Vec<(Op, Ret)> {
         let others = (1..=3).filter(|other| *other != host);
         let promises = others.map(|other| (Op::Promise(other, token), Ret::Done));
-        let mut steps = vec![(Op::Allot(host), Ret::Token(token))];
+        let mut steps = vec![(Op::Allocate(host), Ret::Token(token))];
         steps.extend(promises);
         steps.extend([(Op::Grant(host, token), Ret::Done), (Op::Go(host, token), Ret::Done)]);
         steps
@@ -365,7 +365,7 @@ mod tests {
             (Op::Down(1, 1), Ret::Done),
             (Op::Up(1, 1), Ret::Done),
             (Op::Close(1, 1), Ret::Done),
-            (Op::Allot(2), Ret::No),
+            (Op::Allocate(2), Ret::No),
             (Op::Look, Ret::Saw(1, Some((1, 1, Stage::Closing)))),
             (Op::Closed(1, 1), Ret::Done),
         ]);
@@ -386,7 +386,7 @@ mod tests {
             (
                 "a grant without all promises",
                 vec![
-                    (Op::Allot(1), Ret::Token(1)),
+                    (Op::Allocate(1), Ret::Token(1)),
                     (Op::Promise(2, 1), Ret::Done),
                     (Op::Grant(1, 1), Ret::Done),
                 ],
@@ -427,12 +427,12 @@ mod tests {
     #[test]
     fn concurrent_operations_may_take_either_order_and_unknown_ones_any_time() {
         let history = History::default();
-        let (one, two) = (history.begin(Op::Allot(1)), history.begin(Op::Allot(2)));
+        let (one, two) = (history.begin(Op::Allocate(1)), history.begin(Op::Allocate(2)));
         history.end(one, Ret::No);
         history.end(two, Ret::Token(1));
         history.end(history.begin(Op::Break(1)), Ret::Done);
         // Its answer was lost.
-        let lost = history.begin(Op::Allot(3));
+        let lost = history.begin(Op::Allocate(3));
         history.end(history.begin(Op::Look), Ret::Saw(1, None));
         history.end(history.begin(Op::Look), Ret::Saw(2, Some((3, 2, Stage::Asking))));
         assert_eq!(check(&history), Ok(6));

@@ -17,8 +17,8 @@ use grayfin_proto::{
     v1::group_server::GroupServer,
 };
 use grayfin_types::Incarnation;
-use integration_tests::relay::{Mode, Relay};
-use integration_tests::wait;
+use lab_harness::relay::{Mode, Relay};
+use lab_harness::wait;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -50,7 +50,7 @@ pub(crate) struct Members {
 }
 
 fn free() -> String {
-    format!("127.0.0.1:{}", mutation_tests::free_port())
+    format!("127.0.0.1:{}", fakes::free_port())
 }
 
 impl Member {
@@ -69,7 +69,7 @@ impl Member {
                 election_min_ms: 300,
                 election_max_ms: 600,
             },
-            form: self.id == 1,
+            bootstrap: self.id == 1,
         }
     }
 
@@ -133,7 +133,7 @@ impl Members {
         let first = members.all[0].store().unwrap();
         // Without a group id nobody but the founder may lead.
         first
-            .propose(Cmd::Found { group: "g".to_owned(), incarnation: Incarnation(1) })
+            .propose(Cmd::Bootstrap { group: "g".to_owned(), incarnation: Incarnation(1) })
             .await
             .unwrap();
         for member in &members.all[1..] {

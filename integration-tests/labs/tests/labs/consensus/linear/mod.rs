@@ -30,8 +30,8 @@ use grayfin_types::{
     RolloutId, Seq,
     events::{Event, EventBody},
 };
-use integration_tests::relay::Mode;
-use integration_tests::{suite, wait};
+use lab_harness::relay::Mode;
+use lab_harness::{suite, wait};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -127,7 +127,7 @@ fn check_events(all: &BTreeMap<RolloutId, Vec<Event>>, ended: &[(Op, Ret)]) {
             .unwrap_or_else(|error| panic!("the chain of `{id}`: {error}"));
         for event in events {
             let key = match &event.body {
-                EventBody::TokenAllotted { token, .. } => ("allotted", token.0, String::new()),
+                EventBody::TokenAllocated { token, .. } => ("allotted", token.0, String::new()),
                 EventBody::Granted { token, .. } => ("granted", token.0, String::new()),
                 EventBody::Released { token, .. } => ("released", token.0, String::new()),
                 EventBody::Promised { host, token } => ("promised", token.0, host.to_string()),
@@ -140,7 +140,7 @@ fn check_events(all: &BTreeMap<RolloutId, Vec<Event>>, ended: &[(Op, Ret)]) {
     assert!(twice.is_empty(), "these happened twice: {twice:?}");
     for (op, ret) in ended {
         let key = match (op, ret) {
-            (Op::Allot(_), Ret::Token(token)) => ("allotted", *token, String::new()),
+            (Op::Allocate(_), Ret::Token(token)) => ("allotted", *token, String::new()),
             (Op::Grant(_, token), Ret::Done) => ("granted", *token, String::new()),
             (Op::Promise(host, token), Ret::Done) => ("promised", *token, format!("db{host}")),
             _ => continue,

@@ -27,7 +27,7 @@ use grayfin_types::{
 use rand::RngExt;
 use tokio::task::JoinSet;
 
-use super::commands::{enrol, start};
+use super::commands::{register, start};
 use super::members::Members;
 use super::tags::{Tag, Tags};
 
@@ -79,7 +79,7 @@ impl std::ops::Deref for Parties {
 }
 
 impl Parties {
-    /// Enrols the hosts and lets everybody begin.
+    /// Registers the hosts and lets everybody begin.
     pub(crate) async fn begin(members: &Arc<Members>) -> Self {
         let shared = Arc::new(Shared {
             members: Arc::clone(members),
@@ -88,9 +88,9 @@ impl Parties {
             numbers: AtomicU64::new(0),
             over: AtomicBool::new(false),
         });
-        shared.surely(Cmd::Found { group: "g".to_owned(), incarnation: Incarnation(1) }).await;
+        shared.surely(Cmd::Bootstrap { group: "g".to_owned(), incarnation: Incarnation(1) }).await;
         for host in 1..=HOSTS {
-            shared.surely(enrol(host)).await;
+            shared.surely(register(host)).await;
         }
         let mut tasks = JoinSet::new();
         for _ in 0..2 {
@@ -165,7 +165,7 @@ impl Shared {
     async fn once(&self, op: Op, command: Cmd, tag: String) -> bool {
         let Some(store) = self.members.leading() else { return false };
         let asked = wall_ms();
-        let allots = if let Op::Allot(host) = op { Some(host) } else { None };
+        let allocates = if let Op::Allocate(host) = op { Some(host) } else { None };
         let pending = self.history.begin(op);
         match tokio::time::timeout(PATIENCE, store.propose(command)).await {
             Ok(Ok(response)) => {
@@ -175,7 +175,7 @@ impl Shared {
                 done
             }
             Ok(Err(_)) | Err(_) => {
-                let tag = allots.map_or(Tag::Words(tag), |host| Tag::Allotted(host, asked));
+                let tag = allocates.map_or(Tag::Words(tag), |host| Tag::Allocated(host, asked));
                 self.tags.lost(pending, tag);
                 false
             }
@@ -195,9 +195,9 @@ fn judged(response: &Response) -> Ret {
         Response::Done | Response::Committed { .. } | Response::Permit { allowed: true, .. } => {
             Ret::Done
         }
-        Response::Allotted { token } => Ret::Token(token.0),
+        Response::Allocated { token } => Ret::Token(token.0),
         Response::Permit { .. } | Response::Ignored { .. } | Response::Refused { .. } => Ret::No,
-        Response::Enrolled { .. } | Response::Started { .. } => {
+        Response::Registered { .. } | Response::Started { .. } => {
             panic!("this answers something else: {response:?}")
         }
     }
@@ -233,10 +233,10 @@ async fn drive_rollout(shared: &Shared, state: &State, rollout: &Rollout) {
         RolloutState::Running if rollout.baseline.is_none() => {
             shared
                 .propose(Cmd::SetBaseline {
-                    lists_of: None,
+                    baselines_of: None,
                     rollout: id,
                     chunks: Vec::new(),
-                    lists: BTreeMap::new(),
+                    baselines: BTreeMap::new(),
                 })
                 .await;
         }
@@ -247,8 +247,8 @@ async fn drive_rollout(shared: &Shared, state: &State, rollout: &Rollout) {
                         && run.staging == StagingProgress::Done
                 });
                 let Some(host) = ready.map(|run| run.host.clone()) else { return };
-                let op = Op::Allot(number(&host));
-                shared.once(op, Cmd::AllotToken { rollout: id, host }, String::new()).await;
+                let op = Op::Allocate(number(&host));
+                shared.once(op, Cmd::AllocateToken { rollout: id, host }, String::new()).await;
             }
             Some(lock) => drive_lock(shared, rollout, lock).await,
         },
@@ -282,7 +282,7 @@ async fn drive_lock(shared: &Shared, rollout: &Rollout, lock: &HostLock) {
     let (tag, of) = (shared.number(), number(&host));
     let up = rollout.host(&host).is_some_and(|run| run.sequence() == Some(&SequenceState::Up));
     match lock.stage {
-        LockStage::Asking if lock.promises.iter().all(|promise| promise.promised) => {
+        LockStage::Acquiring if lock.promises.iter().all(|promise| promise.promised) => {
             let reason = format!("grant {tag}");
             let (findings, skipped, why) = (Vec::new(), Vec::new(), reason.clone());
             let command = Cmd::Grant { rollout: id, host, token, reason, findings, skipped };
@@ -292,7 +292,7 @@ async fn drive_lock(shared: &Shared, rollout: &Rollout, lock: &HostLock) {
             let command = Cmd::Close { rollout: id, host, token, soaked_ms: tag };
             shared.once(Op::Close(of, token.0), command, tag.to_string()).await;
         }
-        LockStage::Asking | LockStage::Held | LockStage::Closing => {}
+        LockStage::Acquiring | LockStage::Held | LockStage::Closing => {}
     }
 }
 
@@ -331,7 +331,7 @@ async fn look(shared: Arc<Shared>) {
 pub(crate) fn seen_in(state: &State) -> Ret {
     let held = state.locks.get(&cluster()).map(|lock| {
         let stage = match lock.stage {
-            LockStage::Asking => Stage::Asking,
+            LockStage::Acquiring => Stage::Asking,
             LockStage::Held => Stage::Held,
             LockStage::Closing => Stage::Closing,
         };
@@ -382,7 +382,7 @@ impl Agent {
                 if lock.stage == LockStage::Held {
                     self.work(lock.rollout.clone(), lock.token.0).await;
                 }
-            } else if lock.stage == LockStage::Asking {
+            } else if lock.stage == LockStage::Acquiring {
                 self.promise(lock.token.0).await;
             }
         }
@@ -393,7 +393,7 @@ impl Agent {
         self.position
     }
 
-    fn report(&mut self, token: u64, step: Step, happened: ReportKind) -> Cmd {
+    fn report(&mut self, token: u64, step: Step, kind: ReportKind) -> Cmd {
         let position = self.next();
         Cmd::Reported {
             report: Report {
@@ -402,8 +402,8 @@ impl Agent {
                 cluster: None,
                 step,
                 undo: false,
-                happened,
-                seen: String::new(),
+                kind,
+                detail: String::new(),
                 position,
                 chain: String::new(),
                 at_ms: 0,
@@ -470,8 +470,9 @@ impl Agent {
 
     fn told_to_close(&self, token: u64) -> bool {
         let Some(state) = self.shared.anyone().map(|store| store.state()) else { return false };
-        let Some(enrolment) = state.hosts.get(&host_id(self.host)) else { return false };
-        let orders = enrolment.outboxes.get(&cluster()).map_or(&[][..], |outbox| &outbox.pending);
+        let Some(registration) = state.hosts.get(&host_id(self.host)) else { return false };
+        let orders =
+            registration.outboxes.get(&cluster()).map_or(&[][..], |outbox| &outbox.pending);
         orders.iter().any(|order| order.kind == OrderKind::Close && order.token.0 == token)
     }
 }

@@ -20,7 +20,7 @@ pub(crate) enum Tag {
     /// The words in the event are this operation's alone.
     Words(String),
     /// A token for the host, asked for at this time of the clock.
-    Allotted(Host, u64),
+    Allocated(Host, u64),
 }
 
 /// The operations of unknown outcome that took effect.
@@ -56,7 +56,7 @@ impl Tags {
                 EventBody::HostVerified { soaked_ms, .. } => {
                     words.insert(soaked_ms.to_string());
                 }
-                EventBody::TokenAllotted { host, .. } => tokens.push((number(host), event.at_ms)),
+                EventBody::TokenAllocated { host, .. } => tokens.push((number(host), event.at_ms)),
                 _ => {}
             }
         }
@@ -66,7 +66,7 @@ impl Tags {
         };
         let took = |tag: &Tag| match tag {
             Tag::Words(text) => words.contains(text),
-            Tag::Allotted(host, at) => near(*host, *at),
+            Tag::Allocated(host, at) => near(*host, *at),
         };
         let lost = self.0.into_inner().unwrap();
         Took(lost.into_iter().filter(|(_, tag)| took(tag)).map(|(pending, _)| pending).collect())

@@ -12,9 +12,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use integration_tests::ddb::{PASSWORD, USER};
-use integration_tests::suite::{self, print_line};
-use integration_tests::{Lab, Options};
+use lab_harness::ddb::{PASSWORD, USER};
+use lab_harness::suite::{self, print_line};
+use lab_harness::{Lab, Options};
 
 use super::packed;
 use crate::installation::first_hour::{nodes, wait_connected, works};

@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use integration_tests::binaries::Binaries;
-use integration_tests::suite::{self, CANARY, FROM, TO};
-use integration_tests::{Options, Target};
+use lab_harness::binaries::Binaries;
+use lab_harness::suite::{self, CANARY, FROM, TO};
+use lab_harness::{Options, Target};
 use seccompiler::{SeccompAction, SeccompFilter};
 
 use self::server::{Server, content};
@@ -76,7 +76,7 @@ fn real_tarball() -> anyhow::Result<Option<PathBuf>> {
 /// The released programs, unpacked, if there are any.
 fn released() -> anyhow::Result<Option<(tempfile::TempDir, PathBuf)>> {
     let Some(tarball) = real_tarball()? else { return Ok(None) };
-    let folder = integration_tests::lab::temp_lab_dir("released-")?;
+    let folder = lab_harness::lab::temp_lab_dir("released-")?;
     let mut tar = Command::new("tar");
     tar.arg("xzf").arg(&tarball).args(["--strip-components=1", "-C"]).arg(folder.path());
     ensure!(tar.status()?.success(), "unpack `{}`", tarball.display());
@@ -86,7 +86,7 @@ fn released() -> anyhow::Result<Option<(tempfile::TempDir, PathBuf)>> {
 
 /// A tarball of this workspace's programs, unless somebody names another one; it goes with its directory.
 pub(crate) fn packed() -> anyhow::Result<(tempfile::TempDir, PathBuf)> {
-    let folder = integration_tests::lab::temp_lab_dir("programs-")?;
+    let folder = lab_harness::lab::temp_lab_dir("programs-")?;
     if let Some(named) = std::env::var_os(TARBALL) {
         return Ok((folder, named.into()));
     }

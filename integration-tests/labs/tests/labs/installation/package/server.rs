@@ -30,7 +30,7 @@ pub(super) struct Server {
 
 /// What a script left: its exit code and everything that it said.
 #[derive(Debug)]
-pub(super) struct Said {
+pub(super) struct ScriptOutput {
     pub(super) code: Option<i32>,
     pub(super) text: String,
 }
@@ -38,7 +38,7 @@ pub(super) struct Said {
 impl Server {
     /// A server with an unpacked tarball in `/root`.
     pub(super) fn with(tarball: &Path) -> anyhow::Result<Self> {
-        let server = Self { folder: integration_tests::lab::temp_lab_dir("package-")? };
+        let server = Self { folder: lab_harness::lab::temp_lab_dir("package-")? };
         for name in ["changes/root/bin", "work", "root"] {
             fs::create_dir_all(server.folder.path().join(name))?;
         }
@@ -62,7 +62,7 @@ impl Server {
     }
 
     /// Runs a script as root.
-    pub(super) fn run(&self, script: &str) -> anyhow::Result<Said> {
+    pub(super) fn run(&self, script: &str) -> anyhow::Result<ScriptOutput> {
         let output = Command::new("timeout")
             .args([LIMIT, "unshare", "--mount", "--pid", "--net", "--fork", "--kill-child"])
             .args(["bash", "-c", ENTER, "enter"])
@@ -73,8 +73,8 @@ impl Server {
             .context("make a server; this needs root")?;
         let text = [output.stdout, output.stderr].concat();
         let text = String::from_utf8_lossy(&text).into_owned();
-        integration_tests::suite::print_line(&format!("$ {script}\n{text}"));
-        Ok(Said { code: output.status.code(), text })
+        lab_harness::suite::print_line(&format!("$ {script}\n{text}"));
+        Ok(ScriptOutput { code: output.status.code(), text })
     }
 
     /// Runs a script that must succeed; returns what it said.

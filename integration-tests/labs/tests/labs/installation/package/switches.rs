@@ -6,8 +6,8 @@ use std::fs::{self, File};
 use anyhow::ensure;
 use grayfin_proto::clock::system_ms;
 use grayfin_types::rule::TestSwitch;
-use integration_tests::suite::{self, CANARY, FROM, TO};
-use integration_tests::{Options, Target};
+use lab_harness::suite::{self, CANARY, FROM, TO};
+use lab_harness::{Options, Target};
 use rustix::fs::{FlockOperation, flock};
 
 use super::{released, report};

@@ -1,7 +1,7 @@
 //! No failure hides another, and each names its cause.
 
 use anyhow::ensure;
-use integration_tests::{
+use lab_harness::{
     Options, Target,
     suite::{self, CANARY, TO},
 };

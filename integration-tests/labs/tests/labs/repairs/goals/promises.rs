@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::RolloutState;
-use integration_tests::{
+use lab_harness::{
     Lab, Options,
     suite::{self, CANARY, FROM, TO},
 };
@@ -18,7 +18,7 @@ use crate::{
     clients::load_balancers::put_on_hosts,
     installation::packages::tell,
     repairs::{
-        alarms::{pause_after_first, wait_for_notice},
+        alarms::{pause_after_first, wait_for_notification},
         repair::{fail_to_start, options, run},
     },
 };
@@ -183,7 +183,7 @@ async fn a_failing_hook_does_not_prevent_stopping_here() {
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_narrower_restart_leaves_the_other_hosts_to_do() {
     suite::in_lab(&options(), async |lab| {
-        let notices = tell(lab).await?;
+        let notifications = tell(lab).await?;
         let id = lab.start_restart(&[&CANARY[..], &["--pause-after", "first"]].concat()).await?;
         let status = lab.wait_state(&id, RolloutState::Paused).await?;
         lab.steer("abort", &id).await?;
@@ -196,8 +196,8 @@ async fn a_narrower_restart_leaves_the_other_hosts_to_do() {
         lab.wait_state(&id, RolloutState::Succeeded).await?;
         let remaining = format!("Not restarted yet: `{}`", waiting[1].host);
         ensure!(run(lab, &["rollout", "repair"], 0).await?.contains(&remaining));
-        let notice = wait_for_notice(&notices, &id).await?;
-        ensure!(!notice.to_string().contains("Nothing is to be done"), "{notice}");
+        let notification = wait_for_notification(&notifications, &id).await?;
+        ensure!(!notification.to_string().contains("Nothing is to be done"), "{notification}");
 
         choose(lab, "1", &["Nothing is left to do"]).await?;
         ensure_healthy(lab, FROM).await

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use integration_tests::{Lab, Target, load, suite::TO};
+use lab_harness::{Lab, Target, load, suite::TO};
 use standin::{config::Role, faults::Kind};
 
 const SUBSCRIBE: &str = r#"subscribeTable("", "trades", "save")"#;

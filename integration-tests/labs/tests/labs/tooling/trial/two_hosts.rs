@@ -7,9 +7,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
-use integration_tests::binaries::Binaries;
-use integration_tests::{lab, suite};
 use lab_cli::trial::Trial;
+use lab_harness::binaries::Binaries;
+use lab_harness::{lab, suite};
 use rustix::process::{Pid, Signal};
 use standin::faults::{self, Kind};
 use standin::package::{Builder, Content, License, PackageFile, Release};

@@ -7,7 +7,7 @@ use grayfin_types::{
     caveats::Caveats,
     fleet::{ClusterState, FleetRolloutState},
     host::{PendingSetting, describe_unapplied},
-    notices::{NOTICE_FORM, Notice, NoticeKind},
+    notifications::{NOTIFICATION_FORMAT_VERSION, Notification, NotificationKind},
     pipelines::describe_unjudged,
     reason::Reason,
     rollout::RolloutState,
@@ -18,20 +18,20 @@ use crate::{
     apply::Applier,
     state::{
         FleetRollout, FleetRolloutMember, HostRun, Rollout, State, WAITING_MAX,
-        commands::{NoticeAction, Response},
+        commands::{NotificationAction, Response},
     },
 };
 
 /// Returns whether a notification only says that a rollout has succeeded.
-pub fn is_success(notice: &Notice) -> bool {
-    notice.state == Some(RolloutState::Succeeded)
-        && notice.code.is_none()
-        && notice.event != NoticeKind::Resolved
+pub fn is_success(notification: &Notification) -> bool {
+    notification.state == Some(RolloutState::Succeeded)
+        && notification.code.is_none()
+        && notification.event != NotificationKind::Resolved
 }
 
 /// Returns whether a notification only says that a rollout is paused, as somebody asked.
-pub fn is_pause(notice: &Notice) -> bool {
-    is_paused(notice.state, notice.code)
+pub fn is_pause(notification: &Notification) -> bool {
+    is_paused(notification.state, notification.code)
 }
 
 fn is_paused(state: Option<RolloutState>, code: Option<Code>) -> bool {
@@ -50,25 +50,25 @@ impl WaitTracker {
     /// Returns the notification for a fleet rollout that has needed an operator for `after_ms`, for
     /// as long as it does. It is not persisted: the next leader sends it again, with the same
     /// id.
-    pub fn overdue_fleet_notice(
+    pub fn overdue_fleet_notification(
         &mut self,
         state: &State,
         now_ms: u64,
         after_ms: u64,
-    ) -> Option<Notice> {
+    ) -> Option<Notification> {
         let previous = self.fleet_rollout.take();
-        let notice = state.fleet.active().and_then(fleet_notice)?;
-        let previous = previous.filter(|(id, _)| *id == notice.id);
+        let notification = state.fleet.active().and_then(fleet_notification)?;
+        let previous = previous.filter(|(id, _)| *id == notification.id);
         let since_ms = previous.map_or(now_ms, |(_, since_ms)| since_ms);
-        self.fleet_rollout = Some((notice.id.clone(), since_ms));
+        self.fleet_rollout = Some((notification.id.clone(), since_ms));
         let is_overdue = now_ms.saturating_sub(since_ms) >= after_ms;
-        is_overdue.then_some(Notice { at_ms: since_ms, ..notice })
+        is_overdue.then_some(Notification { at_ms: since_ms, ..notification })
     }
 }
 
 /// Builds the notification of why a fleet rollout needs an operator. Its id changes with each
 /// operator action.
-fn fleet_notice(fleet_rollout: &FleetRollout) -> Option<Notice> {
+fn fleet_notification(fleet_rollout: &FleetRollout) -> Option<Notification> {
     let lacks_package = |member: &FleetRolloutMember| {
         member.state == ClusterState::Waiting && member.found.blocked && !member.found.supplied
     };
@@ -84,7 +84,7 @@ fn fleet_notice(fleet_rollout: &FleetRollout) -> Option<Notice> {
     };
 
     let (code, why, remedy) = if is_stalled {
-        let detail = fleet_rollout.against.as_ref().map_or_else(String::new, |objection| {
+        let detail = fleet_rollout.version_failure.as_ref().map_or_else(String::new, |objection| {
             format!(
                 ": {}: {}",
                 objection.cluster,
@@ -99,11 +99,11 @@ fn fleet_notice(fleet_rollout: &FleetRollout) -> Option<Notice> {
         (Code::ApprovalMissing, why, "`grayfin fleet approve`")
     };
 
-    let last_ms = fleet_rollout.acts.last().map_or(fleet_rollout.started_ms, |act| act.at_ms);
-    Some(Notice {
-        form: NOTICE_FORM,
+    let last_ms = fleet_rollout.audit_log.last().map_or(fleet_rollout.started_ms, |act| act.at_ms);
+    Some(Notification {
+        format_version: NOTIFICATION_FORMAT_VERSION,
         id: format!("{}-{last_ms}-{code}", fleet_rollout.id),
-        event: NoticeKind::Waiting,
+        event: NotificationKind::Waiting,
         text: format!("The fleet rollout to {} {why}", fleet_rollout.target),
         remedy: remedy.to_owned(),
         cluster: None,
@@ -118,28 +118,31 @@ fn fleet_notice(fleet_rollout: &FleetRollout) -> Option<Notice> {
 }
 
 /// Builds the notification for what has just happened to a rollout.
-pub(crate) fn rollout_notice(
+pub(crate) fn rollout_notification(
     rollout: &Rollout,
-    event: NoticeKind,
+    event: NotificationKind,
     reason: Option<&Reason>,
     at_ms: u64,
-) -> Notice {
+) -> Notification {
     let loss = crate::apply::data_loss::unacknowledged(rollout);
     let reason = loss.as_ref().or(reason);
     let host = rollout.current_host().map(|run| run.host.clone());
 
-    Notice {
-        form: NOTICE_FORM,
+    Notification {
+        format_version: NOTIFICATION_FORMAT_VERSION,
         // The sequence number makes the id unique. A wait has no number of its own, so it gets a
         // suffix.
         id: match event {
-            NoticeKind::Waiting => format!("{}-{}-waiting", rollout.id, rollout.last_seq),
-            NoticeKind::Halted | NoticeKind::Ended | NoticeKind::Resolved | NoticeKind::Test => {
+            NotificationKind::Waiting => format!("{}-{}-waiting", rollout.id, rollout.last_seq),
+            NotificationKind::Halted
+            | NotificationKind::Ended
+            | NotificationKind::Resolved
+            | NotificationKind::Test => {
                 format!("{}-{}", rollout.id, rollout.last_seq)
             }
         },
         event,
-        text: notice_text(rollout, event, reason),
+        text: notification_text(rollout, event, reason),
         remedy: reason.map(|reason| reason.remedy.clone()).unwrap_or_default(),
         cluster: Some(rollout.cluster.clone()),
         rollout: Some(rollout.id.clone()),
@@ -212,33 +215,37 @@ fn unrepaired_host(rollout: &Rollout) -> Option<&HostId> {
         .find(|host| rollout.upgraded_hosts().all(|run| run.host != **host))
 }
 
-fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) -> String {
-    let subject = notice_subject(rollout);
+fn notification_text(
+    rollout: &Rollout,
+    event: NotificationKind,
+    reason: Option<&Reason>,
+) -> String {
+    let subject = notification_subject(rollout);
     let cause = reason.map_or_else(String::new, cause_suffix);
     match event {
-        NoticeKind::Halted => format!("{subject} has halted and needs you{cause}"),
-        NoticeKind::Waiting if rollout.former_alarm().is_some() => {
+        NotificationKind::Halted => format!("{subject} has halted and needs you{cause}"),
+        NotificationKind::Waiting if rollout.former_alarm().is_some() => {
             format!("{subject} needs you now{cause}")
         }
-        NoticeKind::Waiting if is_paused(Some(rollout.state), reason.map(|it| it.code)) => {
+        NotificationKind::Waiting if is_paused(Some(rollout.state), reason.map(|it| it.code)) => {
             let is_affected =
                 |run: &&HostRun| rollout.plan.untouched_hosts().all(|host| *host != run.host);
             let runs: Vec<_> = rollout.hosts.iter().filter(is_affected).collect();
             let ended_count = runs.iter().filter(|run| run.has_ended()).count();
             format!("{subject} is paused as requested, after {ended_count} of {} hosts", runs.len())
         }
-        NoticeKind::Waiting if reason.is_some_and(|why| why.code == Code::FeedStopped) => {
+        NotificationKind::Waiting if reason.is_some_and(|why| why.code == Code::FeedStopped) => {
             format!("{subject} has paused and needs you{cause}")
         }
-        NoticeKind::Waiting => format!("{subject} does not continue{cause}"),
-        NoticeKind::Ended | NoticeKind::Resolved | NoticeKind::Test => {
+        NotificationKind::Waiting => format!("{subject} does not continue{cause}"),
+        NotificationKind::Ended | NotificationKind::Resolved | NotificationKind::Test => {
             ending_text(rollout, &subject, reason)
         }
     }
 }
 
 /// Names a rollout at the start of a sentence.
-fn notice_subject(rollout: &Rollout) -> String {
+fn notification_subject(rollout: &Rollout) -> String {
     let subject = match (&rollout.plan.turn, rollout.plan.kind()) {
         (Some(turn), _) => format!("In {}, the {turn}", rollout.cluster),
         (None, RolloutKind::Restart) => format!("The restart of {}", rollout.cluster),
@@ -331,16 +338,19 @@ fn ending_suffix(rollout: &Rollout, missed: &str) -> String {
 }
 
 impl Applier<'_> {
-    pub(crate) fn apply_notice(&mut self, action: &NoticeAction) -> Response {
+    pub(crate) fn apply_notification(&mut self, action: &NotificationAction) -> Response {
         match action {
-            NoticeAction::Alarm { cluster, alarm } => self.set_alarm(cluster, alarm.as_ref()),
-            NoticeAction::Unmute { cluster, host } => self.unmute_host(cluster, host),
-            NoticeAction::Clocks { rollout, clocks } => self.record_clocks(rollout, clocks),
-            NoticeAction::Overdue { rollout, since_ms } => {
+            NotificationAction::Alarm { cluster, alarm } => self.set_alarm(cluster, alarm.as_ref()),
+            NotificationAction::Unmute { cluster, host } => self.unmute_host(cluster, host),
+            NotificationAction::Clocks { rollout, clocks } => self.record_clocks(rollout, clocks),
+            NotificationAction::Overdue { rollout, since_ms } => {
                 self.notify_former_wait(rollout, *since_ms)
             }
-            NoticeAction::Delivered { ids } => {
-                self.state.notices.pending.retain(|notice| !ids.contains(&notice.id));
+            NotificationAction::Delivered { ids } => {
+                self.state
+                    .notifications
+                    .pending
+                    .retain(|notification| !ids.contains(&notification.id));
                 Response::Done
             }
         }
@@ -349,24 +359,25 @@ impl Applier<'_> {
     /// Queues a notification if the state that a rollout has just entered warrants one.
     pub(crate) fn notify_state_change(&mut self, rollout: &RolloutId, new_state: RolloutState) {
         if new_state == RolloutState::Halted {
-            self.queue_notice(rollout, NoticeKind::Halted);
+            self.queue_notification(rollout, NotificationKind::Halted);
         } else if new_state.is_final() {
-            self.queue_notice(rollout, NoticeKind::Ended);
-            self.state.notices.waits.remove(rollout);
+            self.queue_notification(rollout, NotificationKind::Ended);
+            self.state.notifications.waits.remove(rollout);
         }
     }
 
-    fn queue_notice(&mut self, id: &RolloutId, event: NoticeKind) {
+    fn queue_notification(&mut self, id: &RolloutId, event: NotificationKind) {
         let Some(rollout) = self.state.rollouts.get(id) else { return };
-        let notice = rollout_notice(rollout, event, rollout.halted.as_ref(), self.at_ms);
-        enqueue(&mut self.state.notices.pending, notice);
+        let notification =
+            rollout_notification(rollout, event, rollout.halted.as_ref(), self.at_ms);
+        enqueue(&mut self.state.notifications.pending, notification);
     }
 }
 
 /// A full queue drops its oldest success, or else its oldest notification.
-pub(crate) fn enqueue(pending: &mut VecDeque<Notice>, notice: Notice) {
+pub(crate) fn enqueue(pending: &mut VecDeque<Notification>, notification: Notification) {
     if pending.len() >= WAITING_MAX {
         pending.remove(pending.iter().position(is_success).unwrap_or(0));
     }
-    pending.push_back(notice);
+    pending.push_back(notification);
 }

@@ -2,7 +2,7 @@
 
 use grayfin_types::{
     Code, RolloutId,
-    notices::NoticeKind,
+    notifications::NotificationKind,
     reason::{Reason, Responsible},
     rollout::RolloutState,
 };
@@ -10,7 +10,7 @@ use grayfin_types::{
 use crate::{
     apply::{
         Applier,
-        notices::{enqueue, rollout_notice},
+        notifications::{enqueue, rollout_notification},
     },
     state::{Rollout, alarms::is_alarm, commands::Response},
 };
@@ -43,7 +43,7 @@ impl Applier<'_> {
         let rollout = self.state.rollouts.get(id).filter(|rollout| {
             !rollout.state.is_final()
                 && rollout.waiting_since_ms == Some(since_ms)
-                && self.state.notices.waits.get(id) != Some(&since_ms)
+                && self.state.notifications.waits.get(id) != Some(&since_ms)
         });
         let Some(rollout) = rollout else {
             return Response::ignored("it does not wait any more, or that was told");
@@ -56,9 +56,10 @@ impl Applier<'_> {
             .or_else(|| waits.iter().find(|why| why.code.responsible() != Responsible::Automatic))
             .or_else(|| waits.iter().find(|why| !is_self_resolving(why.code)))
             .or_else(|| waits.first());
-        let notice = rollout_notice(rollout, NoticeKind::Waiting, reason, self.at_ms);
-        self.state.notices.waits.insert(id.clone(), since_ms);
-        enqueue(&mut self.state.notices.pending, notice);
+        let notification =
+            rollout_notification(rollout, NotificationKind::Waiting, reason, self.at_ms);
+        self.state.notifications.waits.insert(id.clone(), since_ms);
+        enqueue(&mut self.state.notifications.pending, notification);
         Response::Done
     }
 }

@@ -4,14 +4,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClusterId, Code, DdbVersion, HostId, RolloutId, rollout::RolloutState};
 
-/// The format version of a [`Notice`]. New fields keep it; a change to an existing field would
-/// raise it.
-pub const NOTICE_FORM: u32 = 1;
+/// The format version of a [`Notification`]. New fields keep it; a change to an existing field
+/// would raise it.
+pub const NOTIFICATION_FORMAT_VERSION: u32 = 1;
 
 /// The occasion of a notification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum NoticeKind {
+pub enum NotificationKind {
     /// A rollout has halted: an operator decides how it continues.
     Halted,
     /// A person is needed: a wait is past its deadline, or an alarm is raised.
@@ -27,13 +27,14 @@ pub enum NoticeKind {
 /// The document that the site's command reads and its webhook receives. Every field is always
 /// present.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Notice {
-    /// [`NOTICE_FORM`].
-    pub form: u32,
+pub struct Notification {
+    /// [`NOTIFICATION_FORMAT_VERSION`].
+    #[serde(rename = "form")]
+    pub format_version: u32,
     /// Identifies the event, for deduplication: a notification that is sent twice has the same id.
     pub id: String,
     /// What happened.
-    pub event: NoticeKind,
+    pub event: NotificationKind,
     /// The event in a plain sentence.
     pub text: String,
     /// What to do, with the exact command where there is one; empty where nothing is to be done.
@@ -54,13 +55,13 @@ pub struct Notice {
     pub at_ms: u64,
 }
 
-impl Notice {
+impl Notification {
     /// A notification that only tests the channel.
     pub fn for_test(id: String, text: String, at_ms: u64) -> Self {
         Self {
-            form: NOTICE_FORM,
+            format_version: NOTIFICATION_FORMAT_VERSION,
             id,
-            event: NoticeKind::Test,
+            event: NotificationKind::Test,
             text,
             remedy: String::new(),
             cluster: None,

@@ -36,8 +36,8 @@ pub(crate) async fn test(client: &Client, output: Output) -> Result<Exit, Error>
 
     let mut results: Vec<(String, Result<NoticesTried, String>)> = Vec::new();
     for address in client.candidates() {
-        let mut notices = NoticesClient::new(client.channel(&address)?);
-        let answer = match tokio::time::timeout(TEST_TIMEOUT, notices.test(Empty {})).await {
+        let mut service = NoticesClient::new(client.channel(&address)?);
+        let answer = match tokio::time::timeout(TEST_TIMEOUT, service.test(Empty {})).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
             Ok(Err(status)) => Err(status_chain(&status)),
             Err(_) => Err("no answer in time".to_owned()),
@@ -58,7 +58,8 @@ pub(crate) async fn test(client: &Client, output: Output) -> Result<Exit, Error>
     if results.iter().all(|(_, result)| result.as_ref().is_ok_and(is_delivered)) {
         return Ok(Exit::Done);
     }
-    let error = Error::refused(Code::NoticeFailed, "not every coordinator can send notifications");
+    let error =
+        Error::refused(Code::NotificationFailed, "not every coordinator can send notifications");
     Err(failure_hints(&results).into_iter().fold(error, Error::hint))
 }
 
@@ -79,7 +80,7 @@ pub(crate) async fn print_failed_channels(client: &Client, output: Output) {
                 output.print_warning(&format!(
                     "the last message through `{way}` failed: {problem}. A halt may wake nobody: \
                      mend that, then type `grayfin notify test` ({})",
-                    Code::NoticeFailed
+                    Code::NotificationFailed
                 ));
             }
         }
