@@ -551,7 +551,7 @@ impl Applier<'_> {
         match &report.kind {
             ReportKind::State { state } => self.apply_sequence_state(rollout, host, token, state),
             ReportKind::LeftDown { left_down } => {
-                self.release_left_down(rollout, host, token, left_down)
+                self.release_left_down(rollout, host, token, left_down);
             }
             ReportKind::Started if self.is_lock_in_force(rollout, host, token) => {
                 if let Some(run) = self.run_mut(rollout, host) {

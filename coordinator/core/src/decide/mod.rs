@@ -22,17 +22,15 @@
 //!
 //! Deadlines and alarms stand outside these steps, so no state of a rollout escapes them.
 //!
-//! # What the driver does with a [`CheckDecision`]
+//! # What the driver does with the [`Actions`]
 //!
 //! In this order:
 //!
-//! 1. Send the [`wanted`](CheckDecision::wanted) requests to the host agents, and resend them until
-//! they
+//! 1. Send the [`requests`](Actions::requests) to the host agents, and resend them until they
 //!    respond. They follow from committed state, so they need no further commit.
-//! 2. Propose the [`commands`](CheckDecision::commands), in order. Nothing that follows from them
-//! may be
+//! 2. Propose the [`commands`](Actions::commands), in order. Nothing that follows from them may be
 //!    sent before they are committed and applied.
-//! 3. Decide again, on the new state. [`waiting`](CheckDecision::waiting) is for operators, and
+//! 3. Decide again, on the new state. [`waiting`](Actions::waiting) is for operators, and
 //!    determines how soon to probe.
 
 mod alarms;
@@ -230,7 +228,7 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> Actions {
     decision
 }
 
-/// Computes one rollout's share of a [`CheckDecision`].
+/// Computes one rollout's share of the [`Actions`].
 pub(crate) struct RolloutDecider<'a> {
     pub(crate) state: &'a State,
     pub(crate) view: &'a View,
