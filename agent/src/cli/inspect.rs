@@ -10,6 +10,7 @@ use clap::{Args, Subcommand};
 use grayfin_proto::client::error_chain;
 use grayfin_types::{
     ClusterId, Code, DdbVersion, RolloutId,
+    assessment::screen::Notes,
     known_problems::Risk,
     plan::{CanaryOrder, CanarySpec},
     rollout::CanaryStatus,
@@ -45,6 +46,9 @@ pub(super) struct DoctorArgs {
     /// The new version of that upgrade
     #[arg(long, value_name = "VERSION", value_parser = parse_version, requires = "from")]
     to: Option<DdbVersion>,
+    /// Show the notes in full, not only their titles
+    #[arg(long, requires = "from")]
+    verbose: bool,
     /// Write everything that was found into a new file, without names, addresses and secrets
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
@@ -81,7 +85,7 @@ fn inspect_files(folder: &Path, args: &DoctorArgs) -> Result<(), CliError> {
     if args.json {
         print_json(&json!(inspection))?;
     } else {
-        inspection.print(&mut plain_output())?;
+        inspection.print(&mut plain_output(), Notes::from_verbose_flag(args.verbose))?;
     }
 
     let exit = match &inspection.assessment {
@@ -280,6 +284,7 @@ mod tests {
         let config = ConfigArg { config: "/no/such/agent.toml".into() };
         let chosen = InstallationArgs { config, cluster: None };
         let ask = DoctorArgs {
+            verbose: false,
             chosen,
             files: None,
             from: None,

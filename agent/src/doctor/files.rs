@@ -12,7 +12,10 @@ use std::{
 use grayfin_language::translate;
 use grayfin_types::{
     DdbVersion,
-    assessment::offline::{OfflineAssessment, SameVersion},
+    assessment::{
+        offline::{OfflineAssessment, SameVersion},
+        screen::Notes,
+    },
     host::{NodeSpec, Problem},
     ids::NodeRole,
     reason::Observed,
@@ -261,7 +264,7 @@ impl ConfigProblem {
 
 impl DirInspection {
     /// Prints human-readable tables.
-    pub fn print(&self, out: &mut impl Write) -> io::Result<()> {
+    pub fn print(&self, out: &mut impl Write, notes: Notes) -> io::Result<()> {
         let dir = &self.config_dir;
         writeln!(out, "{}\n", translate(&format!("The configuration in `{dir}`")))?;
         self.print_nodes(out)?;
@@ -271,7 +274,7 @@ impl DirInspection {
 
         if let Some(assessment) = &self.assessment {
             writeln!(out)?;
-            assess::print(out, assessment)?;
+            assess::print(out, assessment, notes)?;
         }
         Ok(())
     }

@@ -71,7 +71,7 @@ fn doctor_judges_an_upgrade_against_the_files() {
         (3, 2, small, RELEASE, 3, "zip: 3.00.4"),
         (3, 2, "", RELEASE, 3, "only if `OLAPCacheEngineSize`"),
         (3, 2, large, PATCH, 0, "live settings, which may differ"),
-        (3, 3, small, PATCH, 0, "Waiver: it needs `--override partition-capacity"),
+        (3, 3, small, PATCH, 0, "Consent: it needs `--override partition-capacity"),
         (3, 1, small, PATCH, 1, "Rolling upgrade: not possible"),
         (1, 2, small, PATCH, 1, "Rolling upgrade: not possible"),
         (3, 1, small, "", 0, "single replica"),

@@ -98,6 +98,7 @@ fn page_name(topic: &str) -> &str {
 /// The pages that are translated into Chinese.
 const CHINESE: &[(&str, &str)] = &[
     ("approval", include_str!("../../../docs/zh/operate/approval.md")),
+    ("assess", include_str!("../../../docs/zh/operate/assess.md")),
     ("backups", include_str!("../../../docs/zh/operate/backups.md")),
     ("clients", include_str!("../../../docs/zh/operate/clients.md")),
     ("doctor", include_str!("../../../docs/zh/operate/doctor.md")),
@@ -110,9 +111,11 @@ const CHINESE: &[(&str, &str)] = &[
     ("notify", include_str!("../../../docs/zh/operate/notify.md")),
     ("outage", include_str!("../../../docs/zh/operate/outage.md")),
     ("packages", include_str!("../../../docs/zh/operate/packages.md")),
+    ("packaging", include_str!("../../../docs/zh/operate/packaging.md")),
     ("restart", include_str!("../../../docs/zh/operate/restart.md")),
     ("rollback", include_str!("../../../docs/zh/operate/rollback.md")),
     ("site-check", include_str!("../../../docs/zh/operate/site-check.md")),
+    ("trial", include_str!("../../../docs/zh/operate/trial.md")),
     ("upgrade", include_str!("../../../docs/zh/operate/upgrade.md")),
     ("walkthrough", include_str!("../../../docs/zh/operate/walkthrough.md")),
     ("when-it-waits", include_str!("../../../docs/zh/operate/when-it-waits.md")),

@@ -127,3 +127,15 @@ fn an_assessment_says_what_it_has_not_read_or_judged() {
     let twin = offline("2.00.14.4", "2.00.16.5", "--lang=en").out;
     assert!(twin.contains("unconfirmed") && !twin.contains("published"), "{twin}");
 }
+
+#[test]
+fn notes_are_listed_by_their_titles_unless_all_is_requested() {
+    let assess = |flag| offline("3.00.2.4", "3.00.4.3", flag).expect(0).out;
+    let (short, full) = (assess("--lang=en"), assess("--verbose"));
+    assert_eq!(short.matches("\nNOTE ").count(), full.matches("\nNOTE ").count());
+
+    let (_, notes) = short.split_once("\nNOTE ").unwrap();
+    assert!(!notes.contains("  effect") && notes.contains("`--verbose`"), "{short}");
+    let (_, notes) = full.split_once("\nNOTE ").unwrap();
+    assert!(notes.contains("  effect") && !notes.contains("`--verbose`"), "{full}");
+}

@@ -12,7 +12,7 @@ use grayfin_types::{
     assessment::{
         layout::Layout,
         offline::{self, OfflineAssessment, SameVersion, SiteFiles},
-        screen::{INDENT, Line},
+        screen::{INDENT, Line, Notes},
     },
     host::NodeSpec,
     ids::NodeRole,
@@ -115,9 +115,13 @@ pub(super) fn assess(
     offline::assess(from, to, Some(site))
 }
 
-pub(super) fn print(out: &mut impl Write, assessment: &OfflineAssessment) -> io::Result<()> {
+pub(super) fn print(
+    out: &mut impl Write,
+    assessment: &OfflineAssessment,
+    notes: Notes,
+) -> io::Result<()> {
     let width = terminal_width(io::stdout()).map_or(WIDTH, |it| it.min(WIDTH));
-    for line in assessment.lines() {
+    for line in assessment.lines(notes) {
         match line {
             Line::Blank => writeln!(out)?,
             Line::Plain(text) => writeln!(out, "{}", wrap(&translate(&text), width).join("\n"))?,

@@ -12,7 +12,7 @@ fn read_files(files: &[(&str, &[u8])]) -> DirInspection {
     }
     let found = read(dir.path()).unwrap();
     let mut printed = Vec::new();
-    found.print(&mut printed).unwrap();
+    found.print(&mut printed, Notes::Full).unwrap();
     let printed = String::from_utf8(printed).unwrap();
     let told = found.nodes.iter().all(|node| printed.contains(&node.alias));
     assert!(told && printed.lines().all(|line| line == line.trim_end()), "{printed}");

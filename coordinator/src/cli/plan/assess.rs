@@ -5,7 +5,7 @@ use grayfin_types::{
     ClusterId, Code, DdbVersion,
     assessment::{
         offline,
-        screen::{self, INDENT, Line, upgrade_path},
+        screen::{self, INDENT, Line, Notes, upgrade_path},
     },
     known_problems::{Assessment, Risk, Severity},
     plan::PlanRequest,
@@ -33,6 +33,9 @@ pub(crate) struct AssessArgs {
     /// The new version, e.g. `3.00.5`
     #[arg(long, value_name = "VERSION", value_parser = parse_version)]
     pub(crate) to: String,
+    /// Show the notes in full, not only their titles
+    #[arg(long)]
+    verbose: bool,
 }
 
 fn require_version(text: &str) -> Result<DdbVersion, Error> {
@@ -49,7 +52,8 @@ impl AssessArgs {
             output.print_warning(&format!("with `--from`, the cluster {cluster} is not asked"));
         }
 
-        output.print_view(&assessment, |width| draw_lines(assessment.lines(), width))?;
+        let notes = Notes::from_verbose_flag(self.verbose);
+        output.print_view(&assessment, |width| draw_lines(assessment.lines(notes), width))?;
         Ok(exit_code(&assessment.risks, assessment.complete))
     }
 }
@@ -76,7 +80,8 @@ pub(crate) async fn run(client: &Client, args: &AssessArgs, output: Output) -> R
         return Err(Error::from_reasons("cannot assess this upgrade", &reasons));
     };
 
-    output.print_view(&assessment, |width| draw_assessment(&assessment, width))?;
+    let notes = Notes::from_verbose_flag(args.verbose);
+    output.print_view(&assessment, |width| draw_assessment(&assessment, notes, width))?;
     Ok(exit_code(&assessment.risks, assessment.complete))
 }
 
@@ -91,11 +96,10 @@ fn exit_code(risks: &[Risk], is_complete: bool) -> Exit {
     }
 }
 
-/// Draws an assessment in full.
-pub(super) fn draw_assessment(assessment: &Assessment, width: usize) -> Text {
+pub(super) fn draw_assessment(assessment: &Assessment, notes: Notes, width: usize) -> Text {
     let Assessment { cluster, from, to, compatibility, risks, last_read, .. } = assessment;
     let mut lines = vec![Line::Plain(format!("{cluster}: {}", upgrade_path(from, to)))];
-    lines.extend(screen::details(compatibility, last_read.as_ref(), risks));
+    lines.extend(screen::details(compatibility, last_read.as_ref(), risks, notes));
     lines.push(Line::Plain(conclusion(assessment)));
     draw_lines(lines, width)
 }

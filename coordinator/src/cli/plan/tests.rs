@@ -2,6 +2,7 @@
 
 use grayfin_types::{
     Code,
+    assessment::screen::Notes,
     known_problems::{Assessment, Evidence, Risk, Severity},
     proofs::Compatibility,
     reason::Reason,
@@ -112,7 +113,7 @@ fn risk(severity: Severity) -> Risk {
 }
 
 fn drawn(risks: Vec<Risk>, width: usize) -> String {
-    draw_assessment(&assessment(risks), width).render(false)
+    draw_assessment(&assessment(risks), Notes::Full, width).render(false)
 }
 
 #[test]
@@ -158,7 +159,8 @@ fn a_plan_and_a_preflight_fit_in_chinese() {
     let answer = PlanResponse { assessment: Some(assessed.clone()), ..answer(sample_plan()) };
     ensure_fits_in_chinese(|width| draw_plan_response(&answer, false, width));
     ensure_fits_in_chinese(|width| draw_plan_response(&answer, true, width));
-    ensure_fits_in_chinese(|width| draw_assessment(&assessed, width));
+    ensure_fits_in_chinese(|width| draw_assessment(&assessed, Notes::Full, width));
+    ensure_fits_in_chinese(|width| draw_assessment(&assessed, Notes::Titles, width));
     let findings = vec![finding(true, Code::NodeDown), finding(false, Code::FactStale)];
     let refused = PlanResponse { findings, ready: false, preflight: None, ..answer };
     ensure_fits_in_chinese(|width| status_view::draw_preflight(&refused, false, width));

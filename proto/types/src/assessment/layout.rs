@@ -106,7 +106,7 @@ impl Layout<'_> {
             "replica-elsewhere",
             Severity::Risk,
             "with dfsReplicaReliabilityLevel=0, the default, all replicas of a chunk may share a host",
-            "if they do, no rollout starts, and no waiver changes that",
+            "if they do, no rollout starts, and no consent changes that",
             "look for such chunks with `getClusterChunksStatus()`, and move a replica of each with \
              `moveReplicas`; set `dfsReplicaReliabilityLevel=1` for new ones",
         )

@@ -9,7 +9,7 @@ use crate::{
         layout::{Layout, PARTITION_CAPACITY},
         notes::{self, last_read, path_verdict},
         risks,
-        screen::{self, Line},
+        screen::{self, Line, Notes},
         settings::ClusterNodeSettings,
     },
     ids::NodeRole,
@@ -226,9 +226,14 @@ fn effect(flag: &str) -> &'static str {
 
 impl OfflineAssessment {
     /// The answers come last, where a terminal still shows them.
-    pub fn lines(&self) -> Vec<Line> {
+    pub fn lines(&self, notes: Notes) -> Vec<Line> {
         let mut lines = vec![Line::Plain(screen::upgrade_path(&self.from, &self.to))];
-        lines.extend(screen::details(&self.compatibility, self.last_read.as_ref(), &self.risks));
+        lines.extend(screen::details(
+            &self.compatibility,
+            self.last_read.as_ref(),
+            &self.risks,
+            notes,
+        ));
         lines.extend(
             self.config_dir.iter().map(|dir| Line::Plain(format!("Judged: the files in `{dir}`"))),
         );
@@ -242,7 +247,7 @@ impl OfflineAssessment {
 
     fn answers(&self) -> Vec<String> {
         if !self.can_roll && !self.is_unknown {
-            return vec!["Rolling upgrade: not possible, and no waiver changes that".to_owned()];
+            return vec!["Rolling upgrade: not possible, and no consent changes that".to_owned()];
         }
 
         let rolling = if self.risks.iter().any(Risk::is_blocking) {
@@ -253,13 +258,13 @@ impl OfflineAssessment {
             "Rolling upgrade: possible, by what was judged"
         };
         let needed =
-            self.waivers.iter().map(|flag| format!("Waiver: it needs `{flag}`") + effect(flag));
+            self.waivers.iter().map(|flag| format!("Consent: it needs `{flag}`") + effect(flag));
         let possible = self.possible_waivers.iter().map(|flag| {
-            format!("Waiver: depending on your settings, it needs `{flag}`") + effect(flag)
+            format!("Consent: depending on your settings, it needs `{flag}`") + effect(flag)
         });
         let mut waivers = Vec::from_iter(needed.chain(possible));
         if waivers.is_empty() {
-            waivers.push("Waiver: these versions need none".to_owned());
+            waivers.push("Consent: these versions need none".to_owned());
         }
 
         let way_back = if self.has_rollback {

@@ -22,6 +22,19 @@ pub enum Line {
     Labelled(&'static str, String),
 }
 
+/// How much is shown of the risks that are mere notes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Notes {
+    Titles,
+    Full,
+}
+
+impl Notes {
+    pub const fn from_verbose_flag(is_verbose: bool) -> Self {
+        if is_verbose { Self::Full } else { Self::Titles }
+    }
+}
+
 pub fn upgrade_path(from: &[DdbVersion], to: &DdbVersion) -> String {
     let from: Vec<String> = from.iter().map(ToString::to_string).collect();
     let from = if from.is_empty() { "no other version".to_owned() } else { from.join(" and ") };
@@ -33,12 +46,15 @@ pub fn details(
     compatibility: &Compatibility,
     last_read: Option<&DdbVersion>,
     risks: &[Risk],
+    notes: Notes,
 ) -> Vec<Line> {
     let level = format!("compatibility: {}", describe_compatibility(compatibility));
     let mut lines = vec![Line::Labelled("", level)];
     lines.extend(last_read.map(|it| Line::Labelled("", format!("release notes: read up to {it}"))));
 
-    for risk in risks {
+    let (abridged, full): (Vec<&Risk>, Vec<_>) =
+        risks.iter().partition(|it| it.severity == Severity::Note && notes == Notes::Titles);
+    for risk in full {
         lines.extend([Line::Blank, headline(risk)]);
         for (index, condition) in risk.only_if.iter().enumerate() {
             lines.push(Line::Labelled(
@@ -54,6 +70,13 @@ pub fn details(
         if !risk.source.is_empty() {
             lines.push(Line::Labelled("  page", risk.source.clone()));
         }
+    }
+
+    if !abridged.is_empty() {
+        lines.push(Line::Blank);
+        lines.extend(abridged.into_iter().map(headline));
+        let hint = "`--verbose` shows when each note applies, and what to do";
+        lines.push(Line::Labelled("", hint.to_owned()));
     }
     lines.push(Line::Blank);
     lines
@@ -80,7 +103,10 @@ pub fn conclusion(risks: &[Risk], to: &DdbVersion, last_read: Option<&DdbVersion
         (unknown, format!("{unknown} unknown")),
         (risks, format!("{} to prepare for", pluralize(risks, "risk"))),
         (unconfirmed, format!("{unconfirmed} of them unconfirmed")),
-        (conditional.len(), format!("{} to check against your settings", conditional.len())),
+        (
+            conditional.len(),
+            format!("{} to check against your settings", pluralize(conditional.len(), "problem")),
+        ),
     ];
     let mut parts =
         Vec::from_iter(counts.into_iter().filter(|(count, _)| *count > 0).map(|(_, text)| text));
