@@ -135,6 +135,9 @@ fn redact_value(value: &mut Value, rule: MaskRule, masks: &mut Masks) {
         Value::Array(items) => items.iter_mut().for_each(|item| redact_value(item, rule, masks)),
         Value::Object(fields) => {
             for (field, value) in fields {
+                if is_keyword(field, value) {
+                    continue;
+                }
                 let field_rule = match field.as_str() {
                     KNOWN => rule,
                     UNKNOWN => MaskRule::Words,
@@ -144,7 +147,7 @@ fn redact_value(value: &mut Value, rule: MaskRule, masks: &mut Masks) {
                     "why" if value.as_str().is_some_and(|text| text.contains(' ')) => {
                         MaskRule::Words
                     }
-                    field if KEPT.contains(&field) || is_keyword(field, value) => MaskRule::Keep,
+                    field if KEPT.contains(&field) => MaskRule::Keep,
                     _ => MaskRule::Words,
                 };
                 redact_value(value, field_rule, masks);
