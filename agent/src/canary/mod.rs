@@ -5,6 +5,7 @@
 //!   outcome is unknown is resent with the next attempt number, so it may be duplicated, which is
 //!   counted separately. Each storage engine that holds the site's data has its own table and
 //!   writer; they share the order's row rate.
+//! - `writer_state` has the writers' live counters, and combines their statuses.
 //! - `write_probe` picks the batches that the writer sends through an upgraded data node instead of
 //!   its own.
 //! - [`journal`] is a writer's durable state, one per epoch and engine. It survives a restart of
@@ -19,6 +20,7 @@ mod scheduler;
 mod table;
 mod write_probe;
 mod writer;
+mod writer_state;
 
 use std::{
     collections::BTreeMap,
@@ -47,7 +49,8 @@ use tracing::{Instrument, Span};
 use self::{
     journal::{Journal, JournalContents},
     table::{CanaryTable, epoch_column_value},
-    writer::{Writer, WriterCommand, Writers, detect_stalls, engine_name},
+    writer::{Writer, WriterCommand, engine_name},
+    writer_state::{Writers, detect_stalls},
 };
 use crate::{
     coordinator_client,
