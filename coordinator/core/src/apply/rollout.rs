@@ -27,7 +27,8 @@ use crate::{
     legacy,
     state::{
         CanaryRun, CloseAs, FINISHED_KEPT, HostRun, LockStage, PendingHostAction, Rollout,
-        StagingProgress, TURNS_KEPT, WatchedProcesses, commands::Response, rollout::RolloutStart,
+        StagingProgress, TURNS_KEPT, WatchedProcesses, alarms::is_alarm, commands::Response,
+        rollout::RolloutStart,
     },
 };
 
@@ -339,6 +340,17 @@ impl Applier<'_> {
     }
 
     pub(crate) fn apply_waiting(&mut self, id: &RolloutId, reasons: &[Reason]) -> Response {
+        // A host's report can halt the rollout between a decision and its commit. A halted rollout
+        // keeps its waits, so those of that decision would hide the halt's reason for good.
+        let rollout = self.state.rollouts.get(id).filter(|it| it.state == RolloutState::Halted);
+        let hides_halt = rollout.is_some_and(|rollout| {
+            let halt = rollout.halted.as_ref().filter(|why| !is_alarm(why.code));
+            halt.is_some_and(|why| rollout.waiting.contains(why) && !reasons.contains(why))
+        });
+        if hides_halt && self.is_after_format_16() {
+            return Response::ignored("the rollout has halted since");
+        }
+
         self.set_waiting(id, reasons.to_vec());
         Response::Done
     }

@@ -32,7 +32,8 @@ impl Applier<'_> {
     }
 
     /// A command of an earlier format notifies only one remedy of an alarm, and no mute as the
-    /// cause of its end. It names no edits in a rollback.
+    /// cause of its end. It names no edits in a rollback, blames no version for a dead host, and
+    /// lets late waits replace a halt's reason.
     ///
     /// Needed up to format 16.
     pub(crate) const fn is_after_format_16(&self) -> bool {

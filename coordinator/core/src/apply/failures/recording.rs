@@ -228,7 +228,10 @@ impl Applier<'_> {
         let Some(rollout) = self.state.rollouts.get(id).filter(|it| it.keeps_verdicts()) else {
             return;
         };
-        if self.state.hosts.get(host).is_none_or(|it| it.declared_dead.is_some()) {
+        let Some(registration) = self.state.hosts.get(host) else { return };
+        // A dead host needs no repair, but its nodes' failures still count against the version.
+        let is_dead = registration.declared_dead.is_some();
+        if is_dead && !(self.is_after_format_16() && verdict(why.code).cause == Cause::Node) {
             return;
         }
 
@@ -248,7 +251,7 @@ impl Applier<'_> {
         };
 
         let blames_version = self.counts_against_version(rollout, &failure, why);
-        if failure.spares_host {
+        if failure.spares_host || is_dead {
             if blames_version {
                 self.insert_version_failure(&rollout.cluster.clone(), &failure);
             }

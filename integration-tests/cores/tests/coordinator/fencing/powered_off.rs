@@ -14,7 +14,9 @@ use grayfin_types::{
 };
 
 use crate::{
+    new_version::serving::CANARY,
     operators::operator_commands::code,
+    repairs::failures::records,
     support::{
         agent::Fault,
         model::{alias, host},
@@ -136,6 +138,25 @@ fn a_rollout_ends_without_a_host_that_was_upgraded_and_declared_dead_since() {
     assert_eq!(world.control(ControlAction::Resume), Response::Done);
     world.finish(RolloutState::Succeeded);
     assert_eq!(world.granted().len(), 5);
+}
+
+#[test]
+fn lost_rows_count_against_the_version_although_its_host_is_declared_dead() {
+    let mut world = World::new(5);
+    let request = PlanRequest { pause_after: PauseAfter::First, ..request(CANARY) };
+    assert!(world.start(&request).ready);
+    world.until_state(RolloutState::Paused);
+    world.agents.values_mut().for_each(|agent| agent.rows_lost = 1);
+    assert_eq!(world.control(ControlAction::Resume), Response::Done);
+    assert_eq!((world.until_halted().code, world.held()), (Code::CanaryLoss, None));
+
+    power_off(&mut world, 2);
+    world.model.chunks.retain(|c| !c.current_on.contains(&alias("node2")));
+    let token = world.state.last_token;
+    assert_eq!(attest(&mut world, &host(2), token), Response::Done);
+    world.steps(100);
+    world.abort();
+    assert_eq!(records(&world), (vec![], true));
 }
 
 #[test]

@@ -351,3 +351,16 @@ fn replicas_that_stay_missing_after_an_old_node_is_back_are_a_cause() {
         assert_eq!(records(&world).1, has_failed);
     }
 }
+
+#[test]
+fn waits_that_are_committed_after_a_halt_do_not_replace_its_reason() {
+    let mut world = started(&request(CANARY), |_| FAST);
+    world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Fail(Step::Join));
+    let halt = world.until_halted();
+
+    let reasons = vec![Reason::new(Code::Soaking, "db2", "", "")];
+    world.apply(Cmd::Waiting { rollout: world.id.clone(), reasons });
+    world.steps(5);
+    let waiting = &world.state.rollouts[&world.id].waiting;
+    assert_eq!(Vec::from_iter(waiting.iter().map(|why| why.code)), [halt.code]);
+}
