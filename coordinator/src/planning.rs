@@ -11,6 +11,7 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     CheckName, ClusterId, Code, DdbVersion, RolloutKind,
+    cluster::{ChunkFacts, scan_cooldown_ms},
     host::{BackupPart, PackageFacts},
     plan::{Plan, PlanRequest, PlanResponse},
     reason::{CheckDecision, CheckReport, Reason},
@@ -466,15 +467,25 @@ fn are_cluster_facts_settled(view: &View, cluster: &ClusterId, requested_ms: u64
     let is_fresh = cluster_view.facts.as_ref().is_some_and(|observation| {
         let at_ms = observation.at_ms;
         let echoed_ms = observation.value.requested_at_ms;
-        // The scan of an earlier request may be hours old, and would not pass the checks.
-        let has_fresh_scan = cluster_view.chunks.as_ref().is_some_and(|scan| {
-            scan.scanned_ms.saturating_add(scan.facts.staleness_allowance_ms()) >= requested_ms
-        });
+        let scan = cluster_view.chunks.as_ref();
+        let has_fresh_scan =
+            scan.is_some_and(|it| is_scan_fresh(&it.facts, it.scanned_ms, requested_ms));
         let is_scan_settled = has_fresh_scan || has_no_scan(at_ms, echoed_ms, requested_ms);
         is_scan_settled && is_after_request(at_ms, echoed_ms, requested_ms)
     });
     // Without an observer no cluster facts will arrive, so the host facts are enough.
     is_fresh || cluster_view.observer.is_none()
+}
+
+/// A plan waits out a scan's cooldown up to this long.
+const COOLDOWN_WAIT_MS: u64 = 5_000;
+
+/// Whether a chunk scan is fresh enough for a plan. One from before the request may show what the
+/// operator has just mended, so it is accepted only where the next one is far off.
+fn is_scan_fresh(scan: &ChunkFacts, scanned_ms: u64, requested_ms: u64) -> bool {
+    let is_next_scan_near = scan_cooldown_ms(scan.scan_ms) <= COOLDOWN_WAIT_MS;
+    let allowance_ms = if is_next_scan_near { 0 } else { scan.staleness_allowance_ms() };
+    scanned_ms.saturating_add(allowance_ms) >= requested_ms
 }
 
 /// Whether a backup's size was measured. A host agent that names the request it answers has
@@ -529,6 +540,16 @@ mod tests {
         assert!(is_backup_measured(&parts, Some(3)));
         assert!(!is_backup_measured(&parts, None), "an older host agent may still weigh it");
         assert!(is_backup_measured(&parts[..1], None) && !is_backup_measured(&[], Some(3)));
+    }
+
+    #[test]
+    fn a_scan_from_before_the_request_is_accepted_only_if_the_next_is_far_off() {
+        let scan = |scan_ms| ChunkFacts { scan_ms, ..ChunkFacts::default() };
+        let requested_at_ms = 100_000;
+        assert!(!is_scan_fresh(&scan(100), 99_500, requested_at_ms));
+        assert!(is_scan_fresh(&scan(100), 100_200, requested_at_ms));
+        assert!(is_scan_fresh(&scan(2_000), 70_000, requested_at_ms));
+        assert!(!is_scan_fresh(&scan(2_000), 50_000, requested_at_ms), "the next one is due");
     }
 
     #[test]

@@ -38,13 +38,21 @@ async fn runs_while_watched(lab: &Lab, role: Role, function: &str) -> anyhow::Re
     Ok(runs(lab, role, function)? - before)
 }
 
+/// Waits until the controllers have answered so many probes that none from before can be running.
+async fn wait_for_probes_in_flight(lab: &Lab) -> anyhow::Result<()> {
+    inject(lab, Role::Controller, Kind::LogCalls, "")?;
+    let have_ended =
+        async || runs(lab, Role::Controller, "getClusterPerf").is_ok_and(|it| it >= 10);
+    wait::until_true("further probes", NOTICE_LIMIT, have_ended).await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_pause_scans_nothing_and_its_end_shows_a_lost_copy() {
     suite::in_lab(&options(), async |lab| {
         let (id, ..) = pause_after_first(lab).await?;
+        wait_for_probes_in_flight(lab).await?;
         // From now on a scan would show that every chunk lacks a copy.
-        tokio::time::sleep(Duration::from_secs(3)).await;
         inject(lab, Role::Controller, Kind::WrongReplicaCount, "-1")?;
         let scans = runs_while_watched(lab, Role::Controller, SCAN).await?;
         ensure!(scans == 0, "{scans} scans");
