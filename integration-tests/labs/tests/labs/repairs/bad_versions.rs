@@ -154,9 +154,12 @@ async fn a_version_that_serves_nobody_stops_after_one_host_and_is_refused_afterw
 async fn stall(lab: &Lab, node: &Target) -> anyhow::Result<()> {
     let processes = lab.processes_of(node).await?;
     loop {
-        for (signal, ms) in [(Signal::STOP, 300), (Signal::CONT, 30)] {
-            processes.iter().for_each(|process| process.signal(signal));
-            tokio::time::sleep(Duration::from_millis(ms)).await;
+        // With a steady rhythm, every probe could arrive just before the node runs again.
+        for stopped_ms in [310, 390, 270, 350] {
+            for (signal, ms) in [(Signal::STOP, stopped_ms), (Signal::CONT, 30)] {
+                processes.iter().for_each(|process| process.signal(signal));
+                tokio::time::sleep(Duration::from_millis(ms)).await;
+            }
         }
     }
 }
