@@ -13,6 +13,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
+use fakes::free_port;
 use grayfin_agent::ddb::catalogue;
 use grayfin_types::rollout::RolloutState;
 use lab_harness::suite::{self, CANARY, NOTICE_LIMIT, TO};
@@ -57,10 +58,6 @@ pub(crate) fn put_on_hosts(lab: &Lab, name: &str, script: &str) -> anyhow::Resul
     Ok(())
 }
 
-fn free_port() -> anyhow::Result<u16> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
-}
-
 /// Ends with its workers when it is dropped.
 struct Balancer(Child);
 
@@ -71,8 +68,22 @@ impl Drop for Balancer {
     }
 }
 
+type StartBalancer = fn(&Lab, u16) -> anyhow::Result<Balancer>;
+
+/// Returns the balancer with its port, once a query has passed through it.
+async fn start_serving(lab: &Lab, start: StartBalancer) -> anyhow::Result<(Balancer, u16)> {
+    let port = free_port();
+    let balancer = start(lab, port)?;
+    let client = Ddb::for_address(format!("127.0.0.1:{port}"));
+    wait::until_true("a query through the balancer", NOTICE_LIMIT, || async {
+        client.run("1").await.is_ok()
+    })
+    .await?;
+    Ok((balancer, port))
+}
+
 fn start_haproxy(lab: &Lab, port: u16) -> anyhow::Result<Balancer> {
-    let api = format!("127.0.0.1:{}", free_port()?);
+    let api = format!("127.0.0.1:{}", free_port());
     let mut config = fs::read_to_string(repository("deploy/load-balancers/haproxy.cfg"))?
         .replace("10.0.0.10:9999", &api)
         .replace("10.0.0.10:8848", &format!("127.0.0.1:{port}"));
@@ -199,14 +210,13 @@ fn has_balancers() -> bool {
     is_installed
 }
 
-async fn upgrade_behind(start: fn(&Lab, u16) -> anyhow::Result<Balancer>, has_hooks: bool) {
+async fn upgrade_behind(start: StartBalancer, has_hooks: bool) {
     if !has_balancers() {
         return;
     }
     let Some(python) = python() else { return };
     suite::in_lab(&options(has_hooks), async |lab| {
-        let port = free_port()?;
-        let _balancer = start(lab, port)?;
+        let (_balancer, port) = start_serving(lab, start).await?;
         let table = catalogue::create_canary_table("dfs://site", "rows", "OLAP", 2);
         lab.ddb(&lab.alias(1, Role::DataNode)?)?.run(table.source()).await?;
         lab.wait_ready(TO, &CANARY).await?;
@@ -275,8 +285,7 @@ async fn nginx_does_without_the_hooks() {
 async fn a_long_query_through_a_balancer_is_awaited() {
     for start in [start_haproxy, start_nginx].into_iter().filter(|_| has_balancers()) {
         suite::in_lab(&options(true), async |lab| {
-            let port = free_port()?;
-            let _balancer = start(lab, port)?;
+            let (_balancer, port) = start_serving(lab, start).await?;
             lab.wait_ready(TO, &CANARY).await?;
             let mut queries = tokio::task::JoinSet::new();
             for _ in 0..12 {

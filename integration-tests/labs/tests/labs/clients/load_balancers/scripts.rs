@@ -10,11 +10,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use fakes::free_port;
 use lab_harness::suite::{NOTICE_LIMIT, print_line};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{Balancer, free_port, has_balancers, repository};
+use super::{Balancer, has_balancers, repository};
 
 /// The hooks run on a host with the nodes 1 and 4. No balancer knows the second.
 struct HookFixture {
@@ -74,7 +75,7 @@ impl HookFixture {
 
     /// Returns it with its port and its API. `options` are those of node 1.
     fn haproxy(&self, options: &str) -> (Balancer, u16, String) {
-        let (port, api) = (free_port().unwrap(), format!("127.0.0.1:{}", free_port().unwrap()));
+        let (port, api) = (free_port(), format!("127.0.0.1:{}", free_port()));
         let mut config = fs::read_to_string(repository("deploy/load-balancers/haproxy.cfg"))
             .unwrap()
             .replace("10.0.0.10:9999", &api)
@@ -94,7 +95,7 @@ impl HookFixture {
     /// Returns it with its port and the script's arguments.
     fn nginx(&self) -> (Balancer, u16, String) {
         let [file, servers, pid, log] = ["conf", "servers", "pid", "log"].map(|it| self.path(it));
-        let port = free_port().unwrap();
+        let port = free_port();
         let config = fs::read_to_string(repository("deploy/load-balancers/nginx.conf"))
             .unwrap()
             .replace("/run/nginx.pid", &pid)
