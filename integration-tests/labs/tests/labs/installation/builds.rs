@@ -41,8 +41,9 @@ const DOWN_AT: &str = "act.execute.upgrade.before";
 /// They write more than the 512 KiB after which a ledger is compacted.
 const TURNS_TO_COMPACT: usize = 100;
 
-/// The ledger format that came with `--leave-down`.
-const LEAVE_DOWN_FORMAT: u8 = 10;
+/// The option of `rollout start` that came with this build's ledger format. No program prints its format.
+const LEDGER_FORMAT_OPTION: &str = "--expect-back";
+const _: () = assert!(LEDGER_FORMAT == 11, "name the option that came with the new ledger format");
 
 const AGENTS: [Target; 3] = [Target::Agent(1), Target::Agent(2), Target::Agent(3)];
 const COORDINATOR: Target = Target::Coordinator(1);
@@ -307,7 +308,7 @@ async fn an_older_part_leaves_alone_what_it_cannot_read() {
         let ledger = Ledger::open(&lab.paths().agent(host).join("state"), &host.parse()?)?;
         (0..TURNS_TO_COMPACT).try_for_each(|_| take_turn(&ledger, &plan))?;
         drop(ledger);
-        let is_same_format = has_leave_down(older).await? && LEDGER_FORMAT == LEAVE_DOWN_FORMAT;
+        let is_same_format = has_option(older, "start", LEDGER_FORMAT_OPTION).await?;
         let is_refused = older_refuses(lab, &agent, older).await?;
         ensure!(is_refused != is_same_format, "it refuses a compacted ledger: {is_refused}");
         Ok(())
@@ -335,10 +336,10 @@ async fn a_newer_coordinator_does_not_go_on_where_an_older_one_was_killed() {
     .await;
 }
 
-async fn has_leave_down(build: &Path) -> anyhow::Result<bool> {
+async fn has_option(build: &Path, subcommand: &str, option: &str) -> anyhow::Result<bool> {
     let mut command = tokio::process::Command::new(build.join("grayfin"));
-    let output = command.args(["rollout", "abort", "--help"]).output().await?;
-    Ok(String::from_utf8(output.stdout)?.contains("--leave-down"))
+    let output = command.args(["rollout", subcommand, "--help"]).output().await?;
+    Ok(String::from_utf8(output.stdout)?.contains(option))
 }
 
 /// A build without `--leave-down` says so. With any, this one ends the rollout that the older one has halted.
@@ -351,7 +352,7 @@ async fn a_host_that_an_older_build_has_trapped_is_freed() {
         for (part, advice) in
             [(COORDINATOR, "coordinators are too old"), (Target::Agent(host), "upgrade it")]
         {
-            if !has_leave_down(older).await? {
+            if !has_option(older, "abort", "--leave-down").await? {
                 ensure!(repair::leave_down(lab, &id, 1).await?.contains(advice));
             }
             lab.replace(&part, &lab.paths().bin_dir()).await?;
