@@ -8,7 +8,7 @@ use std::{fs, time::Duration};
 use anyhow::ensure;
 use grayfin_types::rollout::RolloutState;
 use lab_harness::{
-    Lab, Options,
+    Lab, Options, Target,
     suite::{self, CANARY, FROM, TO},
 };
 use standin::{config::Role, faults::Kind};
@@ -124,8 +124,13 @@ fn configure_password(lab: &Lab, password: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Changes the password while the first host stands at a fail point. Corrects the files after the halt.
-async fn halt_by_password(lab: &Lab, fail_point: &str) -> anyhow::Result<String> {
+/// Changes the password while the first host stands at a fail point; `resume` lets that host continue. Corrects the
+/// files after the halt.
+async fn halt_by_password(
+    lab: &Lab,
+    fail_point: &str,
+    resume: impl AsyncFnOnce(u8) -> anyhow::Result<()>,
+) -> anyhow::Result<String> {
     let create = |password: &str| format!("createUser(\"upgrader\", \"{password}\", , true)");
     let order = lab.arm_stop_points(&[fail_point]).await?;
     let [first, _, last] = order[..] else { anyhow::bail!("three hosts") };
@@ -145,7 +150,7 @@ async fn halt_by_password(lab: &Lab, fail_point: &str) -> anyhow::Result<String>
         client.run(&create("second horse")).await.map_err(|error| format!("{error:#}"))
     })
     .await?;
-    lab.resume_agent(first).await?;
+    resume(first).await?;
     ensure!(!wait_for_status(lab, "GF0201").await?.contains("halted"));
     lab.wait_halted(&id, &["GF0201"]).await?;
     ensure!(!run(lab, &["hosts"], 0).await?.contains("GF0437"));
@@ -164,7 +169,8 @@ async fn continue_to_the_end(lab: &Lab, id: &str) -> anyhow::Result<()> {
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_changed_password_fails_neither_host_nor_version() {
     suite::in_lab(&options(), async |lab| {
-        continue_to_the_end(lab, &halt_by_password(lab, "step.backup.locked").await?).await
+        let resume = async |host| lab.resume_agent(host).await;
+        continue_to_the_end(lab, &halt_by_password(lab, "step.backup.locked", resume).await?).await
     })
     .await;
 }
@@ -173,8 +179,16 @@ async fn a_changed_password_fails_neither_host_nor_version() {
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_changed_password_between_two_stops_brings_the_old_version_up_first() {
     suite::in_lab(&options(), async |lab| {
-        // Before the first signal: a follower controller may stop while the data node exits.
-        let id = halt_by_password(lab, "step.quiesce.going_down").await?;
+        // Connections that are open stay logged in, and with them the host agent may stop the
+        // controller too. So the lab sends the first signals, and restarts the host agent.
+        let resume = async |host| {
+            for role in [Role::DataNode, Role::DdbAgent] {
+                lab.stop_gracefully(&Target::Node(lab.alias(host, role)?)).await?;
+            }
+            lab.restart_agent_with_stops(host, &[]).await
+        };
+        let id = halt_by_password(lab, "step.quiesce.going_down", resume).await?;
+
         // The undo could not start the data node. The first retry does only that.
         let command = ["rollout", "repair"];
         let output = lab.cli_at_terminal(&command, "1\ntried\n", suite::ROLLOUT_LIMIT).await?;
