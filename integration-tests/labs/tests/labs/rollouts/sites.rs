@@ -183,6 +183,7 @@ async fn where_the_manual_is_unclear_settings_are_risks_and_block_nothing() {
     let cluster_cfg = lines([
         "clusterName=trade",
         "streamingRaftGroups=2:node43:node44:node45",
+        "streamingHADir=streamLog",
         "streamingHALogDir=streamLog",
         "persistenceDir=streams",
         "maxPubConnections=64",
