@@ -468,8 +468,9 @@ fn are_cluster_facts_settled(view: &View, cluster: &ClusterId, requested_ms: u64
         let at_ms = observation.at_ms;
         let echoed_ms = observation.value.requested_at_ms;
         let scan = cluster_view.chunks.as_ref();
+        let can_scan = observation.value.nodes.known().is_some();
         let has_fresh_scan =
-            scan.is_some_and(|it| is_scan_fresh(&it.facts, it.scanned_ms, requested_ms));
+            scan.is_some_and(|it| is_scan_fresh(&it.facts, it.scanned_ms, requested_ms, can_scan));
         let is_scan_settled = has_fresh_scan || has_no_scan(at_ms, echoed_ms, requested_ms);
         is_scan_settled && is_after_request(at_ms, echoed_ms, requested_ms)
     });
@@ -481,9 +482,10 @@ fn are_cluster_facts_settled(view: &View, cluster: &ClusterId, requested_ms: u64
 const COOLDOWN_WAIT_MS: u64 = 5_000;
 
 /// Whether a chunk scan is fresh enough for a plan. One from before the request may show what the
-/// operator has just mended, so it is accepted only where the next one is far off.
-fn is_scan_fresh(scan: &ChunkFacts, scanned_ms: u64, requested_ms: u64) -> bool {
-    let is_next_scan_near = scan_cooldown_ms(scan.scan_ms) <= COOLDOWN_WAIT_MS;
+/// operator has just mended, so it is accepted only where the next one is far off. An observer that
+/// cannot query the cluster makes none, and waiting would only delay the refusal.
+fn is_scan_fresh(scan: &ChunkFacts, scanned_ms: u64, requested_ms: u64, can_scan: bool) -> bool {
+    let is_next_scan_near = can_scan && scan_cooldown_ms(scan.scan_ms) <= COOLDOWN_WAIT_MS;
     let allowance_ms = if is_next_scan_near { 0 } else { scan.staleness_allowance_ms() };
     scanned_ms.saturating_add(allowance_ms) >= requested_ms
 }
@@ -546,10 +548,11 @@ mod tests {
     fn a_scan_from_before_the_request_is_accepted_only_if_the_next_is_far_off() {
         let scan = |scan_ms| ChunkFacts { scan_ms, ..ChunkFacts::default() };
         let requested_at_ms = 100_000;
-        assert!(!is_scan_fresh(&scan(100), 99_500, requested_at_ms));
-        assert!(is_scan_fresh(&scan(100), 100_200, requested_at_ms));
-        assert!(is_scan_fresh(&scan(2_000), 70_000, requested_at_ms));
-        assert!(!is_scan_fresh(&scan(2_000), 50_000, requested_at_ms), "the next one is due");
+        assert!(!is_scan_fresh(&scan(100), 99_500, requested_at_ms, true));
+        assert!(is_scan_fresh(&scan(100), 100_200, requested_at_ms, true));
+        assert!(is_scan_fresh(&scan(2_000), 70_000, requested_at_ms, true));
+        assert!(!is_scan_fresh(&scan(2_000), 50_000, requested_at_ms, true), "the next one is due");
+        assert!(is_scan_fresh(&scan(100), 99_500, requested_at_ms, false), "none will come");
     }
 
     #[test]
