@@ -13,7 +13,7 @@ jobs:
     timeout-minutes: 360
     env:
       # For the labs `builds`: the newest release that has an older state format than this commit.
-      OLDER_RELEASE: 8e83b4aa
+      OLDER_RELEASE: 5c4ead9b
     steps:
       - uses: actions/checkout@v5
         with:

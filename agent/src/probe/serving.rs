@@ -43,9 +43,20 @@ const EXPIRY: Duration = Duration::from_secs(60);
 pub(super) struct ReadProbes {
     request: ReadProbe,
     requested_at: Instant,
-    /// The database and table, once a node has confirmed that they exist.
-    table: Arc<Mutex<Option<(String, String)>>>,
+    table: Arc<Mutex<TableLookup>>,
     nodes: BTreeMap<NodeAlias, NodeProbe>,
+}
+
+/// What the nodes have said about the canary's table. One node that finds it outweighs the others.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+enum TableLookup {
+    #[default]
+    Unknown,
+    Missing,
+    Found {
+        database: String,
+        table: String,
+    },
 }
 
 #[derive(Debug)]
@@ -129,7 +140,11 @@ impl Prober {
         let probes = self.0.read_probes.lock();
         let nodes = probes.iter().flat_map(|probes| &probes.nodes);
         let nodes = nodes.map(|(alias, node)| (alias.clone(), node.window.lock().results()));
-        let mut reads = ReadFacts { rollout: request.rollout.clone(), nodes: nodes.collect() };
+        let mut reads = ReadFacts {
+            rollout: request.rollout.clone(),
+            nodes: nodes.collect(),
+            lacks_table: probes.as_ref().is_some_and(|it| *it.table.lock() == TableLookup::Missing),
+        };
         for node in facts.nodes.known().into_iter().flatten() {
             if let Some(results) = reads.nodes.get_mut(&node.spec.alias) {
                 results.memory = node.memory;
@@ -187,7 +202,9 @@ impl Prober {
                 let read = prober.read_through(&spec, &canary, &table);
                 let result = tokio::time::timeout(prober.0.options.read, read).await;
                 match result.unwrap_or_else(|_| Err("it did not answer in time".to_owned())) {
-                    Ok(latency) => window.lock().record_success(latency),
+                    Ok(Some(latency)) => window.lock().record_success(latency),
+                    // The canary may yet create the table, and no failure must be left then.
+                    Ok(None) => *window.lock() = ProbeWindow::default(),
                     // A query that could not be sent says nothing about the node.
                     Err(_) if prober.is_login_at_fault(is_for_plan).await => {
                         *window.lock() = ProbeWindow::default();
@@ -209,22 +226,24 @@ impl Prober {
     }
 
     /// Times a ping and a query of the canary's table on one node. Both calls wait in the node's
-    /// queue like a client's.
+    /// queue like a client's. Returns `None` if there is no table to query.
     async fn read_through(
         &self,
         spec: &NodeSpec,
         canary: &CanarySpec,
-        table_cache: &Mutex<Option<(String, String)>>,
-    ) -> Result<Latency, String> {
+        lookup: &Mutex<TableLookup>,
+    ) -> Result<Option<Latency>, String> {
         let pool = &self.0.pool;
         let call = CallOptions::normal(self.0.options.read);
-        let cached = table_cache.lock().clone();
-        let (database, table) = match cached {
-            Some(names) => names,
-            None => self.find_canary_table(spec, canary, &call).await?,
-        };
+        let is_found = || matches!(*lookup.lock(), TableLookup::Found { .. });
+        if !is_found() {
+            let result = self.find_canary_table(spec, canary, &call).await?;
+            if !is_found() {
+                *lookup.lock() = result;
+            }
+        }
+        let TableLookup::Found { database, table } = lookup.lock().clone() else { return Ok(None) };
         let query = catalogue::count_first_partition(&database, &table);
-        *table_cache.lock() = Some((database, table));
 
         let started_at = Instant::now();
         if let Err(error) = pool.query_as(spec, Account::Operate, &VERSION, &[], &call).await
@@ -236,20 +255,20 @@ impl Prober {
         pool.run_script(spec, &query, &call).await.map_err(|error| error.describe())?;
 
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        Ok(Latency {
+        Ok(Some(Latency {
             ping_us: micros(ping),
             query_us: micros(started_at.elapsed().saturating_sub(ping)),
-        })
+        }))
     }
 
-    /// Returns the canary's database and table. Checks that the table exists, because a query of a
-    /// missing table puts an error into the node's log.
+    /// Asks a node whether the canary's table exists, because a query of a missing table puts an
+    /// error into the node's log.
     async fn find_canary_table(
         &self,
         spec: &NodeSpec,
         canary: &CanarySpec,
         call: &CallOptions,
-    ) -> Result<(String, String), String> {
+    ) -> Result<TableLookup, String> {
         let candidates = match canary {
             CanarySpec::Off => Vec::new(),
             CanarySpec::New { .. } => {
@@ -265,10 +284,10 @@ impl Prober {
             let names = [Value::text(database.as_str()), Value::text(table.as_str())];
             let exists = self.0.pool.query(spec, &EXISTS_TABLE, &names, call).await;
             if exists.map_err(|error| error.describe())?.boolean() == Some(true) {
-                return Ok((database, table));
+                return Ok(TableLookup::Found { database, table });
             }
         }
-        Err("it does not find the canary's table".to_owned())
+        Ok(TableLookup::Missing)
     }
 }
 

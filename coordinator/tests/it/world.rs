@@ -232,7 +232,7 @@ impl fake_agent::World for World {
             let nodes = nodes.filter(|node| node.up && node.spec.role == NodeRole::DataNode);
             let results = ProbeResults { successes: WINDOW, ..ProbeResults::NONE };
             let nodes = nodes.map(|node| (node.spec.alias.clone(), results.clone())).collect();
-            Observed::Known(ReadFacts { rollout: probe.rollout, nodes })
+            Observed::Known(ReadFacts { rollout: probe.rollout, nodes, lacks_table: false })
         });
         ClusterFacts { requested_at_ms: Some(asked.asked_ms), reads, ..facts }
     }

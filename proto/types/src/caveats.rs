@@ -12,6 +12,7 @@ use crate::{HostId, edited_files::list_files, memory::describe_objects, text::jo
 pub enum Exemption {
     CanaryOff,
     NoCanaryRows,
+    NoCanaryTable,
     CanaryEnded,
     OldObserver,
     OldWriter,
@@ -34,6 +35,7 @@ impl Exemption {
         match self {
             Self::CanaryOff => "the canary is off",
             Self::NoCanaryRows => "the canary has written no row yet",
+            Self::NoCanaryTable => "the canary's table does not exist",
             Self::CanaryEnded => "the canary has ended",
             Self::OldObserver => "the host agent that probes the cluster is too old",
             Self::OldWriter => "the host agent of the canary is too old",

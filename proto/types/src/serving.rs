@@ -45,6 +45,9 @@ pub struct ReadFacts {
     pub rollout: Option<RolloutId>,
     /// Every data and compute node that is up.
     pub nodes: BTreeMap<NodeAlias, ProbeResults>,
+    /// A node says that the canary's table does not exist, and none has found it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_table: bool,
 }
 
 /// The latest probes of one node, since it came up.

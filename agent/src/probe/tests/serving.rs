@@ -86,8 +86,11 @@ async fn a_missing_table_and_a_name_that_is_a_script_are_not_queried() {
     let cluster = Cluster::start(PASSWORD).await;
     let table = "t\"); dropDatabase(\"dfs://a".to_owned();
     let canary = CanarySpec::Table { database: "dfs://a".to_owned(), table, rows_per_second: 1 };
-    for request in [request(None), ReadProbe { rollout: None, canary }] {
-        assert!(probe(&cluster, &request).await.iter().all(|node| node.failure.is_some()));
-    }
+    let nodes = probe(&cluster, &ReadProbe { rollout: None, canary }).await;
+    assert!(nodes.iter().all(|node| node.failure.is_some()));
+
+    let facts = cluster.prober.observe_cluster(false, None, Some(&request(None))).await;
+    let Some(Observed::Known(reads)) = facts.reads else { panic!("{facts:?}") };
+    assert!(reads.lacks_table && reads.nodes.values().all(ProbeResults::is_empty), "{reads:?}");
     assert!(cluster.data.iter().all(|node| node.call_count("loadTable") == 0));
 }

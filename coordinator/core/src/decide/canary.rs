@@ -48,6 +48,7 @@ impl Applier<'_> {
     /// selects the idle rate, whereas `CanaryPhase::Idle` means that no writer runs.
     pub(crate) fn canary_start(&mut self, id: &RolloutId, host: &HostId, idle: bool) -> Response {
         let is_locked = self.state.lock_in_force(host).is_some();
+        let do_repairs_keep_table = self.is_after_format_17();
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
@@ -85,8 +86,10 @@ impl Applier<'_> {
         rollout.canary.phase = CanaryPhase::Starting { host: host.clone() };
         rollout.canary.wrote.insert(host.clone());
         rollout.canary.idle = idle;
-        // If a later writer cleared the table, the rows of this rollout would count as lost.
-        let reset = rollout.canary.epoch == 1 && !rollout.has_begun();
+        // If a later writer cleared the table, the rows of this rollout would count as lost. In a
+        // write outage a repair could not create it again, and its queries need it.
+        let keeps_table = rollout.has_begun() || (do_repairs_keep_table && rollout.is_repairing());
+        let reset = rollout.canary.epoch == 1 && !keeps_table;
         let body = OrderBody::Canary(CanaryOrder { idle, reset, ..rollout.canary_writer() });
         registration.push_order(&rollout.cluster, Token(0), OrderKind::CanaryStart, id, body);
         self.emit_canary_event(id);

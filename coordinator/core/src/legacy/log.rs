@@ -40,6 +40,13 @@ impl Applier<'_> {
         self.format_version > 16
     }
 
+    /// A command of an earlier format lets a repair drop the canary's table.
+    ///
+    /// Needed up to format 17.
+    pub(crate) const fn is_after_format_17(&self) -> bool {
+        self.format_version > 17
+    }
+
     /// The refusal of `rollback-host` after the first start. `None` for a command of a later
     /// format.
     ///

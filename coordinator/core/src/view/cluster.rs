@@ -18,6 +18,7 @@ use grayfin_types::{
 };
 
 use crate::{
+    legacy,
     state::{LockStage, Registration, Rollout, State},
     view::{OBSERVER_SILENT_MS, Timestamped, View},
 };
@@ -101,6 +102,9 @@ impl ClusterView {
 
         if let Some(observer) = &mut self.observer {
             observer.heard_ms = now_ms;
+        }
+        if let Some(Observed::Known(reads)) = &mut facts.reads {
+            reads.lacks_table |= legacy::text::lacks_canary_table(reads);
         }
         self.record_votes(&facts, now_ms);
         if facts.leader.known().is_none() {

@@ -462,7 +462,13 @@ impl View {
 
     /// Probes of nodes need the canary's table, and must not load a cluster that lacks a host.
     pub(crate) fn may_probe_nodes(&self, rollout: &Rollout) -> bool {
-        self.has_canary_rows(rollout) && !rollout.hosts.iter().any(HostRun::may_be_down)
+        self.is_table_settled(rollout) && !rollout.hosts.iter().any(HostRun::may_be_down)
+    }
+
+    /// Whether a rollout has a canary, and that will not drop its table any more.
+    pub(crate) fn is_table_settled(&self, rollout: &Rollout) -> bool {
+        rollout.plan.canary != CanarySpec::Off
+            && (self.has_canary_rows(rollout) || rollout.is_repairing() || rollout.has_begun())
     }
 
     /// Whether a row of this rollout's canary was acknowledged.

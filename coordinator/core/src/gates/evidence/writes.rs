@@ -27,7 +27,15 @@ use crate::{
 fn require_writer<'a>(input: &GateInput<'a>) -> Result<&'a Rollout, Unjudged> {
     require_canary(input)?;
     let rollout = input.rollout.filter(|it| it.canary.phase != CanaryPhase::Ended);
-    rollout.ok_or(Unjudged::Never(Exemption::CanaryEnded))
+    let rollout = rollout.ok_or(Unjudged::Never(Exemption::CanaryEnded))?;
+
+    // A repair may begin without a row, but its soak needs one.
+    let has_tried = rollout.has_begun() || !rollout.canary.writers.is_empty();
+    let needs_row = has_tried && !input.is_overridden(Gate::Canary);
+    if !needs_row && !input.view.has_canary_rows(rollout) {
+        return Err(Unjudged::Never(Exemption::NoCanaryRows));
+    }
+    Ok(rollout)
 }
 
 fn fresh_report<'a>(input: &GateInput<'a>) -> Option<&'a LiveCanary> {

@@ -60,12 +60,12 @@ pub(crate) fn not_judged(why: &str) -> String {
     format!("not judged: {why}")
 }
 
-/// Fails unless the canary has a table to probe nodes with.
+/// Fails if the canary is off, or may still drop its table.
 pub(in crate::gates) fn require_canary(input: &GateInput<'_>) -> Result<(), Unjudged> {
     if *input.canary == CanarySpec::Off {
         return Err(Unjudged::Never(Exemption::CanaryOff));
     }
-    if input.rollout.is_some_and(|rollout| !input.view.has_canary_rows(rollout)) {
+    if input.rollout.is_some_and(|rollout| !input.view.is_table_settled(rollout)) {
         return Err(Unjudged::Never(Exemption::NoCanaryRows));
     }
     Ok(())
@@ -112,6 +112,11 @@ pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'
             });
         }
     };
+
+    // With rows, the table did exist: the nodes must find it. A plan notes nothing about it.
+    if reads.lacks_table && input.rollout.is_some_and(|it| !input.view.has_canary_rows(it)) {
+        return Err(Unjudged::Never(Exemption::NoCanaryTable));
+    }
 
     let upgraded = upgraded_nodes(input);
     let to_probed_node = |node: &'a ClusterNode| {

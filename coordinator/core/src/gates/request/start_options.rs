@@ -18,7 +18,7 @@ use crate::{
         windows::{hold_reason, partner_busy_reason},
     },
     forecast::downtime_ms,
-    gates::{GateInput, GatePhase, GateResult, GateVerdict},
+    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict},
     state::{CanaryPhase, HostLock, LockStage, OrderKind, Rollout},
     view::LiveCanary,
 };
@@ -307,10 +307,19 @@ fn check_running_canary(input: &GateInput<'_>, rollout: &Rollout) -> GateResult 
         verdict
             .wait(canary_down(rollout, format!("it writes from `{host}`, which goes down next")));
     }
-    if let Some(why) = canary_report_problem(input, rollout) {
-        verdict.wait(why);
+    match (fresh_canary_report(input, rollout), is_repair_next(input)) {
+        (Err(why), _) => verdict.wait(why),
+        // The repair may be what ends a write outage. Its soak needs a row.
+        (Ok(report), true) if report.status.write_problem().is_some() => {
+            verdict.note = GateVerdict::excused().note;
+        }
+        (Ok(report), _) => verdict.waits.extend(writer_problem(input, rollout, report)),
     }
     Ok(verdict)
+}
+
+fn is_repair_next(input: &GateInput<'_>) -> bool {
+    input.host().is_some_and(|host| input.is_repair(host) || input.kind.is_rollback())
 }
 
 /// Why the canary does not write yet: it is on its way, or hosts have refused to run it.
@@ -333,26 +342,38 @@ fn canary_not_started_reason(rollout: &Rollout) -> Reason {
     why
 }
 
-/// Why the canary's latest report does not show that it writes as it should; `None` if it does.
-fn canary_report_problem(input: &GateInput<'_>, rollout: &Rollout) -> Option<Reason> {
+/// The latest report of the current writer, or why it does not count.
+fn fresh_canary_report<'a>(
+    input: &GateInput<'a>,
+    rollout: &Rollout,
+) -> Result<&'a LiveCanary, Reason> {
     let latest = input.view.canaries.get(&rollout.id);
     let Some(report) = latest.filter(|report| report.value.epoch == rollout.canary.epoch) else {
         let evidence = "its host agent has not told yet whether rows arrive".to_owned();
-        return Some(canary_down(rollout, evidence));
+        return Err(canary_down(rollout, evidence));
     };
 
     let age_ms = input.now_ms.saturating_sub(report.at_ms);
     if age_ms > input.policy.fact_age_max_ms {
         let evidence = format!("its last report is {} old", format_duration(age_ms));
-        return Some(canary_down(rollout, evidence));
+        return Err(canary_down(rollout, evidence));
     }
-    if let Some(problem) = report.value.status.write_problem() {
-        return Some(canary_down(rollout, problem.to_owned()));
+    Ok(&report.value)
+}
+
+/// Why a writer's report does not show that it writes as it should; `None` if it does.
+fn writer_problem(input: &GateInput<'_>, rollout: &Rollout, report: &LiveCanary) -> Option<Reason> {
+    if let Some(problem) = report.status.write_problem() {
+        let remedy = format!(
+            "it continues when a test row is acknowledged; only if this stays: {commands}",
+            commands = input.override_commands(Gate::Canary)
+        );
+        return Some(Reason { remedy, ..canary_down(rollout, problem.to_owned()) });
     }
-    if report.value.status.acknowledged == 0 {
+    if report.status.acknowledged == 0 {
         return Some(canary_down(rollout, "no row was acknowledged yet".to_owned()));
     }
-    if input.host().is_some() && is_ramping_up(input, rollout, &report.value) {
+    if input.host().is_some() && is_ramping_up(input, rollout, report) {
         let evidence = "the canary is about to write at its full rate".to_owned();
         // A stalled disk delays the new rate: the host agent first writes it to its ledger.
         let remedy = "if that lasts, see whether the disk with its host agent's state answers";

@@ -408,16 +408,27 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
         Ok(())
     });
 
-    verdict.blocks.splice(..0, coordinator_shortages(&input.view.coordinator));
+    // A follower that exits stops no repair, so its disk is not worth a longer outage.
+    let is_repair = input.kind.is_rollback() || input.hosts.iter().any(|it| input.is_repair(it));
+    let leader = input.state.lease.as_ref().map(|lease| lease.coordinator);
+    for (id, why) in coordinator_shortages(&input.view.coordinator).rev() {
+        if is_repair && leader.is_some_and(|leader| leader != id) {
+            verdict.set_note(format!("{}: {}", why.subject, why.evidence));
+        } else {
+            verdict.blocks.insert(0, why);
+        }
+    }
     Ok(verdict)
 }
 
 /// A coordinator exits when it cannot write, and then notifies nobody.
-fn coordinator_shortages(coordinator: &CoordinatorFacts) -> impl Iterator<Item = Reason> {
+fn coordinator_shortages(
+    coordinator: &CoordinatorFacts,
+) -> impl DoubleEndedIterator<Item = (u64, Reason)> {
     let floor = coordinator.free_floor_bytes;
     let low = coordinator.free_bytes.iter().filter(move |(_, free)| **free < floor);
     low.map(move |(id, free)| {
-        Reason::new(
+        let why = Reason::new(
             Code::DiskTooSmall,
             format!("coordinator {id}"),
             format!(
@@ -429,7 +440,8 @@ fn coordinator_shortages(coordinator: &CoordinatorFacts) -> impl Iterator<Item =
                 "free {} on the volume of its `state_dir`",
                 text::format_bytes(floor.saturating_sub(*free))
             ),
-        )
+        );
+        (*id, why)
     })
 }
 

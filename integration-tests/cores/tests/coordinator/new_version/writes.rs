@@ -99,7 +99,7 @@ fn with_an_older_host_agent_writes_are_not_judged() {
 const OUTAGES: [fn(&mut Model, bool); 2] =
     [|model, is_on| model.refuses_writes = is_on, |model, is_on| model.writes_hang = is_on];
 
-fn with_long_soak(pause_after: PauseAfter) -> World {
+pub(crate) fn with_long_soak(pause_after: PauseAfter) -> World {
     let mut world = World::new(3);
     world.policy.recover_timeout_ms = 40_000;
     world.reads = Some(ReadProber::new(|_| FAST));

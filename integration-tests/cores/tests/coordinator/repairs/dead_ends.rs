@@ -246,8 +246,9 @@ impl Scenario {
         }
     }
 
+    /// A read-back whose answer is lost in a coordinator's restart takes dozens of rounds.
     fn reaches_health(&mut self) -> bool {
-        (0..150).any(|_| {
+        (0..400).any(|_| {
             (0..5 + self.dice.roll(20)).for_each(|_| self.step());
             self.operate();
             if self.dice.roll(20) == 0 {

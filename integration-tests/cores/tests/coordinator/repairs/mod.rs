@@ -13,3 +13,4 @@ pub(crate) mod repair_alone;
 pub(crate) mod rollback;
 pub(crate) mod verdicts;
 pub(crate) mod ways_out;
+mod write_outage;

@@ -85,6 +85,10 @@ fn parse_start(verb: &str, options: &[&str]) -> PlanRequest {
             "--rate" => {
                 request.canary = CanarySpec::New { rows_per_second: value().parse().unwrap() }
             }
+            "--soak" => {
+                request.soak_ms =
+                    Some(value().trim_end_matches('s').parse::<u64>().unwrap() * 1_000);
+            }
             "--pause-after" => {
                 request.pause_after = serde_json::from_value(value().into()).unwrap();
             }
