@@ -4,6 +4,7 @@
 
 mod alarms;
 mod deadlines;
+mod drawn;
 mod matrix;
 mod oracle;
 mod site;

@@ -120,6 +120,19 @@ pub(super) struct HealthSite {
     lost_agents: Vec<HostId>,
 }
 
+/// Gives a world the timings of production, and host agents that probe nodes.
+pub(super) fn production_world(mut world: World) -> World {
+    world.policy = Policy::default();
+    world.step_ms = 1_000;
+    world.look_ms = 5_000;
+    world.agents.values_mut().for_each(|it| it.permit_ms = 30_000);
+    world.model.election_ms = 16_000;
+    world.epoch_ms = Some(EPOCH_MS);
+    world.reads = Some(ReadProber::new(|_| FAST));
+    world.writes = Some(WriteProber::default());
+    world
+}
+
 impl HealthSite {
     pub(super) fn new(situation: Situation) -> Self {
         Self::in_world(World::new(3), situation)
@@ -133,15 +146,8 @@ impl HealthSite {
         Self::in_world(world, situation)
     }
 
-    fn in_world(mut world: World, situation: Situation) -> Self {
-        world.policy = Policy::default();
-        world.step_ms = 1_000;
-        world.look_ms = 5_000;
-        world.agents.values_mut().for_each(|it| it.permit_ms = 30_000);
-        world.model.election_ms = 16_000;
-        world.epoch_ms = Some(EPOCH_MS);
-        world.reads = Some(ReadProber::new(|_| FAST));
-        world.writes = Some(WriteProber::default());
+    fn in_world(world: World, situation: Situation) -> Self {
+        let mut world = production_world(world);
         // The coordinator has run for a while.
         world.steps(60);
         assert!(world.start(&situation.request()).ready);

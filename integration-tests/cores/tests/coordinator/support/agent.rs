@@ -26,7 +26,7 @@ use grayfin_types::{
     temporary_settings::{TemporaryFacts, TemporarySetting, TemporarySettings, merge_changes},
 };
 
-use crate::support::model::{Model, cluster};
+use crate::support::model::{Model, cluster, is_worker};
 
 /// How long a step takes.
 const STEP_MS: u64 = 300;
@@ -492,8 +492,8 @@ impl FakeHostAgent {
         let lock = self.lock.as_ref()?;
         let (token, target) = (lock.token, lock.plan.target.clone());
         let nodes = match step.effect() {
-            Effect::StopsDataNodes => self.nodes(model, true, |role| role == NodeRole::DataNode),
-            Effect::StopsControllers => self.nodes(model, true, |role| role != NodeRole::DataNode),
+            Effect::StopsDataNodes => self.nodes(model, true, is_worker),
+            Effect::StopsControllers => self.nodes(model, true, |role| !is_worker(role)),
             Effect::StartsNodes => {
                 if model.of_host(&self.host).any(|node| node.version != target) {
                     model.unstarted.insert(self.host.clone());

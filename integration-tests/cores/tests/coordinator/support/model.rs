@@ -64,6 +64,11 @@ pub(crate) struct Node {
     pub(crate) interval_s: Option<u64>,
 }
 
+/// Whether nodes of this role serve clients.
+pub(crate) const fn is_worker(role: NodeRole) -> bool {
+    matches!(role, NodeRole::DataNode | NodeRole::ComputeNode)
+}
+
 #[derive(Debug, Clone)]
 pub(crate) struct Chunk {
     pub(crate) id: String,
@@ -83,6 +88,7 @@ pub(crate) struct Model {
     pub(crate) refuses_writes: bool,
     /// Inserts get no answer, and so no error either.
     pub(crate) writes_hang: bool,
+    pub(crate) has_canary_table: bool,
     pub(crate) chunks: Vec<Chunk>,
     pub(crate) factor: u32,
     pub(crate) recovery_tasks: u64,
@@ -158,6 +164,7 @@ impl Model {
             election_ms: 800,
             refuses_writes: false,
             writes_hang: false,
+            has_canary_table: true,
             chunks,
             factor: 2,
             recovery_tasks: 0,
@@ -174,6 +181,15 @@ impl Model {
             settings: 0,
             unstarted: BTreeSet::new(),
         }
+    }
+
+    /// Adds `computeN` to the host `dbN`.
+    pub(crate) fn add_compute_node(&mut self, number: usize) {
+        let mut node = self.node_mut(&format!("node{number}")).clone();
+        node.spec.alias = alias(&format!("compute{number}"));
+        node.spec.role = NodeRole::ComputeNode;
+        node.spec.port += 1;
+        self.nodes.push(node);
     }
 
     pub(crate) fn node_mut(&mut self, name: &str) -> &mut Node {

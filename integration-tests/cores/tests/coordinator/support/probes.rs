@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use grayfin_types::{
     DdbVersion, HostId, NodeAlias,
-    ids::NodeRole,
-    plan::ReadProbe,
+    plan::{CanaryOrder, ReadProbe},
     reason::Observed,
     serving::{Latency, ProbeResults, ProbeWindow, ReadFacts},
 };
 
-use crate::support::model::{Model, Node};
+use crate::support::model::{Model, Node, is_worker};
 
 /// How a node answers a probe; `None` if it fails.
 pub(crate) type Behaviour = Box<dyn FnMut(&Node) -> Option<Latency>>;
@@ -45,19 +44,24 @@ impl ReadProber {
         let Some((_, request)) = &self.asked else {
             return Observed::Unknown("not asked".to_owned());
         };
-        let mut facts = ReadFacts { rollout: request.rollout.clone(), ..ReadFacts::default() };
-        for node in model.nodes.iter().filter(|node| node.spec.role == NodeRole::DataNode) {
+        let mut facts = ReadFacts {
+            rollout: request.rollout.clone(),
+            nodes: BTreeMap::new(),
+            lacks_table: !model.has_canary_table,
+        };
+        for node in model.nodes.iter().filter(|node| is_worker(node.spec.role)) {
             let alias = node.spec.alias.clone();
             let known = self.nodes.remove(&alias).filter(|(version, ..)| *version == node.version);
-            if !node.up {
+            if !node.answers {
                 continue;
             }
             let (version, mut last_ms, mut window) =
                 known.unwrap_or_else(|| (node.version.clone(), 0, ProbeWindow::default()));
             facts.nodes.insert(alias.clone(), window.results());
-            if now_ms - last_ms >= 1_000 {
+            if now_ms - last_ms >= 1_000 && model.has_canary_table {
                 last_ms = now_ms;
                 match (self.behaviour)(node) {
+                    _ if model.leader.is_none() => window.record_failure("no leader", now_ms),
                     Some(latency) => window.record_success(latency),
                     None => window.record_failure("no such table", now_ms),
                 }
@@ -68,23 +72,39 @@ impl ReadProber {
     }
 }
 
+/// An idle writer sends one row in this time.
+const IDLE_MS: u64 = 10_000;
+
 /// The write probe of the canary, wherever that runs.
 #[derive(Debug, Default)]
 pub(crate) struct WriteProber {
     /// The nodes that refuse.
     pub(crate) refusing: Vec<NodeAlias>,
+    /// Without it an idle writer probes as often as a busy one, for tests with short timers.
+    has_idle_rate: bool,
+    /// The writer whose results these are.
+    writer: Option<CanaryOrder>,
+    last_row_ms: u64,
     /// With the time of each node's last probe.
     nodes: BTreeMap<NodeAlias, (u64, ProbeWindow)>,
 }
 
 impl WriteProber {
+    pub(crate) fn with_idle_rate() -> Self {
+        Self { has_idle_rate: true, ..Self::default() }
+    }
+
     /// Each result comes with the report after the one at which it was due.
     pub(crate) fn probe(
         &mut self,
         model: &Model,
-        named: Vec<NodeAlias>,
+        writer: &CanaryOrder,
+        named: &[NodeAlias],
         now_ms: u64,
     ) -> BTreeMap<NodeAlias, ProbeResults> {
+        if self.writer.replace(writer.clone()).is_some_and(|it| !it.is_same_writer(writer)) {
+            self.nodes.clear();
+        }
         // The writer probes no node while it retries a batch, so its results grow old.
         let is_retrying = model.write_error().is_some() || model.writes_hang;
         self.nodes.retain(|alias, _| is_retrying || named.contains(alias));
@@ -93,18 +113,33 @@ impl WriteProber {
             .iter()
             .map(|(alias, (_, window))| (alias.clone(), window.results()))
             .collect();
-        for alias in named.into_iter().filter(|_| !is_retrying) {
+        if is_retrying {
+            return before;
+        }
+
+        for alias in self.due_nodes(writer, named, now_ms) {
+            let answers = model.nodes.iter().any(|it| it.spec.alias == alias && it.answers);
             let refuses = self.refusing.contains(&alias);
             let (last_ms, window) = self.nodes.entry(alias).or_default();
-            if now_ms - *last_ms >= 1_000 {
-                *last_ms = now_ms;
-                if refuses {
-                    window.record_failure("read-only", now_ms);
-                } else {
-                    window.record_success(Latency::default());
-                }
+            *last_ms = now_ms;
+            self.last_row_ms = now_ms;
+            match (answers, refuses) {
+                (false, _) => window.record_failure("it does not answer", now_ms),
+                (true, true) => window.record_failure("read-only", now_ms),
+                (true, false) => window.record_success(Latency::default()),
             }
         }
         before
+    }
+
+    /// Each probe takes a row, so an idle writer gets to one node at a time.
+    fn due_nodes(&self, writer: &CanaryOrder, named: &[NodeAlias], now_ms: u64) -> Vec<NodeAlias> {
+        let last_ms = |alias: &&NodeAlias| self.nodes.get(*alias).map_or(0, |(at_ms, _)| *at_ms);
+        let due = named.iter().filter(|alias| now_ms - last_ms(alias) >= 1_000);
+        if !self.has_idle_rate || !writer.idle {
+            return due.cloned().collect();
+        }
+        let is_row_due = now_ms - self.last_row_ms >= IDLE_MS;
+        Vec::from_iter(due.min_by_key(last_ms).filter(|_| is_row_due).cloned())
     }
 }

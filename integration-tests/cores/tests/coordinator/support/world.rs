@@ -126,7 +126,9 @@ pub(crate) struct World {
     pub(crate) dice: Dice,
     /// Short waits are not told, as in the driver.
     pub(crate) damped: bool,
-    /// The probes that the coordinator has asked for last.
+    /// Each decision is made twice, and compared.
+    pub(crate) checks_purity: bool,
+    /// The probes that the coordinator has asked for last. No others are answered.
     pub(crate) probes: Vec<ProbeDemand>,
     pub(crate) step_ms: u64,
     pub(crate) look_ms: u64,
@@ -170,6 +172,7 @@ impl World {
             twice: 0,
             dice: Dice(7),
             damped: false,
+            checks_purity: true,
             probes: Vec::new(),
             step_ms: STEP_MS,
             look_ms: LOOK_MS,
@@ -222,9 +225,8 @@ impl World {
         assert!(violations.is_empty(), "{violations:?}");
         for event in &events {
             if let EventBody::Granted { host, .. } = &event.body {
-                let leads = self.model.leader.clone().unwrap();
-                let of = self.model.nodes.iter().find(|n| n.spec.alias == leads).unwrap();
-                if &of.host == host {
+                let leader = self.model.leader.as_ref();
+                if self.model.of_host(host).any(|it| Some(&it.spec.alias) == leader) {
                     self.leaders_host_at.push(host.clone());
                 }
             }
@@ -389,16 +391,13 @@ impl World {
         (self.tamper)(&mut facts);
         facts.temporary = Some(agent.temporary_facts(&mut self.model));
         self.view.ingest_host_facts(&self.state, facts, self.now_ms);
-        let observer = self.view.clusters.get(&cluster()).and_then(|c| c.observer.clone());
-        if observer.is_some_and(|o| &o.host == host) {
+        if let Some(demand) = self.demand(host).filter(|it| it.whole_cluster).cloned() {
             let mut facts = self.model.cluster_facts(host, number, self.now_ms);
-            let rollout = self.state.active_rollout(&cluster());
-            let wanted = rollout.and_then(|rollout| self.view.baseline_request(rollout, host));
-            self.lists.add(host, &mut facts, wanted);
-            if self.probes.iter().all(|it| !it.chunks) {
+            self.lists.add(host, &mut facts, demand.baseline);
+            if !demand.chunks {
                 facts.chunks = Observed::Unknown("not asked".to_owned());
             }
-            let asked = self.view.read_probe(&self.state, &cluster()).map(|it| (host.clone(), it));
+            let asked = demand.reads.map(|it| (host.clone(), it));
             let is_down = |it: &FakeHostAgent| {
                 it.lock.as_ref().is_some_and(|lock| lock.is_disturbed())
                     && self.model.of_host(&it.host).any(|node| !node.up && node.start_ticks == 1)
@@ -411,6 +410,10 @@ impl World {
             facts.pipelines = self.pipelines.clone();
             self.view.ingest_cluster_facts(&self.state, facts, self.now_ms);
         }
+    }
+
+    fn demand(&self, host: &HostId) -> Option<&ProbeDemand> {
+        self.probes.iter().find(|it| it.host == *host && it.cluster == cluster())
     }
 
     fn deliver(&mut self, host: &HostId, connected: bool) {
@@ -452,10 +455,13 @@ impl World {
             AgentMessage::Canary(report) if report.order == OrderNumber(0) => {
                 let mut status = report.status;
                 let (id, host) = (report.rollout, report.host);
-                let named =
-                    self.view.write_probe(&self.state.rollouts[&id], &host).unwrap_or_default();
-                status.nodes =
-                    self.writes.as_mut().map(|it| it.probe(&self.model, named, self.now_ms));
+                let named = self.demand(&host).and_then(|it| it.writes.clone()).unwrap_or_default();
+                if let Some(prober) = &mut self.writes {
+                    let writer = self.agents[&host].canary.as_ref();
+                    let results =
+                        writer.map(|it| prober.probe(&self.model, it, &named, self.now_ms));
+                    status.nodes = Some(results.unwrap_or_default());
+                }
                 self.view.record_canary_report(
                     &self.state,
                     &id,
@@ -492,7 +498,9 @@ impl World {
         for _ in 0..50 {
             self.view.tick(&self.state, self.now_ms);
             let mut decision = decide(&self.state, &self.view, self.now_ms);
-            assert_eq!(decision, decide(&self.state, &self.view, self.now_ms));
+            if self.checks_purity {
+                assert_eq!(decision, decide(&self.state, &self.view, self.now_ms));
+            }
             self.probes.clone_from(&decision.requests.probes);
             for wanted in &decision.requests.promises {
                 self.agents.get_mut(&wanted.host).unwrap().promise(&wanted.cluster, wanted.token);

@@ -1,0 +1,233 @@
+//! The two rules of a night.
+//!
+//! 1. Once a running node has failed its clients for 90 s of duty, an urgent notification says so,
+//!    and no screen says "can wait". Where that is excused, the screen says what is not checked.
+//!    In a wave's soak, the next wave waits.
+//! 2. A run without faults, halts or long pauses wakes nobody, and finishes.
+
+use std::collections::BTreeMap;
+
+use grayfin_types::{
+    health::HealthLevel, ids::NodeRole, notifications::NotificationKind, rollout::RolloutState,
+};
+
+use super::{
+    night::{Activity, Fault, FaultKind},
+    site::DrawnSite,
+};
+use crate::support::model::{Node, cluster};
+
+const LIMIT_S: u64 = 90;
+
+/// Screens are read this often.
+const SCREEN_INTERVAL_S: u64 = 10;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Finding {
+    HangCanWait,
+    FailingQueriesCanWait,
+    RefusedWritesCanWait,
+    /// The screen is urgent, and no notification is.
+    NobodyIsWoken,
+    /// No probe can see a failure, and the screen does not say so.
+    GapIsHidden,
+    NextWaveBegins,
+    /// The last data node that answers queries is stopped, or lent.
+    LastNodeIsStopped,
+    WokenForNothing,
+    DoesNotFinish,
+}
+
+#[derive(Debug)]
+pub(super) struct Violation {
+    pub(super) finding: Finding,
+    pub(super) evidence: String,
+}
+
+/// Whether Grayfin owes a notification for a fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Liability {
+    /// Its node fails no client, or Grayfin is not on duty.
+    None,
+    Excused,
+    Owed,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Oracle {
+    /// By the fault's position, with the second since which that holds.
+    liabilities: BTreeMap<usize, (Liability, u64)>,
+    first_lock_s: Option<u64>,
+    locks: usize,
+    notifications: usize,
+    is_last_notification_urgent: bool,
+}
+
+fn require(holds: bool, finding: Finding, site: &DrawnSite) -> Result<(), Violation> {
+    if holds {
+        return Ok(());
+    }
+    let texts = Vec::from_iter(site.world.state.notifications.pending.iter().map(|it| &it.text));
+    let evidence = format!(
+        "at {} s of {:?}: {:?}; {texts:?}",
+        site.elapsed_s,
+        site.night,
+        site.world.impact()
+    );
+    Err(Violation { finding, evidence })
+}
+
+fn node_of<'a>(site: &'a DrawnSite, fault: &Fault) -> &'a Node {
+    site.world.model.nodes.iter().find(|it| it.spec.alias.as_str() == fault.node).unwrap()
+}
+
+fn fails_clients(site: &DrawnSite, fault: &Fault) -> bool {
+    let node = node_of(site, fault);
+    let is_worker = matches!(node.spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
+    let is_failing = match fault.kind {
+        FaultKind::Exits | FaultKind::DoesNotStart => false,
+        FaultKind::Hangs => node.hangs && !site.starting.contains_key(&node.spec.alias),
+        FaultKind::FailsQueries | FaultKind::RefusesWrites => node.answers,
+    };
+    fault.at_s < site.elapsed_s
+        && is_worker
+        && is_failing
+        && site.host_at_work() != Some(&node.host)
+}
+
+fn is_on_duty(site: &DrawnSite) -> bool {
+    let rollout = &site.world.state.rollouts[&site.world.id];
+    let is_at_work =
+        !rollout.state.is_final() && (rollout.has_begun() || rollout.halted_ms.is_some());
+    is_at_work
+        || site.night.activity == Activity::WaveSoak
+        || site.world.state.failed_hosts(&cluster()).next().is_some()
+}
+
+impl Oracle {
+    pub(super) fn check(&mut self, site: &DrawnSite) -> Result<(), Violation> {
+        self.read_notifications(site)?;
+        self.check_new_lock(site)?;
+
+        for (position, fault) in site.night.faults.iter().enumerate() {
+            let liability = self.liability(site, fault);
+            let (previous, since_s) =
+                self.liabilities.entry(position).or_insert((liability, site.elapsed_s));
+            if *previous != liability {
+                (*previous, *since_s) = (liability, site.elapsed_s);
+            }
+
+            let lasted_s = site.elapsed_s - *since_s;
+            let is_screen_due = lasted_s.is_multiple_of(SCREEN_INTERVAL_S);
+            match (liability, site.night.activity) {
+                (Liability::Owed, Activity::WaveSoak) if lasted_s >= LIMIT_S => {
+                    require(!site.has_next_wave_begun(), Finding::NextWaveBegins, site)?;
+                }
+                (_, Activity::WaveSoak) => {}
+                (Liability::Owed, _) if lasted_s >= LIMIT_S && is_screen_due => {
+                    self.check_urgency(site, fault)?;
+                }
+                (Liability::Excused, _) if lasted_s == LIMIT_S / 3 => check_gap(site, fault)?,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_end(site: &DrawnSite) -> Result<(), Violation> {
+        let has_finished = match site.night.activity {
+            Activity::WaveSoak => site.has_next_wave_begun(),
+            _ => site.world.rollout_state() == Some(RolloutState::Succeeded),
+        };
+        require(has_finished || !site.is_calm(), Finding::DoesNotFinish, site)
+    }
+
+    /// A notification gets its urgency when it is sent. A new leader first waits for its facts.
+    fn read_notifications(&mut self, site: &DrawnSite) -> Result<(), Violation> {
+        let pending = &site.world.state.notifications.pending;
+        let is_new_leader = site.night.failover_at_s.is_some_and(|at_s| {
+            (at_s..at_s + 20).contains(&site.elapsed_s) && site.world.impact().urgent
+        });
+        if pending.len() == self.notifications || is_new_leader {
+            return Ok(());
+        }
+
+        self.is_last_notification_urgent = site.world.impact().urgent;
+        let is_quiet = !self.is_last_notification_urgent
+            && pending.iter().all(|it| it.event == NotificationKind::Ended);
+        self.notifications = pending.len();
+        require(is_quiet || !site.is_calm(), Finding::WokenForNothing, site)
+    }
+
+    fn check_new_lock(&mut self, site: &DrawnSite) -> Result<(), Violation> {
+        let Some(locked) = site.world.held() else { return Ok(()) };
+        let granted = site.world.granted().len();
+        if std::mem::replace(&mut self.locks, granted) == granted {
+            return Ok(());
+        }
+        self.first_lock_s.get_or_insert(site.elapsed_s);
+
+        // The last probe may be some seconds old.
+        let may_answer = |node: &&Node| {
+            !site.active_faults().any(|it| {
+                it.kind == FaultKind::FailsQueries
+                    && it.node == node.spec.alias.as_str()
+                    && (it.at_s == 0 || it.at_s + 15 < site.elapsed_s)
+            })
+        };
+        let nodes = site.world.model.nodes.iter().filter(|it| it.spec.role == NodeRole::DataNode);
+        let hosts =
+            Vec::from_iter(nodes.filter(|it| it.answers).filter(may_answer).map(|it| &it.host));
+        require(hosts != [&locked] || !site.night.has_canary, Finding::LastNodeIsStopped, site)
+    }
+
+    fn liability(&self, site: &DrawnSite, fault: &Fault) -> Liability {
+        if !fails_clients(site, fault) || !is_on_duty(site) {
+            return Liability::None;
+        }
+
+        let activity = site.night.activity;
+        let do_probes_rest = site.host_at_work().is_some()
+            && activity != Activity::Turn
+            && site.world.rollout_state() != Some(RolloutState::Halted);
+        // Three probes confirm a failure, and the last of them come just before the first lock.
+        let is_from_before = self.first_lock_s.is_some_and(|lock_s| fault.at_s + 2 < lock_s);
+        let is_canary_running = site.world.agents.values().any(|it| it.canary.is_some());
+        let is_excused = match fault.kind {
+            FaultKind::FailsQueries => do_probes_rest || is_from_before || !site.night.has_canary,
+            FaultKind::RefusesWrites => do_probes_rest || is_from_before || !is_canary_running,
+            _ => activity == Activity::WaveSoak && !site.night.has_canary,
+        };
+        if is_excused { Liability::Excused } else { Liability::Owed }
+    }
+
+    fn check_urgency(&self, site: &DrawnSite, fault: &Fault) -> Result<(), Violation> {
+        let impact = site.world.impact();
+        let status = site.world.status();
+        let is_urgent = impact.urgent
+            && impact.health != Some(HealthLevel::Serves)
+            && !serde_json::to_string(&status).unwrap().contains("can wait");
+        let finding = match fault.kind {
+            FaultKind::Hangs => Finding::HangCanWait,
+            FaultKind::FailsQueries => Finding::FailingQueriesCanWait,
+            _ => Finding::RefusedWritesCanWait,
+        };
+        require(is_urgent, finding, site)?;
+        require(self.is_last_notification_urgent, Finding::NobodyIsWoken, site)
+    }
+}
+
+/// The screen names the failure, or says that nothing looks for it.
+fn check_gap(site: &DrawnSite, fault: &Fault) -> Result<(), Violation> {
+    let impact = site.world.impact();
+    let text = impact.serves.to_lowercase();
+    let subject = if fault.kind == FaultKind::FailsQueries { "queries" } else { "writes" };
+    let is_admitted = |sentence: &str| {
+        sentence.contains(subject)
+            && (sentence.contains("not checked") || sentence.contains(fault.node))
+    };
+    let is_told = impact.urgent
+        || text.split(". ").any(is_admitted)
+        || (subject == "writes" && text.contains("no test rows are being written"));
+    require(is_told, Finding::GapIsHidden, site)
+}
