@@ -371,7 +371,7 @@ async fn deep_probe(
         ctx.agent_sessions.expedite(cluster);
         ctx.view.update(|view| {
             view.request_probes(cluster, Some(target.clone()), until_ms);
-            view.request_reads(cluster, &request.canary);
+            view.request_reads(&ctx.store.state(), cluster, request);
         });
         let _probe_guard = DeepProbeGuard { ctx, cluster };
         // The wait cannot fail, because `ctx` keeps the channel's sender alive.

@@ -15,6 +15,8 @@ const FRESH_EVERY: Duration = Duration::from_secs(10);
 const FRESH_KEPT: usize = 4;
 /// The shortest time between two batches.
 const BEAT: Duration = Duration::from_millis(20);
+/// An idle writer probes every data node within this many idle intervals.
+const IDLE_ROUND: u32 = 3;
 
 /// Chooses the partition of each batch.
 #[derive(Debug)]
@@ -98,10 +100,13 @@ impl RowScheduler {
     }
 
     /// The time between two rows of each writer, so that all together write at most one row per
-    /// data node in `idle`.
+    /// data node in `idle`. Each row probes one node, so a large cluster gets more rows.
     pub(super) fn idle_interval(&self, idle: Duration, data_nodes: usize) -> Duration {
-        let turns = self.writers.div_ceil((data_nodes as u64).max(1));
-        idle.saturating_mul(u32::try_from(turns).unwrap_or(u32::MAX))
+        let data_nodes = u32::try_from(data_nodes).unwrap_or(u32::MAX).max(1);
+        let writers = u32::try_from(self.writers).unwrap_or(u32::MAX);
+        let shortest = idle.saturating_mul(writers) / data_nodes;
+        let for_round = idle.saturating_mul(IDLE_ROUND) / data_nodes.max(IDLE_ROUND);
+        shortest.max(for_round)
     }
 
     /// When the next batch may be sent.
@@ -178,10 +183,11 @@ mod tests {
     #[test]
     fn idle_writers_together_write_at_most_a_row_for_each_data_node_in_ten_seconds() {
         let idle = crate::canary::CanaryTimeouts::default().idle;
-        for (writers, nodes) in (1..=3_u32).flat_map(|it| (1..=4_u32).map(move |n| (it, n))) {
+        for (writers, nodes) in (1..=3_u32).flat_map(|it| (1..=12_u32).map(move |n| (it, n))) {
             let rest = RowScheduler::new(100, writers).idle_interval(idle, nodes as usize);
-            assert!(rest * nodes >= Duration::from_secs(10) * writers, "{writers} {nodes}");
-            assert!(writers > nodes || rest == idle, "{writers} {nodes}");
+            let round_ms = (rest * nodes).as_millis();
+            assert!(round_ms + 1 >= u128::from(writers) * 10_000, "{writers} {nodes}");
+            assert!(round_ms <= 30_000 && (writers > 1 || nodes > 3 || rest == idle), "{nodes}");
         }
     }
 }

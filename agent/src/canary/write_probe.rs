@@ -26,14 +26,17 @@ struct Target {
     window: ProbeWindow,
 }
 
+impl Target {
+    /// Its last probe has failed, and too few in a row to judge it.
+    fn is_suspect(&self) -> bool {
+        let results = self.window.results();
+        results.failure.is_some() && results.failing().is_none()
+    }
+}
+
 impl WriteProbes {
-    /// Forgets the nodes that are no longer named, and returns the one whose probe is longest
-    /// overdue.
-    pub(super) fn next_due(
-        &mut self,
-        aliases: Vec<NodeAlias>,
-        interval: Duration,
-    ) -> Option<NodeAlias> {
+    /// Forgets the nodes that are no longer named.
+    pub(super) fn set_targets(&mut self, aliases: Vec<NodeAlias>) {
         let Self(targets) = self;
         let mut previous = std::mem::take(targets);
         for alias in aliases {
@@ -44,12 +47,22 @@ impl WriteProbes {
             });
             targets.insert(alias, target);
         }
+    }
 
+    /// Returns the node whose probe is longest overdue. A suspect one goes first, and does not wait
+    /// for a long `interval`.
+    pub(super) fn next_due(&self, interval: Duration) -> Option<NodeAlias> {
         let is_due = |target: &Target| {
+            let interval = if target.is_suspect() { INTERVAL } else { interval };
             target.last_probe.is_none_or(|(at, backoff)| at.elapsed() >= interval + backoff)
         };
-        let due = targets.iter().filter(|(_, target)| is_due(target));
-        due.min_by_key(|(_, target)| target.last_probe).map(|(alias, _)| alias.clone())
+        let due = self.0.iter().filter(|(_, target)| is_due(target));
+        let first = due.min_by_key(|(_, target)| (!target.is_suspect(), target.last_probe));
+        first.map(|(alias, _)| alias.clone())
+    }
+
+    pub(super) fn has_suspect(&self) -> bool {
+        self.0.values().any(Target::is_suspect)
     }
 
     /// Records a probe's outcome. A failed probe delays the next by its own duration, so that a

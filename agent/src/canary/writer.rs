@@ -184,6 +184,8 @@ impl Writer {
     pub(super) async fn run(mut self) {
         let mut rotation = NodeRotation::default();
         while !self.is_stopped() {
+            // In an outage no node is probed. The results from before a restart must go all the same.
+            self.refresh_probe_targets();
             let nodes = rotation.refresh_nodes(&self.site).await;
             if nodes.is_empty() {
                 self.shared.set_problem("no data node is known to write to".to_owned());
@@ -272,11 +274,13 @@ impl Writer {
         self.planned = self.planned.max(self.next_seq + 1);
         self.commit_group(false).await?;
 
-        {
+        let interval = {
             let mut state = self.shared.state();
             (state.resting, state.idle) = (true, true);
-        }
-        self.wait_while_idle(self.idle_interval).await;
+            // A failure is confirmed within seconds, so that its alarm comes in time.
+            if state.probes.has_suspect() { write_probe::INTERVAL } else { self.idle_interval }
+        };
+        self.wait_while_idle(interval).await;
         self.shared.wake();
         self.scheduler.reset();
         Ok(())
@@ -409,14 +413,17 @@ impl Writer {
         }
     }
 
+    fn refresh_probe_targets(&self) {
+        let targets = self.site.prober.write_targets();
+        self.shared.state().probes.set_targets(targets);
+    }
+
     /// If a node's write probe is due, sends the batch through that node and returns `true`. If the
     /// probe fails, the batch is left in `pending` for the usual node.
     async fn probe_if_due(&mut self, batch: &Batch, nodes: &[NodeSpec]) -> bool {
         let interval = if self.is_idle() { self.site.limits.idle } else { write_probe::INTERVAL };
-        let targets = self.site.prober.write_targets();
-        let Some(alias) = self.shared.state().probes.next_due(targets, interval) else {
-            return false;
-        };
+        self.refresh_probe_targets();
+        let Some(alias) = self.shared.state().probes.next_due(interval) else { return false };
 
         let site = Arc::clone(&self.site);
         let started_at = Instant::now();

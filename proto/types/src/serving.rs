@@ -185,7 +185,7 @@ fn quantile(values: impl IntoIterator<Item = u64>, divisor: usize) -> Option<u64
 pub struct ProbeSnapshot {
     pub upgraded: BTreeMap<NodeAlias, ProbeResults>,
     pub old: BTreeMap<NodeAlias, ProbeResults>,
-    /// The upgraded data nodes whose writes keep failing; `None` if writes are not probed.
+    /// The data nodes whose writes keep failing; `None` if writes are not probed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusing_writes: Option<BTreeSet<NodeAlias>>,
     /// The nodes on which a judged subscription keeps failing or is stuck.
@@ -196,8 +196,11 @@ pub struct ProbeSnapshot {
 impl ProbeSnapshot {
     /// Whether an upgraded node keeps failing queries or writes.
     pub fn fails_clients(&self, node: &NodeAlias) -> bool {
-        self.upgraded.get(node).is_some_and(|results| {
-            results.failing().is_some() || self.refusing_writes.iter().any(|it| it.contains(node))
-        })
+        let results = self.upgraded.get(node);
+        results.is_some_and(|results| results.failing().is_some() || self.refuses_writes(node))
+    }
+
+    pub fn refuses_writes(&self, node: &NodeAlias) -> bool {
+        self.refusing_writes.as_ref().is_some_and(|nodes| nodes.contains(node))
     }
 }

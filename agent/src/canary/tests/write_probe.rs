@@ -57,3 +57,13 @@ async fn a_node_that_hangs_is_a_failure_and_no_gap_of_the_cluster() {
     let status = bench.acked(rows + 1).await;
     assert!(status.longest_gap_ms < 5_000 && status.retries > 0, "{status:?}");
 }
+
+#[tokio::test]
+async fn an_idle_writer_confirms_a_failure_without_its_long_wait() {
+    let bench = probing(InsertBehaviour::Refused, PATIENT).await;
+    let failures =
+        |status: &CanaryStatus| Some(results(status, &bench, 1)?.failure.as_ref()?.count);
+    bench.until("the first failure", |status| failures(status).is_some()).await;
+    bench.canaries.start(&cluster(), &CanaryOrder { idle: true, ..order(1) }).await;
+    bench.until("the third failure", |status| failures(status) >= Some(3)).await;
+}

@@ -164,8 +164,8 @@ impl<'a> Applier<'a> {
             Cmd::WatchProcesses { rollout, host, watched, exits, clean_exits } => {
                 self.watch_processes(rollout, host, watched, exits, clean_exits)
             }
-            Cmd::RecordProbes { rollout, before, after } => {
-                self.record_probes(rollout, before, after.as_ref())
+            Cmd::RecordProbes { rollout, before, after, refusing_before } => {
+                self.record_probes(rollout, before, after.as_ref(), refusing_before.as_ref())
             }
             Cmd::RecordWorkload { rollout, host, baseline } => {
                 self.record_workload(rollout, host, baseline)

@@ -136,6 +136,7 @@ impl Applier<'_> {
             accepted_old_nodes: BTreeSet::new(),
             accepted_failures: self.failures_accepted_by(&start.plan),
             probes_before: self.inherited_probes(&start.plan),
+            refused_writes_before: BTreeSet::new(),
             probes_after: None,
             healthy_pipelines: BTreeSet::new(),
             unjudged_checks: BTreeSet::new(),
@@ -315,11 +316,15 @@ impl Applier<'_> {
         id: &RolloutId,
         before: &BTreeMap<NodeAlias, ProbeResults>,
         after: Option<&ProbeSnapshot>,
+        refusing_before: Option<&BTreeSet<NodeAlias>>,
     ) -> Response {
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
         rollout.probes_before.extend(before.clone());
+        if let Some(nodes) = refusing_before {
+            rollout.refused_writes_before.clone_from(nodes);
+        }
         rollout.probes_after = after.cloned().or_else(|| rollout.probes_after.take());
         Response::Done
     }

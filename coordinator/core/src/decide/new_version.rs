@@ -13,7 +13,7 @@ use grayfin_types::{
 use crate::{
     apply::{data_loss, operator_actions::is_busy},
     decide::RolloutDecider,
-    gates::{self, Gate, GatePhase},
+    gates::{self, Gate, GatePhase, evidence::writes, new_version::serving},
     state::{commands::Cmd, verdicts::verdict},
 };
 
@@ -145,17 +145,29 @@ impl RolloutDecider<'_> {
     /// Records how the old nodes answer, before the next host. Returns false while that is not
     /// known.
     pub(super) fn record_baseline_probes(&mut self) -> bool {
-        match gates::new_version::serving::baseline_probes(&self.gate_input(GatePhase::Grant, None))
-        {
-            Ok(before) if before.is_empty() => {}
-            Ok(before) => {
-                self.commands.push(Cmd::RecordProbes {
-                    rollout: self.rollout.id.clone(),
-                    before,
-                    after: None,
-                });
+        let rollout = self.rollout;
+        let input = self.gate_input(GatePhase::Grant, None);
+        let refusing = if rollout.has_begun() {
+            Ok(rollout.refused_writes_before.clone())
+        } else {
+            writes::refusing_before(&input)
+        };
+
+        match (serving::baseline_probes(&input), refusing) {
+            (Ok(before), Ok(refusing)) => {
+                let refusing_before =
+                    (refusing != rollout.refused_writes_before).then_some(refusing);
+                if !before.is_empty() || refusing_before.is_some() {
+                    let rollout = rollout.id.clone();
+                    self.commands.push(Cmd::RecordProbes {
+                        rollout,
+                        before,
+                        after: None,
+                        refusing_before,
+                    });
+                }
             }
-            Err(why) => self.wait(why),
+            (Err(why), _) | (_, Err(why)) => self.wait(why),
         }
         self.waiting.is_empty()
     }
@@ -172,14 +184,19 @@ impl RolloutDecider<'_> {
                 matches!(command, Cmd::Close { .. } | Cmd::Halt { .. })
             }
         };
-        if !self.commands.iter().any(is_verdict) {
+        if self.rollout.plan.kind().is_turn() || !self.commands.iter().any(is_verdict) {
             return;
         }
 
         let after = gates::snapshot(&self.gate_input(GatePhase::Grant, None)).ok();
         if after.is_some() && after != self.rollout.probes_after {
             let rollout = self.rollout.id.clone();
-            self.commands.push(Cmd::RecordProbes { rollout, before: BTreeMap::new(), after });
+            self.commands.push(Cmd::RecordProbes {
+                rollout,
+                before: BTreeMap::new(),
+                after,
+                refusing_before: None,
+            });
         }
     }
 

@@ -601,7 +601,7 @@ gates! {
     SiteCheck: "the site check passes"
         => row("S7", &[Grant, After], site_check::site_check).overridable().only(GateScope::SiteCheck),
     ServingElsewhere: "a data node that answers queries stays up"
-        => row("S4", &[Start, Grant, FirstPermit], serving::serving_elsewhere).for_rollouts(),
+        => row("S4", &[Start, Grant, FirstPermit], serving::serving_elsewhere),
     LeaderClear: "the DolphinDB controllers agree on a leader"
         => row("S4", &[Start, Grant, FirstPermit, Permit, After], availability::leader_clear).needs_every_node(),
     ControllersCaughtUp: "every controller follows the leader"

@@ -165,6 +165,9 @@ pub enum Cmd {
         before: BTreeMap<NodeAlias, ProbeResults>,
         /// Those of all nodes, for the status and the report.
         after: Option<ProbeSnapshot>,
+        /// The data nodes that refuse writes before the first host, if they have changed.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        refusing_before: Option<BTreeSet<NodeAlias>>,
     },
     /// The subscriptions and scheduled jobs of a host that is not upgraded yet.
     RecordWorkload { rollout: RolloutId, host: HostId, baseline: super::workload::WorkloadBaseline },

@@ -117,6 +117,9 @@ pub struct Rollout {
     /// The read probes of each node before its upgrade.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub probes_before: BTreeMap<NodeAlias, ProbeResults>,
+    /// The data nodes that refused writes before the first host.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub refused_writes_before: BTreeSet<NodeAlias>,
     /// The read probes when a host was last verified, or the rollout was held back. Shown while
     /// there are no newer ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]

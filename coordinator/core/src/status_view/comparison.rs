@@ -174,7 +174,7 @@ fn describe_probes(
     {
         return (results.failing().is_some(), "fails queries".to_owned());
     }
-    if probes.refusing_writes.as_ref().is_some_and(|it| it.contains(alias)) {
+    if probes.refuses_writes(alias) {
         return (true, "refuses writes".to_owned());
     }
     if probes.failing_subscriptions.contains(alias) {
@@ -193,20 +193,25 @@ fn describe_probes(
     }
 }
 
-/// Builds a row for each node on the old version that answered queries before, and fails them now.
+/// Builds a row for each node on the old version that answered queries before, and now fails
+/// queries or writes.
 fn failing_old_rows(
     rollout: &Rollout,
     current: &ProbeSnapshot,
 ) -> impl Iterator<Item = ComparisonRow> {
-    let failing = current.old.iter().filter(|(_, probes)| probes.failing().is_some());
-    failing.filter_map(|(alias, probes)| {
+    current.old.iter().filter_map(|(alias, probes)| {
+        let result = if probes.failing().is_some() {
+            "old node, fails queries"
+        } else {
+            current.refuses_writes(alias).then_some("old node, refuses writes")?
+        };
         Some(ComparisonRow {
             node: alias.to_string(),
             before: Some(latency_of(rollout.probes_before.get(alias)?)?),
-            now: None,
+            now: latency_of(probes),
             memory_before: rollout.probes_before.get(alias)?.memory,
             memory_now: probes.memory,
-            result: "old node, fails queries".to_owned(),
+            result: result.to_owned(),
             failed: true,
         })
     })

@@ -8,6 +8,7 @@
 //! cheap.
 
 pub mod cluster;
+mod probes;
 pub mod timers;
 
 use std::{
@@ -20,9 +21,8 @@ use grayfin_types::{
     cluster::ClusterFacts,
     host::{HostFacts, NodeSpec, ProcessState},
     host_sequence::{Report, ReportKind},
-    ids::NodeRole,
     packages::{PackageTransfer, TransferState},
-    plan::{CanarySpec, ReadProbe},
+    plan::CanarySpec,
     reason::CheckReport,
     rollout::{CanaryStatus, HostPhase, RolloutState},
     traffic::TrafficState,
@@ -126,6 +126,8 @@ pub struct LiveCanary {
     pub had_problem: bool,
     /// When a report last showed a new acknowledgement.
     pub acked_ms: Option<u64>,
+    /// When writes last failed through all nodes, during an election or a recovery.
+    pub blocked_ms: Option<u64>,
 }
 
 /// The phase of the host that a rollout is working on.
@@ -355,18 +357,22 @@ impl View {
         status: CanaryStatus,
         now_ms: u64,
     ) {
-        let canary = state.rollouts.get(rollout).map(|rollout| &rollout.canary);
-        let is_writer = canary.is_some_and(|it| it.epoch == epoch && it.phase.host() == Some(host));
-        if !is_writer {
+        let is_writer =
+            |it: &&Rollout| it.canary.epoch == epoch && it.canary.phase.host() == Some(host);
+        let Some(Rollout { cluster, .. }) = state.rollouts.get(rollout).filter(is_writer) else {
             return;
-        }
+        };
 
         let previous = self.canaries.get(rollout).map(|it| &it.value);
         let had_problem = previous.is_some_and(|it| it.status.problem.is_some());
         let acked_ms = previous.filter(|it| it.epoch == epoch).and_then(|it| {
             (status.acknowledged > it.status.acknowledged).then_some(now_ms).or(it.acked_ms)
         });
-        let value = LiveCanary { host: host.clone(), epoch, status, had_problem, acked_ms };
+        let is_blocked = self.are_writes_blocked(cluster, &status, now_ms);
+        let blocked_ms = is_blocked.then_some(now_ms).or_else(|| previous?.blocked_ms);
+
+        let host = host.clone();
+        let value = LiveCanary { host, epoch, status, had_problem, acked_ms, blocked_ms };
         self.canaries.insert(rollout.clone(), Timestamped { at_ms: now_ms, value });
     }
 
@@ -425,57 +431,6 @@ impl View {
         let questions = entry.demand.as_ref().map_or(0, |it| it.questions).saturating_add(1);
         let canary = entry.demand.take().map_or(CanarySpec::Off, |demand| demand.canary);
         entry.demand = Some(AdHocProbe { until_ms, package, questions, canary });
-    }
-
-    /// Adds the read probe to the probes that are requested.
-    pub fn request_reads(&mut self, cluster: &ClusterId, canary: &CanarySpec) {
-        if let Some(demand) = self.clusters.get_mut(cluster).and_then(|it| it.demand.as_mut()) {
-            demand.canary = canary.clone();
-        }
-    }
-
-    /// Returns the read probe that a cluster's observer is to run now.
-    pub fn read_probe(&self, state: &State, cluster: &ClusterId) -> Option<ReadProbe> {
-        let Some(rollout) = state.active_rollout(cluster) else {
-            let canary = &self.clusters.get(cluster)?.demand.as_ref()?.canary;
-            return (*canary != CanarySpec::Off)
-                .then(|| ReadProbe { rollout: None, canary: canary.clone() });
-        };
-        self.may_probe_nodes(rollout).then(|| ReadProbe {
-            rollout: Some(rollout.id.clone()),
-            canary: rollout.plan.canary.clone(),
-        })
-    }
-
-    /// Returns the data nodes that a host's canary is to write through now; `None` if no writer
-    /// there can do that.
-    pub fn write_probe(&self, rollout: &Rollout, host: &HostId) -> Option<Vec<NodeAlias>> {
-        let live = &self.canaries.get(&rollout.id)?.value;
-        let is_writer = live.host == *host && rollout.canary.phase.host() == Some(host);
-        live.status.nodes.as_ref().filter(|_| is_writer)?;
-        if !self.may_probe_nodes(rollout) {
-            return Some(Vec::new());
-        }
-        let nodes = rollout.upgraded_nodes().filter(|spec| spec.role == NodeRole::DataNode);
-        Some(nodes.map(|spec| spec.alias.clone()).collect())
-    }
-
-    /// Probes of nodes need the canary's table, and must not load a cluster that lacks a host.
-    pub(crate) fn may_probe_nodes(&self, rollout: &Rollout) -> bool {
-        self.is_table_settled(rollout) && !rollout.hosts.iter().any(HostRun::may_be_down)
-    }
-
-    /// Whether a rollout has a canary, and that will not drop its table any more.
-    pub(crate) fn is_table_settled(&self, rollout: &Rollout) -> bool {
-        rollout.plan.canary != CanarySpec::Off
-            && (self.has_canary_rows(rollout) || rollout.is_repairing() || rollout.has_begun())
-    }
-
-    /// Whether a row of this rollout's canary was acknowledged.
-    pub(crate) fn has_canary_rows(&self, rollout: &Rollout) -> bool {
-        let live = self.canaries.get(&rollout.id).map(|it| &it.value.status);
-        let writers = rollout.canary.writers.iter().map(|writer| &writer.status);
-        writers.chain(live).any(|status| status.acknowledged > 0)
     }
 
     /// A caller that requested probes has them, or no longer waits. The cluster is still probed,

@@ -8,7 +8,7 @@ pub(crate) mod memory;
 mod queries;
 pub(crate) mod standing;
 pub(crate) mod subscriptions;
-pub(super) mod writes;
+pub(crate) mod writes;
 
 use grayfin_types::{
     NodeAlias,

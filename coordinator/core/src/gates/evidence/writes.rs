@@ -1,6 +1,7 @@
-//! The cluster accepts the canary's writes, and so does each upgraded data node.
+//! The cluster accepts the canary's writes, and so does each upgraded data node. The others are
+//! probed too, and hold nothing back when they fail.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     CanaryState, Code, NodeAlias, RolloutKind,
@@ -16,13 +17,16 @@ use crate::{
         Gate, GateInput,
         evidence::{EvidenceState, Outcome, Reaction, verdict_due_ms},
         new_version::serving::{
-            Unjudged, failure_remedy, has_lasted, holds_back, probed_nodes, probing_reason,
-            require_canary,
+            Unjudged, baseline_reason, failure_remedy, has_lasted, holds_back, probed_nodes,
+            probing_reason, require_canary,
         },
     },
     state::{CanaryPhase, Rollout},
     view::LiveCanary,
 };
+
+/// After writes have failed through all nodes, each is probed again within this time.
+const REPROBE_MS: u64 = 30_000;
 
 fn require_writer<'a>(input: &GateInput<'a>) -> Result<&'a Rollout, Unjudged> {
     require_canary(input)?;
@@ -153,7 +157,57 @@ pub(super) fn assess_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<Outcome<'a>>
         };
         Outcome::of_node(node, evidence)
     });
-    Ok(outcomes.collect())
+    let mut outcomes = Vec::from_iter(outcomes);
+
+    // No probe follows the last soak, so each must show by its end whether a node fails.
+    for node in undecided_nodes(input, results) {
+        if outcomes.iter().all(|it| it.node != Some(node)) {
+            let why = Reason::new(
+                Code::NodeProbed,
+                node.as_str(),
+                "it has not accepted a write yet",
+                "it continues automatically within seconds",
+            );
+            outcomes.push(Outcome::of_node(node, EvidenceState::Suspect(why)));
+        }
+    }
+    Ok(outcomes)
+}
+
+/// The running data nodes that have neither accepted their last write, nor keep failing.
+fn undecided_nodes<'a>(
+    input: &GateInput<'a>,
+    results: &BTreeMap<NodeAlias, ProbeResults>,
+) -> Vec<&'a NodeAlias> {
+    let nodes = input.rollout.into_iter().flat_map(|it| input.view.running_data_nodes(it));
+    let is_decided = |it: &ProbeResults| it.serves() || it.failing().is_some();
+    let mut undecided =
+        Vec::from_iter(nodes.filter(|it| !results.get(*it).is_some_and(is_decided)));
+    if !undecided.is_empty() {
+        // A node in a crash loop may never run for long enough.
+        let unstable = input.unstable_nodes();
+        undecided.retain(|node| !unstable.contains(*node));
+    }
+    undecided
+}
+
+/// The data nodes that refuse writes before the first host, or what is still missing to tell.
+pub(crate) fn refusing_before(input: &GateInput<'_>) -> Result<BTreeSet<NodeAlias>, Reason> {
+    let results = write_results(input).ok();
+    let Some(results) = results.filter(|_| assess_cluster(input) == EvidenceState::Works) else {
+        return Ok(BTreeSet::new());
+    };
+    if let Some(node) = undecided_nodes(input, results).first() {
+        return Err(baseline_reason(node));
+    }
+    let failing = results.iter().filter(|(_, it)| it.failing().is_some());
+    Ok(failing.map(|(node, _)| node.clone()).collect())
+}
+
+/// Whether writes have just failed through all nodes, for a cause that is no node's.
+fn were_writes_blocked(input: &GateInput<'_>) -> bool {
+    let blocked_ms = fresh_report(input).and_then(|writer| writer.blocked_ms);
+    blocked_ms.is_some_and(|at_ms| input.now_ms.saturating_sub(at_ms) <= REPROBE_MS)
 }
 
 /// A failure counts against the node, because another one has acknowledged the rows before it.
@@ -187,7 +241,7 @@ fn judge_node(
             format!("writes through this upgraded data node fail: {}", streak.error)
         }
     };
-    if results.failing().is_some() {
+    if results.failing().is_some() && !were_writes_blocked(input) {
         let remedy = failure_remedy(input, gate);
         let why = Reason::new(Code::WritesRefused, node.as_str(), evidence, remedy);
         EvidenceState::Fails(

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use grayfin_types::{Code, HostId, NodeAlias, ids::NodeRole, reason::Reason};
 
 use crate::{
-    apply::failures::{acknowledge_target, describe_host, repair_remedy},
+    apply::failures::{describe_host, repair_remedy},
     gates::{self, Gate, GateInput, GateResult, GateVerdict, failures::clearing_checks},
     state::{FailedHost, Failure, verdicts::verdict},
 };
@@ -22,12 +22,6 @@ const AVAILABILITY: [Gate; 5] = [
 /// Failed hosts are repaired before a healthy host is stopped.
 pub(in crate::gates) fn failed_hosts_first(input: &GateInput<'_>) -> GateResult {
     let mut result = GateVerdict::default();
-    if let Some(turn) = input.turn
-        && let Some(why) = last_serving_reason(input, &turn.host)
-    {
-        result.block_at_start(input, why);
-    }
-
     let is_healthy = |host: &HostId| {
         !input.is_failed_host(host)
             && !input.is_repair(host)
@@ -66,45 +60,30 @@ fn can_be_spared(input: &GateInput<'_>, host: &HostId) -> bool {
     let reasons = gates::failures(&gates::evaluate_gates(AVAILABILITY, &host_input));
     let is_needed =
         |why: &Reason| verdict(why.code).failure.is_some() || why.code == Code::LastServing;
-    !reasons.iter().any(is_needed) && last_serving_reason(input, host).is_none()
+    !reasons.iter().any(is_needed) && !had_last_serving_node(input, host)
 }
 
-/// Returns a reason if `host` has the last data node that answers queries. This relies on the last
-/// rollout's probes, because a turn queries no node, and a plan does so only once.
-fn last_serving_reason(input: &GateInput<'_>, host: &HostId) -> Option<Reason> {
+/// Whether `host` had the last data node that answered queries in the last rollout. A plan may
+/// have no results of its own.
+fn had_last_serving_node(input: &GateInput<'_>, host: &HostId) -> bool {
     let rollouts = input.state.rollouts.values().filter(|it| it.cluster == *input.cluster);
     let last_rollout =
-        rollouts.filter(|it| it.probes_after.is_some()).max_by_key(|it| it.started_ms)?;
-    let probes = last_rollout.probes_after.iter().flat_map(|it| it.upgraded.iter().chain(&it.old));
+        rollouts.filter(|it| it.probes_after.is_some()).max_by_key(|it| it.started_ms);
+    let snapshot = last_rollout.and_then(|it| it.probes_after.as_ref());
+    let probes = snapshot.into_iter().flat_map(|it| it.upgraded.iter().chain(&it.old));
     let failing: BTreeSet<&NodeAlias> =
         probes.filter(|(_, results)| results.failing().is_some()).map(|(node, _)| node).collect();
 
-    let host_nodes = input.nodes_of(host).ok()?;
-    let alive = input.live_nodes().ok()?;
-    let specs = input.nodes().ok()?.iter().map(|node| &node.spec);
+    let host_nodes = input.nodes_of(host).unwrap_or_default();
+    let alive = input.live_nodes().unwrap_or_default();
+    let specs = input.nodes().into_iter().flatten().map(|node| &node.spec);
     let data_nodes = specs.filter(|it| it.role == NodeRole::DataNode).map(|it| &it.alias);
     let (on_host, others): (Vec<&NodeAlias>, Vec<_>) =
         data_nodes.partition(|it| host_nodes.contains(*it));
     let serves = |node: &&NodeAlias| alive.contains(*node) && !failing.contains(node);
-    if others.iter().any(serves) || !others.iter().any(|node| failing.contains(node)) {
-        return None;
-    }
-
-    let id = &last_rollout.id;
-    let failed_host = &input.state.failed_hosts(input.cluster).next()?.failure.host;
-    let target = acknowledge_target(input.state, input.cluster, failed_host);
-    Some(Reason::new(
-        Code::LastServing,
-        on_host.into_iter().find(serves)?.as_str(),
-        format!(
-            "in rollout {id}, no data node of another host answered queries, so {host} is not \
-             stopped"
-        ),
-        format!(
-            "repair another data node first. Only if all are healthy again: `grayfin host \
-             acknowledge {target} --reason REASON`"
-        ),
-    ))
+    on_host.iter().any(serves)
+        && !others.iter().any(serves)
+        && others.iter().any(|node| failing.contains(node))
 }
 
 fn repair_reason(input: &GateInput<'_>, failure: &Failure) -> Reason {

@@ -9,7 +9,7 @@ use grayfin_types::{
     ids::NodeRole,
     plan::{CanarySpec, PlanRequest},
     reason::{Observed, Reason},
-    serving::{FailureStreak, ProbeResults},
+    serving::{FailureStreak, ProbeResults, ReadFacts},
 };
 
 use crate::gates::{
@@ -21,6 +21,8 @@ pub(in crate::gates) const BASELINE_PROBES: usize = 3;
 
 /// A node must fail for the soak time, but within these bounds, before the rollout halts.
 const FAILING_MS: (u64, u64) = (5_000, 60_000);
+
+const ENDS_SOON: &str = "it continues automatically within seconds";
 
 /// A data or compute node that is up, with the results of its read probe.
 #[derive(Debug, Clone, Copy)]
@@ -65,7 +67,7 @@ pub(in crate::gates) fn require_canary(input: &GateInput<'_>) -> Result<(), Unju
     if *input.canary == CanarySpec::Off {
         return Err(Unjudged::Never(Exemption::CanaryOff));
     }
-    if input.rollout.is_some_and(|rollout| !input.view.is_table_settled(rollout)) {
+    if input.rollout.is_some_and(|rollout| !input.view.may_query(rollout)) {
         return Err(Unjudged::Never(Exemption::NoCanaryRows));
     }
     Ok(())
@@ -73,6 +75,9 @@ pub(in crate::gates) fn require_canary(input: &GateInput<'_>) -> Result<(), Unju
 
 /// The nodes of the hosts that need no upgrade any more.
 fn upgraded_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAlias> {
+    if input.kind.is_turn() {
+        return BTreeSet::new();
+    }
     if let Some(rollout) = input.rollout {
         return rollout.upgraded_nodes().map(|spec| spec.alias.clone()).collect();
     }
@@ -82,42 +87,50 @@ fn upgraded_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAlias> {
     upgraded_hosts.flat_map(|it| input.nodes_of(&it.host).unwrap_or_default()).collect()
 }
 
-/// Returns each probed node with its query results, current and from before its upgrade. An
-/// upgraded node that is still seen with another version has no current results.
-pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'a>>, Unjudged> {
-    static NONE: ProbeResults = ProbeResults::NONE;
-    require_canary(input)?;
-    let Some(reads) = &input.cluster_facts()?.reads else {
-        return Err(Unjudged::Never(Exemption::OldObserver));
+/// The results of the queries that were made for the input's rollout or plan.
+fn read_facts<'a>(input: &GateInput<'a>) -> Result<&'a ReadFacts, Unjudged> {
+    let requester = if input.kind.is_turn() {
+        // Another cluster of the machine may be queried for a rollout of its own, or not at all.
+        let probe = input.view.read_probe(input.state, input.cluster);
+        probe.ok_or(Unjudged::Never(Exemption::NotProbed))?.rollout
+    } else {
+        require_canary(input)?;
+        input.rollout.map(|rollout| rollout.id.clone())
     };
 
-    let id = input.rollout.map(|rollout| &rollout.id);
-    let reads = match reads {
-        Observed::Known(reads) if reads.rollout.as_ref() == id => reads,
-        // Probes pause once a host begins to stop, so the permit phases do not wait for them. The
-        // host has passed the check before.
-        Observed::Known(_) | Observed::Unknown(_) => {
-            let why = Exemption::NotProbed;
-            return Err(match input.phase {
-                GatePhase::Start | GatePhase::FirstPermit | GatePhase::Permit => {
-                    Unjudged::Never(why)
-                }
-                GatePhase::Grant | GatePhase::After | GatePhase::End => probing_reason(
-                    input,
-                    Gate::Serves,
-                    input.cluster.as_str(),
-                    why.describe().to_owned(),
-                )
-                .into(),
-            });
-        }
+    let reads = match &input.cluster_facts()?.reads {
+        Some(Observed::Known(reads)) if reads.rollout == requester => reads,
+        Some(Observed::Known(_) | Observed::Unknown(_)) => return Err(missing_reads(input)),
+        None => return Err(Unjudged::Never(Exemption::OldObserver)),
     };
-
     // With rows, the table did exist: the nodes must find it. A plan notes nothing about it.
     if reads.lacks_table && input.rollout.is_some_and(|it| !input.view.has_canary_rows(it)) {
         return Err(Unjudged::Never(Exemption::NoCanaryTable));
     }
+    Ok(reads)
+}
 
+/// Probes rest once a host begins to stop, so the permit phases do not wait for them. The host has
+/// passed the check before.
+fn missing_reads(input: &GateInput<'_>) -> Unjudged {
+    let why = Exemption::NotProbed;
+    let subject = input.cluster.as_str();
+    match input.phase {
+        GatePhase::Start | GatePhase::FirstPermit | GatePhase::Permit => Unjudged::Never(why),
+        GatePhase::Grant | GatePhase::After | GatePhase::End if input.kind.is_turn() => {
+            Reason::new(Code::NodeProbed, subject, why.describe(), ENDS_SOON).into()
+        }
+        GatePhase::Grant | GatePhase::After | GatePhase::End => {
+            probing_reason(input, Gate::Serves, subject, why.describe().to_owned()).into()
+        }
+    }
+}
+
+/// Returns each probed node with its query results, current and from before its upgrade. An
+/// upgraded node that is still seen with another version has no current results.
+pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'a>>, Unjudged> {
+    static NONE: ProbeResults = ProbeResults::NONE;
+    let reads = read_facts(input)?;
     let upgraded = upgraded_nodes(input);
     let to_probed_node = |node: &'a ClusterNode| {
         let alias = &node.spec.alias;
@@ -227,6 +240,7 @@ pub(in crate::gates) fn serving_elsewhere(input: &GateInput<'_>) -> GateResult {
              the cause",
             rollout.id
         ),
+        None if input.kind.is_turn() => "repair another data node first".to_owned(),
         None => "repair another data node first. If mixed versions are the cause, acknowledge \
                  this host, and finish the upgrade"
             .to_owned(),
@@ -295,20 +309,20 @@ pub(crate) fn baseline_probes(
     let to_record =
         nodes.iter().filter(|node| !node.upgraded && (!has_begun || node.before.is_none()));
 
+    // A turn judges no latency.
+    let samples_needed = if input.kind.is_turn() { 1 } else { BASELINE_PROBES };
     let healthy_probes = probes_before_slowdown(input);
     let unstable = input.unstable_nodes();
     let mut baseline = BTreeMap::new();
     for node in to_record {
-        let lacks_samples = node.now.successes < BASELINE_PROBES;
+        let lacks_samples = node.now.successes < samples_needed;
         // A node that is down or keeps crashing may never give enough samples, and its repair would
         // wait for them forever.
         if lacks_samples && unstable.contains(node.alias) {
             continue;
         }
         if lacks_samples && node.now.failing().is_none() {
-            let evidence = "it is probed before its restart, for comparison";
-            let remedy = "it continues automatically within seconds";
-            return Err(Reason::new(Code::NodeProbed, node.alias.as_str(), evidence, remedy));
+            return Err(baseline_reason(node.alias));
         }
         let earlier = healthy_probes
             .and_then(|probes| probes.get(node.alias))
@@ -316,6 +330,11 @@ pub(crate) fn baseline_probes(
         baseline.insert(node.alias.clone(), earlier.unwrap_or(node.now).clone());
     }
     Ok(baseline)
+}
+
+pub(in crate::gates) fn baseline_reason(node: &NodeAlias) -> Reason {
+    let evidence = "it is probed before its restart, for comparison";
+    Reason::new(Code::NodeProbed, node.as_str(), evidence, ENDS_SOON)
 }
 
 /// The baseline of an earlier rollout that made a node slow. It is reused for all nodes, so that

@@ -183,7 +183,7 @@ impl<'a> Traffic<'a> {
             let alias = &node.spec.alias;
             let passes = probes.as_ref().is_none_or(|snapshot| {
                 let results = snapshot.upgraded.get(alias).or_else(|| snapshot.old.get(alias));
-                results.is_some_and(|results| results.serves()) && !snapshot.fails_clients(alias)
+                results.is_some_and(|results| results.serves()) && !snapshot.refuses_writes(alias)
             });
             node.spec.role == NodeRole::DataNode && answers(node) && passes
         };

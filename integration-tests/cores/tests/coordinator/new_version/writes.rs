@@ -77,7 +77,8 @@ fn no_node_is_written_through_for_a_probe_while_a_host_is_down() {
     world.until("db3 is down", |w| w.model.of_host(&host(3)).any(|node| !node.up));
     assert_eq!(named(&world), Some(Vec::new()));
     world.until_phase(3, HostPhase::Recovering);
-    assert_eq!(named(&world), Some(vec![alias("node2"), alias("node3")]));
+    world.steps(4);
+    assert_eq!(named(&world), Some(["node2", "node3", "node1"].map(alias).into()));
     world.finish(RolloutState::Succeeded);
     assert_eq!(
         world.screen().comparison.unwrap().notes,
@@ -223,4 +224,38 @@ fn an_abort_records_a_node_whose_probes_have_only_begun_to_fail() {
         assert_eq!(crate::repairs::failures::records(&world).0, [host(2)]);
         assert!(world.impact().urgent);
     }
+}
+
+#[test]
+fn an_old_node_that_refuses_writes_holds_nothing_back_and_blames_nothing() {
+    let mut world = with_long_soak(PauseAfter::Never);
+    world.until_phase(2, HostPhase::Recovering);
+    world.writes.as_mut().unwrap().refusing = vec![alias("node1")];
+    world.until_phase(2, HostPhase::Done);
+    let rows = world.screen().comparison.unwrap().rows;
+    assert_eq!(
+        (rows[0].node.as_str(), rows[0].result.as_str()),
+        ("node1", "old node, refuses writes")
+    );
+
+    world.until_phase(3, HostPhase::Recovering);
+    world.abort();
+    assert!(world.halts() == 0 && world.state.failures.is_empty());
+}
+
+#[test]
+fn writes_that_fail_through_all_nodes_in_a_recovery_blame_no_node() {
+    let mut world = with_long_soak(PauseAfter::First);
+    world.until_state(RolloutState::Paused);
+    world.model.recovery_tasks = 1;
+    world.steps(10);
+    world.writes.as_mut().unwrap().refusing = ["node1", "node2", "node3"].map(alias).into();
+    world.steps(400);
+
+    // One node gets over it a moment after the others.
+    world.model.recovery_tasks = 0;
+    world.writes.as_mut().unwrap().refusing = vec![alias("node2")];
+    world.steps(100);
+    assert_eq!(world.halts(), 0);
+    assert_eq!(world.until_halted().code, Code::WritesRefused);
 }

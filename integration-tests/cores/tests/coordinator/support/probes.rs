@@ -72,7 +72,7 @@ impl ReadProber {
     }
 }
 
-/// An idle writer sends one row in this time.
+/// An idle writer sends one row in this time, unless it confirms a failure.
 const IDLE_MS: u64 = 10_000;
 
 /// The write probe of the canary, wherever that runs.
@@ -107,7 +107,7 @@ impl WriteProber {
         }
         // The writer probes no node while it retries a batch, so its results grow old.
         let is_retrying = model.write_error().is_some() || model.writes_hang;
-        self.nodes.retain(|alias, _| is_retrying || named.contains(alias));
+        self.nodes.retain(|alias, _| named.contains(alias));
         let before = self
             .nodes
             .iter()
@@ -138,6 +138,13 @@ impl WriteProber {
         let due = named.iter().filter(|alias| now_ms - last_ms(alias) >= 1_000);
         if !self.has_idle_rate || !writer.idle {
             return due.cloned().collect();
+        }
+        let is_suspect = |alias: &&NodeAlias| {
+            let results = self.nodes.get(*alias).map(|(_, window)| window.results());
+            results.is_some_and(|it| it.failure.is_some() && it.failing().is_none())
+        };
+        if let Some(suspect) = due.clone().find(is_suspect) {
+            return vec![suspect.clone()];
         }
         let is_row_due = now_ms - self.last_row_ms >= IDLE_MS;
         Vec::from_iter(due.min_by_key(last_ms).filter(|_| is_row_due).cloned())

@@ -352,6 +352,7 @@ impl World {
         self.answer_permit_requests();
         self.decide();
         self.check();
+        self.check_probes_rest();
     }
 
     pub(crate) fn steps(&mut self, number: usize) {
@@ -398,14 +399,6 @@ impl World {
                 facts.chunks = Observed::Unknown("not asked".to_owned());
             }
             let asked = demand.reads.map(|it| (host.clone(), it));
-            let is_down = |it: &FakeHostAgent| {
-                it.lock.as_ref().is_some_and(|lock| lock.is_disturbed())
-                    && self.model.of_host(&it.host).any(|node| !node.up && node.start_ticks == 1)
-            };
-            assert!(
-                self.reads.is_none() || asked.is_none() || !self.agents.values().any(is_down),
-                "a probe while a host is down"
-            );
             facts.reads = self.reads.as_mut().map(|it| it.probe(&self.model, asked, self.now_ms));
             facts.pipelines = self.pipelines.clone();
             self.view.ingest_cluster_facts(&self.state, facts, self.now_ms);
@@ -549,6 +542,23 @@ impl World {
         }
     }
 
+    /// No node is queried while a host agent has its nodes down, in good time.
+    fn check_probes_rest(&self) {
+        let is_down = |it: &FakeHostAgent| {
+            it.lock.as_ref().is_some_and(|lock| lock.is_disturbed())
+                && self.model.of_host(&it.host).any(|node| !node.up && node.start_ticks == 1)
+        };
+        let is_in_good_time = self.state.active_rollout(&cluster()).is_some_and(|it| {
+            it.state == RolloutState::Running && it.plan.turn.is_none() && !it.is_overdue()
+        });
+        if self.reads.is_some() && is_in_good_time && self.agents.values().any(is_down) {
+            assert!(
+                self.probes.iter().all(|it| it.reads.is_none()),
+                "a probe while a host is down"
+            );
+        }
+    }
+
     /// Makes a plan from what is seen now.
     pub(crate) fn plan(&self, request: &PlanRequest) -> PlanResponse {
         let view = self.view.for_plan(&self.state, &request.cluster);
@@ -557,7 +567,7 @@ impl World {
 
     pub(crate) fn start(&mut self, request: &PlanRequest) -> PlanResponse {
         self.view.request_probes(&cluster(), None, self.now_ms + 5_000);
-        self.view.request_reads(&cluster(), &request.canary);
+        self.view.request_reads(&self.state, &cluster(), request);
         self.look_around(NEW);
         let answer = self.plan(request);
         if answer.ready {

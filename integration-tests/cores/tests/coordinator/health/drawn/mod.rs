@@ -22,12 +22,10 @@ use self::{
 /// This list may only shrink.
 const KNOWN_FINDINGS: &[Finding] = &[
     Finding::HangCanWait,
-    Finding::FailingQueriesCanWait,
     Finding::RefusedWritesCanWait,
     Finding::NobodyIsWoken,
     Finding::GapIsHidden,
     Finding::NextWaveBegins,
-    Finding::LastNodeIsStopped,
 ];
 
 fn play_all(seeds: Range<u64>) {
