@@ -66,7 +66,8 @@ pub use view::View;
 /// baselines know their time. 16: objects that are expected back, or stayed missing; edited files;
 /// a rollback target belongs to controllers, not to a name; alarms, muted hosts and the clocks of
 /// waits. 17: caveats, flowing feeds, and the losses that a resume accepts; the history of
-/// changes. 18: a repair keeps the canary's table; the nodes that refused writes before.
+/// changes. 18: a repair keeps the canary's table; the nodes that fail their probes, or refused
+/// writes before; exits on a full volume.
 pub const FORMAT_VERSION: u8 = 18;
 
 /// Computes SHA-256 in hex. The caller supplies it, so that the core needs no cryptography.

@@ -16,8 +16,8 @@ pub enum Exemption {
     CanaryEnded,
     OldObserver,
     OldWriter,
-    /// Probes pause while a host is down.
     NotProbed,
+    Resting,
     FailedBefore,
     /// The check `nodes-up` or `serves` judges that node.
     NodeUnavailable,
@@ -40,6 +40,7 @@ impl Exemption {
             Self::OldObserver => "the host agent that probes the cluster is too old",
             Self::OldWriter => "the host agent of the canary is too old",
             Self::NotProbed => "no node was queried yet",
+            Self::Resting => "probes rest while a host is down",
             Self::FailedBefore => "no old node answers queries either",
             Self::NodeUnavailable => "a node is down, or fails queries",
             Self::Unreadable => "an answer cannot be read, or a host agent is too old",

@@ -11,7 +11,7 @@ use crate::{
     apply::{Applier, failures::acknowledge_target, notifications::enqueue},
     state::{
         State,
-        alarms::{Alarm, Mute},
+        alarms::{Alarm, FailingNodes, Mute},
         commands::{Control, Response},
     },
 };
@@ -31,7 +31,7 @@ fn describe_steps(state: &State, cluster: &ClusterId, rollout: Option<&RolloutId
     let Some(alarm) = state.alarms.get(cluster) else { return String::new() };
     let mut steps: Vec<String> = Vec::new();
     for why in &alarm.reasons {
-        let step = if why.code == Code::NodeLost {
+        let step = if matches!(why.code, Code::NodeLost | Code::ClientsAffected) {
             format!("{}: {}", why.subject, why.remedy)
         } else {
             why.remedy.clone()
@@ -45,8 +45,10 @@ fn describe_steps(state: &State, cluster: &ClusterId, rollout: Option<&RolloutId
         steps.push(format!("`grayfin rollout status {id}` has every step that is left"));
     }
 
-    // A mute ends no outage.
-    let sole_host = alarm.hosts.first().filter(|_| alarm.hosts.len() == 1 && !alarm.is_outage);
+    // A mute ends no outage, and a node that fails its clients is not meant to stay down.
+    let can_mute =
+        !alarm.is_outage && alarm.reasons.iter().all(|it| it.code != Code::ClientsAffected);
+    let sole_host = alarm.hosts.first().filter(|_| alarm.hosts.len() == 1 && can_mute);
     let hint = sole_host.map(|host| mute_hint(state, cluster, host));
     Vec::from_iter([steps.join("; ")].into_iter().chain(hint)).join(". ")
 }
@@ -173,6 +175,19 @@ impl Applier<'_> {
             at_ms: self.at_ms,
         };
         enqueue(&mut self.state.notifications.pending, notification);
+    }
+
+    pub(super) fn set_failing_nodes(
+        &mut self,
+        cluster: &ClusterId,
+        nodes: &FailingNodes,
+    ) -> Response {
+        if *nodes == FailingNodes::default() {
+            self.state.failing_nodes.remove(cluster);
+        } else {
+            self.state.failing_nodes.insert(cluster.clone(), nodes.clone());
+        }
+        Response::Done
     }
 
     pub(super) fn mute_host(

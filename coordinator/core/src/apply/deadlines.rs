@@ -21,6 +21,7 @@ use crate::{
         Rollout, StagingProgress, State,
         commands::Response,
         deadlines::{WaitClass, WaitClocks},
+        verdicts::verdict,
     },
 };
 
@@ -42,7 +43,16 @@ pub(crate) fn running_step(rollout: &Rollout) -> Option<(&HostId, Step)> {
 pub(crate) fn shown_waits(state: &State, rollout: &Rollout, waits: Vec<Reason>) -> Vec<Reason> {
     let mut reasons = Vec::new();
     if !state.alarms.is_empty() && state.is_latest(rollout) {
-        reasons.extend(state.clusters_of(rollout).flat_map(|it| state.alarm_reasons(it)).cloned());
+        // The rollout has its own words for the workload, and for a node that holds it back.
+        let is_repeated = |why: &Reason| {
+            why.code == Code::WorkloadFails
+                || (why.code == Code::ClientsAffected
+                    && waits.iter().any(|it| {
+                        it.subject_key() == why.subject_key() && verdict(it.code).failure.is_some()
+                    }))
+        };
+        let alarms = state.clusters_of(rollout).flat_map(|it| state.alarm_reasons(it));
+        reasons.extend(alarms.filter(|why| !is_repeated(why)).cloned());
     }
     reasons.extend(with_deadlines(rollout, waits));
     reasons

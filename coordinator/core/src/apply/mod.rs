@@ -161,8 +161,8 @@ impl<'a> Applier<'a> {
             Cmd::StagingDisturbed { rollout, watched, reason } => {
                 self.halt_disturbed_staging(rollout, watched, reason)
             }
-            Cmd::WatchProcesses { rollout, host, watched, exits, clean_exits } => {
-                self.watch_processes(rollout, host, watched, exits, clean_exits)
+            Cmd::WatchProcesses { rollout, host, watched, exits, clean_exits, on_full_volume } => {
+                self.watch_processes(rollout, host, watched, exits, clean_exits, on_full_volume)
             }
             Cmd::RecordProbes { rollout, before, after, refusing_before } => {
                 self.record_probes(rollout, before, after.as_ref(), refusing_before.as_ref())

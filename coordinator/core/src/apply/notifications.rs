@@ -341,6 +341,9 @@ impl Applier<'_> {
     pub(crate) fn apply_notification(&mut self, action: &NotificationAction) -> Response {
         match action {
             NotificationAction::Alarm { cluster, alarm } => self.set_alarm(cluster, alarm.as_ref()),
+            NotificationAction::FailingNodes { cluster, nodes } => {
+                self.set_failing_nodes(cluster, nodes)
+            }
             NotificationAction::Unmute { cluster, host } => self.unmute_host(cluster, host),
             NotificationAction::Clocks { rollout, clocks } => self.record_clocks(rollout, clocks),
             NotificationAction::Overdue { rollout, since_ms } => {

@@ -137,6 +137,7 @@ impl Applier<'_> {
             accepted_failures: self.failures_accepted_by(&start.plan),
             probes_before: self.inherited_probes(&start.plan),
             refused_writes_before: BTreeSet::new(),
+            exits_on_full_volume: BTreeSet::new(),
             probes_after: None,
             healthy_pipelines: BTreeSet::new(),
             unjudged_checks: BTreeSet::new(),
@@ -277,6 +278,7 @@ impl Applier<'_> {
         watched: &WatchedProcesses,
         exits: &BTreeMap<NodeAlias, Reason>,
         clean_exits: &BTreeSet<NodeAlias>,
+        on_full_volume: &BTreeSet<NodeAlias>,
     ) -> Response {
         let keeps_crashes = self.is_after_format_15();
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
@@ -292,6 +294,8 @@ impl Applier<'_> {
 
         run.watched = Some(watched.clone());
         run.exits = run.exits.saturating_add(exits.len() as u64);
+        rollout.exits_on_full_volume.retain(|node| !exits.contains_key(node));
+        rollout.exits_on_full_volume.extend(on_full_volume.iter().cloned());
         for (node, exit) in exits {
             // A clean exit must not overwrite an earlier exit, which may have been a crash.
             let keeps_earlier_exit =

@@ -1,5 +1,5 @@
-//! Raises and ends the alarms of the clusters for which Grayfin is on duty. Silence counts too
-//! (S9).
+//! Raises and ends the alarms of the clusters for which Grayfin is on duty. An alarm is urgency
+//! that has lasted: only the timers are here. Silence counts too (S9).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,13 +7,14 @@ use grayfin_types::{ClusterId, Code, health::HealthLevel, reason::Reason};
 
 use crate::{
     decide::REASONS_MAX,
+    gates::evidence::standing::is_watched,
     health::{
-        self, Health,
-        losses::{Loss, LossReview, is_healthy},
+        self, Concern, Health,
+        losses::{LossReview, is_healthy},
     },
     state::{
         State,
-        alarms::Alarm,
+        alarms::{Alarm, FailingNodes},
         commands::{Cmd, NotificationAction},
     },
     view::{View, timers::Duty},
@@ -41,6 +42,7 @@ impl View {
         let mut clusters = BTreeSet::from_iter(state.unfinished_rollouts().map(|it| &it.cluster));
         clusters
             .extend(on_duty.iter().copied().chain(state.alarms.keys()).chain(self.duties.keys()));
+        clusters.extend(state.failing_nodes.keys());
 
         let mut duties = BTreeMap::new();
         let mut unhealthy = BTreeSet::new();
@@ -53,7 +55,7 @@ impl View {
             let needs_duty = has_work || state.alarms.contains_key(cluster);
             let mut duty = match self.duties.get(cluster) {
                 Some(duty) => duty.clone(),
-                None if needs_duty => Duty::default(),
+                None if needs_duty || state.failing_nodes.contains_key(cluster) => Duty::default(),
                 None => continue,
             };
 
@@ -77,23 +79,17 @@ impl Duty {
     fn update(&mut self, review: &LossReview<'_>, has_work: bool) {
         let LossReview { state, cluster, health, now_ms, .. } = *review;
         let stored_alarm = state.alarms.get(cluster);
-        // Muting hosts does not end the alarm of a visible outage. Only its recovery does.
-        if !has_work && !may_be_in_outage(health.level, stored_alarm) && review.are_all_given_up() {
+        let concerns = review.concerns(true);
+        // A canary that has fallen silent does not show that writes work again.
+        let unproven = state.alarm_reasons(cluster).iter().find(|why| health.lacks_probes_for(why));
+        if is_duty_over(review, has_work, &concerns, unproven.is_some()) {
             *self = Self::default();
             return;
         }
         self.remember(review);
 
-        let losses = review.unexpected_losses();
-        // A canary that has fallen silent does not show that writes work again.
-        let unproven = state.alarm_reasons(cluster).iter().find(|why| health.lacks_probes_for(why));
-        if unproven.is_some() && losses.is_empty() && state.active_rollout(cluster).is_none() {
-            *self = Self::default();
-            return;
-        }
-
         let may_not_serve = health.level.may_not_serve() || unproven.is_some();
-        let has_trouble = may_not_serve || !losses.is_empty();
+        let has_trouble = may_not_serve || !concerns.is_empty();
         let grace_ms = GRACE_MS.max(self.election_ms.saturating_add(ELECTION_LAG_MS));
         let has_trouble_lasted = self.trouble.update(has_trouble, now_ms) >= grace_ms;
         let has_outage_lasted = self.outage.update(may_not_serve, now_ms) >= grace_ms;
@@ -103,7 +99,7 @@ impl Duty {
         let serves_again = self.serving.update(!may_not_serve, now_ms) >= RECOVERY_MS;
 
         let awaits_agents = awaits_reconnecting_agents(review);
-        let is_critical = losses.iter().any(|it| it.is_critical);
+        let is_critical = concerns.iter().any(|it| it.is_critical);
         // A new leader keeps the stored alarm: hosts whose agents have not reconnected yet would
         // look lost.
         if awaits_agents && !is_critical {
@@ -121,7 +117,7 @@ impl Duty {
         }
 
         alarm.reasons.extend(unproven.cloned());
-        self.add_due_losses(&mut alarm, losses, has_trouble_lasted, is_first, now_ms);
+        self.add_due_concerns(&mut alarm, concerns, has_trouble_lasted, is_first, now_ms);
         if serves_again && !alarm.reasons.is_empty() {
             alarm.is_outage = false;
         }
@@ -130,37 +126,40 @@ impl Duty {
         self.alarm = is_open.then_some(alarm);
     }
 
-    /// Adds to the alarm the losses that are critical or have lasted, or all if the alarm is new.
-    /// A host that is lost while an alarm is open gets its own grace period.
-    fn add_due_losses(
+    /// Adds to the alarm the concerns that are critical or have lasted, or all if the alarm is new.
+    /// A host that begins to fail while an alarm is open gets its own grace period.
+    fn add_due_concerns(
         &mut self,
         alarm: &mut Alarm,
-        losses: Vec<Loss<'_>>,
+        concerns: Vec<Concern<'_>>,
         has_trouble_lasted: bool,
         is_first: bool,
         now_ms: u64,
     ) {
-        self.lost_hosts.retain(|host, _| losses.iter().any(|it| it.host == Some(host)));
-        for loss in losses.into_iter().take(REASONS_MAX) {
-            let has_lasted = match loss.host {
+        self.troubled_hosts.retain(|host, _| concerns.iter().any(|it| it.host == Some(host)));
+        for concern in concerns.into_iter().take(REASONS_MAX) {
+            let has_lasted = match concern.host {
                 Some(host) => {
-                    let timer = self.lost_hosts.entry(host.clone()).or_default();
-                    let lost_for_ms = timer.update(true, now_ms);
-                    lost_for_ms >= GRACE_MS || alarm.hosts.contains(host)
+                    let timer = self.troubled_hosts.entry(host.clone()).or_default();
+                    timer.update(true, now_ms) >= GRACE_MS || alarm.hosts.contains(host)
                 }
                 None => has_trouble_lasted,
             };
-            if has_lasted || is_first || loss.is_critical {
-                alarm.hosts.extend(loss.host.cloned());
-                alarm.reasons.push(loss.reason);
+            if has_lasted || is_first || concern.is_critical {
+                alarm.hosts.extend(concern.host.cloned());
+                alarm.reasons.push(concern.reason);
             }
         }
     }
 
-    /// Keeps what nobody tells once it matters: a host's planned reboot, and how long an election
-    /// takes.
+    /// Keeps what nobody tells once it matters: a host's planned reboot, how long an election
+    /// takes, and which nodes have failed their probes.
     fn remember(&mut self, LossReview { view, health, now_ms, .. }: &LossReview<'_>) {
         let facts = &health.facts;
+        // A new leader knows no node before its host agents have reported.
+        if facts.hosts.values().any(Option::is_some) {
+            self.failing_nodes = Some(health.clients.to_remember.clone());
+        }
         self.announced_ms.retain(|host, at_ms| {
             !facts.is_up(host) && now_ms.saturating_sub(*at_ms) < view.limits.wait_ms
         });
@@ -172,6 +171,31 @@ impl Duty {
             self.election_ms = tick.saturating_mul(20);
         }
     }
+}
+
+/// Whether an alarm ends at once, although nothing has recovered: its hosts are given up, or
+/// nothing will show the end of its cause.
+fn is_duty_over(
+    review: &LossReview<'_>,
+    has_work: bool,
+    concerns: &[Concern<'_>],
+    is_unproven: bool,
+) -> bool {
+    let LossReview { state, view, cluster, health, .. } = *review;
+    // Muting hosts does not end the alarm of a visible outage, nor that of a node which runs.
+    let is_given_up = !has_work
+        && !may_be_in_outage(health.level, state.alarms.get(cluster))
+        && health.clients.urgent_faults().next().is_none()
+        && review.are_all_given_up();
+
+    let has_watch_ended =
+        state.alarm_reasons(cluster).iter().any(|it| it.code == Code::WorkloadFails)
+            && state.latest_rollout(cluster).is_some_and(|it| !is_watched(view, it))
+            && !health.level.may_not_serve();
+    let is_unwatched = (is_unproven || has_watch_ended)
+        && concerns.is_empty()
+        && state.active_rollout(cluster).is_none();
+    is_given_up || is_unwatched
 }
 
 /// Whether the cluster has an outage, or is still degraded after one.
@@ -218,7 +242,7 @@ fn are_alike(first: &Alarm, second: &Alarm) -> bool {
         && first.reasons.iter().zip(&second.reasons).all(is_same)
 }
 
-/// Returns the commands that record changed alarms, and unmute hosts that are healthy or were
+/// Returns the commands that record changed alarms and failing nodes, and unmute hosts that are healthy or were
 /// locked again.
 pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
     let mut actions = Vec::new();
@@ -230,6 +254,8 @@ pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
             });
         }
     }
+
+    actions.extend(failing_node_changes(state, view));
 
     for (cluster, hosts) in &state.muted_hosts {
         for (host, mute) in hosts {
@@ -244,6 +270,22 @@ pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
         }
     }
     actions.into_iter().map(Cmd::Notification).collect()
+}
+
+/// The failing nodes of a cluster are forgotten when the duty ends.
+fn failing_node_changes(state: &State, view: &View) -> Vec<NotificationAction> {
+    let none = FailingNodes::default();
+    let clusters = BTreeSet::from_iter(view.duties.keys().chain(state.failing_nodes.keys()));
+    let change = |cluster: &ClusterId| {
+        let nodes = match view.duties.get(cluster) {
+            Some(duty) => duty.failing_nodes.as_ref()?,
+            None => &none,
+        };
+        (state.failing_nodes.get(cluster).unwrap_or(&none) != nodes).then(|| {
+            NotificationAction::FailingNodes { cluster: cluster.clone(), nodes: nodes.clone() }
+        })
+    };
+    clusters.into_iter().filter_map(change).collect()
 }
 
 fn is_recorded(state: &State, cluster: &ClusterId, alarm: Option<&Alarm>) -> bool {

@@ -46,6 +46,7 @@ impl RolloutDecider<'_> {
                 watched,
                 exits: changes.exits,
                 clean_exits: changes.clean_exits,
+                on_full_volume: changes.on_full_volume,
             }));
         }
     }
@@ -148,7 +149,7 @@ impl RolloutDecider<'_> {
         let rollout = self.rollout;
         let input = self.gate_input(GatePhase::Grant, None);
         let refusing = if rollout.has_begun() {
-            Ok(rollout.refused_writes_before.clone())
+            Ok(writes::still_refusing(&input, &rollout.refused_writes_before))
         } else {
             writes::refusing_before(&input)
         };

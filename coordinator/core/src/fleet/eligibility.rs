@@ -139,17 +139,6 @@ impl<'a> FleetRolloutView<'a> {
         usize::try_from(concurrency).unwrap_or(usize::MAX).saturating_sub(running.count())
     }
 
-    /// Returns when a wave's soak began, and how long it must last. A late cluster soaks as long as
-    /// the others.
-    pub(super) fn soak_period(&self, wave: usize) -> (u64, u64) {
-        let fleet_rollout = self.fleet_rollout;
-        let soaking =
-            fleet_rollout.wave_members(wave).filter(|(_, it)| it.state == ClusterState::Soaking);
-        let end_times = soaking.filter_map(|(_, it)| it.ended_ms);
-        let soak_ms = fleet_rollout.planned_wave(wave).map_or(0, |planned| planned.soak_ms);
-        (end_times.fold(fleet_rollout.stage_ms, u64::max), soak_ms)
-    }
-
     /// The reason that blocks every cluster of the fleet rollout.
     pub(super) const fn global_blocker(&self) -> Option<&Reason> {
         self.global_blocker.as_ref()

@@ -8,6 +8,7 @@
 
 mod changes;
 mod eligibility;
+mod soak_checks;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +18,7 @@ use grayfin_types::{
     fleet::{ClusterState, FleetConfig, Strategy},
     host::ProcessState,
     ids::NodeRole,
-    plan::{HostPlan, Plan, PlanRequest, PlanResponse},
+    plan::{CanarySpec, HostPlan, Plan, PlanRequest, PlanResponse},
     reason::Reason,
     rollout::HostPhase,
     status_view::{CheckResult, PreflightOutcome},
@@ -26,6 +27,7 @@ use grayfin_types::{
 
 use self::eligibility::{FleetRolloutView, Reachability};
 use crate::{
+    gates::new_version::stays_up::has_full_volume,
     gates::{Gate, GateInput, GatePhase, allows_start, unaccepted_down_nodes},
     state::{
         FleetRollout, FleetRolloutMember, FleetRolloutStage, HostRun, State,
@@ -263,9 +265,10 @@ fn last_copies_risk(plan: &Plan) -> Option<Reason> {
 }
 
 impl View {
-    /// Tracks which nodes went down after their upgrade.
+    /// Tracks which nodes went down after their upgrade, or fail their clients in a soak.
     pub fn track_down_nodes(&mut self, state: &State, now_ms: u64) {
         self.fleet.since_ms.get_or_insert(now_ms);
+        self.track_soak_checks(state, now_ms);
         let members =
             state.fleet.active().into_iter().flat_map(|fleet_rollout| &fleet_rollout.members);
         let mut down = BTreeMap::new();
@@ -291,7 +294,7 @@ impl View {
         self.fleet.down = down;
     }
 
-    /// Lists the nodes of a cluster that were upgraded, and are down.
+    /// Lists the nodes of a cluster that were upgraded, and are down or fail their clients.
     fn down_since_upgrade(
         &self,
         state: &State,
@@ -300,7 +303,11 @@ impl View {
         now_ms: u64,
     ) -> Vec<NodeAlias> {
         if member.state == ClusterState::Soaking {
-            return self.exited_cluster_nodes(state, cluster, false);
+            let check = self.fleet.soak_checks.get(cluster);
+            let failing = check.and_then(|it| it.failure.as_ref()).map(|(node, _)| node.clone());
+            let mut nodes = self.exited_cluster_nodes(state, cluster, false);
+            nodes.extend(failing);
+            return nodes;
         }
 
         let rollout = member.rollout.as_ref().and_then(|id| state.rollouts.get(id));
@@ -351,17 +358,41 @@ impl View {
 }
 
 impl FleetRolloutView<'_> {
-    /// Describes an upgraded node that has gone down, with the end of its log.
+    /// How a node fails its clients in its wave's soak, if it does.
+    fn soak_failure(&self, cluster: &ClusterId, node: &NodeAlias) -> Option<&str> {
+        let (failing, fault) = self.view.fleet.soak_checks.get(cluster)?.failure.as_ref()?;
+        (failing == node).then_some(fault)
+    }
+
+    /// Whether a cluster's nodes have answered queries since this time, or are not waited for.
+    fn has_passed_check(&self, cluster: &ClusterId, since_ms: u64) -> bool {
+        let passed_ms = self.view.fleet.soak_checks.get(cluster).and_then(|it| it.passed_ms);
+        passed_ms >= Some(since_ms)
+            || self.fleet_rollout.options.canary == CanarySpec::Off
+            || self.reachability(cluster) == Reachability::Unreachable
+    }
+
+    /// Describes an upgraded node that fails its clients, or has gone down, with the end of its log.
     fn node_down_reason(&self, cluster: &ClusterId, node: &NodeAlias) -> Reason {
+        if let Some(fault) = self.soak_failure(cluster, node) {
+            let remedy = format!("see the log of `{node}`, and mend it");
+            return Reason::new(Code::NotServing, node.as_str(), fault, remedy);
+        }
+
         let hosts = self.state.hosts_of(cluster);
         let facts = hosts.filter_map(|registration| self.view.facts(&registration.host, cluster));
-        let mut nodes = facts.flat_map(|observed| &observed.value.nodes);
+        let mut facts = facts.map(|observed| &observed.value);
+        let facts = facts.find(|host| host.nodes.iter().any(|it| it.spec.alias == *node));
+        let mut nodes = facts.iter().flat_map(|host| &host.nodes);
         let exited = nodes.find(|it| it.spec.alias == *node && !it.last_words.is_empty());
         let log_suffix = exited.map(|it| format!("; {}", it.last_words)).unwrap_or_default();
-        let text = format!(
+        let mut text = format!(
             "`{node}` was upgraded to {} and has gone down since{log_suffix}",
             self.fleet_rollout.target
         );
+        if facts.is_some_and(|host| has_full_volume(host, node)) {
+            text = format!("{text}; a volume of its host is full");
+        }
         let remedy = format!("find out why (its log says more), and start `{node}`");
         Reason::new(Code::NodeDown, node.as_str(), text, remedy)
     }
@@ -430,10 +461,14 @@ impl FleetRolloutView<'_> {
         (!has_unfinished_cluster).then_some(FleetRolloutStage::Finished)
     }
 
-    /// Whether a wave is done, its soak time is up, and no soaking cluster has a node down.
+    /// Whether a wave is done, its soak time is up, its nodes have answered queries since, and no
+    /// soaking cluster has a node down.
     fn has_wave_soaked(&self, wave: usize) -> bool {
-        let (since_ms, soak_ms) = self.soak_period(wave);
-        let has_elapsed = self.wall_ms() >= since_ms.saturating_add(soak_ms);
+        let end_ms = self.fleet_rollout.wave_soak_end_ms(wave);
+        let has_elapsed = self.wall_ms() >= end_ms;
+        let has_answered = self.fleet_rollout.wave_members(wave).all(|(cluster, member)| {
+            member.state != ClusterState::Soaking || self.has_passed_check(cluster, end_ms)
+        });
         let has_node_down = self
             .view
             .fleet
@@ -441,7 +476,7 @@ impl FleetRolloutView<'_> {
             .keys()
             .filter_map(|cluster| self.fleet_rollout.members.get(cluster))
             .any(|member| member.state == ClusterState::Soaking);
-        let is_healthy = !has_node_down && self.is_wave_done(wave);
+        let is_healthy = has_answered && !has_node_down && self.is_wave_done(wave);
         has_elapsed && is_healthy && self.is_reachability_known(wave)
     }
 
@@ -476,10 +511,9 @@ impl FleetRolloutView<'_> {
     /// Whether a cluster that was upgraded after its wave was over has soaked as long as the rest
     /// of the wave.
     fn has_soaked(&self, cluster: &ClusterId, member: &FleetRolloutMember) -> bool {
-        let soak_ms =
-            self.fleet_rollout.planned_wave(member.wave).map_or(0, |planned| planned.soak_ms);
-        let until_ms = member.ended_ms.unwrap_or_default().saturating_add(soak_ms);
-        self.wall_ms() >= until_ms
+        let end_ms = self.fleet_rollout.own_soak_end_ms(member);
+        self.wall_ms() >= end_ms
+            && self.has_passed_check(cluster, end_ms)
             && !self.view.fleet.down.contains_key(cluster)
             && self.reachability(cluster) != Reachability::Unsure
     }

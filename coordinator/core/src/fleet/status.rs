@@ -4,10 +4,12 @@ use std::cmp::Ordering;
 
 use grayfin_types::{
     ClusterId, Code,
+    caveats::Exemption,
     fleet::{
         ClusterInfo, ClusterState, ClusterStatus, FleetOverview, FleetRolloutState,
         FleetRolloutStatus, WaveState, WaveStatus, WindowStatus,
     },
+    plan::CanarySpec,
     reason::Reason,
     rollout::HostPhase,
     text::{format_time_progress, pluralize, with_quoted_reason},
@@ -170,7 +172,7 @@ impl FleetRolloutView<'_> {
                 format!("every cluster is checked before the first wave: {checked} of {total}")
             }
             (_, FleetRolloutStage::Soaking { wave }) => {
-                let (since_ms, soak_ms) = self.soak_period(wave);
+                let (since_ms, soak_ms) = fleet_rollout.soak_period(wave);
                 let elapsed_ms = self.wall_ms().saturating_sub(since_ms);
                 let name = wave_name(fleet_rollout, wave);
                 let progress = format_time_progress(elapsed_ms, soak_ms);
@@ -192,11 +194,33 @@ impl FleetRolloutView<'_> {
         }
     }
 
-    /// Names a down node that keeps the soak from ending.
+    /// Names a node or a cluster that keeps the soak from ending.
     fn node_down_suffix(&self) -> String {
-        let down = self.view.fleet.down.first_key_value();
-        down.map(|(cluster, (node, _))| format!("; `{node}` of `{cluster}` does not run"))
+        if let Some((cluster, (node, _))) = self.view.fleet.down.first_key_value() {
+            return match self.soak_failure(cluster, node) {
+                Some(fault) => format!("; in {cluster}, {fault}"),
+                None => format!("; `{node}` of `{cluster}` does not run"),
+            };
+        }
+
+        let is_unchecked = |(cluster, member): &(&ClusterId, &FleetRolloutMember)| {
+            let end_ms = self.fleet_rollout.own_soak_end_ms(member);
+            member.state == ClusterState::Soaking
+                && end_ms <= self.wall_ms()
+                && !self.has_passed_check(cluster, end_ms)
+        };
+        let unchecked = self.fleet_rollout.members.iter().find(is_unchecked);
+        unchecked
+            .map(|(cluster, _)| format!("; not every node of {cluster} has answered a query yet"))
             .unwrap_or_default()
+    }
+
+    /// Why the nodes of a cluster are not queried in its wave's soak.
+    fn why_unchecked(&self, cluster: &ClusterId) -> Option<Exemption> {
+        if self.fleet_rollout.options.canary == CanarySpec::Off {
+            return Some(Exemption::CanaryOff);
+        }
+        self.view.fleet.soak_checks.get(cluster)?.not_checked
     }
 
     fn predicted_end_ms(&self) -> Option<u64> {
@@ -213,10 +237,7 @@ impl FleetRolloutView<'_> {
         });
 
         let soak_end_ms = match self.fleet_rollout.stage {
-            FleetRolloutStage::Soaking { wave } => {
-                let (since_ms, soak_ms) = self.soak_period(wave);
-                since_ms.saturating_add(soak_ms)
-            }
+            FleetRolloutStage::Soaking { wave } => self.fleet_rollout.wave_soak_end_ms(wave),
             FleetRolloutStage::Checking
             | FleetRolloutStage::Wave { .. }
             | FleetRolloutStage::Finished => 0,
@@ -348,6 +369,13 @@ impl FleetRolloutView<'_> {
             && let Some(who) = &member.skipped
         {
             format!("left out by {}", with_quoted_reason(who))
+        } else if member.state == ClusterState::Soaking
+            && let Some(why) = self.why_unchecked(cluster)
+        {
+            format!(
+                "every node runs {target}; queries are not checked: {why}",
+                why = why.describe()
+            )
         } else if matches!(member.state, ClusterState::Succeeded | ClusterState::Soaking) {
             format!("every node runs {target}")
         } else {

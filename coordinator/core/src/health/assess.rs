@@ -3,16 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ChunkState, Code, NodeAlias,
+    ChunkState, NodeAlias,
     health::HealthLevel,
     ids::NodeRole,
     reason::{Observed, Reason},
 };
 
 use crate::{
-    gates::evidence::{EvidenceState, standing::StandingFailure},
-    health::facts::{HealthFacts, NodeState, ObservedNode},
-    state::verdicts::verdict,
+    gates::evidence::EvidenceState,
+    health::{
+        clients::{ClientFault, ClientTable, ProbeState},
+        facts::{HealthFacts, NodeState, ObservedNode},
+    },
 };
 
 /// Why the database may not serve.
@@ -42,8 +44,7 @@ pub(crate) struct Health<'a> {
     pub(crate) level: HealthLevel,
     /// Set for an outage, and for unknown health.
     pub(crate) symptom: Option<Symptom>,
-    /// A node that runs, and fails its clients.
-    pub(crate) client_failure: Option<String>,
+    pub(crate) clients: ClientTable<'a>,
     /// Anything else that worked before, and is urgent: a subscription, an engine, a script.
     pub(crate) workload_failure: Option<String>,
     /// Chunks are being recovered, or have fewer copies than the baseline.
@@ -51,7 +52,7 @@ pub(crate) struct Health<'a> {
     pub(crate) facts: HealthFacts<'a>,
 }
 
-/// The subject of what only the canary and its table show.
+/// The subject of what only the canary shows.
 const CANARY: &str = "canary";
 
 impl Health<'_> {
@@ -64,7 +65,7 @@ impl Health<'_> {
     }
 }
 
-pub(super) fn assess(facts: HealthFacts<'_>) -> Health<'_> {
+pub(super) fn assess<'a>(facts: HealthFacts<'a>, clients: ClientTable<'a>) -> Health<'a> {
     let leader = leadership(&facts);
     let missing_leader = || {
         (leader == Leadership::Missing).then(|| {
@@ -77,13 +78,14 @@ pub(super) fn assess(facts: HealthFacts<'_>) -> Health<'_> {
     let outage = lost_majority(&facts)
         .or_else(|| lost_chunk(&facts))
         .or_else(missing_leader)
-        .or_else(|| failing_everywhere(&facts));
+        .or_else(|| failing_everywhere(&facts, &clients));
     let blind_spot = blind_spot(&facts, leader);
 
-    let client_failure = client_failure(&facts);
-    let workload_failure =
-        standing_failures(&facts).find(|it| !fails_clients(it)).map(|it| it.text.clone());
-    let has_failure = client_failure.is_some() || workload_failure.is_some();
+    let mut workload_failures =
+        facts.failures.iter().filter(|it| ClientFault::of_record(it).is_none());
+    let workload_failure = workload_failures.next().map(|it| it.text.clone());
+    let has_failure =
+        workload_failure.is_some() || clients.nodes.iter().any(|row| row.failure.is_some());
     let lacks_copies = lacks_copies(&facts);
     let is_all_up = facts.nodes.values().all(|node| node.state == NodeState::Up)
         && facts.hosts.values().all(Option::is_some);
@@ -94,14 +96,7 @@ pub(super) fn assess(facts: HealthFacts<'_>) -> Health<'_> {
         (None, None) if !is_all_up || lacks_copies || has_failure => HealthLevel::Degraded,
         (None, None) => HealthLevel::Serves,
     };
-    Health {
-        level,
-        symptom: outage.or(blind_spot),
-        client_failure,
-        workload_failure,
-        lacks_copies,
-        facts,
-    }
+    Health { level, symptom: outage.or(blind_spot), clients, workload_failure, lacks_copies, facts }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -212,13 +207,24 @@ fn lost_chunk(facts: &HealthFacts<'_>) -> Option<Symptom> {
 }
 
 /// The canary tries every data node in turn.
-fn failing_everywhere(facts: &HealthFacts<'_>) -> Option<Symptom> {
+fn failing_everywhere(facts: &HealthFacts<'_>, clients: &ClientTable<'_>) -> Option<Symptom> {
     if let Some(why) = facts.writes.as_ref().and_then(EvidenceState::failure) {
         return Some(Symptom::maybe_transient(CANARY, &why.evidence));
     }
-    let reads = &facts.reads?.nodes;
-    let all_fail = !reads.is_empty() && reads.values().all(|it| it.failing().is_some());
-    all_fail.then(|| Symptom::maybe_transient(CANARY, "queries fail through every node"))
+    if do_all_fail(clients.up_nodes().map(|row| row.queries)) {
+        return Some(Symptom::maybe_transient("queries", "queries fail through every node"));
+    }
+
+    let evidence = "test writes have failed through every data node, and none has worked since";
+    let remedy = "call whoever is responsible for DolphinDB now; `grayfin rollout repair` lists the \
+                  ways out";
+    (!facts.do_writes_work() && do_all_fail(clients.up_nodes().filter_map(|row| row.writes)))
+        .then(|| Symptom { remedy, ..Symptom::maybe_transient(CANARY, evidence) })
+}
+
+fn do_all_fail(probes: impl Iterator<Item = ProbeState>) -> bool {
+    let mut probes = probes.peekable();
+    probes.peek().is_some() && probes.all(ProbeState::is_failing)
 }
 
 /// Why it cannot be told whether the database serves, if that is so.
@@ -249,30 +255,6 @@ fn blind_spot(facts: &HealthFacts<'_>, leader: Leadership) -> Option<Symptom> {
     (!is_covered).then(|| Symptom {
         is_lasting: missing.clone().all(|it| it.state.is_down()),
         ..Symptom::lasting("chunks", evidence)
-    })
-}
-
-fn client_failure(facts: &HealthFacts<'_>) -> Option<String> {
-    let is_up = |node: &NodeAlias| facts.state_of(node) == NodeState::Up;
-    let mut reads = facts.reads.into_iter().flat_map(|it| &it.nodes);
-    if let Some((node, _)) =
-        reads.find(|(node, results)| is_up(node) && results.failing().is_some())
-    {
-        return Some(format!("queries through `{}` fail", node.as_str()));
-    }
-
-    standing_failures(facts).find(|it| fails_clients(it)).map(|it| it.text.clone())
-}
-
-fn fails_clients(failure: &StandingFailure) -> bool {
-    verdict(failure.code).fails_clients() || failure.code == Code::WritesFail
-}
-
-/// Clients fail over from a node that is down, so it no longer fails them.
-fn standing_failures<'f>(facts: &'f HealthFacts<'_>) -> impl Iterator<Item = &'f StandingFailure> {
-    facts.failures.iter().filter(|failure| {
-        let is_down = failure.node.as_ref().is_some_and(|node| facts.state_of(node).is_down());
-        !(is_down && fails_clients(failure))
     })
 }
 

@@ -8,7 +8,6 @@ use grayfin_types::{
     host::{HostFacts, NodeFacts, NodeSpec, ProcessState},
     ids::NodeRole,
     reason::Observed,
-    serving::ReadFacts,
 };
 
 use crate::{
@@ -65,6 +64,12 @@ impl<'a> ObservedNode<'a> {
         Self { spec, host: None, local: None, state: NodeState::Unseen }
     }
 
+    /// The process that its own host agent sees.
+    pub(crate) fn pid(&self) -> Option<u32> {
+        let ProcessState::Running(process) = &self.local?.process else { return None };
+        Some(process.pid)
+    }
+
     /// Its host, or else its address.
     pub(crate) fn machine(&self) -> &'a str {
         self.host.map_or(&self.spec.address, HostId::as_str)
@@ -81,10 +86,11 @@ pub(crate) struct HealthFacts<'a> {
     pub(super) chunks: Option<&'a ChunkFacts>,
     /// How many chunks lacked copies before Grayfin stopped anything.
     pub(super) baseline_chunks: Option<u64>,
-    pub(super) reads: Option<&'a ReadFacts>,
     /// What the canary shows. `None` if the cluster has had no rollout.
     pub(super) writes: Option<EvidenceState>,
     pub(super) failures: Vec<StandingFailure>,
+    /// Grayfin is on duty, so people may believe that it probes the nodes.
+    pub(super) is_probed: bool,
 }
 
 impl<'a> HealthFacts<'a> {
@@ -118,9 +124,6 @@ impl<'a> HealthFacts<'a> {
             is_fresh(scan.scanned_ms.saturating_add(scan.facts.staleness_allowance_ms()))
         });
 
-        // Only a rollout's probes count: a plan's probe may query a table that does not exist.
-        let reads =
-            observed.and_then(|it| it.reads.as_ref()?.known()).filter(|it| it.rollout.is_some());
         let input = latest
             .map(|it| GateInput::for_rollout(state, view, it, GatePhase::Grant, None, now_ms));
         let writes = input.and_then(|it| evidence::assess(&it, Aspect::ClusterWrites).pop());
@@ -131,9 +134,9 @@ impl<'a> HealthFacts<'a> {
             observed,
             chunks: scan.map(|it| &*it.facts),
             baseline_chunks: latest.and_then(count_baseline),
-            reads,
             writes: writes.map(|it| it.evidence),
             failures: input.as_ref().map(urgent_failures).unwrap_or_default(),
+            is_probed: view.duties.contains_key(cluster),
         };
         facts.add_local_nodes();
         facts.add_observed_nodes();

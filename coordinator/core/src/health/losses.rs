@@ -4,28 +4,22 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    ClusterId, Code, HostId, NodeAlias, host::NodeSpec, reason::Reason, rollout::RolloutState,
+    ClusterId, Code, HostId, NodeAlias,
+    host::NodeSpec,
+    reason::Reason,
+    rollout::{HostPhase, RolloutState},
 };
 
 use crate::{
     apply::operator_actions::{is_busy, start_now_remedy},
     gates::{GateInput, GatePhase},
-    health::{self, Health, NodeState, facts::ObservedNode},
+    health::{self, Concern, Health, NodeState, facts::ObservedNode},
     state::{
         FailedHost, Rollout, State,
         commands::{Response, wrong_state},
     },
     view::View,
 };
-
-/// A node or a machine that is missing unexpectedly.
-#[derive(Debug)]
-pub(crate) struct Loss<'a> {
-    pub(crate) host: Option<&'a HostId>,
-    pub(crate) reason: Reason,
-    /// It has exited during a halt, or beside another host that is down. That skips the grace.
-    pub(crate) is_critical: bool,
-}
 
 pub(crate) struct LossReview<'a> {
     pub(crate) state: &'a State,
@@ -36,7 +30,8 @@ pub(crate) struct LossReview<'a> {
 }
 
 impl<'a> LossReview<'a> {
-    pub(crate) fn unexpected_losses(&self) -> Vec<Loss<'a>> {
+    /// The nodes and machines that are missing unexpectedly.
+    pub(super) fn unexpected_losses(&self) -> Vec<Concern<'a>> {
         let mut missing = Vec::from_iter(self.missing_nodes());
         if missing.is_empty() {
             return Vec::new();
@@ -50,7 +45,7 @@ impl<'a> LossReview<'a> {
             rollout.state == RolloutState::Halted || rollout.current_host().is_some_and(is_busy)
         });
 
-        let mut losses: Vec<Loss<'_>> = Vec::new();
+        let mut losses: Vec<Concern<'_>> = Vec::new();
         for node in missing.iter().filter(|it| !dead.contains(&it.spec.alias)) {
             let reason = self.describe(node);
             let is_same = |other: &Reason| other.subject_key() == reason.subject_key();
@@ -65,7 +60,7 @@ impl<'a> LossReview<'a> {
                 missing.iter().any(|it| it.state.is_down() && it.machine() != node.machine());
             let is_critical =
                 node.state == NodeState::Exited && (is_halted_or_busy || is_second_host);
-            losses.push(Loss { host: node.host, reason, is_critical });
+            losses.push(Concern { host: node.host, reason, is_critical });
         }
         losses
     }
@@ -126,7 +121,9 @@ impl<'a> LossReview<'a> {
             return !rollout.is_overdue();
         }
         if rollout.state != RolloutState::Halted || is_busy(run) {
-            return has_fresh_facts;
+            // After the join an exit halts the rollout, but a node that only falls silent does not.
+            let is_silent = node.state == NodeState::Unresponsive && self.has_joined(rollout);
+            return has_fresh_facts && !is_silent;
         }
 
         // Just after a halt, the host's facts may be from before its nodes were started.
@@ -134,6 +131,15 @@ impl<'a> LossReview<'a> {
             self.now_ms.saturating_sub(stage.at_ms) <= rollout.plan.policy.fact_age_max_ms
         });
         is_reported || (has_fresh_facts && (is_recent || run.may_be_down()))
+    }
+
+    /// Whether the locked host has been up for so long that all facts are from after its start.
+    fn has_joined(&self, rollout: &Rollout) -> bool {
+        let Some(active) = self.view.turns.get(&rollout.id) else { return false };
+        let is_recent =
+            |at_ms| self.now_ms.saturating_sub(at_ms) <= rollout.plan.policy.fact_age_max_ms;
+        matches!(active.phase, Some((_, HostPhase::Recovering)))
+            && !active.since_ms.is_some_and(is_recent)
     }
 
     /// A crash before the announced shutdown is no part of it.
@@ -243,7 +249,7 @@ impl<'a> LossReview<'a> {
     }
 }
 
-/// Whether a host is neither down nor failed in a cluster, so that a mute has no purpose.
+/// Whether a host is neither down, failing nor failed in a cluster, so that a mute has no purpose.
 pub(crate) fn is_healthy(
     state: &State,
     view: &View,
@@ -251,8 +257,12 @@ pub(crate) fn is_healthy(
     host: &HostId,
     now_ms: u64,
 ) -> bool {
-    state.failed_host(cluster, host).is_none()
-        && health::of(state, view, cluster, now_ms).facts.is_up(host)
+    if state.failed_host(cluster, host).is_some() {
+        return false;
+    }
+    let health = health::of(state, view, cluster, now_ms);
+    let mut failing = health.clients.nodes.iter().filter(|row| row.failure.is_some());
+    health.facts.is_up(host) && failing.all(|row| row.node.host != Some(host))
 }
 
 /// Refuses to mute a healthy host: the mute would end at once.

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    ClusterId,
+    ClusterId, NodeAlias,
+    caveats::Exemption,
     health::{ClusterHealth, HealthLevel},
     ids::NodeRole,
     text::quoted,
@@ -11,13 +12,19 @@ use grayfin_types::{
 
 use crate::{
     apply::alarms::mute_hint,
-    health::{self, Health, NodeState},
+    health::{
+        self, Health, NodeState,
+        clients::{ProbeState, ServingNode},
+    },
     state::{State, alarms::Mute},
     view::View,
 };
 
 /// The maximum number of nodes or hosts that are named.
 const NAMED_MAX: usize = 6;
+
+/// The maximum number of nodes whose faults are described.
+const FAULTS_MAX: usize = 2;
 
 pub fn summarize(state: &State, view: &View, cluster: &ClusterId, now_ms: u64) -> ClusterHealth {
     let health = health::of(state, view, cluster, now_ms);
@@ -71,17 +78,24 @@ pub fn worst<'a>(
 impl Health<'_> {
     pub(crate) fn describe(&self) -> String {
         let facts = &self.facts;
+        let has_clients = |node: &NodeAlias| {
+            self.clients.nodes.iter().any(|row| row.alias() == node && row.failure.is_some())
+        };
         let down =
-            facts.nodes.values().filter(|it| it.state.is_down()).map(|it| it.spec.alias.as_str());
+            facts.nodes.iter().filter(|(alias, it)| it.state.is_down() && !has_clients(alias));
+        let down = down.map(|(alias, _)| alias.as_str());
         let silent = facts.hosts.keys().filter(|it| facts.is_silent(it)).map(|it| it.as_str());
         let unseen =
             facts.nodes.values().filter(|it| it.state == NodeState::Unseen).map(|it| it.machine());
 
         let mut sentences = vec![self.headline()];
-        let has_no_symptom = self.symptom.is_none() && self.client_failure.is_none();
+        let has_no_symptom =
+            self.symptom.is_none() && self.clients.urgent_faults().next().is_none();
         if facts.nodes.values().all(|it| it.state == NodeState::Up) && has_no_symptom {
             sentences.push("Every node is up.".to_owned());
         }
+        sentences
+            .extend(self.describe_faults(true).map(|faults| format!("Known already: {faults}.")));
         sentences.extend(list(down).map(|names| format!("Down: {names}.")));
         sentences.extend(list(silent.chain(unseen)).map(|names| format!("No news of: {names}.")));
 
@@ -92,11 +106,54 @@ impl Health<'_> {
         } else if facts.chunks.is_none() && has_no_symptom {
             sentences.push("Chunks are not checked.".to_owned());
         }
+        if self.facts.is_probed && has_no_symptom {
+            sentences.extend(self.describe_gaps());
+        }
         sentences.join(" ")
     }
 
+    /// How nodes fail their clients: those that are excused, or the others.
+    fn describe_faults(&self, are_excused: bool) -> Option<String> {
+        let faults = Vec::from_iter(self.clients.nodes.iter().filter_map(|row| {
+            let failure = row.failure.filter(|it| it.is_excused == are_excused)?;
+            Some(failure.fault.describe(row.alias()))
+        }));
+        let omitted = faults.len().saturating_sub(FAULTS_MAX);
+        let rest = (omitted > 0).then(|| format!("and {omitted} more like this"));
+        let listed = faults.into_iter().take(FAULTS_MAX).chain(rest);
+        listed.reduce(|first, second| [first, second].join("; "))
+    }
+
+    /// Says which probes have no result. Without test rows, the headline has said so.
+    fn describe_gaps(&self) -> Option<String> {
+        let writes = self.gap(|row| row.writes).filter(|_| self.facts.do_writes_work());
+        match (self.gap(|row| Some(row.queries)), writes) {
+            (Some(why), Some(_)) => Some(format!(
+                "Queries and writes through each node are not checked: {why}.",
+                why = why.describe()
+            )),
+            (Some(why), None) => {
+                Some(format!("Queries are not checked: {why}.", why = why.describe()))
+            }
+            (None, Some(why)) => Some(format!(
+                "Writes through each node are not checked: {why}.",
+                why = why.describe()
+            )),
+            (None, None) => None,
+        }
+    }
+
+    /// Why a node that is up has no result of this probe.
+    fn gap(&self, probe: fn(&ServingNode<'_>) -> Option<ProbeState>) -> Option<Exemption> {
+        self.clients.up_nodes().filter_map(probe).find_map(|state| {
+            let ProbeState::NotChecked(why) = state else { return None };
+            Some(why)
+        })
+    }
+
     fn headline(&self) -> String {
-        match self.symptom.as_ref().map(|it| &it.evidence).or(self.client_failure.as_ref()) {
+        let symptom = self.symptom.as_ref().map(|it| it.evidence.clone());
+        match symptom.or_else(|| self.describe_faults(false)) {
             Some(why) if self.level == HealthLevel::Unknown => {
                 format!("Whether the database serves is not known: {why}.")
             }

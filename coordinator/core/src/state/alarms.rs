@@ -1,15 +1,20 @@
-//! Open alarms, muted hosts, and the clusters for which Grayfin is on duty. Health itself is never
-//! stored.
+//! Open alarms, muted hosts, and the clusters for which Grayfin is on duty. Of a cluster's health,
+//! only the nodes that were last seen to fail are stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grayfin_types::{ClusterId, Code, HostId, Token, reason::Reason, rollout::RolloutState};
+use grayfin_types::{
+    ClusterId, Code, HostId, NodeAlias, Token, reason::Reason, rollout::RolloutState,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::state::{Rollout, State};
 
 pub const fn is_alarm(code: Code) -> bool {
-    matches!(code, Code::NodeLost | Code::PossibleOutage)
+    matches!(
+        code,
+        Code::NodeLost | Code::PossibleOutage | Code::ClientsAffected | Code::WorkloadFails
+    )
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,8 +25,16 @@ pub struct Alarm {
     pub is_outage: bool,
     /// It was only told that Grayfin cannot see the cluster, so an outage that is seen is news.
     pub is_blind: bool,
-    /// The hosts that have lost nodes since it was raised.
+    /// The hosts whose nodes were lost or have failed since it was raised.
     pub hosts: BTreeSet<HostId>,
+}
+
+/// The nodes whose last decisive probe has failed. Only a probe that works ends that, so it outlasts
+/// resting probes, a failover and the rollout.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailingNodes {
+    pub queries: BTreeSet<NodeAlias>,
+    pub writes: BTreeSet<NodeAlias>,
 }
 
 /// An operator's word that a host is meant to stay down.
@@ -37,7 +50,7 @@ pub type MutedHosts = BTreeMap<ClusterId, BTreeMap<HostId, Mute>>;
 
 impl Rollout {
     /// From its first lock, soak or halt to its end.
-    fn is_on_duty(&self) -> bool {
+    pub(crate) fn is_on_duty(&self) -> bool {
         let has_halted = self.state == RolloutState::Halted || self.halted_ms.is_some();
         let is_soaking = !self.plan.soak_first.is_empty()
             && (self.canary.epoch > 0 || self.waiting.iter().any(|why| why.code == Code::Soaking));

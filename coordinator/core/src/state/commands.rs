@@ -157,6 +157,9 @@ pub enum Cmd {
         /// Those of them that were shut down cleanly.
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
         clean_exits: BTreeSet<NodeAlias>,
+        /// Those of them that have met a full volume.
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        on_full_volume: BTreeSet<NodeAlias>,
     },
     /// Results of the read probe are kept for comparison (S7).
     RecordProbes {
@@ -674,6 +677,8 @@ pub enum PackageAction {
 pub enum NotificationAction {
     /// A cluster's alarm is raised, has changed, or has ended.
     Alarm { cluster: ClusterId, alarm: Option<Alarm> },
+    /// A node has begun to fail its probes, or has stopped failing them.
+    FailingNodes { cluster: ClusterId, nodes: super::alarms::FailingNodes },
     /// A muted host is healthy again, or is being repaired.
     Unmute { cluster: ClusterId, host: HostId },
     /// A checkpoint of a rollout's clocks. A wait that has become overdue is notified.

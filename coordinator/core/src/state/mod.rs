@@ -120,6 +120,8 @@ pub struct State {
     pub alarms: BTreeMap<ClusterId, alarms::Alarm>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub muted_hosts: alarms::MutedHosts,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub failing_nodes: BTreeMap<ClusterId, alarms::FailingNodes>,
     /// Fleet settings and fleet rollouts.
     #[serde(default, skip_serializing_if = "Fleet::is_empty")]
     pub fleet: Fleet,
@@ -169,6 +171,7 @@ impl Default for State {
             notifications: NotificationQueue::default(),
             alarms: BTreeMap::new(),
             muted_hosts: BTreeMap::new(),
+            failing_nodes: BTreeMap::new(),
             fleet: Fleet::default(),
             proofs: Proofs::default(),
             failures: BTreeMap::new(),

@@ -91,6 +91,9 @@ pub struct Rollout {
     /// The exits of upgraded nodes for which no operator has resumed the rollout yet (S7).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub exits: BTreeMap<NodeAlias, Reason>,
+    /// The nodes whose last exit a full volume explains.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub exits_on_full_volume: BTreeSet<NodeAlias>,
     /// The causes of a halt of format 14.
     #[serde(default, rename = "slow_at_halt", skip_serializing_if = "Vec::is_empty")]
     pub waits_at_halt: Vec<Reason>,

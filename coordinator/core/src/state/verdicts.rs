@@ -339,6 +339,7 @@ pub const fn verdict(code: Code) -> Verdict {
         | Code::SiteCheckWaits
         | Code::NoWindow
         | Code::ClientsAffected
+        | Code::WorkloadFails
         | Code::HostFailed
         | Code::JobDue
         | Code::AwaitsAdmission

@@ -200,10 +200,13 @@ fn failing_old_rows(
     current: &ProbeSnapshot,
 ) -> impl Iterator<Item = ComparisonRow> {
     current.old.iter().filter_map(|(alias, probes)| {
-        let result = if probes.failing().is_some() {
-            "old node, fails queries"
-        } else {
-            current.refuses_writes(alias).then_some("old node, refuses writes")?
+        // In a rollback, these nodes run the newer version.
+        let result = match (probes.failing().is_some(), rollout.plan.kind().is_rollback()) {
+            (true, true) => "fails queries",
+            (true, false) => "old node, fails queries",
+            (false, _) if !current.refuses_writes(alias) => return None,
+            (false, true) => "refuses writes",
+            (false, false) => "old node, refuses writes",
         };
         Some(ComparisonRow {
             node: alias.to_string(),

@@ -2,19 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use grayfin_types::{ClusterId, health::HealthLevel, rollout::RolloutState, text::format_count};
+use grayfin_types::{ClusterId, health::HealthLevel, rollout::RolloutState};
 use serde::Serialize;
 
 use crate::{
     State, View,
     apply::{
-        data_loss,
         failures::{mixed_versions, owes_soak},
         remaining::is_restart_unfinished,
     },
-    health::{self, losses::LossReview},
+    health::{self, losses::LossReview, urgency::describe_lost_rows},
     state::Rollout,
-    view::live_canary_status,
 };
 
 /// Whether the database is available and how urgent action is, in sentences for whoever is on call.
@@ -58,14 +56,7 @@ pub fn for_cluster(
     let rollout_state = rollout.map(|it| it.state);
     let has_ended = rollout_state.is_some_and(RolloutState::is_final);
     let review = LossReview { state, view, cluster, health: &health, now_ms };
-    let has_loss =
-        (has_ended || view.duties.contains_key(cluster)) && !review.unexpected_losses().is_empty();
-    let is_urgent = health.level.may_not_serve()
-        || health.client_failure.is_some()
-        || health.workload_failure.is_some()
-        || has_loss
-        || !state.alarm_reasons(cluster).is_empty();
-    if is_urgent {
+    if review.is_urgent(has_ended || view.duties.contains_key(cluster)) {
         return ImpactSummary::urgent(health.describe(), health.level);
     }
 
@@ -104,24 +95,12 @@ fn has_work_left(state: &State, view: &View, cluster: &ClusterId) -> bool {
             .any(|it| runs_failed_version(&it.host) || owes_soak(state, cluster, &it.host))
 }
 
-fn describe_lost_rows(view: &View, rollout: &Rollout) -> Option<String> {
-    let lost = live_canary_status(rollout, Some(view)).lost;
-    if lost > 0 {
-        return Some(format!(
-            "Test rows that were acknowledged are missing: {}.",
-            format_count(lost)
-        ));
-    }
-    let why = data_loss::vanished_table(rollout)?;
-    Some(format!("The database may not serve: {}: {}.", why.subject, why.evidence))
-}
-
 /// The worst of the clusters that are being upgraded, have lost rows, or are still watched.
 pub fn for_fleet(state: &State, view: &View, now_ms: u64) -> ImpactSummary {
     let with_loss = state.rollouts.values().filter(|rollout| rollout.has_open_loss());
-    let watched = BTreeSet::from_iter(
-        state.unfinished_rollouts().map(|it| &it.cluster).chain(view.duties.keys()),
-    );
+    let upgrading = state.unfinished_rollouts().map(|it| &it.cluster);
+    let watched =
+        BTreeSet::from_iter(upgrading.chain(view.duties.keys()).chain(view.fleet.down.keys()));
     let clusters = with_loss
         .map(|it| (&it.cluster, Some(it)))
         .chain(watched.into_iter().map(|it| (it, state.active_rollout(it))));

@@ -78,8 +78,8 @@ pub fn build(
     let Some((view, now_ms)) = live else { return situation };
     let leaders_view = LeadersView { state, view, rollout, now_ms, wall_ms };
     let mut reasons = status.waiting.clone();
-    hosts::add_obstacles(state, view, rollout, &mut reasons, now_ms);
     reasons.sort_by_key(|why| !is_alarm(why.code));
+    hosts::add_obstacles(state, view, rollout, &mut reasons, now_ms);
     situation.waits = group_waits(
         &reasons,
         |reason, alike| leaders_view.wait_progress(reason, alike),

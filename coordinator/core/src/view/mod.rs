@@ -18,6 +18,7 @@ use std::{
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, LedgerId, NodeAlias, OrderNumber, RolloutId, Token,
+    caveats::Exemption,
     cluster::ClusterFacts,
     host::{HostFacts, NodeSpec, ProcessState},
     host_sequence::{Report, ReportKind},
@@ -92,6 +93,8 @@ pub struct HostView {
     pub ran_in: BTreeMap<ClusterId, String>,
     /// When each node's process was last seen to change.
     pub changed_ms: BTreeMap<(ClusterId, NodeAlias), u64>,
+    /// The nodes whose new process has not been ready yet.
+    pub starting: BTreeSet<(ClusterId, NodeAlias)>,
     /// Its nodes when its last connection ended.
     pub former_nodes: BTreeMap<ClusterId, Vec<NodeSpec>>,
 }
@@ -446,7 +449,7 @@ impl View {
     }
 
     /// Returns the clusters that have to be probed: somebody queries them, a rollout is in
-    /// progress, or Grayfin is on duty.
+    /// progress, Grayfin is on duty, or a wave's soak is due for a check.
     pub fn watched_clusters(&self, state: &State) -> BTreeSet<ClusterId> {
         let active = state.unfinished_rollouts().flat_map(|rollout| {
             state
@@ -458,6 +461,7 @@ impl View {
             .chain(queried)
             .chain(state.clusters_on_duty())
             .chain(self.duties.keys())
+            .chain(self.fleet.soak_checks.keys().filter(|it| self.fleet.is_checking(it)))
             .cloned()
             .collect()
     }
@@ -467,6 +471,7 @@ impl View {
         self.clusters.get(cluster).is_some_and(|it| it.demand.is_some())
             || state.active_rollout(cluster).is_some()
             || self.duties.contains_key(cluster)
+            || self.fleet.is_checking(cluster)
             || state.colocated_turns(cluster).next().is_some()
     }
 
@@ -527,6 +532,12 @@ impl View {
     /// Returns a host's facts about a cluster.
     pub fn facts(&self, host: &HostId, cluster: &ClusterId) -> Option<&Timestamped<HostFacts>> {
         self.hosts.get(host)?.facts.get(cluster).map(AsRef::as_ref)
+    }
+
+    /// Whether a node has got a new process, and has not been ready since.
+    pub(crate) fn is_starting(&self, host: &HostId, cluster: &ClusterId, node: &NodeAlias) -> bool {
+        let mut starting = self.hosts.get(host).into_iter().flat_map(|it| &it.starting);
+        starting.any(|(id, alias)| id == cluster && alias == node)
     }
 
     /// Returns the boot ID that a host's agent reports now.
@@ -644,19 +655,25 @@ impl View {
     }
 }
 
-/// Tracks when each node's process last changed, and forgets nodes that no longer exist.
+/// Tracks when each node's process last changed, and whether it has been ready since. Forgets nodes
+/// that no longer exist.
 fn track_process_changes(host: &mut HostView, facts: &HostFacts, now_ms: u64) {
     let cluster = &facts.cluster;
-    host.changed_ms.retain(|(id, alias), _| {
-        id != cluster || facts.nodes.iter().any(|node| node.spec.alias == *alias)
-    });
-    let Some(previous) = host.facts.get(cluster) else { return };
-    for new in &facts.nodes {
-        let old = previous.value.nodes.iter().find(|old| old.spec.alias == new.spec.alias);
-        if old.is_some_and(|old| old.process != new.process) {
-            host.changed_ms.insert((cluster.clone(), new.spec.alias.clone()), now_ms);
+    let previous_nodes = host.facts.get(cluster).into_iter().flat_map(|it| &it.value.nodes);
+    for old in previous_nodes {
+        let new = facts.nodes.iter().find(|new| new.spec.alias == old.spec.alias);
+        if new.is_some_and(|new| old.process != new.process) {
+            let key = (cluster.clone(), old.spec.alias.clone());
+            host.changed_ms.insert(key.clone(), now_ms);
+            host.starting.insert(key);
         }
     }
+
+    let node = |alias: &NodeAlias| facts.nodes.iter().find(|node| node.spec.alias == *alias);
+    host.changed_ms.retain(|(id, alias), _| id != cluster || node(alias).is_some());
+    host.starting.retain(|(id, alias)| {
+        id != cluster || node(alias).is_some_and(|it| it.ready.known() != Some(&true))
+    });
 }
 
 /// Records a rollout's value with the current time, if the value has changed.
@@ -730,9 +747,31 @@ pub struct FleetView {
     /// The recent, present and next openings of each cluster that is bounded by windows or
     /// freezes, in order. They do not overlap.
     pub openings: BTreeMap<ClusterId, Arc<Vec<OpenWindow>>>,
-    /// For each cluster of a fleet rollout, one node that is down after its upgrade, and since
-    /// when by the view's clock.
+    /// For each cluster of a fleet rollout, one node that is down or fails its clients after its
+    /// upgrade, and since when by the view's clock.
     pub down: BTreeMap<ClusterId, (NodeAlias, u64)>,
+    /// For the clusters that are in their wave's soak, unless the canary is off.
+    pub soak_checks: BTreeMap<ClusterId, SoakCheck>,
+}
+
+impl FleetView {
+    /// Whether a cluster's nodes are being queried for its wave's soak.
+    fn is_checking(&self, cluster: &ClusterId) -> bool {
+        self.soak_checks.get(cluster).is_some_and(|it| it.round_since_ms.is_some())
+    }
+}
+
+/// The rounds of queries in a wave's soak. A round lasts until every node has answered.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SoakCheck {
+    /// When the running round began, by the view's clock.
+    pub(crate) round_since_ms: Option<u64>,
+    /// When the last round ended, by the wall clock.
+    pub(crate) passed_ms: Option<u64>,
+    /// Why it could query nothing.
+    pub(crate) not_checked: Option<Exemption>,
+    /// A node that fails its clients in the running round, and how.
+    pub(crate) failure: Option<(NodeAlias, String)>,
 }
 
 /// The soak of the host that is up and waits for the cluster.

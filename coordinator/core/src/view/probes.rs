@@ -73,16 +73,19 @@ impl View {
             (Some(rollout), _) if !self.may_query(rollout) || rollout.do_probes_rest() => {
                 return None;
             }
-            (Some(rollout), _) => rollout,
+            (Some(rollout), _) => Some(rollout),
             (None, Some(demand)) if demand.canary != CanarySpec::Off => {
                 return Some(ReadProbe { rollout: None, canary: demand.canary.clone() });
             }
-            (None, _) if self.duties.contains_key(cluster) => state.latest_rollout(cluster)?,
+            (None, _) if self.duties.contains_key(cluster) => state.latest_rollout(cluster),
+            // As for a plan, the observer waits for the results. None is left of an earlier round.
+            (None, _) if self.fleet.is_checking(cluster) => None,
             (None, _) => return None,
         };
 
+        let rollout = rollout.map(|it| it.id.clone());
         let canary = state.queried_canary(cluster);
-        (canary != CanarySpec::Off).then(|| ReadProbe { rollout: Some(rollout.id.clone()), canary })
+        (canary != CanarySpec::Off).then_some(ReadProbe { rollout, canary })
     }
 
     /// A rollout's first writer drops the canary's table, and creates it anew. No query may meet

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use grayfin_types::{HostId, plan::Policy};
 
 use crate::state::{
-    alarms::Alarm,
+    alarms::{Alarm, FailingNodes},
     deadlines::{WaitClass, WaitClocks},
 };
 
@@ -44,14 +44,15 @@ impl Stopwatch {
 pub struct Duty {
     /// The alarm as it should be stored.
     pub(crate) alarm: Option<Alarm>,
-    /// One clock for outages, unknown health and lost nodes, so that one does not restart the
-    /// grace of another.
+    /// As they should be stored; `None` while that is not known.
+    pub(crate) failing_nodes: Option<FailingNodes>,
+    /// One clock for all that is urgent, so that one cause does not restart the grace of another.
     pub(crate) trouble: Stopwatch,
     pub(crate) calm: Stopwatch,
     pub(crate) outage: Stopwatch,
     pub(crate) seen_outage: Stopwatch,
     pub(crate) serving: Stopwatch,
-    pub(crate) lost_hosts: BTreeMap<HostId, Stopwatch>,
+    pub(crate) troubled_hosts: BTreeMap<HostId, Stopwatch>,
     /// When each host last announced its shutdown, until it is up again.
     pub(crate) announced_ms: BTreeMap<HostId, u64>,
     /// The longest election of the DolphinDB controllers. Only a leader tells it.

@@ -48,10 +48,6 @@ impl Detail {
     }
 }
 
-fn is_urgent(wait: &Wait) -> bool {
-    is_alarm(wait.code) || wait.code == Code::ClientsAffected
-}
-
 pub(super) struct HaltScreen<'a> {
     pub(super) id: &'a RolloutId,
     pub(super) title: String,
@@ -174,7 +170,7 @@ fn select_causes(causes: &[(Wait, String)], others_max: usize) -> Vec<(&Wait, &S
     let mut visible = Vec::new();
     let mut free_slots = others_max;
     for (wait, cause) in causes {
-        if is_urgent(wait) {
+        if is_alarm(wait.code) {
             visible.push((wait, cause));
         } else if free_slots > 0 {
             free_slots -= 1;

@@ -63,7 +63,8 @@ fn matched_phrase(line: &str) -> Option<&str> {
 }
 
 /// Those of tonic, the kernel and the standard library.
-const FOREIGN_PHRASES: [&str; 3] = ["too large: ", "/32 host LOCAL", "valid UTF-8"];
+const FOREIGN_PHRASES: [&str; 4] =
+    ["too large: ", "/32 host LOCAL", "valid UTF-8", "No space left on device"];
 
 /// These crates never talk to DolphinDB, so any other phrase that they look for is ours.
 #[test]

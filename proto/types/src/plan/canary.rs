@@ -23,6 +23,20 @@ pub enum CanarySpec {
     },
 }
 
+impl CanarySpec {
+    /// Whether both write to the same table, at whatever rate.
+    pub fn has_same_table(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::New { .. }, Self::New { .. }) => true,
+            (
+                Self::Table { database, table, .. },
+                Self::Table { database: other_database, table: other_table, .. },
+            ) => database == other_database && table == other_table,
+            (Self::Off | Self::New { .. } | Self::Table { .. }, _) => false,
+        }
+    }
+}
+
 /// An order to a host agent to write, stop or check a canary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CanaryOrder {

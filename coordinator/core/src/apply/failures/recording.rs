@@ -51,9 +51,11 @@ fn find_subject<'a>(
 pub(crate) fn spares_version(rollout: &Rollout, why: &Reason) -> bool {
     let is_spared = match find_subject(rollout, why) {
         None => why.code == Code::SiteCheckFailed,
-        Some((_, node)) => {
-            why.code == Code::NotServing && node.is_some_and(|node| rollout.failed_before(node))
-        }
+        Some((_, node)) => node.is_some_and(|node| {
+            let is_down = matches!(why.code, Code::NodeExited | Code::NodeDown);
+            (why.code == Code::NotServing && rollout.failed_before(node))
+                || (is_down && rollout.exits_on_full_volume.contains(node))
+        }),
     };
     is_spared && rollout.keeps_verdicts()
 }

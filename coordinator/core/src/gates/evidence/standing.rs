@@ -17,6 +17,7 @@ use crate::{
         Rollout,
         verdicts::{Urgency, verdict},
     },
+    view::View,
 };
 
 /// For how long after an abort a stopped feed or a failed script stays urgent. No host has failed
@@ -26,19 +27,16 @@ const WATCH_MS: u64 = 3_600_000;
 #[derive(Debug)]
 pub(crate) struct StandingFailure {
     pub(crate) code: Code,
+    /// The failed host that has it on record.
+    pub(crate) host: Option<HostId>,
     pub(crate) node: Option<NodeAlias>,
     pub(crate) text: String,
 }
 
 impl StandingFailure {
     fn new(why: &Reason, node: Option<&NodeAlias>) -> Self {
-        let text = match node {
-            Some(node) if why.code == Code::WritesRefused => {
-                format!("writes through `{node}` fail")
-            }
-            Some(_) | None => format!("{}: {}", why.subject, why.evidence),
-        };
-        Self { code: why.code, node: node.cloned(), text }
+        let text = format!("{}: {}", why.subject, why.evidence);
+        Self { code: why.code, host: None, node: node.cloned(), text }
     }
 }
 
@@ -55,16 +53,26 @@ pub(crate) fn urgent_failures(input: &GateInput<'_>) -> Vec<StandingFailure> {
             let codes = entry.codes().filter(|code| stands(input, *code, Some(&entry.host), node));
             failures.extend(codes.map(|code| StandingFailure {
                 code,
+                host: Some(entry.host.clone()),
                 node: node.cloned(),
                 text: entry.describe(),
             }));
         }
     }
+
+    // A halt has given its reasons, which may take many lines.
+    let halt_reasons = rollout.standing_causes().into_iter().chain(rollout.halted.clone());
+    for why in halt_reasons.filter(|_| rollout.state == RolloutState::Halted) {
+        for failure in failures.iter_mut().filter(|it| it.code == why.code) {
+            why.code.title().clone_into(&mut failure.text);
+        }
+    }
     failures
 }
 
-fn is_watched(input: &GateInput<'_>, rollout: &Rollout) -> bool {
-    rollout.ended_ms.is_none_or(|at_ms| input.view.fleet.wall_ms.saturating_sub(at_ms) < WATCH_MS)
+/// Whether a rollout's stopped feeds and failed scripts still count.
+pub(crate) fn is_watched(view: &View, rollout: &Rollout) -> bool {
+    rollout.ended_ms.is_none_or(|at_ms| view.fleet.wall_ms.saturating_sub(at_ms) < WATCH_MS)
 }
 
 /// An abort ends the halt for a startup script, but does not run the rest of that script.
@@ -72,16 +80,16 @@ fn aborted_script_failure(input: &GateInput<'_>, rollout: &Rollout) -> Option<St
     let is_aborted = matches!(rollout.state, RolloutState::Aborting | RolloutState::Aborted);
     let nodes = join_names(&rollout.caveats.failed_scripts);
     let has_halted = rollout.halted_ms.is_some();
-    (is_aborted && has_halted && !nodes.is_empty() && is_watched(input, rollout)).then(|| {
+    (is_aborted && has_halted && !nodes.is_empty() && is_watched(input.view, rollout)).then(|| {
         let text = format!("a startup script has failed on `{nodes}`");
-        StandingFailure { code: Code::StartupScriptFailed, node: None, text }
+        StandingFailure { code: Code::StartupScriptFailed, host: None, node: None, text }
     })
 }
 
 fn seen_failures(input: &GateInput<'_>, rollout: &Rollout) -> Vec<StandingFailure> {
     // After a rollout, the site changes its subscriptions as it likes.
     let has_ended = rollout.state.is_final();
-    let has_stopped_feeds = !rollout.pending_losses.is_empty() && is_watched(input, rollout);
+    let has_stopped_feeds = !rollout.pending_losses.is_empty() && is_watched(input.view, rollout);
     if !rollout.plan.kind().controls_nodes() || (has_ended && !has_stopped_feeds) {
         return Vec::new();
     }
@@ -89,7 +97,7 @@ fn seen_failures(input: &GateInput<'_>, rollout: &Rollout) -> Vec<StandingFailur
     let hosts = soaking.map_or(&[][..], |run| std::slice::from_ref(&run.host));
     let input = GateInput { hosts, ..*input };
 
-    let aspects = [Aspect::NodeWrites, Aspect::Subscriptions, Aspect::Memory];
+    let aspects = [Aspect::Subscriptions, Aspect::Memory];
     let outcomes = aspects.into_iter().flat_map(|aspect| assess(&input, aspect));
     outcomes
         .filter(|it| {
@@ -132,13 +140,13 @@ fn stands(
         return false;
     }
 
+    // The health's table of nodes ends failed queries and writes, node by node.
+    if matches!(verdict.check(), Some(Gate::Serves | Gate::AcceptsWrites)) {
+        return true;
+    }
+
     let input = GateInput { hosts: host.map_or(&[], std::slice::from_ref), ..*input };
-    // The cluster's writes fail over, so they say nothing about one node.
-    let aspect = if code == Code::WritesRefused {
-        Some(Aspect::NodeWrites)
-    } else {
-        verdict.check().and_then(|check| Aspect::of(check).next())
-    };
+    let aspect = verdict.check().and_then(|check| Aspect::of(check).next());
     let mut outcomes = aspect.map(|it| assess(&input, it)).unwrap_or_default();
     outcomes.retain(|it| it.node.is_none() || node.is_none() || it.node == node);
     outcomes.is_empty() || !outcomes.iter().all(|it| it.evidence.is_resolved())

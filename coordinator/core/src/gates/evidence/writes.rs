@@ -204,6 +204,16 @@ pub(crate) fn refusing_before(input: &GateInput<'_>) -> Result<BTreeSet<NodeAlia
     Ok(failing.map(|(node, _)| node.clone()).collect())
 }
 
+/// Leaves out the nodes that accept writes again: their next failure is news.
+pub(crate) fn still_refusing(
+    input: &GateInput<'_>,
+    nodes: &BTreeSet<NodeAlias>,
+) -> BTreeSet<NodeAlias> {
+    let results = write_results(input).ok();
+    let accepts = |node| results.and_then(|all| all.get(node)).is_some_and(ProbeResults::serves);
+    nodes.iter().filter(|node| !accepts(*node)).cloned().collect()
+}
+
 /// Whether writes have just failed through all nodes, for a cause that is no node's.
 fn were_writes_blocked(input: &GateInput<'_>) -> bool {
     let blocked_ms = fresh_report(input).and_then(|writer| writer.blocked_ms);

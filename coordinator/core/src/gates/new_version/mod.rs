@@ -4,4 +4,4 @@ pub mod latency;
 pub(crate) mod old_nodes;
 pub(crate) mod serving;
 pub(crate) mod site_check;
-pub(super) mod stays_up;
+pub(crate) mod stays_up;

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    Code, HostId, NodeAlias,
-    host::{HostFacts, NodeFacts, ProcessState},
+    Code, HostId, NodeAlias, VolumePurpose,
+    host::{HostFacts, NodeFacts, ProcessState, VolumeFacts},
     reason::Reason,
 };
 
@@ -18,6 +18,9 @@ use crate::{
     state::{HostRun, WatchedProcesses},
 };
 
+/// A volume with less free space is full: a write that fails may leave a little.
+const FULL_BELOW_BYTES: u64 = 1 << 20;
+
 /// How an upgraded host's processes differ from those that are recorded.
 #[derive(Debug, Default)]
 pub(crate) struct ProcessChanges {
@@ -26,6 +29,8 @@ pub(crate) struct ProcessChanges {
     pub(crate) exits: BTreeMap<NodeAlias, Reason>,
     /// Those of them that were clean shutdowns.
     pub(crate) clean_exits: BTreeSet<NodeAlias>,
+    /// Those of them that have met a full volume.
+    pub(crate) on_full_volume: BTreeSet<NodeAlias>,
     /// Why some processes cannot be compared now.
     unknown: Vec<Reason>,
 }
@@ -129,6 +134,7 @@ fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, 
             Ok(exit) => {
                 changes.exits.insert(alias.clone(), exit);
                 changes.clean_exits.extend(is_clean.then(|| alias.clone()));
+                changes.on_full_volume.extend(has_full_volume(facts, alias).then(|| alias.clone()));
             }
             Err(why) => {
                 changes.unknown.push(why);
@@ -149,6 +155,17 @@ fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, 
 fn min_ledger_position(input: &GateInput<'_>, run: &HostRun) -> u64 {
     let committed = input.state.hosts.get(&run.host).map_or(0, |it| it.committed_position);
     run.watched.as_ref().map_or(committed, |watched| watched.position.min(committed))
+}
+
+/// Whether a node has run out of disk space. Its log knows that even if space was freed since.
+pub(crate) fn has_full_volume(facts: &HostFacts, alias: &NodeAlias) -> bool {
+    let is_full = |volume: &VolumeFacts| {
+        matches!(volume.purpose, VolumePurpose::Data | VolumePurpose::Installation)
+            && volume.free_bytes < FULL_BELOW_BYTES
+    };
+    let mut nodes = facts.nodes.iter().filter(|node| node.spec.alias == *alias);
+    facts.volumes.iter().any(is_full)
+        || nodes.any(|node| node.last_words.contains("No space left on device"))
 }
 
 /// Describes the exit of a node whose recorded process is not seen, or why it is not known to have
@@ -186,6 +203,9 @@ fn find_exit(
         }
     };
 
+    if has_full_volume(facts, alias) {
+        evidence = format!("{evidence}; a volume of its host is full");
+    }
     if is_clean {
         evidence = format!("{evidence}; its log shows a clean shutdown");
     } else if !node.last_words.is_empty() {

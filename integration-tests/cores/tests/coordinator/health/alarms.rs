@@ -146,8 +146,8 @@ fn writes_that_are_no_longer_tried_are_not_called_mended() {
     site.wait(90);
 
     let text = &site.notifications().last().unwrap().text;
-    assert!(text.ends_with("no longer watched: canary: test writes fail: read-only"), "{text}");
-    assert!(site.world.impact().urgent);
+    assert!(text.contains("was aborted"), "{text}");
+    assert!(site.world.impact().urgent && !site.world.state.alarm_reasons(&cluster()).is_empty());
 }
 
 #[test]

@@ -22,7 +22,7 @@ const LOSSES: [Loss; 10] = [
 ];
 
 /// This list may only shrink.
-const KNOWN_FAILURES: &[(Situation, Loss)] = &[(Situation::Verifying, Loss::Quorum)];
+const KNOWN_FAILURES: &[(Situation, Loss)] = &[];
 
 /// Facts turn stale after 15 s. Then another observer probes, and then it scans.
 const LAG_SECONDS: u64 = 30;

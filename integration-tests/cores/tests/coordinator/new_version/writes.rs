@@ -20,8 +20,9 @@ use crate::{
 
 fn refusing(nodes: &[&str]) -> World {
     let mut world = started(&PlanRequest { soak_ms: Some(0), ..request(CANARY) }, |_| FAST);
-    world.writes.insert(WriteProber::default()).refusing =
-        nodes.iter().map(|it| alias(it)).collect();
+    world.writes = Some(WriteProber::default());
+    world.until_at_work(2);
+    world.writes.as_mut().unwrap().refusing = nodes.iter().map(|it| alias(it)).collect();
     world
 }
 

@@ -87,6 +87,10 @@ const FIRST: usize = 2;
 const LAST: usize = 1;
 
 impl Cause {
+    const fn fails_clients(self) -> bool {
+        matches!(self.symptom(), Some(Symptom::FailsQueries | Symptom::RefusesWrites))
+    }
+
     const fn symptom(self) -> Option<Symptom> {
         match self {
             Self::Version(it) | Self::VersionWithoutFix(it) | Self::Host(it) => Some(it),
@@ -104,8 +108,7 @@ impl Night {
     /// The goals that no tool could reach, and the events that make no sense or add nothing.
     fn why_skipped(self) -> Option<&'static str> {
         let Self { cause, host, event, goal } = self;
-        let fails_clients =
-            matches!(cause.symptom(), Some(Symptom::FailsQueries | Symptom::RefusesWrites));
+        let fails_clients = cause.fails_clients();
         Some(match (cause, event, goal) {
             (_, _, Goal::Continue) | (_, Event::Restart, _) if cause.is_version() => {
                 "nothing at the site mends a bad version"

@@ -185,7 +185,13 @@ impl NightSite {
     }
 
     fn make_noise(&mut self) -> Result<(), Violation> {
-        let earlier_alarms = self.end_login_alarm()?;
+        let mut earlier_alarms = self.end_login_alarm()?;
+        if self.night.cause.fails_clients() {
+            self.wait(60);
+            Property::Alarm.require(self.alarms() == 1, "a failing node is not notified once")?;
+            earlier_alarms = 1;
+        }
+
         let model = &mut self.world.model;
         (model.leader, model.elect_at) = (None, Some(self.world.now_ms + 16_000));
         self.wait(20);

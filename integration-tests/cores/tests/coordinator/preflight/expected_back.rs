@@ -402,6 +402,18 @@ fn a_failed_startup_script_is_urgent_and_blames_the_version_only_if_it_completed
 }
 
 #[test]
+fn the_health_does_not_repeat_the_reason_of_a_halt() {
+    let mut world = World::started(3, CANARY);
+    fail_join(&mut world, 2, Code::StartupScriptFailed);
+    world.steps(90);
+
+    let (halt, impact) = (world.until_halted(), world.impact());
+    assert!(impact.urgent && !impact.serves.contains(&halt.evidence), "{impact:?}");
+    let codes = Vec::from_iter(world.screen().waits.iter().map(|it| it.code));
+    assert!(!codes.contains(&Code::WorkloadFails), "{codes:?}");
+}
+
+#[test]
 fn an_abort_gives_no_all_clear_for_a_failed_script_that_blames_nobody() {
     let mut world = World::started(3, CANARY);
     fail_join(&mut world, 2, Code::StartupScriptFailed);

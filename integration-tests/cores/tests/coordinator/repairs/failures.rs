@@ -276,7 +276,8 @@ fn an_operator_clears_the_host_but_not_the_version() {
         let versions =
             [1, 2].map(|number| rollout.installed_version(&host(number)).unwrap().to_string());
         assert_eq!(versions, [OLD, NEW]);
-        assert_eq!(world.screen().waits[0].code, Code::HostFailed);
+        let codes = Vec::from_iter(world.screen().waits.iter().map(|it| it.code));
+        assert_eq!(codes[..2], [Code::ClientsAffected, Code::HostFailed]);
         let acknowledge = ControlAction::acknowledge(host(2));
         let declare_dead = ControlAction::AttestPoweredOff {
             host: host(2),

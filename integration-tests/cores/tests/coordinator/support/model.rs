@@ -97,6 +97,7 @@ pub(crate) struct Model {
     pub(crate) restart_interval_s: Observed<u64>,
     /// The volumes of data nodes are nearly full.
     pub(crate) crowded: bool,
+    pub(crate) is_disk_full: bool,
     pub(crate) settled_at: u64,
     pub(crate) elections: u32,
     /// What it uses of DolphinDB.
@@ -171,6 +172,7 @@ impl Model {
             copies_to: Vec::new(),
             restart_interval_s: Observed::Known(0),
             crowded: false,
+            is_disk_full: false,
             settled_at: 0,
             elections: 0,
             uses: Observed::Known(FeaturesInUse::default()),
@@ -434,7 +436,11 @@ impl Model {
                     path: format!("/{purpose}"),
                     purpose: purpose.into(),
                     device: 1,
-                    free_bytes: if self.crowded { 10 << 30 } else { 100 << 30 },
+                    free_bytes: match (self.is_disk_full, self.crowded) {
+                        (true, _) => 4_096,
+                        (false, true) => 10 << 30,
+                        (false, false) => 100 << 30,
+                    },
                     total_bytes: 200 << 30,
                 })
                 .collect(),

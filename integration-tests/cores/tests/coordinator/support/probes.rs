@@ -16,28 +16,39 @@ pub(crate) type Behaviour = Box<dyn FnMut(&Node) -> Option<Latency>>;
 
 pub(crate) const FAST: Option<Latency> = Some(Latency { ping_us: 400, query_us: 3_000 });
 
+/// The observer drops results that nobody has requested for so long.
+const EXPIRY_MS: u64 = 60_000;
+
 /// The observer's read probe.
 pub(crate) struct ReadProber {
     pub(crate) behaviour: Behaviour,
     /// The observer, and what it was asked.
     asked: Option<(HostId, ReadProbe)>,
+    requested_ms: u64,
     /// With each node's version, and the time of its last probe.
     nodes: BTreeMap<NodeAlias, (DdbVersion, u64, ProbeWindow)>,
 }
 
 impl ReadProber {
     pub(crate) fn new(behaviour: impl FnMut(&Node) -> Option<Latency> + 'static) -> Self {
-        Self { behaviour: Box::new(behaviour), asked: None, nodes: BTreeMap::new() }
+        Self {
+            behaviour: Box::new(behaviour),
+            asked: None,
+            requested_ms: 0,
+            nodes: BTreeMap::new(),
+        }
     }
 
-    /// Each result comes with the probe of the cluster after the one that asked for it.
+    /// In a rollout, each result comes with the probe of the cluster after the one that asked for
+    /// it. Otherwise the observer waits for it.
     pub(crate) fn probe(
         &mut self,
         model: &Model,
         asked: Option<(HostId, ReadProbe)>,
         now_ms: u64,
     ) -> Observed<ReadFacts> {
-        if asked != self.asked {
+        let idle_ms = now_ms - std::mem::replace(&mut self.requested_ms, now_ms);
+        if asked != self.asked || idle_ms > EXPIRY_MS {
             self.nodes.clear();
             self.asked = asked;
         }
@@ -65,6 +76,9 @@ impl ReadProber {
                     Some(latency) => window.record_success(latency),
                     None => window.record_failure("no such table", now_ms),
                 }
+            }
+            if request.rollout.is_none() {
+                facts.nodes.insert(alias.clone(), window.results());
             }
             self.nodes.insert(alias, (version, last_ms, window));
         }

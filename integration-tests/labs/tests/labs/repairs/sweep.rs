@@ -2,6 +2,7 @@
 //! status, the exit code of `watch` and the last notification must not contradict it.
 //!
 //! A cluster serves several cells: the first upgrades it, and the others restart two of its hosts.
+//! `GRAYFIN_SEED=N` draws other nights.
 
 mod faults;
 
@@ -18,6 +19,7 @@ use lab_harness::{
     suite::{self, CANARY, TO},
     wait,
 };
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use serde_json::Value;
 use standin::config::Role;
 
@@ -36,6 +38,28 @@ enum Moment {
     Pause,
     LastSoak,
     BeforeAbort,
+}
+
+/// What happens in a cell.
+#[derive(Debug, Clone, Copy)]
+struct Night {
+    fault: Option<Fault>,
+    moment: Moment,
+    /// The fault hits the data node so many hosts after the one that was restarted last.
+    host_offset: u8,
+}
+
+impl Night {
+    fn draw(rng: &mut StdRng) -> Self {
+        let faults =
+            [Fault::NodeRefusesWrites, Fault::QueriesFail, Fault::NodeHangs, Fault::NodeExits];
+        let moments = [Moment::FirstSoak, Moment::Pause, Moment::LastSoak, Moment::BeforeAbort];
+        Self {
+            fault: faults.choose(rng).copied(),
+            moment: moments[rng.random_range(0..moments.len())],
+            host_offset: rng.random_range(0..3),
+        }
+    }
 }
 
 struct Cell<'a> {
@@ -97,10 +121,11 @@ impl<'a> Cell<'a> {
     }
 
     /// Returns what contradicts the truth.
-    async fn play(&self, fault: Fault) -> anyhow::Result<Vec<&'static str>> {
+    async fn play(&self, fault: Fault, host_offset: u8) -> anyhow::Result<Vec<&'static str>> {
         let before = self.reach_moment().await?;
         let host = before.hosts.iter().max_by_key(|it| it.started_ms).context("a host")?;
-        let node = self.lab.alias(self.lab.host_number(&host.host)?, Role::DataNode)?;
+        let host_number = (self.lab.host_number(&host.host)? - 1 + host_offset) % 3 + 1;
+        let node = self.lab.alias(host_number, Role::DataNode)?;
         fault.inject(self.lab, &node).await?;
         let mut watch = self.lab.grayfin(["rollout", "watch", &self.rollout]);
         let mut watch = watch.stdout(Stdio::null()).kill_on_drop(true).spawn()?;
@@ -185,6 +210,11 @@ impl<'a> Cell<'a> {
 }
 
 async fn sweep(cells: &[(Option<Fault>, Moment)]) {
+    let nights = cells.iter().map(|&(fault, moment)| Night { fault, moment, host_offset: 0 });
+    play_nights(&Vec::from_iter(nights)).await;
+}
+
+async fn play_nights(nights: &[Night]) {
     let options = Options {
         cluster_cfg: vec!["maxPubConnections=64".to_owned()],
         policy_cfg: vec!["recover_timeout_ms=60000".to_owned()],
@@ -196,13 +226,13 @@ async fn sweep(cells: &[(Option<Fault>, Moment)]) {
         drop(lab.write_rows().await?);
 
         let mut failed_cells = Vec::new();
-        for (fault, moment) in cells {
-            let cell = Cell::start(lab, &notification_file, *moment).await?;
-            let contradictions = match fault {
-                Some(fault) => Box::pin(cell.play(*fault)).await?,
+        for night in nights {
+            let cell = Cell::start(lab, &notification_file, night.moment).await?;
+            let contradictions = match night.fault {
+                Some(fault) => Box::pin(cell.play(fault, night.host_offset)).await?,
                 None => Box::pin(cell.play_without_fault()).await?,
             };
-            let line = format!("cell {fault:?} in {moment:?}: {contradictions:?}");
+            let line = format!("{night:?}: {contradictions:?}");
             suite::print_line(&line);
             failed_cells.extend((!contradictions.is_empty()).then_some(line));
         }
@@ -259,4 +289,25 @@ async fn subscriptions_that_stop_are_reported() {
         (Some(Fault::SubscriptionSilent), Moment::FirstSoak),
     ])
     .await;
+}
+
+fn drawn_nights() -> [Night; 6] {
+    let seed = std::env::var("GRAYFIN_SEED");
+    let seed = seed.map_or(1, |text| text.parse().expect("GRAYFIN_SEED is a number"));
+    let mut rng = StdRng::seed_from_u64(seed);
+    let nights = std::array::from_fn(|_| Night::draw(&mut rng));
+    suite::print_line(&format!("{nights:?}"));
+    nights
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_first_three_drawn_nights_are_reported() {
+    play_nights(&drawn_nights()[..3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_other_three_drawn_nights_are_reported() {
+    play_nights(&drawn_nights()[3..]).await;
 }

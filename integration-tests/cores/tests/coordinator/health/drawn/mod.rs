@@ -3,30 +3,18 @@
 //! The oracle knows the faults, and uses none of the product's tables. `GRAYFIN_SEED=N` plays one
 //! night, and prints it.
 
+mod excuses;
 mod night;
 mod oracle;
 mod site;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Range,
-    time::SystemTime,
-};
+use std::{collections::BTreeMap, ops::Range, time::SystemTime};
 
 use self::{
     night::{Activity, Course, Fault, FaultKind, Night},
     oracle::{Finding, Violation},
     site::DrawnSite,
 };
-
-/// This list may only shrink.
-const KNOWN_FINDINGS: &[Finding] = &[
-    Finding::HangCanWait,
-    Finding::RefusedWritesCanWait,
-    Finding::NobodyIsWoken,
-    Finding::GapIsHidden,
-    Finding::NextWaveBegins,
-];
 
 fn play_all(seeds: Range<u64>) {
     let only_seed = std::env::var("GRAYFIN_SEED").ok().map(|it| it.parse().unwrap());
@@ -43,8 +31,7 @@ fn play_all(seeds: Range<u64>) {
         let seeds = Vec::from_iter(nights.iter().map(|(seed, _)| seed));
         report.push(format!("{finding:?}, {} nights: {seeds:?}\n  {}", seeds.len(), nights[0].1));
     }
-    let report = report.join("\n");
-    assert!(violations.keys().all(|it| KNOWN_FINDINGS.contains(it)), "{report}");
+    assert!(report.is_empty(), "{}", report.join("\n"));
 }
 
 #[test]
@@ -93,11 +80,8 @@ fn the_named_nights_keep_both_rules() {
         ),
     ];
 
-    let mut findings = BTreeSet::new();
     for (activity, course, faults) in nights {
         let night = Night { course, faults, ..Night::calm(activity) };
-        findings.extend(DrawnSite::new(night, false).play().err().map(|it| it.finding));
+        DrawnSite::new(night, false).play().unwrap();
     }
-    let known = KNOWN_FINDINGS.iter().copied().filter(|it| *it != Finding::GapIsHidden);
-    assert_eq!(findings, known.collect());
 }

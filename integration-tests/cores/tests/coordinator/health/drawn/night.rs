@@ -120,6 +120,7 @@ impl Night {
         for _ in 0..pick(dice, &[0, 1, 1, 2, 2]) {
             faults.push(Fault::draw(dice, duration_s, faults.first()));
         }
+        faults.dedup_by_key(|it| (it.kind, it.node));
         Self {
             activity,
             course,

@@ -235,6 +235,10 @@ impl DrawnSite {
         self.active_faults().filter(|it| it.kind == kind).map(|it| alias(it.node)).collect()
     }
 
+    pub(super) fn wait(&mut self, seconds: u64) {
+        (0..seconds).for_each(|_| self.step());
+    }
+
     fn step(&mut self) {
         let start_ticks = Vec::from_iter(self.world.model.nodes.iter().map(|it| it.start_ticks));
         self.inject_faults();

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use lab_harness::{Lab, Target, load, suite::TO};
+use anyhow::Context;
+use lab_harness::{Lab, Target, load};
 use standin::{config::Role, faults::Kind};
 
 const SUBSCRIBE: &str = r#"subscribeTable("", "trades", "save")"#;
@@ -16,6 +17,7 @@ pub(super) enum Fault {
     NodeRefusesWrites,
     WritesHang,
     QueriesFail,
+    NodeHangs,
     NodeExits,
     SubscriptionFails,
     SubscriptionGone,
@@ -41,11 +43,15 @@ async fn inject_everywhere(lab: &Lab, kind: Kind) -> anyhow::Result<()> {
 }
 
 impl Fault {
-    /// `node` is the data node that was restarted last.
     pub(super) async fn inject(self, lab: &Lab, node: &str) -> anyhow::Result<()> {
         match self {
             Self::WritesRefused => inject_everywhere(lab, Kind::RefuseInserts).await,
-            Self::NodeRefusesWrites => lab.inject_fault(node, Kind::RefuseInserts, TO),
+            Self::NodeRefusesWrites => {
+                let spec = lab.topology().node(node).context("such a node")?;
+                let version = lab.version_of(spec).await?;
+                lab.inject_fault(node, Kind::RefuseInserts, &version)
+            }
+            Self::NodeHangs => lab.inject_fault(node, Kind::Hang, ""),
             Self::WritesHang => inject_everywhere(lab, Kind::HangInserts).await,
             Self::QueriesFail => lab.inject_fault(node, Kind::StrangeAnswer, "loadTable"),
             Self::NodeExits => lab.kill(&Target::Node(node.to_owned())).await,
@@ -63,6 +69,7 @@ impl Fault {
         match self {
             Self::WritesRefused | Self::NodeRefusesWrites => clear(Kind::RefuseInserts),
             Self::WritesHang => clear(Kind::HangInserts),
+            Self::NodeHangs => clear(Kind::Hang),
             Self::QueriesFail => clear(Kind::StrangeAnswer),
             Self::NodeExits => lab.restart(&Target::Node(node.to_owned())).await,
             Self::SubscriptionGone => lab.ddb(node)?.run(SUBSCRIBE).await.map(drop),
@@ -80,7 +87,9 @@ impl Fault {
                 load::run_on_any(&lab.data_nodes()?, load::WRITE).await.is_ok()
             }
             Self::NodeRefusesWrites => client.run(load::WRITE).await.is_ok(),
-            Self::QueriesFail | Self::NodeExits => client.run(QUERY).await.is_ok(),
+            Self::QueriesFail | Self::NodeHangs | Self::NodeExits => {
+                client.run(QUERY).await.is_ok()
+            }
             Self::SubscriptionFails | Self::SubscriptionGone | Self::SubscriptionSilent => {
                 let before = client.number(PROCESSED).await.ok();
                 client.number(PROCESSED).await.ok() > before

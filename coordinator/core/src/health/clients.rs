@@ -1,0 +1,369 @@
+//! What each data and compute node does for its clients: the one table behind screens, alarms and
+//! the soak of a wave.
+//!
+//! It starts from the nodes that run, not from the results that have come. A missing result is
+//! "not checked", and ends no failure.
+
+use std::collections::BTreeMap;
+
+use grayfin_types::{
+    ClusterId, Code, NodeAlias,
+    caveats::Exemption,
+    ids::NodeRole,
+    plan::CanarySpec,
+    serving::{ProbeResults, ReadFacts},
+};
+
+use crate::{
+    gates::{
+        Gate, GateInput, GatePhase,
+        evidence::{standing::StandingFailure, writes::write_results},
+        new_version::serving::Unjudged,
+    },
+    health::facts::{HealthFacts, NodeState, ObservedNode},
+    state::{Rollout, State, alarms::FailingNodes},
+    view::View,
+};
+
+/// Probes that failed in an election may be reported for this long after it.
+const ELECTION_ECHO_MS: u64 = 15_000;
+
+/// What the queries or the writes through a node show.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProbeState {
+    Works,
+    Fails,
+    /// It failed when it was last probed, or a failure on record names it.
+    FailedEarlier,
+    /// Its latest result is old or bad, but confirms no failure.
+    Suspect,
+    NotChecked(Exemption),
+}
+
+impl ProbeState {
+    pub(crate) const fn is_failing(self) -> bool {
+        matches!(self, Self::Fails | Self::FailedEarlier)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ClientFault {
+    /// Its process answers nobody. Clients leave a node only when its process has exited.
+    Hang {
+        pid: u32,
+    },
+    Queries,
+    Writes,
+}
+
+impl ClientFault {
+    pub(crate) fn describe(self, node: &NodeAlias) -> String {
+        match self {
+            Self::Hang { .. } => format!("`{node}` hangs, and so do its clients"),
+            Self::Queries => format!("queries through `{}` fail", node.as_str()),
+            Self::Writes => format!("writes through `{node}` fail"),
+        }
+    }
+
+    /// The probe that can end a failure with this code, if it is one of these.
+    pub(super) fn of_record(record: &StandingFailure) -> Option<Self> {
+        let is_about_queries = record.code == Code::NotServing
+            || (record.code == Code::OldNodeFails && record.node.is_some());
+        let is_about_writes = matches!(record.code, Code::WritesRefused | Code::WritesFail);
+        is_about_queries.then_some(Self::Queries).or(is_about_writes.then_some(Self::Writes))
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ClientFailure {
+    pub(crate) fault: ClientFault,
+    /// The operator knows: it is muted or overridden, or it is from before the rollout.
+    pub(crate) is_excused: bool,
+}
+
+/// A row of the table: a data or compute node that has not exited.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ServingNode<'a> {
+    pub(crate) node: ObservedNode<'a>,
+    pub(crate) queries: ProbeState,
+    /// `None` for a compute node.
+    pub(crate) writes: Option<ProbeState>,
+    pub(crate) failure: Option<ClientFailure>,
+}
+
+impl<'a> ServingNode<'a> {
+    pub(crate) const fn alias(&self) -> &'a NodeAlias {
+        &self.node.spec.alias
+    }
+
+    /// How it fails its clients, unless that is excused.
+    pub(crate) fn urgent_fault(&self) -> Option<ClientFault> {
+        self.failure.filter(|it| !it.is_excused).map(|it| it.fault)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ClientTable<'a> {
+    pub(crate) nodes: Vec<ServingNode<'a>>,
+    /// The failures to store, because nothing else would remember them while no probe runs.
+    pub(crate) to_remember: FailingNodes,
+}
+
+impl<'a> ClientTable<'a> {
+    pub(super) fn build(
+        state: &'a State,
+        view: &'a View,
+        cluster: &'a ClusterId,
+        facts: &HealthFacts<'a>,
+        now_ms: u64,
+    ) -> Self {
+        let judge = NodeJudge::new(state, view, cluster, facts, now_ms);
+        let workers = facts.nodes.values().filter(|node| {
+            matches!(node.spec.role, NodeRole::DataNode | NodeRole::ComputeNode)
+                && node.state != NodeState::Exited
+        });
+
+        let mut table = Self::default();
+        for node in workers {
+            let row = judge.judge(node);
+            let remembers = |fault, probe| judge.must_remember(node, fault, probe);
+            if remembers(ClientFault::Queries, row.queries) {
+                table.to_remember.queries.insert(row.alias().clone());
+            }
+            if row.writes.is_some_and(|writes| remembers(ClientFault::Writes, writes)) {
+                table.to_remember.writes.insert(row.alias().clone());
+            }
+            table.nodes.push(row);
+        }
+        table
+    }
+
+    pub(super) fn up_nodes(&self) -> impl Iterator<Item = &ServingNode<'a>> + Clone {
+        self.nodes.iter().filter(|row| row.node.state == NodeState::Up)
+    }
+
+    pub(crate) fn urgent_faults(&self) -> impl Iterator<Item = (&ServingNode<'a>, ClientFault)> {
+        self.nodes.iter().filter_map(|row| Some((row, row.urgent_fault()?)))
+    }
+}
+
+/// The latest results of a probe, or why there are none.
+type Results<'a> = Result<&'a BTreeMap<NodeAlias, ProbeResults>, Exemption>;
+
+struct NodeJudge<'a, 'f> {
+    state: &'a State,
+    view: &'a View,
+    cluster: &'a ClusterId,
+    facts: &'f HealthFacts<'a>,
+    /// Of the cluster's latest rollout.
+    input: Option<GateInput<'a>>,
+    reads: Results<'a>,
+    writes: Results<'a>,
+    has_had_election: bool,
+}
+
+impl<'a, 'f> NodeJudge<'a, 'f> {
+    fn new(
+        state: &'a State,
+        view: &'a View,
+        cluster: &'a ClusterId,
+        facts: &'f HealthFacts<'a>,
+        now_ms: u64,
+    ) -> Self {
+        let latest = state.latest_rollout(cluster);
+        let input = latest
+            .map(|it| GateInput::for_rollout(state, view, it, GatePhase::Grant, None, now_ms));
+        let writes = match input.as_ref().map(write_results) {
+            Some(Ok(_)) if latest.is_some_and(Rollout::do_probes_rest) => Err(Exemption::Resting),
+            Some(Ok(results)) => Ok(results),
+            Some(Err(Unjudged::Never(why))) => Err(why),
+            Some(Err(Unjudged::NotYet(_))) | None => Err(Exemption::NotProbed),
+        };
+
+        let leaderless_ms = view.clusters.get(cluster).and_then(|it| it.leaderless_ms);
+        let has_had_election =
+            leaderless_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) <= ELECTION_ECHO_MS);
+        let reads = read_results(state, view, cluster, facts);
+        Self { state, view, cluster, facts, input, reads, writes, has_had_election }
+    }
+
+    fn judge(&self, node: &ObservedNode<'a>) -> ServingNode<'a> {
+        let queries = self.probe_state(node, ClientFault::Queries, self.reads);
+        let writes = (node.spec.role == NodeRole::DataNode)
+            .then(|| self.probe_state(node, ClientFault::Writes, self.writes));
+
+        let faults = [
+            hang(node),
+            queries.is_failing().then_some(ClientFault::Queries),
+            writes.filter(|it| it.is_failing()).map(|_| ClientFault::Writes),
+        ];
+        let failures = faults.into_iter().flatten().filter(|_| self.has_clients(node));
+        let failure = failures
+            .map(|fault| ClientFailure { fault, is_excused: self.is_excused(node, fault) })
+            .min_by_key(|it| it.is_excused);
+        ServingNode { node: *node, queries, writes, failure }
+    }
+
+    fn probe_state(
+        &self,
+        node: &ObservedNode<'_>,
+        fault: ClientFault,
+        results: Results<'_>,
+    ) -> ProbeState {
+        let alias = &node.spec.alias;
+        let results = results.and_then(|all| {
+            let results = all.get(alias).filter(|it| !it.is_empty() && node.state == NodeState::Up);
+            results.ok_or(Exemption::NotProbed)
+        });
+        // The writer probes no node while it retries a batch, so its results grow old.
+        let is_current = fault != ClientFault::Writes || self.facts.do_writes_work();
+
+        match results {
+            Ok(results) if results.serves() && is_current => ProbeState::Works,
+            Ok(results) if results.failing().is_some() && !self.has_had_election => {
+                ProbeState::Fails
+            }
+            _ if self.is_remembered(alias, fault) || self.is_on_record(alias, fault) => {
+                ProbeState::FailedEarlier
+            }
+            Ok(_) => ProbeState::Suspect,
+            Err(why) => ProbeState::NotChecked(why),
+        }
+    }
+
+    fn is_remembered(&self, node: &NodeAlias, fault: ClientFault) -> bool {
+        self.state.failing_nodes.get(self.cluster).is_some_and(|nodes| match fault {
+            ClientFault::Queries => nodes.queries.contains(node),
+            ClientFault::Writes => nodes.writes.contains(node),
+            ClientFault::Hang { .. } => false,
+        })
+    }
+
+    /// Whether a halt or a failed host has this failure. One that names no node is that of all.
+    fn is_on_record(&self, node: &NodeAlias, fault: ClientFault) -> bool {
+        // An older writer can only show that some node accepts its rows.
+        let is_disproved = self.writes == Err(Exemption::OldWriter) && self.facts.do_writes_work();
+        let mut records = self.facts.failures.iter();
+        records.any(|record| {
+            ClientFault::of_record(record) == Some(fault)
+                && record.node.as_ref().map_or(!is_disproved, |it| it == node)
+        })
+    }
+
+    /// A failure on record is not stored twice, so that an acknowledgement ends it.
+    fn must_remember(
+        &self,
+        node: &ObservedNode<'_>,
+        fault: ClientFault,
+        probe: ProbeState,
+    ) -> bool {
+        let is_unrecorded =
+            probe == ProbeState::FailedEarlier && !self.is_on_record(&node.spec.alias, fault);
+        (probe == ProbeState::Fails || is_unrecorded) && !self.is_stopping_or_starting(node)
+    }
+
+    /// Whether clients may be connected to it.
+    fn has_clients(&self, node: &ObservedNode<'_>) -> bool {
+        (node.state == NodeState::Up || node.pid().is_some()) && !self.is_stopping_or_starting(node)
+    }
+
+    /// A node that was never ready has no clients, unless its start takes too long.
+    fn is_stopping_or_starting(&self, node: &ObservedNode<'_>) -> bool {
+        let Some(host) = node.host else { return false };
+        let lock = self.state.lock_in_force(host);
+        let rollout = lock.and_then(|it| self.state.rollouts.get(&it.rollout));
+        let rollout = rollout.filter(|it| self.state.clusters_of(it).any(|it| it == self.cluster));
+        if rollout.is_some_and(|it| it.host_at_work() == Some(host)) {
+            return true;
+        }
+
+        let is_late = rollout.is_some_and(|it| it.is_overdue() || it.has_failed_start());
+        let is_starting = self.view.is_starting(host, self.cluster, &node.spec.alias);
+        let duty = self.view.duties.get(self.cluster);
+        let is_rebooting = duty.is_some_and(|it| it.announced_ms.contains_key(host));
+        node.state != NodeState::Up && (is_rebooting || (is_starting && !is_late))
+    }
+
+    fn is_excused(&self, node: &ObservedNode<'_>, fault: ClientFault) -> bool {
+        let alias = &node.spec.alias;
+        if node.host.is_some_and(|host| self.state.is_muted(self.cluster, host)) {
+            return true;
+        }
+        // Who was woken for it hears of its end when it works, and not when a rollout begins.
+        let mut alarm_reasons = self.state.alarm_reasons(self.cluster).iter();
+        if alarm_reasons.any(|why| why.is_about(alias)) {
+            return false;
+        }
+
+        let is_overridden = |gate| self.input.is_some_and(|it| it.is_overridden_for(gate, alias));
+        let is_waived = match fault {
+            ClientFault::Hang { .. } => false,
+            ClientFault::Queries => is_overridden(Gate::Serves),
+            ClientFault::Writes => {
+                is_overridden(Gate::Serves) || is_overridden(Gate::AcceptsWrites)
+            }
+        };
+        let is_before_duty = !self.view.duties.contains_key(self.cluster)
+            && self.state.active_rollout(self.cluster).is_some_and(|it| !it.is_on_duty());
+        // An override mends no failed host.
+        is_before_duty
+            || self.failed_before(node, fault)
+            || (is_waived && !self.is_on_record(alias, fault))
+    }
+
+    /// Whether it failed before the first host, and has passed no soak since. What fails before a
+    /// repair may be what the repair is for, so the rollout before that counts.
+    fn failed_before(&self, node: &ObservedNode<'_>, fault: ClientFault) -> bool {
+        let is_origin = |it: &&Rollout| {
+            it.cluster == *self.cluster
+                && it.plan.failed_hosts.is_empty()
+                && !it.plan.kind().is_rollback()
+        };
+        let origin = self.state.rollouts.values().filter(is_origin).max_by_key(|it| it.started_ms);
+        let Some(origin) = origin else { return false };
+
+        let alias = &node.spec.alias;
+        let failed_queries =
+            origin.probes_before.get(alias).is_some_and(|it| it.failing().is_some());
+        let has_failed = match fault {
+            ClientFault::Hang { .. } => false,
+            ClientFault::Queries => failed_queries,
+            ClientFault::Writes => failed_queries || origin.refused_writes_before.contains(alias),
+        };
+        let run = node.host.and_then(|host| origin.host(host));
+        has_failed && !run.is_some_and(|it| it.soaked && origin.plan.kind().controls_nodes())
+    }
+}
+
+/// Its own host agent sees its process, and neither that nor the observer gets an answer.
+fn hang(node: &ObservedNode<'_>) -> Option<ClientFault> {
+    let is_silent = node.state == NodeState::Unresponsive && node.local?.version.known().is_none();
+    Some(ClientFault::Hang { pid: node.pid().filter(|_| is_silent)? })
+}
+
+/// The results of the queries of the cluster's own canary table. A plan may query another one.
+fn read_results<'a>(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    facts: &HealthFacts<'a>,
+) -> Results<'a> {
+    let counts = |reads: &&ReadFacts| {
+        reads.rollout.is_some()
+            || view.read_probe(state, cluster).is_some_and(|probe| {
+                probe.rollout.is_none()
+                    && probe.canary.has_same_table(&state.queried_canary(cluster))
+            })
+    };
+    let reads = facts.observed.map(|it| it.reads.as_ref());
+    let active = state.active_rollout(cluster);
+    match reads.flatten().and_then(|it| it.known()).filter(counts) {
+        Some(reads) if reads.lacks_table => Err(Exemption::NoCanaryTable),
+        Some(reads) => Ok(&reads.nodes),
+        None if active.is_none() && facts.observed.is_none() => Err(Exemption::NotProbed),
+        None if state.queried_canary(cluster) == CanarySpec::Off => Err(Exemption::CanaryOff),
+        None if reads == Some(None) => Err(Exemption::OldObserver),
+        None if active.is_some_and(Rollout::do_probes_rest) => Err(Exemption::Resting),
+        None => Err(Exemption::NotProbed),
+    }
+}

@@ -1,0 +1,159 @@
+//! The main job, on the cluster of the vendor's tutorial, while the official client writes.
+
+use std::{path::Path, time::Duration};
+
+use anyhow::{Context, ensure};
+use grayfin_types::{
+    Code,
+    health::HealthLevel,
+    rollout::{RolloutState, RolloutStatus},
+};
+use lab_harness::{
+    Lab, Options, load,
+    suite::{self, CANARY, FROM, TO},
+};
+use standin::{config::Role, faults::Kind};
+
+use crate::{
+    clients::official_client::{Client, python},
+    installation::packages::tell,
+    repairs::{
+        alarms::{notifications, wait_for_notification},
+        goals::ensure_healthy,
+        repair::{add_package, run},
+    },
+};
+
+fn options(version: &str) -> Options {
+    Options {
+        version: version.to_owned(),
+        controller_cfg: vec![suite::short_recovery_wait()],
+        policy_cfg: vec!["recover_timeout_ms=60000".to_owned()],
+        ..Options::default()
+    }
+}
+
+async fn start_writing<'lab>(lab: &'lab Lab, python: &Path) -> anyhow::Result<Client<'lab>> {
+    let mut client = Client::start(lab, python)?;
+    client.create_for_today().await?;
+    client.write_every("0.1").await?;
+    client.rows(10).await?;
+    Ok(client)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_tutorials_upgrade_loses_no_row_and_wakes_nobody() {
+    let Some(python) = python() else { return };
+    suite::in_lab(&options("2.00.7.4"), async |lab| {
+        let notification_file = tell(lab).await?;
+        let mut client = start_writing(lab, &python).await?;
+
+        lab.wait_ready(TO, &CANARY).await?;
+        let observer = lab.observer()?;
+        let id = lab.start_rollout(TO, &CANARY).await?;
+        lab.ensure_restarts(&lab.wait_succeeded(&id, TO, observer).await?, &[])?;
+
+        client.rows(10).await?;
+        let rows = client.finish().await?;
+        client.ensure_rows_stored(rows).await?;
+        let ended = wait_for_notification(&notification_file, "\"ended\"").await?;
+        let all = notifications(&notification_file, "");
+        ensure!(all.len() == 1 && ended["urgent"] == false, "{all:?}");
+        ensure_healthy(lab, TO).await
+    })
+    .await;
+}
+
+async fn does_every_node_accept_writes(lab: &Lab) -> anyhow::Result<bool> {
+    for node in lab.cluster().with_role(Role::DataNode) {
+        let client = lab.ddb(node.alias())?.with_timeout(Duration::from_secs(3));
+        if client.run(load::WRITE).await.is_err() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Returns only with an error: when a status or a notification gives good news too early.
+async fn watch_for_false_good_news(lab: &Lab, notification_file: &Path) -> anyhow::Result<()> {
+    loop {
+        let status: RolloutStatus = lab.cli_json(&["rollout", "status", "--json"]).await?;
+        let health = status.situation.and_then(|it| it.health);
+        let is_called_healthy = health.as_ref().is_some_and(|it| it.level == HealthLevel::Serves)
+            || !notifications(notification_file, "\"resolved\"").is_empty();
+        ensure!(
+            !is_called_healthy || does_every_node_accept_writes(lab).await?,
+            "a node refuses writes: {health:?}; {:?}",
+            notifications(notification_file, "")
+        );
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
+/// Types what the screens print, until every host is rolled back.
+async fn roll_back(lab: &Lab, id: &str) -> anyhow::Result<()> {
+    lab.wait_halted(id, &[Code::WritesFail.as_str()]).await?;
+    ensure!(run(lab, &["rollout", "status"], 0).await?.contains("grayfin rollout repair"));
+
+    let answers = "rollback\nwrites fail\ntrade\n";
+    let output = lab.cli_at_terminal(&["rollout", "repair"], answers, suite::ROLLOUT_LIMIT).await?;
+    ensure!(output.code == Some(0), "{}", output.out);
+
+    // One host is back. The others still refuse writes.
+    let screen = run(lab, &["rollout", "status"], 0).await?;
+    ensure!(screen.contains("may not serve") && !screen.contains("can wait"));
+    let command = screen.split('`').find_map(|it| it.strip_prefix("grayfin rollout rollback"));
+    let command = format!("rollout rollback{} --confirm trade", command.context("the command")?);
+    let command = command.replace("REASON", "refused-writes").replace("REFERENCE", "T-1");
+    let command = command.replace("--watch", "--yes");
+    run(lab, &Vec::from_iter(command.split(' ')), 0).await?;
+
+    let status: RolloutStatus = lab.cli_json(&["rollout", "status", "--json"]).await?;
+    let rollback = status.id.as_str();
+    lab.wait_state(rollback, RolloutState::Paused).await?;
+    ensure!(run(lab, &["rollout", "status"], 0).await?.contains("may not serve"));
+    lab.steer("resume", rollback).await?;
+    lab.wait_state(rollback, RolloutState::Succeeded).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_patch_that_refuses_all_writes_is_rolled_back_by_the_printed_commands() {
+    let Some(python) = python() else { return };
+    suite::in_lab(&options(FROM), async |lab| {
+        let notification_file = tell(lab).await?;
+        let nodes = || lab.cluster().nodes.iter();
+        nodes().try_for_each(|it| lab.inject_fault(it.alias(), Kind::ReadNewerPatch, ""))?;
+        add_package(lab, FROM).await?;
+        drop(lab.write_rows().await?);
+        let mut client = start_writing(lab, &python).await?;
+
+        let flags = [&CANARY[..], &["--soak", "20s"]].concat();
+        lab.wait_ready(TO, &flags).await?;
+        let id = lab.start_rollout(TO, &flags).await?;
+        let is_last_soak = |status: &RolloutStatus| {
+            status.state == RolloutState::Running
+                && status.hosts.iter().all(|it| it.started_ms.is_some())
+                && status.waiting.iter().any(|why| why.code == Code::Soaking)
+        };
+        lab.wait_status(&id, "to reach its last soak", is_last_soak).await?;
+
+        // The client ends at its first error.
+        let rows = client.finish().await?;
+        let mut data_nodes = lab.cluster().with_role(Role::DataNode);
+        data_nodes.try_for_each(|it| lab.inject_fault(it.alias(), Kind::RefuseInserts, TO))?;
+        let alarm = wait_for_notification(&notification_file, "needs you now").await?;
+        ensure!(alarm["health"] == "outage" && alarm["urgent"] == true, "{alarm}");
+
+        tokio::select! {
+            result = Box::pin(roll_back(lab, &id)) => result?,
+            result = Box::pin(watch_for_false_good_news(lab, &notification_file)) => result?,
+        }
+        ensure!(does_every_node_accept_writes(lab).await?);
+        wait_for_notification(&notification_file, "\"resolved\"").await?;
+        client.ensure_rows_stored(rows).await?;
+        ensure_healthy(lab, FROM).await
+    })
+    .await;
+}
