@@ -198,7 +198,7 @@ codes! {
     NodeExited = "GF0423", You, "an upgraded node has exited or was restarted";
     NodeProbed = "GF0424", Automatic, "a node has not answered enough probes yet";
     NotServing = "GF0425", You, "an upgraded node does not answer queries";
-    LastServing = "GF0426", You, "the next host has the last data node that answers queries";
+    LastServing = "GF0426", You, "the next host has the last data node that answers queries or accepts writes";
     NodeSlow = "GF0427", You, "an upgraded node is much slower than before";
     WritesRefused = "GF0428", You, "an upgraded data node does not accept writes";
     ClockSkew = "GF0429", HostAdmin, "the clocks of a coordinator and of hosts differ";

@@ -242,8 +242,8 @@ fn are_alike(first: &Alarm, second: &Alarm) -> bool {
         && first.reasons.iter().zip(&second.reasons).all(is_same)
 }
 
-/// Returns the commands that record changed alarms and failing nodes, and unmute hosts that are healthy or were
-/// locked again.
+/// Returns the commands that record changed alarms and failing nodes, and unmute hosts that are
+/// healthy or were locked again.
 pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
     let mut actions = Vec::new();
     for (cluster, duty) in &view.duties {

@@ -27,7 +27,7 @@ use grayfin_types::{
 
 use self::eligibility::{FleetRolloutView, Reachability};
 use crate::{
-    gates::new_version::stays_up::has_full_volume,
+    gates::has_full_volume,
     gates::{Gate, GateInput, GatePhase, allows_start, unaccepted_down_nodes},
     state::{
         FleetRollout, FleetRolloutMember, FleetRolloutStage, HostRun, State,

@@ -62,7 +62,7 @@ impl View {
                     .iter()
                     .any(|due_ms| passed_ms < *due_ms && *due_ms <= wall_ms)
             });
-            check.round_since_ms = check.round_since_ms.or(is_due.then_some(now_ms));
+            check.round_since_ms = check.round_since_ms.or_else(|| is_due.then_some(now_ms));
 
             // The health counts the results of a round only while that is listed.
             self.fleet.soak_checks.insert(cluster.clone(), check);

@@ -29,7 +29,7 @@ use self::{
     evidence::checks,
     failures::failed_hosts,
     input::GatePhase::{After, End, FirstPermit, Grant, Permit, Start},
-    new_version::{latency, old_nodes, serving, site_check, stays_up},
+    new_version::{last_working, latency, old_nodes, serving, site_check, stays_up},
     request::{schedule, start_options, window},
     software::{edited_files, licence, plugins, rollback, same_software},
     workload::{memory, pipelines, scheduled_jobs, traffic},
@@ -47,7 +47,7 @@ pub(crate) use cluster::availability::{
 pub(crate) use cluster::host_agents::{nodes_down, unaccepted_down_nodes};
 pub(crate) use input::host_version;
 pub use input::{GateInput, GatePhase};
-pub(crate) use new_version::stays_up::{process_changes, replaced_executables};
+pub(crate) use new_version::stays_up::{has_full_volume, process_changes, replaced_executables};
 pub(crate) use snapshot::snapshot;
 pub(crate) use software::package_of;
 pub(crate) use software::plugins::mismatched_plugins;
@@ -601,7 +601,7 @@ gates! {
     SiteCheck: "the site check passes"
         => row("S7", &[Grant, After], site_check::site_check).overridable().only(GateScope::SiteCheck),
     ServingElsewhere: "a data node that answers queries stays up"
-        => row("S4", &[Start, Grant, FirstPermit], serving::serving_elsewhere),
+        => row("S4", &[Start, Grant, FirstPermit], last_working::serving_elsewhere),
     LeaderClear: "the DolphinDB controllers agree on a leader"
         => row("S4", &[Start, Grant, FirstPermit, Permit, After], availability::leader_clear).needs_every_node(),
     ControllersCaughtUp: "every controller follows the leader"

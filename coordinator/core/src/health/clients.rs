@@ -70,7 +70,9 @@ impl ClientFault {
         let is_about_queries = record.code == Code::NotServing
             || (record.code == Code::OldNodeFails && record.node.is_some());
         let is_about_writes = matches!(record.code, Code::WritesRefused | Code::WritesFail);
-        is_about_queries.then_some(Self::Queries).or(is_about_writes.then_some(Self::Writes))
+        is_about_queries
+            .then_some(Self::Queries)
+            .or_else(|| is_about_writes.then_some(Self::Writes))
     }
 }
 

@@ -22,7 +22,7 @@ use grayfin_types::{
     ClusterId, Code, DdbVersion, FleetRolloutId, Generation, HostId, LedgerId, RolloutId,
     fleet::{ClusterState, FleetConfig, FleetRolloutStatus, RolloutOptions},
     host::{BackupClass, BackupPart},
-    plan::{HostPlan, Plan},
+    plan::{CanarySpec, HostPlan, Plan},
     reason::{Observed, Reason},
     rollout::RolloutState,
 };
@@ -190,7 +190,8 @@ impl FleetWorld {
             fleet_rollout: FleetRolloutId::new(format!("c{}", self.request_count)).unwrap(),
             target: target(),
             strategy: strategy.to_owned(),
-            options: RolloutOptions::default(),
+            // This world has no nodes to query.
+            options: RolloutOptions { canary: CanarySpec::Off, ..RolloutOptions::default() },
         })))
     }
 

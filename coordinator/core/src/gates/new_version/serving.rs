@@ -1,4 +1,4 @@
-//! The results of the read probes, and the check that a data node which answers stays up (S4).
+//! The results of the read probes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -206,53 +206,6 @@ pub(in crate::gates) fn probing_reason(
     };
     let remedy = format!("it continues when the probes pass; only if this stays: {commands}");
     Reason::new(Code::NodeProbed, subject, evidence, remedy)
-}
-
-/// The host does not have the last data node that answers queries.
-pub(in crate::gates) fn serving_elsewhere(input: &GateInput<'_>) -> GateResult {
-    let nodes = match probed_nodes(input) {
-        Ok(nodes) => nodes,
-        Err(why) => return why.into(),
-    };
-    // Only a single host is judged. With several, another may go first and serve afterwards.
-    let [host] = input.hosts else { return Ok(GateVerdict::default()) };
-
-    let host_nodes = input.nodes_of(host)?;
-    let data_nodes = nodes.iter().filter(|node| node.role == NodeRole::DataNode);
-    let (on_host, others): (Vec<&ProbedNode<'_>>, Vec<_>) =
-        data_nodes.partition(|node| host_nodes.contains(node.alias));
-    // A node that was not queried yet may be the last one that answers (S9).
-    let last_serving = on_host.iter().find(|node| node.now.serves() || node.now.is_empty());
-    let Some(last_serving) = last_serving else { return Ok(GateVerdict::default()) };
-    if others.iter().any(|node| node.now.serves()) {
-        return Ok(GateVerdict::default());
-    }
-    if last_serving.now.is_empty() || others.iter().any(|node| node.now.is_empty()) {
-        let unknown =
-            input.unknown_fact("which data nodes answer queries", "no node was queried yet");
-        // A plan need not wait for the probes: this check runs again before the host is locked.
-        return if input.rollout.is_some() { Err(unknown) } else { Ok(GateVerdict::default()) };
-    }
-
-    let remedy = match input.rollout {
-        Some(rollout) => format!(
-            "repair another data node, and it continues; or `grayfin rollout abort {}`, and fix \
-             the cause",
-            rollout.id
-        ),
-        None if input.kind.is_turn() => "repair another data node first".to_owned(),
-        None => "repair another data node first. If mixed versions are the cause, acknowledge \
-                 this host, and finish the upgrade"
-            .to_owned(),
-    };
-    let evidence =
-        format!("no data node of another host answers queries, so {host} is not stopped");
-    let mut verdict = GateVerdict::default();
-    verdict.block_at_start(
-        input,
-        Reason::new(Code::LastServing, last_serving.alias.as_str(), evidence, remedy),
-    );
-    Ok(verdict)
 }
 
 /// The nodes that fail queries while another node answers.

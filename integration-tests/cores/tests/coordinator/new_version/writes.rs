@@ -245,6 +245,18 @@ fn an_old_node_that_refuses_writes_holds_nothing_back_and_blames_nothing() {
 }
 
 #[test]
+fn the_last_node_that_accepts_writes_is_not_stopped() {
+    let mut world = with_long_soak(PauseAfter::Never);
+    world.writes.as_mut().unwrap().refusing = ["node1", "node3"].map(alias).into();
+    let why = world.until_waiting(Code::LastServing);
+    world.steps(100);
+    assert_eq!((why.subject.as_str(), world.granted()), ("node2", vec![]));
+
+    world.writes.as_mut().unwrap().refusing.clear();
+    world.finish(RolloutState::Succeeded);
+}
+
+#[test]
 fn writes_that_fail_through_all_nodes_in_a_recovery_blame_no_node() {
     let mut world = with_long_soak(PauseAfter::First);
     world.until_state(RolloutState::Paused);

@@ -138,11 +138,14 @@ impl<'a> Cell<'a> {
 
         // Clients fail over from a node that has exited.
         let is_urgent = fault != Fault::NodeExits;
+        // A node that refuses writes holds a rollout back only after its own restart.
+        let must_hold = fault != Fault::NodeRefusesWrites || host_offset == 0;
+        let has_gone_on = started_hosts(&status) > started_hosts(&before);
         let contradictions = [
-            (status.state == RolloutState::Succeeded, "it succeeds"),
-            (started_hosts(&status) > started_hosts(&before), "it stops another host"),
+            (must_hold && status.state == RolloutState::Succeeded, "it succeeds"),
+            (must_hold && has_gone_on, "it stops another host"),
             (health(&status) == Some(HealthLevel::Serves), "the status says `serves`"),
-            (watch.try_wait()?.is_some_and(|it| it.success()), "`watch` exits with 0"),
+            (must_hold && watch.try_wait()?.is_some_and(|it| it.success()), "`watch` exits with 0"),
             (notification.is_null(), "nobody is notified"),
             (notification["health"] == "serves", "the notification says `serves`"),
             (is_urgent && notification["urgent"] == false, "the notification is not urgent"),
