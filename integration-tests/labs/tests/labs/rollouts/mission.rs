@@ -11,6 +11,7 @@ use grayfin_types::{
 use lab_harness::{
     Lab, Options, load,
     suite::{self, CANARY, FROM, TO},
+    wait,
 };
 use standin::{config::Role, faults::Kind};
 
@@ -75,20 +76,20 @@ async fn does_every_node_accept_writes(lab: &Lab) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-/// Returns only with an error: when a status or a notification gives good news too early.
-async fn watch_for_false_good_news(lab: &Lab, notification_file: &Path) -> anyhow::Result<()> {
-    loop {
-        let status: RolloutStatus = lab.cli_json(&["rollout", "status", "--json"]).await?;
+/// Waits for the first good news in a status or a notification, which must be true.
+async fn verify_first_good_news(lab: &Lab, notification_file: &Path) -> anyhow::Result<()> {
+    let news = wait::until("good news", suite::ROLLOUT_LIMIT, async || {
+        let status = lab.cli_json::<RolloutStatus>(&["rollout", "status", "--json"]).await;
+        let status = status.map_err(|error| format!("{error:#}"))?;
         let health = status.situation.and_then(|it| it.health);
-        let is_called_healthy = health.as_ref().is_some_and(|it| it.level == HealthLevel::Serves)
-            || !notifications(notification_file, "\"resolved\"").is_empty();
-        ensure!(
-            !is_called_healthy || does_every_node_accept_writes(lab).await?,
-            "a node refuses writes: {health:?}; {:?}",
-            notifications(notification_file, "")
-        );
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
+        let resolved = notifications(notification_file, "\"resolved\"");
+        let serves = health.as_ref().is_some_and(|it| it.level == HealthLevel::Serves);
+        let news = format!("{health:?}; {resolved:?}");
+        if serves || !resolved.is_empty() { Ok(news) } else { Err(news) }
+    })
+    .await?;
+    ensure!(does_every_node_accept_writes(lab).await?, "a node refuses writes: {news}");
+    Ok(())
 }
 
 /// Types what the screens print, until every host is rolled back.
@@ -146,10 +147,10 @@ async fn a_patch_that_refuses_all_writes_is_rolled_back_by_the_printed_commands(
         let alarm = wait_for_notification(&notification_file, "needs you now").await?;
         ensure!(alarm["health"] == "outage" && alarm["urgent"] == true, "{alarm}");
 
-        tokio::select! {
-            result = Box::pin(roll_back(lab, &id)) => result?,
-            result = Box::pin(watch_for_false_good_news(lab, &notification_file)) => result?,
-        }
+        tokio::try_join!(
+            Box::pin(roll_back(lab, &id)),
+            Box::pin(verify_first_good_news(lab, &notification_file))
+        )?;
         ensure!(does_every_node_accept_writes(lab).await?);
         wait_for_notification(&notification_file, "\"resolved\"").await?;
         client.ensure_rows_stored(rows).await?;
