@@ -11,7 +11,7 @@ mod outbox;
 use std::{sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::{
-    Cmd, State, apply::notifications::WaitTracker, state::commands::NotificationAction,
+    Cmd, State, apply::notifications::WaitTracker, fleet, state::commands::NotificationAction,
     status_view::impact, ways_out,
 };
 use grayfin_proto::{
@@ -83,7 +83,14 @@ fn advance_deliveries(
     // Without `[notify]`, pending notifications are dropped, so a site that configures it later
     // gets no stale ones.
     let Some(settings) = &ctx.config.notify else { return stored_ids };
-    pending.extend(waits.overdue_fleet_notification(state, wall_ms(), millis(settings.wait)));
+    let blocker = ctx.view.read(|view| fleet::soak_blocker(state, view, monotonic_ms()));
+    let after_ms = millis(settings.wait);
+    pending.extend(waits.overdue_fleet_notification(
+        state,
+        blocker.as_deref(),
+        wall_ms(),
+        after_ms,
+    ));
 
     let message = &|notification: &Notification| build_message(ctx, state, notification);
     let leading_since_ms = ctx.view.read(|view| view.fleet.since_ms);

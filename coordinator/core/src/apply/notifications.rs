@@ -53,11 +53,13 @@ impl WaitTracker {
     pub fn overdue_fleet_notification(
         &mut self,
         state: &State,
+        soak_blocker: Option<&str>,
         now_ms: u64,
         after_ms: u64,
     ) -> Option<Notification> {
         let previous = self.fleet_rollout.take();
-        let notification = state.fleet.active().and_then(fleet_notification)?;
+        let notification =
+            state.fleet.active().and_then(|it| fleet_notification(it, soak_blocker))?;
         let previous = previous.filter(|(id, _)| *id == notification.id);
         let since_ms = previous.map_or(now_ms, |(_, since_ms)| since_ms);
         self.fleet_rollout = Some((notification.id.clone(), since_ms));
@@ -68,7 +70,10 @@ impl WaitTracker {
 
 /// Builds the notification of why a fleet rollout needs an operator. Its id changes with each
 /// operator action.
-fn fleet_notification(fleet_rollout: &FleetRollout) -> Option<Notification> {
+fn fleet_notification(
+    fleet_rollout: &FleetRollout,
+    soak_blocker: Option<&str>,
+) -> Option<Notification> {
     let lacks_package = |member: &FleetRolloutMember| {
         member.state == ClusterState::Waiting && member.found.blocked && !member.found.supplied
     };
@@ -93,6 +98,9 @@ fn fleet_notification(fleet_rollout: &FleetRollout) -> Option<Notification> {
         });
         let remedy = "`grayfin fleet status` says why, and which command helps";
         (Code::FleetRolloutHeld, format!("does not continue and needs you{detail}"), remedy)
+    } else if let Some(blocker) = soak_blocker {
+        let remedy = "start or mend the node; it continues by itself";
+        (Code::NodeDown, format!("waits in a soak: {blocker}"), remedy)
     } else {
         let wave = &fleet_rollout.planned_wave(fleet_rollout.wave_awaiting_approval()?)?.name;
         let why = format!("waits for your approval of wave `{wave}`");

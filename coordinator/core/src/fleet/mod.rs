@@ -38,7 +38,7 @@ use crate::{
 };
 
 pub use eligibility::{Candidate, plan};
-pub use status::{fleet_overview, fleet_rollout_status};
+pub use status::{fleet_overview, fleet_rollout_status, soak_blocker};
 
 /// Clusters by wave.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -272,8 +272,13 @@ impl View {
         let members =
             state.fleet.active().into_iter().flat_map(|fleet_rollout| &fleet_rollout.members);
         let mut down = BTreeMap::new();
+        let mut full_volume_exits = BTreeSet::new();
         for (cluster, member) in members {
-            let nodes = self.down_since_upgrade(state, cluster, member, now_ms);
+            let (spared, nodes): (Vec<_>, Vec<_>) =
+                (self.down_since_upgrade(state, cluster, member, now_ms).into_iter())
+                    .partition(|node| self.has_exited_on_full_volume(state, cluster, node));
+            full_volume_exits.extend(spared.iter().map(|node| (cluster.clone(), node.clone())));
+
             // Keep timing the same node while it is down, or each further exit could restart the
             // timer.
             if let Some((node, since_ms)) = self.fleet.down.get(cluster)
@@ -283,15 +288,31 @@ impl View {
             } else if let Some(node) = nodes.first() {
                 down.insert(cluster.clone(), (node.clone(), now_ms));
             } else if member.state == ClusterState::Soaking {
-                // After a reboot, somebody may have to start a machine's nodes. The soak waits for
-                // that. They do not count against the version: their timer restarts on every call.
+                // After a reboot or a full volume, the soak waits until somebody starts the nodes.
+                // They do not count against the version: their timer restarts on every call.
                 let down_after_reboot = self.exited_cluster_nodes(state, cluster, true);
-                if let Some(node) = down_after_reboot.first() {
+                if let Some(node) = spared.iter().chain(&down_after_reboot).next() {
                     down.insert(cluster.clone(), (node.clone(), now_ms));
                 }
             }
         }
         self.fleet.down = down;
+        self.fleet.full_volume_exits = full_volume_exits;
+    }
+
+    /// That still holds when somebody has made room, until the node runs again.
+    fn has_exited_on_full_volume(
+        &self,
+        state: &State,
+        cluster: &ClusterId,
+        node: &NodeAlias,
+    ) -> bool {
+        let is_known = self.fleet.full_volume_exits.contains(&(cluster.clone(), node.clone()));
+        state.hosts_of(cluster).any(|registration| {
+            let facts = self.facts(&registration.host, cluster);
+            self.exited_host_nodes(&registration.host, cluster).contains(node)
+                && (is_known || facts.is_some_and(|it| has_full_volume(&it.value, node)))
+        })
     }
 
     /// Lists the nodes of a cluster that were upgraded, and are down or fail their clients.
@@ -386,13 +407,10 @@ impl FleetRolloutView<'_> {
         let mut nodes = facts.iter().flat_map(|host| &host.nodes);
         let exited = nodes.find(|it| it.spec.alias == *node && !it.last_words.is_empty());
         let log_suffix = exited.map(|it| format!("; {}", it.last_words)).unwrap_or_default();
-        let mut text = format!(
+        let text = format!(
             "`{node}` was upgraded to {} and has gone down since{log_suffix}",
             self.fleet_rollout.target
         );
-        if facts.is_some_and(|host| has_full_volume(host, node)) {
-            text = format!("{text}; a volume of its host is full");
-        }
         let remedy = format!("find out why (its log says more), and start `{node}`");
         Reason::new(Code::NodeDown, node.as_str(), text, remedy)
     }

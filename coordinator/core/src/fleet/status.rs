@@ -26,6 +26,13 @@ use crate::{
     view::View,
 };
 
+/// Why a soak of the active fleet rollout cannot end, if there is a reason besides its time.
+pub fn soak_blocker(state: &State, view: &View, now_ms: u64) -> Option<String> {
+    let fleet_rollout = state.fleet.active()?;
+    let is_soaking = fleet_rollout.members.values().any(|it| it.state == ClusterState::Soaking);
+    FleetRolloutView::new(state, view, fleet_rollout, now_ms).soak_blocker().filter(|_| is_soaking)
+}
+
 /// The declared fleet configuration, and its current effect.
 pub fn fleet_overview(state: &State, view: &View) -> FleetOverview {
     let fleet = &state.fleet;
@@ -176,10 +183,13 @@ impl FleetRolloutView<'_> {
                 let elapsed_ms = self.wall_ms().saturating_sub(since_ms);
                 let name = wave_name(fleet_rollout, wave);
                 let progress = format_time_progress(elapsed_ms, soak_ms);
-                format!("wave `{name}` is done and watched: {progress}{}", self.node_down_suffix())
+                format!(
+                    "wave `{name}` is done and watched: {progress}{}",
+                    self.soak_blocker_suffix()
+                )
             }
             (_, FleetRolloutStage::Wave { .. }) if soaking > 0 && upgraded == members().count() => {
-                let down = self.node_down_suffix();
+                let down = self.soak_blocker_suffix();
                 format!("{total} on {}; {soaking} still watched{down}", fleet_rollout.target)
             }
             (_, FleetRolloutStage::Wave { wave }) => {
@@ -194,13 +204,23 @@ impl FleetRolloutView<'_> {
         }
     }
 
+    fn soak_blocker_suffix(&self) -> String {
+        self.soak_blocker().map(|why| format!("; {why}")).unwrap_or_default()
+    }
+
     /// Names a node or a cluster that keeps the soak from ending.
-    fn node_down_suffix(&self) -> String {
+    fn soak_blocker(&self) -> Option<String> {
         if let Some((cluster, (node, _))) = self.view.fleet.down.first_key_value() {
-            return match self.soak_failure(cluster, node) {
-                Some(fault) => format!("; in {cluster}, {fault}"),
-                None => format!("; `{node}` of `{cluster}` does not run"),
-            };
+            let key = (cluster.clone(), node.clone());
+            return Some(match self.soak_failure(cluster, node) {
+                Some(fault) => format!("in {cluster}, {fault}"),
+                None if self.view.fleet.full_volume_exits.contains(&key) => {
+                    format!(
+                        "`{node}` of `{cluster}` does not run, and a volume of its host was full"
+                    )
+                }
+                None => format!("`{node}` of `{cluster}` does not run"),
+            });
         }
 
         let is_unchecked = |(cluster, member): &(&ClusterId, &FleetRolloutMember)| {
@@ -209,10 +229,8 @@ impl FleetRolloutView<'_> {
                 && end_ms <= self.wall_ms()
                 && !self.has_passed_check(cluster, end_ms)
         };
-        let unchecked = self.fleet_rollout.members.iter().find(is_unchecked);
-        unchecked
-            .map(|(cluster, _)| format!("; not every node of {cluster} has answered a query yet"))
-            .unwrap_or_default()
+        let (cluster, _) = self.fleet_rollout.members.iter().find(is_unchecked)?;
+        Some(format!("not every node of {cluster} has answered a query yet"))
     }
 
     /// Why the nodes of a cluster are not queried in its wave's soak.

@@ -79,7 +79,7 @@ impl ClientFault {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClientFailure {
     pub(crate) fault: ClientFault,
-    /// The operator knows: it is muted or overridden, or it is from before the rollout.
+    /// It is muted, overridden or from before the rollout, or its node is being restarted.
     pub(crate) is_excused: bool,
 }
 
@@ -96,6 +96,15 @@ pub(crate) struct ServingNode<'a> {
 impl<'a> ServingNode<'a> {
     pub(crate) const fn alias(&self) -> &'a NodeAlias {
         &self.node.spec.alias
+    }
+
+    /// Names each probe that fails. [`Self::failure`] has only the worst fault.
+    pub(super) fn describe_all(&self, fault: ClientFault) -> String {
+        let node = self.alias();
+        if fault == ClientFault::Queries && self.writes.is_some_and(ProbeState::is_failing) {
+            return format!("queries and writes through `{node}` fail");
+        }
+        fault.describe(node)
     }
 
     /// How it fails its clients, unless that is excused.
@@ -125,15 +134,20 @@ impl<'a> ClientTable<'a> {
                 && node.state != NodeState::Exited
         });
 
-        let mut table = Self::default();
+        let mut table = Self { nodes: Vec::new(), to_remember: judge.failures_across_restart() };
         for node in workers {
             let row = judge.judge(node);
-            let remembers = |fault, probe| judge.must_remember(node, fault, probe);
-            if remembers(ClientFault::Queries, row.queries) {
-                table.to_remember.queries.insert(row.alias().clone());
-            }
-            if row.writes.is_some_and(|writes| remembers(ClientFault::Writes, writes)) {
-                table.to_remember.writes.insert(row.alias().clone());
+            let FailingNodes { queries, writes } = &mut table.to_remember;
+            let probes = [
+                (ClientFault::Queries, Some(row.queries), queries),
+                (ClientFault::Writes, row.writes, writes),
+            ];
+            for (fault, probe, failing) in probes {
+                if probe == Some(ProbeState::Works) {
+                    failing.remove(row.alias());
+                } else if probe.is_some_and(|it| judge.must_remember(node, fault, it)) {
+                    failing.insert(row.alias().clone());
+                }
             }
             table.nodes.push(row);
         }
@@ -199,7 +213,7 @@ impl<'a, 'f> NodeJudge<'a, 'f> {
             queries.is_failing().then_some(ClientFault::Queries),
             writes.filter(|it| it.is_failing()).map(|_| ClientFault::Writes),
         ];
-        let failures = faults.into_iter().flatten().filter(|_| self.has_clients(node));
+        let failures = faults.into_iter().flatten().filter(|it| self.reaches_clients(node, *it));
         let failure = failures
             .map(|fault| ClientFailure { fault, is_excused: self.is_excused(node, fault) })
             .min_by_key(|it| it.is_excused);
@@ -264,9 +278,26 @@ impl<'a, 'f> NodeJudge<'a, 'f> {
         (probe == ProbeState::Fails || is_unrecorded) && !self.is_stopping_or_starting(node)
     }
 
-    /// Whether clients may be connected to it.
-    fn has_clients(&self, node: &ObservedNode<'_>) -> bool {
-        (node.state == NodeState::Up || node.pid().is_some()) && !self.is_stopping_or_starting(node)
+    /// A restart proves nothing. What failed before it stands until a probe passes.
+    fn failures_across_restart(&self) -> FailingNodes {
+        let mut failing = self.state.failing_nodes.get(self.cluster).cloned().unwrap_or_default();
+        let is_restarting = |alias: &NodeAlias| {
+            self.facts.nodes.get(alias).is_some_and(|node| self.is_stopping_or_starting(node))
+        };
+        failing.queries.retain(is_restarting);
+        failing.writes.retain(is_restarting);
+        failing
+    }
+
+    /// Whether clients may be connected to the node, and meet this fault. A stop or a start
+    /// explains a new failure, but no known one.
+    fn reaches_clients(&self, node: &ObservedNode<'_>, fault: ClientFault) -> bool {
+        if !self.is_stopping_or_starting(node) {
+            return node.state == NodeState::Up || node.pid().is_some();
+        }
+        let alias = &node.spec.alias;
+        node.state == NodeState::Up
+            && (self.is_remembered(alias, fault) || self.is_on_record(alias, fault))
     }
 
     /// A node that was never ready has no clients, unless its start takes too long.
@@ -309,6 +340,7 @@ impl<'a, 'f> NodeJudge<'a, 'f> {
             && self.state.active_rollout(self.cluster).is_some_and(|it| !it.is_on_duty());
         // An override mends no failed host.
         is_before_duty
+            || self.is_stopping_or_starting(node)
             || self.failed_before(node, fault)
             || (is_waived && !self.is_on_record(alias, fault))
     }

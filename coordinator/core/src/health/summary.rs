@@ -115,8 +115,8 @@ impl Health<'_> {
     /// How nodes fail their clients: those that are excused, or the others.
     fn describe_faults(&self, are_excused: bool) -> Option<String> {
         let faults = Vec::from_iter(self.clients.nodes.iter().filter_map(|row| {
-            let failure = row.failure.filter(|it| it.is_excused == are_excused)?;
-            Some(failure.fault.describe(row.alias()))
+            let fault = row.failure.filter(|it| it.is_excused == are_excused)?.fault;
+            Some(if are_excused { row.describe_all(fault) } else { fault.describe(row.alias()) })
         }));
         let omitted = faults.len().saturating_sub(FAULTS_MAX);
         let rest = (omitted > 0).then(|| format!("and {omitted} more like this"));

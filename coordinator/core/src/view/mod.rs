@@ -750,6 +750,8 @@ pub struct FleetView {
     /// For each cluster of a fleet rollout, one node that is down or fails its clients after its
     /// upgrade, and since when by the view's clock.
     pub down: BTreeMap<ClusterId, (NodeAlias, u64)>,
+    /// Upgraded nodes that are down, and had a full volume then. They blame no version.
+    pub(crate) full_volume_exits: BTreeSet<(ClusterId, NodeAlias)>,
     /// For the clusters that are in their wave's soak, unless the canary is off.
     pub soak_checks: BTreeMap<ClusterId, SoakCheck>,
 }

@@ -94,7 +94,7 @@ fn a_campaign_that_needs_a_person_is_told_and_every_leader_gives_it_the_same_id(
     world.launch("careful");
     world.until("the approval", |it| it.status().code == Some(Code::ApprovalMissing));
     let late = |waits: &mut WaitTracker, world: &FleetWorld| {
-        waits.overdue_fleet_notification(&world.state, world.now_ms, 15 * MINUTE)
+        waits.overdue_fleet_notification(&world.state, None, world.now_ms, 15 * MINUTE)
     };
     let (mut first, mut next) = (WaitTracker::default(), WaitTracker::default());
     assert_eq!(late(&mut first, &world), None);

@@ -1,6 +1,8 @@
 //! Clusters after their upgrade: they are watched, and a node that goes down there stops all others.
 
-use grayfin_coordinator_core::state::fleet::FleetRolloutAction;
+use grayfin_coordinator_core::{
+    apply::notifications::WaitTracker, fleet, state::fleet::FleetRolloutAction,
+};
 use grayfin_types::{
     Code, HostId, NodeAlias,
     fleet::{ClusterState, FleetRolloutState},
@@ -97,6 +99,12 @@ fn nodes_that_nobody_has_started_since_a_reboot_hold_the_watch_and_speak_against
     let status = world.status();
     assert_ne!(status.state, FleetRolloutState::Halted);
     assert!(status.text.ends_with("; `n2` of `a` does not run"), "{}", status.text);
+
+    let blocker = fleet::soak_blocker(&world.state, &world.view, world.now_ms);
+    let mut waits = WaitTracker::default();
+    let notification = waits.overdue_fleet_notification(&world.state, blocker.as_deref(), 0, 0);
+    assert!(notification.unwrap().text.ends_with("waits in a soak: `n2` of `a` does not run"));
+
     see(&mut world, "a", None);
     world.until("the approval", |it| it.status().code == Some(Code::ApprovalMissing));
 }

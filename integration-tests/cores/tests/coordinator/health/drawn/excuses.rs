@@ -12,7 +12,7 @@ use super::{
 use crate::{
     repairs::failures::records,
     support::{
-        model::{cluster, host},
+        model::{alias, cluster, host},
         world::World,
     },
 };
@@ -101,6 +101,59 @@ fn refused_writes_are_not_forgotten_when_the_canary_ends() {
     site.world.control(ControlAction::MuteHost { host: host(1), cluster: None });
     site.wait(100);
     assert_eq!((alarm_codes(&site), site.world.impact().urgent), (vec![], false));
+}
+
+#[test]
+fn a_failure_stands_across_its_nodes_restart_until_a_probe_passes() {
+    for kind in [FaultKind::FailsQueries, FaultKind::RefusesWrites] {
+        let night = Night { start_s: 20, ..Night::calm(Activity::Upgrade) };
+        let mut site = site_with(night, &[(kind, "node1", 0)]);
+        while site.world.held() != Some(host(1)) {
+            site.wait(1);
+        }
+
+        for second in 0..120 {
+            site.wait(1);
+            let impact = site.world.impact();
+            assert_ne!(
+                impact.health,
+                Some(HealthLevel::Serves),
+                "{kind:?}, {second} s: {impact:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn both_known_failures_of_a_node_are_named() {
+    let faults = [(FaultKind::FailsQueries, "node1", 0), (FaultKind::RefusesWrites, "node1", 250)];
+    let mut site = site_with(paused(), &faults);
+    site.wait(400);
+
+    let impact = site.world.impact();
+    assert!(impact.serves.contains("queries and writes through `node1` fail"), "{impact:?}");
+}
+
+#[test]
+fn an_exit_on_a_full_volume_holds_a_waves_soak_and_blames_no_version() {
+    let mut site = site_with(Night::calm(Activity::WaveSoak), &[(FaultKind::Exits, "node2", 100)]);
+    site.wait(95);
+    site.world.model.is_disk_full = true;
+    site.wait(100);
+    // Somebody makes room, and has not started the node yet.
+    site.world.model.is_disk_full = false;
+    site.wait(400);
+
+    let World { state, view, now_ms, .. } = &site.world;
+    let fleet_rollout = state.fleet.active().unwrap();
+    assert_eq!(fleet_rollout.version_failure, None);
+    let status = fleet::fleet_rollout_status(state, view, fleet_rollout, *now_ms);
+    assert!(status.text.contains("does not run, and a volume of its host was full"), "{status:?}");
+    assert!(!site.has_next_wave_begun());
+
+    site.world.model.set_up(&alias("node2"), true, site.world.now_ms);
+    site.wait(60);
+    assert!(site.has_next_wave_begun());
 }
 
 #[test]
