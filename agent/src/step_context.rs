@@ -365,6 +365,11 @@ impl Context {
         self.attempt == 1 && !self.ledger.is_auto_retry()
     }
 
+    /// Whether this attempt continues one that a crash of the host agent has cut short.
+    pub const fn is_resumed(&self) -> bool {
+        self.attempt > 1
+    }
+
     /// Whether nodes may have written something since the backup: the undo failed, and an operator
     /// retries.
     pub fn is_backup_suspect(&self) -> bool {

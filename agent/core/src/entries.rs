@@ -36,6 +36,9 @@ pub const MISSING_OBJECTS: &str = "missing-objects";
 /// The journal key under which `join` records the nodes whose failed startup script it accepts.
 pub const FAILED_SCRIPTS: &str = "failed-scripts";
 
+/// The journal key under which `join` records its doubts about startup scripts, as sentences.
+pub const SCRIPT_WARNINGS: &str = "script-warnings";
+
 /// The newest entry format version; this build reads it and older ones. Each entry is written in
 /// the oldest version that can represent it ([`EntryBody::version`]).
 ///
@@ -366,6 +369,9 @@ pub enum Event {
         /// What the step recorded under [`FAILED_SCRIPTS`].
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         failed_scripts: Vec<String>,
+        /// What the step recorded under [`SCRIPT_WARNINGS`].
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        script_warnings: Vec<String>,
     },
     /// The step refused or failed.
     Failed { step: Step, code: Code, message: String },
@@ -516,6 +522,7 @@ fn sequence_report(event: &Event) -> Option<ReportContent> {
             processes,
             missing_objects,
             failed_scripts,
+            script_warnings,
         } => {
             let kind = ReportKind::Finished {
                 took_ms: *took_ms,
@@ -524,6 +531,7 @@ fn sequence_report(event: &Event) -> Option<ReportContent> {
                 processes: processes.clone(),
                 missing_objects: missing_objects.clone(),
                 failed_scripts: failed_scripts.clone(),
+                script_warnings: script_warnings.clone(),
             };
             ReportContent::of_step(*step, kind).with_summary(summary.clone())
         }

@@ -19,7 +19,8 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::entries::{
-    BACKUP_TAKEN, Event, FAILED_SCRIPTS, JOINED_PROCESSES, MISSING_OBJECTS, UNITS_DOWN,
+    BACKUP_TAKEN, Event, FAILED_SCRIPTS, JOINED_PROCESSES, MISSING_OBJECTS, SCRIPT_WARNINGS,
+    UNITS_DOWN,
 };
 
 /// An open lock: the right, and the duty, to complete this host's sequence.
@@ -789,6 +790,7 @@ fn record_result(
                 processes,
                 missing_objects,
                 failed_scripts: journaled_names(FAILED_SCRIPTS),
+                script_warnings: journaled_names(SCRIPT_WARNINGS),
             }
         }
         Err(failure) => {

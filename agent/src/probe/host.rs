@@ -446,16 +446,21 @@ impl Prober {
         }
 
         let startup = Arc::new(self.read_startup_scripts().await);
-        let with_startup = |(spec, _): &(NodeSpec, _)| (spec.clone(), Arc::clone(&startup));
-        let specs: Vec<(NodeSpec, Arc<StartupScripts>)> =
-            running.iter().map(with_startup).collect();
-        let inventories = self.fan_out(specs, |prober, (spec, startup)| async move {
-            let timeout = prober.0.options.probe;
-            let is_recreated =
-                |kind: &str, name: &str| startup.recreates_on(&spec.alias, kind, name);
-            let call = CallOptions::urgent(timeout);
-            memory::list_objects(&prober.0.pool, &spec, &call, &is_recreated).await
-        });
+        let inputs = Vec::from_iter(running.iter().map(|(spec, process)| {
+            (spec.clone(), process.clone(), self.0.log_path(local, spec), Arc::clone(&startup))
+        }));
+        let inventories =
+            self.fan_out(inputs, |prober, (spec, process, log, startup)| async move {
+                let is_recreated = |kind: &str, name: &str| startup.recreates(kind, name);
+                let call = CallOptions::urgent(prober.0.options.probe);
+                let mut state =
+                    memory::list_objects(&prober.0.pool, &spec, &call, &is_recreated).await;
+                run_blocking(move || {
+                    state.expect_script_jobs(&startup, &process, &log);
+                    state
+                })
+                .await
+            });
 
         let mut memory =
             self.merge_subscriptions(topology, inventories.await, &running, &startup, full).await;

@@ -161,8 +161,8 @@ fn redact_values(line: &str) -> String {
 pub(crate) struct StartupScripts {
     pub(super) text: String,
     pub(super) preload: Vec<String>,
-    /// The scripts of each node that submit jobs.
-    pub(super) job_scripts: BTreeMap<NodeAlias, String>,
+    /// Each node's `startup.dos` and `postStart.dos`, with what they include.
+    pub(super) node_scripts: BTreeMap<NodeAlias, [String; 2]>,
     /// `streamingRaftGroups`: a script may subscribe to whichever member leads.
     pub(super) stream_groups: String,
 }
@@ -184,6 +184,17 @@ impl<'a> NodeScript<'a> {
     }
 }
 
+/// A node's `startup.dos` and `postStart.dos`: the scripts whose runs it logs.
+fn logged_scripts<'a>(
+    installation: &Installation,
+    node: &'a NodeSettings,
+) -> [Option<NodeScript<'a>>; 2] {
+    ["startup", "postStart"].map(|key| {
+        let name = node.get(key).unwrap_or_else(|| format!("{key}.dos"));
+        NodeScript::find(installation, Some(&node.source.home), &name)
+    })
+}
+
 /// Finds the scripts that DolphinDB itself runs at a start; the default ones if `nodes` is empty.
 fn entry_scripts<'a>(
     installation: &Installation,
@@ -199,10 +210,7 @@ fn entry_scripts<'a>(
     let mut scripts = Vec::new();
     for node in nodes {
         let home = Some(node.source.home.as_path());
-        for key in ["startup", "postStart"] {
-            let name = node.get(key).unwrap_or_else(|| format!("{key}.dos"));
-            scripts.extend(NodeScript::find(installation, home, &name));
-        }
+        scripts.extend(logged_scripts(installation, node).into_iter().flatten());
         // Only a custom `init` script counts: the upgrade replaces the default one.
         scripts.extend(custom_init_file(installation, node).map(|file| NodeScript { home, file }));
     }
@@ -254,25 +262,26 @@ impl StartupScripts {
             preload.extend(modules.split(',').map(|module| module.trim().to_ascii_lowercase()));
         }
 
-        let mut job_scripts = BTreeMap::new();
-        for node in nodes.iter().filter(|_| text.contains("submitJob")) {
-            let scripts = entry_scripts(installation, std::slice::from_ref(node));
-            job_scripts
-                .insert(node.source.spec.alias.clone(), read_with_includes(installation, scripts));
+        let mut node_scripts = BTreeMap::new();
+        for node in nodes.iter().filter(|_| !text.is_empty()) {
+            let texts = logged_scripts(installation, node)
+                .map(|script| read_with_includes(installation, Vec::from_iter(script)));
+            node_scripts.insert(node.source.spec.alias.clone(), texts);
         }
-        job_scripts.retain(|_, text| text.contains("submitJob"));
 
         let mut groups = nodes.iter().filter_map(|node| node.get("streamingRaftGroups"));
         let stream_groups = groups.find(|it| !it.is_empty()).unwrap_or_default();
-        Self { text, preload, job_scripts, stream_groups }
+        Self { text, preload, node_scripts, stream_groups }
     }
 
-    /// The same as [`Self::recreates`], and for batch jobs: only their own node's scripts count.
-    pub(super) fn recreates_on(&self, node: &NodeAlias, kind: &str, name: &str) -> bool {
-        if kind == "batch_job" {
-            return self.job_scripts.get(node).is_some_and(|text| names_job(text, name));
-        }
-        self.recreates(kind, name)
+    /// Which of a node's scripts submit a job of this name: 0 is `startup.dos`, 1 `postStart.dos`.
+    pub(super) fn scripts_naming_job(&self, node: &NodeAlias, id: &str) -> Vec<usize> {
+        let scripts = self.node_scripts.get(node).into_iter().flatten().enumerate();
+        scripts.filter(|(_, text)| names_job(text, id)).map(|(script, _)| script).collect()
+    }
+
+    pub(super) fn has_logged_script(&self, node: &NodeAlias) -> bool {
+        self.node_scripts.get(node).into_iter().flatten().any(|text| !text.trim().is_empty())
     }
 
     /// Whether an object is recreated on start: a preloaded plugin, or an object that the scripts

@@ -1,6 +1,11 @@
 //! What a node holds in memory, and whether it survives a restart (S13).
 
-use std::{collections::BTreeSet, net::ToSocketAddrs, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::ToSocketAddrs,
+    path::Path,
+    time::Instant,
+};
 
 use grayfin_proto::client::error_chain;
 use grayfin_types::{
@@ -20,6 +25,7 @@ use crate::{
         },
         pool::{Pool, QueryError},
     },
+    host::{logs::scripts::ScriptPeriods, started_ms},
     probe::{Prober, Topology, init_script::StartupScripts, node, run_blocking},
 };
 
@@ -36,6 +42,30 @@ pub(super) struct InMemoryState {
     pub(super) inventory: MemoryInventory,
     /// The node does not report its subscriptions: the publishers must be queried.
     hides_subscriptions: bool,
+    job_times: JobTimes,
+}
+
+/// When the node received each of its running batch jobs, as a `TIMESTAMP`.
+type JobTimes = BTreeMap<String, i64>;
+
+impl InMemoryState {
+    /// Expects a job back only if a script names it, and was running when the node received it. The
+    /// name alone may stand in a function that a client has called. Blocks while it reads the log.
+    pub(super) fn expect_script_jobs(
+        &mut self,
+        startup: &StartupScripts,
+        process: &ProcessIdentity,
+        log: &Path,
+    ) {
+        let periods =
+            std::cell::LazyCell::new(|| ScriptPeriods::read(log, started_ms(process)?).ok());
+        for job in self.inventory.objects.iter_mut().filter(|it| it.is_batch_job()) {
+            let scripts = startup.scripts_naming_job(&job.node, &job.name);
+            let received_ms = self.job_times.get(&job.name).filter(|_| !scripts.is_empty());
+            let running_script = received_ms.and_then(|it| periods.as_ref()?.script_at(*it));
+            job.survives_restart = running_script.is_some_and(|it| scripts.contains(&it));
+        }
+    }
 }
 
 /// Every kind of object that is listed.
@@ -67,6 +97,7 @@ pub(super) async fn list_objects(
         inventory: MemoryInventory::default(),
         pending_kinds: KINDS.to_vec(),
         hides_subscriptions: false,
+        job_times: JobTimes::new(),
     };
 
     // A busy node may take a while for each of the queries.
@@ -104,7 +135,10 @@ impl ObjectCollector<'_> {
         self.settle(&["plugin"], plugins, &mut started_at)?;
 
         let jobs = running_jobs(pool, spec, call).await;
-        let jobs = jobs.map(|jobs| self.inventory.objects.extend(jobs));
+        let jobs = jobs.map(|(jobs, times)| {
+            self.inventory.objects.extend(jobs);
+            self.job_times = times;
+        });
         self.settle(&["batch_job"], jobs, &mut started_at)?;
         let scheduled = self.query_scheduled_jobs().await;
         self.settle(&["scheduled_job"], scheduled, &mut started_at)
@@ -218,11 +252,8 @@ impl ObjectCollector<'_> {
         let jobs = self.ask(&GET_SCHEDULED_JOBS, &[]).await;
         let jobs = jobs.map_err(|e| describe_failure(self.spec, &GET_SCHEDULED_JOBS, &e))?;
         let names = names_where(as_table(&GET_SCHEDULED_JOBS, &jobs)?, "jobId", |_| true);
-        // A script that schedules a job names it too, but brings no interrupted run back.
-        for job in self.inventory.objects.iter_mut().filter(|it| it.is_batch_job()) {
-            let is_scheduled = names.iter().any(|name| job_stem(name) == job_stem(&job.name));
-            job.survives_restart = !is_scheduled && (self.is_recreated)("batch_job", &job.name);
-        }
+        // No script brings an interrupted run of a scheduled job back.
+        self.job_times.retain(|id, _| names.iter().all(|name| job_stem(name) != job_stem(id)));
         self.add_persisted("scheduled_job", names);
         Ok(())
     }
@@ -295,7 +326,7 @@ async fn running_jobs(
     pool: &Pool,
     spec: &NodeSpec,
     call: &CallOptions,
-) -> Result<Vec<MemoryObject>, String> {
+) -> Result<(Vec<MemoryObject>, JobTimes), String> {
     let describe = |error| describe_failure(spec, &GET_RECENT_JOBS, &error);
     match pool.run_script(spec, &catalogue::running_jobs(), call).await {
         Ok(Value::Table(jobs)) if jobs.column("jobId").is_some() => {
@@ -317,7 +348,7 @@ async fn running_jobs(
     Err(format!("`{GET_RECENT_JOBS}` on `{}` answered no list", spec.alias))
 }
 
-fn unfinished_jobs(spec: &NodeSpec, jobs: &Table) -> Vec<MemoryObject> {
+fn unfinished_jobs(spec: &NodeSpec, jobs: &Table) -> (Vec<MemoryObject>, JobTimes) {
     let text = |column: &str, row| {
         let text = jobs.column(column)?.text_at(row)?;
         (!text.is_empty()).then(|| text.into_owned())
@@ -339,7 +370,10 @@ fn unfinished_jobs(spec: &NodeSpec, jobs: &Table) -> Vec<MemoryObject> {
     };
     let is_running =
         |row: &usize| jobs.column("endTime").is_none_or(|end_times| end_times.is_null(*row));
-    (0..jobs.rows).filter(is_running).filter_map(job).collect()
+    let job_time = |row| Some((text("jobId", row)?, jobs.column("receivedTime")?.integer(row)?));
+
+    let rows = (0..jobs.rows).filter(is_running);
+    (rows.clone().filter_map(job).collect(), rows.filter_map(job_time).collect())
 }
 
 /// Tells whether a node has stream tables, loaded or on disk, or subscriptions to those of others.
@@ -471,6 +505,7 @@ struct ObjectCollector<'a> {
     /// The kinds whose queries have not ended.
     pending_kinds: Vec<&'static str>,
     hides_subscriptions: bool,
+    job_times: JobTimes,
 }
 
 impl ObjectCollector<'_> {
@@ -520,7 +555,8 @@ impl ObjectCollector<'_> {
                 self.add_gap(left_out.kind.as_str(), why.clone());
             }
         }
-        InMemoryState { inventory: self.inventory, hides_subscriptions: self.hides_subscriptions }
+        let Self { inventory, hides_subscriptions, job_times, .. } = self;
+        InMemoryState { inventory, hides_subscriptions, job_times }
     }
 }
 

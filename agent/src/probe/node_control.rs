@@ -179,6 +179,11 @@ pub trait NodeControl: Send + Sync + 'static {
         Box::pin(std::future::ready(Vec::new()))
     }
 
+    /// Whether a node has a script whose run its log should show.
+    fn has_logged_script<'a>(&'a self, _node: &'a NodeAlias) -> Boxed<'a, bool> {
+        Box::pin(std::future::ready(false))
+    }
+
     /// Whether a node has written to its log since it was marked.
     fn has_log_grown<'a>(&'a self, _node: &'a LocalNode, _marks: &'a Value) -> Boxed<'a, bool> {
         Box::pin(std::future::ready(false))
@@ -694,6 +699,10 @@ impl NodeControl for ProbedNodes {
             let position = marked_position(&node, &marks);
             position.and_then(|(log, since)| read_runs(&log, since).ok()).unwrap_or_default()
         }))
+    }
+
+    fn has_logged_script<'a>(&'a self, node: &'a NodeAlias) -> Boxed<'a, bool> {
+        Box::pin(async { self.0.read_startup_scripts().await.has_logged_script(node) })
     }
 
     fn has_log_grown<'a>(&'a self, node: &'a LocalNode, marks: &'a Value) -> Boxed<'a, bool> {

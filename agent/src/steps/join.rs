@@ -63,6 +63,10 @@ const GIVEN_UP: Key<Vec<String>> = Key::new("told-lost-meant");
 /// away.
 const PROCESSES: Key<BTreeMap<NodeAlias, ProcessIdentity>> = Key::new(JOINED_PROCESSES);
 
+/// The processes that ran when this step began. The controllers get their restart interval back
+/// during it, and would replace a node that exits.
+const STARTED_PROCESSES: Key<BTreeMap<NodeAlias, ProcessIdentity>> = Key::new("started-processes");
+
 /// The step `join`. Waits until every node is ready on the new version.
 pub(super) struct JoinStep;
 
@@ -75,6 +79,7 @@ impl HostStep for JoinStep {
         // Check this first: a node under the wrong account may never become ready, and the new
         // version must not be blamed for that.
         ensure_same_accounts(host, ctx).await?;
+        let started = record_started_processes(host, ctx).await?;
         let mut poller = host.log_poller(ctx).await?;
         let mut progress = StartProgress::new(ctx, ctx.remaining());
         let mut ready = BTreeSet::new();
@@ -113,7 +118,10 @@ impl HostStep for JoinStep {
             }
         }
 
-        finish_join(host, ctx, &ready, scopes).await
+        ensure_no_restart(host, ctx, &started).await?;
+        let summary = finish_join(host, ctx, &ready, scopes).await;
+        // An exit explains whatever else has failed.
+        ensure_no_restart(host, ctx, &started).await.and(summary)
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
@@ -134,6 +142,46 @@ impl HostStep for JoinStep {
         let count = processes.len();
         Ok(format!("{count} nodes answer with {}", ctx.plan().target).into())
     }
+}
+
+/// A retry or a reboot begins with new processes. A resumed attempt keeps those on record.
+async fn record_started_processes(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<BTreeMap<NodeAlias, ProcessIdentity>, StepError> {
+    let recorded = ctx.read_journal(ctx.step(), &STARTED_PROCESSES)?.pop();
+    if let Some(processes) = recorded.filter(|_| ctx.is_resumed()) {
+        return Ok(processes);
+    }
+
+    let nodes = host.local_nodes(ctx, |_| true).await?.into_iter();
+    let processes = nodes.filter_map(|node| Some((node.spec.alias, node.process?))).collect();
+    // Best effort: a full disk must not keep the host from joining.
+    ctx.append_journal(&STARTED_PROCESSES, &processes).ok();
+    Ok(processes)
+}
+
+/// Fails if a node has another process than the one that was `started`.
+async fn ensure_no_restart(
+    host: &HostSteps,
+    ctx: &Context,
+    started: &BTreeMap<NodeAlias, ProcessIdentity>,
+) -> Result<(), StepError> {
+    // When the step's time is up, the caller's own error says more.
+    let nodes = host.local_nodes(ctx, |_| true).await.unwrap_or_default();
+    let restarted = nodes.iter().find(|node| {
+        let processes = started.get(&node.spec.alias).zip(node.process.as_ref());
+        processes.is_some_and(|(old, new)| (old.pid, old.start_ticks) != (new.pid, new.start_ticks))
+    });
+    let Some(node) = restarted else { return Ok(()) };
+    Err(exit_error(host, ctx, node).await)
+}
+
+async fn exit_error(host: &HostSteps, ctx: &Context, node: &LocalNode) -> StepError {
+    let alias = &node.spec.alias;
+    let excerpt = log_excerpt(host, ctx, &node.spec).await;
+    let message = format!("`{alias}` has ended after its start{excerpt}");
+    blame_full_volume(host, ctx, StepError::new(Code::JoinFailed, message)).await
 }
 
 /// What one poll of this host's nodes has found.
@@ -230,11 +278,7 @@ async fn check_node(
     probe: &NodeSelfReport,
 ) -> Result<Option<String>, StepError> {
     let alias = &node.spec.alias;
-    let Some(process) = &node.process else {
-        let excerpt = log_excerpt(host, ctx, &node.spec).await;
-        let message = format!("`{alias}` has ended after its start{excerpt}");
-        return Err(blame_full_volume(host, ctx, StepError::new(Code::JoinFailed, message)).await);
-    };
+    let Some(process) = &node.process else { return Err(exit_error(host, ctx, node).await) };
     if !runs_installed_executable(ctx, node) {
         let message = format!(
             "`{alias}` (process {}) runs `{}`, which is not the new executable: end it, and retry",

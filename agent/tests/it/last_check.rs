@@ -130,6 +130,7 @@ fn at_quiesce(folder: &std::path::Path) -> impl Fn(Event) + use<> {
             units_down: Vec::new(),
             missing_objects: Vec::new(),
             failed_scripts: Vec::new(),
+            script_warnings: Vec::new(),
             processes: None,
         });
     }

@@ -542,6 +542,24 @@ async fn a_node_that_could_not_restart_is_not_stopped() {
     host.run(Step::Guard).await.unwrap();
 }
 
+/// The controllers may restart nodes again before `join` ends.
+#[tokio::test]
+async fn a_restart_does_not_hide_an_exit_during_join() {
+    let host = Host::up().await;
+    host.run_to(Step::Join).await;
+    let controller = host.running("ctl43").await;
+    process::send_signal(&controller, process::StopSignal::Kill).unwrap();
+    process::wait_until_gone(&controller).await.unwrap();
+    host.start("startController.sh").await;
+    host.running("ctl43").await;
+
+    let resumed = host.context(Step::Join).with_attempt(2);
+    let error = host.steps.execute(Step::Join, &resumed).await.unwrap_err();
+    assert_eq!(error.code, Code::JoinFailed, "{error}");
+    assert!(error.message.contains("`ctl43` has ended after its start"), "{error}");
+    host.run(Step::Join).await.expect("a retry accepts the new process");
+}
+
 #[tokio::test]
 async fn join_detects_a_wrong_version_a_changed_home_and_a_lost_table() {
     let host = Host::new("testnode");

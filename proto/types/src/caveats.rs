@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{HostId, edited_files::list_files, memory::describe_objects, text::join_names};
 
+/// The events of each host's step `join` have all its warnings.
+const WARNINGS_SHOWN_MAX: usize = 3;
+
 /// Every reason for which something may go unchecked without holding a rollout back (S9).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -18,6 +21,7 @@ pub enum Exemption {
     OldWriter,
     NotProbed,
     Resting,
+    Unconfirmed,
     FailedBefore,
     /// The check `nodes-up` or `serves` judges that node.
     NodeUnavailable,
@@ -41,6 +45,7 @@ impl Exemption {
             Self::OldWriter => "the host agent of the canary is too old",
             Self::NotProbed => "no node was queried yet",
             Self::Resting => "probes rest while a host is down",
+            Self::Unconfirmed => "a probe has not passed, and is repeated",
             Self::FailedBefore => "no old node answers queries either",
             Self::NodeUnavailable => "a node is down, or fails queries",
             Self::Unreadable => "an answer cannot be read, or a host agent is too old",
@@ -62,6 +67,9 @@ pub struct Caveats {
     pub silent_feeds: BTreeSet<String>,
     /// The nodes on which a startup script has failed.
     pub failed_scripts: BTreeSet<String>,
+    /// Doubts about startup scripts, as sentences: errors in a log, or a log that shows nothing.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub script_warnings: BTreeSet<String>,
     /// The checks that could not judge everything in a soak, by reason.
     pub not_checked: BTreeMap<Exemption, BTreeSet<String>>,
     /// In a rollback: the edits that its upgrade has replaced.
@@ -101,10 +109,18 @@ impl Caveats {
     }
 
     pub fn merge(&mut self, other: Self) {
-        let Self { given_up, silent_feeds, failed_scripts, not_checked, replaced_edits } = other;
+        let Self {
+            given_up,
+            silent_feeds,
+            failed_scripts,
+            script_warnings,
+            not_checked,
+            replaced_edits,
+        } = other;
         self.given_up.extend(given_up);
         self.silent_feeds.extend(silent_feeds);
         self.failed_scripts.extend(failed_scripts);
+        self.script_warnings.extend(script_warnings);
         self.replaced_edits.extend(replaced_edits);
         for (exemption, checks) in not_checked {
             self.not_checked.entry(exemption).or_default().extend(checks);
@@ -124,6 +140,10 @@ impl Caveats {
         if !self.failed_scripts.is_empty() {
             let nodes = join_names(&self.failed_scripts);
             phrases.push(format!("a startup script has failed on `{nodes}`"));
+        }
+        phrases.extend(self.script_warnings.iter().take(WARNINGS_SHOWN_MAX).cloned());
+        if let omitted @ 1.. = self.script_warnings.len().saturating_sub(WARNINGS_SHOWN_MAX) {
+            phrases.push(format!("and {omitted} more like this"));
         }
         phrases.extend(self.replaced_edits.iter().map(ReplacedEdits::describe));
 

@@ -120,6 +120,9 @@ pub enum ReportKind {
         /// The nodes whose failed startup script `join` has accepted.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         failed_scripts: Vec<String>,
+        /// What leaves `join` in doubt about startup scripts, as sentences.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        script_warnings: Vec<String>,
     },
     Failed {
         /// The error code, which has a page.
@@ -181,6 +184,7 @@ impl ReportKind {
             processes: None,
             missing_objects: Vec::new(),
             failed_scripts: Vec::new(),
+            script_warnings: Vec::new(),
         }
     }
 }
@@ -232,10 +236,17 @@ impl Report {
             | ReportKind::Failed { message: text, .. }
             | ReportKind::Node { state: text, .. } => texts.push(text),
             ReportKind::Finished {
-                backup, units_down, missing_objects, failed_scripts, ..
+                backup,
+                units_down,
+                missing_objects,
+                failed_scripts,
+                script_warnings,
+                ..
             } => {
                 texts.extend(backup.iter_mut().map(|backup| &mut backup.name).chain(units_down));
-                texts.extend(missing_objects.iter_mut().chain(failed_scripts));
+                texts.extend(
+                    missing_objects.iter_mut().chain(failed_scripts).chain(script_warnings),
+                );
             }
             ReportKind::State { state } => texts.extend(state.message_mut()),
             ReportKind::LeftDown { left_down } => texts.extend(left_down.failure.message_mut()),

@@ -518,10 +518,10 @@ pub(super) const MEMORY: &[&Function] = &[
     &GET_HA_MVCC_LEADER,
 ];
 
-/// The ids and users of batch jobs that have not ended.
+/// The ids, users and times of batch jobs that have not ended.
 pub fn running_jobs() -> Script {
-    let source = "select jobId, userID, now() - receivedTime as ageMs from getRecentJobs() \
-                  where isNull(endTime)";
+    let source = "select jobId, userID, receivedTime, now() - receivedTime as ageMs \
+                  from getRecentJobs() where isNull(endTime)";
     Script::new(&GET_RECENT_JOBS, &[], source)
 }
 

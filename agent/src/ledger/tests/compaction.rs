@@ -53,6 +53,7 @@ fn back_up(ledger: &Ledger, digest: &str) -> Token {
             units_down,
             missing_objects: Vec::new(),
             failed_scripts: Vec::new(),
+            script_warnings: Vec::new(),
             processes: None,
         });
     }

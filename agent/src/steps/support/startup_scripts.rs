@@ -3,23 +3,32 @@
 
 use std::time::Duration;
 
-use grayfin_agent_core::entries::FAILED_SCRIPTS;
+use grayfin_agent_core::entries::{FAILED_SCRIPTS, SCRIPT_WARNINGS};
 use grayfin_types::{Code, NodeAlias};
 
 use crate::{
     host::logs::scripts::{ScriptRun, ScriptState},
     probe::node_control::LocalNode,
     step_context::{Context, Key, Poller, StepError},
-    steps::support::{common::is_worker_role, host::HostSteps, start_logs::log_marks},
+    steps::support::{
+        common::{is_worker_role, join_summaries},
+        host::HostSteps,
+        start_logs::log_marks,
+    },
 };
 
 /// `postStart.dos` may run for ever, so its end is awaited only for this long.
 const END_WAIT: Duration = Duration::from_secs(30);
 
+/// A script's first line may follow the start marker by a moment.
+const BEGIN_WAIT: Duration = Duration::from_secs(2);
+
 /// The nodes whose failure was reported to an operator.
 const REPORTED: Key<Vec<NodeAlias>> = Key::new("reported-scripts");
 
 const ACCEPTED: Key<Vec<NodeAlias>> = Key::new(FAILED_SCRIPTS);
+
+const WARNINGS: Key<Vec<String>> = Key::new(SCRIPT_WARNINGS);
 
 pub(in crate::steps) enum ScriptVerdict {
     /// With a warning, or an empty text.
@@ -29,9 +38,17 @@ pub(in crate::steps) enum ScriptVerdict {
 
 struct ScriptFailure {
     node: NodeAlias,
-    /// `None` if it is only a warning.
+    /// `None` if its previous start had it too.
     code: Option<Code>,
     text: String,
+}
+
+/// What the logs of this host's nodes show.
+#[derive(Default)]
+struct ScriptFindings {
+    failures: Vec<ScriptFailure>,
+    /// Doubts. They halt nothing, and the last screen names them.
+    warnings: Vec<String>,
 }
 
 pub(in crate::steps) async fn read_script_runs(
@@ -47,7 +64,7 @@ pub(in crate::steps) async fn judge_scripts(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<ScriptVerdict, StepError> {
-    let failures = find_failures(host, ctx).await?;
+    let ScriptFindings { failures, warnings } = read_findings(host, ctx).await?;
     let read_nodes = |key: &Key<Vec<NodeAlias>>| {
         ctx.read_journal(ctx.step(), key).map(|mut it| it.pop().unwrap_or_default())
     };
@@ -69,24 +86,41 @@ pub(in crate::steps) async fn judge_scripts(
     if nodes != accepted {
         ctx.append_journal(&ACCEPTED, &nodes)?;
     }
-    Ok(ScriptVerdict::Accepted(text))
+    if ctx.read_journal(ctx.step(), &WARNINGS)?.pop().unwrap_or_default() != warnings {
+        ctx.append_journal(&WARNINGS, &warnings)?;
+    }
+    Ok(ScriptVerdict::Accepted(join_summaries([text, warnings.join("; ")]).0))
 }
 
-async fn find_failures(host: &HostSteps, ctx: &Context) -> Result<Vec<ScriptFailure>, StepError> {
-    let deadline = ctx.now() + END_WAIT.min(ctx.remaining() / 4);
+async fn read_findings(host: &HostSteps, ctx: &Context) -> Result<ScriptFindings, StepError> {
+    let end_deadline = ctx.now() + END_WAIT.min(ctx.remaining() / 4);
+    let begin_deadline = end_deadline.min(ctx.now() + BEGIN_WAIT);
     let is_repair = ctx.plan().failed_hosts.contains(&ctx.host_plan().host);
 
-    let mut failures = Vec::new();
+    let mut findings = ScriptFindings::default();
     let mut poller = Poller::default();
     for node in host.local_nodes(ctx, is_worker_role).await? {
+        let alias = &node.spec.alias;
+        let has_script = ctx.with_deadline(host.nodes(ctx).has_logged_script(alias)).await?;
+        let is_pending = |runs: &[ScriptRun]| {
+            (has_script && runs.is_empty() && ctx.now() < begin_deadline)
+                || (runs.iter().any(|run| run.state.is_open()) && ctx.now() < end_deadline)
+        };
         let mut runs = read_script_runs(host, ctx, &node).await?;
-        while runs.iter().any(|run| run.state.is_open()) && ctx.now() < deadline {
+        while is_pending(&runs) {
             poller.pause(ctx).await?;
             runs = read_script_runs(host, ctx, &node).await?;
         }
-        failures.extend(runs.iter().filter_map(|run| classify(&node.spec.alias, run, is_repair)));
+
+        if (has_script && runs.is_empty()) || runs.iter().any(|it| it.state == ScriptState::Unknown)
+        {
+            findings.warnings.push(format!(
+                "the log of `{alias}` does not show whether its startup script has completed"
+            ));
+        }
+        runs.iter().for_each(|run| findings.add(alias, run, is_repair));
     }
-    Ok(failures)
+    Ok(findings)
 }
 
 /// On a failed host, the previous start was that of the failed version, and excuses nothing. `None`
@@ -99,29 +133,48 @@ fn state_before_failed_version(run: &ScriptRun) -> Option<&ScriptState> {
     }
 }
 
-fn classify(node: &NodeAlias, run: &ScriptRun, is_repair: bool) -> Option<ScriptFailure> {
-    let error = run.error.as_ref()?;
-    let previous = if is_repair { state_before_failed_version(run) } else { run.history.last() };
+impl ScriptFindings {
+    fn add(&mut self, node: &NodeAlias, run: &ScriptRun, is_repair: bool) {
+        let Some(error) = &run.error else { return };
+        let previous =
+            if is_repair { state_before_failed_version(run) } else { run.history.last() };
 
-    let (code, text) = match previous {
-        Some(ScriptState::Completed) if run.state == ScriptState::Doubtful => (
-            Some(Code::StartupScriptFailed),
-            format!("a startup script of `{node}` has not completed, and may have failed: {error}"),
-        ),
-        Some(ScriptState::Completed) => (
-            Some(Code::StartupScriptRegressed),
-            format!("a startup script of `{node}` has failed, and completed before: {error}"),
-        ),
-        Some(ScriptState::Failed | ScriptState::Doubtful) => (
-            None,
-            format!("a startup script of `{node}` has failed, as at its previous start: {error}"),
-        ),
-        Some(ScriptState::Running | ScriptState::Unknown) | None => (
-            Some(Code::StartupScriptFailed),
-            format!("a startup script of `{node}` has failed, and may have failed before: {error}"),
-        ),
-    };
-    Some(ScriptFailure { node: node.clone(), code, text })
+        let (code, text) = match (run.state, previous) {
+            (ScriptState::Completed, _) => {
+                return self.warnings.push(format!(
+                    "a startup script of `{node}` has completed, and an error was logged meanwhile: {error}"
+                ));
+            }
+            (ScriptState::Doubtful, Some(ScriptState::Completed)) => (
+                Some(Code::StartupScriptFailed),
+                format!(
+                    "a startup script of `{node}` has not completed, and may have failed: {error}"
+                ),
+            ),
+            (ScriptState::Doubtful, _) => {
+                return self.warnings.push(format!(
+                    "a startup script of `{node}` has not completed, and this error may be its own: {error}"
+                ));
+            }
+            (_, Some(ScriptState::Completed)) => (
+                Some(Code::StartupScriptRegressed),
+                format!("a startup script of `{node}` has failed, and completed before: {error}"),
+            ),
+            (_, Some(ScriptState::Failed | ScriptState::Doubtful)) => (
+                None,
+                format!(
+                    "a startup script of `{node}` has failed, as at its previous start: {error}"
+                ),
+            ),
+            (_, Some(ScriptState::Running | ScriptState::Unknown) | None) => (
+                Some(Code::StartupScriptFailed),
+                format!(
+                    "a startup script of `{node}` has failed, and may have failed before: {error}"
+                ),
+            ),
+        };
+        self.failures.push(ScriptFailure { node: node.clone(), code, text });
+    }
 }
 
 #[cfg(test)]
@@ -148,8 +201,18 @@ mod tests {
             (Failed, &[Failed, Failed], true, None),
         ] {
             let run = ScriptRun { state, history: history.to_vec(), ..failed_run.clone() };
-            let failure = classify(&"n1".parse().unwrap(), &run, is_repair).unwrap();
-            assert_eq!(failure.code, code, "{state:?} after {history:?}");
+            let mut findings = ScriptFindings::default();
+            findings.add(&"n1".parse().unwrap(), &run, is_repair);
+            assert_eq!(findings.failures[0].code, code, "{state:?} after {history:?}");
+        }
+
+        for (state, history) in
+            [(Doubtful, &[][..]), (Doubtful, &[Running]), (Doubtful, &[Doubtful]), (Completed, &[])]
+        {
+            let run = ScriptRun { state, history: history.to_vec(), ..failed_run.clone() };
+            let mut findings = ScriptFindings::default();
+            findings.add(&"n1".parse().unwrap(), &run, false);
+            assert_eq!((findings.failures.len(), findings.warnings.len()), (0, 1), "{run:?}");
         }
     }
 }

@@ -7,7 +7,7 @@ use grayfin_types::{
     cluster::{BaselineRef, UnsettledChunk},
     events::EventBody,
     host::PendingSetting,
-    host_sequence::{Report, ReportKind, SequenceState},
+    host_sequence::{Report, ReportKind, SequenceState, node_state},
     plan::{CanarySpec, HostPlan, Plan},
     reason::Reason,
     rollout::{HostPhase, RolloutState},
@@ -579,6 +579,13 @@ impl Applier<'_> {
                     run.on_step_began(report.step, Direction::from_undo_flag(report.undo));
                 }
             }
+            ReportKind::Node { state, .. } if report.undo && state == node_state::READY => {
+                if self.is_lock_in_force(rollout, host, token)
+                    && let Some(run) = self.run_mut(rollout, host)
+                {
+                    run.on_restarted_by_undo();
+                }
+            }
             ReportKind::Progress { done, total, .. } => {
                 if let Some(run) = self.run_mut(rollout, host) {
                     record_step_progress(run, report, (*done).max(*total));
@@ -620,12 +627,15 @@ impl Applier<'_> {
     }
 
     fn record_failed_scripts(&mut self, rollout: &RolloutId, report: &Report) {
-        if let ReportKind::Finished { failed_scripts, .. } = &report.kind
+        if let ReportKind::Finished { failed_scripts, script_warnings, .. } = &report.kind
             && let Some(Rollout { caveats, plan, .. }) = self.state.rollouts.get_mut(rollout)
             && let Some(host_plan) = plan.host(&report.host)
         {
             let nodes = host_plan.nodes.iter().map(|node| node.alias.to_string());
             caveats.failed_scripts.extend(nodes.filter(|node| failed_scripts.contains(node)));
+            // A node has two scripts, and one log.
+            let warnings_max = host_plan.nodes.len().saturating_mul(3);
+            caveats.script_warnings.extend(script_warnings.iter().take(warnings_max).cloned());
         }
     }
 

@@ -7,6 +7,7 @@
 
 use grayfin_types::{
     ClusterId, Code, Token,
+    cluster::up_nodes,
     host_sequence::SequenceState,
     plan::Policy,
     reason::Reason,
@@ -19,7 +20,7 @@ use crate::{
         copies_elsewhere, is_up, needed_settings, outstanding_settings, would_fill_others,
     },
     decide::RolloutDecider,
-    state::{HostLock, LockStage, Rollout, State, commands::Cmd},
+    state::{HostLock, HostRun, LockStage, Rollout, State, commands::Cmd},
     view::View,
 };
 
@@ -152,7 +153,8 @@ fn needs_settings(state: &State, view: &View, lock: &HostLock, now_ms: u64) -> b
         )
     );
     // A failed host may stay locked for hours. If its nodes run, its replicas should catch up.
-    let runs_again = matches!(sequence, Some(SequenceState::Failed { .. }))
+    let has_failed = matches!(sequence, Some(SequenceState::Failed { .. }));
+    let runs_again = (has_failed || has_rejoined(state, view, rollout, lock))
         && is_up(view, &rollout.cluster, &lock.host, now_ms);
 
     let is_in_progress = match lock.stage {
@@ -162,6 +164,26 @@ fn needs_settings(state: &State, view: &View, lock: &HostLock, now_ms: u64) -> b
     };
     let is_recent = idle_ms(view, rollout, now_ms) < max_downtime_ms(&rollout.plan.policy);
     is_in_progress && (is_recent || would_fill_others(state, view, &rollout.cluster, &lock.host))
+}
+
+/// Whether the host's start has finished, and the leading controller has seen its nodes ready. Its
+/// startup scripts and hooks may still run, and may be waiting for the recovery.
+fn has_rejoined(state: &State, view: &View, rollout: &Rollout, lock: &HostLock) -> bool {
+    if !rollout.host(&lock.host).is_some_and(HostRun::has_started_nodes) {
+        return false;
+    }
+    // An election hides nodes for a moment. Only an exit brings the settings back.
+    if state.requested_settings(&rollout.cluster).lock != Some(lock.token) {
+        return true;
+    }
+
+    let step_began_ms = view.turns.get(&rollout.id).and_then(|it| it.since_ms);
+    let facts = view.clusters.get(&rollout.cluster).and_then(|it| it.facts.as_ref());
+    let nodes =
+        facts.filter(|it| Some(it.at_ms) > step_began_ms).and_then(|it| it.value.nodes.known());
+    let ready_nodes = nodes.map(|nodes| up_nodes(nodes)).unwrap_or_default();
+    let host_plan = rollout.plan.host(&lock.host);
+    host_plan.is_some_and(|it| it.nodes.iter().all(|node| ready_nodes.contains(&node.alias)))
 }
 
 /// How long taking a host down and up again may last.

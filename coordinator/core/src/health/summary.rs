@@ -145,9 +145,10 @@ impl Health<'_> {
 
     /// Why a node that is up has no result of this probe.
     fn gap(&self, probe: fn(&ServingNode<'_>) -> Option<ProbeState>) -> Option<Exemption> {
-        self.clients.up_nodes().filter_map(probe).find_map(|state| {
-            let ProbeState::NotChecked(why) = state else { return None };
-            Some(why)
+        self.clients.up_nodes().filter_map(probe).find_map(|state| match state {
+            ProbeState::NotChecked(why) => Some(why),
+            ProbeState::Suspect => Some(Exemption::Unconfirmed),
+            ProbeState::Works | ProbeState::Fails | ProbeState::FailedEarlier => None,
         })
     }
 

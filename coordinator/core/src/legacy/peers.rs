@@ -55,11 +55,17 @@ pub(crate) fn too_old_for_option(host: &HostId, option: &str) -> Reason {
 /// Needed up to format 15.
 pub(crate) fn report_for_event(report: &Report) -> Report {
     let mut stripped = report.clone();
-    if let ReportKind::Finished { processes, missing_objects, failed_scripts, .. } =
-        &mut stripped.kind
+    if let ReportKind::Finished {
+        processes,
+        missing_objects,
+        failed_scripts,
+        script_warnings,
+        ..
+    } = &mut stripped.kind
     {
         missing_objects.clear();
         failed_scripts.clear();
+        script_warnings.clear();
         *processes = None;
     } else if let ReportKind::LeftDown { .. } = stripped.kind {
         stripped.kind = ReportKind::State { state: SequenceState::Closed };

@@ -119,6 +119,9 @@ pub struct HostRun {
     /// window: it is queued again when it is up.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     retry_when_up: bool,
+    /// The running undo has started the nodes again, and they are ready.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    restarted_by_undo: bool,
     /// Only in the turn of another tool, once that is tracked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     loan: Option<TurnHandover>,
@@ -220,6 +223,7 @@ impl HostRun {
             attempt: 0,
             close_as: None,
             retry_when_up: false,
+            restarted_by_undo: false,
             loan: None,
             lent_for_boot: None,
             last_go: None,
@@ -286,6 +290,7 @@ impl HostRun {
     /// Its agent has begun a step, or to undo one.
     pub fn on_step_began(&mut self, step: Step, direction: Direction) {
         self.watched = None;
+        self.restarted_by_undo = false;
         if matches!(self.phase, HostPhase::Working { .. })
             && !(self.is_lent() && self.awaits_tool())
         {
@@ -294,6 +299,11 @@ impl HostRun {
                 self.sequence = Some(SequenceState::Running { step });
             }
         }
+    }
+
+    /// Its agent's undo has found the nodes ready.
+    pub const fn on_restarted_by_undo(&mut self) {
+        self.restarted_by_undo = matches!(self.phase, HostPhase::Working { .. });
     }
 
     /// Records the decision on its agent's permit request. A host that came `too_late` is queued
@@ -345,6 +355,7 @@ impl HostRun {
     /// Records a sequence state without a transition: the host's lock is being closed, or was
     /// broken.
     pub fn record_sequence(&mut self, state: &SequenceState) {
+        self.restarted_by_undo = false;
         self.sequence = Some(state.clone());
     }
 
@@ -517,6 +528,11 @@ impl HostRun {
     /// Returns whether its agent was permitted to stop nodes under a lock that is not closed yet.
     pub const fn is_disturbed(&self) -> bool {
         self.disturbed
+    }
+
+    /// Whether its agent is still at work, but has finished the start, or an undo's.
+    pub const fn has_started_nodes(&self) -> bool {
+        self.restarted_by_undo || matches!(self.phase, HostPhase::Working { step: Step::Join })
     }
 
     /// Returns whether it is between its first stop and the end of its start.

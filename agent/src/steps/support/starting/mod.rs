@@ -490,18 +490,20 @@ pub(in crate::steps) async fn wait_for_old_version(
             start_worker_nodes(host, ctx).await?;
         }
 
-        for node in nodes {
+        for node in &nodes {
             let report =
-                ctx.with_deadline(host.nodes(ctx).probe_node(ctx, &node, &Value::Null)).await?;
+                ctx.with_deadline(host.nodes(ctx).probe_node(ctx, node, &Value::Null)).await?;
             if !is_started_by_hand {
-                ensure_no_other_version(ctx, &node, &report)?;
+                ensure_no_other_version(ctx, node, &report)?;
             }
             if let Some(why) = why_not_up(&report) {
-                waiting.push((node, why));
+                waiting.push((node.clone(), why));
             }
         }
 
         if waiting.is_empty() {
+            // The coordinator resumes the recovery on this report. A hook may wait for that.
+            nodes.iter().for_each(|node| ctx.report_node(&node.spec.alias, node_state::READY));
             return Ok(if is_started_by_hand {
                 "every node answers, with the software that it was started with by hand"
             } else if skipped.is_empty() {

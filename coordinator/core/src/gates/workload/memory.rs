@@ -173,9 +173,7 @@ fn at_risk_reason(input: &GateInput<'_>, object: &MemoryObject) -> Reason {
             || "this batch job is running: a restart ends it".to_owned(),
             |user| format!("this batch job of `{user}` is running: a restart ends it"),
         );
-        let remedy = format!(
-            "wait for its end, have startup.dos submit it, or accept the loss with {accept}"
-        );
+        let remedy = format!("wait for its end, or accept the loss with {accept}");
         return Reason::new(Code::MemoryLoss, name, evidence, remedy);
     }
 

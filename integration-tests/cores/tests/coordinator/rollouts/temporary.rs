@@ -1,13 +1,14 @@
 //! Temporary settings of DolphinDB's controllers: each host agent sets and restores its own (S10).
 
 use grayfin_coordinator_core::{
-    Response, State, View, restore,
+    Cmd, Response, State, View, restore,
     state::commands::ControlAction,
     status_view::{hosts::explain, lists},
 };
 use grayfin_types::{
     Code, Incarnation,
     events::EventBody,
+    host_sequence::{Report, ReportKind, node_state},
     plan::{CanarySpec, RecoveryPolicy},
     reason::{Observed, Reason},
     rollout::{HostPhase, RolloutState},
@@ -34,6 +35,10 @@ fn world_with_suspended_recovery() -> World {
 
 fn down(world: &mut World) {
     world.until("db2 is down", |w| w.model.of_host(&host(2)).all(|n| !n.up));
+}
+
+fn phase_of_db2(world: &World) -> HostPhase {
+    world.state.rollouts[&world.id].host(&host(2)).unwrap().phase()
 }
 
 fn is_restored(world: &World) -> bool {
@@ -221,6 +226,48 @@ fn temporary_settings_are_restored_once_a_failed_host_runs_again() {
     assert_eq!(world.control(ControlAction::Retry), Response::Done);
     world.finish(RolloutState::Succeeded);
     assert!(is_restored(&world));
+}
+
+/// The vendor recommends a startup script that waits until every chunk is complete.
+#[test]
+fn recovery_resumes_while_a_startup_script_runs_and_is_suspended_again_after_an_exit() {
+    let mut world = world_with_suspended_recovery();
+    world.until("db2 joins", |w| phase_of_db2(w) == HostPhase::Working { step: Step::Join });
+    world.agents.get_mut(&host(2)).unwrap().stalls = true;
+    world.until("they are restored", is_restored);
+
+    world.model.set_up(&alias("node2"), false, world.now_ms);
+    world.until("they are applied again", |w| w.model.changed().len() == 3);
+    world.model.set_up(&alias("node2"), true, world.now_ms);
+    world.until("they are restored again", is_restored);
+
+    world.agents.get_mut(&host(2)).unwrap().stalls = false;
+    world.finish(RolloutState::Succeeded);
+}
+
+#[test]
+fn recovery_resumes_once_an_undo_has_started_the_nodes() {
+    let mut world = world_with_suspended_recovery();
+    world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Undo(Step::Backup));
+    down(&mut world);
+    world.until("the undo", |w| phase_of_db2(w) == HostPhase::Working { step: Step::Quiesce });
+    world.agents.get_mut(&host(2)).unwrap().stalls = true;
+    world.model.start_host(&host(2), world.now_ms);
+    world.steps(50);
+    assert!(!is_restored(&world), "a node that answers may still be shutting down");
+
+    let last_report = world.agents[&host(2)].reports_after(0).pop().unwrap();
+    let kind = ReportKind::Node { alias: alias("node2"), state: node_state::READY.to_owned() };
+    world.apply(Cmd::Reported { report: Report { kind, position: 0, ..last_report } });
+    world.until("they are restored", is_restored);
+
+    let agent = world.agents.get_mut(&host(2)).unwrap();
+    (agent.stalls, agent.fault) = (false, None);
+    world.until_state(RolloutState::Halted);
+    assert_eq!(world.control(ControlAction::Retry), Response::Done);
+    down(&mut world);
+    assert_eq!(world.model.changed(), ["ctl1", "ctl3"]);
+    world.finish(RolloutState::Succeeded);
 }
 
 /// Its controller still runs, and nobody came for so long that they were given up.

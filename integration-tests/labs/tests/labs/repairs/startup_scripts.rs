@@ -11,9 +11,13 @@ use lab_harness::{
 };
 use standin::config::Role;
 
-use crate::repairs::{
-    goals::ensure_healthy,
-    repair::{options, run},
+use crate::{
+    installation::packages::tell,
+    repairs::{
+        alarms::notifications,
+        goals::ensure_healthy,
+        repair::{options, run},
+    },
 };
 
 const WORKS: &str = "x = 1";
@@ -85,6 +89,53 @@ async fn a_failure_outlives_an_abort_until_the_script_has_completed() {
         write_script(lab, hosts[0], WORKS)?;
         repair(lab, "restart", 0).await?;
         crate::repairs::goals::choose(lab, "1", &["Nothing is left to do"]).await?;
+        ensure_healthy(lab, TO).await
+    })
+    .await;
+}
+
+/// The vendor recommends that a startup script waits until every chunk is complete.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_script_that_waits_for_the_recovery_and_a_clients_error_halt_nothing() {
+    const STARTUP: &str = r#"def awaitChunks() {
+    for (attempt in 1..3000) {
+        chunks = rpc(getActiveMaster(), getClusterChunksStatus)
+        if ((exec count(*) from chunks where state != "COMPLETE") == 0) { return attempt }
+        sleep(200)
+    }
+}
+sleep(3000)
+awaitChunks()
+share table(1..3 as id) as loaded"#;
+    const CLIENT_ERROR: &str = "<ERROR> :select * from missing => No such table.";
+
+    let mut options = lab_harness::Options::default();
+    options.controller_cfg.extend(suite::restart_interval());
+    options.controller_cfg.push("dfsRecoveryWaitTime=60000".to_owned());
+    suite::in_lab(&options, async |lab| {
+        let _rows = lab.write_rows().await?;
+        let notification_file = tell(lab).await?;
+        let hosts = lab.host_order().await?;
+        hosts.iter().try_for_each(|host| write_script(lab, *host, STARTUP))?;
+        let server_dir = lab.paths().server(&lab.host(hosts[0])?.name, lab.cluster());
+        fs::write(server_dir.join("postStart.dos"), "sleep(3000000)")?;
+
+        let observer = lab.observer()?;
+        let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
+        let log = log_file(lab, hosts[0])?;
+        wait::until_true("the endless script to begin", suite::NOTICE_LIMIT, async || {
+            fs::read_to_string(&log).is_ok_and(|text| text.contains("Executing the post start"))
+        })
+        .await?;
+        lab_harness::lab::lived_in::append(&log, &format!("{CLIENT_ERROR}\n"))?;
+        lab.wait_succeeded(&id, TO, observer).await?;
+
+        run(lab, &["rollout", "status", &id, "--lang", "zh"], 0).await?;
+        let screen = run(lab, &["rollout", "status", &id], 0).await?;
+        ensure!(screen.contains("this error may be its own") && screen.contains("No such table"));
+        let urgent = notifications(&notification_file, "\"urgent\":true");
+        ensure!(urgent.is_empty(), "{urgent:?}");
         ensure_healthy(lab, TO).await
     })
     .await;

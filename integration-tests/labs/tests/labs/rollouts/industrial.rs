@@ -82,6 +82,22 @@ async fn start_workload(lab: &Lab) -> anyhow::Result<JoinSet<()>> {
     Ok(clients)
 }
 
+/// A client has submitted the collectors, so the script's name for them proves nothing. Returns the
+/// options that accept their loss.
+async fn accept_collectors(lab: &Lab, target: &str) -> anyhow::Result<String> {
+    let screen = wait::until("the collectors to be old", NOTICE_LIMIT, async || {
+        let output = lab.cli(&["preflight", "--to", target]).await.map_err(|it| it.to_string())?;
+        let is_refused = output.out.matches("this batch job of `admin` is running").count() == 3;
+        if is_refused { Ok(output.out) } else { Err(output.out) }
+    })
+    .await?;
+    suite::print_line(&screen);
+    ensure!(!screen.lines().any(|it| it.trim().starts_with("grayfin rollout start")));
+
+    let nodes = lab.cluster().with_role(Role::DataNode);
+    Ok(nodes.map(|it| format!(" --accept-loss {}/batch_job/collector", it.alias())).collect())
+}
+
 async fn ensure_workload_runs(lab: &Lab) -> anyhow::Result<()> {
     for node in lab.data_nodes()? {
         let jobs = node.texts("exec jobId from getRecentJobs() where isNull(endTime)").await?;
@@ -151,6 +167,8 @@ async fn six_hosts_go_through_two_releases_while_the_official_client_writes() {
         client.write_every("0.1").await?;
         client.rows(100).await?;
 
+        // From the first upgrade on, the startup script submits them.
+        let mut consents = accept_collectors(lab, VERSIONS[1]).await?;
         for target in &VERSIONS[1..] {
             if *target == VERSIONS[2] {
                 let screen = run(lab, &["assess", "--to", target], 1).await?;
@@ -160,7 +178,8 @@ async fn six_hosts_go_through_two_releases_while_the_official_client_writes() {
                 }
             }
 
-            let command = printed_command(lab, &["--to", target]).await?;
+            let options = format!("--to {target}{}", std::mem::take(&mut consents));
+            let command = printed_command(lab, &Vec::from_iter(options.split(' '))).await?;
             let observer = lab.observer()?;
             let id = paste(lab, &command, "tested on staging\ny\n").await?;
             lab.ensure_restarts(&lab.wait_succeeded(&id, target, observer).await?, &[])?;

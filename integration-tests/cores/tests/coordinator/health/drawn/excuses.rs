@@ -125,6 +125,17 @@ fn a_failure_stands_across_its_nodes_restart_until_a_probe_passes() {
 }
 
 #[test]
+fn a_failure_that_an_election_may_explain_is_named_as_not_checked() {
+    let night = Night {
+        start_s: 100,
+        election_at_s: Some(129),
+        failover_at_s: Some(122),
+        ..Night::calm(Activity::Repair)
+    };
+    site_with(night, &[(FaultKind::RefusesWrites, "node2", 0)]).play().unwrap();
+}
+
+#[test]
 fn both_known_failures_of_a_node_are_named() {
     let faults = [(FaultKind::FailsQueries, "node1", 0), (FaultKind::RefusesWrites, "node1", 250)];
     let mut site = site_with(paused(), &faults);
