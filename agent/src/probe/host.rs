@@ -48,8 +48,9 @@ use crate::{
         environment::{self, Packages, Volumes},
         init_script::{self, StartupScripts},
         licence::Licence,
-        memory::{self, HiddenSubscriptions},
+        memory,
         node::{self, BackupParts, NodeResponse, NodeSettings},
+        publishers::HiddenSubscriptions,
         run_blocking, software,
     },
     process::units::{Systemctl, UnitDefinition},
@@ -83,6 +84,8 @@ pub(crate) struct HostCache {
     part_sizes: HashMap<String, Observed<Option<u64>>>,
     memory: Option<(Instant, Vec<ProcessIdentity>, MemoryInventory)>,
     pub(crate) published: Option<HiddenSubscriptions>,
+    /// The subscriptions that only their publishers list, because they have had no message.
+    pub(super) idle_topics: BTreeSet<String>,
     pub(crate) licence: Option<(Instant, Licence)>,
     /// The rights that the account `operate` lacks, with the generation of the credentials file
     /// that they were queried with.

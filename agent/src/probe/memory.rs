@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::ToSocketAddrs,
     path::Path,
     time::Instant,
 };
@@ -11,7 +10,6 @@ use grayfin_proto::client::error_chain;
 use grayfin_types::{
     NodeAlias, ObjectKind,
     host::{MemoryGap, MemoryInventory, MemoryObject, NodeSpec, ProcessIdentity, job_stem},
-    ids::NodeRole,
     subscriptions::publisher_peers,
 };
 
@@ -26,7 +24,7 @@ use crate::{
         pool::{Pool, QueryError},
     },
     host::{logs::scripts::ScriptPeriods, started_ms},
-    probe::{Prober, Topology, init_script::StartupScripts, node, run_blocking},
+    probe::{init_script::StartupScripts, node},
 };
 
 /// Maximum objects listed per node; a kind that does not fit is reported as a gap.
@@ -41,7 +39,9 @@ pub(super) const TABLES_AT_ONCE: usize = 200;
 pub(super) struct InMemoryState {
     pub(super) inventory: MemoryInventory,
     /// The node does not report its subscriptions: the publishers must be queried.
-    hides_subscriptions: bool,
+    pub(super) hides_subscriptions: bool,
+    /// The topics that it lists itself, also those that a restart would not lose.
+    pub(super) listed_topics: Vec<String>,
     job_times: JobTimes,
 }
 
@@ -97,6 +97,7 @@ pub(super) async fn list_objects(
         inventory: MemoryInventory::default(),
         pending_kinds: KINDS.to_vec(),
         hides_subscriptions: false,
+        listed_topics: Vec::new(),
         job_times: JobTimes::new(),
     };
 
@@ -216,6 +217,7 @@ impl ObjectCollector<'_> {
                 let topics =
                     names_without_orca(pool, spec, call, filter, &stat, ungrouped_topics).await?;
                 self.add("subscription", topics);
+                self.listed_topics = topics_where(&stat, |_, _| true);
             }
             Err(error) if is_publishing_off(pool, spec, call, &error).await => {
                 self.hides_subscriptions = true;
@@ -272,7 +274,7 @@ fn shared_objects(objects: &Table, form: &str) -> Vec<String> {
 
 /// Describes why the list is unknown. Names the query and quotes the response: an operator may have
 /// to vouch for it.
-fn describe_failure(spec: &NodeSpec, function: &Function, error: &QueryError) -> String {
+pub(super) fn describe_failure(spec: &NodeSpec, function: &Function, error: &QueryError) -> String {
     // `shared=true` is called as `true`; an argument without a value is left out.
     let argument = function.arguments.split_once('=').map_or("", |(_, value)| value);
     let mut why = node::describe_unreadable(&format!("{function}({argument})"), error);
@@ -306,7 +308,7 @@ async fn names_without_orca(
 
 /// Whether `getStreamingStat` failed because publishing is off: judged by the error code, or else
 /// by the setting that enables it.
-async fn is_publishing_off(
+pub(super) async fn is_publishing_off(
     pool: &Pool,
     spec: &NodeSpec,
     call: &CallOptions,
@@ -505,6 +507,7 @@ struct ObjectCollector<'a> {
     /// The kinds whose queries have not ended.
     pending_kinds: Vec<&'static str>,
     hides_subscriptions: bool,
+    listed_topics: Vec<String>,
     job_times: JobTimes,
 }
 
@@ -555,8 +558,8 @@ impl ObjectCollector<'_> {
                 self.add_gap(left_out.kind.as_str(), why.clone());
             }
         }
-        let Self { inventory, hides_subscriptions, job_times, .. } = self;
-        InMemoryState { inventory, hides_subscriptions, job_times }
+        let Self { inventory, hides_subscriptions, listed_topics, job_times, .. } = self;
+        InMemoryState { inventory, hides_subscriptions, listed_topics, job_times }
     }
 }
 
@@ -581,17 +584,24 @@ fn cell_equals(table: &Table, column: &str, row: usize, text: &str) -> bool {
 /// Topics (`publisher/table/action`) outside any Raft group; those in a group fail over to another
 /// member. From 3.00.5 on, the name of a group's topic ends with the subscribing node.
 fn ungrouped_topics(stat: &Value) -> Vec<String> {
+    // Groups are numbered from 2, and nothing says whether "none" is -1, 0 or null.
+    let mut topics = topics_where(stat, |workers, row| {
+        workers.column("raftGroup").and_then(|it| it.integer(row)).is_none_or(|group| group <= 0)
+    });
+    topics.retain(|topic| topic.split('/').count() < 4);
+    topics
+}
+
+/// The topics in the rows of `subWorkers` that match.
+fn topics_where(stat: &Value, matches: impl Fn(&Table, usize) -> bool) -> Vec<String> {
     let workers = stat.dictionary().and_then(|tables| tables.value("subWorkers"));
     let Some(workers) = workers.and_then(Value::table) else { return Vec::new() };
-    // Groups are numbered from 2, and nothing says whether "none" is -1, 0 or null.
-    let is_grouped =
-        |row| workers.column("raftGroup").and_then(|c| c.integer(row)).is_some_and(|g| g > 0);
     let column = if workers.column("topic").is_some() { "topic" } else { "topics" };
-    names_where(workers, column, |row| !is_grouped(row))
+    names_where(workers, column, |row| matches(workers, row))
         .iter()
         .flat_map(|topics| topics.split(','))
         .map(|topic| topic.trim().to_owned())
-        .filter(|topic| !topic.is_empty() && topic.split('/').count() < 4)
+        .filter(|topic| !topic.is_empty())
         .collect()
 }
 
@@ -613,190 +623,9 @@ pub(super) fn add_publisher_peers(inventory: &mut MemoryInventory, groups: &str)
     }
 }
 
-// Subscriptions of nodes that do not report them: from 3.00.5 on, a node with publishing off, which
-// is the default, reports no streaming state at all. Publishers list their subscribers.
-
-/// One subscriber, as the publishing node lists it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct SubscriberRow {
-    /// `host:port`.
-    subscriber: String,
-    /// As the subscriber itself would name it: `host:port:alias/table/action`.
-    name: String,
-}
-
-/// The subscriptions of nodes that hide them, with those nodes' processes at the time.
-pub(crate) type HiddenSubscriptions = (Vec<ProcessIdentity>, Vec<MemoryObject>);
-
-impl Prober {
-    /// Merges the local nodes' objects, and adds the subscriptions of nodes that hide them. Those
-    /// are cached between full probes: otherwise every host would keep querying every node.
-    pub(super) async fn merge_subscriptions(
-        &self,
-        topology: &Topology,
-        states: Vec<InMemoryState>,
-        running: &[(NodeSpec, ProcessIdentity)],
-        startup: &StartupScripts,
-        full: bool,
-    ) -> MemoryInventory {
-        let hiding = states.iter().zip(running).filter(|(state, _)| state.hides_subscriptions);
-        let (hiding_nodes, processes): (Vec<NodeSpec>, Vec<ProcessIdentity>) =
-            hiding.map(|(_, (spec, process))| (spec.clone(), process.clone())).unzip();
-
-        let mut merged = MemoryInventory::default();
-        for InMemoryState { inventory, .. } in states {
-            merged.objects.extend(inventory.objects);
-            merged.gaps.extend(inventory.gaps);
-        }
-        if hiding_nodes.is_empty() {
-            return merged;
-        }
-
-        match self.hidden_subscriptions(topology, &hiding_nodes, processes, startup, full).await {
-            Ok(subscriptions) => merged.objects.extend(subscriptions),
-            Err(why) => merged.gaps.extend(hiding_nodes.into_iter().map(|spec| MemoryGap {
-                node: spec.alias,
-                kind: ObjectKind::Subscription,
-                why: why.clone(),
-            })),
-        }
-        merged
-    }
-
-    /// Asks the publishers for the subscriptions of `hiding_nodes`, and caches them. Unless `full`
-    /// is set, the cache answers as long as those nodes have the same `processes`.
-    async fn hidden_subscriptions(
-        &self,
-        topology: &Topology,
-        hiding_nodes: &[NodeSpec],
-        processes: Vec<ProcessIdentity>,
-        startup: &StartupScripts,
-        full: bool,
-    ) -> Result<Vec<MemoryObject>, String> {
-        let cached = self.0.host_cache.state().published.clone();
-        if let Some((cached_processes, subscriptions)) = cached
-            && !full
-            && cached_processes == processes
-        {
-            return Ok(subscriptions);
-        }
-
-        let topics = self.query_publishers(topology, hiding_nodes.to_vec()).await?;
-        let to_object = |(index, name): (usize, String)| {
-            let node = hiding_nodes.get(index)?.alias.clone();
-            let survives_restart = startup.recreates("subscription", &name);
-            Some(MemoryObject {
-                node,
-                kind: ObjectKind::Subscription,
-                name,
-                survives_restart,
-                user: None,
-                age_ms: None,
-                publisher_peers: Vec::new(),
-            })
-        };
-
-        let subscriptions: Vec<MemoryObject> = topics.into_iter().filter_map(to_object).collect();
-        self.0.host_cache.state().published = Some((processes, subscriptions.clone()));
-        Ok(subscriptions)
-    }
-
-    /// Queries all possible publishers for the subscriptions of the nodes in `subscribers`. Each
-    /// name comes with its node's index in `subscribers`.
-    async fn query_publishers(
-        &self,
-        topology: &Topology,
-        subscribers: Vec<NodeSpec>,
-    ) -> Result<Vec<(usize, String)>, String> {
-        let may_publish = |spec: &&NodeSpec| {
-            matches!(spec.role, NodeRole::DataNode | NodeRole::ComputeNode)
-                && subscribers.iter().all(|subscriber| subscriber.alias != spec.alias)
-        };
-        let publishers: Vec<NodeSpec> =
-            topology.nodes.iter().filter(may_publish).cloned().collect();
-        let queries = self.fan_out(publishers, |prober, spec| async move {
-            prober
-                .query_subscribers(&spec)
-                .await
-                .map_err(|it| describe_failure(&spec, &GET_STREAMING_STAT, &it))
-        });
-
-        let rows = queries.await.into_iter().collect::<Result<Vec<_>, _>>()?.concat();
-        if rows.is_empty() {
-            return Ok(Vec::new());
-        }
-        // Host names may have to be resolved, which blocks.
-        Ok(run_blocking(move || match_subscribers(&subscribers, rows)).await)
-    }
-
-    async fn query_subscribers(&self, spec: &NodeSpec) -> Result<Vec<SubscriberRow>, QueryError> {
-        let call = CallOptions::urgent(self.0.options.probe);
-        let account = GET_STREAMING_STAT.account_on(spec.role);
-        let mut lease = self.0.pool.checkout(spec, account, call.deadline).await?;
-        let response = lease.call_function(&GET_STREAMING_STAT, &[], &call).await;
-        // With every host querying, a large cluster would hold thousands of connections.
-        lease.close();
-
-        match response.map_err(QueryError::Call) {
-            Ok(response) => {
-                let tables = response.dictionary().and_then(|tables| tables.value("pubTables"));
-                Ok(tables
-                    .and_then(Value::table)
-                    .map(|it| parse_subscribers(spec, it))
-                    .unwrap_or_default())
-            }
-            // A node that does not publish has no subscribers.
-            Err(error) if is_publishing_off(&self.0.pool, spec, &call, &error).await => {
-                Ok(Vec::new())
-            }
-            Err(error) => Err(error),
-        }
-    }
-}
-
-fn parse_subscribers(publisher: &NodeSpec, tables: &Table) -> Vec<SubscriberRow> {
-    let cell = |name: &str, index| tables.column(name).and_then(|column| column.text_at(index));
-    let site = format!("{}:{}:{}", publisher.address, publisher.port, publisher.alias);
-    let parse_row = |index| {
-        let table = cell("tableName", index)?;
-        let subscriber = cell("subscriber", index)?;
-        let actions = cell("actions", index).unwrap_or_default();
-        // One action, or `[one,other]`.
-        let actions = actions.trim_matches(['[', ']']).split(',').map(str::trim);
-        let row = |action| SubscriberRow {
-            subscriber: subscriber.to_string(),
-            name: format!("{site}/{table}/{action}"),
-        };
-        Some(actions.map(row).collect::<Vec<_>>())
-    };
-    (0..tables.rows).filter_map(parse_row).flatten().collect()
-}
-
-/// Selects the rows whose subscriber is one of `nodes`. Client applications subscribe too.
-fn match_subscribers(nodes: &[NodeSpec], rows: Vec<SubscriberRow>) -> Vec<(usize, String)> {
-    let resolve = |address: &str| -> BTreeSet<_> {
-        address.to_socket_addrs().into_iter().flatten().collect()
-    };
-    let is_same_node = |node: &NodeSpec, subscriber: &str| {
-        let node_address = format!("{}:{}", node.address, node.port);
-        if node_address == subscriber {
-            return true;
-        }
-        let has_same_port =
-            subscriber.rsplit_once(':').is_some_and(|(_, port)| port == node.port.to_string());
-        has_same_port && !resolve(&node_address).is_disjoint(&resolve(subscriber))
-    };
-    let with_node_index = |row: SubscriberRow| {
-        let index = nodes.iter().position(|node| is_same_node(node, &row.subscriber))?;
-        Some((index, row.name))
-    };
-    rows.into_iter().filter_map(with_node_index).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::config_files::NodeAddress;
 
     #[test]
     fn newer_transactions_do_not_keep_a_flush_from_being_done() {
@@ -809,24 +638,5 @@ mod tests {
         // A node that does not tell which one is the oldest: only none is enough.
         assert!(!pending(1, None).has_flushed(&before));
         assert!(!pending(1, Some(7)).has_flushed(&pending(2, None)));
-    }
-
-    #[test]
-    fn a_subscriber_is_known_by_where_it_listens() {
-        let node = |text: &str| NodeAddress::parse(text).unwrap().to_spec(NodeRole::DataNode);
-        let texts = |texts: &[&str]| Vector::text(texts.to_vec());
-        let columns = [
-            ("tableName", texts(&["trades", "trades", "quotes", "quotes"])),
-            ("subscriber", texts(&["127.0.0.1:8902", "localhost:8903", "127.0.0.1:9999", "x"])),
-            ("actions", texts(&["agg", "[one,other]", "python", ""])),
-        ];
-        let columns = columns.map(|(name, column)| (name.to_owned(), column)).to_vec();
-        let rows = parse_subscribers(&node("10.0.0.9:8902:n9"), &Table { columns, rows: 4 });
-        let own = [node("127.0.0.1:8902:n1"), node("127.0.0.1:8903:n2")];
-        let name = |what: &str| format!("10.0.0.9:8902:n9/trades/{what}");
-        assert_eq!(
-            match_subscribers(&own, rows),
-            [(0, name("agg")), (1, name("one")), (1, name("other"))]
-        );
     }
 }

@@ -28,6 +28,7 @@ mod node;
 pub mod node_control;
 mod pending_settings;
 mod pipelines;
+mod publishers;
 mod queries;
 mod raft_groups;
 mod restarts;

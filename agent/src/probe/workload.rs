@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -19,7 +20,11 @@ use grayfin_types::{
 
 use crate::{
     ddb::{CallOptions, Table, catalogue::GET_STREAMING_STAT},
-    probe::{Prober, SLOW, scheduled_jobs::JobList},
+    probe::{
+        Prober, SLOW,
+        publishers::{Publication, lists_subscriptions_late},
+        scheduled_jobs::JobList,
+    },
 };
 
 /// The shortest time between two samples.
@@ -61,8 +66,15 @@ impl NodeWorkload {
         }
     }
 
-    /// Updates the health of the subscriptions in `topics` from a node's `subWorkers` table.
-    fn record_sample(&mut self, node: &NodeAlias, workers: &Table, topics: &BTreeSet<String>) {
+    /// Updates the health of the subscriptions in `topics` from a node's `subWorkers` table, and
+    /// from what their publishers say.
+    fn record_sample(
+        &mut self,
+        node: &NodeAlias,
+        workers: &Table,
+        topics: &BTreeSet<String>,
+        publications: &BTreeMap<String, Publication>,
+    ) {
         let mut previous = std::mem::take(&mut self.subscriptions);
         let rows = || (0..workers.rows).filter_map(|row| parse_row(workers, row));
         // Count all rows: subscriptions outside `topics` keep a worker busy too.
@@ -74,8 +86,11 @@ impl NodeWorkload {
             }
         }
 
+        // An old version lists no subscription before its first message. A listed row comes first.
+        let published = publications.iter().filter(|(_, it)| **it != Publication::Unlisted);
+        let idle_rows = published.map(|(topic, _)| WorkerRow { topic, ..WorkerRow::default() });
         for WorkerRow { worker, topic, mut counters, error } in
-            rows().filter(|row| topics.contains(row.topic)).take(TOPICS_MAX)
+            rows().filter(|row| topics.contains(row.topic)).chain(idle_rows).take(TOPICS_MAX)
         {
             counters.worker_handled =
                 worker.and_then(|id| handled_by_worker.get(&id).copied()).unwrap_or(0);
@@ -92,24 +107,45 @@ impl NodeWorkload {
             } else {
                 error_cause(error)
             };
+            let count = message_count(counters, publications.get(topic));
             let status = SubscriptionStatus {
                 node: node.clone(),
                 topic: topic.to_owned(),
                 health,
                 last_error,
-                flow: Some(flow_tracker.record(counters, now_ms)),
+                flow: count.map(|count| flow_tracker.record(count, now_ms)),
             };
             self.subscriptions.insert(topic.to_owned(), ((health_tracker, flow_tracker), status));
         }
 
-        // An unreadable row may be any topic's.
-        let listed =
-            BTreeSet::from_iter(rows().flat_map(|row| row.topic.split(',')).map(str::trim));
-        let is_readable = rows().count() == workers.rows;
-        let absent = topics.iter().filter(|it| is_readable && !listed.contains(it.as_str()));
+        let absent =
+            unlisted_topics(workers, topics).filter(|it| !self.subscriptions.contains_key(*it));
         self.absent_topics = absent.take(TOPICS_MAX).cloned().collect();
         self.last_sample = Instant::now();
     }
+}
+
+/// How many messages a subscription has got; `None` if only its publisher knows, and has not said.
+fn message_count(counters: SubscriptionCounters, publication: Option<&Publication>) -> Option<u64> {
+    if !counters.do_batches_hide_flow() {
+        return Some(counters.processed.saturating_add(counters.failed));
+    }
+    match publication? {
+        Publication::Listed { offset } => *offset,
+        Publication::Unlisted => Some(0),
+    }
+}
+
+/// Those of `topics` that `subWorkers` certainly lacks. An unreadable row may be any topic's.
+fn unlisted_topics<'a>(
+    workers: &Table,
+    topics: &'a BTreeSet<String>,
+) -> impl Iterator<Item = &'a String> + use<'a> {
+    let rows = Vec::from_iter((0..workers.rows).filter_map(|row| parse_row(workers, row)));
+    let is_readable = rows.len() == workers.rows;
+    let listed = rows.iter().flat_map(|row| row.topic.split(','));
+    let listed = BTreeSet::from_iter(listed.map(|topic| topic.trim().to_owned()));
+    topics.iter().filter(move |it| is_readable && !listed.contains(*it))
 }
 
 /// DolphinDB writes `STATEMENT => CAUSE`. The statement is left out: it may have a password.
@@ -119,6 +155,7 @@ fn error_cause(error: &str) -> String {
 }
 
 /// A row of `subWorkers`.
+#[derive(Default)]
 struct WorkerRow<'a> {
     worker: Option<i64>,
     topic: &'a str,
@@ -171,6 +208,7 @@ struct DueWorkloadQueries {
     node: NodeSpec,
     /// The subscriptions to sample, if a sample is due.
     topics: Option<BTreeSet<String>>,
+    lists_subscriptions_late: bool,
     are_jobs_due: bool,
 }
 
@@ -179,17 +217,20 @@ impl Prober {
     /// Sends no query while the host is locked and one of these nodes is not ready.
     pub(super) async fn probe_workload(&self, facts: &HostFacts, full: bool) -> WorkloadFacts {
         let due_queries = self.take_due_queries(facts, full);
-        let queries = self.fan_out(due_queries, |prober, due| async move {
-            if let Some(topics) = &due.topics {
-                prober.sample_subscriptions(&due.node, topics).await;
-            }
-            if due.are_jobs_due
-                && let Some(jobs) = prober.query_scheduled_jobs(&due.node).await
-                && let Some(workload) = prober.0.workloads.lock().get_mut(&due.node.alias)
-            {
-                workload.jobs = jobs;
-            }
-        });
+        let cluster_nodes: Arc<[NodeSpec]> = facts.configured.as_slice().into();
+        let inputs = due_queries.into_iter().map(|due| (due, Arc::clone(&cluster_nodes)));
+        let queries =
+            self.fan_out(Vec::from_iter(inputs), |prober, (due, cluster_nodes)| async move {
+                if let Some(topics) = &due.topics {
+                    prober.sample_subscriptions(&due, topics, &cluster_nodes).await;
+                }
+                if due.are_jobs_due
+                    && let Some(jobs) = prober.query_scheduled_jobs(&due.node).await
+                    && let Some(workload) = prober.0.workloads.lock().get_mut(&due.node.alias)
+                {
+                    workload.jobs = jobs;
+                }
+            });
         queries.await;
         self.cached_workload(facts)
     }
@@ -219,22 +260,42 @@ impl Prober {
             due_queries.push(DueWorkloadQueries {
                 node: node.spec.clone(),
                 topics: is_sample_due.then_some(topics),
+                lists_subscriptions_late: node
+                    .version
+                    .known()
+                    .is_some_and(lists_subscriptions_late),
                 are_jobs_due,
             });
         }
         due_queries
     }
 
-    async fn sample_subscriptions(&self, spec: &NodeSpec, topics: &BTreeSet<String>) {
+    async fn sample_subscriptions(
+        &self,
+        due: &DueWorkloadQueries,
+        topics: &BTreeSet<String>,
+        cluster_nodes: &[NodeSpec],
+    ) {
+        let spec = &due.node;
         let call = CallOptions::urgent(self.0.options.probe);
         let response = self.0.pool.query(spec, &GET_STREAMING_STAT, &[], &call).await;
         let workers =
             response.as_ref().ok().and_then(|it| it.dictionary()?.value("subWorkers")?.table());
 
+        let mut publications = BTreeMap::new();
+        if let Some((workers, stat)) = workers.zip(response.as_ref().ok()) {
+            let rows = (0..workers.rows).filter_map(|row| parse_row(workers, row));
+            let batched = rows.filter(|row| row.counters.do_batches_hide_flow());
+            let batched = batched.filter_map(|row| topics.get(row.topic));
+            let idle = unlisted_topics(workers, topics).filter(|_| due.lists_subscriptions_late);
+            let hidden_topics = batched.chain(idle).cloned().collect();
+            publications = self.query_publications(spec, stat, hidden_topics, cluster_nodes).await;
+        }
+
         let mut workloads = self.0.workloads.lock();
         let Some(workload) = workloads.get_mut(&spec.alias) else { return };
         if let Some(workers) = workers {
-            workload.record_sample(&spec.alias, workers, topics);
+            workload.record_sample(&spec.alias, workers, topics, &publications);
         } else if let Err(error) = &response
             && error.call_error().is_some_and(crate::ddb::Error::is_streaming_off)
         {
@@ -314,7 +375,7 @@ mod tests {
                 ("batchSize", Vector::int(vec![0, 0])),
             ];
             let columns = columns.map(|(name, column)| (name.to_owned(), column)).to_vec();
-            workload.record_sample(&node, &Table { rows: 2, columns }, &topics);
+            workload.record_sample(&node, &Table { rows: 2, columns }, &topics, &BTreeMap::new());
             workload.created = workload.created.checked_sub(Duration::from_secs(10)).unwrap();
         }
         workload.subscriptions["quiet"].1.health

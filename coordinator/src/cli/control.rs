@@ -1,8 +1,10 @@
 //! Sends an operator's control request, and describes its outcome.
 
+use std::collections::BTreeSet;
+
 use grayfin_coordinator_core::gates::Gate;
 use grayfin_proto::v1::{ControlAction, ControlRequest};
-use grayfin_types::HostId;
+use grayfin_types::{HostId, memory::describe_objects};
 use serde_json::json;
 
 use crate::{
@@ -10,6 +12,7 @@ use crate::{
         abort,
         client::{CONTROL_MAX, Client, operator_client},
         output::{Error, Exit, Output, ensure_accepted},
+        show,
     },
     legacy::coordinators::explain_unknown_action,
 };
@@ -48,6 +51,7 @@ pub(crate) async fn send_control(
     request: ControlRequest,
     output: Output,
 ) -> Result<Exit, Error> {
+    let earlier_losses = fetch_accepted_losses(client, &request).await;
     request_control(client, &request).await?;
 
     let id = &request.rollout;
@@ -63,8 +67,32 @@ pub(crate) async fn send_control(
     {
         fields.insert("host".to_owned(), json!(request.host));
     }
-    output.print_json_or_text(&document, || describe_outcome(&request) + "\n")?;
+    let mut text = describe_outcome(&request) + "\n";
+    if let Some((earlier, current)) =
+        earlier_losses.zip(fetch_accepted_losses(client, &request).await)
+        && let losses = &current - &earlier
+        && let Some(fields) = document.as_object_mut().filter(|_| !losses.is_empty())
+    {
+        text.push_str(&format!(
+            "You have accepted the loss of {names}.",
+            names = describe_objects(&losses)
+        ));
+        text.push('\n');
+        fields.insert("accepted_losses".to_owned(), json!(losses));
+    }
+    output.print_json_or_text(&document, || text)?;
     Ok(Exit::Done)
+}
+
+/// The objects and feeds that a rollout has given up, if the request may add to them.
+async fn fetch_accepted_losses(
+    client: &Client,
+    request: &ControlRequest,
+) -> Option<BTreeSet<String>> {
+    let may_accept = matches!(request.action(), ControlAction::Resume | ControlAction::Retry);
+    let id = request.rollout.parse().ok().filter(|_| may_accept)?;
+    let caveats = show::fetch_rollout(client, Some(&id)).await.ok()?.caveats;
+    Some(&caveats.given_up | &caveats.silent_feeds)
 }
 
 /// Describes the effect of an accepted request.

@@ -88,7 +88,8 @@ pub(crate) enum RolloutCommand {
     },
     /// Finish the present host, then pause
     Pause(RolloutActionArgs),
-    /// Continue after a pause, or after a halt when the cause is fixed
+    /// Continue after a pause, or after a halt when the cause is fixed; accept the loss of a feed
+    /// that the rollout waits for
     Resume(ResumeArgs),
     /// End the rollout; a host that is down comes up first, unless you leave it down
     Abort(AbortArgs),

@@ -28,8 +28,10 @@ pub enum Exemption {
     Unreadable,
     Inconclusive,
     Overridden,
-    /// A feed has stopped in a repair or a rollback, or together with unrelated ones.
+    /// A feed has stopped in a repair or a rollback, or under an override.
     ToleratedSilence,
+    /// A feed has flowed after the restart, and then ended on every node.
+    ClosedMarket,
     #[serde(other)]
     Other,
 }
@@ -51,7 +53,7 @@ impl Exemption {
             Self::Unreadable => "an answer cannot be read, or a host agent is too old",
             Self::Inconclusive => "the results kept changing",
             Self::Overridden => "an operator has overridden it",
-            Self::ToleratedSilence => "no message arrives",
+            Self::ToleratedSilence | Self::ClosedMarket => "no message arrives",
             Self::Other => "this version does not know why",
         }
     }
@@ -65,6 +67,9 @@ pub struct Caveats {
     pub given_up: BTreeSet<String>,
     /// The subscriptions that had messages before a stop, and none after it.
     pub silent_feeds: BTreeSet<String>,
+    /// Those that had messages after it too, and then ended on every node.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub ended_feeds: BTreeSet<String>,
     /// The nodes on which a startup script has failed.
     pub failed_scripts: BTreeSet<String>,
     /// Doubts about startup scripts, as sentences: errors in a log, or a log that shows nothing.
@@ -112,6 +117,7 @@ impl Caveats {
         let Self {
             given_up,
             silent_feeds,
+            ended_feeds,
             failed_scripts,
             script_warnings,
             not_checked,
@@ -119,6 +125,7 @@ impl Caveats {
         } = other;
         self.given_up.extend(given_up);
         self.silent_feeds.extend(silent_feeds);
+        self.ended_feeds.extend(ended_feeds);
         self.failed_scripts.extend(failed_scripts);
         self.script_warnings.extend(script_warnings);
         self.replaced_edits.extend(replaced_edits);
@@ -136,6 +143,10 @@ impl Caveats {
         if !self.silent_feeds.is_empty() {
             let names = describe_objects(&self.silent_feeds);
             phrases.push(format!("got no messages after a restart: {names}"));
+        }
+        if !self.ended_feeds.is_empty() {
+            let names = describe_objects(&self.ended_feeds);
+            phrases.push(format!("ended on every node, as when a market closes: {names}"));
         }
         if !self.failed_scripts.is_empty() {
             let nodes = join_names(&self.failed_scripts);

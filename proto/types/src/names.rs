@@ -163,6 +163,7 @@ open_enum! {
         Admitted = "admitted",
         Latency = "latency",
         Subscriptions = "subscriptions",
+        Feeds = "feeds",
         Replication = "replication",
         StreamGraphs = "stream-graphs",
         OldNodesServe = "old-nodes-serve",

@@ -46,6 +46,12 @@ pub enum Flow {
     Silent,
 }
 
+impl Flow {
+    pub const fn has_messages(self) -> bool {
+        matches!(self, Self::Steady | Self::Active)
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscriptionStatus {
     pub node: NodeAlias,
@@ -55,7 +61,7 @@ pub struct SubscriptionStatus {
     /// Empty while it is healthy.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub last_error: String,
-    /// `None` from older host agents.
+    /// `None` from older host agents, and if batches hide it and its publisher does not answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flow: Option<Flow>,
 }
@@ -93,6 +99,11 @@ pub fn publisher_alias(topic: &str) -> Option<&str> {
     Some(topic.split_once('/')?.0.rsplit_once(':')?.1)
 }
 
+/// A topic's `table/action`. Subscriptions that share it are one feed, whichever nodes they join.
+pub fn feed_name(topic: &str) -> &str {
+    topic.split_once('/').map_or(topic, |(_, name)| name)
+}
+
 /// The ID of the Raft group that publishes a topic, where no node does.
 pub fn publisher_group(topic: &str) -> Option<&str> {
     Some(topic.split_once('/')?.0.rsplit_once('_')?.1)
@@ -110,6 +121,13 @@ pub struct SubscriptionCounters {
     pub queue_limit: Option<u64>,
     pub batch_size: u64,
     pub throttle_ms: u64,
+}
+
+impl SubscriptionCounters {
+    /// Whether its handler may run so seldom that a steady flow would seem to have gaps.
+    pub const fn do_batches_hide_flow(&self) -> bool {
+        self.batch_size > 0 && self.throttle_ms >= GAP_MS / 2
+    }
 }
 
 /// Follows one subscription within one process.
@@ -202,9 +220,8 @@ pub struct FlowTracker {
 }
 
 impl FlowTracker {
-    /// Records a sample. `now_ms` is from a monotonic clock.
-    pub fn record(&mut self, counters: SubscriptionCounters, now_ms: u64) -> Flow {
-        let count = counters.processed.saturating_add(counters.failed);
+    /// Records a sample of the count of messages. `now_ms` is from a monotonic clock.
+    pub fn record(&mut self, count: u64, now_ms: u64) -> Flow {
         let (previous, changed_ms) = self.last_change.get_or_insert((count, now_ms));
         // A lower count is no message: somebody has subscribed anew.
         if count > std::mem::replace(previous, count) {

@@ -17,26 +17,20 @@ use crate::{
     apply::{
         Applier,
         notifications::{enqueue, rollout_notification},
+        windows::is_postponed,
     },
     state::{
         HostRun, Rollout, State,
         commands::Response,
-        workload::{LossKind, PendingLosses},
+        workload::{LossKind, PendingLosses, subscription_name},
     },
 };
 
 impl Rollout {
-    /// Called at a resume. One that ends a halt with another cause accepts nothing.
-    pub(super) fn accept_pending_losses(&mut self) {
-        if self.halted.as_ref().is_some_and(|why| why.code != Code::MemoryLoss) {
-            return;
-        }
-        for (name, kind) in std::mem::take(&mut self.pending_losses) {
-            match kind {
-                LossKind::Gone => self.caveats.given_up.insert(name),
-                LossKind::Silent => self.caveats.silent_feeds.insert(name),
-            };
-        }
+    /// Whether it waits for a window, a start time or the end of a pause, and for no host.
+    pub(crate) fn is_resting(&self) -> bool {
+        self.current_host().is_none()
+            && (self.state == RolloutState::Paused || is_postponed(&self.waiting))
     }
 }
 
@@ -92,13 +86,37 @@ fn edits_lost_in(
 }
 
 impl Applier<'_> {
-    /// An upgrade that finishes an aborted one names the feeds for which that had paused. A
-    /// rollback names the edits that its upgrade has replaced.
+    /// Called at a resume. One that ends a halt with another cause accepts nothing.
+    pub(super) fn accept_pending_losses(&mut self, id: &RolloutId) {
+        let counts_nodes = self.is_after_format_17();
+        let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
+        let is_for_losses =
+            |code| code == Code::MemoryLoss || (code == Code::FeedStopped && counts_nodes);
+        if rollout.halted.as_ref().is_some_and(|why| !is_for_losses(why.code)) {
+            return;
+        }
+
+        let losses = std::mem::take(&mut rollout.pending_losses);
+        for workload in rollout.workloads.values_mut().filter(|_| counts_nodes) {
+            let flowing = &mut workload.baseline.flowing;
+            flowing.retain(|(node, topic)| !losses.contains_key(&subscription_name(node, topic)));
+        }
+        for (name, kind) in losses {
+            match kind {
+                LossKind::Gone => rollout.caveats.given_up.insert(name),
+                LossKind::Silent => rollout.caveats.silent_feeds.insert(name),
+            };
+        }
+    }
+
+    /// An upgrade that finishes an aborted one names the feeds for which that had waited, unless it
+    /// repeats their soak. A rollback names the edits that its upgrade has replaced.
     pub(super) fn inherited_caveats(&self, plan: &Plan) -> Caveats {
         let aborted = self.state.latest_rollout(&plan.cluster).filter(|rollout| {
             plan.kind().is_upgrade()
                 && plan.failed_hosts.is_empty()
                 && rollout.plan.target == plan.target
+                && (plan.soak_first.is_empty() || !self.is_after_format_17())
         });
         let feeds = aborted.into_iter().flat_map(|rollout| rollout.pending_losses.keys());
         let mut caveats = Caveats { silent_feeds: feeds.cloned().collect(), ..Caveats::default() };
@@ -123,6 +141,7 @@ impl Applier<'_> {
         losses: &PendingLosses,
         pause: Option<&Reason>,
     ) -> Response {
+        let is_after_format_17 = self.is_after_format_17();
         let accepts = |it: &&mut Rollout| {
             matches!(it.state, RolloutState::Running | RolloutState::Paused)
                 || (it.state == RolloutState::Halted && pause.is_none())
@@ -130,6 +149,11 @@ impl Applier<'_> {
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(accepts) else {
             return Response::ignored("the rollout does not run");
         };
+        // The resume that ends an operator's pause must accept nothing.
+        if rollout.state == RolloutState::Paused && is_after_format_17 {
+            rollout.pending_losses.retain(|name, _| losses.contains_key(name));
+            return Response::Done;
+        }
         rollout.pending_losses.clone_from(losses);
         let Some(reason) = pause else { return Response::Done };
 

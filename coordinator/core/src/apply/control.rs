@@ -205,6 +205,15 @@ impl Applier<'_> {
     }
 
     fn resume(&mut self, id: &RolloutId) -> Response {
+        let is_after_format_17 = self.is_after_format_17();
+        let waiting = self.state.rollouts.get_mut(id).filter(|it| it.awaits_feeds());
+        if let Some(rollout) = waiting.filter(|_| is_after_format_17) {
+            // The soak has passed, and is not repeated. A later loss gets its own ten minutes.
+            rollout.wait_clocks = None;
+            self.accept_pending_losses(id);
+            return Response::Done;
+        }
+
         match self.state_of(id) {
             Some(RolloutState::Paused) => {
                 self.continue_rollout(id);
@@ -224,6 +233,7 @@ impl Applier<'_> {
 
     /// Continues after a pause or a halt.
     pub(crate) fn continue_rollout(&mut self, id: &RolloutId) {
+        self.accept_pending_losses(id);
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
         // An operator accepts only what the halt was for. Exits during a halt with another cause
         // stay, and halt the rollout again.
@@ -235,8 +245,6 @@ impl Applier<'_> {
             let failing = old_nodes.filter(|(_, probes)| probes.failing().is_some());
             rollout.accepted_old_nodes.extend(failing.map(|(alias, _)| alias.clone()));
         }
-
-        rollout.accept_pending_losses();
 
         // An earlier release recorded a loss only in the checks, which are cleared below.
         rollout.loss = rollout.data_loss();

@@ -1,6 +1,8 @@
 //! What a wait says and notifies once it is past its deadline. That ends no lock, and halts nothing
 //! (S3).
 
+use std::collections::BTreeSet;
+
 use grayfin_types::{
     Code, HostId, RolloutId,
     notifications::NotificationKind,
@@ -13,7 +15,7 @@ use grayfin_types::{
 use crate::{
     apply::{
         Applier,
-        notifications::{enqueue, rollout_notification},
+        notifications::{enqueue, gone_feed_notification, rollout_notification},
         operator_actions::is_busy,
     },
     legacy::text::promises_automatic_end,
@@ -134,17 +136,20 @@ impl Applier<'_> {
         };
 
         let was_overdue = rollout.is_overdue();
-        let has_new_class = clocks
-            .notified
-            .iter()
-            .any(|class| rollout.current_clocks().is_none_or(|it| !it.notified.contains(class)));
+        let notified = rollout.current_clocks().map(|it| it.notified.clone()).unwrap_or_default();
+        let mut new_classes = BTreeSet::from_iter(clocks.notified.difference(&notified));
+        let is_feed_gone = new_classes.remove(&WaitClass::RestingFeed);
         rollout.wait_clocks = Some(clocks.clone());
 
         if rollout.is_overdue() != was_overdue {
             self.emit_waits(id);
         }
-        if has_new_class && !was_overdue {
+        if !new_classes.is_empty() && !was_overdue {
             self.notify_overdue(id);
+        }
+        if is_feed_gone && let Some(rollout) = self.state.rollouts.get(id) {
+            let notification = gone_feed_notification(rollout, self.at_ms);
+            enqueue(&mut self.state.notifications.pending, notification);
         }
         Response::Done
     }

@@ -286,9 +286,13 @@ impl<'a> Applier<'a> {
 
         self.has_changed_rollout_state = true;
         self.update_failures(id, new_state);
+        let ends_feed_wait = new_state == RolloutState::Paused && self.is_after_format_17();
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
         rollout.state = new_state;
         rollout.wait_clocks = None;
+        if ends_feed_wait {
+            rollout.pending_losses.clear();
+        }
         // A failed or incomplete rollout retains its reason.
         if !matches!(
             new_state,

@@ -125,6 +125,18 @@ fn fleet_notification(
     })
 }
 
+/// For a subscription that stays gone in a pause, or between windows.
+pub(super) fn gone_feed_notification(rollout: &Rollout, at_ms: u64) -> Notification {
+    let reason = rollout.waiting.iter().find(|why| why.code == Code::FeedStopped);
+    let subject = notification_subject(rollout);
+    let cause = reason.map_or_else(String::new, cause_suffix);
+    Notification {
+        id: format!("{}-{at_ms}-feed", rollout.id),
+        text: format!("{subject} will wait for a subscription{cause}"),
+        ..rollout_notification(rollout, NotificationKind::Waiting, reason, at_ms)
+    }
+}
+
 /// Builds the notification for what has just happened to a rollout.
 pub(crate) fn rollout_notification(
     rollout: &Rollout,

@@ -173,6 +173,10 @@ pub(crate) fn is_left_down_at_abort(sequence: Option<&SequenceState>) -> bool {
 
 fn actions_by_state(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
     match rollout.state {
+        RolloutState::Running if rollout.awaits_feeds() => {
+            use RolloutAction::{Abort, Pause, Resume, Watch};
+            vec![Watch, Resume, Pause, Abort]
+        }
         RolloutState::Staging | RolloutState::Running => {
             vec![RolloutAction::Watch, RolloutAction::Pause, RolloutAction::Abort]
         }

@@ -15,6 +15,7 @@ use crate::{
         Rollout, State,
         commands::{Cmd, NotificationAction},
         deadlines::{WaitClass, WaitClocks},
+        workload::FEED_WAIT_MS,
     },
     view::{View, timers::WaitTimer},
 };
@@ -43,6 +44,8 @@ impl Deadlines<'_> {
             WaitClass::Soak => recovery_ms.saturating_add(plan.policy.soak_ms),
             WaitClass::StagingWatch => wait_ms.saturating_add(plan.policy.stage_watch_ms),
             WaitClass::Job => wait_ms.saturating_add(plan.job_wait_ms()),
+            WaitClass::Feed => FEED_WAIT_MS.saturating_add(margin_ms),
+            WaitClass::RestingFeed => FEED_WAIT_MS,
             WaitClass::Holder if self.holders().any(Rollout::is_overdue) => margin_ms,
             WaitClass::Other if self.view.soaks.contains_key(&self.rollout.id) => {
                 wait_ms.saturating_add(plan.policy.soak_ms)
@@ -151,12 +154,18 @@ impl Deadlines<'_> {
         timer.tick_ms = now_ms;
         let mut running_classes = self.awaited_classes();
         // While the rollout waits for its announced time, or behind another rollout that makes
-        // progress, only the wait for a person is timed.
+        // progress, only the waits for a person and for a feed are timed.
         let awaits_time =
             running_classes.contains(&WaitClass::Schedule) && self.is_announced_time_ahead();
         let is_scheduled = awaits_time
             || (running_classes.contains(&WaitClass::Holder) && self.is_holder_moving());
-        running_classes.retain(|class| !is_scheduled || *class == WaitClass::Person);
+        if (is_scheduled || self.rollout.is_resting()) && running_classes.remove(&WaitClass::Feed) {
+            running_classes.insert(WaitClass::RestingFeed);
+        }
+        let is_suspended = |class: &WaitClass| {
+            is_scheduled && !matches!(class, WaitClass::Person | WaitClass::RestingFeed)
+        };
+        running_classes.retain(|class| !is_suspended(class));
 
         let WaitClocks { elapsed_ms, overdue, notified, .. } = &mut timer.clocks;
         for class in running_classes {
@@ -164,7 +173,7 @@ impl Deadlines<'_> {
             *elapsed = elapsed.saturating_add(step_ms);
             timer.seen_ms.insert(class, now_ms);
             if *elapsed >= self.limit_ms(class) {
-                overdue.insert(class);
+                overdue.extend((class != WaitClass::RestingFeed).then_some(class));
                 notified.insert(class);
             }
         }
@@ -173,7 +182,7 @@ impl Deadlines<'_> {
         // clock, even from one maintenance window to the next.
         elapsed_ms.retain(|class, _| {
             let seen_ms = timer.seen_ms.entry(*class).or_insert(now_ms);
-            if is_scheduled && *class != WaitClass::Person && !notified.contains(class) {
+            if is_suspended(class) && !notified.contains(class) {
                 *seen_ms = now_ms;
             }
             let absent_ms = now_ms.saturating_sub(*seen_ms);
@@ -230,7 +239,9 @@ pub(super) fn checkpoint(view: &View, rollout: &Rollout) -> Option<Cmd> {
     let stored = rollout.wait_clocks.as_ref();
     let has_moved = |class: &WaitClass| {
         let elapsed_ms = |clocks: &WaitClocks| clocks.elapsed_ms.get(class).copied().unwrap_or(0);
+        let is_settled = *class == WaitClass::RestingFeed && clocks.notified.contains(class);
         !clocks.overdue.contains(class)
+            && !is_settled
             && elapsed_ms(clocks).abs_diff(stored.map_or(0, elapsed_ms)) >= CHECKPOINT_MS
     };
 

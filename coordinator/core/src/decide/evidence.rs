@@ -1,4 +1,4 @@
-//! Acts on the evidence that no check acts on: pauses for feeds, halts for objects that a repair
+//! Acts on the evidence that no check acts on: halts for objects that a repair
 //! has not brought back, and records what a rollout's end must say.
 
 use grayfin_types::{
@@ -6,7 +6,6 @@ use grayfin_types::{
     host::MemoryObject,
     memory::describe_objects,
     reason::{CheckReport, Reason},
-    rollout::RolloutState,
     text::pluralize,
     ways_out::halt_remedy,
 };
@@ -44,40 +43,6 @@ impl RolloutDecider<'_> {
         }
     }
 
-    /// Pauses for subscriptions that are gone or silent, and forgets those that work again.
-    /// Returns whether any has stopped.
-    pub(super) fn watch_feeds(&mut self, phase: GatePhase) -> bool {
-        let rollout = self.rollout;
-        let input = self.gate_input(phase, None);
-        let mut losses = rollout.pending_losses.clone();
-        let mut reasons = Vec::new();
-        let mut news = Vec::new();
-
-        for outcome in evidence::assess(&input, Aspect::Subscriptions) {
-            let Some((node, name)) = outcome.node.zip(outcome.object) else { continue };
-            if matches!(outcome.evidence, EvidenceState::Works) {
-                losses.remove(&name);
-            } else if let EvidenceState::Fails(why, Reaction::Pause(kind)) = outcome.evidence
-                && !input.is_overridden_for(Gate::Subscriptions, node)
-            {
-                // A paused rollout reports only new losses, or the site would be notified at every
-                // decision.
-                if losses.insert(name, kind).is_none() || rollout.state == RolloutState::Running {
-                    news.push(why.clone());
-                }
-                reasons.push(why);
-            }
-        }
-
-        let pause = summarize(&news);
-        if pause.is_some() || losses != rollout.pending_losses {
-            self.commands.push(Cmd::RecordLosses { rollout: rollout.id.clone(), losses, pause });
-        }
-        let by_node = reasons.chunk_by(|a, b| a.subject_key() == b.subject_key());
-        self.waiting.extend(by_node.filter_map(summarize));
-        !reasons.is_empty()
-    }
-
     /// Halts if a repaired host still lacks what it had lost. Returns whether it does.
     pub(super) fn halt_for_owed_objects(&mut self, host: &HostId) -> bool {
         let input = self.gate_input(GatePhase::After, None);
@@ -99,10 +64,15 @@ impl RolloutDecider<'_> {
         let evidence = format!("{count} did not come back with the repair either: {names}");
         let remedy = halt_remedy(&self.rollout.cluster);
         let reason = Reason::new(Code::MemoryLoss, host.as_str(), evidence, remedy);
-        let rollout = self.rollout.id.clone();
-        self.commands.push(Cmd::RecordLosses { rollout: rollout.clone(), losses, pause: None });
-        self.commands.push(Cmd::Halt { rollout, reason });
+        self.halt_for_losses(reason, losses);
         true
+    }
+
+    /// The halt comes first: a paused rollout records no new loss.
+    pub(super) fn halt_for_losses(&mut self, reason: Reason, losses: PendingLosses) {
+        let rollout = self.rollout.id.clone();
+        self.commands.push(Cmd::Halt { rollout: rollout.clone(), reason });
+        self.commands.push(Cmd::RecordLosses { rollout, losses, pause: None });
     }
 
     /// In that halt, forgets the objects that were created by hand, so that a retry does not give
@@ -111,7 +81,11 @@ impl RolloutDecider<'_> {
         let rollout = self.rollout;
         let input = self.gate_input(GatePhase::After, None);
         let facts = rollout.current_host().and_then(|run| input.host_facts(&run.host).ok());
-        let Some(facts) = facts.filter(|_| !rollout.pending_losses.is_empty()) else { return };
+        let Some(facts) =
+            facts.filter(|_| !rollout.pending_losses.is_empty() && !rollout.is_halted_by_feeds())
+        else {
+            return;
+        };
 
         let mut losses = rollout.pending_losses.clone();
         for name in facts.known_memory().iter().map(MemoryObject::loss_name) {
@@ -176,14 +150,4 @@ impl RolloutDecider<'_> {
         self.commands.extend(failures.into_iter().map(record));
         true
     }
-}
-
-/// The first reason, with a count of the others.
-fn summarize(reasons: &[Reason]) -> Option<Reason> {
-    let (first, others) = reasons.split_first()?;
-    let mut reason = first.clone();
-    if let omitted @ 1.. = others.len() {
-        reason.evidence.push_str(&format!("; and {omitted} more like this"));
-    }
-    Some(reason)
 }

@@ -21,7 +21,7 @@ use crate::{
         windows::is_postponed,
     },
     decide::{Actions, RolloutDecider, proofs, vouching},
-    gates::{self, GatePhase},
+    gates::{self, GateInput, GatePhase, evidence::feeds},
     state::read_back::ReadBackPurpose,
     state::{HostRun, LockStage, State, commands::Cmd, verdicts::verdict},
     view::{Soak, View},
@@ -140,8 +140,6 @@ impl<'a> RolloutDecider<'a> {
         self.clear_recovered_hosts(&findings);
         self.record_unjudged_pipelines();
         self.record_caveats(std::slice::from_ref(&run.host), &findings);
-        // Before the close, so that a new leader cannot miss a silent feed in between.
-        self.watch_feeds(GatePhase::After);
         self.commands.push(Cmd::Close {
             rollout: self.rollout.id.clone(),
             host: run.host.clone(),
@@ -199,7 +197,9 @@ impl<'a> RolloutDecider<'a> {
     pub(super) fn enforce_recovery_timeout(&mut self, run: &HostRun, soak: &Soak) {
         let limit_ms = self.rollout.plan.policy.recovery_limit_ms();
         // The clock stops when the cluster is healthy, so a soak that began in time can finish.
-        let is_healthy = self.waiting.iter().all(|why| why.code == Code::Soaking);
+        // The wait for a feed has a limit of its own.
+        let is_healthy = self.waiting.iter().all(|why| why.code == Code::Soaking)
+            || self.waiting.iter().any(|why| why.code == Code::FeedStopped);
         let healthy_since_ms = if is_healthy { soak.good_since_ms } else { None };
         let elapsed_ms = healthy_since_ms.unwrap_or(self.now_ms).saturating_sub(soak.began_ms);
         if elapsed_ms <= limit_ms {
@@ -416,9 +416,16 @@ impl View {
 
         // A completed soak may still wait for a chunk scan. That must not make a sample bad, so the
         // checks run here with the soak removed.
-        let previous = self.soaks.remove(&rollout.id).filter(|soak| {
-            soak.host == run.host && soak.token == token && soak.attempt == run.attempt
-        });
+        let mut previous = self
+            .soaks
+            .remove(&rollout.id)
+            .filter(|soak| soak.host == run.host && soak.token == token);
+        let mut histories =
+            previous.as_mut().map(|it| std::mem::take(&mut it.feeds)).unwrap_or_default();
+        let previous = previous.filter(|soak| soak.attempt == run.attempt);
+        let input = GateInput::for_rollout(state, self, rollout, GatePhase::After, None, now_ms);
+        feeds::track(&input, &mut histories);
+
         let findings = if locked_run.is_some() {
             gates::evaluate_after_host(state, self, rollout, &run.host, now_ms)
         } else {
@@ -448,6 +455,7 @@ impl View {
 
         soak.leader = leader;
         soak.findings = findings;
+        soak.feeds = histories;
         self.soaks.insert(rollout.id.clone(), soak);
     }
 }
@@ -464,6 +472,7 @@ fn fresh_soak(run: &HostRun, token: Token, now_ms: u64) -> Soak {
         leader: None,
         restarts: 0,
         findings: Vec::new(),
+        feeds: BTreeMap::new(),
     }
 }
 

@@ -49,6 +49,5 @@ impl RolloutDecider<'_> {
                 self.rollout.plan.target_of(&run.host)
             ),
         }));
-        self.watch_feeds(GatePhase::After);
     }
 }

@@ -38,6 +38,7 @@ pub(crate) mod canary;
 mod chunk_scans;
 mod deadlines;
 mod evidence;
+mod feeds;
 mod final_settings;
 mod follow;
 mod halt_causes;
@@ -201,6 +202,7 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> Actions {
             waiting: Vec::new(),
         };
         decider.drive();
+        decider.follow_feed_wait();
         decider.finish(&mut decision);
         decision.commands.extend(deadlines::checkpoint(view, rollout));
     }
@@ -265,7 +267,6 @@ impl<'a> RolloutDecider<'a> {
                 None => {
                     self.idle_canary(None);
                     self.report_failing_nodes();
-                    self.watch_feeds(GatePhase::Grant);
                     self.wait(self.pause_reason());
                 }
             },

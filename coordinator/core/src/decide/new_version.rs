@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
+    Code,
     reason::{CheckDecision, CheckReport, Reason},
     rollout::{HostPhase, RolloutState},
     rule::test_breaks_rule,
@@ -105,9 +106,10 @@ impl RolloutDecider<'_> {
     /// Adds the upgraded nodes that fail or are slow to the waits of a pause.
     pub(super) fn report_failing_nodes(&mut self) {
         let input = self.gate_input(GatePhase::Grant, None);
-        let findings = gates::evaluate_gates(Gate::PROBES, &input);
-        let reasons = gates::failures(&findings).into_iter();
-        self.waiting.extend(reasons.filter(|why| verdict(why.code).is_probe_result));
+        let findings = gates::evaluate_gates(Gate::PROBES.into_iter().chain([Gate::Feeds]), &input);
+        let is_shown =
+            |why: &Reason| verdict(why.code).is_probe_result || why.code == Code::FeedStopped;
+        self.waiting.extend(gates::failures(&findings).into_iter().filter(is_shown));
         self.waiting.extend(gates::failures::repair::hung_upgraded_nodes(&input));
     }
 

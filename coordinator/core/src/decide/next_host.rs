@@ -34,10 +34,6 @@ impl RolloutDecider<'_> {
             return;
         }
 
-        if self.watch_feeds(GatePhase::Grant) {
-            return;
-        }
-
         let choice = match choose_next_host(self.state, self.view, self.rollout, self.now_ms) {
             Ok(Some(choice)) => choice,
             Ok(None) => {
@@ -85,7 +81,7 @@ impl RolloutDecider<'_> {
         self.hide_skipped_scan();
         if self.waiting.is_empty() && self.verify_rows_after_rest() && self.record_baseline_probes()
         {
-            self.record_workloads();
+            self.record_workloads(&choice.host);
             let rollout = self.rollout.id.clone();
             self.commands.push(Cmd::AllocateToken { rollout, host: choice.host });
         }

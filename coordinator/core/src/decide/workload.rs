@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    Code, NodeAlias,
+    Code, HostId, NodeAlias,
     host::{HostFacts, WorkloadFacts},
     pipelines::PipelineId,
     subscriptions::{Flow, SubscriptionHealth},
@@ -13,33 +13,41 @@ use crate::{
     decide::RolloutDecider,
     gates::{
         GatePhase,
-        evidence::subscriptions::{are_all_listed, find_statuses, has_upgraded_publisher},
+        evidence::subscriptions::{
+            are_all_listed, find_statuses, has_publisher_among, has_upgraded_publisher,
+        },
         workload::pipelines,
     },
     state::{commands::Cmd, workload::WorkloadBaseline},
 };
 
-/// Updates the subscriptions and jobs that must work after the upgrade. Adds healthy subscriptions,
-/// and removes broken ones unless `is_judged` holds. Keeps the jobs of nodes that were not read.
+/// Adds the healthy subscriptions for which `is_due` holds to those that must work from now on.
+fn add_topics(
+    baseline: &mut WorkloadBaseline,
+    facts: &WorkloadFacts,
+    is_due: impl Fn(&str) -> bool,
+) {
+    let healthy = facts.subscriptions.iter().filter(|it| it.health == SubscriptionHealth::Healthy);
+    for status in healthy.filter(|it| is_due(&it.topic)) {
+        baseline.subscriptions.entry(status.node.clone()).or_default().insert(status.topic.clone());
+    }
+}
+
+/// Removes broken subscriptions unless `is_judged` holds, and updates the jobs. Keeps those of nodes
+/// that were not read.
 fn update_baseline(
     baseline: &mut WorkloadBaseline,
     facts: &WorkloadFacts,
     is_judged: impl Fn(&NodeAlias, &str) -> bool,
 ) {
     for status in &facts.subscriptions {
-        let topics = baseline.subscriptions.entry(status.node.clone()).or_default();
-        match status.health {
-            SubscriptionHealth::Healthy => {
-                topics.insert(status.topic.clone());
-            }
-            SubscriptionHealth::Failing | SubscriptionHealth::Stuck
-                if !is_judged(&status.node, &status.topic) =>
-            {
-                topics.remove(&status.topic);
-            }
-            SubscriptionHealth::Suspect
-            | SubscriptionHealth::Failing
-            | SubscriptionHealth::Stuck => {}
+        let is_broken =
+            matches!(status.health, SubscriptionHealth::Failing | SubscriptionHealth::Stuck);
+        if let Some(topics) = baseline.subscriptions.get_mut(&status.node)
+            && is_broken
+            && !is_judged(&status.node, &status.topic)
+        {
+            topics.remove(&status.topic);
         }
     }
 
@@ -65,7 +73,7 @@ fn update_topics(
     }
 }
 
-/// Records which subscriptions have a steady flow now. One that had it before the previous host
+/// Records which of the subscriptions have a steady flow now. One that had it before the previous host
 /// still counts, although that host's downtime has left a gap.
 fn update_flows(baseline: &mut WorkloadBaseline, facts: &WorkloadFacts) {
     let previous = std::mem::take(&mut baseline.flowing);
@@ -76,7 +84,9 @@ fn update_flows(baseline: &mut WorkloadBaseline, facts: &WorkloadFacts) {
             Some(Flow::Active) => previous.contains(&key),
             Some(Flow::Quiet | Flow::Silent) | None => false,
         };
-        baseline.flowing.extend(is_flowing.then_some(key));
+        let topics = baseline.subscriptions.get(&status.node);
+        let is_expected = topics.is_some_and(|it| it.contains(&status.topic));
+        baseline.flowing.extend((is_flowing && is_expected).then_some(key));
     }
 }
 
@@ -103,8 +113,9 @@ impl RolloutDecider<'_> {
 
     /// Records the workload baseline of every host that is not upgraded yet, and the flows of all.
     /// This is repeated before each host, because one host's downtime may disturb the next.
-    pub(super) fn record_workloads(&mut self) {
+    pub(super) fn record_workloads(&mut self, next_host: &HostId) {
         let rollout = self.rollout;
+        let next_nodes = || rollout.plan.host(next_host).into_iter().flat_map(|it| &it.nodes);
         let input = self.gate_input(GatePhase::Grant, None);
         self.record_pipelines(pipelines::next_baseline(&input));
 
@@ -125,6 +136,12 @@ impl RolloutDecider<'_> {
             update_topics(&mut baseline, &facts.value, |node, topic| {
                 let is_affected = run.is_upgraded() || has_upgraded_publisher(&input, topic);
                 is_to_be_fixed(node) || (rollout.has_begun() && is_affected)
+            });
+            // One that was made during the rollout may end freely, until one of its ends restarts.
+            add_topics(&mut baseline, workload, |topic| {
+                !rollout.has_begun()
+                    || run.host == *next_host
+                    || has_publisher_among(&input, topic, next_nodes())
             });
             // A host that stays up may subscribe to one that does not.
             if !run.is_upgraded() || (!rollout.has_begun() && rollout.plan.leaves_alone(&run.host))

@@ -592,6 +592,8 @@ gates! {
         => row("S7", &[Grant, After], latency::latency).overridable().for_rollouts(),
     Subscriptions: "no subscription of a restarted node has begun to fail"
         => row("S7", &[Grant, FirstPermit, After], checks::subscriptions).overridable().for_rollouts(),
+    Feeds: "every steady feed still gets messages"
+        => row("S7", &[After], checks::feeds).overridable().for_rollouts(),
     Replication: "replication between clusters has not stopped"
         => row("S7", &[Start, Grant, After], pipelines::replication).overridable().only(GateScope::Replication),
     StreamGraphs: "no stream graph has stopped"

@@ -40,7 +40,7 @@ impl Applier<'_> {
         self.format_version > 16
     }
 
-    /// A command of an earlier format lets a repair drop the canary's table.
+    /// A command of an earlier format lets a repair drop the canary's table, and pauses for a feed.
     ///
     /// Needed up to format 17.
     pub(crate) const fn is_after_format_17(&self) -> bool {

@@ -17,7 +17,7 @@ use crate::{
     apply::{caveats::replaced_edits, windows::inverted_calendar_warning},
     gates::{
         GateInput,
-        evidence::subscriptions,
+        evidence::{feeds, subscriptions},
         failures::{other_cluster_notes, repair, rollback_note},
         new_version::serving,
         software::{edited_files, licence},
@@ -69,6 +69,7 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
         notes.extend(licence::expiry_note(input));
         notes.extend(memory::plan_note(plan));
         notes.extend(scheduled_jobs::plan_notes(input, plan));
+        notes.extend(feeds::plan_note(input));
         notes.extend(subscriptions::unjudged_note(input, input.hosts));
         notes.extend(pipelines::plan_notes(input, pipelines::Kind::Replication));
         notes.extend(pipelines::plan_notes(input, pipelines::Kind::Graphs));

@@ -148,5 +148,9 @@ pub(super) fn coverage_notes(plan: &Plan) -> Vec<String> {
              no bad version"
         ),
     };
-    checks.map(describe).collect()
+    let feeds = plan.is_overridden(Gate::Feeds).then(|| {
+        "the override of `feeds` covers all nodes: a feed that falls silent is only noted"
+            .to_owned()
+    });
+    checks.map(describe).chain(feeds).collect()
 }

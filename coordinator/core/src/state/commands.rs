@@ -180,7 +180,7 @@ pub enum Cmd {
     RecordLosses {
         rollout: RolloutId,
         losses: super::workload::PendingLosses,
-        /// Pauses the rollout for this reason, and notifies the site.
+        /// Up to format 17: pauses the rollout for this reason, and notifies the site.
         pause: Option<Reason>,
     },
     /// A failure that has shown during an abort.

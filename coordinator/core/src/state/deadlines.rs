@@ -26,9 +26,13 @@ pub enum WaitClass {
     StagingWatch,
     Other,
     Pause,
+    /// A subscription that is gone or silent holds a soak or a stop back.
+    Feed,
+    /// One is gone in a pause or between windows. That is notified, and never overdue.
+    RestingFeed,
 }
 
-const CLASSES: [(Code, WaitClass); 12] = [
+const CLASSES: [(Code, WaitClass); 13] = [
     (Code::ChunksRecovering, WaitClass::Recovery),
     (Code::ReplicasMissing, WaitClass::Recovery),
     (Code::RecoveryRunning, WaitClass::Recovery),
@@ -36,6 +40,7 @@ const CLASSES: [(Code, WaitClass); 12] = [
     (Code::LockOpen, WaitClass::Holder),
     (Code::TurnTaken, WaitClass::Holder),
     (Code::WindowClosed, WaitClass::Schedule),
+    (Code::FeedStopped, WaitClass::Feed),
     (Code::JobDue, WaitClass::Job),
     (Code::Soaking, WaitClass::Soak),
     (Code::StagingWatched, WaitClass::StagingWatch),

@@ -48,8 +48,10 @@ pub enum Gate {
     Admitted,
     /// No upgraded node is much slower than before, unless the old nodes are too.
     Latency,
-    /// No subscription that was healthy before keeps failing or is stuck on an upgraded node.
+    /// No subscription that was healthy before keeps failing, is stuck or is gone.
     Subscriptions,
+    /// Each subscription gets messages on as many nodes as before the stop.
+    Feeds,
     /// Replication to or from another cluster that worked before is idle, or advances.
     Replication,
     /// Every stream graph of Orca that ran before runs.

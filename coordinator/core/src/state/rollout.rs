@@ -307,6 +307,15 @@ impl Rollout {
         self.current_host().filter(|_| is_lacking).map(|run| &run.host)
     }
 
+    pub(crate) fn is_halted_by_feeds(&self) -> bool {
+        self.halted.as_ref().is_some_and(|why| why.code == Code::FeedStopped)
+    }
+
+    /// Whether a subscription that is gone or silent holds it back, so that a resume accepts that.
+    pub(crate) fn awaits_feeds(&self) -> bool {
+        self.state == RolloutState::Running && !self.pending_losses.is_empty()
+    }
+
     /// Whether a retry would accept a failed startup script.
     pub(crate) fn is_halted_by_startup_script(&self) -> bool {
         let code = self.halted.as_ref().map(|why| why.code);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    NodeAlias,
+    NodeAlias, ObjectKind,
     host::NodeSpec,
     host_sequence::{Report, ReportKind, SequenceState, node_state},
     ids::NodeRole,
@@ -11,6 +11,14 @@ use grayfin_types::{
     step::Step,
 };
 use serde::{Deserialize, Serialize};
+
+/// How long a subscription that is gone or silent may hold a rollout back before it halts.
+pub const FEED_WAIT_MS: u64 = 600_000;
+
+/// A subscription's name among the objects in memory.
+pub(crate) fn subscription_name(node: &NodeAlias, topic: &str) -> String {
+    format!("{node}/{}/{topic}", ObjectKind::Subscription)
+}
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkloadBaseline {
@@ -55,6 +63,16 @@ impl HostWorkload {
     pub(crate) fn inherit(&self) -> Self {
         let left_down_since_ms = self.left_down_since_ms.or(self.down_since_ms);
         Self { missed: Vec::new(), down_since_ms: None, left_down_since_ms, ..self.clone() }
+    }
+
+    /// What a soak that is repeated needs of the other hosts: a feed is counted on all nodes.
+    #[must_use]
+    pub(crate) fn inherit_flows(&self) -> Self {
+        let flowing = self.baseline.flowing.clone();
+        Self {
+            baseline: WorkloadBaseline { flowing, ..WorkloadBaseline::default() },
+            ..Self::default()
+        }
     }
 
     /// Tracks the host's downtime from its agent's reports, to count missed runs of scheduled jobs.

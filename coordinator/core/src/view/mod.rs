@@ -796,6 +796,18 @@ pub struct Soak {
     pub restarts: u32,
     /// The results of the checks in the last sample.
     pub findings: Vec<CheckReport>,
+    /// By `table/action`. A restart of the soak keeps them.
+    pub feeds: BTreeMap<String, FeedHistory>,
+}
+
+/// When a feed has got messages on as many nodes as before the stop, since the host's join.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct FeedHistory {
+    /// `None` while it does not.
+    pub(crate) flowing_since_ms: Option<u64>,
+    pub(crate) last_flow_ms: Option<u64>,
+    /// It has done so for long enough to show that the restart has not ended it.
+    pub(crate) has_survived: bool,
 }
 
 impl Soak {

@@ -27,3 +27,7 @@ pub(in crate::gates) fn subscriptions(input: &GateInput<'_>) -> GateResult {
     verdict.note = verdict.note.or_else(|| unjudged_note(input, hosts));
     Ok(verdict)
 }
+
+pub(in crate::gates) fn feeds(input: &GateInput<'_>) -> GateResult {
+    Ok(verdict(input, Gate::Feeds))
+}

@@ -4,6 +4,7 @@
 //! is missing, old or frozen cannot pass for good news.
 
 pub(super) mod checks;
+pub(crate) mod feeds;
 pub(crate) mod memory;
 mod queries;
 pub(crate) mod standing;
@@ -33,19 +34,28 @@ pub(crate) enum Aspect {
     ClusterWrites,
     NodeWrites,
     Subscriptions,
+    /// The flow of messages.
+    Feeds,
     /// What the hosts of the input held only in memory.
     Memory,
 }
 
 impl Aspect {
-    const ALL: [Self; 5] =
-        [Self::Queries, Self::ClusterWrites, Self::NodeWrites, Self::Subscriptions, Self::Memory];
+    const ALL: [Self; 6] = [
+        Self::Queries,
+        Self::ClusterWrites,
+        Self::NodeWrites,
+        Self::Subscriptions,
+        Self::Feeds,
+        Self::Memory,
+    ];
 
     const fn check(self) -> Gate {
         match self {
             Self::Queries => Gate::Serves,
             Self::ClusterWrites | Self::NodeWrites => Gate::AcceptsWrites,
             Self::Subscriptions => Gate::Subscriptions,
+            Self::Feeds => Gate::Feeds,
             Self::Memory => Gate::MemoryLoss,
         }
     }
@@ -75,7 +85,8 @@ pub(crate) enum Reaction {
     /// Between hosts, another check waits for it.
     RestartSoak,
     Wait,
-    Pause(LossKind),
+    /// A wait that restarts no soak, and is not urgent before it has become a halt.
+    AwaitFeed(LossKind),
     Halt,
 }
 
@@ -130,6 +141,7 @@ pub(crate) fn assess<'a>(input: &GateInput<'a>, aspect: Aspect) -> Vec<Outcome<'
         Aspect::ClusterWrites => Ok(vec![Outcome::overall(writes::assess_cluster(input))]),
         Aspect::NodeWrites => writes::assess_nodes(input),
         Aspect::Subscriptions => Ok(subscriptions::assess(input)),
+        Aspect::Feeds => Ok(feeds::assess(input)),
         Aspect::Memory => Ok(memory::assess(input)),
     };
     outcomes.unwrap_or_else(|why| vec![Outcome::overall(why.into())])
@@ -182,12 +194,16 @@ pub(super) fn verdict(input: &GateInput<'_>, check: Gate) -> GateVerdict {
             EvidenceState::Fails(why, Reaction::RestartSoak) => {
                 verdict.waits.extend((is_due || input.phase == GatePhase::After).then_some(why));
             }
-            EvidenceState::Fails(why, Reaction::Pause(_)) => verdict.set_note(why.evidence),
+            EvidenceState::Fails(why, Reaction::AwaitFeed(_)) => {
+                verdict.waits.extend((is_due || input.phase == GatePhase::Grant).then_some(why));
+            }
             EvidenceState::Pending(why) => {
                 verdict.waits.extend((awaits_probes || is_overall).then_some(why));
             }
             EvidenceState::Suspect(why) => verdict.waits.extend(is_due.then_some(why)),
-            EvidenceState::NotChecked(why) if is_overall || why == Exemption::FailedBefore => {
+            EvidenceState::NotChecked(why)
+                if is_overall || why == Exemption::FailedBefore || check == Gate::Feeds =>
+            {
                 verdict.set_note(not_judged(why.describe()));
             }
             EvidenceState::NotChecked(_) | EvidenceState::GivenUp | EvidenceState::Works => {}
@@ -238,11 +254,14 @@ pub(crate) fn caveats(input: &GateInput<'_>, findings: &[CheckReport]) -> Caveat
                 EvidenceState::NotChecked(Exemption::ToleratedSilence) => {
                     caveats.silent_feeds.extend(object);
                 }
+                EvidenceState::NotChecked(Exemption::ClosedMarket) => {
+                    caveats.ended_feeds.extend(object);
+                }
                 EvidenceState::NotChecked(why) => unchecked.push((why, check.name().to_owned())),
-                EvidenceState::Fails(_, Reaction::Pause(_)) if input.is_overridden(check) => {
+                EvidenceState::Fails(_, Reaction::AwaitFeed(_)) if input.is_overridden(check) => {
                     caveats.silent_feeds.extend(object);
                 }
-                // These have passed by an override, which is listed above, or lead to a pause.
+                // These have passed by an override, which is listed above.
                 EvidenceState::Fails(..)
                 | EvidenceState::Pending(_)
                 | EvidenceState::Suspect(_)

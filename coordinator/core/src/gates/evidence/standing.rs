@@ -97,13 +97,18 @@ fn seen_failures(input: &GateInput<'_>, rollout: &Rollout) -> Vec<StandingFailur
     let hosts = soaking.map_or(&[][..], |run| std::slice::from_ref(&run.host));
     let input = GateInput { hosts, ..*input };
 
-    let aspects = [Aspect::Subscriptions, Aspect::Memory];
+    // The wait for a feed is not urgent. Its halt is, and so is an abort in either.
+    let has_wait_ended = rollout.is_halted_by_feeds()
+        || !matches!(rollout.state, RolloutState::Running | RolloutState::Halted);
+    let aspects = [Aspect::Subscriptions, Aspect::Feeds, Aspect::Memory];
     let outcomes = aspects.into_iter().flat_map(|aspect| assess(&input, aspect));
     outcomes
         .filter(|it| {
-            let is_pending = matches!(it.evidence, EvidenceState::Fails(_, Reaction::Pause(_)))
-                && it.object.as_ref().is_some_and(|name| rollout.pending_losses.contains_key(name));
-            !has_ended || is_pending
+            if !matches!(it.evidence, EvidenceState::Fails(_, Reaction::AwaitFeed(_))) {
+                return !has_ended;
+            }
+            has_wait_ended
+                && it.object.as_ref().is_some_and(|name| rollout.pending_losses.contains_key(name))
         })
         .filter_map(|it| Some(StandingFailure::new(it.evidence.failure()?, it.node)))
         .collect()
@@ -137,6 +142,11 @@ fn stands(
     let verdict = verdict(code);
     // Lost rows are urgent until they are acknowledged, which their own record tells.
     if verdict.urgency == Urgency::CanWait || verdict.check() == Some(Gate::Canary) {
+        return false;
+    }
+
+    // Each feed is judged by itself, among the failures that are seen.
+    if code == Code::FeedStopped {
         return false;
     }
 

@@ -1,5 +1,4 @@
 //! Subscriptions that were healthy still are, once their node or their publisher is upgraded.
-//! Those that had a steady flow of messages get some again.
 
 use std::{
     cell::OnceCell,
@@ -9,15 +8,15 @@ use std::{
 use grayfin_types::{
     Code, HostId, NodeAlias, ObjectKind, RaftGroupKind,
     caveats::Exemption,
-    host::{HostFacts, ProcessState},
+    host::{HostFacts, NodeSpec, ProcessState},
     ids::NodeRole,
     reason::Reason,
-    rollout::HostPhase,
+    rollout::{HostPhase, RolloutState},
     subscriptions::{
-        Flow, SubscriptionHealth, SubscriptionStatus, WINDOW_MS, is_same_topic, publisher_alias,
+        SubscriptionHealth, SubscriptionStatus, WINDOW_MS, is_same_topic, publisher_alias,
         publisher_group,
     },
-    text::{quoted, truncate_foreign},
+    text::{format_duration, quoted, truncate_foreign},
 };
 
 use crate::{
@@ -28,7 +27,7 @@ use crate::{
     },
     state::{
         HostRun, Rollout,
-        workload::{LossKind, WorkloadBaseline},
+        workload::{FEED_WAIT_MS, LossKind, subscription_name},
     },
 };
 
@@ -39,19 +38,26 @@ const SETTLE_MS: u64 = WINDOW_MS + 15_000;
 /// failed lately.
 const EXTENSION_MAX_MS: u64 = 4 * WINDOW_MS;
 
-/// Whether a subscription's publisher is upgraded. If that is a Raft group, one upgraded member is
-/// enough. If its members are unknown, any upgraded data or compute node is.
 pub(crate) fn has_upgraded_publisher(input: &GateInput<'_>, topic: &str) -> bool {
-    let mut upgraded = input.rollout.into_iter().flat_map(Rollout::upgraded_nodes);
+    has_publisher_among(input, topic, input.rollout.into_iter().flat_map(Rollout::upgraded_nodes))
+}
+
+/// Whether one of `nodes` publishes a topic. For a Raft group, any member counts. If its members
+/// are unknown, any data or compute node does.
+pub(crate) fn has_publisher_among<'n>(
+    input: &GateInput<'_>,
+    topic: &str,
+    mut nodes: impl Iterator<Item = &'n NodeSpec>,
+) -> bool {
     if let Some(publisher) = publisher_alias(topic) {
-        return upgraded.any(|node| node.alias.as_str() == publisher);
+        return nodes.any(|node| node.alias.as_str() == publisher);
     }
 
     let groups = input.cluster_facts().ok().and_then(|facts| facts.raft_groups.known());
     let group = groups.into_iter().flatten().find(|group| {
         group.kind == RaftGroupKind::Streaming && publisher_group(topic) == Some(group.id.as_str())
     });
-    upgraded.any(|node| match group {
+    nodes.any(|node| match group {
         Some(group) => group.members.contains(&node.alias),
         None => matches!(node.role, NodeRole::DataNode | NodeRole::ComputeNode),
     })
@@ -106,17 +112,8 @@ pub(super) fn assess<'a>(input: &GateInput<'a>) -> Vec<Outcome<'a>> {
     let mut outcomes = Vec::new();
     for (host, workload) in &rollout.workloads {
         let Some(run) = rollout.host(host) else { continue };
-        let baseline = &workload.baseline;
-        for (node, topics) in &baseline.subscriptions {
-            let subscriber = Subscriber {
-                input,
-                rollout,
-                run,
-                node,
-                baseline,
-                is_settled: OnceCell::new(),
-                is_market_closed: OnceCell::new(),
-            };
+        for (node, topics) in &workload.baseline.subscriptions {
+            let subscriber = Subscriber { input, rollout, run, node, is_settled: OnceCell::new() };
             outcomes.extend(subscriber.assess(topics));
         }
     }
@@ -129,9 +126,7 @@ struct Subscriber<'i, 'a> {
     rollout: &'a Rollout,
     run: &'a HostRun,
     node: &'a NodeAlias,
-    baseline: &'a WorkloadBaseline,
     is_settled: OnceCell<bool>,
-    is_market_closed: OnceCell<bool>,
 }
 
 impl<'a> Subscriber<'_, 'a> {
@@ -160,7 +155,7 @@ impl<'a> Subscriber<'_, 'a> {
                 EvidenceState::Fails(why.clone(), Reaction::Wait)
             }
             (Some(status), _) if status.health == SubscriptionHealth::Healthy => {
-                self.judge_flow(topic, status.flow)
+                EvidenceState::Works
             }
             (Some(status), _) => self.suspect(&status.topic),
         };
@@ -172,7 +167,7 @@ impl<'a> Subscriber<'_, 'a> {
     }
 
     fn object_name(&self, topic: &str) -> String {
-        format!("{}/{}/{topic}", self.node, ObjectKind::Subscription)
+        subscription_name(self.node, topic)
     }
 
     fn is_settled(&self) -> bool {
@@ -180,11 +175,8 @@ impl<'a> Subscriber<'_, 'a> {
     }
 
     fn judge_unlisted(&self, topic: &str, facts: &Result<&HostFacts, Reason>) -> EvidenceState {
-        let Self { input, rollout, run, node, .. } = *self;
-        let name = self.object_name(topic);
-        let is_given_up = rollout.caveats.given_up.contains(&name)
-            || run.missing_objects.contains(&name)
-            || input.accepted_losses.contains(&name);
+        let Self { input, run, node, .. } = *self;
+        let is_given_up = is_given_up(input, run, &self.object_name(topic));
         let is_dead = input.state.hosts.get(&run.host).is_none_or(|it| it.declared_dead.is_some());
         if is_dead || run.may_be_down() || facts.as_ref().is_ok_and(|it| !is_running(it, node)) {
             return EvidenceState::NotChecked(Exemption::NodeUnavailable);
@@ -201,8 +193,8 @@ impl<'a> Subscriber<'_, 'a> {
     }
 
     fn reported_failure(&self, topic: &str) -> Option<EvidenceState> {
-        if let Some(kind) = self.rollout.pending_losses.get(&self.object_name(topic)) {
-            return Some(self.stopped(topic, *kind));
+        if self.rollout.pending_losses.get(&self.object_name(topic)) == Some(&LossKind::Gone) {
+            return Some(loss(self.rollout, self.node, topic, LossKind::Gone));
         }
         let mut reasons =
             self.rollout.waiting.iter().chain(self.rollout.halt_causes.iter().flatten());
@@ -223,40 +215,9 @@ impl<'a> Subscriber<'_, 'a> {
         let is_soaking = run.phase() == HostPhase::Recovering && soak_end_ms(input).is_none();
         let is_reported = rollout.pending_losses.contains_key(&self.object_name(topic));
         if is_reported || (!is_soaking && self.is_settled()) {
-            self.stopped(topic, LossKind::Gone)
+            loss(rollout, self.node, topic, LossKind::Gone)
         } else {
             self.suspect(topic)
-        }
-    }
-
-    /// Silence counts only at the end of a soak. At any other time, no restart explains it.
-    fn judge_flow(&self, topic: &str, flow: Option<Flow>) -> EvidenceState {
-        let Self { input, rollout, .. } = *self;
-        let was_flowing = self.baseline.flowing.contains(&(self.node.clone(), topic.to_owned()));
-        let is_reported =
-            was_flowing && rollout.pending_losses.contains_key(&self.object_name(topic));
-        let is_current = rollout.has_begun() || rollout.plan.soak_first.contains(&self.run.host);
-        let is_due = is_current && soak_end_ms(input).is_some() && was_flowing;
-        let is_market_closed =
-            || *self.is_market_closed.get_or_init(|| have_unrelated_feeds_stopped(input, rollout));
-
-        match flow {
-            Some(Flow::Steady | Flow::Active) => EvidenceState::Works,
-            // A reported silence stands until messages arrive. The next arm would count it as
-            // working.
-            Some(Flow::Quiet | Flow::Silent) | None if is_reported => {
-                self.stopped(topic, LossKind::Silent)
-            }
-            Some(Flow::Quiet | Flow::Silent) | None if !is_due => EvidenceState::Works,
-            None => EvidenceState::NotChecked(Exemption::Unreadable),
-            Some(_) if rollout.is_repairing() => {
-                EvidenceState::NotChecked(Exemption::ToleratedSilence)
-            }
-            Some(Flow::Silent) if is_market_closed() => {
-                EvidenceState::NotChecked(Exemption::ToleratedSilence)
-            }
-            Some(Flow::Silent) if self.is_settled() => self.stopped(topic, LossKind::Silent),
-            Some(Flow::Quiet | Flow::Silent) => self.suspect(topic),
         }
     }
 
@@ -274,45 +235,42 @@ impl<'a> Subscriber<'_, 'a> {
         let remedy = "that takes two minutes at most";
         EvidenceState::Suspect(Reason::new(Code::NodeProbed, self.node.as_str(), evidence, remedy))
     }
-
-    fn stopped(&self, topic: &str, kind: LossKind) -> EvidenceState {
-        let topic = quoted(topic);
-        let id = &self.rollout.id;
-        let evidence = match kind {
-            LossKind::Gone => format!("the subscription {topic} was healthy before, and is gone"),
-            LossKind::Silent => {
-                format!(
-                    "the subscription {topic} got messages until the restart, and gets none now"
-                )
-            }
-        };
-        let remedy = format!(
-            "start its feed, or subscribe again. Then `grayfin rollout resume {id}`, which \
-             accepts what is still gone or silent"
-        );
-        let why = Reason::new(Code::FeedStopped, self.node.as_str(), evidence, remedy);
-        EvidenceState::Fails(why, Reaction::Pause(kind))
-    }
 }
 
-/// Whether at least half of the steady feeds have stopped whose two ends this rollout has not
-/// touched. Then the source has, as when a market closes.
-fn have_unrelated_feeds_stopped(input: &GateInput<'_>, rollout: &Rollout) -> bool {
-    let is_untouched = |host: &HostId| rollout.upgraded_hosts().all(|run| run.host != *host);
-    let mut flows = Vec::new();
-    for (host, workload) in rollout.workloads.iter().filter(|(host, _)| is_untouched(host)) {
-        let statuses = input.workload(host).into_iter().flat_map(|it| &it.subscriptions);
-        // A host may publish what it has got from an upgraded one.
-        if statuses.clone().any(|it| has_upgraded_publisher(input, &it.topic)) {
-            continue;
-        }
-        let unrelated = statuses
-            .filter(|it| workload.baseline.flowing.contains(&(it.node.clone(), it.topic.clone())));
-        flows.extend(unrelated.filter_map(|it| it.flow));
-    }
+/// Whether an operator has accepted the loss of a host's object.
+pub(super) fn is_given_up(input: &GateInput<'_>, run: &HostRun, name: &String) -> bool {
+    input.rollout.is_some_and(|it| it.caveats.given_up.contains(name))
+        || run.missing_objects.contains(name)
+        || input.accepted_losses.contains(name)
+}
 
-    let stopped = flows.iter().filter(|it| matches!(it, Flow::Quiet | Flow::Silent)).count();
-    stopped > 0 && stopped >= flows.len().div_ceil(2)
+/// The failure of a subscription that is gone or silent.
+pub(super) fn loss(
+    rollout: &Rollout,
+    node: &NodeAlias,
+    topic: &str,
+    kind: LossKind,
+) -> EvidenceState {
+    let topic = quoted(topic);
+    let evidence = match kind {
+        LossKind::Gone => format!("the subscription {topic} was healthy before, and is gone"),
+        LossKind::Silent => {
+            format!("the subscription {topic} got messages before the last stop, and gets none now")
+        }
+    };
+
+    let id = &rollout.id;
+    let limit = format_duration(FEED_WAIT_MS);
+    let remedy = if rollout.state == RolloutState::Running && !rollout.is_resting() {
+        format!(
+            "it continues when the feed is back, and halts after {limit}. Only if you accept the \
+             loss: `grayfin rollout resume {id}`"
+        )
+    } else {
+        "start its feed, or subscribe again".to_owned()
+    };
+    let why = Reason::new(Code::FeedStopped, node.as_str(), evidence, remedy);
+    EvidenceState::Fails(why, Reaction::AwaitFeed(kind))
 }
 
 /// Whether no node of another host is down, or was until a moment ago. An election is shorter than

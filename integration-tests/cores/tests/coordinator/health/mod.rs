@@ -7,4 +7,4 @@ mod deadlines;
 mod drawn;
 mod matrix;
 mod oracle;
-mod site;
+pub(crate) mod site;

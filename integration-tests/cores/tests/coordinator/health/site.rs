@@ -121,7 +121,7 @@ pub(super) struct HealthSite {
 }
 
 /// Gives a world the timings of production, and host agents that probe nodes.
-pub(super) fn production_world(mut world: World) -> World {
+pub(crate) fn production_world(mut world: World) -> World {
     world.policy = Policy::default();
     world.step_ms = 1_000;
     world.look_ms = 5_000;

@@ -57,6 +57,7 @@ fn gates_that_judge_by_facts_hold_when_these_are_missing_or_stale() {
         Gate::AcceptsWrites,
         Gate::Latency,
         Gate::Subscriptions,
+        Gate::Feeds,
         Gate::JobsDue,
         Gate::Admitted,
         Gate::Replication,

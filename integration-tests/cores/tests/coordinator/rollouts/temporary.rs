@@ -37,10 +37,6 @@ fn down(world: &mut World) {
     world.until("db2 is down", |w| w.model.of_host(&host(2)).all(|n| !n.up));
 }
 
-fn phase_of_db2(world: &World) -> HostPhase {
-    world.state.rollouts[&world.id].host(&host(2)).unwrap().phase()
-}
-
 fn is_restored(world: &World) -> bool {
     world.state.requested_settings(&cluster()).changes.is_empty()
         && world.model.changed().is_empty()
@@ -232,7 +228,7 @@ fn temporary_settings_are_restored_once_a_failed_host_runs_again() {
 #[test]
 fn recovery_resumes_while_a_startup_script_runs_and_is_suspended_again_after_an_exit() {
     let mut world = world_with_suspended_recovery();
-    world.until("db2 joins", |w| phase_of_db2(w) == HostPhase::Working { step: Step::Join });
+    world.until("db2 joins", |w| w.phase(2) == HostPhase::Working { step: Step::Join });
     world.agents.get_mut(&host(2)).unwrap().stalls = true;
     world.until("they are restored", is_restored);
 
@@ -250,7 +246,7 @@ fn recovery_resumes_once_an_undo_has_started_the_nodes() {
     let mut world = world_with_suspended_recovery();
     world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Undo(Step::Backup));
     down(&mut world);
-    world.until("the undo", |w| phase_of_db2(w) == HostPhase::Working { step: Step::Quiesce });
+    world.until("the undo", |w| w.phase(2) == HostPhase::Working { step: Step::Quiesce });
     world.agents.get_mut(&host(2)).unwrap().stalls = true;
     world.model.start_host(&host(2), world.now_ms);
     world.steps(50);

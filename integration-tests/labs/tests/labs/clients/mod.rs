@@ -1,5 +1,6 @@
 //! What the database's clients notice.
 
+pub(crate) mod feeds;
 pub(crate) mod fresh_memory;
 pub(crate) mod load_balancers;
 pub(crate) mod official_client;

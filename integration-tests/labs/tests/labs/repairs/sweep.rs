@@ -25,6 +25,7 @@ use standin::config::Role;
 
 use self::faults::Fault;
 use crate::{
+    clients::workload::wait_for,
     installation::packages::tell,
     repairs::{alarms::notifications, repair::run},
 };
@@ -130,6 +131,9 @@ impl<'a> Cell<'a> {
         let mut watch = self.lab.grayfin(["rollout", "watch", &self.rollout]);
         let mut watch = watch.stdout(Stdio::null()).kill_on_drop(true).spawn()?;
 
+        if matches!(fault, Fault::SubscriptionGone | Fault::SubscriptionSilent) {
+            return self.play_feed_wait(fault, &node, &before).await;
+        }
         let notification = self.await_notification().await?;
         let status = self.status().await?;
         run(self.lab, &["rollout", "status", &self.rollout], 0).await?;
@@ -157,6 +161,36 @@ impl<'a> Cell<'a> {
         })
         .await?;
         self.finish().await?;
+        Ok(contradictions.into_iter().filter_map(|(holds, text)| holds.then_some(text)).collect())
+    }
+
+    /// A subscription that is gone or silent holds the rollout back, and wakes nobody at first.
+    async fn play_feed_wait(
+        &self,
+        fault: Fault,
+        node: &str,
+        before: &RolloutStatus,
+    ) -> anyhow::Result<Vec<&'static str>> {
+        wait_for(self.lab, &self.rollout, Code::FeedStopped).await?;
+        if self.moment == Moment::Pause {
+            self.lab.steer("resume", &self.rollout).await?;
+        }
+        // Longer than an alarm takes.
+        tokio::time::sleep(Duration::from_secs(45)).await;
+        let status = self.status().await?;
+        let screen = run(self.lab, &["rollout", "status", &self.rollout], 0).await?;
+        ensure!(!fault.spares_clients(self.lab, node).await?, "{fault:?} has no effect");
+
+        fault.remove(self.lab, node).await?;
+        let last_status = self.lab.wait_state(&self.rollout, RolloutState::Succeeded).await?;
+        self.finish().await?;
+        let contradictions = [
+            (status.state != RolloutState::Running, "it does not wait"),
+            (started_hosts(&status) > started_hosts(before), "it stops another host"),
+            (!screen.contains("/trades/save"), "the status does not name the subscription"),
+            (self.notifications().iter().any(|it| it["urgent"] == true), "it wakes somebody"),
+            (!last_status.caveats.is_empty(), "it gives the subscription up"),
+        ];
         Ok(contradictions.into_iter().filter_map(|(holds, text)| holds.then_some(text)).collect())
     }
 

@@ -58,6 +58,12 @@ pub(crate) struct Subscription {
     pub(crate) processed: i64,
     pub(crate) failed: i64,
     pub(crate) queued: i64,
+    /// `batchSize`; 0 if the handler gets each message at once.
+    pub(crate) batch_size: i64,
+    pub(crate) throttle_ms: i64,
+    /// The messages that wait for a full batch, or for the throttle.
+    pub(crate) batched: i64,
+    pub(crate) last_batch_ms: i64,
 }
 
 /// A subscription of any node to a stream table of this one.
@@ -66,6 +72,10 @@ pub(crate) struct Subscriber {
     pub(crate) table: String,
     pub(crate) site: String,
     pub(crate) action: String,
+    /// How many rows were published to it.
+    pub(crate) offset: i64,
+    /// When it was last heard of; `None` for a subscription of this node itself.
+    pub(crate) heard_ms: Option<i64>,
 }
 
 /// Everything that a restart takes away, and the scheduled jobs, which are on disk as well.

@@ -1,5 +1,8 @@
 //! Subscriptions to stream tables, and what `getStreamingStat` says of them.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use standin_lang::eval::CallError;
 use standin_lang::value::{Cell, Type, Value, Vector};
 
@@ -7,7 +10,7 @@ use super::memory::{Subscriber, Subscription};
 use super::table::{Rows, int, nullable_int, text};
 use super::{AllowedNodes, AllowedUsers, Call, Function, Outcome, f, remote};
 use crate::faults::Kind;
-use crate::node::Node;
+use crate::node::{Node, log::local_ms};
 use crate::quirks::Quirk;
 
 pub(super) const FUNCTIONS: &[Function] = &[
@@ -64,6 +67,12 @@ pub(super) const ORCA: &str = "orca_";
 /// From this version on topics of Raft groups have forms of their own, and `getStreamingStat` fails where
 /// the node publishes nothing.
 const NEW_FORMS: [u32; 4] = [3, 0, 5, 0];
+/// Before this version, `subWorkers` lists a subscription only after its first message.
+const LISTS_IDLE_SINCE: [u32; 4] = [2, 0, 11, 0];
+/// A heartbeat stands for the connection between two nodes: it ends with the subscriber, and comes back after
+/// a restart of the publisher.
+const HEARTBEAT: Duration = Duration::from_millis(250);
+const CONNECTION_LOST_MS: i64 = 3_000;
 /// Where `maxPubConnections` is 0, its default.
 const NO_PUBLISHING: &str = "The feature of publish is not enabled. RefId: S00001";
 
@@ -147,10 +156,12 @@ async fn subscribe(call: &mut Call<'_>) -> Outcome {
     let site = call.node.shared.site.address();
     let args = vec![Value::string(&table), Value::string(site), Value::string(&action)];
     let function = standin_lang::value::Function::named("standinSubscriber");
-    let publisher = remote::run_at(call, &server, &function, args).await?;
+    let publisher = remote::run_at(call, &server, &function, args.clone()).await?;
     let published_by = publisher.as_i64().filter(|group| *group > 0);
     let topic = topic(call, &server, &table, &action, published_by).await?;
     let worker = assign_worker(call);
+    let number = |place| call.optional(place).and_then(Value::as_i64);
+    let is_remote = server != call.node.shared.alias();
     let subscription = Subscription {
         topic: topic.clone(),
         worker,
@@ -161,9 +172,27 @@ async fn subscribe(call: &mut Call<'_>) -> Outcome {
         processed: 0,
         failed: 0,
         queued: 0,
+        batch_size: number(6).unwrap_or(0),
+        throttle_ms: number(7).unwrap_or(1) * 1_000,
+        batched: 0,
+        last_batch_ms: local_ms(),
     };
     call.node.memory.subscriptions().push(subscription);
+    if is_remote {
+        tokio::spawn(stay_connected(Arc::clone(call.node), topic.clone(), args));
+    }
     Ok(Value::string(topic))
+}
+
+async fn stay_connected(node: Arc<Node>, topic: String, args: Vec<Value>) {
+    let function = standin_lang::value::Function::named("standinSubscriber");
+    let server = || {
+        node.memory.subscriptions().iter().find(|it| it.topic == topic).map(|it| it.server.clone())
+    };
+    while let Some(server) = server() {
+        remote::run_internal_at(&node, &server, &function, args.clone()).await.ok();
+        tokio::time::sleep(HEARTBEAT).await;
+    }
 }
 
 async fn unsubscribe(call: &mut Call<'_>) -> Outcome {
@@ -182,9 +211,11 @@ async fn unsubscribe(call: &mut Call<'_>) -> Outcome {
 }
 
 fn remove_subscriber(call: &Call<'_>) -> Outcome {
-    let subscriber =
-        Subscriber { table: call.text(0)?, site: call.text(1)?, action: call.text(2)? };
-    call.node.memory.subscribers().retain(|it| *it != subscriber);
+    let key = (call.text(0)?, call.text(1)?, call.text(2)?);
+    call.node
+        .memory
+        .subscribers()
+        .retain(|it| (&it.table, &it.site, &it.action) != (&key.0, &key.1, &key.2));
     Ok(Value::Nothing)
 }
 
@@ -198,10 +229,14 @@ fn assign_worker(call: &Call<'_>) -> i64 {
 
 /// How a subscribing node makes itself known to the publishing one, which answers the table's Raft group.
 fn subscriber(call: &Call<'_>) -> Outcome {
-    let subscriber =
-        Subscriber { table: call.text(0)?, site: call.text(1)?, action: call.text(2)? };
+    let (table, site, action) = (call.text(0)?, call.text(1)?, call.text(2)?);
     let mut subscribers = call.node.memory.subscribers();
-    subscribers.retain(|known| *known != subscriber);
+    let known = subscribers
+        .iter()
+        .position(|it| (&it.table, &it.site, &it.action) == (&table, &site, &action));
+    let offset = known.map_or(0, |index| subscribers.remove(index).offset);
+    let heard_ms = (site != call.node.shared.site.address()).then(local_ms);
+    let subscriber = Subscriber { table, site, action, offset, heard_ms };
     if !publishes(call.node) {
         return Err(CallError::text(NO_PUBLISHING));
     }
@@ -225,6 +260,9 @@ fn streaming_stat(call: &Call<'_>) -> Outcome {
             NO_PUBLISHING
         }));
     }
+    let is_connected =
+        |it: &Subscriber| it.heard_ms.is_none_or(|ms| local_ms() - ms < CONNECTION_LOST_MS);
+    node.memory.subscribers().retain(is_connected);
     let tables = [
         ("pubConns", pub_conns(node)?),
         ("subConns", sub_conns(node)?),
@@ -277,9 +315,13 @@ fn pub_tables(node: &Node) -> Outcome {
         ("msgOffset", Type::Long),
         ("actions", Type::String),
     ]);
-    for subscriber in node.memory.subscribers().iter() {
+    for subscriber in node.memory.subscribers().iter_mut() {
+        if traffic(node, &subscriber.action).is_some() {
+            subscriber.offset += 10;
+        }
         let actions = text(subscriber.action.clone());
-        rows.push([text(subscriber.table.clone()), text(subscriber.site.clone()), int(0), actions]);
+        let offset = int(subscriber.offset);
+        rows.push([text(subscriber.table.clone()), text(subscriber.site.clone()), offset, actions]);
     }
     rows.into_outcome()
 }
@@ -298,27 +340,30 @@ fn persist_workers(node: &Node) -> Outcome {
     Value::table(columns).map_err(|error| CallError::Error(error.to_string()))
 }
 
+/// What the fault `stream_traffic` says of an action on this node.
+fn traffic(node: &Node, action: &str) -> Option<String> {
+    let rules = node.shared.faults.get(Kind::StreamTraffic)?;
+    let traffic = rules.split_whitespace().find_map(|rule| {
+        let rule = rule.strip_prefix(action)?.strip_prefix('=')?;
+        let Some((traffic, version)) = rule.split_once('@') else { return Some(rule) };
+        (version == node.shared.version.to_string()).then_some(traffic)
+    });
+    traffic.map(str::to_owned)
+}
+
 /// No handler runs here. Ten messages arrive between two readings of the counters. The subscriptions of a worker share
 /// its queue, so one that is stuck holds up the others.
 fn deliver_messages(node: &Node, subscriptions: &mut [Subscription]) {
-    let rules = node.shared.faults.get(Kind::StreamTraffic).unwrap_or_default();
-    let traffic = |subscription: &Subscription| {
-        rules.split_whitespace().find_map(|rule| {
-            let rule = rule.strip_prefix(&subscription.action)?.strip_prefix('=')?;
-            let Some((traffic, version)) = rule.split_once('@') else { return Some(rule) };
-            (version == node.shared.version.to_string()).then_some(traffic)
-        })
-    };
     let stuck_workers: Vec<i64> = subscriptions
         .iter()
-        .filter(|it| traffic(it) == Some("stuck"))
+        .filter(|it| traffic(node, &it.action).as_deref() == Some("stuck"))
         .map(|it| it.worker)
         .collect();
     for subscription in subscriptions {
-        match traffic(subscription) {
+        match traffic(node, &subscription.action).as_deref() {
             Some(_) if stuck_workers.contains(&subscription.worker) => subscription.queued += 10,
             Some("flowing") => {
-                subscription.processed += 10 + std::mem::take(&mut subscription.queued);
+                subscription.batched += 10 + std::mem::take(&mut subscription.queued);
             }
             Some("replaying") => {
                 subscription.processed += 5;
@@ -326,6 +371,12 @@ fn deliver_messages(node: &Node, subscriptions: &mut [Subscription]) {
             }
             Some("failing") => subscription.failed += 10,
             Some(_) | None => {}
+        }
+
+        let is_throttle_over = local_ms() - subscription.last_batch_ms >= subscription.throttle_ms;
+        if subscription.batched >= subscription.batch_size || is_throttle_over {
+            subscription.processed += std::mem::take(&mut subscription.batched);
+            subscription.last_batch_ms = local_ms();
         }
     }
 }
@@ -353,7 +404,10 @@ fn sub_workers(node: &Node) -> Outcome {
     let ordinary = node.shared.has(Quirk::RaftGroupZero).then_some(0);
     let mut subscriptions = node.memory.subscriptions();
     deliver_messages(node, &mut subscriptions);
-    for subscription in subscriptions.iter() {
+    let lists_idle = node.shared.version.is_at_least(LISTS_IDLE_SINCE);
+    let is_listed =
+        |it: &&Subscription| lists_idle || it.processed + it.failed + it.queued + it.batched > 0;
+    for subscription in subscriptions.iter().filter(is_listed) {
         let sharing = subscriptions.iter().filter(|it| it.worker == subscription.worker);
         let queue_depth: i64 = sharing.map(|it| it.queued).sum();
         let error = if subscription.failed > 0 {
@@ -371,8 +425,8 @@ fn sub_workers(node: &Node) -> Outcome {
             int(-1),
             Cell::Null,
             text(error),
-            int(0),
-            int(1_000),
+            int(subscription.batch_size),
+            int(subscription.throttle_ms),
         ];
         let group = nullable_int(subscription.raft_group.or(ordinary));
         let names = [int(subscription.worker), topic, text("tcp")];

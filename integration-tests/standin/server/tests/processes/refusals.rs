@@ -196,7 +196,7 @@ async fn in_memory_objects_are_gone_after_a_restart() {
     let topic = cluster.eval("node2", subscribe).await.unwrap();
     assert!(topic.as_str().unwrap().ends_with(":node1/trades/act"));
     let workers = "exec count(*) from getStreamingStat().subWorkers";
-    assert_eq!(cluster.number("node2", workers).await, 1);
+    assert_eq!(cluster.number("node2", workers).await, 0, "this version awaits the first message");
     let published = "exec count(*) from getStreamingStat().pubTables";
     assert_eq!(cluster.number("node1", published).await, 1);
     let shared = "exec count(*) from objs(true) where shared == true";
