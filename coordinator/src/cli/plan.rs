@@ -2,6 +2,7 @@
 
 mod args;
 mod assess;
+mod screen;
 
 use std::time::Duration;
 
@@ -12,22 +13,18 @@ use grayfin_proto::{
     v1::{StartAnswer, StartRequest},
 };
 use grayfin_types::{
-    CheckName, ClusterId, NodeAlias, RolloutId, RolloutKind,
-    assessment::compatibility::describe_compatibility,
-    host::{BackupClass, BackupPart},
-    memory::describe_objects,
-    plan::{
-        CanarySpec, HostPlan, Plan, PlanRequest, PlanResponse, RecoveryPolicy, RemainingCapacity,
-        UpgradeMode,
-    },
-    reason::{CheckDecision, CheckReport, Observed},
+    CheckName, ClusterId, RolloutId, RolloutKind,
+    plan::{Plan, PlanRequest, PlanResponse},
+    reason::{CheckDecision, CheckReport},
     rollback::RISK,
-    status_view::{CheckResult, Preflight, PreflightOutcome},
-    text::{format_bytes, format_duration, format_estimate, pluralize, quoted},
+    status_view::PreflightOutcome,
+    text::{format_duration, pluralize},
 };
 use serde_json::json;
 
-use self::assess::draw_assessment_summary;
+#[cfg(test)]
+pub(crate) use self::screen::draw_plan;
+use self::screen::{append_assessment, append_start_command, draw_plan_response};
 pub(crate) use self::{
     args::{PlanArgs, RestartArgs, RollbackArgs, RolloutOptionArgs},
     assess::{AssessArgs, run},
@@ -36,10 +33,10 @@ use crate::cli::{
     client::{Client, new_request_id, operator_client},
     output::{Error, Exit, Output},
     status_view,
-    text::{TableRow, Text, Tone},
+    text::{Text, Tone},
     watch,
 };
-use crate::legacy::coordinators::{NO_TIMES, explain_old_coordinator};
+use crate::legacy::coordinators::explain_old_coordinator;
 
 /// The coordinator takes up to 45 s to reply (it hashes and scans a package).
 pub(super) const PLAN_MAX: Duration = Duration::from_secs(75);
@@ -69,11 +66,7 @@ pub(crate) async fn plan(
     output: Output,
 ) -> Result<Exit, Error> {
     let response = fetch_plan(client, &args.to_request(client, "plan").await?, output).await?;
-    output.print_view(&response, |width| {
-        let mut text = draw_plan_response(&response, verbose, width);
-        append_start_command(&mut text, &response, width);
-        text
-    })?;
+    output.print_view(&response, |width| draw_plan_response(&response, verbose, width))?;
     Ok(plan_exit_code(&response))
 }
 
@@ -379,40 +372,6 @@ fn report_running_scan(response: &PlanResponse, output: Output) -> bool {
     true
 }
 
-/// Appends a summary of the known problems of the versions.
-fn append_assessment(text: &mut Text, answer: &PlanResponse, width: usize) {
-    let has_nothing_to_do =
-        status_view::preflight_result(answer).outcome == PreflightOutcome::NothingToDo;
-    if let Some(assessment) = answer.assessment.as_ref().filter(|_| !has_nothing_to_do) {
-        text.blank_line();
-        text.append(draw_assessment_summary(assessment, width));
-    }
-}
-
-fn append_start_command(text: &mut Text, response: &PlanResponse, width: usize) {
-    if let Some(preflight) = &response.preflight
-        && let Some(command) = &preflight.start_command
-    {
-        text.blank_line();
-        if let Some(warning) = &preflight.start_warning {
-            text.paragraph(Tone::Wait, "", warning, width);
-        }
-        text.paragraph(
-            Tone::Title,
-            "",
-            "Only your consent is missing. If you agree to all of the above:",
-            width,
-        );
-        text.command(command);
-    }
-}
-
-fn draw_plan_response(answer: &PlanResponse, verbose: bool, width: usize) -> Text {
-    let mut text = draw_plan(answer, verbose, width);
-    append_assessment(&mut text, answer, width);
-    text
-}
-
 fn plan_exit_code(answer: &PlanResponse) -> Exit {
     let is_blocking = |finding: &CheckReport| {
         finding.overridden.is_none() && matches!(finding.decision, CheckDecision::Block { .. })
@@ -462,371 +421,6 @@ pub(crate) fn not_started_error(request: &PlanRequest, findings: &[CheckReport])
         error.exit = Exit::Waiting;
     }
     error
-}
-
-/// Draws what a rollout would do. `verbose` adds what is the same in every rollout, and every
-/// directory.
-pub(crate) fn draw_plan(answer: &PlanResponse, verbose: bool, width: usize) -> Text {
-    let preflight = status_view::preflight_result(answer);
-    let mut out = Text::default();
-    let has_work = preflight.outcome != PreflightOutcome::NothingToDo;
-    if has_work && let Some(plan) = &answer.plan {
-        draw_order(&mut out, plan, &preflight, width);
-        out.blank_line();
-        draw_settings(&mut out, plan, verbose, width);
-        for note in &preflight.notes {
-            out.paragraph(Tone::Plain, "note            ", note, width);
-        }
-        if verbose {
-            for host in plan.hosts.iter().filter(|host| !host.already_done) {
-                out.blank_line();
-                draw_host_details(&mut out, host, width);
-            }
-            out.blank_line();
-        }
-        out.paragraph(Tone::Title, "fallback        ", plan.fallback(), width);
-        if answer.preflight.is_none() {
-            out.paragraph(Tone::Faint, "", NO_TIMES, width);
-        }
-        out.blank_line();
-    }
-
-    let has_open_checks = preflight.checks.iter().any(|check| check.result != CheckResult::Pass);
-    if has_open_checks && has_work {
-        status_view::draw_blockers(&mut out, &preflight.checks, width);
-    }
-    out.paragraph(status_view::outcome_tone(preflight.outcome), "", &preflight.text, width);
-    out
-}
-
-/// Draws the order of the hosts, its reasons, and what stays up meanwhile.
-fn draw_order(out: &mut Text, plan: &Plan, preflight: &Preflight, width: usize) {
-    let pending: Vec<&HostPlan> = plan.hosts.iter().filter(|host| !host.already_done).collect();
-    draw_order_title(out, plan, preflight, pending.len(), width);
-
-    out.blank_line();
-    let head = ["", "HOST", "TIME", "CONTROLLERS", "DATA NODES", "COPIES"];
-    let mut rows = vec![TableRow::new(Tone::Title, head)];
-    for group in group_into_rows(&pending, preflight) {
-        let [time, controllers, data_nodes, copies] = &group.cells;
-        let names = format_hosts(&group.hosts);
-        let cells =
-            [&group.first_number.to_string(), &names, time, controllers, data_nodes, copies];
-        rows.push(TableRow::new(Tone::Plain, cells.map(String::as_str)));
-    }
-    out.table(&rows, 1, width);
-    draw_reasons(out, &pending, width);
-
-    let finished: Vec<&HostPlan> = plan.hosts.iter().filter(|host| host.already_done).collect();
-    if !finished.is_empty() {
-        let text = if finished.iter().any(|it| plan.keeps_version(&it.host)) {
-            format!("{}: not restarted", format_hosts(&finished))
-        } else {
-            format!("{}: already on {}", format_hosts(&finished), plan.target)
-        };
-        out.paragraph(Tone::Plain, "", &text, width);
-    }
-}
-
-/// Draws the kind of rollout, its number of hosts, and its estimated time.
-fn draw_order_title(
-    out: &mut Text,
-    plan: &Plan,
-    preflight: &Preflight,
-    host_count: usize,
-    width: usize,
-) {
-    let time = preflight
-        .time
-        .as_ref()
-        .map_or_else(String::new, |time| format!(", about {}", format_estimate(time.ms)));
-    let hosts = pluralize(host_count, "host");
-    let title = match plan.kind() {
-        RolloutKind::Restart => {
-            format!("restart of {}: {hosts}, one at a time{time}", plan.cluster)
-        }
-        RolloutKind::Rollback => {
-            let cluster = &plan.cluster;
-            let target = &plan.target;
-            format!("rollback of {cluster} to {target}: {hosts}, one at a time{time}")
-        }
-        RolloutKind::Upgrade | RolloutKind::Turn => {
-            format!("{} to {}: {hosts}, one at a time{time}", plan.cluster, plan.target)
-        }
-    };
-    out.paragraph(Tone::Title, "", &title, width);
-    if let Some(time) = &preflight.time {
-        out.paragraph(Tone::Faint, "time: ", &time.basis, width);
-    }
-}
-
-/// Hosts that share a row of the order table.
-struct PlanRowGroup<'a> {
-    /// The place of the first host in the order, from 1.
-    first_number: usize,
-    cells: [String; 4],
-    hosts: Vec<&'a HostPlan>,
-}
-
-/// Gives each host a row. In a long table, consecutive hosts with equal cells share one.
-fn group_into_rows<'a>(pending: &[&'a HostPlan], preflight: &Preflight) -> Vec<PlanRowGroup<'a>> {
-    let is_long = pending.len() > ROWS_MAX;
-    let mut groups: Vec<PlanRowGroup<'a>> = Vec::new();
-    for (index, &host) in pending.iter().enumerate() {
-        let cells = order_cells(host, preflight);
-        match groups.last_mut() {
-            Some(last) if is_long && last.cells == cells => last.hosts.push(host),
-            Some(_) | None => {
-                groups.push(PlanRowGroup { first_number: index + 1, cells, hosts: vec![host] });
-            }
-        }
-    }
-    groups
-}
-
-/// Returns a host's time, and the controllers, data nodes and copies that stay up meanwhile.
-fn order_cells(host: &HostPlan, preflight: &Preflight) -> [String; 4] {
-    let ms = preflight.hosts.iter().find(|time| time.host == host.host).map(|time| time.ms);
-    let RemainingCapacity {
-        controllers,
-        controllers_of,
-        data_nodes,
-        data_nodes_of,
-        replicas_min,
-        ..
-    } = &host.stays;
-    [
-        ms.map_or_else(String::new, format_estimate),
-        format!("{controllers} of {controllers_of} up"),
-        format!("{data_nodes} of {data_nodes_of} up"),
-        replicas_min.map_or_else(|| "-".to_owned(), |least| format!("{least} left")),
-    ]
-}
-
-/// Up to this many hosts get a row each; beyond that, identical rows are merged.
-const ROWS_MAX: usize = 12;
-
-fn format_hosts(hosts: &[&HostPlan]) -> String {
-    match hosts {
-        [] => String::new(),
-        [only] => only.host.to_string(),
-        [first, second] => format!("{}, {}", first.host, second.host),
-        [first, .., last] => {
-            let count = pluralize(hosts.len(), "host");
-            translate(&format!("{} to {} ({count})", first.host, last.host)).into_owned()
-        }
-    }
-}
-
-/// Draws the reasons for the order; hosts with the same reason share a line.
-fn draw_reasons(out: &mut Text, hosts: &[&HostPlan], width: usize) {
-    let mut groups: Vec<(&str, Vec<&HostPlan>)> = Vec::new();
-    for host in hosts {
-        match groups.iter_mut().find(|(reason, _)| *reason == host.reason) {
-            Some((_, group)) => group.push(host),
-            None => groups.push((&host.reason, vec![*host])),
-        }
-    }
-    for (reason, hosts) in groups {
-        out.named_paragraph(Tone::Plain, &format_hosts(&hosts), reason, width);
-    }
-}
-
-/// Draws the settings common to all hosts. Defaults are omitted unless `verbose` is set.
-fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
-    let mut line = |label: &str, text: &str| {
-        out.paragraph(Tone::Plain, &format!("{label:<16}"), text, width);
-    };
-
-    list_software(plan, &mut line);
-    list_schedule(plan, &mut line);
-    list_health_checks(plan, &mut line);
-    list_technical_details(plan, verbose, &mut line);
-    list_risks(plan, verbose, &mut line);
-}
-
-/// Calls `line` with a label and a text for the package, each plugin, and the compatibility.
-fn list_software(plan: &Plan, line: &mut impl FnMut(&str, &str)) {
-    let package = &plan.package;
-    if !plan.kind().is_restart() {
-        line("package", &format!("{}, {}", package.file, format_bytes(package.bytes)));
-        for archive in &plan.plugins {
-            line("plugin", &format!("{}, {}", archive.file, format_bytes(archive.bytes)));
-        }
-    }
-    if plan.kind().is_upgrade() {
-        line("compatibility", &describe_compatibility(&plan.compatibility));
-    }
-}
-
-fn list_schedule(plan: &Plan, line: &mut impl FnMut(&str, &str)) {
-    if let Some(time) = &plan.schedule.not_before {
-        let text = match time.at_ms.checked_sub(grayfin_proto::clock::wall_ms()) {
-            Some(left_ms) => format!("{}, in about {}", time.text, format_estimate(left_ms)),
-            None => format!("{}, which has passed: it begins at once", time.text),
-        };
-        line("not before", &text);
-    }
-    if let Some(change) = &plan.schedule.change {
-        line("change ticket", &quoted(change));
-    }
-}
-
-fn list_health_checks(plan: &Plan, line: &mut impl FnMut(&str, &str)) {
-    line("canary", &describe_canary(&plan.canary));
-    let soak = format!("the cluster must be healthy for {}", format_duration(plan.policy.soak_ms));
-    line("after each host", &soak);
-    if plan.site_check && !plan.is_overridden(CheckName::SiteCheck) {
-        line("site check", "must pass before each host, and all through that time");
-    }
-}
-
-/// Lists what is shown only with `verbose`, or if it is unusual.
-fn list_technical_details(plan: &Plan, verbose: bool, line: &mut impl FnMut(&str, &str)) {
-    let shows_package_details = verbose && !plan.kind().is_restart();
-    if shows_package_details {
-        line("SHA-256", &plan.package.sha256);
-    }
-    if verbose {
-        line("plan", &plan.hash);
-    }
-    if verbose || plan.policy.recovery == RecoveryPolicy::Suspend {
-        line("recovery", describe_recovery(plan.policy.recovery));
-    }
-    let script_hosts = script_mode_hosts(plan);
-    if shows_package_details || !script_hosts.is_empty() {
-        line("replaced by", &describe_mode(plan, &script_hosts));
-    }
-    let sigkill = describe_sigkill(plan);
-    if verbose || sigkill.is_some() {
-        line("SIGKILL", sigkill.as_deref().unwrap_or("never"));
-    }
-}
-
-/// Lists ignored checks, accepted losses, and what else may be lost.
-fn list_risks(plan: &Plan, verbose: bool, line: &mut impl FnMut(&str, &str)) {
-    for entry in &plan.overrides {
-        line("ignored check", &format!("{}: {} ({})", entry.gate, quoted(&entry.reason), entry.by));
-    }
-    for loss in &plan.accepted_losses {
-        line("accepted loss", loss);
-    }
-
-    // An in-memory object is `provided_for` if it is expected back after a restart.
-    let memory = plan.hosts.iter().filter(|it| !it.already_done).flat_map(|host| &host.memory);
-    let mut at_risk =
-        Vec::from_iter(memory.filter(|it| !it.survives_restart).map(|it| it.loss_name()));
-    at_risk.retain(|name| !plan.accepted_losses.contains(name));
-    if verbose {
-        at_risk.iter().for_each(|name| line("may be lost", name));
-    } else if !at_risk.is_empty() {
-        line("may be lost", &describe_objects(at_risk));
-    }
-}
-
-/// Draws what is stopped and backed up on a host.
-fn draw_host_details(out: &mut Text, host: &HostPlan, width: usize) {
-    let from = host.from.as_ref().map_or_else(|| "unknown".to_owned(), ToString::to_string);
-    out.line(Tone::Title, format!("{} (now {from})", host.host));
-    let nodes: Vec<String> =
-        host.nodes.iter().map(|node| format!("{} ({})", node.alias, node.role)).collect();
-    out.paragraph(Tone::Plain, "  to be stopped  ", &nodes.join(", "), width);
-    for (id, remaining, total) in &host.stays.groups {
-        let text = format!("{id}: {remaining} of {total} members");
-        out.paragraph(Tone::Plain, "  stays up       ", &text, width);
-    }
-    for object in host.memory.iter().filter(|object| object.survives_restart) {
-        let text = format!("{}, expected back after the start", object.loss_name());
-        out.paragraph(Tone::Plain, "  only in memory ", &text, width);
-    }
-
-    let backup = format!("{} to {}", format_backup_total(&host.backup), host.backup_dir);
-    out.paragraph(Tone::Plain, "  backed up      ", &backup, width);
-    let mut rows = vec![TableRow::new(Tone::Title, ["   ", "SIZE", "NODE", "DIRECTORY"])];
-    for part in host.backup.iter().filter(|part| part.bytes != Observed::Known(None)) {
-        let node = if part.node.is_empty() { &*translate("installation") } else { &part.node };
-        let size = if is_copied(part) { format_part_size(part) } else { "left out".to_owned() };
-        let directory = format!("{} ({})", part.path, part.what);
-        rows.push(TableRow::new(Tone::Plain, ["   ", &size, node, &directory]));
-    }
-    if rows.len() > 1 {
-        out.table(&rows, 3, width);
-    }
-}
-
-/// `None` if no node may be killed.
-fn describe_sigkill(plan: &Plan) -> Option<String> {
-    let nodes: Vec<&str> =
-        plan.hosts.iter().flat_map(|host| &host.may_kill).map(NodeAlias::as_str).collect();
-    match (plan.policy.allow_kill, nodes.as_slice()) {
-        (true, _) => Some("allowed".to_owned()),
-        (false, []) => None,
-        (false, nodes) => Some(format!("only {}, which may not end without it", nodes.join(", "))),
-    }
-}
-
-fn format_backup_total(parts: &[BackupPart]) -> String {
-    let mut sum = 0u64;
-    let mut has_unknown = false;
-    for part in parts.iter().filter(|part| is_copied(part)) {
-        match &part.bytes {
-            Observed::Known(bytes) => sum = sum.saturating_add(bytes.unwrap_or(0)),
-            Observed::Unknown(_) => has_unknown = true,
-        }
-    }
-    if has_unknown { format!("{} or more", format_bytes(sum)) } else { format_bytes(sum) }
-}
-
-/// Host agents never copy optional parts.
-fn is_copied(part: &BackupPart) -> bool {
-    part.class != BackupClass::Optional
-}
-
-fn format_part_size(part: &BackupPart) -> String {
-    match &part.bytes {
-        Observed::Known(Some(count)) => format_bytes(*count),
-        Observed::Known(None) => "absent".to_owned(),
-        Observed::Unknown(why) => format!("unknown ({why})"),
-    }
-}
-
-fn script_mode_hosts(plan: &Plan) -> Vec<&str> {
-    let uses_script = |host: &&HostPlan| host.mode.unwrap_or(plan.mode) == UpgradeMode::Script;
-    plan.hosts.iter().filter(uses_script).map(|host| host.host.as_str()).collect()
-}
-
-fn describe_mode(plan: &Plan, script_hosts: &[&str]) -> String {
-    match script_hosts.len() {
-        0 => "Grayfin".to_owned(),
-        count if count == plan.hosts.len() => "your upgrade script".to_owned(),
-        _ => format!("your upgrade script on {}, Grayfin on the others", script_hosts.join(", ")),
-    }
-}
-
-const fn describe_recovery(policy: RecoveryPolicy) -> &'static str {
-    match policy {
-        RecoveryPolicy::Refuse => {
-            "a host that would be down longer than the recovery wait is refused"
-        }
-        RecoveryPolicy::Allow => {
-            "DolphinDB may copy chunks while a host is down; the rollout waits for it"
-        }
-        RecoveryPolicy::Suspend => {
-            "suspended while a host is down; it runs afterwards, even if you had suspended it"
-        }
-    }
-}
-
-fn describe_canary(spec: &CanarySpec) -> String {
-    match spec {
-        CanarySpec::Off => "off, so nobody checks that writes continue".to_owned(),
-        CanarySpec::New { rows_per_second } => {
-            format!("writes {rows_per_second} rows a second into a database of its own")
-        }
-        CanarySpec::Table { database, table, rows_per_second } => {
-            format!("writes {rows_per_second} rows a second into {database}, table {table}")
-        }
-    }
 }
 
 #[cfg(test)]

@@ -496,7 +496,7 @@ pub(crate) const fn outcome_tone(outcome: PreflightOutcome) -> Tone {
     }
 }
 
-fn draw_checks(out: &mut Text, checks: &[Check], width: usize) {
+pub(crate) fn draw_checks(out: &mut Text, checks: &[Check], width: usize) {
     let mut rows = vec![TableRow::new(Tone::Title, ["CHECK", "RESULT", "WHAT WAS SEEN"])];
     for check in checks {
         let (label, tone) = match check.result {

@@ -26,9 +26,8 @@ use crate::{
     plan::{overrides, rollback},
 };
 
-const CLIENTS: &str = "clients that know only one node fail while its host is down: let them \
-                       connect with `highAvailability` on, and with data nodes of several hosts \
-                       in `highAvailabilitySites`";
+const CLIENTS: &str =
+    "clients without `highAvailability` fail while the host of their node is down";
 
 /// The vendor's page on zones lists these operations: they need all replicas, or all data nodes.
 const ZONES: &str = "while a host is down, a cluster with zones refuses dropDatabase, dropTable, \
@@ -67,7 +66,7 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
     notes.extend(setting_notes(input));
     if let Some(plan) = plan.filter(|it| it.kind().controls_nodes()) {
         notes.extend(licence::expiry_note(input));
-        notes.extend(memory::plan_note(plan));
+        notes.extend(memory::plan_note(input, plan));
         notes.extend(scheduled_jobs::plan_notes(input, plan));
         notes.extend(feeds::plan_note(input));
         notes.extend(subscriptions::unjudged_note(input, input.hosts));

@@ -4,11 +4,16 @@ use grayfin_types::{
     Code,
     assessment::screen::Notes,
     known_problems::{Assessment, Evidence, Risk, Severity},
+    plan::{CanarySpec, HostPlan, UpgradeMode},
     proofs::Compatibility,
     reason::Reason,
 };
 
-use super::{args::build_request, assess::draw_assessment, *};
+use super::{
+    args::build_request,
+    assess::{draw_assessment, draw_assessment_summary},
+    *,
+};
 use crate::cli::tests::{
     ensure_fits_in_chinese,
     plans::{answer, sample_plan},

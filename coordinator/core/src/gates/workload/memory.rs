@@ -10,6 +10,7 @@ use grayfin_types::{
     memory::{ExpectedBack, UNGROUPED_MAX, describe_objects, is_shared_kind},
     plan::{HostPlan, Plan, PlanRequest},
     reason::{CheckDecision, CheckReport, Observed, Reason},
+    rollout::RolloutState,
     rule::check_rule,
     text::{join_names, pluralize},
     vouch::VouchedFact,
@@ -195,17 +196,66 @@ pub(crate) fn offer_consent(input: &GateInput<'_>, findings: &mut [CheckReport])
     let list = current_list(input);
     let (mut uncovered, others): (Vec<Reason>, Vec<Reason>) =
         std::mem::take(reasons).into_iter().partition(|why| list.names.contains(&why.subject));
-    if uncovered.len() > UNGROUPED_MAX {
-        uncovered = vec![merge_reasons(input, &uncovered)];
-    }
-    let offer = describe_offer(input, &list.digest);
     let is_needed = !uncovered.is_empty() && finding.overridden.is_none();
-    if let Some(first) = uncovered.first_mut() {
-        first.remedy = format!("{offer}. Otherwise, {remedy}", remedy = first.remedy);
+    let request = input.repeat_request();
+    let is_routine = request.expect_back.is_empty()
+        && !request.for_fleet
+        && did_all_come_back(input, Some(&list.digest), uncovered.iter().map(|why| &why.subject));
+
+    if is_routine && !uncovered.is_empty() {
+        let count = pluralize(uncovered.len(), "object");
+        let digest = &list.digest;
+        let evidence = format!("{count} only in memory; all came back last time");
+        let remedy = format!("add `--expect-back {digest}`");
+        uncovered = vec![Reason::new(Code::MemoryLoss, input.cluster.as_str(), evidence, remedy)];
+    } else {
+        if uncovered.len() > UNGROUPED_MAX {
+            uncovered = vec![merge_reasons(input, &uncovered)];
+        }
+        if let Some(first) = uncovered.first_mut() {
+            let offer = describe_offer(input, &list.digest);
+            first.remedy = format!("{offer}. Otherwise, {remedy}", remedy = first.remedy);
+        }
     }
 
     *reasons = [uncovered, others].concat();
     if is_needed { Some(list.digest) } else { consent_digest }
+}
+
+/// Whether the cluster's last rollout had the same `--expect-back`, and saw each of these objects
+/// again after its restart.
+fn did_all_come_back<'n>(
+    input: &GateInput<'_>,
+    digest: Option<&String>,
+    mut names: impl Iterator<Item = &'n String>,
+) -> bool {
+    let rollouts = input.state.rollouts.values();
+    let rollouts =
+        rollouts.filter(|it| it.cluster == *input.cluster && it.plan.kind().controls_nodes());
+    let Some(last) = rollouts.max_by_key(|it| it.started_ms) else { return false };
+    let has_same_digest = last.plan.expected_back.as_ref().map(|it| &it.digest) == digest;
+    // The scripts may have been removed since.
+    let mut facts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
+    if last.state != RolloutState::Succeeded
+        || !has_same_digest
+        || last.plan.is_overridden(Gate::MemoryLoss)
+        || facts.any(|it| nodes_without_script(it).next().is_some())
+    {
+        return false;
+    }
+
+    let mut returned = BTreeSet::new();
+    for host_plan in last.plan.hosts.iter().filter(|it| !it.already_done) {
+        let Some(run) = last.host(&host_plan.host) else { continue };
+        let expected = host_plan.memory.iter().filter(|it| it.survives_restart);
+        returned.extend(expected.map(MemoryObject::loss_name).filter(|name| {
+            !run.missing_objects.contains(name)
+                && !run.was_gone_before_stop(name)
+                && !last.caveats.given_up.contains(name)
+                && !last.plan.accepted_losses.contains(name)
+        }));
+    }
+    names.all(|name| returned.contains(name))
 }
 
 fn merge_reasons(input: &GateInput<'_>, reasons: &[Reason]) -> Reason {
@@ -304,7 +354,7 @@ fn expected_objects_note(input: &GateInput<'_>, consent: Option<&ExpectedBack>) 
 }
 
 /// Names what a plan merely expects back. Scheduled jobs are on disk.
-pub(crate) fn plan_note(plan: &Plan) -> Option<String> {
+pub(crate) fn plan_note(input: &GateInput<'_>, plan: &Plan) -> Option<String> {
     let objects = plan.hosts.iter().filter(|it| !it.already_done).flat_map(|it| &it.memory);
     let expected = objects.filter(|it| it.survives_restart && it.kind != ObjectKind::ScheduledJob);
     let mut names = Vec::from_iter(expected.map(MemoryObject::loss_name));
@@ -312,6 +362,11 @@ pub(crate) fn plan_note(plan: &Plan) -> Option<String> {
 
     (!names.is_empty()).then(|| {
         let count = pluralize(names.len(), "object");
+        // Without a consent, this lists only what the scripts name.
+        let consent = plan.expected_back.as_ref().or_else(|| stored_consents(input).next());
+        if did_all_come_back(input, consent.map(|it| &it.digest), names.iter()) {
+            return format!("the rollout expects {count} back in memory; all came back last time");
+        }
         let names = describe_objects(names);
         format!("the rollout expects {count} back in memory, and compares after each host: {names}")
     })

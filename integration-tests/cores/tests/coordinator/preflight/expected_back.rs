@@ -102,6 +102,28 @@ fn report_engine_missing(world: &mut World, step: Step) {
 }
 
 #[test]
+fn objects_that_all_came_back_last_time_take_one_line() {
+    let mut world = started(with_feed, request(CANARY));
+    world.finish(RolloutState::Succeeded);
+    world.look_around(NEW);
+    let why = only_refusal(&world, &restart());
+    assert_eq!(why.evidence, "39 objects only in memory; all came back last time");
+    let notes = world.plan(&with_consent(&world, restart())).preflight.unwrap().notes.join("\n");
+    assert!(notes.contains("all came back last time") && !notes.contains("ticks"), "{notes}");
+
+    // One new object, or one that stayed missing, and all are listed again.
+    world.tamper = with_manual_table;
+    world.look_around(NEW);
+    assert!(only_refusal(&world, &restart()).evidence.contains("ticks12"));
+
+    let mut world = started(with_feed, request(CANARY));
+    report_engine_missing(&mut world, Step::Join);
+    world.finish(RolloutState::Succeeded);
+    world.look_around(NEW);
+    assert!(only_refusal(&world, &restart()).evidence.contains("ticks12"));
+}
+
+#[test]
 fn preflight_counts_and_names_every_object_with_shared_tables_first() {
     let why = only_refusal(&site(with_manual_table), &request(CANARY));
     assert!(why.evidence.starts_with("40 objects"), "{why:?}");

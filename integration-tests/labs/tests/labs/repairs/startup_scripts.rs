@@ -100,7 +100,7 @@ async fn a_failure_outlives_an_abort_until_the_script_has_completed() {
 async fn a_script_that_waits_for_the_recovery_and_a_clients_error_halt_nothing() {
     const STARTUP: &str = r#"def awaitChunks() {
     for (attempt in 1..3000) {
-        chunks = rpc(getActiveMaster(), getClusterChunksStatus)
+        chunks = rpc(getControllerAlias(), getClusterChunksStatus)
         if ((exec count(*) from chunks where state != "COMPLETE") == 0) { return attempt }
         sleep(200)
     }

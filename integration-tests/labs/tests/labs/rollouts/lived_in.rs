@@ -135,6 +135,29 @@ async fn one_preflight_and_one_start_upgrade_the_site_while_the_official_client_
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_plan_has_fifty_lines_at_most_and_the_next_one_lists_no_object() {
+    suite::in_lab(&options(FROM), async |lab| {
+        add_packages(lab, [FROM, TO]).await?;
+        let command = printed_command(lab, &["--to", TO]).await?;
+        let plan = lab.cli(&["plan", "--to", TO]).await?.out;
+        ensure!(plan.lines().count() <= 50 && plan.matches("Order10").count() == 1, "{plan}");
+        for risk in ["GF0302", "modules/ta.dos", "lastPrice", "catalogs can be lost", "rollback"] {
+            ensure!(plan.contains(risk), "{risk}");
+        }
+        let plan = run(lab, &["plan", "--to", TO, "--verbose"], 1).await?;
+        ensure!(plan.contains("`--edited-files keep` leaves") && plan.contains("fallback"));
+
+        let id = paste(lab, &command, "tested on staging\ny\n").await?;
+        lab.wait_state(&id, RolloutState::Succeeded).await?;
+        let plan = run(lab, &["plan", "--restart"], 1).await?;
+        ensure!(plan.contains("all came back last time") && !plan.contains("Order10"));
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn the_vendors_script_and_a_rollback_keep_every_object_and_edit() {
     const OLD: &str = "3.00.2.1";
     suite::in_lab(&options(OLD), async |lab| {
