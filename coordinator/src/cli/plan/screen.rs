@@ -139,7 +139,7 @@ fn draw_brief_checks(out: &mut Text, mut checks: Vec<Check>, has_command: bool, 
     let hint = if has_command {
         "`--verbose` shows the remedies, and the rest of the plan"
     } else {
-        "`grayfin plan --verbose` shows the rest of the plan"
+        "with `--verbose`, `grayfin plan` shows the rest"
     };
     out.paragraph(Tone::Faint, "", hint, width);
 }

@@ -58,7 +58,7 @@ fn a_batch_job_is_named_with_its_user_and_is_to_be_waited_for() {
     let why = bench.ask(Gate::MemoryLoss).reasons()[0].clone();
     assert!(why.evidence.contains("`etl`"), "{why:?}");
     assert!(
-        why.remedy.starts_with("wait for its end") && why.remedy.contains("startup.dos submit"),
+        why.remedy.starts_with("wait for its end") && why.remedy.contains("--accept-loss"),
         "{why:?}"
     );
 }

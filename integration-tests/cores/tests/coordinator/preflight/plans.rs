@@ -52,7 +52,7 @@ fn a_plan_says_what_people_notice_while_a_host_is_down() {
     let notes =
         |bench: &GateFixture| bench.world.plan(&request(CanarySpec::Off)).preflight.unwrap().notes;
     let all = notes(&bench);
-    assert!(all.len() == 3 && all[0].contains("`highAvailabilitySites`"), "{all:?}");
+    assert!(all.len() == 3 && all[0].contains("`highAvailability`"), "{all:?}");
 
     let cluster = bench.cluster();
     let (kind, id, members) = ("mvcc".to_owned(), "5".to_owned(), vec![alias("node3")]);
