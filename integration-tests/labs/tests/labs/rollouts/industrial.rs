@@ -168,7 +168,7 @@ async fn six_hosts_go_through_two_releases_while_the_official_client_writes() {
         client.rows(100).await?;
 
         // From the first upgrade on, the startup script submits them.
-        let mut consents = accept_collectors(lab, VERSIONS[1]).await?;
+        let mut consents = Some(accept_collectors(lab, VERSIONS[1]).await?);
         for target in &VERSIONS[1..] {
             if *target == VERSIONS[2] {
                 let screen = run(lab, &["assess", "--to", target], 1).await?;
@@ -178,8 +178,13 @@ async fn six_hosts_go_through_two_releases_while_the_official_client_writes() {
                 }
             }
 
-            let options = format!("--to {target}{}", std::mem::take(&mut consents));
-            let command = printed_command(lab, &Vec::from_iter(options.split(' '))).await?;
+            // Preflight prints no command that accepts a loss.
+            let command = match consents.take() {
+                Some(consents) => format!(
+                    "grayfin rollout start --to {target} --accept-compat-risk YOUR_REASON{consents}"
+                ),
+                None => printed_command(lab, &["--to", target]).await?,
+            };
             let observer = lab.observer()?;
             let id = paste(lab, &command, "tested on staging\ny\n").await?;
             lab.ensure_restarts(&lab.wait_succeeded(&id, target, observer).await?, &[])?;

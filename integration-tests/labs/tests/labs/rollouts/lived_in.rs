@@ -85,8 +85,7 @@ pub(crate) async fn printed_command(lab: &Lab, options: &[&str]) -> anyhow::Resu
     if !command.starts_with("grayfin rollout ") && screen.contains(" WAIT ") {
         return Err(lab_harness::verdict::MaybeFlaky("a check waits".to_owned()).into());
     }
-    let is_short = command.len() <= 200 + options.join(" ").len();
-    ensure!(command.starts_with("grayfin rollout ") && is_short, "{command}");
+    ensure!(command.starts_with("grayfin rollout ") && command.len() <= 200, "{command}");
     Ok(command.to_owned())
 }
 
