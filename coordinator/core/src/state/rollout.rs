@@ -316,6 +316,11 @@ impl Rollout {
         self.state == RolloutState::Running && !self.pending_losses.is_empty()
     }
 
+    /// Whether a resume or a retry would accept the loss of a feed.
+    pub(crate) fn would_give_up_feeds(&self) -> bool {
+        self.awaits_feeds() || (self.is_halted_by_feeds() && !self.pending_losses.is_empty())
+    }
+
     /// Whether a retry would accept a failed startup script.
     pub(crate) fn is_halted_by_startup_script(&self) -> bool {
         let code = self.halted.as_ref().map(|why| why.code);

@@ -786,7 +786,7 @@ fn describe_effect(state: &State, verb: RolloutAction, rollout: &Rollout) -> Str
             format!("finish {host}, then stop until you resume")
         }
         RolloutAction::Pause => "start no host until you resume".to_owned(),
-        RolloutAction::Resume if rollout.awaits_feeds() || rollout.is_halted_by_feeds() => {
+        RolloutAction::Resume if rollout.would_give_up_feeds() => {
             "accept the loss of what is still gone or silent, and continue".to_owned()
         }
         RolloutAction::Resume if is_version_suspect(rollout) => {

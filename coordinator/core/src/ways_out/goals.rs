@@ -255,6 +255,8 @@ impl Situation<'_> {
             self.describe_lossy_retry(rollout, host)
         } else if rollout.is_halted_by_startup_script() {
             "retry, and accept that the startup script has failed".to_owned()
+        } else if rollout.would_give_up_feeds() {
+            "accept the loss of what is still gone or silent, and continue".to_owned()
         } else if self.is_version_suspect() {
             "retry, only if the version is not at fault".to_owned()
         } else if causes.iter().any(|it| it.code == Code::StartObstructed) {

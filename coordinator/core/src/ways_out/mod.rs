@@ -129,7 +129,9 @@ fn is_recommendable(situation: &Situation<'_>, ways_out: &WaysOut, best: Goal) -
         ways_out.ways.first().is_some_and(|way| way.goal == Some(best) && !risks_data(way));
     let gives_up_objects = best == Goal::Continue
         && situation.active.is_some_and(|it| {
-            it.host_lacking_objects().is_some() || it.is_halted_by_startup_script()
+            it.host_lacking_objects().is_some()
+                || it.is_halted_by_startup_script()
+                || it.would_give_up_feeds()
         });
     // A wait that is merely overdue may still end, and a stalled one has no safe way.
     let is_waiting = !situation.judge.stalled.is_empty()

@@ -113,7 +113,9 @@ fn draw_with_detail(response: &PlanResponse, detail: PlanDetail, width: usize) -
         if response.preflight.is_none() {
             out.paragraph(Tone::Faint, "", NO_TIMES, width);
         }
-        out.blank_line();
+        if !is_brief {
+            out.blank_line();
+        }
     }
 
     let mut open_checks = preflight.checks.clone();

@@ -4,6 +4,7 @@ use grayfin_coordinator_core::{
     Response,
     state::{commands::ControlAction, workload::LossKind},
     view::OpenWindow,
+    ways_out,
 };
 use grayfin_types::{
     Code,
@@ -17,6 +18,7 @@ use grayfin_types::{
         Flow::{self, Active, Quiet, Silent, Steady},
         FlowTracker, SubscriptionHealth, SubscriptionStatus, publisher_peers,
     },
+    ways_out::WaysRequest,
     windows::Span,
 };
 
@@ -30,7 +32,7 @@ use crate::{
     },
     scheduling::windows,
     support::{
-        model::{OLD, host, version},
+        model::{OLD, cluster, host, version},
         typing::type_command,
         world::{World, request},
     },
@@ -320,9 +322,16 @@ fn a_resume_accepts_the_loss_in_its_wait_and_in_its_halt() {
 #[test]
 fn a_feed_that_flows_again_before_the_resume_is_not_given_up() {
     let mut world = start_night(silent_in_new_version, PauseAfter::Never);
+    let recommended = |world: &World| {
+        let request = WaysRequest::new(cluster());
+        ways_out::find(&world.state, &world.view, &request, world.now_ms).unwrap().recommended
+    };
     until_feed_halt(&mut world);
+    assert_eq!(recommended(&world), None, "to continue would give the feed up");
+
     world.tamper = flowing;
     world.steps(30);
+    assert!(recommended(&world).is_some());
     world.control(ControlAction::Resume);
     world.finish(RolloutState::Succeeded);
     assert_eq!(world.impact().urgency, "Nothing is to be done.");
