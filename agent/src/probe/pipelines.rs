@@ -193,6 +193,7 @@ impl Prober {
         if probe.up_nodes != up || age.is_none_or(|age| age > EXPIRY) {
             probe.trackers.clear();
             probe.up_nodes = up;
+            probe.next_graph_query = Instant::now();
         } else if let Some((_, last)) =
             probe.last_sample.as_ref().filter(|(at, _)| at.elapsed() < INTERVAL)
         {

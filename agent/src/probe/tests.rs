@@ -1,6 +1,7 @@
 //! The prober against fake nodes.
 
 mod fallbacks;
+mod graphs;
 mod groups;
 mod hosts;
 pub(crate) mod memory;
