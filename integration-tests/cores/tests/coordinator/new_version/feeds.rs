@@ -59,7 +59,7 @@ fn is_upgraded(facts: &HostFacts) -> bool {
 }
 
 /// The data node subscribes. `node1` and `node3` form a Raft group.
-fn subscribe_to(facts: &mut HostFacts, publisher: &str, flow: Flow) {
+pub(super) fn subscribe_to(facts: &mut HostFacts, publisher: &str, flow: Flow) {
     let node =
         &facts.nodes.iter().find(|it| it.spec.role == NodeRole::DataNode).unwrap().spec.alias;
     let topic = format!("db:1:{publisher}/trades/save");
@@ -86,7 +86,7 @@ fn subscribe(facts: &mut HostFacts, flow: Flow) {
     subscribe_to(facts, &facts.host.as_str().replace("db", "node"), flow);
 }
 
-fn flowing(facts: &mut HostFacts) {
+pub(super) fn flowing(facts: &mut HostFacts) {
     subscribe(facts, Steady);
 }
 
@@ -108,7 +108,7 @@ fn start(tamper: fn(&mut HostFacts), request: &PlanRequest) -> World {
 }
 
 /// With the timings of production: a step is a second, and a soak a minute.
-fn start_night(tamper: fn(&mut HostFacts), pause_after: PauseAfter) -> World {
+pub(super) fn start_night(tamper: fn(&mut HostFacts), pause_after: PauseAfter) -> World {
     let mut world = production_world(World::new(3));
     (world.tamper, world.checks_purity) = (tamper, false);
     world.steps(10);
@@ -121,12 +121,12 @@ fn feed_notifications(world: &World) -> usize {
     world.state.notifications.pending.iter().filter(|it| it.code == Some(Code::FeedStopped)).count()
 }
 
-fn until_soak_of(world: &mut World, number: usize) {
+pub(super) fn until_soak_of(world: &mut World, number: usize) {
     world.until_phase(number, HostPhase::Recovering);
 }
 
 /// Nobody acts, and no feed is urgent. Only the end is notified.
-fn finish_unattended(world: &mut World) {
+pub(super) fn finish_unattended(world: &mut World) {
     world.until("the end", |it| {
         assert!(!it.impact().serves.contains("not everything works"));
         it.rollout_state() == Some(RolloutState::Succeeded)

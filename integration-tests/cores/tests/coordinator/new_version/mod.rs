@@ -2,6 +2,7 @@
 
 pub(crate) mod data_loss;
 pub(crate) mod feeds;
+pub(crate) mod healthy_nights;
 pub(crate) mod latency;
 pub(crate) mod pipelines;
 pub(crate) mod serving;

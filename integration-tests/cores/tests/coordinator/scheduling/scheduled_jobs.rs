@@ -27,9 +27,9 @@ use crate::{
 const EPOCH_MS: u64 = 1_700_000_000_000;
 
 /// 06:14.
-const SOON: u16 = 374;
+pub(crate) const SOON: u16 = 374;
 
-fn job(id: &str, minutes: impl IntoIterator<Item = u16>) -> ScheduledJob {
+pub(crate) fn job(id: &str, minutes: impl IntoIterator<Item = u16>) -> ScheduledJob {
     ScheduledJob {
         node: alias("node2"),
         id: id.to_owned(),

@@ -152,6 +152,8 @@ pub(crate) struct World {
     pub(crate) leaders_host_at: Vec<HostId>,
     /// The memory-only objects that a host reports as absent when it finishes a step.
     pub(crate) missing_objects: BTreeMap<(HostId, Step), Vec<String>>,
+    /// What each `join` reports about startup scripts.
+    pub(crate) script_warnings: Vec<String>,
     pub(crate) hooks: crate::new_version::traffic::Hooks,
     pub(crate) pipelines: PipelineFacts,
 }
@@ -191,6 +193,7 @@ impl World {
             tamper: |_| {},
             leaders_host_at: Vec::new(),
             missing_objects: BTreeMap::new(),
+            script_warnings: Vec::new(),
             hooks: crate::new_version::traffic::Hooks::default(),
             pipelines: PipelineFacts::default(),
         };
@@ -435,12 +438,17 @@ impl World {
                 report.at_ms =
                     self.epoch_ms.map_or(report.at_ms, |epoch_ms| epoch_ms + self.now_ms);
                 if let grayfin_types::host_sequence::ReportKind::Finished {
-                    missing_objects, ..
+                    missing_objects,
+                    script_warnings,
+                    ..
                 } = &mut report.kind
-                    && let Some(names) =
-                        self.missing_objects.get(&(report.host.clone(), report.step))
                 {
-                    missing_objects.clone_from(names);
+                    let key = (report.host.clone(), report.step);
+                    missing_objects
+                        .extend(self.missing_objects.get(&key).into_iter().flatten().cloned());
+                    if report.step == Step::Join {
+                        script_warnings.clone_from(&self.script_warnings);
+                    }
                 }
                 self.apply(Cmd::Reported { report });
             }

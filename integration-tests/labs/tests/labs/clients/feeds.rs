@@ -3,6 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use anyhow::ensure;
+use grayfin_proto::clock::wall_ms;
 use grayfin_types::{
     Code,
     rollout::{RolloutState, RolloutStatus},
@@ -20,18 +21,18 @@ use crate::{
     repairs::{alarms::notifications, repair::run},
 };
 
-const TABLE: &str = "share streamTable(1:0, [`x], [INT]) as trades";
-const SUBSCRIBE: &str = r#"subscribeTable("", "trades", "save")"#;
+pub(crate) const TABLE: &str = "share streamTable(1:0, [`x], [INT]) as trades";
+pub(crate) const SUBSCRIBE: &str = r#"subscribeTable("", "trades", "save")"#;
 
-/// A flow is steady after this long without a gap.
-const STEADY: Duration = Duration::from_secs(36);
+/// A feed that has flowed this long after a join may end as a closed market.
+const SURVIVAL: Duration = Duration::from_secs(36);
 
 fn options() -> Options {
     Options { cluster_cfg: vec!["maxPubConnections=64".to_owned()], ..Options::default() }
 }
 
 /// Runs a script on each data node, now and at each start.
-async fn set_up(lab: &Lab, lines: &[&str]) -> anyhow::Result<()> {
+pub(crate) async fn set_up(lab: &Lab, lines: &[&str]) -> anyhow::Result<()> {
     let script = lines.join("\n");
     for node in lab.cluster().with_role(Role::DataNode) {
         lab.ddb(node.alias())?.run(&script).await?;
@@ -41,7 +42,7 @@ async fn set_up(lab: &Lab, lines: &[&str]) -> anyhow::Result<()> {
 }
 
 /// Messages arrive on these hosts, and on no other.
-fn set_traffic(lab: &Lab, hosts: &[u8]) -> anyhow::Result<()> {
+pub(crate) fn set_traffic(lab: &Lab, hosts: &[u8]) -> anyhow::Result<()> {
     lab.cluster().with_role(Role::DataNode).try_for_each(|node| {
         let rules = if hosts.contains(&node.host) { "save=flowing batch=flowing" } else { "" };
         lab.inject_fault(node.alias(), Kind::StreamTraffic, rules)
@@ -58,12 +59,22 @@ async fn wait_for_plan(lab: &Lab, flowing: u8, unjudged: u8) -> anyhow::Result<(
     .await
 }
 
-async fn wait_for_soak(lab: &Lab, id: &str, started_hosts: usize) -> anyhow::Result<()> {
-    let is_reached = |status: &RolloutStatus| {
-        status.hosts.iter().filter(|it| it.started_ms.is_some()).count() == started_hosts
-            && status.waiting.iter().any(|why| why.code == Code::Soaking)
-    };
-    lab.wait_status(id, "to soak", is_reached).await.map(drop)
+pub(crate) fn started_hosts(status: &RolloutStatus) -> usize {
+    status.hosts.iter().filter(|it| it.started_ms.is_some()).count()
+}
+
+fn waits_for(status: &RolloutStatus, code: Code) -> bool {
+    status.waiting.iter().any(|why| why.code == code)
+}
+
+pub(crate) fn is_in_soak(status: &RolloutStatus, host_count: usize) -> bool {
+    started_hosts(status) == host_count && waits_for(status, Code::Soaking)
+}
+
+/// Whether the rollout has been in its present wait for so long.
+pub(crate) fn has_waited(status: &RolloutStatus, duration: Duration) -> bool {
+    let elapsed = |since_ms| Duration::from_millis(wall_ms().saturating_sub(since_ms));
+    status.waiting_since_ms.is_some_and(|since_ms| elapsed(since_ms) >= duration)
 }
 
 async fn ensure_nobody_woken(notification_file: &Path) -> anyhow::Result<()> {
@@ -87,8 +98,7 @@ async fn a_market_that_closes_in_the_last_soak_wakes_nobody() {
 
         let observer = lab.observer()?;
         let id = lab.start_rollout(TO, &[&CANARY[..], &["--soak", "50s"]].concat()).await?;
-        wait_for_soak(lab, &id, 3).await?;
-        tokio::time::sleep(STEADY).await;
+        lab.wait_status(&id, "to soak", |it| is_in_soak(it, 3) && has_waited(it, SURVIVAL)).await?;
         set_traffic(lab, &[])?;
         lab.wait_succeeded(&id, TO, observer).await?;
 
@@ -114,7 +124,7 @@ async fn a_feed_may_move_and_subscribe_anew_and_a_resume_accepts_its_end() {
         // The publisher fails over to the next host.
         let flags = [&CANARY[..], &["--soak", "10s", "--pause-after", "first"]].concat();
         let id = lab.start_in_order(&hosts, TO, &flags).await?;
-        wait_for_soak(lab, &id, 1).await?;
+        lab.wait_status(&id, "to soak", |it| is_in_soak(it, 1)).await?;
         set_traffic(lab, &hosts[1..2])?;
         lab.wait_state(&id, RolloutState::Paused).await?;
 
@@ -124,11 +134,11 @@ async fn a_feed_may_move_and_subscribe_anew_and_a_resume_accepts_its_end() {
         wait_for(lab, &id, Code::FeedStopped).await?;
         ensure!(run(lab, &["rollout", "status", &id], 0).await?.contains("and is gone"));
         upgraded.run(SUBSCRIBE).await?;
-        tokio::time::sleep(STEADY).await;
+        lab.wait_status(&id, "to find it", |it| !waits_for(it, Code::FeedStopped)).await?;
         ensure!(!run(lab, &["rollout", "resume", &id], 0).await?.contains("accepted"));
 
         // This time the publisher does not come back.
-        wait_for_soak(lab, &id, 2).await?;
+        lab.wait_status(&id, "to soak", |it| is_in_soak(it, 2)).await?;
         set_traffic(lab, &[])?;
         wait_for(lab, &id, Code::FeedStopped).await?;
         run(lab, &["explain", &id, "--lang", "zh"], 0).await?;

@@ -5,6 +5,7 @@
 //! `GRAYFIN_SEED=N` draws other nights.
 
 mod faults;
+mod remedies;
 
 use std::{path::Path, process::Stdio, time::Duration};
 
@@ -25,13 +26,19 @@ use standin::config::Role;
 
 use self::faults::Fault;
 use crate::{
-    clients::workload::wait_for,
+    clients::{
+        feeds::{SUBSCRIBE, TABLE, has_waited, is_in_soak, set_traffic, set_up, started_hosts},
+        workload::wait_for,
+    },
     installation::packages::tell,
     repairs::{alarms::notifications, repair::run},
 };
 
 /// Longer than the timeout of a soak, which is the slowest way to a notification.
 const NOTIFICATION_LIMIT: Duration = Duration::from_secs(100);
+
+/// Longer than an alarm takes.
+const ALARM_LIMIT: Duration = Duration::from_secs(45);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Moment {
@@ -71,10 +78,6 @@ struct Cell<'a> {
     earlier_notifications: usize,
 }
 
-fn started_hosts(status: &RolloutStatus) -> usize {
-    status.hosts.iter().filter(|it| it.started_ms.is_some()).count()
-}
-
 fn health(status: &RolloutStatus) -> Option<HealthLevel> {
     Some(status.situation.as_ref()?.health.as_ref()?.level)
 }
@@ -110,11 +113,10 @@ impl<'a> Cell<'a> {
 
     async fn reach_moment(&self) -> anyhow::Result<RolloutStatus> {
         let is_reached = |status: &RolloutStatus| {
-            let is_soaking = status.waiting.iter().any(|why| why.code == Code::Soaking);
             let host_count = status.hosts.len() - status.untouched_hosts.len();
             match self.moment {
-                Moment::FirstSoak => is_soaking && started_hosts(status) == 1,
-                Moment::LastSoak => is_soaking && started_hosts(status) == host_count,
+                Moment::FirstSoak => is_in_soak(status, 1),
+                Moment::LastSoak => is_in_soak(status, host_count),
                 Moment::Pause | Moment::BeforeAbort => status.state == RolloutState::Paused,
             }
         };
@@ -175,9 +177,9 @@ impl<'a> Cell<'a> {
         if self.moment == Moment::Pause {
             self.lab.steer("resume", &self.rollout).await?;
         }
-        // Longer than an alarm takes.
-        tokio::time::sleep(Duration::from_secs(45)).await;
-        let status = self.status().await?;
+        let is_over =
+            |it: &RolloutStatus| it.state != RolloutState::Running || has_waited(it, ALARM_LIMIT);
+        let status = self.lab.wait_status(&self.rollout, "to wait for the feed", is_over).await?;
         let screen = run(self.lab, &["rollout", "status", &self.rollout], 0).await?;
         ensure!(!fault.spares_clients(self.lab, node).await?, "{fault:?} has no effect");
 
@@ -258,7 +260,8 @@ async fn play_nights(nights: &[Night]) {
         ..Options::default()
     };
     suite::in_lab(&options, async |lab| {
-        faults::start_feeds(lab).await?;
+        set_up(lab, &[TABLE, SUBSCRIBE]).await?;
+        set_traffic(lab, &[1, 2, 3])?;
         let notification_file = tell(lab).await?;
         drop(lab.write_rows().await?);
 

@@ -189,9 +189,12 @@ async fn stay_connected(node: Arc<Node>, topic: String, args: Vec<Value>) {
     let server = || {
         node.memory.subscriptions().iter().find(|it| it.topic == topic).map(|it| it.server.clone())
     };
+    let mut heartbeats =
+        tokio::time::interval_at(tokio::time::Instant::now() + HEARTBEAT, HEARTBEAT);
+    heartbeats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while let Some(server) = server() {
         remote::run_internal_at(&node, &server, &function, args.clone()).await.ok();
-        tokio::time::sleep(HEARTBEAT).await;
+        heartbeats.tick().await;
     }
 }
 

@@ -6,7 +6,8 @@ use anyhow::Context;
 use lab_harness::{Lab, Target, load};
 use standin::{config::Role, faults::Kind};
 
-const SUBSCRIBE: &str = r#"subscribeTable("", "trades", "save")"#;
+use crate::clients::feeds::SUBSCRIBE;
+
 const UNSUBSCRIBE: &str = r#"unsubscribeTable("", "trades", "save")"#;
 const PROCESSED: &str = r#"t = getStreamingStat("subWorkers"); exec sum(processedMsgCount) from t"#;
 const QUERY: &str = r#"exec sum(x) from loadTable("dfs://site", "rows")"#;
@@ -22,17 +23,6 @@ pub(super) enum Fault {
     SubscriptionFails,
     SubscriptionGone,
     SubscriptionSilent,
-}
-
-/// Gives each data node a subscription that flows, and that its startup script creates.
-pub(super) async fn start_feeds(lab: &Lab) -> anyhow::Result<()> {
-    let script = format!("share streamTable(1:0, [`x], [INT]) as trades\n{SUBSCRIBE}\n");
-    for node in lab.cluster().with_role(Role::DataNode) {
-        lab.inject_fault(node.alias(), Kind::StreamTraffic, "save=flowing")?;
-        lab.ddb(node.alias())?.run(&script).await?;
-        tokio::fs::write(lab.home(node)?.join("startup.dos"), &script).await?;
-    }
-    Ok(())
 }
 
 async fn inject_everywhere(lab: &Lab, kind: Kind) -> anyhow::Result<()> {
