@@ -233,17 +233,13 @@ impl CliError {
 
 impl From<io::Error> for CliError {
     fn from(error: io::Error) -> Self {
-        // The reader closed the pipe (`grayfin-agent backup list | head`): a normal exit.
-        if error.kind() == io::ErrorKind::BrokenPipe {
-            return Self { exit: 0, code: None, message: String::new() };
-        }
         Self::internal(format!("write to standard output: {error}"))
     }
 }
 
 /// Standard output for human-readable text, with control characters sanitized.
 pub(crate) fn plain_output() -> impl Write {
-    command_line::SanitizingWriter(io::stdout().lock())
+    command_line::SanitizingWriter(command_line::Stdout)
 }
 
 /// Prints human-readable text, wrapped to fit.
@@ -251,7 +247,7 @@ pub(crate) fn print(write: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> Resul
     let mut text = Vec::new();
     write(&mut text)?;
     let text = command_line::format_for_stdout(&String::from_utf8_lossy(&text));
-    Ok(io::stdout().write_all(text.as_bytes())?)
+    Ok(command_line::Stdout.write_all(text.as_bytes())?)
 }
 
 /// Creates the runtime for a short-lived subcommand.

@@ -1,6 +1,7 @@
 //! Shared by both CLIs: language selection, prompts, text wrapping, man pages.
 
 mod man_pages;
+mod stdout;
 mod wrap;
 
 use std::{
@@ -17,6 +18,7 @@ use rustix::{
 };
 
 pub use self::man_pages::{Shell, completion_script, write_manual};
+pub use self::stdout::Stdout;
 pub use self::wrap::{
     SanitizingWriter, format_for_stderr, format_for_stdout, sanitize, sanitize_json, sanitize_line,
     terminal_width, wrap, wrap_long_lines,

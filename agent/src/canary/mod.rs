@@ -25,7 +25,7 @@ mod writer_state;
 use std::{
     collections::BTreeMap,
     fmt, io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -180,12 +180,12 @@ impl Canaries {
     /// `reports`, and drop a report if the channel is full.
     pub fn new(
         host: HostId,
-        state_dir: &std::path::Path,
+        state_dir: &Path,
         sites: BTreeMap<ClusterId, CanaryCluster>,
         reports: mpsc::Sender<v1::CanaryReport>,
     ) -> Self {
         let sites = sites.into_iter().map(|(cluster, site)| (cluster, Arc::new(site))).collect();
-        let folder = state_dir.join("canary");
+        let folder = state_dir.join(crate::probe::canary_journals::DIR);
         Self { host, folder, sites, running: Mutex::default(), reports }
     }
 }

@@ -112,7 +112,7 @@ impl CanaryFixture {
 }
 
 fn canaries(
-    dir: &std::path::Path,
+    dir: &Path,
     held: &Arc<AtomicBool>,
     limits: CanaryTimeouts,
 ) -> (Canaries, mpsc::Receiver<v1::CanaryReport>) {

@@ -14,6 +14,7 @@ pub(crate) mod preloads;
 mod script_failures;
 pub mod start_command;
 pub(crate) mod stop_script;
+mod units;
 
 use std::{
     collections::BTreeMap,
@@ -147,6 +148,8 @@ fn find_node_blockers(
     blockers.extend(start_command::check_file_limit(node, nodes));
     blockers.extend(network::check_address(node, listeners, checks));
     blockers.extend(account::check_login(installation, node, checks));
+    blockers.extend(units::check_main_process(node, nodes));
+    blockers.extend(units::check_undo_command(installation, node, nodes));
     blockers
 }
 
@@ -168,6 +171,7 @@ pub fn find_warnings(
     for node in nodes {
         warnings.extend(files::check_mounts(node, parts));
         warnings.extend(start_command::check_settings(installation, node));
+        warnings.extend(start_command::check_search_path(installation, node));
         warnings.extend(start_command::check_startup_log(installation, node));
     }
     warnings.extend(network::check_ephemeral_ports(nodes));

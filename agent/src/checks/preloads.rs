@@ -31,11 +31,23 @@ pub(crate) fn preloaded_plugins(lines: &[(String, String)], alias: &str) -> Vec<
 
 /// The directories of the plugins whose libraries a process has mapped. Only nodes from 3.00.2 on
 /// report theirs.
-pub(crate) fn mapped_plugins(pid: u32) -> Vec<String> {
-    let maps = fs::read_to_string(process::proc_path(pid, "maps")).unwrap_or_default();
-    maps.lines()
-        .filter_map(|line| Some(line.rsplit_once("/plugins/")?.1.split_once('/')?.0.to_owned()))
-        .collect()
+pub(crate) fn mapped_plugins(pid: u32, server_dir: &Path) -> Vec<String> {
+    let maps = fs::read(process::proc_path(pid, "maps")).unwrap_or_default();
+    let maps = String::from_utf8_lossy(&maps);
+    let in_any_plugin_dir = maps
+        .lines()
+        .filter_map(|line| Some(line.rsplit_once("/plugins/")?.1.split_once('/')?.0.to_owned()));
+
+    // The kernel shows where a link leads.
+    let entries = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
+    let is_mapped = |file: fs::DirEntry| {
+        let real_path = Some(file.path()).filter(|it| it.to_string_lossy().contains(".so"));
+        let real_path = real_path.and_then(|it| it.canonicalize().ok());
+        real_path.is_some_and(|it| maps.contains(&*it.to_string_lossy()))
+    };
+    let linked =
+        entries(&server_dir.join("plugins")).filter(|dir| entries(&dir.path()).any(is_mapped));
+    in_any_plugin_dir.chain(linked.filter_map(|dir| dir.file_name().into_string().ok())).collect()
 }
 
 /// Finds plugins that the configuration `lines` make the node preload, and that are not installed.

@@ -10,8 +10,10 @@ use grayfin_types::{Code, host::Problem, ids::NodeRole};
 
 use crate::{
     checks::{
-        account::check_no_su, changed_since, restart_problem,
-        script_failures::find_certain_failure, why_not_runnable,
+        account::{StartMethod, check_no_su},
+        changed_since, restart_problem,
+        script_failures::find_certain_failure,
+        why_not_runnable,
     },
     config::Installation,
     files,
@@ -21,8 +23,12 @@ use crate::{
         software::SYSTEM_LIBRARY_DIRS,
     },
     process::{
-        self, Owner, installation::option_value, launch::read_interpreter,
-        launch_spec::open_files_limit, units::UnitDefinition,
+        self, Owner,
+        environment::{Environment, SearchPath},
+        installation::option_value,
+        launch::read_interpreter,
+        launch_spec::open_files_limit,
+        units::UnitDefinition,
     },
     shell::{self, ShellCommand, Word, WordPart, file_name},
 };
@@ -185,6 +191,28 @@ fn is_node_executable(command: &[String], folder: &Path, executable: &str) -> bo
     program.is_some() && program == canonical(Path::new(executable))
 }
 
+/// The `PATH` with which a node's start command will run, if no unit starts it.
+pub(super) fn search_path(installation: &Installation, node: &RunningNode) -> SearchPath {
+    let pid = node.process.pid;
+    let environment = Environment::of_process(pid).unwrap_or_default();
+    let uid = process::real_uid(pid).unwrap_or(0);
+    environment.search_path(uid, &installation.work_dir, &installation.path)
+}
+
+/// Names the directories that a node of root's will lose from its `PATH`.
+pub(super) fn check_search_path(
+    installation: &Installation,
+    node: &RunningNode,
+) -> Option<Problem> {
+    if node.unit.is_some() || StartMethod::for_node(installation, node).is_none() {
+        return None;
+    }
+    let dirs = search_path(installation, node).untrusted_dirs.join(":");
+    let detail = format!("it runs as root, and other accounts can change `{dirs}` in its PATH");
+    let problem = Problem { code: Code::RootScript, subject: node.alias().to_owned(), detail };
+    (!dirs.is_empty()).then_some(problem)
+}
+
 /// Reports a start command that cannot run. A node started by hand may never have had a script.
 fn check_runnable(
     installation: &Installation,
@@ -196,8 +224,11 @@ fn check_runnable(
         return None;
     }
 
-    let path = if node.unit.is_some() { UNIT_PATH } else { &installation.path };
-    let why = why_not_runnable(command, folder, path)?;
+    let path = match node.unit {
+        Some(_) => UNIT_PATH.to_owned(),
+        None => search_path(installation, node).value.to_string_lossy(),
+    };
+    let why = why_not_runnable(command, folder, &path)?;
     let command = command.join(" ");
     if let Some(unit) = &node.unit {
         let detail = format!("`{command}`, which starts `{}`, {why}", node.alias());

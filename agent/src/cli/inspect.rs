@@ -175,7 +175,13 @@ pub(super) fn run_canary(command: &CanaryCommand) -> Result<(), CliError> {
         return Err(CliError { exit: 1, code: Some(Code::NoSuchObject), message });
     };
     // Without a journal nothing is checked, and that must not look like "0 lost".
-    if !settings.state_dir.join("canary").join(cluster.as_str()).join(rollout.as_str()).exists() {
+    if !settings
+        .state_dir
+        .join(crate::probe::canary_journals::DIR)
+        .join(cluster.as_str())
+        .join(rollout.as_str())
+        .exists()
+    {
         let message = format!(
             "this host has no journal of rollout {rollout}: it keeps only those of the last \
              rollout whose canary wrote from here"
@@ -259,7 +265,7 @@ fn canary_verdict(status: &CanaryStatus) -> Result<(), CliError> {
 
 /// Finds the rollout whose journals were written last.
 fn newest_rollout(state_dir: &Path, cluster: &ClusterId) -> Option<RolloutId> {
-    let folder = state_dir.join("canary").join(cluster.as_str());
+    let folder = state_dir.join(crate::probe::canary_journals::DIR).join(cluster.as_str());
     let mut newest: Option<(SystemTime, RolloutId)> = None;
     for rollout in std::fs::read_dir(folder).ok()?.flatten() {
         let Ok(id) = rollout.file_name().to_string_lossy().parse::<RolloutId>() else { continue };

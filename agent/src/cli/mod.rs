@@ -150,7 +150,7 @@ fn dispatch(command: &Command) -> Result<(), CliError> {
         Command::Backup(subcommand) => backup::run(subcommand),
         Command::Canary(subcommand) => inspect::run_canary(subcommand),
         Command::FailPoints => {
-            let mut out = io::stdout().lock();
+            let mut out = plain_output();
             for name in ledger::fail_points() {
                 writeln!(out, "{name}")?;
             }
@@ -169,7 +169,7 @@ fn dispatch(command: &Command) -> Result<(), CliError> {
 /// Prints machine-readable JSON.
 fn print_json(document: &serde_json::Value) -> Result<(), CliError> {
     let line = document.to_string();
-    Ok(writeln!(io::stdout(), "{}", command_line::sanitize_json(&line))?)
+    Ok(writeln!(command_line::Stdout, "{}", command_line::sanitize_json(&line))?)
 }
 
 /// The grace period for running tasks at shutdown; then the process exits anyway. The next start

@@ -6,6 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs::File,
     io,
     path::{Path, PathBuf},
 };
@@ -50,19 +51,23 @@ pub struct Checksum {
 }
 
 impl Checksum {
-    const fn of_entry(entry: &ArchiveEntry) -> Self {
+    pub(super) const fn of_entry(entry: &ArchiveEntry) -> Self {
         Self { bytes: entry.bytes, crc32: entry.crc32 }
     }
 
     pub fn of_file(path: &Path) -> Result<Self, files::Error> {
         let file = RealDisk.open_read(path).map_err(files::Error::with_context("open", path))?;
+        Self::of_open_file(&file, path)
+    }
+
+    fn of_open_file(file: &File, path: &Path) -> Result<Self, files::Error> {
         let mut hasher = crc32fast::Hasher::new();
         let mut buffer = vec![0; BLOCK];
         let mut bytes = 0;
 
         loop {
             let length = RealDisk
-                .read(&file, path, &mut buffer)
+                .read(file, path, &mut buffer)
                 .map_err(files::Error::with_context("read", path))?;
             if length == 0 {
                 return Ok(Self { bytes, crc32: hasher.finalize() });
@@ -94,15 +99,35 @@ impl ChecksumCache {
             }
             Err(error) => return Err(files::Error::with_context("inspect", path)(error)),
         };
+        self.get_or_read(path, stamp, || Checksum::of_file(path)).map(Some)
+    }
+
+    /// Whether a node that opens `path`, also through links, reads this content.
+    pub fn has_content(&self, path: &Path, expected: Checksum) -> bool {
+        let Ok(file) = files::open_file(path) else { return false };
+        let metadata = file.metadata().ok().filter(|it| it.is_file() && it.len() == expected.bytes);
+        metadata.is_some_and(|metadata| {
+            let stamp = FileStamp::from_metadata(&metadata);
+            self.get_or_read(path, stamp, || Checksum::of_open_file(&file, path))
+                .is_ok_and(|it| it == expected)
+        })
+    }
+
+    fn get_or_read(
+        &self,
+        path: &Path,
+        stamp: FileStamp,
+        read: impl FnOnce() -> Result<Checksum, files::Error>,
+    ) -> Result<Checksum, files::Error> {
         if let Some((_, checksum)) =
             self.0.lock().get(path).filter(|(cached_stamp, _)| *cached_stamp == stamp)
         {
-            return Ok(Some(*checksum));
+            return Ok(*checksum);
         }
 
-        let checksum = Checksum::of_file(path)?;
+        let checksum = read()?;
         self.0.lock().insert(path.to_owned(), (stamp, checksum));
-        Ok(Some(checksum))
+        Ok(checksum)
     }
 }
 
@@ -131,13 +156,13 @@ impl FileClass {
 }
 
 /// The regular files of a package.
-struct PackageIndex {
-    archive: Archive,
+pub(super) struct PackageIndex {
+    pub(super) archive: Archive,
     files: BTreeMap<PathBuf, ArchiveEntry>,
 }
 
 impl PackageIndex {
-    fn open(package_dir: &Path, version: &DdbVersion) -> Result<Self, Error> {
+    pub(super) fn open(package_dir: &Path, version: &DdbVersion) -> Result<Self, Error> {
         let archive = open_package(&RealDisk, &find(package_dir, version)?.path)?;
         let files = archive.entries().iter().filter(|it| it.kind == EntryKind::File);
         let files = files.map(|it| (it.path.clone(), it.clone())).collect();
@@ -153,7 +178,7 @@ impl PackageIndex {
         Some(documents::decode(&self.archive.read_to_vec(entry).ok()?).text)
     }
 
-    fn plugins_in(&mut self, dir: &Path) -> BTreeSet<Plugin> {
+    pub(super) fn plugins_in(&mut self, dir: &Path) -> BTreeSet<Plugin> {
         let is_description =
             |path: &&PathBuf| path.parent() == Some(dir) && can_be_description(path);
         let paths = Vec::from_iter(self.files.keys().filter(is_description).cloned());

@@ -6,8 +6,10 @@ mod calendars;
 mod download;
 pub mod edits;
 mod libc;
+pub mod obstacles;
 mod plugins;
 mod repack;
+pub mod skipped_files;
 mod unpacked;
 
 use std::{

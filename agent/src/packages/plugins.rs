@@ -67,13 +67,6 @@ impl StagedPackage {
     /// the result.
     pub fn skip_outdated_plugins(&mut self, server_dir: &Path) -> Vec<PathBuf> {
         let target = self.version.release();
-        let releases = |folder: PathBuf| -> Vec<[u16; 3]> {
-            read_plugin_descriptions(&folder)
-                .unwrap_or_default()
-                .iter()
-                .filter_map(Plugin::release)
-                .collect()
-        };
 
         let paths = self.entries.iter().filter_map(|entry| entry.relative_path());
         let mut outdated_dirs: Vec<PathBuf> = paths
@@ -81,10 +74,8 @@ impl StagedPackage {
             .filter(|path| path.parent() == Some(Path::new(PLUGINS)))
             .collect();
         outdated_dirs.retain(|folder| {
-            let bundled_releases = releases(self.root.join(TOP).join(folder));
-            let is_for_other_release =
-                !bundled_releases.is_empty() && !bundled_releases.contains(&target);
-            is_for_other_release && releases(server_dir.join(folder)).contains(&target)
+            let bundled = read_plugin_descriptions(&self.root.join(TOP).join(folder));
+            is_outdated(&bundled.unwrap_or_default(), &server_dir.join(folder), target)
         });
         self.skip(&outdated_dirs)
     }
@@ -101,6 +92,15 @@ impl StagedPackage {
         });
         skipped_paths
     }
+}
+
+/// Whether a bundled plugin is for another release than `target`, and the installed one for that.
+pub(super) fn is_outdated(bundled: &[Plugin], installed_dir: &Path, target: [u16; 3]) -> bool {
+    let releases = |plugins: &[Plugin]| Vec::from_iter(plugins.iter().filter_map(Plugin::release));
+    let bundled_releases = releases(bundled);
+    !bundled_releases.is_empty()
+        && !bundled_releases.contains(&target)
+        && releases(&read_plugin_descriptions(installed_dir).unwrap_or_default()).contains(&target)
 }
 
 /// Lists the plugins whose description files are in a directory. A missing directory has none.

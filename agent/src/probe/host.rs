@@ -14,7 +14,7 @@ use std::{
 
 use grayfin_proto::clock::wall_ms;
 use grayfin_types::{
-    Code, DdbVersion, NodeAlias, VolumePurpose,
+    Code, DdbVersion, NodeAlias, ObjectKind, RolloutId, VolumePurpose,
     host::{
         AgentStatus, BackupPart, HostFacts, MemoryInventory, MemoryObject, NodeFacts, NodeSpec,
         Problem, ProcessIdentity, ProcessState,
@@ -31,7 +31,7 @@ use self::{
     refresh::RefreshState, start_checks::AccountFileMtimes, start_command::StartCommandCache,
 };
 use crate::{
-    checks::{LoginSwitch, StartChecks},
+    checks::{LoginSwitch, StartChecks, preloads::mapped_plugins},
     ddb::CallOptions,
     host::{
         NodeProcess, RunningNode,
@@ -40,9 +40,10 @@ use crate::{
         software::FileId,
         state_dirs::{BackupSource, measure_sizes},
     },
+    packages::obstacles::PluginsInUse,
     probe::pending_settings::NextConfig,
     probe::{
-        Inner, LocalFacts, ProbeDepth, Prober, SLOW, Topology,
+        Inner, LocalFacts, ProbeDepth, Prober, SLOW, Topology, canary_journals,
         cluster::filter_controllers,
         edited_files::EditProbe,
         environment::{self, Packages, Volumes},
@@ -53,7 +54,6 @@ use crate::{
         publishers::HiddenSubscriptions,
         run_blocking, software,
     },
-    process::units::{Systemctl, UnitDefinition},
 };
 
 /// State that is cached between probes.
@@ -135,6 +135,7 @@ struct FileSystemFacts {
     problems: Vec<Problem>,
     notes: Vec<Problem>,
     other_tools: Vec<Problem>,
+    canary_journals: Option<BTreeSet<RolloutId>>,
 }
 
 impl Prober {
@@ -246,6 +247,7 @@ impl Prober {
             memory,
             partial_memory,
             nodes_without_script: self.0.host_cache.state().nodes_without_script.clone(),
+            canary_journals: file_facts.canary_journals,
             settings: Observed::Known(environment::local_settings(&settings, &local.configured)),
             pending_settings: Some(config.pending),
             uncompared_nodes: config.uncompared,
@@ -581,6 +583,7 @@ impl Prober {
             problems: vec![Problem { code: Code::Internal, subject, detail: why }],
             notes: vec![],
             other_tools: vec![],
+            canary_journals: None,
         }
     }
 }
@@ -651,7 +654,6 @@ impl Inner {
             if can_read_backups {
                 notes.extend(environment::exposed_backups(&self.installation));
             }
-            self.host_cache.state().next_start = (blockers, notes);
             let nodes = init_script::nodes_without_script(&self.installation, settings);
             self.host_cache.state().nodes_without_script = Some(nodes);
 
@@ -664,6 +666,15 @@ impl Inner {
                 running_version.or_else(|| installed.known()),
                 target,
             );
+            if let Some(target) = target {
+                let plugins = self.plugins_in_use(local);
+                let edits = &self.host_cache.edits;
+                let skipped =
+                    edits.skipped_files(&self.installation, &site_paths, &plugins, target);
+                blockers.extend(skipped.needed);
+                notes.extend(skipped.optional);
+            }
+            self.host_cache.state().next_start = (blockers, notes);
         }
 
         let (blockers, notes) = self.host_cache.state().next_start.clone();
@@ -690,7 +701,23 @@ impl Inner {
             problems,
             notes,
             other_tools,
+            canary_journals: canary_journals::list_rollouts(
+                &self.state_dir,
+                &self.installation.cluster,
+            ),
         }
+    }
+
+    fn plugins_in_use(&self, local: &LocalFacts) -> PluginsInUse {
+        let pids = local.processes.as_slice().iter().map(|it| it.identity.pid);
+        let mapped = pids.flat_map(|pid| mapped_plugins(pid, &self.installation.server_dir));
+        let mut dirs = BTreeSet::from_iter(mapped);
+
+        let state = self.host_cache.state();
+        dirs.extend(state.next_config.preloaded.iter().cloned());
+        let objects = state.memory.iter().flat_map(|(_, _, memory)| &memory.objects);
+        let plugins = objects.filter(|it| it.kind == ObjectKind::Plugin);
+        PluginsInUse { dirs, names: plugins.map(|it| it.name.clone()).collect() }
     }
 
     /// Finds the parts of a backup in the nodes' directories, or returns the cached ones.
@@ -782,75 +809,6 @@ struct NextStart {
 }
 
 impl Prober {
-    async fn check_next_start(
-        &self,
-        local: &LocalFacts,
-        topology: &Topology,
-        settings: &[NodeSettings],
-    ) -> NextStart {
-        let nodes = self.running_nodes(local, settings).await;
-        let start_checks = self.run_start_checks(&topology.nodes, &nodes).await;
-        NextStart { nodes, start_checks, dependent_units: Vec::new() }
-    }
-
-    /// Lists the units that systemd stops together with these nodes. The step that stops them
-    /// queries again.
-    async fn dependent_units(&self, nodes: &[RunningNode]) -> Vec<Problem> {
-        let units = nodes.iter().filter_map(|node| Some(node.unit.as_ref()?.name.clone()));
-        let units: Vec<String> = units.filter(|name| !name.is_empty()).collect();
-        let systemctl = Systemctl::new(&self.0.installation.units.systemctl);
-        let dependents =
-            tokio::time::timeout(self.0.options.probe, systemctl.active_dependents(&units)).await;
-        let detail = "systemd stops it together with the nodes".to_owned();
-        let note = |subject| Problem { code: Code::UnitsStopToo, subject, detail: detail.clone() };
-        dependents.into_iter().flatten().flatten().map(note).collect()
-    }
-
-    /// The nodes that run, each with the systemd unit that would start it.
-    async fn running_nodes(
-        &self,
-        local: &LocalFacts,
-        settings: &[NodeSettings],
-    ) -> Vec<RunningNode> {
-        let mut nodes = Vec::new();
-        for source in settings.iter().map(|settings| settings.source.clone()) {
-            let Some(process) = local.processes.for_node(&source.spec) else { continue };
-            let unit = self.0.installation.units.unit_for(&source.spec);
-            let unit = self.unit_definition(source.spec.role, unit, process).await;
-            nodes.push(RunningNode { source, process: process.identity.clone(), unit });
-        }
-        nodes
-    }
-
-    /// Returns the definition of a node's systemd unit, or `None` if the node has no unit. The
-    /// definition is empty if systemd does not return it in time.
-    async fn unit_definition(
-        &self,
-        role: NodeRole,
-        configured: Option<&str>,
-        process: &NodeProcess,
-    ) -> Option<UnitDefinition> {
-        let systemctl = Systemctl::new(&self.0.installation.units.systemctl);
-        let timeout = self.0.options.probe;
-        let name = match configured {
-            Some(unit) => unit.to_owned(),
-            // Data and compute nodes run in the unit of their DolphinDB agent.
-            None if matches!(role, NodeRole::DataNode | NodeRole::ComputeNode) => return None,
-            None => {
-                let lookup = tokio::time::timeout(timeout, systemctl.find_unit(&process.identity));
-                match lookup.await {
-                    Ok(Ok(unit)) => unit?,
-                    // The node may have a unit, so do not assume that a script starts it.
-                    Ok(Err(_)) | Err(_) => return Some(UnitDefinition::default()),
-                }
-            }
-        };
-
-        let definition =
-            tokio::time::timeout(timeout, systemctl.definition(&name)).await.ok().flatten();
-        Some(definition.unwrap_or_else(|| UnitDefinition { name, ..UnitDefinition::default() }))
-    }
-
     /// Returns what would keep this host's nodes from restarting as they run now.
     pub async fn restart_problems(&self) -> Vec<Problem> {
         let mut problems = self.probe_blockers(None).await.checks;

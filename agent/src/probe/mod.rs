@@ -10,6 +10,7 @@
 
 mod api_check;
 mod calendar;
+pub(crate) mod canary_journals;
 mod canary_tables;
 mod chunks;
 pub mod cluster;

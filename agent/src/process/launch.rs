@@ -35,7 +35,8 @@ pub(crate) use self::elf::{
     is_complete, leading_number, read_dynstr, read_interpreter, read_machine, required_glibc_minor,
 };
 use crate::process::{
-    self, Error, Owner, ProcessSession, identify, installation::with_descendants,
+    self, Error, Owner, ProcessSession, environment::Environment, identify,
+    installation::with_descendants, scheduling::Scheduling,
 };
 
 /// First argument that makes the executable a launcher.
@@ -65,7 +66,7 @@ pub struct Program {
     /// Its working directory.
     pub folder: PathBuf,
     /// Its whole environment.
-    pub environment: Vec<(String, String)>,
+    pub environment: Environment,
     /// The user to run as; `None` for ourselves.
     pub owner: Option<Owner>,
     /// File mode mask.
@@ -74,6 +75,8 @@ pub struct Program {
     pub limits: Vec<(String, Option<u64>, Option<u64>)>,
     /// `cgroup.procs` files to be joined.
     pub joins: Vec<PathBuf>,
+    /// `None` for our own.
+    pub scheduling: Option<Scheduling>,
 }
 
 impl Program {
@@ -82,19 +85,19 @@ impl Program {
         Self {
             arguments: arguments.to_vec(),
             folder: folder.to_path_buf(),
-            environment: Vec::new(),
+            environment: Environment::default(),
             owner: None,
             umask: None,
             limits: Vec::new(),
             joins: Vec::new(),
+            scheduling: None,
         }
     }
 
     /// Sets an environment variable, replacing an earlier value.
     #[must_use]
     pub fn with_env(mut self, name: &str, value: &str) -> Self {
-        self.environment.retain(|(n, _)| n != name);
-        self.environment.push((name.to_owned(), value.to_owned()));
+        self.environment.set(name, value.into());
         self
     }
 
@@ -411,7 +414,8 @@ fn signal_descendants(signal: process::StopSignal) {
     }
 }
 
-/// Applies the program's cgroups, limits, umask and user, then execs it.
+/// Applies the program's cgroups, scheduling, limits, umask and user, then execs it. Only the program
+/// gets its environment: this process may be root's.
 fn exec_program() -> io::Result<ExitCode> {
     let request: LaunchRequest = serde_json::from_slice(&read_line()?)?;
     let program = request.program;
@@ -419,6 +423,9 @@ fn exec_program() -> io::Result<ExitCode> {
     for file in &program.joins {
         // A group that vanished meanwhile is no reason not to start.
         drop(fs::write(file, std::process::id().to_string()));
+    }
+    if let Some(scheduling) = &program.scheduling {
+        scheduling.apply_to_self();
     }
     set_limits(&program)?;
     if let Some(mask) = program.umask {
@@ -430,7 +437,7 @@ fn exec_program() -> io::Result<ExitCode> {
         return Err(io::Error::other("no program was given"));
     };
     let mut command = Command::new(name);
-    command.args(arguments).env_clear().envs(program.environment).current_dir(&program.folder);
+    command.args(arguments).env_clear().envs(program.environment.0).current_dir(&program.folder);
     let error = exec_with_retry(&mut command);
     Err(io::Error::new(error.kind(), format!("start `{name}`: {error}")))
 }

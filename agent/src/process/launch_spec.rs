@@ -13,24 +13,10 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::accounts::Account;
 use crate::process::{
     self, Error, Owner,
+    environment::Environment,
     launch::{self, Program},
+    scheduling::Scheduling,
 };
-
-/// Variables that describe one particular start; they would be wrong for another process.
-const NOT_INHERITED: [&str; 12] = [
-    "_",
-    "INVOCATION_ID",
-    "JOURNAL_STREAM",
-    "LISTEN_FDNAMES",
-    "LISTEN_FDS",
-    "LISTEN_PID",
-    "MAINPID",
-    "NOTIFY_SOCKET",
-    "OLDPWD",
-    "PWD",
-    "SHLVL",
-    "SYSTEMD_EXEC_PID",
-];
 
 /// All that is needed to start a node again as it ran. The environment is stored apart, because it
 /// may hold secrets.
@@ -52,6 +38,9 @@ pub struct LaunchSpec {
     pub limits: Vec<(String, Option<u64>, Option<u64>)>,
     /// Its control groups, as `/proc/PID/cgroup` had them.
     pub cgroup: String,
+    /// Older host agents captured none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scheduling: Option<Scheduling>,
 }
 
 impl LaunchSpec {
@@ -84,6 +73,7 @@ impl LaunchSpec {
             umask: status.umask.unwrap_or(0o022),
             limits: parse_limits(&limits),
             cgroup: process::read_cgroups(pid).unwrap_or_default(),
+            scheduling: Scheduling::of_process(pid).ok(),
         })
     }
 
@@ -98,13 +88,15 @@ impl LaunchSpec {
             umask: 0o022,
             limits: Vec::new(),
             cgroup: String::new(),
+            scheduling: None,
         }
     }
 
     /// Reads the environment of the node's process, without the variables of that particular start.
-    pub fn environment(&self) -> Vec<(String, String)> {
-        let variables = self.identity.as_ref().and_then(|i| process::environment(i.pid).ok());
-        variables.unwrap_or_default().into_iter().filter(|(name, _)| is_inherited(name)).collect()
+    pub fn environment(&self) -> Environment {
+        let environment =
+            self.identity.as_ref().and_then(|it| Environment::of_process(it.pid).ok());
+        environment.unwrap_or_default().inheritable()
     }
 
     /// The program that starts a node in the same way.
@@ -112,17 +104,17 @@ impl LaunchSpec {
         &self,
         arguments: &[String],
         folder: &Path,
-        environment: Vec<(String, String)>,
-        path: &str,
+        environment: Environment,
     ) -> Program {
         let mut program = Program::new(arguments, folder);
         program.environment = environment;
+        program.environment.dedup_search_paths();
         program.owner = Some(self.owner.clone());
         program.umask = Some(self.umask);
         program.limits.clone_from(&self.limits);
         program.joins = process::procs_files(&self.cgroup);
-        dedup_search_paths(&mut program.environment);
-        with_login_env(program, self.owner.uid).with_env("PATH", path)
+        program.scheduling.clone_from(&self.scheduling);
+        with_login_env(program, self.owner.uid)
     }
 }
 
@@ -134,7 +126,7 @@ pub fn with_login_env(mut program: Program, uid: u32) -> Program {
         |it| (it.name, it.home, it.shell),
     );
     for (name, value) in [("USER", &name), ("LOGNAME", &name), ("HOME", &home), ("SHELL", &shell)] {
-        if !program.environment.iter().any(|(n, _)| n == name) {
+        if program.environment.get(name).is_none() {
             program = program.with_env(name, value);
         }
     }
@@ -144,26 +136,6 @@ pub fn with_login_env(mut program: Program, uid: u32) -> Program {
 /// Finds a user's name.
 pub fn user_name(uid: u32) -> Option<String> {
     Account::from_uid(uid).map(|account| account.name)
-}
-
-fn is_inherited(name: &str) -> bool {
-    !NOT_INHERITED.contains(&name) && !name.starts_with("GRAYFIN_") && !name.starts_with("WATCHDOG")
-}
-
-/// The start scripts prepend their directory to the search path each time; after several upgrades
-/// it would be there many times.
-fn dedup_search_paths(environment: &mut [(String, String)]) {
-    for (name, value) in environment {
-        if name == "LD_LIBRARY_PATH" {
-            let mut unique_paths: Vec<&str> = Vec::new();
-            for part in value.split(':') {
-                if !unique_paths.contains(&part) {
-                    unique_paths.push(part);
-                }
-            }
-            *value = unique_paths.join(":");
-        }
-    }
 }
 
 /// A process's soft and hard limits on open files; `None` for unlimited.
@@ -219,14 +191,6 @@ mod tests {
         assert!(parse_limits(&own).len() >= 14, "{own}");
     }
 
-    #[test]
-    fn a_search_path_does_not_grow() {
-        let mut all = vec![("LD_LIBRARY_PATH".to_owned(), "/s:/s:/lib:/s:".to_owned())];
-        dedup_search_paths(&mut all);
-        assert_eq!(all[0].1, "/s:/lib:");
-        assert!(!is_inherited("GRAYFIN_HELPER") && !is_inherited("PWD") && is_inherited("TZ"));
-    }
-
     /// Its name is unknown, and groups without members have no name either.
     #[test]
     #[ignore = "needs root: `cargo lab suite --part root` runs it"]
@@ -239,9 +203,9 @@ mod tests {
     #[test]
     fn the_environment_of_scripts_names_the_user() {
         let program = with_login_env(Program::new(&[], Path::new("/")), 0);
-        assert!(program.environment.contains(&("USER".to_owned(), "root".to_owned())));
+        assert_eq!(program.environment.get("USER"), Some(&"root".into()));
         let program = with_login_env(program, u32::MAX);
-        assert!(program.environment.contains(&("USER".to_owned(), "root".to_owned())));
+        assert_eq!(program.environment.get("USER"), Some(&"root".into()));
     }
 
     #[test]

@@ -5,8 +5,8 @@
 //!
 //! - [`installation`]: every process of one DolphinDB installation, or the reason why that is
 //!   unknown; whether a start command, or any descendant of it, is still alive.
-//! - [`launch_spec`]: how a node runs, captured before it is stopped. [`permissions`]: what its
-//!   account may do with a file.
+//! - [`launch_spec`]: how a node runs, captured before it is stopped, with its [`mod@environment`] and
+//!   [`scheduling`]. [`permissions`]: what its account may do with a file.
 //! - [`launch`]: our own small launcher, which starts a node outside our session, limits and
 //!   cgroup.
 //! - `helper`: the site's scripts, each in its own session under a supervisor that kills what is
@@ -14,11 +14,13 @@
 //! - [`units`] talks to systemd; [`scopes`] has it stop the nodes that we started at a reboot.
 
 mod cgroup;
+pub mod environment;
 mod helper;
 pub mod installation;
 pub mod launch;
 pub mod launch_spec;
 pub mod permissions;
+pub mod scheduling;
 pub mod scopes;
 pub mod units;
 
@@ -286,16 +288,13 @@ pub(crate) fn arguments(pid: u32) -> io::Result<Vec<String>> {
     Ok(split_nul(&bytes))
 }
 
-/// Reads the environment it was started with.
+/// Reads the environment it was started with, lossily.
 pub(crate) fn environment(pid: u32) -> io::Result<Vec<(String, String)>> {
-    let variables = split_nul(&fs::read(proc_path(pid, "environ"))?);
-    Ok(variables
-        .into_iter()
-        .filter_map(|line| line.split_once('=').map(|(k, v)| (k.to_owned(), v.to_owned())))
-        .collect())
+    let variables = environment::Environment::of_process(pid)?.0.into_iter();
+    Ok(variables.map(|(name, value)| (name.to_string_lossy(), value.to_string_lossy())).collect())
 }
 
-/// Splits `cmdline` or `environ`, for which `procfs-core` has no parser.
+/// Splits `cmdline`, for which `procfs-core` has no parser.
 pub(crate) fn split_nul(bytes: &[u8]) -> Vec<String> {
     let bytes = bytes.strip_suffix(b"\0").unwrap_or(bytes);
     if bytes.is_empty() {

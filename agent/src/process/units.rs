@@ -1,9 +1,9 @@
 //! systemd units: finding them, inhibiting their restart, stopping and starting them.
 //!
 //! A unit with `Restart=always` restarts what we stop, after ten seconds in the vendor's own
-//! examples. It is therefore masked, which survives a reboot. Its processes are then stopped by
-//! identity like all others, and only then is the unit stopped, so that systemd has nothing left to
-//! kill after its own timeout (90 s by default, with SIGKILL).
+//! examples. It is therefore masked, which survives a reboot. Systemd then forgets the unit's file,
+//! and uses its defaults: SIGKILL for the whole cgroup after 90 s. So nodes are stopped by identity
+//! like all others, and a unit is stopped only when none of them is left in it.
 //!
 //! The messages of `systemctl` differ between versions and distributions. They are only shown to
 //! people; decisions rest on the state of the unit.
@@ -98,8 +98,20 @@ pub enum InhibitMethod {
 
 impl UnitState {
     /// `file` shows the mask first; `load` follows once systemd has reloaded.
-    fn is_masked(&self) -> bool {
+    pub fn is_masked(&self) -> bool {
         self.load == "masked" || self.file == "masked"
+    }
+
+    /// Whether systemd ends `pid` when this unit stops, apart from its main process.
+    pub fn kills(&self, pid: u32) -> bool {
+        !self.spares_cgroup()
+            && !self.control_group.is_empty()
+            && process::read_cgroups(pid)
+                .is_ok_and(|it| process::is_within(&it, &self.control_group))
+    }
+
+    fn spares_cgroup(&self) -> bool {
+        matches!(self.kill_mode.as_str(), "process" | "none")
     }
 
     /// Whether disabling the unit keeps it from starting at the next boot, and enabling it reverts
@@ -118,7 +130,7 @@ impl UnitState {
 
 /// Returns a process and the [`WRAPPERS`] above it, from the inside out. The main process of its
 /// unit is one of them.
-fn with_wrappers(pid: u32) -> Vec<u32> {
+pub(crate) fn with_wrappers(pid: u32) -> Vec<u32> {
     let mut pids = vec![pid];
     let mut current = pid;
     while let Ok(Some(stat)) = process::read_stat(current)
@@ -142,6 +154,11 @@ fn is_wrapper(pid: u32) -> bool {
     let program = process::read_link(pid, "exe").ok();
     let name = program.as_ref().and_then(|(path, _)| path.file_name()?.to_str());
     name.is_some_and(|name| WRAPPERS.contains(&name))
+}
+
+/// Whether both name the same unit, with or without `.service`. An empty name is no unit.
+pub(crate) fn is_same_unit(first: &str, second: &str) -> bool {
+    !first.is_empty() && first.trim_end_matches(".service") == second.trim_end_matches(".service")
 }
 
 /// Also tries the name with `.service`, which people omit.
@@ -239,13 +256,20 @@ impl Systemctl {
 
         let unknown = |e| format!("what `{unit}` ends with process {} is unknown: {e}", first.pid);
         let state = self.show(unit).await.map_err(unknown)?;
-        if matches!(state.kill_mode.as_str(), "process" | "none") {
+        if state.spares_cgroup() {
             return Ok(());
         }
 
         for other in others {
             let is_inside = process::is_within(&cgroups_of(other.pid)?, &state.control_group);
             if state.control_group.is_empty() || is_inside {
+                if state.is_masked() {
+                    return Err(format!(
+                        "systemd may end process {} together with `{unit}`, whose `KillMode` does \
+                         not apply while it is masked",
+                        other.pid
+                    ));
+                }
                 return Err(format!(
                     "systemd may end process {} together with `{unit}` (KillMode={})",
                     other.pid, state.kill_mode
@@ -253,6 +277,12 @@ impl Systemctl {
             }
         }
         Ok(())
+    }
+
+    /// Whether systemd may start the unit again when it ends. A masked one has no such setting.
+    pub async fn may_restart(&self, unit: &str) -> Result<bool, Error> {
+        let text = self.call(&["show", "--property=Restart", "--", unit]).await?;
+        Ok(shown_values(&text, "Restart").any(|policy| policy != "no"))
     }
 
     /// Returns a unit's file and its drop-ins; empty if there is no such unit.
@@ -430,7 +460,8 @@ const ENV_FILE_PROPERTIES: [&str; 2] = ["EnvironmentFile", "EnvironmentFiles"];
 
 /// The properties that are queried for a unit's definition.
 const PROPERTIES: &str = "--property=LoadState,FragmentPath,DropInPaths,EnvironmentFiles,\
-                          NeedDaemonReload,ExecStart,WorkingDirectory,User,Environment,LimitNOFILE";
+                          NeedDaemonReload,ExecStart,WorkingDirectory,User,Environment,LimitNOFILE,\
+                          MainPID";
 
 /// The command, user and environment of a systemd unit. What systemd does not report is empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -452,6 +483,8 @@ pub struct UnitDefinition {
     pub environment_files: Vec<PathBuf>,
     /// How many files its processes may open; none for no limit.
     pub open_files: Option<u64>,
+    /// The process whose exit ends the unit, if it has one.
+    pub main_pid: Option<u32>,
 }
 
 /// The size limit of an environment file.
@@ -564,6 +597,7 @@ fn parse_definition(text: &str) -> UnitDefinition {
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect(),
         open_files: value("LimitNOFILE").and_then(|text| text.parse().ok()),
+        main_pid: value("MainPID").and_then(|text| text.parse().ok()).filter(|pid| *pid != 0),
     }
 }
 

@@ -15,7 +15,6 @@ use serde_json::Value;
 use crate::{
     config::StopMethod,
     probe::node_control::LocalNode,
-    process::LaunchSpec,
     step_context::{Context, Poller, StepError, StepSummary, StopPermit, process_error},
     steps::support::{
         backup_volume::select_parts,
@@ -39,12 +38,12 @@ use crate::{
         starting::{start_controlling_nodes, start_worker_nodes, wait_for_old_version},
         stopping::{
             ROUNDS_MAX, UndoWait, hold_executable, is_untouched, persist_stop_intent,
-            record_stop_intent, release_for_undo, signal_to_stop, stop_nodes, stop_units,
-            wait_for_exit, wait_for_signalled,
+            record_stop_intent, release_for_undo, signal_to_stop, stop_nodes, wait_for_exit,
+            wait_for_signalled,
         },
         systemd::{
             capture_dependent_units, move_into_scopes, node_units, start_dependent_units,
-            unmask_units,
+            stop_idle_units, unit_peers, unmask_units,
         },
     },
 };
@@ -231,7 +230,7 @@ async fn take_down_with_follower(
 
     let mut workers_exit = Box::pin(async {
         let (workers_summary, agents_summary) =
-            tokio::join!(wait_for_exit(ctx, workers), wait_for_agents(ctx, agents));
+            tokio::join!(wait_for_exit(ctx, workers), wait_for_agents(host, ctx, agents));
         Ok::<_, StepError>(join_summaries([workers_summary?, agents_summary?]).0)
     });
     let find_follower = Box::pin(stoppable_follower(host, ctx));
@@ -244,7 +243,7 @@ async fn take_down_with_follower(
 
     // Both are awaited, even if one of them fails.
     let (workers_summary, follower_summary) =
-        tokio::join!(workers_exit, stop_follower(ctx, permit, follower));
+        tokio::join!(workers_exit, stop_follower(host, ctx, permit, follower));
     Ok(join_summaries([workers_summary?, follower_summary?]).0)
 }
 
@@ -254,6 +253,13 @@ async fn stoppable_follower(host: &HostSteps, ctx: &Context) -> Option<(StopPerm
         // The stop script stops all that is left.
         return None;
     }
+    let launches = launch_specs(ctx).ok()?;
+    let mut controllers = launches.iter().filter(|it| it.spec.role == NodeRole::Controller);
+    if controllers.any(|it| unit_peers(it, &launches).next().is_some()) {
+        // Its exit could end the unit, with the nodes that are still in it.
+        return None;
+    }
+
     for controller in host.running_nodes(ctx, |role| role == NodeRole::Controller).await.ok()? {
         let probe = ctx
             .with_deadline(host.nodes(ctx).probe_node(ctx, &controller, &Value::Null))
@@ -270,6 +276,7 @@ async fn stoppable_follower(host: &HostSteps, ctx: &Context) -> Option<(StopPerm
 
 /// Stops it, and stops its systemd unit, as with a DolphinDB agent.
 async fn stop_follower(
+    host: &HostSteps,
     ctx: &Context,
     permit: StopPermit,
     follower: LocalNode,
@@ -280,7 +287,7 @@ async fn stop_follower(
     }
     signal_to_stop(ctx, &follower)?;
     let summary = wait_for_exit(ctx, &follower).await?;
-    settle_node_units(ctx, |launch| follower.iter().any(|node| node.spec == launch.spec)).await?;
+    stop_idle_units(host, ctx).await?;
     Ok(summary)
 }
 
@@ -322,32 +329,23 @@ async fn take_agents_down(
 ) -> Result<String, StepError> {
     let summary = stop_nodes(host, ctx, agents).await?;
     if !agents.is_empty() {
-        settle_node_units(ctx, |launch| launch.spec.role == NodeRole::DdbAgent).await?;
+        stop_idle_units(host, ctx).await?;
     }
     Ok(summary)
 }
 
 /// The same for agents that are signalled already.
-async fn wait_for_agents(ctx: &Context, agents: &[LocalNode]) -> Result<String, StepError> {
+async fn wait_for_agents(
+    host: &HostSteps,
+    ctx: &Context,
+    agents: &[LocalNode],
+) -> Result<String, StepError> {
     if agents.is_empty() {
         return Ok(String::new());
     }
     let summary = wait_for_exit(ctx, agents).await?;
-    settle_node_units(ctx, |launch| launch.spec.role == NodeRole::DdbAgent).await?;
+    stop_idle_units(host, ctx).await?;
     Ok(summary)
-}
-
-async fn settle_node_units(
-    ctx: &Context,
-    is_selected: impl Fn(&LaunchSpec) -> bool,
-) -> Result<(), StepError> {
-    let launches = launch_specs(ctx)?;
-    let units: Vec<&str> = launches
-        .iter()
-        .filter(|launch| is_selected(launch))
-        .map(|launch| launch.unit.as_str())
-        .collect();
-    stop_units(ctx, |unit| units.contains(&unit)).await
 }
 
 /// Starts the nodes with the old version. Nodes that were still exiting start in a second round.

@@ -2,7 +2,6 @@
 //! for all later steps, before anything is disturbed (S5). A restart needs only the disk space.
 
 use std::{
-    fs::File,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -13,14 +12,16 @@ use grayfin_types::{
     plan::{C_LIBRARY, UpgradeMode},
     text::format_bytes,
 };
-use rustix::fs::{IFlags, Mode, OFlags, StatVfsMountFlags, ioctl_getflags};
 
 use crate::{
     backup::{BackupStore, Retention, required_space},
     config::Installation,
-    files::{self, PathExt, display_path, open_file, remove_tree, sync_rename},
+    files::{self, PathExt, display_path, remove_tree, sync_rename},
     host::state_dirs::{BackupSource, measure_sizes},
-    packages::StagedPackage,
+    packages::{
+        StagedPackage,
+        obstacles::{InstalledTree, Obstacle},
+    },
     step_context::{Context, StepError, StepSummary},
     steps::support::{
         backup_volume::{ensure_volume_responsive, select_parts},
@@ -32,6 +33,7 @@ use crate::{
         copying::has_backup,
         edited_files::{ensure_edits_named, ensure_init_script_unedited},
         host::{HostStep, HostSteps, Precheck, VerifiedStage},
+        plugins::{ensure_installable, ensure_unused},
         room::script_requirement,
         site_paths::find_site_paths,
         software::{OLD_PREFIX, dry_run_native, dry_run_script},
@@ -105,7 +107,7 @@ impl HostStep for StageStep {
 
         let owned_host = host.clone();
         let site_paths = find_site_paths(host, ctx).await?;
-        let (summary, unloadable) = ctx
+        let (summary, unloadable, skipped) = ctx
             .run_blocking(move |ctx| {
                 let Some(mut staged) = owned_host.open_staged(ctx)? else {
                     let message = "the package is not unpacked, or not the plan's";
@@ -122,15 +124,17 @@ impl HostStep for StageStep {
 
                 ensure_loadable(ctx, &staged)?;
                 ensure_replaceable(ctx.installation())?;
-                let change = dry_run(&owned_host, ctx, &mut staged, site_paths)?;
+                let (change, skipped) = dry_run(&owned_host, ctx, &mut staged, site_paths)?;
                 Ok((
                     format!("{files} files verified; {change}"),
                     crate::packages::unloadable_plugins(&staged),
+                    skipped,
                 ))
             })
             .await?;
 
-        crate::steps::support::plugins::ensure_unused(host, ctx, &unloadable).await?;
+        ensure_unused(host, ctx, &unloadable).await?;
+        ensure_installable(host, ctx, &skipped).await?;
         let disk_space = check_disk_space(host, ctx, None).await?;
         snapshot_settings(host, ctx).await?;
         Ok(format!("{summary}; {disk_space}").into())
@@ -156,13 +160,14 @@ fn take_cached_verification(host: &HostSteps, ctx: &Context) -> Option<u64> {
 }
 
 /// Excludes from `staged` what the host keeps, and describes what the upgrade would then change.
-/// Fails if it would lose an edit that the plan does not name.
+/// Also returns the files that it could not install. Fails if it would lose an edit that the plan
+/// does not name.
 fn dry_run(
     host: &HostSteps,
     ctx: &Context,
     staged: &mut StagedPackage,
     site_paths: Vec<PathBuf>,
-) -> Result<String, StepError> {
+) -> Result<(String, Vec<(PathBuf, Obstacle)>), StepError> {
     let outdated_plugins = staged.skip_outdated_plugins(&ctx.installation().server_dir);
     let skipped_site_paths = staged.skip(&site_paths);
     ensure_init_script_unedited(ctx)?;
@@ -170,9 +175,9 @@ fn dry_run(
     staged.skip(&kept_files);
     let untouched_paths = [site_paths, kept_files].concat();
 
-    let mut change = match ctx.mode() {
+    let (mut change, skipped) = match ctx.mode() {
         UpgradeMode::Native => dry_run_native(host, ctx, staged, &untouched_paths)?,
-        UpgradeMode::Script => dry_run_script(ctx)?,
+        UpgradeMode::Script => (dry_run_script(ctx)?, Vec::new()),
     };
     for plugin in &outdated_plugins {
         let plugin = plugin.display();
@@ -183,7 +188,7 @@ fn dry_run(
         let names = names.join(", ");
         change.push_str(&format!("; skipped, since they are this host's own: {names}"));
     }
-    Ok(change)
+    Ok((change, skipped))
 }
 
 /// Fails if a volume is too small for what is still to come. `unpacked_bytes` is none once the
@@ -309,44 +314,13 @@ fn backup_bytes(parts: &[BackupSource]) -> Result<u64, StepError> {
     Err(StepError::new(Code::BackupIncomplete, message))
 }
 
-/// Whether `path`, which is `server_dir` or a file, is known to have the flag of `chattr +i`.
-fn is_immutable(path: &Path, server_dir: &Path) -> bool {
-    let handle = if path == server_dir {
-        rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
-            .ok()
-            .map(File::from)
-    } else {
-        open_file(path).ok()
-    };
-    let Some(handle) = handle else { return false };
-
-    // Query the flags only of a regular file or directory. The database's account may have
-    // linked the executable's name to a device, for which the ioctl means something else.
-    let is_file_or_dir =
-        handle.metadata().is_ok_and(|metadata| metadata.is_file() || metadata.is_dir());
-    is_file_or_dir && ioctl_getflags(handle).is_ok_and(|flags| flags.contains(IFlags::IMMUTABLE))
-}
-
 /// S5: fails if the executable cannot be moved away. With the nodes down it would be too late to
 /// find out.
 fn ensure_replaceable(installation: &Installation) -> Result<(), StepError> {
-    let server_dir = &installation.server_dir;
-    let fs_stats = rustix::fs::statvfs(server_dir);
-    let refuse = |message: String| Err(StepError::new(Code::UpgradeFailed, message));
-    if fs_stats.is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::RDONLY)) {
-        return refuse(format!(
-            "{} is mounted read-only: mount it for writing",
-            display_path(server_dir)
-        ));
-    }
-
-    let paths = [server_dir.clone(), installation.executable_path()];
-    match paths.iter().find(|path| is_immutable(path, server_dir)) {
-        Some(path) => refuse(format!(
-            "nobody may change {} (`lsattr` shows an `i`): allow it with `chattr -R -i {}`",
-            display_path(path),
-            server_dir.display()
-        )),
+    let tree = InstalledTree { server_dir: &installation.server_dir, mounts: &[] };
+    let executable = Path::new(&installation.executable);
+    match tree.find_write_protection(executable) {
+        Some(obstacle) => Err(StepError::new(Code::UpgradeFailed, obstacle.describe(executable))),
         None => Ok(()),
     }
 }
@@ -368,10 +342,7 @@ fn dir_entry_names(dir: &Path) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use rustix::fs::ioctl_setflags;
-
     use super::*;
-    use crate::testing::installation;
 
     #[test]
     fn an_unreadable_backup_source_is_reported_and_not_counted_as_empty() {
@@ -390,21 +361,5 @@ mod tests {
         // Nobody can look there.
         let error = backup_bytes(&[part(&file), part(&file.join("raft"))]).unwrap_err();
         assert!(error.message.contains("file/raft"), "{error}");
-    }
-
-    #[test]
-    #[ignore = "needs root, and a file system with `chattr`: `cargo lab suite --part root` runs it"]
-    fn an_executable_that_nobody_may_replace_is_found_before_its_nodes_are_stopped() {
-        let dir = tempfile::tempdir().unwrap();
-        let site = installation(dir.path());
-        std::fs::create_dir(&site.server_dir).unwrap();
-        std::fs::write(site.executable_path(), "old").unwrap();
-        ensure_replaceable(&site).unwrap();
-        let file = File::open(site.executable_path()).unwrap();
-        let before = ioctl_getflags(&file).unwrap();
-        ioctl_setflags(&file, before | IFlags::IMMUTABLE).unwrap();
-        let refused = ensure_replaceable(&site);
-        ioctl_setflags(&file, before).unwrap();
-        assert!(refused.unwrap_err().message.contains("chattr -R -i"));
     }
 }

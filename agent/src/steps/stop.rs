@@ -18,13 +18,14 @@ use crate::{
         common::{fail_point, is_control_role},
         host::{HostStep, HostSteps, Precheck},
         interlock::ensure_nothing_runs,
+        records::DOWN,
         starting::start_controlling_nodes,
         stopping::{
             ROUNDS_MAX, UndoWait, hold_executable, is_untouched, record_stop_intent,
-            release_for_undo, signal_all, stop_nodes, stop_targets, stop_units, wait_for_signalled,
+            release_for_undo, signal_all, stop_nodes, stop_targets, wait_for_signalled,
             wait_or_kill,
         },
-        systemd::unmask_units,
+        systemd::{may_units_restart, stop_all_units, unmask_units},
     },
 };
 
@@ -43,12 +44,18 @@ impl HostStep for StopStep {
     }
 
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        // A unit may restart its nodes a tenth of a second after the last has exited. Before the
+        // first stop the interlock must stay off, since the undo would not turn it off.
+        if ctx.captured(&DOWN)?.is_some() && may_units_restart(ctx).await? {
+            hold_executable(host, ctx).await?;
+        }
+
         let started_at = ctx.now();
         let mut count = 0;
         for _ in 0..ROUNDS_MAX {
             let running = host.running_nodes(ctx, |_| true).await?;
             if running.is_empty() {
-                stop_units(ctx, |_| true).await?;
+                stop_all_units(ctx).await?;
                 if count == 0 {
                     return Ok("no process of the installation runs".into());
                 }

@@ -188,3 +188,20 @@ fn doctor_warns_of_replicas_that_may_share_a_host() {
         assert_eq!((exit, screen.contains("may share a host")), (Some(0), warns), "{screen}");
     }
 }
+
+#[test]
+fn a_closed_pipe_changes_no_verdict_and_prints_no_error() {
+    let (healthy, unreadable) = (server_dir("config", 1), server_dir("config", 1));
+    replace_by_loop(&unreadable.path().join("config/cluster.nodes"));
+    let mut codes = Vec::new();
+    for dir in [healthy.path(), unreadable.path()] {
+        let closed_pipe = std::io::pipe().unwrap().1;
+        let mut command = Command::new(env!("CARGO_BIN_EXE_grayfin-agent"));
+        command.args(["doctor", "--files"]).arg(dir).args(PATCH.split(' '));
+        let open = command.output().unwrap();
+        let closed = command.stdout(closed_pipe).output().unwrap();
+        assert_eq!((closed.status, closed.stderr), (open.status, open.stderr));
+        codes.push(open.status.success());
+    }
+    assert_eq!(codes, [true, false]);
+}

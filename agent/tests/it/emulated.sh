@@ -63,5 +63,5 @@ rm /nodes/slow-node43
 LOOK
 
 (cd "$root" && find . | cpio --quiet -o -H newc) > "$work/root.cpio"
-timeout 1200 qemu-system-x86_64 -m 1024 -nographic -no-reboot -nic none -kernel "$GRAYFIN_KERNEL" -initrd "$work/root.cpio" \
+timeout 1200 qemu-system-x86_64 -m 1536 -smp 2 -nographic -no-reboot -nic none -kernel "$GRAYFIN_KERNEL" -initrd "$work/root.cpio" \
     -append 'console=ttyS0 quiet panic=-1 rdinit=/usr/lib/systemd/systemd systemd.unit=grayfin-agent.service' < /dev/null

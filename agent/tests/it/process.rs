@@ -128,7 +128,7 @@ async fn a_started_node_is_fully_detached_from_the_host_agent() {
     let how = LaunchSpec::from_process(&spec(), &node, "", "boot").unwrap();
     assert_eq!(how.umask, 0o027);
     assert!(how.limits.contains(&("Max open files".into(), Some(321), Some(4321))));
-    assert!(how.environment().contains(&("TERM".into(), "xterm".into())));
+    assert_eq!(how.environment().get("TERM"), Some(&"xterm".into()));
     one.end().await;
 }
 

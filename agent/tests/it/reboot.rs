@@ -1,14 +1,18 @@
 //! Nodes that the steps have started, under a real systemd, when the machine is shut down.
 //!
 //! `emulated.sh` makes a machine of this one's systemd and this test program, and boots it under emulation. There the
-//! second test upgrades a host as the shipped service, and leaves a data node that needs minutes to stop.
+//! second test plays the cases of `service_manager`. Then it upgrades a host as the shipped service, and leaves a data
+//! node that needs minutes to stop.
 
 use std::{fs, path::Path, process::Command};
 
 use grayfin_agent::{process::units::Systemctl, steps::Executor};
 use grayfin_types::step::Step;
 
-use crate::common::{Host, specs};
+use crate::{
+    common::{Host, specs},
+    service_manager::{Manager, play_cases},
+};
 
 const INSIDE: &str = "reboot::inside_the_emulated_machine";
 
@@ -59,6 +63,7 @@ async fn inside_the_emulated_machine() {
         own.start_dependent(unit).await.unwrap();
     }
     assert_eq!(states(), "active\nactive\nactive\ninactive\n");
+    play_cases(Manager::Real).await;
 
     let mut host = Host::up().await;
     "systemctl".clone_into(&mut host.installation.units.systemctl);

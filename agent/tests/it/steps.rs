@@ -734,8 +734,6 @@ async fn nodes_under_units_are_stopped_and_started_through_them() {
     };
     let whole = ["mask", "stop", "unmask", "reset-failed", "start"];
     assert_eq!(of("ddbcontroller.service"), whole, "{calls:?}");
-    // At once, for a unit that cannot be masked would be restarted; and once more with all others.
-    let whole = ["mask", "stop", "stop", "unmask", "reset-failed", "start"];
     assert_eq!(of("ddbagent.service"), whole, "{calls:?}");
 }
 

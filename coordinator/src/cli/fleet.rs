@@ -489,6 +489,7 @@ impl FleetWatchState {
                 }
                 Err(error) => return Err(error),
             }
+            output.ensure_reader()?;
             sleep(POLL_INTERVAL).await;
         }
     }

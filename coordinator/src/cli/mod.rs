@@ -134,7 +134,7 @@ pub fn check_syntax(args: impl IntoIterator<Item = OsString>) -> Result<(), clap
 /// Prints the error, if any, and returns the exit code.
 fn report_outcome(outcome: Result<Exit, Error>, json: bool) -> ExitCode {
     let exit = outcome.unwrap_or_else(|error| {
-        if error.exit != Exit::Done {
+        if error.exit != Exit::BrokenPipe {
             output::print_error(&error, json);
         }
         error.exit

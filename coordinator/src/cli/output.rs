@@ -9,7 +9,11 @@ use std::{
 
 use grayfin_coordinator_core::status_view::join_alike;
 use grayfin_language::translate;
-use grayfin_proto::{command_line, input, v1::ControlAnswer};
+use grayfin_proto::{
+    command_line::{self, Stdout},
+    input,
+    v1::ControlAnswer,
+};
 use grayfin_types::{Code, reason::Reason};
 use serde::Serialize;
 use serde_json::json;
@@ -51,7 +55,17 @@ impl Output {
     /// Prints text rendered for a terminal, with its colours and cursor movements. Text from hosts
     /// and people has entered it through [`Text`].
     pub(crate) fn print_raw(self, text: &str) -> Result<(), Error> {
-        write(&mut io::stdout().lock(), text)
+        let result = Stdout.write_all(text.as_bytes()).and_then(|()| Stdout.flush());
+        result.map_err(|e| Error::from_chain(Exit::Internal, &e).hint("the disk may be full"))
+    }
+
+    /// Ends the command silently if nobody reads its output any more. Call this where it would go
+    /// on without a verdict: in a watch, and before a question.
+    pub(crate) fn ensure_reader(self) -> Result<(), Error> {
+        if Stdout::is_closed() {
+            return Err(Error { exit: Exit::BrokenPipe, ..Error::usage("") });
+        }
+        Ok(())
     }
 
     /// Prints one JSON document on one line.
@@ -125,6 +139,7 @@ impl Output {
 
     /// Prompts, and returns the answer without its line ending.
     pub(crate) fn prompt(self, question: &str) -> Result<String, Error> {
+        self.ensure_reader()?;
         let to_error = |e: io::Error| Error::from_chain(Exit::Internal, &e);
         let mut stderr = io::stderr().lock();
         write!(stderr, "{}", command_line::sanitize(&translate(question)))
@@ -149,17 +164,6 @@ pub(crate) fn print_error(error: &Error, json: bool) {
     drop(write!(io::stderr().lock(), "{text}"));
 }
 
-fn write(out: &mut impl Write, text: &str) -> Result<(), Error> {
-    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-        Ok(()) => Ok(()),
-        // The reader has closed the pipe (`| head`): exit normally and silently.
-        Err(e) if e.kind() == io::ErrorKind::BrokenPipe => {
-            Err(Error { exit: Exit::Done, ..Error::usage("") })
-        }
-        Err(e) => Err(Error::from_chain(Exit::Internal, &e).hint("the disk may be full")),
-    }
-}
-
 /// How a run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
@@ -179,6 +183,8 @@ pub(crate) enum Exit {
     Internal,
     /// The user pressed CTRL-C; the code that shells use.
     Interrupted,
+    /// The reader of stdout left before the verdict; the code that shells use.
+    BrokenPipe,
     /// The exit code of a command that was run in a turn.
     OfCommand(u8),
 }
@@ -194,6 +200,7 @@ impl Exit {
             Self::Halted => 5,
             Self::Internal => 70,
             Self::Interrupted => 130,
+            Self::BrokenPipe => 141,
             Self::OfCommand(code) => code,
         }
     }

@@ -177,6 +177,7 @@ impl EventReader<'_> {
                     Err(why) => self.warn_unreachable(&address, &why),
                 }
             }
+            self.format.output.ensure_reader()?;
             sleep(NEXT_ROUND).await;
         }
     }
@@ -249,6 +250,7 @@ impl EventReader<'_> {
                     if self.poll_status().await? {
                         return Ok(Some(RolloutState::Halted));
                     }
+                    self.format.output.ensure_reader()?;
                     continue;
                 }
             };

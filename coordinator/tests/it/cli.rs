@@ -437,3 +437,31 @@ fn ctrl_c_ends_a_watch_and_not_the_rollout() {
     });
     lab.check_upgraded();
 }
+
+#[test]
+fn a_closed_pipe_leaves_the_verdict_and_ends_a_watch_that_has_none_with_141() {
+    let lab = Lab::new();
+    let exit_code = async |line: &str| {
+        let args = Vec::from_iter(line.split(' '));
+        let mut command = command(&lab.pki, &format!("127.0.0.1:{}", lab.port), &args);
+        command.stdout(std::io::pipe().unwrap().1);
+        let ran = tokio::task::spawn_blocking(move || ran(command)).await.unwrap();
+        assert!(!ran.err.contains("error"), "{line}: {}", ran.err);
+        ran.code
+    };
+    common::process(async {
+        let (running, _fakes) = lab.up().await;
+        assert_eq!(exit_code("hosts").await, 0);
+        assert_eq!(exit_code("preflight trade --to 2.00.8.4").await, 1);
+        assert_eq!(exit_code("plan trade --to 2.00.8.4 --json").await, 1);
+
+        let start =
+            format!("rollout start trade --to {NEW} --canary off --yes --pause-after first");
+        assert_eq!(exit_code(&format!("{start} --watch")).await, 141);
+        assert_eq!(exit_code("rollout watch --json").await, 141);
+        assert_eq!(exit_code("rollout abort --reason test").await, 0);
+        grayfin(&lab, &["rollout", "watch"]).await.expect(1);
+        assert!([1, 141].contains(&exit_code("rollout watch").await));
+        running.stop().await.unwrap();
+    });
+}

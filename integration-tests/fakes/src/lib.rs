@@ -64,6 +64,7 @@ pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
         memory: Observed::Known(Vec::new()),
         partial_memory: None,
         nodes_without_script: Some([].into()),
+        canary_journals: None,
         settings: Observed::Known(SettingsFacts::from_values(Vec::new())),
         pending_settings: Some(Observed::Known(Vec::new())),
         uncompared_nodes: Vec::new(),

@@ -328,6 +328,7 @@ impl Lab {
             seen.nodes.iter().map(|node| format!("{} {:?}", node.alias, node.down)).collect();
         let overlaps = seen.overlaps();
         ensure!(overlaps.is_empty(), "two hosts at once: {overlaps:?}; down: {}", down.join(", "));
+        self.ensure_same_surroundings(seen)?;
         let canary = &status.canary;
         ensure!(canary.lost == 0 && canary.verified == canary.acknowledged, "{canary:?}");
         Ok(status)

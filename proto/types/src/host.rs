@@ -455,6 +455,10 @@ pub struct HostFacts {
     /// from older host agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes_without_script: Option<BTreeSet<NodeAlias>>,
+    /// The rollouts of which this host has the canary's journals. `None` from older host agents, or
+    /// if they cannot be listed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub canary_journals: Option<BTreeSet<crate::RolloutId>>,
     /// What this host's nodes are configured with, as far as upgrades depend on it.
     #[serde(default = "SettingsFacts::not_reported")]
     pub settings: Observed<SettingsFacts>,

@@ -12,7 +12,7 @@ use std::{
 
 use grayfin_proto::client::error_chain;
 use grayfin_types::{
-    NodeAlias,
+    Code, NodeAlias,
     host::{NodeSpec, Problem},
     ids::NodeRole,
 };
@@ -20,11 +20,12 @@ use grayfin_types::{
 use crate::{
     checks::{self, LoginSwitch, ResolvedName, StartChecks, StartFindings},
     config::Installation,
-    host::{RunningNode, state_dirs::BackupSource},
+    host::{NodeProcess, RunningNode, state_dirs::BackupSource},
     probe::{LocalFacts, Prober, Topology, host::NextStart, node::NodeSettings, run_blocking},
     process::{
         Helper, Scope,
         launch::{Launcher, Program},
+        units::{Systemctl, UnitDefinition},
     },
 };
 
@@ -93,6 +94,75 @@ impl Prober {
         self.0.host_cache.start_commands.record_units(&next_start.nodes);
         let dependent_units = self.dependent_units(&next_start.nodes).await;
         NextStart { dependent_units, ..next_start }
+    }
+
+    pub(super) async fn check_next_start(
+        &self,
+        local: &LocalFacts,
+        topology: &Topology,
+        settings: &[NodeSettings],
+    ) -> NextStart {
+        let nodes = self.running_nodes(local, settings).await;
+        let start_checks = self.run_start_checks(&topology.nodes, &nodes).await;
+        NextStart { nodes, start_checks, dependent_units: Vec::new() }
+    }
+
+    /// Lists the units that systemd stops together with these nodes. The step that stops them
+    /// queries again.
+    async fn dependent_units(&self, nodes: &[RunningNode]) -> Vec<Problem> {
+        let units = nodes.iter().filter_map(|node| Some(node.unit.as_ref()?.name.clone()));
+        let units: Vec<String> = units.filter(|name| !name.is_empty()).collect();
+        let systemctl = Systemctl::new(&self.0.installation.units.systemctl);
+        let dependents =
+            tokio::time::timeout(self.0.options.probe, systemctl.active_dependents(&units)).await;
+        let detail = "systemd stops it together with the nodes".to_owned();
+        let note = |subject| Problem { code: Code::UnitsStopToo, subject, detail: detail.clone() };
+        dependents.into_iter().flatten().flatten().map(note).collect()
+    }
+
+    /// The nodes that run, each with the systemd unit that would start it.
+    async fn running_nodes(
+        &self,
+        local: &LocalFacts,
+        settings: &[NodeSettings],
+    ) -> Vec<RunningNode> {
+        let mut nodes = Vec::new();
+        for source in settings.iter().map(|settings| settings.source.clone()) {
+            let Some(process) = local.processes.for_node(&source.spec) else { continue };
+            let unit = self.0.installation.units.unit_for(&source.spec);
+            let unit = self.unit_definition(source.spec.role, unit, process).await;
+            nodes.push(RunningNode { source, process: process.identity.clone(), unit });
+        }
+        nodes
+    }
+
+    /// Returns the definition of a node's systemd unit, or `None` if the node has no unit. The
+    /// definition is empty if systemd does not return it in time.
+    async fn unit_definition(
+        &self,
+        role: NodeRole,
+        configured: Option<&str>,
+        process: &NodeProcess,
+    ) -> Option<UnitDefinition> {
+        let systemctl = Systemctl::new(&self.0.installation.units.systemctl);
+        let timeout = self.0.options.probe;
+        let name = match configured {
+            Some(unit) => unit.to_owned(),
+            // Data and compute nodes run in the unit of their DolphinDB agent.
+            None if matches!(role, NodeRole::DataNode | NodeRole::ComputeNode) => return None,
+            None => {
+                let lookup = tokio::time::timeout(timeout, systemctl.find_unit(&process.identity));
+                match lookup.await {
+                    Ok(Ok(unit)) => unit?,
+                    // The node may have a unit, so do not assume that a script starts it.
+                    Ok(Err(_)) | Err(_) => return Some(UnitDefinition::default()),
+                }
+            }
+        };
+
+        let definition =
+            tokio::time::timeout(timeout, systemctl.definition(&name)).await.ok().flatten();
+        Some(definition.unwrap_or_else(|| UnitDefinition { name, ..UnitDefinition::default() }))
     }
 
     /// Drops idle connections to this host's nodes and to all controllers: they may survive where a

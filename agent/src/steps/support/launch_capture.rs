@@ -8,7 +8,7 @@ use crate::{
     checks::account::{check_no_su, check_root_command},
     files::write_durably,
     probe::node_control::LocalNode,
-    process::{self, LaunchSpec, Owner, boot_id},
+    process::{self, LaunchSpec, Owner, boot_id, environment::Environment},
     step_context::{Context, Key, StepError, process_error},
     steps::support::{
         account::{choose_account, reject_guessed_root},
@@ -27,7 +27,7 @@ const LAST_LAUNCHES: Key<Vec<Launch>> = Key::new("launches");
 #[derive(Serialize, Deserialize)]
 struct Launch {
     spec: LaunchSpec,
-    environment: Vec<(String, String)>,
+    environment: Environment,
 }
 
 /// Records how each node was started, once per lock. A node that is down inherits an earlier record

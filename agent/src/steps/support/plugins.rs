@@ -1,14 +1,15 @@
 //! S14: a plugin that a node uses must load in its new version too.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::PathBuf};
 
-use grayfin_types::{CheckName, Code, ObjectKind, packages::is_plugin_dir};
+use grayfin_types::{CheckName, Code, ObjectKind};
 
 use crate::{
     checks::{
         preloads::{mapped_plugins, preloaded_plugins},
         start_command::{config_file, read_settings},
     },
+    packages::obstacles::{Obstacle, PluginsInUse, plugin_of},
     step_context::{Context, StepError},
     steps::support::host::HostSteps,
 };
@@ -24,8 +25,8 @@ pub(in crate::steps) async fn ensure_unused(
         return Ok(());
     }
 
-    let dirs_in_use = used_dirs(host, ctx).await?;
-    let used = unloadable.iter().find(|(dir, _)| is_plugin_used(ctx, dir, &dirs_in_use));
+    let plugins = plugins_in_use(host, ctx).await?;
+    let used = unloadable.iter().find(|(dir, _)| plugins.contains(dir));
     let Some((name, why)) = used else { return Ok(()) };
     let text = format!(
         "the plugin `{name}` is in use, and would not load: {why}. Abort, and add an archive of \
@@ -34,22 +35,27 @@ pub(in crate::steps) async fn ensure_unused(
     Err(StepError::new(Code::PluginMismatch, text))
 }
 
-/// Whether `dir` is among `dirs_in_use`, or fits the name of a plugin that a node has reported.
-fn is_plugin_used(ctx: &Context, dir: &str, dirs_in_use: &BTreeSet<String>) -> bool {
-    if dirs_in_use.iter().any(|used| used.eq_ignore_ascii_case(dir)) {
-        return true;
+/// Fails if one of the files that the upgrade would skip belongs to a plugin in use.
+pub(in crate::steps) async fn ensure_installable(
+    host: &HostSteps,
+    ctx: &Context,
+    skipped: &[(PathBuf, Obstacle)],
+) -> Result<(), StepError> {
+    if skipped.is_empty() {
+        return Ok(());
     }
 
-    // Nodes report a plugin by name, and several directories may fit that name. The name counts
-    // only if no directory that is known to be in use explains it.
-    let is_explained = |name: &str| dirs_in_use.iter().any(|used| is_plugin_dir(used, name));
-    let mut reported =
-        ctx.host_plan().memory.iter().filter(|object| object.kind == ObjectKind::Plugin);
-    reported.any(|plugin| is_plugin_dir(dir, &plugin.name) && !is_explained(&plugin.name))
+    let plugins = plugins_in_use(host, ctx).await?;
+    let is_used = |file: &PathBuf| plugin_of(file).is_some_and(|dir| plugins.contains(dir));
+    match skipped.iter().find(|(file, _)| is_used(file)) {
+        Some((file, obstacle)) => {
+            Err(StepError::new(Code::PluginMismatch, obstacle.describe(file)))
+        }
+        None => Ok(()),
+    }
 }
 
-/// The directories of the plugins that the nodes preload, or have mapped.
-async fn used_dirs(host: &HostSteps, ctx: &Context) -> Result<BTreeSet<String>, StepError> {
+async fn plugins_in_use(host: &HostSteps, ctx: &Context) -> Result<PluginsInUse, StepError> {
     let live_settings = ctx
         .with_deadline(host.nodes(ctx).live_settings(ctx))
         .await?
@@ -67,9 +73,10 @@ async fn used_dirs(host: &HostSteps, ctx: &Context) -> Result<BTreeSet<String>, 
                 file_settings.as_ref().unwrap_or(&live_settings),
                 node.spec.alias.as_str(),
             ));
-            dirs.extend(mapped_plugins(pid));
+            dirs.extend(mapped_plugins(pid, &ctx.installation().server_dir));
         }
-        Ok(dirs)
+        let reported = ctx.host_plan().memory.iter().filter(|it| it.kind == ObjectKind::Plugin);
+        Ok(PluginsInUse { dirs, names: reported.map(|it| it.name.clone()).collect() })
     })
     .await
 }

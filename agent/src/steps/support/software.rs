@@ -11,7 +11,7 @@ use crate::{
     backup::Backup,
     files::{PathExt, display_path, volumes::nested_mounts},
     host::state_dirs::BackupSource,
-    packages::{self, BINARY, Error, StagedPackage, adjacent_dir},
+    packages::{self, BINARY, Error, StagedPackage, adjacent_dir, obstacles::Obstacle},
     step_context::{Context, StepError},
     steps::support::{
         common::{backup_error, cancellable_control, file_error, package_error, stage_dir},
@@ -55,32 +55,27 @@ pub(in crate::steps) fn compare_with_backup(
 pub(in crate::steps) const OLD_PREFIX: &str = ".grayfin-old-";
 
 /// Plans the operations without changing anything, so that obstacles are found before anything is
-/// stopped.
+/// stopped. Returns a summary, and the optional files that would be skipped.
 pub(in crate::steps) fn dry_run_native(
     host: &HostSteps,
     ctx: &Context,
     staged: &StagedPackage,
     site_paths: &[PathBuf],
-) -> Result<String, StepError> {
+) -> Result<(String, Vec<(PathBuf, Obstacle)>), StepError> {
     // Each attempt rehashes all files, whatever went wrong in the previous one.
     host.hashed.clear();
     let diff = plan_operations(host, ctx, staged, site_paths)?;
 
-    let is_obstructed =
-        |dir: &&String| diff.notes.kept.iter().any(|it| Path::new(it).starts_with(dir));
-    if let Some(dir) = staged.plugin_dirs.iter().find(is_obstructed) {
-        let text = format!(
-            "a link or mount is in the way of the plugin in `{dir}`: make it a plain directory, \
-             or remove its archive with `grayfin package remove` and start again"
-        );
-        return Err(StepError::new(Code::PluginMismatch, text));
+    let is_added = |file: &Path| staged.plugin_dirs.iter().any(|dir| file.starts_with(dir));
+    if let Some((file, obstacle)) = diff.skipped.iter().find(|(file, _)| is_added(file)) {
+        return Err(StepError::new(Code::PluginMismatch, obstacle.describe(file)));
     }
 
     let mut text = format!("{} operations; {}", diff.operations.len(), diff.notes.summary());
     if !staged.plugin_dirs.is_empty() {
         text.push_str(&format!("; from plugin archives: {}", staged.plugin_dirs.join(", ")));
     }
-    Ok(text)
+    Ok((text, diff.skipped))
 }
 
 pub(in crate::steps) fn old_tree(ctx: &Context) -> PathBuf {

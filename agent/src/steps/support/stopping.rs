@@ -17,12 +17,12 @@ use crate::{
     process,
     step_context::{Context, Key, StepError, StopPermit, process_error},
     steps::support::{
-        common::{fail_point, installation_systemctl},
+        common::fail_point,
         host::HostSteps,
         interlock::{InterlockState, installation_interlock},
         node_identity::wait_for_volumes,
         permit::{acquire_permit, ensure_restartable},
-        records::{DOWN, LAUNCH_SPECS, captured_units, is_signalled, process_key, signal_keys},
+        records::{DOWN, LAUNCH_SPECS, is_signalled, process_key, signal_keys},
         running_software::ensure_safe_undo,
     },
 };
@@ -147,18 +147,6 @@ pub(in crate::steps) async fn wait_for_exit(
     });
     nodes.iter().for_each(|node| ctx.report_node(&node.spec.alias, node_state::STOPPED));
     Ok(summary)
-}
-
-/// Stops the units once their processes are gone; otherwise systemd might still restart them.
-pub(in crate::steps) async fn stop_units(
-    ctx: &Context,
-    is_selected: impl Fn(&str) -> bool,
-) -> Result<(), StepError> {
-    for unit in captured_units(ctx)?.into_iter().filter(|unit| is_selected(&unit.name)) {
-        let result = ctx.with_deadline(installation_systemctl(ctx).stop(&unit.name)).await?;
-        result.map_err(|e| process_error(&e, "tell systemd that a unit is down"))?;
-    }
-    Ok(())
 }
 
 /// Sends the stop signal. Follows [`persist_stop_intent`].

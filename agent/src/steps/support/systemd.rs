@@ -1,7 +1,7 @@
-//! Handles systemd's side effects: it stops dependent units together with a node, and stops the
-//! nodes at a reboot.
+//! Keeps systemd from killing or restarting nodes, and handles its side effects: it stops dependent
+//! units together with a node, and stops the nodes at a reboot.
 //!
-//! Neither is a reason to keep a host down. Failures here are reported, and the step continues.
+//! A side effect is no reason to keep a host down. Its failure is reported, and the step continues.
 
 use std::time::Duration;
 
@@ -10,13 +10,18 @@ use grayfin_proto::client::error_chain;
 use grayfin_types::ids::NodeRole;
 
 use crate::{
-    process::{LaunchSpec, scopes::Scopes},
+    probe::node_control::LocalNode,
+    process::{
+        LaunchSpec, is_alive,
+        scopes::Scopes,
+        units::{UnitState, is_same_unit},
+    },
     step_context::{Context, Key, StepError, process_error},
     steps::support::{
         common::installation_systemctl,
         host::HostSteps,
         inheritance::unfinished_join,
-        records::{captured_units, launch_specs},
+        records::{captured_units, is_signalled, launch_specs},
     },
 };
 
@@ -27,6 +32,96 @@ pub(in crate::steps) async fn unmask_units(ctx: &Context) -> Result<(), StepErro
         result.map_err(|e| process_error(&e, "release a systemd unit"))?;
     }
     Ok(())
+}
+
+/// Whether a unit that could not be masked would start its nodes again once they have exited.
+pub(in crate::steps) async fn may_units_restart(ctx: &Context) -> Result<bool, StepError> {
+    for unit in captured_units(ctx)? {
+        let result = ctx.with_deadline(installation_systemctl(ctx).may_restart(&unit.name)).await?;
+        if result.map_err(|e| process_error(&e, "inspect a systemd unit"))? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Stops each unit that could not be masked, and whose stop would reach no running node. Otherwise
+/// it would restart its node while others are still exiting.
+pub(in crate::steps) async fn stop_idle_units(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<(), StepError> {
+    for unit in captured_units(ctx)? {
+        if is_idle_and_unmasked(host, ctx, &unit.name).await? {
+            stop_unit(ctx, &unit.name).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn is_idle_and_unmasked(
+    host: &HostSteps,
+    ctx: &Context,
+    unit: &str,
+) -> Result<bool, StepError> {
+    let systemctl = installation_systemctl(ctx);
+    let to_step_error = |e: crate::process::Error| process_error(&e, "inspect a systemd unit");
+    let state = ctx.with_deadline(systemctl.show(unit)).await?.map_err(to_step_error)?;
+    if state.is_masked() {
+        return Ok(false);
+    }
+
+    // The stop also reaches the units that require this one.
+    let mut stopped_units = vec![state];
+    let dependents = ctx.with_deadline(systemctl.active_dependents(&[unit.to_owned()])).await?;
+    for dependent in dependents.map_err(to_step_error)? {
+        let state = ctx.with_deadline(systemctl.show(&dependent)).await?;
+        stopped_units.push(state.map_err(to_step_error)?);
+    }
+
+    let launches = launch_specs(ctx)?;
+    let is_reached = |node: &LocalNode, state: &UnitState| {
+        launches.iter().any(|it| it.spec == node.spec && is_same_unit(&it.unit, &state.name))
+            || node.process.as_ref().is_some_and(|process| state.kills(process.pid))
+    };
+    let running = host.running_nodes(ctx, |_| true).await?;
+    Ok(!running.iter().any(|node| stopped_units.iter().any(|state| is_reached(node, state))))
+}
+
+/// Call only when no node runs.
+pub(in crate::steps) async fn stop_all_units(ctx: &Context) -> Result<(), StepError> {
+    for unit in captured_units(ctx)? {
+        stop_unit(ctx, &unit.name).await?;
+    }
+    Ok(())
+}
+
+async fn stop_unit(ctx: &Context, unit: &str) -> Result<(), StepError> {
+    let result = ctx.with_deadline(installation_systemctl(ctx).stop(unit)).await?;
+    result.map_err(|e| process_error(&e, "tell systemd that a unit is down"))
+}
+
+/// The other nodes that the unit of `launch` starts.
+pub(in crate::steps) fn unit_peers<'a>(
+    launch: &'a LaunchSpec,
+    launches: &'a [LaunchSpec],
+) -> impl Iterator<Item = &'a LaunchSpec> {
+    launches.iter().filter(|it| it.spec != launch.spec && is_same_unit(&it.unit, &launch.unit))
+}
+
+/// Whether a node's unit is still active for another node that was never stopped. Starting the unit
+/// would then do nothing.
+pub(in crate::steps) fn has_surviving_peer(
+    ctx: &Context,
+    launch: &LaunchSpec,
+    launches: &[LaunchSpec],
+) -> Result<bool, StepError> {
+    for process in unit_peers(launch, launches).filter_map(|it| it.identity.as_ref()) {
+        if is_alive(process).unwrap_or(false) && !is_signalled(ctx, process)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The nodes' units, deduplicated.

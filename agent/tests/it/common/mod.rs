@@ -29,7 +29,7 @@ use grayfin_agent::{
         installation::server_processes,
         launch::{Launcher, Program},
     },
-    step_context::{Boxed, Context, StepError, StepInput, StepSummary},
+    step_context::{Boxed, Canceller, Context, StepError, StepInput, StepSummary},
     steps::{Executor, HostSteps, Precheck},
     testing::{BESIDE_SERVER, FakeEnvironment, Fault, FaultyDisk, installation},
 };
@@ -39,7 +39,7 @@ use grayfin_types::{
     ids::NodeRole,
     plan::{HostPlan, Override, Package, Plan, Policy, UpgradeMode},
     reason::Observed,
-    step::Step,
+    step::{Direction, Step},
     vouch::VouchedFact,
 };
 use serde_json::Value;
@@ -149,6 +149,7 @@ pub(crate) struct Host {
     pub(crate) adjust_plan: fn(&mut Plan),
     pub(crate) is_failed: bool,
     pub(crate) failed_nodes: Vec<&'static str>,
+    pub(crate) step_timeout: Duration,
     /// The lock's.
     pub(crate) token: Token,
     pub(crate) double: Arc<FakeEnvironment>,
@@ -255,6 +256,7 @@ impl Host {
             adjust_plan: |_| {},
             is_failed: false,
             failed_nodes: Vec::new(),
+            step_timeout: Duration::from_secs(60),
             token: Token(7),
             double: Arc::new(FakeEnvironment::default()),
             fake,
@@ -357,7 +359,8 @@ impl Host {
             state_dir: self.path("state"),
             work_dir: self.path("state/work"),
         };
-        self.double.context(work, step)
+        let ctx = self.double.context(work, step);
+        ctx.for_step(step, Direction::Forward, self.step_timeout, Canceller::default())
     }
 
     /// Where the package is unpacked.
@@ -372,10 +375,14 @@ impl Host {
         for script in ["startController.sh", "startAgent.sh"] {
             self.start(script).await;
         }
-        self.fake.start_data_node(&self.installation).await;
+        self.start_data_node().await;
         for alias in ["ctl43", "agent43", "node43"] {
             self.running(alias).await;
         }
+    }
+
+    pub(crate) async fn start_data_node(&self) {
+        self.fake.start_data_node(&self.installation).await;
     }
 
     /// Runs a start script as the site does.

@@ -227,6 +227,7 @@ impl FactSource for Looker {
             memory: Observed::Unknown(unknown()),
             partial_memory: None,
             nodes_without_script: Some([].into()),
+            canary_journals: None,
             settings: Observed::Unknown(unknown()),
             ..fakes::host(cluster, &HOST.parse().unwrap())
         }

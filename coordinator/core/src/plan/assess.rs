@@ -101,6 +101,17 @@ fn gate_risks(input: &GateInput<'_>) -> Vec<Risk> {
     risks
 }
 
+/// Some codes mean less in a note than in a refusal.
+fn risk_title(code: Code) -> &'static str {
+    if code == Code::UpgradeFailed {
+        "the upgrade skips files that no node is known to need"
+    } else if code == Code::RootScript {
+        "a node that runs as root loses a part of its PATH"
+    } else {
+        code.title()
+    }
+}
+
 /// The effect and the remedy for a note's code.
 fn effect_and_remedy(code: Code) -> (&'static str, &'static str) {
     if code == Code::MountForgotten {
@@ -113,6 +124,16 @@ fn effect_and_remedy(code: Code) -> (&'static str, &'static str) {
             "a host may be down for longer than it needs, or until somebody acts",
             "do what is written beside it before the host's turn; no node has to be restarted for \
              that",
+        )
+    } else if code == Code::RootScript {
+        (
+            "the node starts again without these directories, and its jobs may miss a program",
+            "give them to root alone, or add them to `path` in agent.toml",
+        )
+    } else if code == Code::UpgradeFailed {
+        (
+            "these files stay as they are, and may not fit the new version",
+            "do what is written beside it, or replace them yourself afterwards",
         )
     } else if code == Code::BackupsExposed {
         (
@@ -141,7 +162,8 @@ fn restart_risks(input: &GateInput<'_>) -> Vec<Risk> {
     for host in input.hosts {
         let Ok(facts) = input.host_facts(host) else { continue };
         // The plan lists the dependent units: they are the same for every version.
-        for note in facts.notes.iter().filter(|note| note.code != Code::UnitsStopToo) {
+        let notes = facts.notes.iter().filter(|note| note.code != Code::UnitsStopToo);
+        for note in notes.filter(|it| it.code != Code::UpgradeFailed || !input.kind.is_restart()) {
             let subject = note.subject.clone();
             let value = note.detail.clone();
             let evidence = Evidence { host: Some(host.clone()), subject, value };
@@ -152,7 +174,7 @@ fn restart_risks(input: &GateInput<'_>) -> Vec<Risk> {
             }
 
             let (effect, remedy) = effect_and_remedy(note.code);
-            let risk = Risk::new(id, Severity::Risk, note.code.title(), effect, remedy);
+            let risk = Risk::new(id, Severity::Risk, risk_title(note.code), effect, remedy);
             risks.extend(risk.with_evidence(vec![evidence]));
         }
     }

@@ -36,6 +36,8 @@ impl Lab {
         limit: Duration,
     ) -> anyhow::Result<Finished> {
         let mut env = self.environment();
+        // A login has directories that `path` of agent.toml lacks.
+        env.entry("PATH".to_owned()).or_default().push_str(":/usr/local/sbin");
         let user = self.database_user();
         if user.is_some() {
             env.extend(login_environment(&self.account_home(&host.name)));

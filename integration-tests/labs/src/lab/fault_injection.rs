@@ -55,6 +55,20 @@ impl SafetyLog {
 }
 
 impl Lab {
+    /// Every node has come back with the surroundings that it had. That is not Grayfin's doing where a unit starts
+    /// it, or the test has.
+    pub(crate) fn ensure_same_surroundings(&self, report: &Report) -> anyhow::Result<()> {
+        let disturbed = self.memory.disturbed.lock().clone();
+        if self.options().installation_cfg.iter().any(|line| line.starts_with("units")) {
+            return Ok(());
+        }
+        for node in report.nodes.iter().filter(|node| !disturbed.contains(&node.host)) {
+            let changes = node.changed_surroundings();
+            anyhow::ensure!(changes.is_empty(), "`{}` is not as it was: {changes:?}", node.alias);
+        }
+        Ok(())
+    }
+
     /// Records that the test deletes rows that were acknowledged to the canary, so their loss is no violation.
     pub fn expect_row_loss(&self) {
         self.memory.deletes_rows.store(true, Ordering::Relaxed);
@@ -116,6 +130,7 @@ mod tests {
             cluster: "c".to_owned(),
             down: vec![Span { from_ms: 10, to_ms: Some(20) }],
             processes: Vec::new(),
+            surroundings: Vec::new(),
         };
         Report {
             started_epoch_ms: 0,

@@ -2,12 +2,13 @@
 //!
 //! It samples the processes and ports of every node, from outside all hosts, every 30 ms, and occasionally asks the
 //! controllers for the leader. The result is a [`Report`], which shows whether two hosts of a cluster were ever
-//! disrupted at the same time.
+//! disrupted at the same time, and how a restarted node differs from its predecessor.
 
 mod identify;
 mod leaders;
 mod report;
 mod sample;
+mod surroundings;
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -20,6 +21,7 @@ use tokio::sync::watch;
 pub use identify::WatchedNode;
 pub(crate) use identify::processes_by_alias;
 pub use report::{LeaderChange, LeaderSample, NodeRecord, Overlap, ProcessSample, Report, Span};
+pub use surroundings::Surroundings;
 
 use crate::topology::Cluster;
 use crate::wait::{self, DeadlineExceeded};

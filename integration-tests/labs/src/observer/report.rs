@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::identify::WatchedNode;
 use super::sample::NodeSample;
+use super::surroundings::Surroundings;
 use crate::processes::ProcessId;
 
 /// A time in which something was down. Times are milliseconds since the observer's start.
@@ -51,6 +52,16 @@ pub struct NodeRecord {
     pub down: Vec<Span>,
     /// Every process it had.
     pub processes: Vec<ProcessSample>,
+    /// Of each process that has listened, in their order.
+    pub surroundings: Vec<(ProcessId, Surroundings)>,
+}
+
+impl NodeRecord {
+    /// How each of its processes differs from the one before.
+    pub fn changed_surroundings(&self) -> Vec<String> {
+        let pairs = self.surroundings.iter().zip(self.surroundings.iter().skip(1));
+        pairs.flat_map(|((_, before), (_, after))| before.differences(after)).collect()
+    }
 }
 
 /// A leader, when first seen.
@@ -115,6 +126,7 @@ impl Report {
             cluster: node.cluster.clone(),
             down: Vec::new(),
             processes: Vec::new(),
+            surroundings: Vec::new(),
         });
         Self {
             started_epoch_ms: jiff::Timestamp::now().as_millisecond(),
@@ -159,6 +171,20 @@ impl Report {
                         node.down.push(Span { from_ms: at_ms, to_ms: Some(at_ms + 1) });
                     }
                 }
+            }
+        }
+    }
+
+    /// Reads the surroundings of each process that listens for the first time, or of all `again`.
+    pub(super) fn add_surroundings(&mut self, samples: &[NodeSample], again: bool) {
+        for (node, sample) in self.nodes.iter_mut().zip(samples).filter(|(_, it)| it.listening) {
+            let [process] = sample.processes[..] else { continue };
+            let is_known = node.surroundings.iter().any(|(known, _)| *known == process);
+            if let Some(surroundings) =
+                (again || !is_known).then(|| Surroundings::read(process.pid)).flatten()
+            {
+                node.surroundings.retain(|(known, _)| *known != process);
+                node.surroundings.push((process, surroundings));
             }
         }
     }

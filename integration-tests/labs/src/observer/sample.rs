@@ -31,7 +31,10 @@ pub(super) fn run(watched: &[WatchedNode], report: &SharedReport, stop: &watch::
         let begun = Instant::now();
         let seen = sampler.consistent_sample(watched);
         let at = millis(started.elapsed());
-        report.lock().add_sample(at, &seen);
+        let mut locked_report = report.lock();
+        locked_report.add_sample(at, &seen);
+        locked_report.add_surroundings(&seen, last);
+        drop(locked_report);
         if last {
             return;
         }

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_proto::packages::is_contained_link;
+use grayfin_proto::packages::EntryKind;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
@@ -16,14 +16,14 @@ use crate::{
         Attributes, Blake3BySha256, Disk, Error as FilesError, FileKind, FileStamp, IoControl,
         PathExt, TreeEntry, blake3_file, encode_path, hash_file,
     },
-    packages::{BINARY, NEVER, TOP},
+    packages::{
+        BINARY, NEVER, TOP,
+        edits::{Checksum, ChecksumCache},
+        obstacles::{InstalledTree, Obstacle, is_optional, metadata_if_exists},
+    },
     process::installation::OWN_PREFIX,
     steps::support::replacement::operations::{Operation, UpgradePaths, retire_operation},
 };
-
-/// Directories to which sites add their own files. Links and mounts there are kept and reported. So
-/// are files that a new package no longer ships, since a node may load them at startup.
-const SITES_OWN: [&str; 4] = ["plugins", "modules", "dict", "tzdb"];
 
 /// Names listed in a report; the rest is counted.
 const SHOWN_MAX: usize = 5;
@@ -33,6 +33,8 @@ const SHOWN_MAX: usize = 5;
 pub(in crate::steps) struct UpgradeDiff {
     pub(in crate::steps) operations: Vec<Operation>,
     pub(in crate::steps) notes: DiffNotes,
+    /// The optional files that differ from the package, and cannot be installed.
+    pub(in crate::steps) skipped: Vec<(PathBuf, Obstacle)>,
 }
 
 /// The findings of an [`UpgradeDiff`] that are reported to the operator.
@@ -40,7 +42,7 @@ pub(in crate::steps) struct UpgradeDiff {
 pub(in crate::steps) struct DiffNotes {
     /// Files that are the same in both.
     pub(super) unchanged: usize,
-    /// Files of the package that were not installed, because a link or mount is in their place.
+    /// Files of the package that were not installed, because of an [`Obstacle`].
     pub(in crate::steps) kept: Vec<String>,
     /// Files that only the old package had.
     pub(super) retired: Vec<String>,
@@ -56,7 +58,7 @@ impl DiffNotes {
     pub(in crate::steps) fn summary(&self) -> String {
         let mut text = format!("{} files unchanged", self.unchanged);
         for (label, files) in [
-            ("kept because a link or mount is in their place", &self.kept),
+            ("kept because of a link, a mount or an immutable flag", &self.kept),
             ("retired because only the old package has them", &self.retired),
             ("left alone although the new package does not have them", &self.unknown),
         ] {
@@ -85,13 +87,9 @@ pub(in crate::steps) enum DiffError {
     /// A file could not be read.
     #[error(transparent)]
     Files(#[from] FilesError),
-    /// The path is occupied by something that an upgrade must not move.
-    #[error("`{path}` is {what}, but the package has a file there: replace it by hand")]
-    InTheWay {
-        /// Relative to the installation.
-        path: String,
-        what: &'static str,
-    },
+    /// A file of the server cannot be installed.
+    #[error("{}", obstacle.describe(file))]
+    InTheWay { file: PathBuf, obstacle: Obstacle },
 }
 
 /// Digests of the installed files, read during the dry run before the nodes stopped. An unmodified
@@ -142,22 +140,79 @@ impl DiffInput<'_> {
         let mut new_names = BTreeSet::new();
         for entry in self.entries {
             let Some(path) = self.installed_path(entry) else { continue };
-            match self.find_obstacle(&path, entry)? {
-                None => self.plan_entry(&path, entry, &mut diff)?,
-                Some(_) if is_site_owned(&path) => {
-                    if entry.kind != FileKind::Folder {
-                        diff.notes.kept.push(encode_path(&path));
-                    }
-                }
-                Some(obstacle) => {
-                    return Err(DiffError::InTheWay { path: encode_path(&path), what: obstacle });
-                }
+            if let Some(obstacle) = self.plan_unless_obstructed(&path, entry, &mut diff)? {
+                self.skip_entry(&path, entry, obstacle, &mut diff)?;
             }
             new_names.insert(path);
         }
 
         self.plan_leftovers(&new_names, &mut diff)?;
         Ok(diff)
+    }
+
+    fn tree(&self) -> InstalledTree<'_> {
+        InstalledTree { server_dir: &self.paths.server, mounts: self.mounts }
+    }
+
+    /// Adds the operations for one package entry, or returns what is in their way.
+    fn plan_unless_obstructed(
+        &self,
+        path: &Path,
+        entry: &TreeEntry,
+        diff: &mut UpgradeDiff,
+    ) -> Result<Option<Obstacle>, DiffError> {
+        let wanted = match &entry.kind {
+            FileKind::Folder => EntryKind::Folder,
+            FileKind::Link { target } => EntryKind::Link(target.into()),
+            FileKind::File { .. } | FileKind::Special => EntryKind::File,
+        };
+        // The interlock may have moved the executable.
+        let current = self.current_path(path);
+        let current = current.strip_prefix(&self.paths.server).unwrap_or(path);
+        if let Some(obstacle) = self.tree().find_obstacle(current, &wanted)? {
+            return Ok(Some(obstacle));
+        }
+
+        let planned = diff.operations.len();
+        self.plan_entry(path, entry, diff)?;
+        let has_changes = diff.operations.len() > planned;
+        let obstacle = has_changes.then(|| self.tree().find_write_protection(current)).flatten();
+        if obstacle.is_some() {
+            diff.operations.truncate(planned);
+        }
+        Ok(obstacle)
+    }
+
+    /// Leaves an obstructed entry as it is. Fails if the server needs it, and it differs from the package.
+    fn skip_entry(
+        &self,
+        path: &Path,
+        entry: &TreeEntry,
+        obstacle: Obstacle,
+        diff: &mut UpgradeDiff,
+    ) -> Result<(), DiffError> {
+        let installed = self.paths.server.join(path);
+        let is_current = match &entry.kind {
+            // The files in it decide.
+            FileKind::Folder | FileKind::Special => return Ok(()),
+            FileKind::Link { target } => {
+                installed.link_target().is_ok_and(|it| encode_path(&it) == *target)
+            }
+            FileKind::File { .. } if *path == *self.paths.executable => false,
+            FileKind::File { .. } => {
+                let staged = self.paths.stage.join(entry.relative_path().unwrap_or_default());
+                ChecksumCache::default().has_content(&installed, Checksum::of_file(&staged)?)
+            }
+        };
+
+        if !is_current {
+            if !is_optional(path) {
+                return Err(DiffError::InTheWay { file: path.to_owned(), obstacle });
+            }
+            diff.skipped.push((path.to_owned(), obstacle));
+        }
+        diff.notes.kept.push(encode_path(path));
+        Ok(())
     }
 
     /// Where a package entry is installed; `None` if an upgrade never touches it.
@@ -292,8 +347,12 @@ impl DiffInput<'_> {
                 continue;
             }
 
-            let is_protected = is_site_owned(&path) || self.ancestor_obstacle(&path)?.is_some();
-            if !is_protected && self.old_names.is_some_and(|old| old.contains(&path)) {
+            // A node may load an optional file at its start, even if the new package lacks it.
+            let is_retired = self.old_names.is_some_and(|old| old.contains(&path))
+                && !is_optional(&path)
+                && self.tree().find_obstacle(&path, &EntryKind::File)?.is_none()
+                && self.tree().find_write_protection(&path).is_none();
+            if is_retired {
                 diff.notes.retired.push(encode_path(&path));
                 diff.operations.push(retire_operation(&path));
             } else {
@@ -315,75 +374,6 @@ impl DiffInput<'_> {
         is_reserved || belongs_to_site || belongs_to_grayfin
     }
 
-    /// What prevents installing an entry at `path`, if anything.
-    fn find_obstacle(
-        &self,
-        path: &Path,
-        entry: &TreeEntry,
-    ) -> Result<Option<&'static str>, DiffError> {
-        if let Some(obstacle) = self.ancestor_obstacle(path)? {
-            return Ok(Some(obstacle));
-        }
-        let Some(metadata) = metadata_if_exists(&self.current_path(path))? else { return Ok(None) };
-
-        let is_dir = metadata.is_dir();
-        let wants_dir = entry.kind == FileKind::Folder;
-        // A link that points inside the installation is assumed to come from an earlier package;
-        // any other belongs to the site.
-        let is_vendors_link = matches!(entry.kind, FileKind::Link { .. })
-            && self
-                .current_path(path)
-                .link_target()
-                .is_ok_and(|target| is_contained_link(path, &target));
-
-        Ok(if is_vendors_link {
-            None
-        } else if metadata.file_type().is_symlink() {
-            Some("a link")
-        } else if self.is_other_volume(path, &metadata)? {
-            Some("a mount")
-        } else if is_dir && !wants_dir {
-            Some("a directory")
-        } else if !is_dir && wants_dir {
-            Some("a file in place of a directory")
-        } else if !is_dir && !metadata.is_file() {
-            Some("no regular file")
-        } else {
-            None
-        })
-    }
-
-    /// Finds a link, file or mount among the ancestors of `path`.
-    fn ancestor_obstacle(&self, path: &Path) -> Result<Option<&'static str>, DiffError> {
-        for ancestor in path.ancestors().skip(1).filter(|p| !p.as_os_str().is_empty()) {
-            let Some(metadata) = metadata_if_exists(&self.paths.server.join(ancestor))? else {
-                continue;
-            };
-            if metadata.file_type().is_symlink() {
-                return Ok(Some("below a link"));
-            }
-            if !metadata.is_dir() {
-                return Ok(Some("below a file"));
-            }
-            if self.is_other_volume(ancestor, &metadata)? {
-                return Ok(Some("below a mount"));
-            }
-        }
-        Ok(None)
-    }
-
-    fn is_other_volume(&self, path: &Path, metadata: &Metadata) -> Result<bool, DiffError> {
-        if self.mounts.iter().any(|mount| mount == path) {
-            return Ok(true);
-        }
-        let server = self
-            .paths
-            .server
-            .stat()
-            .map_err(FilesError::with_context("inspect", &self.paths.server))?;
-        Ok(metadata.dev() != server.dev())
-    }
-
     /// The current location of a file of the installation.
     fn current_path(&self, path: &Path) -> PathBuf {
         if *path == *self.paths.executable {
@@ -391,25 +381,6 @@ impl DiffInput<'_> {
         } else {
             self.paths.server.join(path)
         }
-    }
-}
-
-fn is_site_owned(path: &Path) -> bool {
-    SITES_OWN.iter().any(|dir| path.starts_with(dir))
-}
-
-fn metadata_if_exists(path: &Path) -> Result<Option<Metadata>, FilesError> {
-    match path.lstat() {
-        Ok(metadata) => Ok(Some(metadata)),
-        Err(e)
-            if matches!(
-                e.kind(),
-                std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory
-            ) =>
-        {
-            Ok(None)
-        }
-        Err(e) => Err(FilesError::with_context("inspect", path)(e)),
     }
 }
 

@@ -122,6 +122,11 @@ pub(super) async fn start_with_retries(
             None => watch_attempt(host, ctx, spec, command.as_ref(), marks, limit).await?,
         };
         let Some(why) = failure else {
+            if let Some(scheduling) = spec.scheduling.as_ref().filter(|_| command.is_some())
+                && let Some(process) = find_node_process(host, ctx, &spec.spec).await?
+            {
+                scheduling.restore_nice(process.pid);
+            }
             ctx.report_node(alias, node_state::STARTED);
             return Ok(());
         };

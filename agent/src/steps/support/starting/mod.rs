@@ -20,10 +20,14 @@ use tokio::{
 use tracing::Instrument;
 
 use crate::{
+    checks::account::check_root_command,
     config::Installation,
     files::PathExt,
     probe::node_control::{LocalNode, NodeSelfReport, StartRequestOutcome},
-    process::{LaunchSpec, ProcessSession, installation, is_alive, launch::Program},
+    process::{
+        LaunchSpec, ProcessSession, environment::Environment, installation, is_alive,
+        launch::Program,
+    },
     step_context::{Context, Key, Poller, StepError, StepSummary, process_error},
     steps::support::{
         common::{format_aliases, installation_processes, installation_systemctl, is_worker_role},
@@ -38,6 +42,7 @@ use crate::{
             record_start,
         },
         starting::attempts::{RetrySchedule, find_port_owner, start_with_retries},
+        systemd::has_surviving_peer,
     },
     threads::allow_blocking,
 };
@@ -88,10 +93,21 @@ pub(in crate::steps) fn runs_installed_executable(ctx: &Context, node: &LocalNod
     })
 }
 
+/// A node whose shared unit is still active starts as if it had none.
 fn specs_to_start(ctx: &Context) -> Result<Vec<LaunchSpec>, StepError> {
-    let mut specs = launch_specs(ctx)?;
+    let launches = launch_specs(ctx)?;
     let skipped = skipped_by_undo(ctx)?;
+    let mut specs = launches.clone();
     specs.retain(|it| !skipped.contains(&it.spec.alias));
+
+    for spec in &mut specs {
+        let command = start_command(ctx.installation(), spec.spec.role);
+        if has_surviving_peer(ctx, spec, &launches)?
+            && check_root_command(&spec.owner, ctx.installation(), command).is_ok()
+        {
+            spec.unit.clear();
+        }
+    }
     Ok(specs)
 }
 
@@ -178,8 +194,18 @@ async fn launch_node(
 
     let installation = ctx.installation();
     let command = start_command(installation, spec.spec.role);
-    let environment = load_environment(ctx, spec);
-    let program = spec.program(command, &installation.work_dir, environment, &installation.path);
+    let mut environment = load_environment(ctx, spec);
+    let path = environment.search_path(spec.owner.uid, &installation.work_dir, &installation.path);
+    if !path.untrusted_dirs.is_empty() {
+        let dirs = path.untrusted_dirs.join(":");
+        ctx.report_node(
+            alias,
+            &format!("starts without `{dirs}` in its PATH, since it runs as root"),
+        );
+    }
+    environment.set("PATH", path.value);
+
+    let program = spec.program(command, &installation.work_dir, environment);
     let _change_guard = ctx.begin_change(&installation.work_dir)?;
     let result = ctx.with_deadline(run_command(host, ctx, alias, &program)).await?;
     result.map(Some).map_err(start_error)
@@ -546,18 +572,15 @@ fn live_process(node: &LocalNode) -> Result<Option<ProcessIdentity>, StepError> 
 
 /// Loads the environment variables that a node ran with; empty if it did not run. The node starts
 /// even if they cannot be read.
-pub(in crate::steps) fn load_environment(
-    ctx: &Context,
-    spec: &LaunchSpec,
-) -> Vec<(String, String)> {
+pub(in crate::steps) fn load_environment(ctx: &Context, spec: &LaunchSpec) -> Environment {
     if spec.identity.is_none() {
-        return Vec::new();
+        return Environment::default();
     }
     let alias = &spec.spec.alias;
     let contents = std::fs::read(environment_file(ctx, alias));
     contents.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
         ctx.report_node(alias, &format!("starts without the variables that it had: {error}"));
-        Vec::new()
+        Environment::default()
     })
 }
 
@@ -668,14 +691,14 @@ mod tests {
         let down = LaunchSpec::for_stopped_node(&spec, owner, "boot");
         assert_eq!(
             (load_environment(&ctx, &down), double.transient_reports()),
-            (Vec::new(), Vec::new())
+            (Environment::default(), Vec::new())
         );
         let identity = crate::process::identify(std::process::id()).unwrap();
         let runs = LaunchSpec { identity, ..down };
-        assert!(load_environment(&ctx, &runs).is_empty());
+        assert!(load_environment(&ctx, &runs).0.is_empty());
         assert_eq!(double.transient_reports().len(), 1, "the file is gone");
         fs::write(environment_file(&ctx, &spec.alias), r#"[["TZ","UTC"]]"#).unwrap();
-        assert_eq!(load_environment(&ctx, &runs), [("TZ".to_owned(), "UTC".to_owned())]);
+        assert_eq!(load_environment(&ctx, &runs).0, [("TZ".into(), "UTC".into())]);
         assert_eq!(double.transient_reports().len(), 1);
     }
 }

@@ -34,12 +34,37 @@ pub(in crate::gates) fn lost_rows(input: &GateInput<'_>) -> GateResult {
         verdict.waits.extend(data_loss::rest_obstacle(rollout));
     }
 
-    if input.rollout.is_none()
-        && let Some(note) = earlier_rows_note(input)
-    {
-        verdict.set_note(note);
+    if input.rollout.is_none() {
+        match missing_journal(input) {
+            Some(reason) => verdict.block(reason),
+            None => verdict.note = earlier_rows_note(input),
+        }
     }
     Ok(verdict)
+}
+
+/// A canary reads the unverified rows of an earlier rollout back first. It would wait for an
+/// operator if their writer has lost its journal, as with `join --replace`.
+fn missing_journal(input: &GateInput<'_>) -> Option<Reason> {
+    let earlier = data_loss::unverified_rollout(input.state, input.cluster)
+        .filter(|_| *input.canary != CanarySpec::Off && !input.kind.is_turn())?;
+    let has_no_journal = |host: &&HostId| {
+        let journals = input.host_facts(host).ok().and_then(|it| it.canary_journals.as_ref());
+        earlier.canary.wrote.contains(host) && journals.is_some_and(|it| !it.contains(&earlier.id))
+    };
+    let writers = earlier.canary.writers.iter().filter(|it| it.status.acknowledged > 0);
+    let host = writers.map(|it| &it.host).find(has_no_journal)?;
+
+    let why = format!("{host} has no journal of its rows any more");
+    Some(Reason::new(
+        Code::RowsUnverified,
+        input.cluster.as_str(),
+        format!("the canary's rows of rollout {} are unverified: {why}", earlier.id),
+        format!(
+            "nothing can read them back, and no canary starts before `{command}`",
+            command = data_loss::acknowledge_command(&earlier.id)
+        ),
+    ))
 }
 
 /// What a plan says about the unverified or lost rows of an earlier rollout.

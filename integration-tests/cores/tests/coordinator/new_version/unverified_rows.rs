@@ -188,3 +188,21 @@ fn rows_that_were_dropped_with_their_table_are_no_loss() {
     );
     assert_eq!(world.state.rollouts[&first].data_loss(), None);
 }
+
+#[test]
+fn a_plan_names_the_wait_for_a_writer_that_has_lost_its_journal() {
+    let mut world = unverified();
+    world.tamper = |facts| facts.canary_journals = Some([RolloutId::new("r1").unwrap()].into());
+    world.look_around(NEW);
+    assert!(world.plan(&request(CANARY)).ready);
+
+    world.tamper = |facts| facts.canary_journals = Some([].into());
+    world.look_around(NEW);
+    let answer = world.plan(&request(CANARY));
+    let findings = format!("{:?}", answer.findings);
+    assert!(!answer.ready && findings.contains("acknowledge-loss r1"), "{findings}");
+    assert!(world.plan(&request(CanarySpec::Off)).ready);
+
+    assert_eq!(world.control(ControlAction::AcknowledgeLoss), Response::Done);
+    assert!(world.plan(&request(CANARY)).ready);
+}

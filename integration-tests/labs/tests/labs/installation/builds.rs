@@ -31,6 +31,7 @@ use standin::{config::Role, faults::Kind, package::Release};
 use crate::{
     installation::packages::tell,
     repairs::{alarms, goals, repair},
+    rollouts::units,
 };
 
 /// Names the directory of the older build.
@@ -171,6 +172,33 @@ async fn upgraded_under_an_open_lock(order: [&[Target]; 2]) {
             lab.replace(&part, &lab.paths().bin_dir()).await?;
         }
         ends_well(lab, &id, observer).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn units_that_an_older_host_agent_has_masked_come_back_after_an_upgrade_and_an_undo() {
+    in_mixed_lab_with(units::options(), &AGENTS, async |lab, _| {
+        units::install(lab).await?;
+        let hosts = lab.arm_stop_points(&[DOWN_AT, DOWN_AT]).await?;
+        let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
+        lab.wait_agent_stopped(hosts[0]).await?;
+        lab.replace(&Target::Agent(hosts[0]), &lab.paths().bin_dir()).await?;
+
+        lab.wait_agent_stopped(hosts[1]).await?;
+        lab.steer("abort", &id).await?;
+        lab.replace(&Target::Agent(hosts[1]), &lab.paths().bin_dir()).await?;
+        lab.wait_state(&id, RolloutState::Aborted).await?;
+        lab.wait_healthy().await?;
+
+        let versions = lab.versions().await?;
+        for (host, expected) in [(hosts[0], TO), (hosts[1], FROM)] {
+            let node = lab.alias(host, Role::DataNode)?;
+            ensure!(versions.get(&node).is_some_and(|it| it == expected), "{versions:?}");
+            units::ensure_restored(lab, host)?;
+        }
+        Ok(())
     })
     .await;
 }

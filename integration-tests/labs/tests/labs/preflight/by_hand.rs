@@ -55,6 +55,12 @@ async fn finding(lab: &Lab, code: Code) -> anyhow::Result<Reason> {
     Ok(reason)
 }
 
+fn type_copy_command(text: &str) -> anyhow::Result<()> {
+    let command = text.split('`').find(|it| it.starts_with("cp ")).context("a command")?;
+    ensure!(std::process::Command::new("sh").args(["-c", command]).status()?.success());
+    Ok(())
+}
+
 /// Types the `rollout start` of a text, and returns the rollout.
 async fn start_as_printed(lab: &Lab, text: &str) -> anyhow::Result<String> {
     let prefix = format!("grayfin rollout start {} ", lab.cluster().name);
@@ -180,7 +186,7 @@ async fn a_volume_that_was_added_online_must_be_configured() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn another_directory_and_a_linked_executable_are_named() {
+async fn another_directory_and_links_in_the_installation_are_named() {
     suite::in_lab(&options(), async |lab| {
         let server = server_dir(lab, 2)?;
         let (copy, link) = (server.with_file_name("before"), server.with_file_name("current"));
@@ -208,8 +214,24 @@ async fn another_directory_and_a_linked_executable_are_named() {
         let evidence = finding(lab, Code::UpgradeFailed).await?.evidence;
         let restart = lab.cli(&["preflight", "--restart"]).await?;
         ensure!(restart.code == Some(0), "{}", combined_output(&restart));
-        let command = evidence.split('`').find(|it| it.starts_with("cp ")).context("a command")?;
-        ensure!(std::process::Command::new("sh").args(["-c", command]).status()?.success());
+        type_copy_command(&evidence)?;
+
+        // A linked plugin is a warning, until a node needs it.
+        let shared = server.with_file_name("shared");
+        fs::rename(server.join("plugins"), &shared)?;
+        symlink(&shared, server.join("plugins"))?;
+        fs::write(
+            shared.join("zip/PluginZip.txt"),
+            format!("zip,libPluginZip.so,{FROM}\n# ours\n"),
+        )?;
+        lab.wait_ready(TO, &CANARY).await?;
+        let plan = show(lab, &["plan", "--to", TO]).await?;
+        ensure!(plan.contains("the upgrade skips files") && plan.contains("is a link"), "{plan}");
+        save_live(lab, "preloadModules=plugins::zip").await?;
+        let evidence = finding(lab, Code::UpgradeFailed).await?.evidence;
+        show(lab, &["preflight", "--to", TO, "--lang", "zh"]).await?;
+        fs::copy(copy.join("plugins/zip/PluginZip.txt"), shared.join("zip/PluginZip.txt"))?;
+        type_copy_command(&evidence)?;
         lab.wait_ready(TO, &CANARY).await?;
         wait_upgraded(lab, &lab.start_rollout(TO, &CANARY).await?).await
     })

@@ -167,6 +167,16 @@ pub(crate) fn started(lab: &Lab, host: u8) -> anyhow::Result<usize> {
     Ok(text.lines().count())
 }
 
+/// A host's units are loaded, enabled and active, as they were installed.
+pub(crate) fn ensure_restored(lab: &Lab, host: u8) -> anyhow::Result<()> {
+    for (_, unit, _) in UNITS {
+        let text = fs::read_to_string(home(lab, host)?.join("units").join(unit))?;
+        let expected = ["LoadState=loaded", "UnitFileState=enabled", "ActiveState=active"];
+        ensure!(expected.iter().all(|it| text.contains(it)), "`{unit}` is not as it was: {text}");
+    }
+    Ok(())
+}
+
 /// No node of a host runs.
 fn ensure_down(lab: &Lab, host: u8) -> anyhow::Result<()> {
     for node in lab.cluster().nodes.iter().filter(|node| node.host == host) {
@@ -228,13 +238,7 @@ async fn a_service_manager_starts_nothing_while_a_host_is_worked_on_not_even_aft
                 before.get(host) == Some(&started(lab, *host)?),
                 "the service manager of host {host} started something automatically"
             );
-            for (_, unit, _) in UNITS {
-                let text = fs::read_to_string(home(lab, *host)?.join("units").join(unit))?;
-                ensure!(
-                    text.contains("UnitFileState=enabled") && text.contains("LoadState=loaded"),
-                    "`{unit}` is not as it was: {text}"
-                );
-            }
+            ensure_restored(lab, *host)?;
         }
         Ok(())
     })
