@@ -615,8 +615,8 @@ impl SequenceRun {
 
 // Computes the next action from the ledger's state and the last outcome.
 //
-// The runner calls `next` in a loop, also after a crash. It needs no state but the `SequenceRun`:
-// if the last outcome was lost, the step is checked again.
+// The runner calls `next_action` in a loop, also after a crash. It needs no state but the
+// `SequenceRun`: if the last outcome was lost, the step is checked again.
 
 /// The steps of a turn that another tool takes.
 const TURN_STEPS: [Step; 3] = [Step::Guard, Step::Stop, Step::Join];

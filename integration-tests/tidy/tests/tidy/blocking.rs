@@ -10,7 +10,7 @@ use syn::{
     visit::{self, Visit},
 };
 
-use crate::{every_source, is_for_tests, product_part, root};
+use crate::{every_source, is_for_tests, is_within, product_part, root};
 
 /// Where async code may block, and why.
 const MAY_BLOCK: [(&str, &str); 8] = [
@@ -140,12 +140,8 @@ fn async_code_does_not_wait_for_a_disk() {
     let mut found = Vec::new();
     for (path, text) in every_source() {
         let path = path.strip_prefix(root()).expect("it was found there");
-        let serves =
-            ["agent/src", "coordinator/src", "proto/src"].iter().any(|it| path.starts_with(it));
-        if serves
-            && !is_for_tests(path)
-            && !MAY_BLOCK.iter().any(|(part, _)| path.starts_with(part))
-        {
+        let serves = is_within(path, ["agent/src", "coordinator/src", "proto/src"]);
+        if serves && !is_for_tests(path) && !is_within(path, MAY_BLOCK.map(|(part, _)| part)) {
             let calls = blocking_calls(product_part(&text)).into_iter();
             found.extend(calls.map(|call| format!("{}: {call}", path.display())));
         }

@@ -14,7 +14,7 @@ use grayfin_language::{
 use grayfin_types::Code;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
-use crate::{every_source, is_for_tests, root};
+use crate::{every_source, is_for_tests, is_within, root};
 
 const FOR_PEOPLE: [&str; 4] = ["agent", "coordinator", "proto", "integration-tests/labs/src/demo"];
 
@@ -123,10 +123,10 @@ fn texts() -> BTreeMap<String, String> {
     let mut all: Vec<(String, Vec<String>)> = Vec::new();
     for (path, text) in every_source() {
         let inside = path.strip_prefix(root()).expect("it is inside");
-        let is_product = FOR_PEOPLE.iter().any(|it| inside.starts_with(it));
+        let is_product = is_within(inside, FOR_PEOPLE);
         let is_source =
             inside.components().any(|it| it.as_os_str() == "src") && !is_for_tests(&path);
-        if is_product && is_source && !IN_ENGLISH.iter().any(|it| inside.starts_with(it)) {
+        if is_product && is_source && !is_within(inside, IN_ENGLISH) {
             let mut found = Vec::new();
             literals(text.parse().expect("it is Rust"), &mut found);
             all.push((inside.display().to_string(), found));

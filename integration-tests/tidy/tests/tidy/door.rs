@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{every_source, is_for_tests, product_part, root};
+use crate::{every_source, existing, is_for_tests, is_within, product_part};
 
 /// Parts of the host agent's source that work as root where others can change files.
 const BEHIND_THE_DOOR: [&str; 14] = [
@@ -120,11 +120,12 @@ fn root_uses_only_the_safe_file_api_where_others_can_change_files() {
     ] {
         assert!(!goes_past_the_door(fine), "{fine}");
     }
-    let agent = root().join("agent/src");
+    let agent = existing("agent/src");
     let mut found = BTreeSet::new();
     for (path, text) in every_source() {
         let Ok(path) = path.strip_prefix(&agent) else { continue };
-        if is_for_tests(path) || !BEHIND_THE_DOOR.iter().any(|part| path.starts_with(part)) {
+        let parts = BEHIND_THE_DOOR.map(|part| agent.join(part));
+        if is_for_tests(&agent.join(path)) || !is_within(&agent.join(path), parts) {
             continue;
         }
         let mut function = "";

@@ -2,13 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::{every_source, is_for_tests, product_part, root};
+use crate::{every_source, is_for_tests, is_within, product_part, root};
 
 fn sources_in(folders: &[&str]) -> Vec<(PathBuf, String)> {
     let mut sources = every_source();
-    sources.retain(|(path, _)| {
-        !is_for_tests(path) && folders.iter().any(|it| path.starts_with(root().join(it)))
-    });
+    sources.retain(|(path, _)| !is_for_tests(path) && is_within(path, folders));
     sources
 }
 

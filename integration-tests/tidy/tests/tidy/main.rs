@@ -25,6 +25,19 @@ fn root() -> PathBuf {
         .to_owned()
 }
 
+/// A path of the workspace that a lint names. After a rename, the lint must fail, not pass on nothing.
+fn existing(path: impl AsRef<Path>) -> PathBuf {
+    let path = root().join(path);
+    assert!(path.exists(), "a lint names `{}`, which does not exist", path.display());
+    path
+}
+
+/// Whether a path is at or below one of these paths of the workspace, which must all exist.
+fn is_within(path: &Path, parts: impl IntoIterator<Item = impl AsRef<Path>>) -> bool {
+    let parts: Vec<PathBuf> = parts.into_iter().map(existing).collect();
+    parts.iter().any(|part| root().join(path).starts_with(part))
+}
+
 fn sources(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).expect("the folder is readable") {
         let path = entry.expect("the entry is readable").path();
@@ -66,5 +79,12 @@ fn product_part(text: &str) -> &str {
 fn is_for_tests(path: &Path) -> bool {
     let inside = path.strip_prefix(root()).unwrap_or(path);
     inside.components().any(|part| part.as_os_str() == "tests" || part.as_os_str() == "testing")
-        || ["tests.rs", "testing.rs", "probe/fake.rs"].iter().any(|name| path.ends_with(name))
+        || ["tests.rs", "testing.rs"].iter().any(|name| path.ends_with(name))
+        || is_within(path, ["agent/src/probe/fake.rs"])
+}
+
+#[test]
+#[should_panic(expected = "agent/src/renamed.rs`, which does not exist")]
+fn a_lint_fails_if_one_of_its_paths_is_gone() {
+    is_within(Path::new("agent/src/steps/mod.rs"), ["agent/src/steps", "agent/src/renamed.rs"]);
 }

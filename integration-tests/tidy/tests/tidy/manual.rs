@@ -5,7 +5,7 @@ use std::fs;
 use grayfin_coordinator_core::gates::Gate;
 use grayfin_types::{Code, step::Step};
 
-use crate::{every_source, root};
+use crate::{every_source, existing, root};
 
 #[test]
 fn every_error_code_has_its_page_and_no_page_is_left_over() {
@@ -129,7 +129,7 @@ fn every_verb_of_a_command_is_in_the_table_of_documents() {
     let (_, table) = text.split_once("| command | document |\n").expect("it has the table");
     let rows = table.lines().take_while(|line| line.starts_with('|'));
     let told: Vec<&str> = rows.filter_map(|row| row.split(" | ").next()).collect();
-    let folder = root().join("coordinator/src/cli");
+    let folder = existing("coordinator/src/cli");
     let mut verbs = Vec::new();
     for (_, text) in every_source().iter().filter(|(path, _)| path.starts_with(&folder)) {
         for rest in text.split("#[derive(Debug, Subcommand)]\npub(crate) enum ").skip(1) {

@@ -13,7 +13,7 @@ use syn::{
     visit::{self, Visit},
 };
 
-use crate::{every_source, is_for_tests, product_part, root};
+use crate::{every_source, existing, is_for_tests, product_part, root};
 
 const SNAPSHOT: &str = "integration-tests/tidy/tests/tidy/serialized_names.txt";
 
@@ -183,7 +183,7 @@ fn collect_lines(source: &str) -> Vec<(String, String)> {
 
 #[test]
 fn no_serialized_name_changes_unnoticed() {
-    let product = ["agent", "coordinator", "proto"].map(|it| root().join(it));
+    let product = ["agent", "coordinator", "proto"].map(existing);
     let mut current = Vec::new();
     for (path, source) in every_source() {
         if product.iter().any(|it| path.starts_with(it)) && !is_for_tests(&path) {

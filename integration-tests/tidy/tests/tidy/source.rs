@@ -9,7 +9,7 @@ use std::{
 use grayfin_coordinator_core::gates::Gate;
 use mutation_tests::MUTATIONS;
 
-use crate::{every_source, is_for_tests, product_part, root};
+use crate::{every_source, existing, is_for_tests, is_within, product_part, root};
 
 /// What somebody reads in one sitting, without its unit tests. A file that grows beyond it has two jobs.
 const FILE_LINES_MAX: usize = 900;
@@ -44,10 +44,13 @@ fn the_cores_stay_pure() {
     ];
     let mut seen = 0;
     for (path, text) in every_source() {
-        let text_of_path = path.to_string_lossy().into_owned();
-        let core =
-            ["coordinator/core/src", "agent/core/src", "standin/model/src", "proto/types/src"];
-        if !core.iter().any(|c| text_of_path.contains(c)) {
+        let cores = [
+            "coordinator/core/src",
+            "agent/core/src",
+            "integration-tests/standin/model/src",
+            "proto/types/src",
+        ];
+        if !is_within(&path, cores) {
             continue;
         }
         seen += 1;
@@ -63,9 +66,9 @@ fn the_cores_stay_pure() {
 /// Texts are for people. What is done depends on codes and on what is seen.
 #[test]
 fn no_decision_depends_on_the_words_of_a_reason() {
-    let core = root().join("coordinator/core/src");
+    let core = existing("coordinator/core/src");
     // These only write: what is alike is said once.
-    let writers = ["status_view", "plan/assess.rs"].map(|part| core.join(part));
+    let writers = ["status_view", "plan/assess.rs"].map(|part| existing(core.join(part)));
     let asks = [" ==", " !=", ".as_str() ==", ".contains(", ".starts_with(", ".ends_with("];
     for (path, text) in every_source().iter().filter(|(path, _)| path.starts_with(&core)) {
         if writers.iter().any(|part| path.starts_with(part)) {
@@ -88,7 +91,7 @@ fn only_rollout_kind_reads_the_flags_of_a_kind() {
         .flat_map(|field| [format!("{field}.is_some()"), format!("{field}.is_none()")]);
     let flags: Vec<String> = fields.map(str::to_owned).into_iter().chain(tests).collect();
     let is_product =
-        |path: &Path| !path.starts_with(root().join("integration-tests")) && !is_for_tests(path);
+        |path: &Path| !path.starts_with(existing("integration-tests")) && !is_for_tests(path);
     for (path, text) in every_source().iter().filter(|(path, _)| is_product(path)) {
         let code =
             product_part(text).split_whitespace().collect::<Vec<_>>().join(" ").replace(" .", ".");
@@ -110,7 +113,7 @@ fn each_kind_has_a_chinese_noun() {
 #[test]
 fn our_types_never_take_the_words_that_dolphindb_has_taken() {
     // The stand-in may: there they mean what they mean in DolphinDB.
-    let stand_in = root().join("integration-tests");
+    let stand_in = existing("integration-tests");
     for (path, text) in every_source().into_iter().filter(|(path, _)| !path.starts_with(&stand_in))
     {
         for line in text.lines() {
@@ -149,7 +152,7 @@ fn the_source_has_no_markers_of_unfinished_work() {
 fn no_type_name_is_defined_more_than_twice_in_the_product() {
     let mut homes = std::collections::BTreeMap::<String, Vec<_>>::new();
     for (path, text) in every_source() {
-        let is_product = ["agent", "coordinator", "proto"].map(|it| root().join(it));
+        let is_product = ["agent", "coordinator", "proto"].map(existing);
         if is_for_tests(&path) || !is_product.iter().any(|it| path.starts_with(it)) {
             continue;
         }
@@ -227,7 +230,7 @@ fn the_host_agent_listens_on_no_port() {
     let listens: Vec<PathBuf> = every_source()
         .into_iter()
         .filter(|(path, text)| {
-            let is_product = path.starts_with(root().join("agent/src"));
+            let is_product = path.starts_with(existing("agent/src"));
             is_product && product_part(text).contains("Listener::bind")
         })
         .map(|(path, _)| path)
