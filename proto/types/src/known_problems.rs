@@ -176,18 +176,43 @@ fn line(version: &DdbVersion) -> [u16; 2] {
     [major, minor]
 }
 
+/// A row of the table of releases. `releases.toml` explains its keys.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct VendorRelease {
+    pub version: DdbVersion,
+    pub level: Option<u8>,
+    pub read_to: Option<DdbVersion>,
+    #[serde(default)]
+    pub unread_patches: Vec<DdbVersion>,
+    pub twin: Option<DdbVersion>,
+    pub tutorial: Option<Tutorial>,
+}
+
+/// A vendor's tutorial of a rolling upgrade. It holds for all patches of both releases.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Tutorial {
+    pub from: DdbVersion,
+    pub source: String,
+}
+
 /// The contents of `releases.toml`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReleaseNotes {
-    /// The newest release of each line whose notes were read, with all before it.
-    pub covers: Vec<DdbVersion>,
-    /// The last patch that the notes of a release mention, if they mention any.
-    pub last_patches: Vec<DdbVersion>,
+    /// The known releases, in order.
+    pub release: Vec<VendorRelease>,
     /// The settings that entries may name.
     pub setting: BTreeMap<String, Setting>,
     /// The entries.
     pub entry: Vec<ReleaseNote>,
+}
+
+impl ReleaseNotes {
+    pub fn find_release(&self, numbers: [u16; 3]) -> Option<&VendorRelease> {
+        self.release.iter().find(|it| it.version.release() == numbers)
+    }
 }
 
 // The text is compiled in, and a test parses it the same way.

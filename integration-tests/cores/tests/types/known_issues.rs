@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use grayfin_types::{
     DdbVersion,
+    assessment::notes::{has_release_notes, last_read},
     known_problems::{
         Condition, ConditionResult, SettingPredicate, Severity, VersionVerdict,
         controller_sigterm_fault, includes_change, release_notes,
@@ -143,15 +144,46 @@ fn numbers_are_switches_too() {
     ));
 }
 
-/// The release before, and the release itself, in 2.00 and in 3.00.
-const TWINS: [([&str; 2], [&str; 2]); 6] = [
-    (["2.00.12", "2.00.13"], ["3.00.0", "3.00.1"]),
-    (["2.00.13", "2.00.14"], ["3.00.1", "3.00.2"]),
-    (["2.00.14", "2.00.16"], ["3.00.2", "3.00.3"]),
-    (["2.00.16", "2.00.17"], ["3.00.3", "3.00.4"]),
-    (["2.00.17", "2.00.18"], ["3.00.4", "3.00.5"]),
-    (["2.00.18", "2.00.19"], ["3.00.5", "3.00.6"]),
-];
+#[test]
+fn each_release_that_an_entry_names_has_a_row() {
+    for entry in &release_notes().entry {
+        let ranges = [&entry.running, &entry.target, &entry.either].into_iter().flatten();
+        let in_ranges = ranges
+            .flat_map(|it| it.since.iter().chain(&it.fixed).chain(&it.below).chain(&it.unclear));
+        for named in entry.change.iter().chain(&entry.unconfirmed).chain(in_ranges) {
+            let row = release_notes().find_release(named.release());
+            assert!(row.is_some(), "{}: add a row for {named} to `release`", entry.id);
+        }
+    }
+}
+
+#[test]
+fn the_rows_of_releases_are_in_order_and_agree_with_each_other() {
+    let rows = &release_notes().release;
+    assert!(rows.is_sorted_by(|a, b| a.version.release() < b.version.release()));
+
+    for row in rows {
+        let name = &row.version;
+        assert!(row.level.is_none_or(|it| (1..=5).contains(&it)), "{name}");
+        assert_eq!(has_release_notes(name), row.read_to.is_some(), "{name}: a later one is read");
+        for patch in row.read_to.iter().chain(&row.unread_patches) {
+            assert_eq!(patch.release(), name.release(), "{patch}");
+        }
+        for patch in &row.unread_patches {
+            assert!(last_read(patch).is_some_and(|it| it.numbers() < patch.numbers()), "{patch}");
+        }
+        let twin = row.twin.as_ref().map(|it| release_notes().find_release(it.release()));
+        assert!(twin.is_none_or(|it| it.is_some()), "the twin of {name} has no row");
+    }
+}
+
+/// Each step from a release of 3.00 to the next: first the twins' step, then its own.
+fn twin_steps() -> Vec<[[&'static DdbVersion; 2]; 2]> {
+    let rows = release_notes().release.iter();
+    let twins: Vec<_> = rows.filter_map(|it| Some((it.twin.as_ref()?, &it.version))).collect();
+    assert!(twins.len() > 1);
+    twins.windows(2).map(|step| [[step[0].0, step[1].0], [step[0].1, step[1].1]]).collect()
+}
 
 /// Entries whose id has one of these concern 3.00 alone, or have an entry of their own for 2.00.
 const ONLY_3_00: [&str; 13] = [
@@ -175,12 +207,12 @@ const ONLY_3_00: [&str; 13] = [
 fn an_entry_about_a_release_of_3_00_says_something_about_its_twin() {
     let entries = release_notes().entry.iter();
     for entry in entries.filter(|it| !ONLY_3_00.iter().any(|word| it.id.contains(word))) {
-        for (twin, path) in TWINS {
-            let is_concerned = |[from, to]: [&str; 2]| {
+        for [twin, path] in twin_steps() {
+            let is_concerned = |[from, to]: [&DdbVersion; 2]| {
                 let mut ranges =
                     [&entry.running, &entry.target, &entry.either].into_iter().flatten();
-                entry.change_verdict(&version(from), &version(to)) != VersionVerdict::Clear
-                    && ranges.all(|range| range.verdict(&version(to)) != VersionVerdict::Clear)
+                entry.change_verdict(from, to) != VersionVerdict::Clear
+                    && ranges.all(|range| range.verdict(to) != VersionVerdict::Clear)
             };
             assert!(!is_concerned(path) || is_concerned(twin), "{}: {}", entry.id, twin[1]);
         }

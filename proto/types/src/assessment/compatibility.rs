@@ -1,4 +1,5 @@
-//! What DolphinDB publishes about rolling upgrade between two versions, as data.
+//! What DolphinDB publishes about rolling upgrade between two versions. The levels are in
+//! `releases.toml`.
 //!
 //! DolphinDB gives each release a compatibility level with the one before: 4 and 5 support rolling
 //! upgrade, 1 to 3 may not. The level of a path is the minimum over its steps. Where a document
@@ -10,6 +11,7 @@
 
 use crate::{
     DdbVersion,
+    known_problems::release_notes,
     proofs::{Compatibility, Evidence, EvidenceKind},
     text::with_quoted_reason,
 };
@@ -33,51 +35,11 @@ pub fn is_same_release(version: &DdbVersion, other: &DdbVersion) -> bool {
 /// The level from which on rolling upgrade is supported.
 pub const ROLLING_LEVEL: u8 = 4;
 
-/// A release, and its published level with the release before it. The pages of 2.00.13 and 2.00.15
-/// were not obtainable.
-pub const LEVELS: &[([u16; 3], u8)] = &[
-    ([1, 30, 17], 3),
-    ([1, 30, 18], 2),
-    ([1, 30, 19], 1),
-    ([1, 30, 20], 2),
-    ([1, 30, 21], 2),
-    ([1, 30, 22], 1),
-    ([2, 0, 5], 2),
-    ([2, 0, 6], 2),
-    ([2, 0, 7], 1),
-    ([2, 0, 8], 2),
-    ([2, 0, 9], 2),
-    // Two documents differ: one says 2, the other 1.
-    ([2, 0, 10], 1),
-    ([2, 0, 11], 2),
-    ([2, 0, 12], 2),
-    ([2, 0, 14], 2),
-    ([2, 0, 16], 2),
-    ([2, 0, 17], 2),
-    ([2, 0, 18], 1),
-    ([2, 0, 19], 2),
-    ([3, 0, 0], 2),
-    ([3, 0, 1], 2),
-    ([3, 0, 2], 2),
-    ([3, 0, 3], 2),
-    ([3, 0, 4], 2),
-    ([3, 0, 5], 1),
-    ([3, 0, 6], 2),
-];
-
 /// Where the levels are explained; each release's own notes give its level.
 pub(super) const LEVELS_PAGE: &str = "https://docs.dolphindb.cn/zh/rn/compat_def.html";
 
 /// The page that states that releases with the same third number mostly reach level 4 or 5.
 const PATCH_PAGE: &str = "https://docs.dolphindb.cn/zh/rn/compat_lv.html";
-
-/// Releases that a tutorial of the vendor upgrades host by host while clients write, and that
-/// tutorial. It holds for all their fourth numbers.
-const TUTORIALS: &[([u16; 3], [u16; 3], &str)] = &[(
-    [2, 0, 7],
-    [2, 0, 8],
-    "https://github.com/dolphindb/Tutorials_CN/blob/master/gray_scale_upgrade_ha.md",
-)];
 
 /// The level of a step from 1.30 to 2.00: "1, sometimes 2".
 const MAJOR_LEVEL: u8 = 1;
@@ -91,15 +53,15 @@ pub fn compatibility_between(from: &DdbVersion, to: &DdbVersion) -> Compatibilit
     let published = published_compatibility(from, to);
     let cite =
         |kind, source: &str| Some(Evidence { kind, source: source.to_owned(), first: false });
-    let tutorial =
-        TUTORIALS.iter().find(|(old, new, _)| *old == from.release() && *new == to.release());
+    let tutorial = release_notes().find_release(to.release()).and_then(|it| it.tutorial.as_ref());
+    let tutorial = tutorial.filter(|it| it.from.release() == from.release());
 
     let evidence = if published.patch {
         cite(EvidenceKind::Patch, PATCH_PAGE)
     } else if published.level.is_some_and(|level| level >= ROLLING_LEVEL) {
         cite(EvidenceKind::Level, LEVELS_PAGE)
     } else {
-        tutorial.and_then(|(_, _, page)| cite(EvidenceKind::Tutorial, page))
+        tutorial.and_then(|it| cite(EvidenceKind::Tutorial, &it.source))
     };
     Compatibility { evidence, ..published }
 }
@@ -164,7 +126,7 @@ fn release_steps(from: [u16; 3], to: [u16; 3]) -> Vec<(String, Option<u8>)> {
 }
 
 fn push_release_step(steps: &mut Vec<(String, Option<u8>)>, release: [u16; 3]) {
-    let level = LEVELS.iter().find(|(listed, _)| *listed == release).map(|(_, level)| *level);
+    let level = release_notes().find_release(release).and_then(|it| it.level);
     steps.push((format!("{}.{:02}.{}", release[0], release[1], release[2]), level));
 }
 

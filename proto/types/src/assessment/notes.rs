@@ -28,7 +28,8 @@ pub struct AssessedRisk {
 /// The newest release of a version's line whose release notes the known problems cover.
 fn latest_covered_release(version: &DdbVersion) -> Option<&'static DdbVersion> {
     let line = |version: &DdbVersion| [version.release()[0], version.release()[1]];
-    release_notes().covers.iter().find(|covered| line(covered) == line(version))
+    let read = release_notes().release.iter().filter(|it| it.read_to.is_some());
+    read.map(|it| &it.version).rfind(|covered| line(covered) == line(version))
 }
 
 /// Whether the notes of a version's release were read, if not those of every patch.
@@ -39,8 +40,8 @@ pub fn has_release_notes(version: &DdbVersion) -> bool {
 /// The last patch that was read of a version's release; or of its line, if that release is unread.
 pub fn last_read(version: &DdbVersion) -> Option<DdbVersion> {
     let release = latest_covered_release(version)?.min(version).without_patch();
-    let patch = release_notes().last_patches.iter().find(|it| it.release() == release.release());
-    Some(patch.cloned().unwrap_or(release))
+    let patch = release_notes().find_release(release.release()).and_then(|it| it.read_to.clone());
+    Some(patch.unwrap_or(release))
 }
 
 /// Whether a release note applies to an upgrade path.

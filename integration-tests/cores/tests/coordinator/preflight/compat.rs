@@ -1,6 +1,7 @@
 //! What DolphinDB publishes about rolling upgrade between two versions.
 
-use grayfin_types::assessment::compatibility::{LEVELS, compatibility_between};
+use grayfin_types::assessment::compatibility::compatibility_between;
+use grayfin_types::known_problems::release_notes;
 use grayfin_types::proofs::{Compatibility, EvidenceKind};
 
 fn of(from: &str, to: &str) -> Compatibility {
@@ -25,9 +26,10 @@ fn word(from: &str, to: &str) -> Option<EvidenceKind> {
 
 #[test]
 fn no_published_level_is_enough_and_only_one_pair_has_the_vendors_tutorial() {
-    for (release, _) in LEVELS.iter().filter(|(release, _)| release[2] > 0) {
-        let [a, b, c] = *release;
-        let expected = (*release == [2, 0, 8]).then_some(EvidenceKind::Tutorial);
+    let releases = release_notes().release.iter().map(|it| it.version.release());
+    for release in releases.filter(|release| release[2] > 0) {
+        let [a, b, c] = release;
+        let expected = (release == [2, 0, 8]).then_some(EvidenceKind::Tutorial);
         let from = format!("{a}.{b:02}.{}", c - 1);
         assert_eq!(word(&from, &format!("{a}.{b:02}.{c}")), expected, "{release:?}");
     }
