@@ -59,7 +59,7 @@ const PAGES: &[(&str, &str)] = &[
     ("when-it-waits", include_str!("../../../docs/operate/when-it-waits.md")),
 ];
 
-/// The pages for developers. `--help` does not list them.
+/// The pages for developers. `grayfin help` does not list them.
 const DEVELOPER_PAGES: &[(&str, &str)] = &[
     ("CONTRIBUTING", include_str!("../../../CONTRIBUTING.md")),
     ("adding", include_str!("../../../docs/develop/adding.md")),
@@ -85,7 +85,7 @@ const ALIASES: &[(&str, &str)] = &[
 ];
 
 /// The pages as they are typed. Without `.md`, some would be commands.
-pub(crate) fn page_list() -> String {
+fn page_list() -> String {
     PAGES.iter().map(|(name, _)| format!("{name}.md")).collect::<Vec<_>>().join(", ")
 }
 

@@ -118,7 +118,7 @@ fn parser(args: &[OsString]) -> clap::Command {
     if args.iter().skip(1).any(|arg| root.find_subcommand(arg).is_some()) {
         return root;
     }
-    let overview = help::groups::overview(&root);
+    let overview = help::groups::overview(&root, args.iter().any(|arg| arg == "help"));
     root.override_help(overview)
 }
 
@@ -391,7 +391,7 @@ fn serve_error(error: &crate::serve::Error) -> Error {
 #[command(
     name = "grayfin",
     version,
-    after_help = format!("`grayfin help GF0303` explains a code, `grayfin help soak` a term, and `grayfin help troubleshooting` prints a page of the manual. The pages: {}.\n\nExit codes: 0 done; 1 refused or failed, and you can fix it; 2 bad command line or configuration; 3 it waits, nothing is wrong; 4 this coordinator was removed from its group; 5 the rollout halted and needs you; 70 a fault in Grayfin; 130 you pressed CTRL-C.", help::page_list())
+    after_help = "`grayfin help GF0303` explains a code, `grayfin help soak` a term, and `grayfin help troubleshooting` prints a page of the manual. `grayfin help` lists the pages.\n\nExit codes: 0 done; 1 refused or failed, and you can fix it; 2 bad command line or configuration; 3 it waits, nothing is wrong; 4 this coordinator was removed from its group; 5 the rollout halted and needs you; 70 a fault in Grayfin; 130 you pressed CTRL-C; 141 the output was closed before the result was known."
 )]
 struct Cli {
     #[command(flatten)]

@@ -25,6 +25,15 @@ const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
     ),
 ];
 
+/// The commands of a first upgrade, in order.
+const FIRST_UPGRADE: [(&str, &str); 5] = [
+    ("sudo grayfin setup", "On one server: set up the coordinator"),
+    ("sudo grayfin-agent join HOST:7430", "On each server with DolphinDB: connect it"),
+    ("grayfin package add FILE", "Add the packages of the running and the new version"),
+    ("grayfin preflight --to VERSION", "Check whether an upgrade could start"),
+    ("grayfin rollout start --to VERSION", "Upgrade the cluster, one host at a time"),
+];
+
 const CONSENT_FLAGS: [&str; 6] =
     ["override", "edited-files", "expect-back", "allow-kill", "vendor-confirmed", "confirm"];
 const TUNING_FLAGS: [&str; 7] =
@@ -50,27 +59,33 @@ pub(in crate::cli) fn group_flags(command: Command) -> Command {
     if has_options { command.mut_args(group) } else { command.mut_subcommands(group_flags) }
 }
 
-/// The screen of `grayfin --help`.
-pub(in crate::cli) fn overview(root: &Command) -> StyledStr {
+/// Renders a heading with its commands. Clap has only one heading for subcommands, so each group is
+/// a command of its own.
+fn render_group(heading: &'static str, entries: impl Iterator<Item = Command>) -> String {
+    let mut group = Command::new("")
+        .disable_help_flag(true)
+        .disable_help_subcommand(true)
+        .help_template("{all-args}")
+        .subcommand_help_heading(heading)
+        .subcommands(entries);
+    group.render_help().ansi().to_string()
+}
+
+/// The screen of `grayfin --help`. That of `grayfin help` also lists the pages of the manual.
+pub(in crate::cli) fn overview(root: &Command, lists_pages: bool) -> StyledStr {
     let entry = |name: &'static str| {
         let command =
             name.split(' ').try_fold(root, |parent, word| parent.find_subcommand(word))?;
         Some(Command::new(name).about(command.get_about()?.clone()))
     };
-    // Clap has only one heading for subcommands, so render each group as a command of its own.
-    let groups = COMMAND_GROUPS.map(|(heading, names)| {
-        let mut group = Command::new("")
-            .disable_help_flag(true)
-            .disable_help_subcommand(true)
-            .help_template("{all-args}");
-        group = group
-            .subcommand_help_heading(heading)
-            .subcommands(names.iter().copied().filter_map(entry));
-        group.render_help().ansi().to_string()
-    });
+    let first_steps = FIRST_UPGRADE.iter().map(|(line, about)| Command::new(line).about(about));
+    let groups = COMMAND_GROUPS
+        .map(|(heading, names)| render_group(heading, names.iter().copied().filter_map(entry)));
 
     let template = [
-        "{about-with-newline}\n{usage-heading} {usage}\n",
+        "{about-with-newline}",
+        &render_group("First upgrade", first_steps),
+        "{usage-heading} {usage}\n",
         &groups.join("\n"),
         "{all-args}{after-help}",
     ]
@@ -80,6 +95,10 @@ pub(in crate::cli) fn overview(root: &Command) -> StyledStr {
     command = command
         .override_usage(format!("{} [OPTIONS] <COMMAND>", root.get_name()))
         .help_template(template);
+    if lists_pages {
+        let notes = root.get_after_help().map(ToString::to_string).unwrap_or_default();
+        command = command.after_help(format!("{notes}\n\nPages: {}.", super::page_list()));
+    }
     command.render_help()
 }
 
@@ -104,12 +123,28 @@ mod tests {
         );
         grouped.sort_unstable();
         assert_eq!(grouped, Vec::from_iter(visible));
-        let screen = overview(&root).to_string();
+        let screen = overview(&root, false).to_string();
         let (_, halts) = screen.split_once("When it halts:\n").unwrap();
         assert!(
             halts.lines().take(3).any(|line| line.starts_with("  rollout repair ")),
             "{screen}"
         );
+    }
+
+    #[test]
+    fn help_begins_with_a_first_upgrade_and_only_the_command_lists_the_pages() {
+        let screen = |word: &str| {
+            let args = ["grayfin", word].map(std::ffi::OsString::from);
+            crate::cli::parser(&args).try_get_matches_from(&args).unwrap_err().to_string()
+        };
+
+        let flag = screen("--help");
+        let block = flag.split("\n\n").nth(1).unwrap();
+        assert!(block.starts_with("First upgrade:\n  sudo grayfin setup "), "{flag}");
+        let places = FIRST_UPGRADE.map(|(line, _)| block.find(line).expect(line));
+        assert!(places.is_sorted(), "{flag}");
+        assert!(!flag.contains("halted.md"), "{flag}");
+        assert!(screen("help").contains("halted.md"));
     }
 
     #[test]
