@@ -28,7 +28,9 @@ use crate::{
     canary::{CanaryCluster, Tally},
     ddb::{
         CallOptions, Error, Table, Value, Vector,
-        catalogue::{self, Account, EXISTS_TABLE, OWN_TABLE, PartialApplication, Script},
+        catalogue::{
+            self, Account, EXISTS_DATABASE, EXISTS_TABLE, OWN_TABLE, PartialApplication, Script,
+        },
         pool::PooledConnection,
     },
     files::Hasher,
@@ -115,10 +117,7 @@ impl CanaryTable {
             Err(error) => return Err(CanaryTableError::Unknown(error_chain(&error))),
         }
 
-        let script =
-            catalogue::create_canary_table(&self.database, &self.table, &self.engine, PARTS);
-        let result = lease.run_script(&script, &call).await;
-        let Err(error) = result else { return Ok(true) };
+        let Err(error) = self.create(lease, &call).await else { return Ok(true) };
 
         // Another writer may have created it concurrently.
         match lease.call_function(&EXISTS_TABLE, &names, &call).await.map(|value| value.boolean()) {
@@ -131,6 +130,24 @@ impl CanaryTable {
                 error_chain(&error)
             ))),
         }
+    }
+
+    /// Creates the table, and the database only if that is missing too.
+    async fn create(
+        &self,
+        lease: &mut PooledConnection<'_>,
+        call: &CallOptions,
+    ) -> Result<(), Error> {
+        let Self { database, table, engine, .. } = self;
+        let name = [Value::text(database.as_str())];
+        let exists = lease.call_function(&EXISTS_DATABASE, &name, call).await?;
+
+        let script = if exists.boolean() == Some(true) {
+            catalogue::add_canary_table(database, table, engine)
+        } else {
+            catalogue::create_canary_table(database, table, engine, PARTS)
+        };
+        lease.run_script(&script, call).await.map(drop)
     }
 
     /// Drops the canary's own table if it has rows and none are from this rollout. Never drops a

@@ -361,6 +361,8 @@ fn collect_remarks(
         config.copied.as_ref().map(|copied_file| format!("{copied_file}. It is not used here"));
     let cfg_files = [&config.controller_cfg, &config.agent_cfg, &config.cluster_cfg];
     let separator_remarks = cfg_files.into_iter().flat_map(volume_separator_remarks);
+    let key_warnings = config.key_case_warnings(&location.paths).into_iter();
+    let key_remarks = key_warnings.map(|it| format!("{}: {}", it.subject, it.detail));
     // Without the node list, the files do not name all nodes.
     let has_node_list = matches!(config.nodes, Observed::Known(Some(_)));
     // A line that was not read may name the nodes that seem to be missing.
@@ -377,7 +379,8 @@ fn collect_remarks(
     let risks = assess::layout(location, config, nodes).risks().into_iter();
     let risks = risks.filter(|_| single_controller_warning(nodes).is_none());
     let layout = risks.map(|it| [it.what, it.effect, it.remedy].join("; "));
-    other_dirs.chain(copied_file).chain(separator_remarks).chain(topology).chain(layout).collect()
+    let line_remarks = separator_remarks.chain(key_remarks);
+    other_dirs.chain(copied_file).chain(line_remarks).chain(topology).chain(layout).collect()
 }
 
 /// Remarks on `volumes` that seem to separate directories with colons, as in `PATH`, or with other

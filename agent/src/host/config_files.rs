@@ -7,6 +7,7 @@
 //!
 //! A line that cannot be parsed is reported with file and line number; the other lines still count.
 
+mod key_case;
 mod properties;
 
 use std::{

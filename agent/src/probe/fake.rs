@@ -257,7 +257,8 @@ impl FakeNode {
 
 impl Host for FakeNode {
     fn has_function(&self, name: &str) -> bool {
-        const TABLES: [&str; 8] = [
+        const TABLES: [&str; 9] = [
+            "existsDatabase",
             "dropTable",
             "loadTable",
             "tableInsert",
@@ -318,6 +319,9 @@ impl Host for FakeNode {
                     let path = format!("{}/{}", text(0), text(1));
                     Ok(Value::bool(lock(&self.store.tables).contains_key(&path)))
                 }
+                "existsDatabase" => {
+                    Ok(Value::bool(lock(&self.store.engines).contains_key(text(0))))
+                }
                 "database" => {
                     let path = text(0).to_owned();
                     let engine = if text(4).is_empty() { "OLAP" } else { text(4) };
@@ -326,7 +330,11 @@ impl Host for FakeNode {
                             let text = format!("the engine {engine} is not enabled");
                             return Err(CallError::Error(text));
                         }
-                        lock(&self.store.engines).insert(path.clone(), engine.to_owned());
+                        let mut engines = lock(&self.store.engines);
+                        if engines.contains_key(&path) {
+                            return Err(CallError::Error(format!("{path} already exists")));
+                        }
+                        engines.insert(path.clone(), engine.to_owned());
                     }
                     Ok(Value::Database(standin_lang::value::Database { path }))
                 }

@@ -654,6 +654,8 @@ impl Inner {
             if can_read_backups {
                 notes.extend(environment::exposed_backups(&self.installation));
             }
+            let config_paths = self.lock_cache().config_paths.clone();
+            notes.extend(local.configured.key_case_warnings(&config_paths));
             let nodes = init_script::nodes_without_script(&self.installation, settings);
             self.host_cache.state().nodes_without_script = Some(nodes);
 

@@ -255,7 +255,7 @@ impl Node {
             "getStreamEngineStat" => tables("TimeSeriesEngine CrossSectionalEngine", &[]),
             "getStreamingStat" => tables(
                 "pubConns subConns pubTables persistWorkers subWorkers udpPubTables",
-                &locked(&self.topics),
+                &self.topics_with_offsets(),
             ),
             "subscribeTable" | "unsubscribeTable" => {
                 let row = format!(
@@ -296,7 +296,12 @@ impl Node {
                 dictionary([("lastLogSeqNum", last), ("raftGroup", scalar(INT, group))])
             }
             "database" if all.len() == 1 => self.attribute(first).map(|_| scalar(STRING, first))?,
-            "database" => self.record(first, named("engine").unwrap_or("OLAP"), &Table::new())?,
+            "database" => {
+                self.refresh()?;
+                ensure!(self.attribute(first).is_err(), "The database {first} already exists.");
+                self.record(first, named("engine").unwrap_or("OLAP"), &Table::new())?
+            }
+            "existsDatabase" => self.refresh().map(|_| flag(self.attribute(first).is_ok()))?,
             "schema" => dictionary([("engineType", scalar(STRING, self.attribute(first)?))]),
             "getClusterDFSDatabases" => {
                 self.refresh()?;
@@ -324,6 +329,15 @@ impl Node {
             }
             _ => bail!("Can't recognize function name {name}"),
         })
+    }
+
+    fn topics_with_offsets(&self) -> Vec<String> {
+        let with_offset = |topic: &String| {
+            let table = topic.split('/').nth(1).unwrap_or_default();
+            let offset = locked(&self.shared).get(table).map_or(0, |it| rows(&it.1));
+            format!("{topic} msgOffset={offset}")
+        };
+        locked(&self.topics).iter().map(with_offset).collect()
     }
 
     fn insert(&self, name: &str, more: &Table) -> Result<Value> {

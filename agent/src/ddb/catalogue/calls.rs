@@ -31,6 +31,14 @@ pub static EXISTS_TABLE: Function = Function {
     ..CANARY
 };
 
+pub static EXISTS_DATABASE: Function = Function {
+    name: "existsDatabase",
+    arguments: "database",
+    trial: Some(|| vec![Value::text(OWN_DATABASE)]),
+    purpose: "see whether the canary's database is there",
+    ..EXISTS_TABLE
+};
+
 /// Creates a database.
 pub static DATABASE: Function = Function {
     name: "database",
@@ -85,26 +93,51 @@ pub static TABLE_INSERT: Function = Function {
     ..CANARY
 };
 
-pub(super) const CANARY_TABLE: &[&Function] =
-    &[&EXISTS_TABLE, &DATABASE, &CREATE_PARTITIONED_TABLE, &DROP_TABLE, &LOAD_TABLE, &TABLE_INSERT];
+pub(super) const CANARY_TABLE: &[&Function] = &[
+    &EXISTS_TABLE,
+    &EXISTS_DATABASE,
+    &DATABASE,
+    &CREATE_PARTITIONED_TABLE,
+    &DROP_TABLE,
+    &LOAD_TABLE,
+    &TABLE_INSERT,
+];
 
 /// Creates the canary's own database and table, with `partitions` partitions. The names are
 /// interpolated into the script: the caller must have validated them.
 pub fn create_canary_table(database: &str, table: &str, engine: &str, partitions: u32) -> Script {
     let last = partitions.saturating_sub(1);
     // OLAP is the default engine in every version.
-    let (engine_option, table_options) = match engine {
-        // Stores an epoch's rows together, in order.
-        "TSDB" => (", engine=\"TSDB\"", ", sortColumns=`epoch`seq"),
-        "PKEY" => (", engine=\"PKEY\"", ", primaryKey=`epoch`seq`part"),
-        _ => ("", ""),
+    let engine_option = match engine {
+        "TSDB" | "PKEY" => format!(", engine=\"{engine}\""),
+        _ => String::new(),
     };
-    let source = format!(
-        "grayfin_db = database(\"{database}\", VALUE, 0..{last}{engine_option})\ngrayfin_t = \
-         table(1:0, `epoch`seq`attempt`part`sent, [LONG, LONG, INT, INT, \
-         TIMESTAMP])\ngrayfin_db.createPartitionedTable(grayfin_t, `{table}, `part{table_options})"
-    );
-    Script::new(&CREATE_PARTITIONED_TABLE, &[&DATABASE], source)
+    let handle = format!("database(\"{database}\", VALUE, 0..{last}{engine_option})");
+    Script::new(
+        &CREATE_PARTITIONED_TABLE,
+        &[&DATABASE],
+        canary_table_source(&handle, table, engine),
+    )
+}
+
+/// Creates the canary's own table in its existing database. A server may refuse to declare that again.
+pub fn add_canary_table(database: &str, table: &str, engine: &str) -> Script {
+    let source = canary_table_source(&format!("database(\"{database}\")"), table, engine);
+    Script::new(&CREATE_PARTITIONED_TABLE, &[&OPEN_DATABASE], source)
+}
+
+fn canary_table_source(database_handle: &str, table: &str, engine: &str) -> String {
+    let options = match engine {
+        // Older versions demand a time as the last sort column.
+        "TSDB" => ", sortColumns=`epoch`sent",
+        "PKEY" => ", primaryKey=`epoch`seq`part",
+        _ => "",
+    };
+    format!(
+        "grayfin_db = {database_handle}\ngrayfin_t = table(1:0, `epoch`seq`attempt`part`sent, \
+         [LONG, LONG, INT, INT, TIMESTAMP])\ngrayfin_db.createPartitionedTable(grayfin_t, \
+         `{table}, `part{options})"
+    )
 }
 
 /// Any one row of a table, with all its columns.

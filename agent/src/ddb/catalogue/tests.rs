@@ -43,6 +43,7 @@ fn scripts() -> Vec<(String, Vec<&'static str>)> {
         database_engines(&["dfs://a", "dfs://b"]),
         create_canary_table("dfs://a", "t", "TSDB", 10),
         create_canary_table("dfs://a", "t", "PKEY", 10),
+        add_canary_table("dfs://a", "t", "TSDB"),
         sample_row("dfs://a", "t"),
         drop_canary_table("dfs://a", "t", (1, 2)),
         newest_other_row("dfs://a", "t", (1, 2)),

@@ -175,6 +175,17 @@ fn files_that_can_be_read_may_still_describe_no_cluster_for_grayfin() {
 }
 
 #[test]
+fn a_known_key_in_another_letter_case_gets_a_remark_with_its_line() {
+    let cfg = b"streamingHAMode=raft\nmyOwnKEY=1\nstreamingHaMode=raft\nN1.streamingHalogdir=/a\n";
+    let found = read_files(&[("cluster.cfg", cfg)]);
+
+    assert!(found.problems.is_empty(), "{:?}", found.problems);
+    let [mode, dir] = &found.remarks[..] else { panic!("{:?}", found.remarks) };
+    assert!(mode.contains("cluster.cfg:3: Grayfin reads `streamingHaMode` as `streamingHAMode`"));
+    assert!(dir.contains("cluster.cfg:4: ") && dir.contains("`streamingHALogDir`"), "{dir}");
+}
+
+#[test]
 fn volumes_that_are_joined_by_another_mark_get_a_remark() {
     for (volumes, remarks) in [("/a,/b", 0), ("/a:/b", 1), ("/a，/b", 1), ("/a;/b,/c", 1)] {
         let cfg = Properties::parse("cluster.cfg", &format!("volumes={volumes}")).unwrap();

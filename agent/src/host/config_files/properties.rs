@@ -72,6 +72,11 @@ impl Properties {
             .map(|(_, _, value)| value.as_str())
     }
 
+    /// Returns each line's number and its key, without a prefix.
+    pub(super) fn bare_keys(&self) -> impl Iterator<Item = (usize, &str)> {
+        self.lines.iter().map(|(line, key, _)| (*line, key.rsplit('.').next().unwrap_or(key)))
+    }
+
     pub fn is_empty(&self) -> bool {
         self.lines.is_empty()
     }

@@ -107,6 +107,8 @@ fn risk_title(code: Code) -> &'static str {
         "the upgrade skips files that no node is known to need"
     } else if code == Code::RootScript {
         "a node that runs as root loses a part of its PATH"
+    } else if code == Code::ConfigUnreadable {
+        "a configuration key has an unusual letter case"
     } else {
         code.title()
     }
@@ -134,6 +136,11 @@ fn effect_and_remedy(code: Code) -> (&'static str, &'static str) {
         (
             "these files stay as they are, and may not fit the new version",
             "do what is written beside it, or replace them yourself afterwards",
+        )
+    } else if code == Code::ConfigUnreadable {
+        (
+            "if DolphinDB ignores the key, Grayfin judges a setting that is not in effect",
+            "spell the key as the vendor's manual does, or remove the line",
         )
     } else if code == Code::BackupsExposed {
         (

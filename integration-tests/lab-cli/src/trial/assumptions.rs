@@ -2,7 +2,6 @@
 //! server.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use rustix::process::Signal;
 use standin::config::Role;
 use standin_lang::value::{Value, format::text};
 
-use super::{Trial, degraded_writes, probes};
+use super::{Trial, degraded_writes, probes, workload};
 use lab_harness::ddb::Ddb;
 use lab_harness::hostns::Finished;
 use lab_harness::topology::Node;
@@ -39,6 +38,8 @@ questions! {
     NEW_START_LINE = "new-start-line", "the new version logs a complete start in words that we know";
     OUTLIVES_AGENT = "outlives-agent", "a data node continues when its DolphinDB agent ends";
     PLAIN_SUBSCRIPTION = "plain-subscription", "`raftGroup` of an ordinary subscription is negative, null or absent";
+    BATCHED_FLOW = "batched-flow", "the publisher's `msgOffset` advances while a subscriber's batch is not full";
+    FAILED_SCRIPT = "failed-script", "the log shows that a startup script has failed, in a form that Grayfin reads";
     JOB_LISTS = "job-lists", "`getScheduledJobs` shows several times and days of a job in a form that Grayfin reads";
     NO_ZONE = "no-zone", "`zone` in `getClusterPerf` is empty or absent without zones";
     ALIAS_IN_ARGUMENTS = "alias-in-arguments", "a data node's process names it by `-localSite`, `-config` or the end of `-home`";
@@ -74,7 +75,7 @@ pub(super) const NODE_LIMIT: Duration = Duration::from_mins(2);
 /// What does not happen within this time is taken not to happen.
 pub(super) const WATCHED: Duration = Duration::from_secs(15);
 
-type CheckResult = anyhow::Result<(bool, String)>;
+pub(super) type CheckResult = anyhow::Result<(bool, String)>;
 
 /// The host whose nodes are stopped by hand.
 pub(super) fn restarted_host(lab: &Lab) -> u8 {
@@ -86,7 +87,7 @@ pub(super) fn node(lab: &Lab, role: Role) -> anyhow::Result<&Node> {
     lab.cluster().with_role(role).last().context("there is no such node")
 }
 
-fn client(lab: &Lab, role: Role) -> anyhow::Result<Ddb> {
+pub(super) fn client(lab: &Lab, role: Role) -> anyhow::Result<Ddb> {
     Ok(Ddb::for_address(node(lab, role)?.site.address()))
 }
 
@@ -95,7 +96,7 @@ pub(super) async fn leader(lab: &Lab) -> anyhow::Result<Ddb> {
 }
 
 /// A column as texts; none if the table has no such column.
-fn column(table: &Value, name: &str) -> anyhow::Result<Option<Vec<String>>> {
+pub(super) fn column(table: &Value, name: &str) -> anyhow::Result<Option<Vec<String>>> {
     let Value::Table(table) = table else { anyhow::bail!("it is no table: {}", text(table)) };
     Ok(table.column(name).map(|all| all.values().map(|it| text(&it)).collect()))
 }
@@ -151,6 +152,7 @@ pub(super) async fn check_running_cluster(lab: &Lab, trial: &mut Trial) {
     trial.record_answer(&SHARK_NAMED, shark.await);
     trial.record_answer(&ALIAS_IN_ARGUMENTS, check_arguments(lab));
     trial.record_answer(&PLAIN_SUBSCRIPTION, check_subscription(lab).await);
+    trial.record_answer(&BATCHED_FLOW, workload::check_batched_flow(lab).await);
     trial.record_answer(&JOB_LISTS, Box::pin(check_job_lists(lab)).await);
 }
 
@@ -237,7 +239,7 @@ pub(super) fn describe_exit(done: &Finished) -> String {
 }
 
 /// Tells a node to end as Grayfin does, and writes down how it did.
-async fn stop(lab: &Lab, trial: &mut Trial, role: Role) -> anyhow::Result<()> {
+pub(super) async fn stop(lab: &Lab, trial: &mut Trial, role: Role) -> anyhow::Result<()> {
     let node = node(lab, role)?;
     let process = process(lab, node)?;
     let number = processes::namespace_pid(process.pid).context("it has exited on its own")?;
@@ -277,11 +279,9 @@ async fn queued_copies(lab: &Lab) -> anyhow::Result<usize> {
 /// Stops the nodes of one host in Grayfin's order, and starts them again.
 pub(super) async fn check_restart(lab: &Lab, trial: &mut Trial) -> anyhow::Result<()> {
     let data = node(lab, Role::DataNode)?;
-    let script = lab.home(data)?.join("startup.dos");
-    if !script.exists() {
-        fs::write(&script, "version()\n")
-            .with_context(|| format!("write `{}`", script.display()))?;
-    }
+    let script_failure = Box::pin(workload::check_failed_script(lab, trial)).await;
+    trial.record_answer(&FAILED_SCRIPT, script_failure);
+
     let table = degraded_writes::create_table(lab).await;
     let suspended = run_on_controllers(lab, "suspendRecovery()").await;
     let process = process(lab, data)?;

@@ -13,6 +13,7 @@ mod rollback;
 mod rollouts;
 mod two_hosts;
 mod whole_cluster;
+mod workload;
 
 use std::io::Write as _;
 use std::path::Path;
@@ -29,6 +30,8 @@ pub use record::Trial;
 
 /// For a rollout over three hosts with little data.
 const ROLLOUT_LIMIT: Duration = Duration::from_mins(20);
+
+const TIME_ZONE_DIR: &str = "/usr/share/zoneinfo";
 
 const MANUAL_RESTART: &str = "a stop and a start by hand";
 
@@ -81,6 +84,16 @@ fn remove_files(folder: &Path, is_temporary: bool) -> std::io::Result<()> {
     labs.filter(|it| it.exists()).try_for_each(std::fs::remove_dir_all)
 }
 
+fn check_time_zones(dir: &Path) -> anyhow::Result<()> {
+    ensure!(
+        dir.join("UTC").exists(),
+        "`{}` has no time zones, and DolphinDB does not start without them: install the package \
+         `tzdata`",
+        dir.display()
+    );
+    Ok(())
+}
+
 /// Runs it; true if nothing failed. Once the input is accepted, the file is written whatever happens.
 pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     let (vendor, file) = (&arguments.vendor, &arguments.output);
@@ -89,6 +102,9 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     net::check_system_versions()?;
     vendor.check()?;
     let is_stand_in = probes::is_stand_in(old)? || probes::is_stand_in(new)?;
+    if !is_stand_in {
+        check_time_zones(Path::new(TIME_ZONE_DIR))?;
+    }
     net::check_network_support()?;
     Trial::ensure_writable(file)?;
     // The database's account must be able to enter what root makes.
@@ -200,4 +216,17 @@ async fn record_installation(lab: &Lab, trial: &mut Trial) {
     trial.record_error("list the directories", result);
     let result = probes::record_upgrade_dialogue(lab, trial).await;
     trial.record_error("run upgrade.sh on a copy", result);
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_machine_without_time_zones_is_told_which_package_to_install() {
+        let dir = tempfile::tempdir().unwrap();
+        let error = super::check_time_zones(dir.path()).unwrap_err().to_string();
+        assert!(error.contains("install the package `tzdata`"), "{error}");
+
+        std::fs::write(dir.path().join("UTC"), "TZif").unwrap();
+        super::check_time_zones(dir.path()).unwrap();
+    }
 }

@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use super::assumptions::{self, Assumption};
 use super::log_tails::LogTails;
+use super::{two_hosts, whole_cluster};
 use lab_harness::demo::print_line;
 use lab_harness::{ddb, vendor};
 
@@ -25,6 +26,16 @@ const STAND_IN_NOTICE: &str =
 
 /// The detail of a part or question that has no result.
 const NOT_REACHED: &str = "the trial did not come to it";
+
+/// The detail of a part that has failed.
+const FAILED: &str = "it failed";
+
+/// The kinds of rollout, and the parts that show them.
+const ROLLOUTS: [(&str, &[&str]); 3] = [
+    ("Restart", &[two_hosts::RESTART]),
+    ("Upgrade", &[two_hosts::UPGRADE, whole_cluster::UPGRADE]),
+    ("Rollback", &[two_hosts::ROLLBACK]),
+];
 
 const BELIEFS: &str = include_str!("beliefs.txt");
 
@@ -144,7 +155,7 @@ impl Trial {
     pub(super) fn record_part(&mut self, name: &str, result: anyhow::Result<String>) -> bool {
         let evidence = self.record_error(&format!("show {name}"), result);
         let shown = evidence.is_some();
-        let detail = evidence.unwrap_or_else(|| "it failed".to_owned());
+        let detail = evidence.unwrap_or_else(|| FAILED.to_owned());
         self.set_part(Part { name: name.to_owned(), shown, detail });
         shown
     }
@@ -285,6 +296,21 @@ impl Trial {
         (contradicted, more)
     }
 
+    /// Says whether each kind of rollout has worked.
+    fn verdicts(&self) -> String {
+        let lines = ROLLOUTS.map(|(kind, names)| {
+            match self.parts.iter().find(|it| names.contains(&it.name.as_str())) {
+                Some(part) if part.shown => format!("{kind}: worked\n"),
+                Some(part) if part.detail == FAILED => {
+                    format!("{kind}: FAILED; see \"What failed\" below\n")
+                }
+                Some(part) => format!("{kind}: not shown; {}\n", part.detail),
+                None => format!("{kind}: not tried in this layout\n"),
+            }
+        });
+        lines.concat()
+    }
+
     /// Says what it comes to, by the beliefs of this program.
     pub fn replay(&self) -> String {
         let (contradicted, more) = self.compare();
@@ -308,6 +334,7 @@ impl Trial {
         ];
         // Files of form 1 do not have them.
         if !self.parts.is_empty() {
+            text.push_str(&format!("\n{}", self.verdicts()));
             sections.extend([
                 ("Overrides and consents", self.overrides.iter().cloned().collect()),
                 ("Shown", parts(true)),
@@ -382,6 +409,19 @@ fn replace_word(text: &str, name: &str, by: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_last_screen_answers_first_whether_each_rollout_worked() {
+        let mut trial = Trial::new([Path::new("a.zip"), Path::new("b.zip")], Path::new("/lab"));
+        trial.record_part(two_hosts::RESTART, Ok("no row was lost".to_owned()));
+        trial.record_part(two_hosts::UPGRADE, Err(anyhow::anyhow!("it halted")));
+        trial.skip_part(two_hosts::ROLLBACK, "host44 was not upgraded");
+
+        let screen = trial.replay();
+        let head = "a.zip to b.zip\n\nRestart: worked\nUpgrade: FAILED; see \"What failed\" below\n\
+                    Rollback: not shown; host44 was not upgraded\n\nBeliefs that it contradicts";
+        assert!(screen.starts_with(head), "{screen}");
+    }
 
     #[test]
     fn the_file_has_no_names_and_says_what_differs() {

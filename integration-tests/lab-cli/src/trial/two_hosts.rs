@@ -20,11 +20,11 @@ const CONTROLLER_HOST: u8 = 1;
 const DATA_HOST: u8 = 2;
 
 const CLUSTER: &str = "a cluster of two hosts";
-const RESTART: &str = "Grayfin's restart of host44";
+pub(super) const RESTART: &str = "Grayfin's restart of host44";
 const MANUAL_UPGRADE: &str = "the upgrade of host43 by hand";
-const UPGRADE: &str = "Grayfin's upgrade of host44";
+pub(super) const UPGRADE: &str = "Grayfin's upgrade of host44";
 const MANUAL_ROLLBACK: &str = "the rollback of host43 by hand";
-const ROLLBACK: &str = "Grayfin's rollback of host44";
+pub(super) const ROLLBACK: &str = "Grayfin's rollback of host44";
 const STEPS: [&str; 5] = [RESTART, MANUAL_UPGRADE, UPGRADE, MANUAL_ROLLBACK, ROLLBACK];
 
 /// Two versions between which a rolling upgrade can be tried.

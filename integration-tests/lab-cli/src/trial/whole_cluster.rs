@@ -12,7 +12,7 @@ use lab_harness::{Lab, Options};
 
 use super::{Trial, assumptions, probes, rollback, rollouts};
 
-const UPGRADE: &str = "an upgrade of three hosts with their controllers";
+pub(super) const UPGRADE: &str = "an upgrade of three hosts with their controllers";
 const REFUSAL: &str = "Grayfin's refusal to stop the only controller";
 
 pub(super) async fn run_on_one_host(trial: &mut Trial, vendor: &Vendor, folder: &Path) {

@@ -108,6 +108,8 @@ quirks! {
     StartIgnoresAliases = "start-ignores-aliases",
     /// The command line of a data or compute node has neither `-localSite` nor `-home`.
     AnonymousProcesses = "anonymous-processes",
+    /// `database` refuses a partition scheme for a database that exists, even the same scheme.
+    NoRedeclaration = "no-redeclaration",
     /// Data and compute nodes die when their DolphinDB agent ends.
     NodesDieWithAgent = "nodes-die-with-agent",
 }

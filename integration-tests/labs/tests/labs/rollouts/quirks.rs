@@ -120,6 +120,7 @@ const TABLE: &[Run] = &[
             (Quirk::RewordedPublishingOff, Always),
             (Quirk::OrcaGraph, Always),
             (Quirk::NodesDieWithAgent, Always),
+            (Quirk::NoRedeclaration, Always),
         ],
         ..UNATTENDED
     },

@@ -10,6 +10,7 @@ use super::{AllowedNodes, AllowedUsers, Call, Function, Outcome, f, insert, user
 use crate::node::Node;
 use crate::node::shared::Shared;
 use crate::partition::{COMPO, DatabaseSpec, Level, Partitioner, TableSpec};
+use crate::quirks::Quirk;
 
 pub(super) const FUNCTIONS: &[Function] = &[
     f(
@@ -203,6 +204,9 @@ async fn database(call: &Call<'_>) -> Outcome {
         owner: call.session.user.clone(),
     };
     if let Some((known, _)) = find_database(call.node, &path).await? {
+        if call.node.shared.has(Quirk::NoRedeclaration) {
+            return Err(CallError::Error(format!("The database [{path}] already exists.")));
+        }
         let known: DatabaseSpec = parse(&known.spec)?;
         if known.levels != wanted.levels {
             return Err(CallError::Error(format!(

@@ -323,7 +323,8 @@ fn pub_tables(node: &Node) -> Outcome {
             subscriber.offset += 10;
         }
         let actions = text(subscriber.action.clone());
-        let offset = int(subscriber.offset);
+        let inserted = node.memory.tables().get(&subscriber.table).map_or(0, |it| it.table.rows());
+        let offset = int(subscriber.offset + i64::try_from(inserted).unwrap_or(0));
         rows.push([text(subscriber.table.clone()), text(subscriber.site.clone()), offset, actions]);
     }
     rows.into_outcome()

@@ -154,7 +154,7 @@ async fn answers_as_listed(version: &'static str) {
             let there = node.call_function(&catalogue::EXISTS_TABLE, &names, &call).await.unwrap();
             assert_eq!(there.boolean(), Some(is_kept), "{engine}");
         }
-        run(&mut node, catalogue::create_canary_table(database, TABLE, engine, 10)).await;
+        run(&mut node, catalogue::add_canary_table(database, TABLE, engine)).await;
     }
     let rows = run(&mut node, catalogue::count_first_partition(DATABASE, TABLE)).await;
     assert_eq!(rows.integer(), Some(0));

@@ -13,6 +13,7 @@ use lab_harness::{lab, suite};
 use rustix::process::{Pid, Signal};
 use standin::faults::{self, Kind};
 use standin::package::{Builder, Content, License, PackageFile, Release};
+use standin::quirks::Quirk;
 use tempfile::TempDir;
 
 const VERSIONS: [&str; 2] = ["3.00.5", "3.00.5.1"];
@@ -166,12 +167,21 @@ fn the_workflows_script_runs_three_rollouts_and_keeps_only_the_report() -> anyho
     if !suite::can_create_networks() {
         return Ok(());
     }
-    let addresses = serve(packages(&older_patch_starts_on(&["HActl43", "node43", "node44"]))?)?;
+    let mut changes = older_patch_starts_on(&["HActl43", "node43", "node44"]);
+    // The second and the third rollout find the canary's databases, and drop their tables.
+    let quirk = Quirk::NoRedeclaration.name();
+    changes.extend(["node43", "node44"].map(|alias| fault(alias, Kind::Quirks, quirk)));
+    let addresses = serve(packages(&changes)?)?;
     let folder = lab::temp_lab_dir("gf-")?;
     let mut script = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.ci/trial"));
     script.args(addresses).arg("true").env("GRAYFIN_LAB", Binaries::ensure()?.lab());
     script.env("no_proxy", "127.0.0.1");
     let outcome = run(&mut script, folder.path(), None)?;
+    let verdicts = "\nRestart: worked\nUpgrade: worked\nRollback: worked\n\nBeliefs that it";
+    ensure!(outcome.screen.contains(verdicts));
+    for question in ["failed-script", "batched-flow"] {
+        assert_eq!(outcome.answer(question), Some(true), "{question}");
+    }
     assert_eq!(
         (outcome.code, outcome.rollouts()),
         (Some(0), vec!["restart", "upgrade", "rollback"])
