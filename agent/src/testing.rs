@@ -879,3 +879,21 @@ impl ReportSink for FakeEnvironment {
         self.with_state(|inner| inner.passing.push((step, direction.is_undo(), kind)));
     }
 }
+
+/// Runs the calling test in a process without other tests. Their children share every socket of
+/// the test program between fork and exec.
+#[cfg(test)]
+pub(crate) fn in_own_process(test: impl FnOnce()) {
+    let thread = std::thread::current();
+    let name = thread.name().unwrap();
+    let alone = ["--exact", name];
+    // Tests run on the main thread only one after the other.
+    if name == "main" || std::env::args().skip(1).eq(alone) {
+        return test();
+    }
+
+    let program = std::env::current_exe().unwrap();
+    let output = std::process::Command::new(program).args(alone).output().unwrap();
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(report.contains(" 1 passed"), "{report}");
+}

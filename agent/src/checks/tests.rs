@@ -392,10 +392,8 @@ fn a_c_library_of_the_sites_own_is_missed_in_the_package() {
 }
 
 #[test]
-fn a_port_that_another_program_took_is_found() {
-    use crate::checks::network::{
-        Listener, all_listeners, check_port, is_conflicting, parse_listeners,
-    };
+fn listeners_are_read_and_compared_by_their_address() {
+    use crate::checks::network::{Listener, is_conflicting, parse_listeners};
     // As the kernel writes it on a little-endian machine.
     let text = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\
            0: 0100007F:22D8 00000000:0000 0A 00000000:00000000 00:00000000 00000000  1000        0 4711 1 0 100\n\
@@ -416,22 +414,30 @@ fn a_port_that_another_program_took_is_found() {
     let at = |address: &str| Listener { address: address.parse().unwrap(), port: 8920, inode: 1 };
     assert!(is_conflicting(&at("0.0.0.0"), &spec) && is_conflicting(&at("127.0.0.2"), &spec));
     assert!(!is_conflicting(&at("127.0.0.3"), &spec), "a host may have several addresses");
+}
 
-    // We "are" the node: a socket of our own is none of another program.
-    let mut place = Place::new();
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let spec = &mut place.node.source.spec;
-    (spec.address, spec.port) = ("127.0.0.1".into(), listener.local_addr().unwrap().port());
-    let look = |node: &RunningNode| check_port(node, &all_listeners(std::slice::from_ref(node)));
-    assert_eq!(look(&place.node), None);
-    // And if a child of ours "is" it, the socket is a stranger's.
-    let mut child = process::spawn_waiting(&mut Command::new("cat"));
-    place.node.process = process::identify(child.id()).unwrap().unwrap();
-    let found = look(&place.node);
-    drop(child.stdin.take());
-    child.wait().unwrap();
-    let found = found.unwrap();
-    assert!(found.detail.contains(&format!("process {} ", std::process::id())), "{found:?}");
+#[test]
+fn only_a_socket_of_another_program_takes_the_port_of_a_node() {
+    use crate::checks::network::{all_listeners, check_port};
+
+    crate::testing::in_own_process(|| {
+        // We "are" the node: a socket of our own is none of another program.
+        let mut place = Place::new();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let spec = &mut place.node.source.spec;
+        (spec.address, spec.port) = ("127.0.0.1".into(), listener.local_addr().unwrap().port());
+        let look =
+            |node: &RunningNode| check_port(node, &all_listeners(std::slice::from_ref(node)));
+        assert_eq!(look(&place.node), None);
+        // And if a child of ours "is" it, the socket is a stranger's.
+        let mut child = process::spawn_waiting(&mut Command::new("cat"));
+        place.node.process = process::identify(child.id()).unwrap().unwrap();
+        let found = look(&place.node);
+        drop(child.stdin.take());
+        child.wait().unwrap();
+        let found = found.unwrap();
+        assert!(found.detail.contains(&format!("process {} ", std::process::id())), "{found:?}");
+    });
 }
 
 #[test]

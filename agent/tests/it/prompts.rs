@@ -11,8 +11,9 @@ fn ctrl_c_at_a_hidden_prompt_ends_the_program_and_turns_the_echo_on_again() {
     let program = env!("CARGO_BIN_EXE_grayfin-agent");
     let join = format!("'{program}' join 127.0.0.1:9 --dir '{}'", dir.path().display());
     let line = format!("trap : INT; {join}; echo exit $?; stty -a");
-    let mut terminal = Command::new("script")
-        .args(["--quiet", "--flush", "--command", &line, "/dev/null"])
+    // A background job ignores SIGINT, and its children inherit that.
+    let mut terminal = Command::new("env")
+        .args(["--default-signal", "script", "--quiet", "--flush", "--command", &line, "/dev/null"])
         .envs([("LC_ALL", "C.UTF-8"), ("SHELL", "/bin/sh")])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

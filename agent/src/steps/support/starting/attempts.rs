@@ -331,32 +331,34 @@ mod tests {
 
     #[test]
     fn the_holder_of_a_port_is_named_even_for_an_outgoing_connection() {
-        let server = TcpListener::bind("127.0.0.1:0").unwrap();
-        let client = TcpStream::connect(server.local_addr().unwrap()).unwrap();
-        let spec = |address: &str, port: u16| {
-            let site = NodeAddress::parse(&format!("{address}:{port}:n1")).unwrap();
-            site.to_spec(NodeRole::DataNode)
-        };
-        for port in [server.local_addr().unwrap().port(), client.local_addr().unwrap().port()] {
-            for address in ["127.0.0.1", "db1"] {
-                let found = conflicting_sockets(&spec(address, port))
-                    .map(|all| describe_port_owner(port, &all))
-                    .unwrap();
-                let own = format!("taken by process {} (", std::process::id());
-                assert!(found.contains(&own), "{found}");
+        crate::testing::in_own_process(|| {
+            let server = TcpListener::bind("127.0.0.1:0").unwrap();
+            let client = TcpStream::connect(server.local_addr().unwrap()).unwrap();
+            let spec = |address: &str, port: u16| {
+                let site = NodeAddress::parse(&format!("{address}:{port}:n1")).unwrap();
+                site.to_spec(NodeRole::DataNode)
+            };
+            for port in [server.local_addr().unwrap().port(), client.local_addr().unwrap().port()] {
+                for address in ["127.0.0.1", "db1"] {
+                    let found = conflicting_sockets(&spec(address, port))
+                        .map(|all| describe_port_owner(port, &all))
+                        .unwrap();
+                    let own = format!("taken by process {} (", std::process::id());
+                    assert!(found.contains(&own), "{found}");
+                }
+                assert_eq!(
+                    conflicting_sockets(&spec("127.0.0.9", port)),
+                    None,
+                    "another address of the host"
+                );
             }
+            let port = client.local_addr().unwrap().port();
+            drop((client, server));
             assert_eq!(
-                conflicting_sockets(&spec("127.0.0.9", port)),
+                conflicting_sockets(&spec("127.0.0.1", port)),
                 None,
-                "another address of the host"
+                "what is left of a connection"
             );
-        }
-        let port = client.local_addr().unwrap().port();
-        drop((client, server));
-        assert_eq!(
-            conflicting_sockets(&spec("127.0.0.1", port)),
-            None,
-            "what is left of a connection"
-        );
+        });
     }
 }
