@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::{every_source, is_for_tests, is_within, product_part, root};
+use crate::{every_source, is_for_tests, is_within, product_part};
 
 fn sources_in(folders: &[&str]) -> Vec<(PathBuf, String)> {
     let mut sources = every_source();

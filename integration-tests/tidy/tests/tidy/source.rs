@@ -9,7 +9,7 @@ use std::{
 use grayfin_coordinator_core::gates::Gate;
 use mutation_tests::MUTATIONS;
 
-use crate::{every_source, existing, is_for_tests, is_within, product_part, root};
+use crate::{every_source, existing, is_for_tests, is_within, product_part};
 
 /// What somebody reads in one sitting, without its unit tests. A file that grows beyond it has two jobs.
 const FILE_LINES_MAX: usize = 900;
