@@ -11,6 +11,7 @@
 //! privilege is assumed.
 
 mod calls;
+mod canary;
 mod chunk_scan;
 mod pipelines;
 
@@ -22,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::ddb::{DataType, Value, Vector};
 
 pub use calls::*;
+pub use canary::*;
 pub use chunk_scan::*;
 pub use pipelines::*;
 

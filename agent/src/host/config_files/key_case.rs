@@ -5,16 +5,20 @@ use grayfin_types::{Code, host::Problem, known_problems::setting_names};
 use super::{ConfigPaths, DdbConfig};
 
 /// The keys that Grayfin reads, beside those of the release notes, as the vendor's manual spells them.
-const KEYS: &str = "batchJobDir chunkMetaDir clusterReplicationWorkDir coldVolumes \
-    computeNodeCacheDir controllerSite dfsHAMode dfsMetaDir dfsRecoveryWaitTime \
-    dfsReplicaReliabilityLevel dfsReplicationFactor enableHTTPS init localSite logFile logLevel \
-    marketHolidayDir mode moduleDir mvccTableHADir mvccTableRaftGroups persistenceOffsetDir \
-    PKEYMetaLogDir PKEYRedoLogDir pluginDir postStart raftElectionTick recoverLogDir redoLogDir \
-    sites startup streamingHAMode subPort TDEKeyDir TSDBRedoLogDir volumes";
+#[rustfmt::skip]
+const KEYS: &[&str] = &[
+    "batchJobDir", "chunkMetaDir", "clusterReplicationWorkDir", "coldVolumes",
+    "computeNodeCacheDir", "controllerSite", "dfsHAMode", "dfsMetaDir", "dfsRecoveryWaitTime",
+    "dfsReplicaReliabilityLevel", "dfsReplicationFactor", "enableHTTPS", "init", "localSite",
+    "logFile", "logLevel", "marketHolidayDir", "mode", "moduleDir", "mvccTableHADir",
+    "mvccTableRaftGroups", "persistenceOffsetDir", "PKEYMetaLogDir", "PKEYRedoLogDir", "pluginDir",
+    "postStart", "raftElectionTick", "recoverLogDir", "redoLogDir", "sites", "startup",
+    "streamingHAMode", "subPort", "TDEKeyDir", "TSDBRedoLogDir", "volumes",
+];
 
 /// The manual's spelling of a known key that is spelled otherwise.
 fn usual_spelling(key: &str) -> Option<&'static str> {
-    let mut known = KEYS.split(' ').chain(setting_names());
+    let mut known = KEYS.iter().copied().chain(setting_names());
     known.find(|it| it.eq_ignore_ascii_case(key)).filter(|it| *it != key)
 }
 

@@ -148,8 +148,9 @@ fn numbers_are_switches_too() {
 fn each_release_that_an_entry_names_has_a_row() {
     for entry in &release_notes().entry {
         let ranges = [&entry.running, &entry.target, &entry.either].into_iter().flatten();
-        let in_ranges = ranges
-            .flat_map(|it| it.since.iter().chain(&it.fixed).chain(&it.below).chain(&it.unclear));
+        let in_ranges = ranges.flat_map(|it| {
+            [&it.since].into_iter().chain(&it.fixed).chain(&it.below).chain(&it.unclear)
+        });
         for named in entry.change.iter().chain(&entry.unconfirmed).chain(in_ranges) {
             let row = release_notes().find_release(named.release());
             assert!(row.is_some(), "{}: add a row for {named} to `release`", entry.id);

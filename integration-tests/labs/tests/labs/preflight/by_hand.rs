@@ -209,6 +209,15 @@ async fn another_directory_and_links_in_the_installation_are_named() {
         lab.restart_agent(2).await?;
         lab.wait_ready(TO, &CANARY).await?;
 
+        // A key in another letter case is a warning, with its file and line.
+        let controller_cfg = server.join("clusterDemo/config/controller.cfg");
+        edit(&controller_cfg, |text| text.replace("dfsHAMode", "dfsHaMode"))?;
+        lab.wait_ready(TO, &CANARY).await?;
+        let preflight = show(lab, &["preflight", "--to", TO]).await?;
+        ensure!(preflight.contains("controller.cfg:"), "{preflight}");
+        ensure!(preflight.contains("reads `dfsHaMode` as `dfsHAMode`"), "{preflight}");
+        edit(&controller_cfg, |text| text.replace("dfsHaMode", "dfsHAMode"))?;
+
         fs::rename(server.join("dolphindb"), server.join("dolphindb-1"))?;
         symlink("dolphindb-1", server.join("dolphindb"))?;
         let evidence = finding(lab, Code::UpgradeFailed).await?.evidence;
