@@ -230,7 +230,9 @@ impl Node {
         let (first, second) = (at(0).text(), at(1).text());
         let jobs = self.own_path("sysmgmt/jobEditlog.meta");
         let tables = |names: &str, rows: &[String]| {
-            let rows = |name| rows.iter().filter(move |_| name == "subWorkers").cloned();
+            let rows = |name| {
+                rows.iter().filter(move |_| ["subWorkers", "pubTables"].contains(&name)).cloned()
+            };
             Value::Dictionary(
                 names.split(' ').map(|it| (it.to_owned(), result_table(it, rows(it)))).collect(),
             )
@@ -255,7 +257,7 @@ impl Node {
             "getStreamEngineStat" => tables("TimeSeriesEngine CrossSectionalEngine", &[]),
             "getStreamingStat" => tables(
                 "pubConns subConns pubTables persistWorkers subWorkers udpPubTables",
-                &self.topics_with_offsets(),
+                &self.subscription_rows(),
             ),
             "subscribeTable" | "unsubscribeTable" => {
                 let row = format!(
@@ -331,13 +333,18 @@ impl Node {
         })
     }
 
-    fn topics_with_offsets(&self) -> Vec<String> {
-        let with_offset = |topic: &String| {
-            let table = topic.split('/').nth(1).unwrap_or_default();
+    /// A row for each subscription, with the cells of `subWorkers` and of `pubTables`.
+    fn subscription_rows(&self) -> Vec<String> {
+        let row = |topic: &String| {
+            let mut names = topic.split('/').skip(1);
+            let (table, action) = (names.next().unwrap_or(""), names.next().unwrap_or(""));
             let offset = locked(&self.shared).get(table).map_or(0, |it| rows(&it.1));
-            format!("{topic} msgOffset={offset}")
+            let subscriber = self.me.address();
+            format!(
+                "{topic} tableName={table} subscriber={subscriber} msgOffset={offset} actions={action}"
+            )
         };
-        locked(&self.topics).iter().map(with_offset).collect()
+        locked(&self.topics).iter().map(row).collect()
     }
 
     fn insert(&self, name: &str, more: &Table) -> Result<Value> {

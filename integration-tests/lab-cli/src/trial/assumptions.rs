@@ -239,7 +239,7 @@ pub(super) fn describe_exit(done: &Finished) -> String {
 }
 
 /// Tells a node to end as Grayfin does, and writes down how it did.
-pub(super) async fn stop(lab: &Lab, trial: &mut Trial, role: Role) -> anyhow::Result<()> {
+async fn stop(lab: &Lab, trial: &mut Trial, role: Role) -> anyhow::Result<()> {
     let node = node(lab, role)?;
     let process = process(lab, node)?;
     let number = processes::namespace_pid(process.pid).context("it has exited on its own")?;

@@ -2,12 +2,15 @@
 
 use std::fs;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use grayfin_agent::host::logs::scripts::{ScriptState, read_runs};
 use lab_harness::Lab;
+use rustix::process::Signal;
 use standin::config::Role;
 
-use super::assumptions::{CheckResult, WATCHED, becomes_true, client, column, node, stop};
+use super::assumptions::{
+    CheckResult, NODE_LIMIT, WATCHED, becomes_true, client, column, node, process,
+};
 use super::{Trial, probes};
 
 /// It fails only when it runs, so the lines before it take effect.
@@ -28,7 +31,10 @@ pub(super) async fn check_failed_script(lab: &Lab, trial: &mut Trial) -> CheckRe
 
     write_script(&format!("{working}\n{FAILING_LINE}\n"))?;
     let restart = async {
-        stop(lab, trial, Role::DataNode).await?;
+        let running = process(lab, data_node)?;
+        running.signal(Signal::TERM);
+        let has_ended = becomes_true(NODE_LIMIT, async || !running.is_alive()).await;
+        ensure!(has_ended, "`{}` does not end", data_node.alias());
         lab.start_node(data_node).await?;
         lab.wait_healthy().await
     };

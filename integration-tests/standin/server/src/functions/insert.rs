@@ -43,7 +43,7 @@ fn policy(node: &Node) -> Policy {
 pub(super) async fn insert(call: &mut Call<'_>, put: bool) -> Outcome {
     if let Value::Table(table) = call.arg(0) {
         let name = table.name.clone();
-        return insert_into_group(call, name).await;
+        return insert_into_stream(call, name).await;
     }
     let Value::TableHandle(handle) = call.arg(0).clone() else { return Err(CallError::Unknown) };
     users::check_table_write(call, if put { "TABLE_WRITE" } else { "TABLE_DELETE" }, &handle)?;
@@ -105,16 +105,23 @@ pub(super) async fn insert(call: &mut Call<'_>, put: bool) -> Outcome {
     Ok(if put { Value::count(count) } else { Value::Nothing })
 }
 
-/// Puts rows into a stream table that a Raft group keeps. Other tables in memory are not the node's business.
-async fn insert_into_group(call: &Call<'_>, name: String) -> Outcome {
-    let found = call.node.memory.tables().get(&name).cloned();
-    let Some((table, group)) = found.and_then(|it| Some((it.table, it.raft_group?))) else {
+/// Puts rows into a shared stream table, through its Raft group if it has one. Other tables in memory are not the node's business.
+async fn insert_into_stream(call: &Call<'_>, name: String) -> Outcome {
+    let found = call.node.memory.tables().get(&name).filter(|it| it.is_stream).cloned();
+    let Some((table, group)) = found.map(|it| (it.table, it.raft_group)) else {
         return Err(CallError::Unknown);
     };
     let mut rows = Table::empty(table.columns().iter().map(|(name, column)| (name, column.ty)));
     let given = rows_of(call, &rows)?;
     rows.append(&given).map_err(|error| CallError::Error(error.to_string()))?;
     let count = rows.rows();
+
+    let Some(group) = group else {
+        let mut tables = call.node.memory.tables();
+        let shared = tables.get_mut(&name).ok_or(CallError::Unknown)?;
+        shared.table.append(&rows).map_err(|error| CallError::Error(error.to_string()))?;
+        return Ok(Value::count(count));
+    };
     let entry = Entry { table: name, change: Value::Table(rows) };
     stream_groups::write(call, group, entry).await.map(|_| Value::count(count))
 }
