@@ -110,7 +110,7 @@ pub(super) fn draw_assessment_summary(assessment: &Assessment, width: usize) -> 
     let serious = assessment.risks.iter().filter(|risk| risk.severity != Severity::Note);
     let path = upgrade_path(&assessment.from, &assessment.to);
     let heading = Line::Plain(format!("{path}: {}", conclusion(assessment)));
-    let mut out = draw_lines([heading].into_iter().chain(serious.map(screen::headline)), width);
+    let mut out = draw_lines([heading].into_iter().chain(serious.flat_map(screen::summary)), width);
 
     if !assessment.risks.is_empty() {
         let suffix = if notes > 0 {

@@ -1,7 +1,7 @@
 //! The words of an assessment, for both programs.
 
 use crate::{
-    DdbVersion,
+    Code, DdbVersion,
     assessment::compatibility::describe_compatibility,
     known_problems::{Evidence, Risk, Severity},
     proofs::Compatibility,
@@ -82,7 +82,15 @@ pub fn details(
     lines
 }
 
-pub fn headline(risk: &Risk) -> Line {
+/// The lines of a risk below a plan or preflight. One about files names them.
+pub fn summary(risk: &Risk) -> Vec<Line> {
+    let file_codes = [Code::ConfigUnreadable, Code::UpgradeFailed];
+    let names_files = file_codes.iter().any(|code| code.as_str() == risk.id);
+    let files = if names_files { evidence_lines(&risk.evidence) } else { Vec::new() };
+    [headline(risk)].into_iter().chain(files.into_iter().map(|it| Line::Labelled("", it))).collect()
+}
+
+fn headline(risk: &Risk) -> Line {
     let caveat = if risk.unconfirmed { " (unconfirmed for these versions)" } else { "" };
     let may_block = risk.severity == Severity::Blocks && !risk.is_blocking();
     let label = if may_block { "MAY BLOCK" } else { severity_label(risk.severity) };

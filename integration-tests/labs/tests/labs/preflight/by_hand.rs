@@ -238,7 +238,6 @@ async fn another_directory_and_links_in_the_installation_are_named() {
         ensure!(plan.contains("the upgrade skips files") && plan.contains("is a link"), "{plan}");
         save_live(lab, "preloadModules=plugins::zip").await?;
         let evidence = finding(lab, Code::UpgradeFailed).await?.evidence;
-        show(lab, &["preflight", "--to", TO, "--lang", "zh"]).await?;
         fs::copy(copy.join("plugins/zip/PluginZip.txt"), shared.join("zip/PluginZip.txt"))?;
         type_copy_command(&evidence)?;
         lab.wait_ready(TO, &CANARY).await?;
