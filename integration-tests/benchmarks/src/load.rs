@@ -52,13 +52,14 @@ impl Load {
         self.per_minute(self.by_node.get(alias).map_or(0, CallCounts::requests))
     }
 
+    fn requests_to_busiest(&self, lab: &Lab, role: Role) -> Figure {
+        let counts = lab.cluster().with_role(role).filter_map(|it| self.by_node.get(it.alias()));
+        self.per_minute(counts.map(CallCounts::requests).max().unwrap_or(0))
+    }
+
     /// Prints and returns the rows of one situation.
     fn rows(&self, lab: &Lab, situation: &str, scan_goal: Option<Goal>) -> [Row; 2] {
-        let busiest = |role| {
-            let counts =
-                lab.cluster().with_role(role).filter_map(|it| self.by_node.get(it.alias()));
-            self.per_minute(counts.map(CallCounts::requests).max().unwrap_or(0))
-        };
+        let busiest = |role| self.requests_to_busiest(lab, role);
         let requests = Row::new(
             format!("{situation}: requests a minute to the busiest controller"),
             busiest(Role::Controller),
@@ -84,7 +85,8 @@ pub(super) async fn measure(lab: &Lab, arguments: &Arguments) -> anyhow::Result<
     for node in &lab.cluster().nodes {
         lab.inject_fault(node.alias(), Kind::LogCalls, "")?;
     }
-    let mut rows = Vec::from(Load::during(lab, wait()).await?.rows(lab, "idle", no_scan));
+    let idle = Load::during(lab, wait()).await?;
+    let mut rows = Vec::from(idle.rows(lab, "idle", no_scan));
 
     let tomorrow = Timestamp::now() + SignedDuration::from_hours(24);
     let tomorrow = tomorrow.strftime("%Y-%m-%dT%H:%M:%S+00:00").to_string();
@@ -96,6 +98,14 @@ pub(super) async fn measure(lab: &Lab, arguments: &Arguments) -> anyhow::Result<
     settle(arguments).await;
     let postponed = Load::during(lab, wait()).await?;
     rows.extend(postponed.rows(lab, "postponed", no_scan));
+    for (role, name) in [(Role::Controller, "controller"), (Role::DataNode, "data node")] {
+        let what = format!("postponed, against idle: requests a minute to the busiest {name}");
+        let row = Row::new(what, postponed.requests_to_busiest(lab, role))
+            .with_baseline("idle", Some(idle.requests_to_busiest(lab, role)))
+            .with_goal(Goal::Times(1.5));
+        row.print();
+        rows.push(row);
+    }
 
     // The first host agent probes the cluster, and asks its own data node first.
     let slow_node = lab.alias(1, Role::DataNode)?;

@@ -11,6 +11,7 @@ use grayfin_types::{
 
 use crate::{
     apply::{deadlines::running_step, operator_actions::is_busy},
+    decide::quiet_wait::next_announced_ms,
     state::{
         Rollout, State,
         commands::{Cmd, NotificationAction},
@@ -21,6 +22,9 @@ use crate::{
 };
 
 const CHECKPOINT_MS: u64 = 60_000;
+
+/// A fault that would block an announced start is notified once it has been seen for this long.
+const START_FAULT_MS: u64 = 120_000;
 
 struct Deadlines<'a> {
     state: &'a State,
@@ -46,6 +50,9 @@ impl Deadlines<'_> {
             WaitClass::Job => wait_ms.saturating_add(plan.job_wait_ms()),
             WaitClass::Feed => FEED_WAIT_MS.saturating_add(margin_ms),
             WaitClass::RestingFeed => FEED_WAIT_MS,
+            WaitClass::Person | WaitClass::Other if self.is_start_ahead() => {
+                wait_ms.min(START_FAULT_MS)
+            }
             WaitClass::Holder if self.holders().any(Rollout::is_overdue) => margin_ms,
             WaitClass::Other if self.view.soaks.contains_key(&self.rollout.id) => {
                 wait_ms.saturating_add(plan.policy.soak_ms)
@@ -56,6 +63,16 @@ impl Deadlines<'_> {
             | WaitClass::Person
             | WaitClass::Pause => wait_ms,
         }
+    }
+
+    /// Whether the rollout has not begun, and may not yet. Without a DolphinDB leader, its waits do
+    /// not name the schedule.
+    fn is_start_ahead(&self) -> bool {
+        let rollout = self.rollout;
+        let not_before = rollout.plan.schedule.not_before.as_ref();
+        let is_too_early = not_before.is_some_and(|it| it.at_ms > self.view.fleet.wall_ms);
+        let is_prepared = rollout.state == RolloutState::Running && rollout.baseline.is_some();
+        rollout.awaits_start_time() || (is_too_early && is_prepared && !rollout.is_on_duty())
     }
 
     /// Returns the timeout of the running step, or of its running undo if that is longer.
@@ -116,21 +133,6 @@ impl Deadlines<'_> {
         self.holders().next().is_some() && !self.holders().any(is_stalled)
     }
 
-    fn is_announced_time_ahead(&self) -> bool {
-        let fleet = &self.view.fleet;
-        let openings = self
-            .state
-            .clusters_of(self.rollout)
-            .filter_map(|it| fleet.openings.get(it))
-            .flat_map(|it| it.iter());
-        let not_before = self.rollout.plan.schedule.not_before.iter().map(|it| it.at_ms);
-        let freeze_ends = self.state.fleet.freezes.iter().map(|it| it.until_ms);
-        not_before
-            .chain(freeze_ends)
-            .chain(openings.map(|it| it.span.from_ms))
-            .any(|at_ms| at_ms > fleet.wall_ms)
-    }
-
     /// What the rollout waits for now. If it names nothing and no step runs, it waits all the same.
     fn awaited_classes(&self) -> BTreeSet<WaitClass> {
         // A halt was notified when it happened.
@@ -155,8 +157,8 @@ impl Deadlines<'_> {
         let mut running_classes = self.awaited_classes();
         // While the rollout waits for its announced time, or behind another rollout that makes
         // progress, only the waits for a person and for a feed are timed.
-        let awaits_time =
-            running_classes.contains(&WaitClass::Schedule) && self.is_announced_time_ahead();
+        let awaits_time = running_classes.contains(&WaitClass::Schedule)
+            && next_announced_ms(self.state, self.view, self.rollout).is_some();
         let is_scheduled = awaits_time
             || (running_classes.contains(&WaitClass::Holder) && self.is_holder_moving());
         if (is_scheduled || self.rollout.is_resting()) && running_classes.remove(&WaitClass::Feed) {

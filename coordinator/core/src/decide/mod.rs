@@ -49,6 +49,7 @@ pub mod next_host;
 pub mod permit;
 pub(crate) mod proof_records;
 mod proofs;
+mod quiet_wait;
 mod read_back;
 pub mod site_check;
 pub(crate) mod staging;
@@ -226,6 +227,7 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> Actions {
     decision.commands.extend(crate::apply::cluster_names::returned_clusters(state, view));
 
     decision.requests = desired_requests(state, view);
+    quiet_wait::skip_probes(state, view, &mut decision, now_ms);
     decision.requests.hooks = pending_hooks(state, view, now_ms);
     decision
 }

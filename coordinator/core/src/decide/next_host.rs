@@ -26,7 +26,7 @@ impl RolloutDecider<'_> {
     /// Runs between hosts: verifies those that are done already, chooses the next one, and requests
     /// its fencing token once the checks pass.
     pub(super) fn advance_to_next_host(&mut self) {
-        if self.skip_upgraded_hosts() || !self.verify_earlier_rows() {
+        if self.wait_between_probes() || self.skip_upgraded_hosts() || !self.verify_earlier_rows() {
             return;
         }
         if let Some(run) = self.rollout.unsoaked_hosts().next() {

@@ -22,6 +22,9 @@ use crate::{
     view::{ChunkScan, View, cluster::Topology, is_majority, votes_for},
 };
 
+/// How often a rollout that waits for a distant start probes its cluster.
+pub(crate) const QUIET_PROBE_INTERVAL_MS: u64 = 120_000;
+
 /// The point of a rollout at which a check is evaluated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GatePhase {
@@ -245,8 +248,26 @@ impl<'a> GateInput<'a> {
                 reprobe_remedy(self.observer()),
             ));
         };
-        self.ensure_fresh(observed.at_ms, self.cluster.as_str(), self.observer())?;
+        self.ensure_fresh(observed.at_ms, self.cluster.as_str(), self.observer())
+            .map_err(|stale| self.skipped_probe().unwrap_or(stale))?;
         Ok(&observed.value)
+    }
+
+    /// Why the cluster's facts may be old although nothing is wrong. They are no evidence then.
+    pub(crate) fn skipped_probe(&self) -> Option<Reason> {
+        let observed = self.view.clusters.get(self.cluster)?.facts.as_ref()?;
+        let age_max_ms = QUIET_PROBE_INTERVAL_MS.saturating_add(self.policy.fact_age_max_ms);
+        let is_skipped = self.rollout.is_some_and(Rollout::awaits_start_time)
+            && self.now_ms.saturating_sub(observed.at_ms) <= age_max_ms;
+
+        is_skipped.then(|| {
+            Reason::new(
+                Code::FactStale,
+                self.cluster.as_str(),
+                "the cluster is probed only every two minutes while the start is far off",
+                "it is checked again before any host is stopped",
+            )
+        })
     }
 
     /// Returns the nodes of the live configuration.

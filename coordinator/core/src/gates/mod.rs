@@ -45,8 +45,8 @@ pub(crate) use cluster::availability::{
     has_unavailable_chunks, killable_controllers, last_copy_warning,
 };
 pub(crate) use cluster::host_agents::{nodes_down, unaccepted_down_nodes};
-pub(crate) use input::host_version;
 pub use input::{GateInput, GatePhase};
+pub(crate) use input::{QUIET_PROBE_INTERVAL_MS, host_version};
 pub(crate) use new_version::stays_up::{has_full_volume, process_changes, replaced_executables};
 pub(crate) use snapshot::snapshot;
 pub(crate) use software::package_of;

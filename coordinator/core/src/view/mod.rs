@@ -758,7 +758,7 @@ pub struct FleetView {
 
 impl FleetView {
     /// Whether a cluster's nodes are being queried for its wave's soak.
-    fn is_checking(&self, cluster: &ClusterId) -> bool {
+    pub(crate) fn is_checking(&self, cluster: &ClusterId) -> bool {
         self.soak_checks.get(cluster).is_some_and(|it| it.round_since_ms.is_some())
     }
 }

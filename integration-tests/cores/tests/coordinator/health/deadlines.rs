@@ -77,6 +77,8 @@ fn a_changed_reason_does_not_restart_the_clock() {
         ([Code::FactStale, Code::WindowClosed], 29),
     ] {
         let mut world = HealthSite::new(Situation::NotBefore).world;
+        // Before the announced time, a fault is notified sooner.
+        world.view.fleet.wall_ms = u64::MAX;
         assert_eq!(minute_of_notice(&mut world, &codes), Some(minute), "{codes:?}");
     }
 }

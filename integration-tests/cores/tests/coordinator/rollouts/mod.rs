@@ -7,6 +7,7 @@ pub(crate) mod faults;
 pub(crate) mod other_hosts;
 pub(crate) mod pauses;
 pub(crate) mod properties;
+pub(crate) mod quiet_wait;
 pub(crate) mod restarts;
 pub(crate) mod rollout;
 pub(crate) mod staging;
