@@ -6,7 +6,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use grayfin_agent::host::logs::MARKERS;
 use rustix::process::Signal;
 use standin::config::Role;
 use standin_lang::value::{Value, format::text};
@@ -347,10 +346,9 @@ async fn start_by_alias(lab: &Lab, data: &Node) -> CheckResult {
 
 /// How often each host's controller has logged that its start is complete.
 pub(super) fn logged_starts(lab: &Lab) -> BTreeMap<u8, usize> {
-    let said = |log: String| MARKERS.iter().map(|it| log.matches(it).count()).sum();
     lab.cluster()
         .with_role(Role::Controller)
-        .map(|it| (it.host, said(probes::node_log(lab, it))))
+        .map(|it| (it.host, workload::count_starts(&probes::node_log(lab, it))))
         .collect()
 }
 

@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, ensure};
+use grayfin_agent::host::logs::MARKERS;
 use grayfin_agent::host::logs::scripts::{ScriptState, read_runs};
 use lab_harness::Lab;
 use rustix::process::Signal;
@@ -18,6 +19,11 @@ const FAILING_LINE: &str = "objByName(`trialMissing, true)";
 
 /// How many lines of the log are kept, from the script's first.
 const LINES_KEPT: usize = 10;
+
+/// How many complete starts a log has.
+pub(super) fn count_starts(log: &str) -> usize {
+    MARKERS.iter().map(|it| log.matches(it).count()).sum()
+}
 
 /// Restarts a data node with a failing script, and leaves a working one for its next start.
 /// Grayfin's own reader is the judge.
@@ -35,7 +41,14 @@ pub(super) async fn check_failed_script(lab: &Lab, trial: &mut Trial) -> CheckRe
         running.signal(Signal::TERM);
         let has_ended = becomes_true(NODE_LIMIT, async || !running.is_alive()).await;
         ensure!(has_ended, "`{}` does not end", data_node.alias());
+
+        // The node may count as healthy before it has read its script.
+        let starts_before = count_starts(&probes::node_log(lab, data_node));
         lab.start_node(data_node).await?;
+        becomes_true(NODE_LIMIT, async || {
+            count_starts(&probes::node_log(lab, data_node)) > starts_before
+        })
+        .await;
         lab.wait_healthy().await
     };
     let restart = restart.await;
