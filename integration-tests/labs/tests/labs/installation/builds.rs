@@ -181,14 +181,19 @@ async fn upgraded_under_an_open_lock(order: [&[Target]; 2]) {
 async fn units_that_an_older_host_agent_has_masked_come_back_after_an_upgrade_and_an_undo() {
     in_mixed_lab_with(units::options(), &AGENTS, async |lab, _| {
         units::install(lab).await?;
-        let hosts = lab.arm_stop_points(&[DOWN_AT, DOWN_AT]).await?;
+        let hosts = lab.arm_stop_points(&[DOWN_AT, "act.execute.backup.before"]).await?;
         let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
         lab.wait_agent_stopped(hosts[0]).await?;
         lab.replace(&Target::Agent(hosts[0]), &lab.paths().bin_dir()).await?;
 
+        // The second host's backup fails, so the new host agent undoes the stop.
         lab.wait_agent_stopped(hosts[1]).await?;
-        lab.steer("abort", &id).await?;
+        let backups = lab.paths().backups(&lab.host(hosts[1])?.name, lab.cluster());
+        lab.set_read_only(hosts[1], &backups).await?;
         lab.replace(&Target::Agent(hosts[1]), &lab.paths().bin_dir()).await?;
+        lab.wait_halted(&id, &["Read-only file system"]).await?;
+        lab.set_writable(hosts[1], &backups).await?;
+        lab.steer("abort", &id).await?;
         lab.wait_state(&id, RolloutState::Aborted).await?;
         lab.wait_healthy().await?;
 
