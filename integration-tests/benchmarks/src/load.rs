@@ -13,6 +13,9 @@ use super::table::{Figure, Goal, Row};
 use super::{Arguments, releases};
 use lab_harness::Lab;
 
+/// A start has the cluster probed for 75 s, as a plan does.
+const START_PROBES: Duration = Duration::from_secs(80);
+
 /// The host agent's heaviest periodic queries take longer than its timeout of 2 s.
 const SLOW_ANSWERS: &str = "objs=2500 getClusterDFSDatabases=2500";
 
@@ -95,7 +98,7 @@ pub(super) async fn measure(lab: &Lab, arguments: &Arguments) -> anyhow::Result<
         status.waiting.iter().any(|why| why.code == Code::WindowClosed)
     })
     .await?;
-    settle(arguments).await;
+    tokio::time::sleep(START_PROBES).await;
     let postponed = Load::during(lab, wait()).await?;
     rows.extend(postponed.rows(lab, "postponed", no_scan));
     for (role, name) in [(Role::Controller, "controller"), (Role::DataNode, "data node")] {
