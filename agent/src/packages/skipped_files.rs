@@ -57,7 +57,8 @@ impl SkippedFileScan<'_> {
             let is_needed = !is_optional(&entry.path)
                 || overlays.iter().any(|it| entry.path.starts_with(&it.dir))
                 || plugin_of(&entry.path).is_some_and(|dir| self.plugins_in_use.contains(dir));
-            let example = examples.entry(obstacle).or_insert((is_needed, entry.path.clone()));
+            let example =
+                examples.entry(obstacle).or_insert_with(|| (is_needed, entry.path.clone()));
             if is_needed && !example.0 {
                 *example = (true, entry.path);
             }
