@@ -324,9 +324,9 @@ mod tests {
 
     #[test]
     fn the_help_screen_lists_a_working_topic_for_every_page() {
-        let screen = Cli::command().render_help().to_string();
-        let (_, list) = screen.split_once("pages:").expect("a list of pages");
-        let (list, _) = list.split_once(".\n\n").unwrap();
+        let screen = groups::overview(&Cli::command(), true).to_string();
+        let (_, list) = screen.split_once("Pages:").expect("a list of pages");
+        let list = list.trim_end().strip_suffix('.').unwrap();
         let pages = list.split(',').map(|word| {
             let arguments = ["grayfin", "help", word.trim()].map(OsString::from);
             page_name(&parse_topic(&arguments).expect(word).0).to_owned()

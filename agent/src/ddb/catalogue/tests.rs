@@ -109,7 +109,7 @@ fn called(source: &str) -> BTreeSet<String> {
 
 #[test]
 fn every_static_is_in_the_list() {
-    let count = [include_str!("calls.rs"), include_str!("pipelines.rs")]
+    let count = [include_str!("calls.rs"), include_str!("canary.rs"), include_str!("pipelines.rs")]
         .concat()
         .matches("pub static ")
         .count();
