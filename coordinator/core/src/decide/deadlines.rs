@@ -10,8 +10,13 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{deadlines::running_step, operator_actions::is_busy},
+    apply::{
+        deadlines::running_step,
+        operator_actions::is_busy,
+        windows::{WindowFit, next_opening},
+    },
     decide::quiet_wait::next_announced_ms,
+    gates::Gate,
     state::{
         Rollout, State,
         commands::{Cmd, NotificationAction},
@@ -71,8 +76,13 @@ impl Deadlines<'_> {
         let rollout = self.rollout;
         let not_before = rollout.plan.schedule.not_before.as_ref();
         let is_too_early = not_before.is_some_and(|it| it.at_ms > self.view.fleet.wall_ms);
+        let opening = next_opening(self.state, self.view, &rollout.cluster, 0);
+        let is_closed = matches!(opening, Some(WindowFit::From(_)))
+            && !rollout.plan.is_overridden(Gate::Window);
+
         let is_prepared = rollout.state == RolloutState::Running && rollout.baseline.is_some();
-        rollout.awaits_start_time() || (is_too_early && is_prepared && !rollout.is_on_duty())
+        rollout.awaits_start_time()
+            || ((is_too_early || is_closed) && is_prepared && !rollout.is_on_duty())
     }
 
     /// Returns the timeout of the running step, or of its running undo if that is longer.

@@ -1,10 +1,17 @@
 //! A rollout that waits for a distant start probes its cluster only now and then.
 
-use grayfin_coordinator_core::health::summarize;
-use grayfin_types::{Code, health::HealthLevel, plan::StartTime, rollout::RolloutState};
+use grayfin_coordinator_core::{health::summarize, state::fleet::FleetAction, view::OpenWindow};
+use grayfin_types::{
+    Code,
+    health::HealthLevel,
+    plan::StartTime,
+    rollout::RolloutState,
+    windows::{Selector, Span},
+};
 
 use crate::{
     new_version::serving::{CANARY, started},
+    scheduling::{fleets::wish, windows::tell},
     support::{
         model::{alias, cluster},
         probes::FAST,
@@ -21,8 +28,25 @@ fn postponed(minutes: u64) -> World {
     request.schedule.not_before = Some(StartTime { at_ms: START_MS, text: "T".to_owned() });
     let mut world = started(&request, |_| FAST);
     world.epoch_ms = Some(START_MS - (minutes + 1) * MINUTE_MS - world.now_ms);
-    world.until_waiting(Code::WindowClosed);
+    wait_a_minute(world)
+}
 
+/// The same for a rollout that a freeze holds back.
+fn frozen(minutes: u64) -> World {
+    let mut world = started(&request(CANARY), |_| FAST);
+    let from_ms = START_MS - (minutes + 1) * MINUTE_MS;
+    world.epoch_ms = Some(from_ms - world.now_ms);
+    wish(
+        &mut world,
+        FleetAction::Freeze { from_ms, until_ms: START_MS, select: Selector::default() },
+    );
+    let span = Span { from_ms: START_MS, until_ms: START_MS + 600 * MINUTE_MS };
+    tell(&mut world, vec![OpenWindow { span, begins: "T".to_owned() }]);
+    wait_a_minute(world)
+}
+
+fn wait_a_minute(mut world: World) -> World {
+    world.until_waiting(Code::WindowClosed);
     world.step_ms = 1_000;
     world.steps(60);
     world
@@ -79,8 +103,9 @@ fn a_fault_that_would_block_the_start_is_notified_within_five_minutes() {
         |world| world.model.leader = None,
         |world| world.model.factor = 3,
     ];
-    for (index, fault) in faults.into_iter().enumerate() {
-        let mut world = postponed(600);
+    let cases = [postponed, frozen].into_iter().flat_map(|start| faults.map(|it| (start, it)));
+    for (index, (start, fault)) in cases.enumerate() {
+        let mut world = start(600);
         // The worst moment: just after a probe.
         world.until("a probe", is_probing);
         world.steps(2);
