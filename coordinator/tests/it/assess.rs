@@ -85,7 +85,7 @@ fn two_versions_are_assessed_without_any_set_up() {
         ("2.00.12.3", "2.00.18", RELEASE, 3),
         ("3.00.2.4", "3.00.4.3", RELEASE, 0),
         ("3.00.4.1", "3.00.5", RELEASE, 3),
-        ("3.00.5", "3.00.6", RELEASE, 3),
+        ("3.00.5", "3.00.99", RELEASE, 3),
         ("3.00.5", "3.00.4.3", IMPOSSIBLE, 1),
         ("2.00.16", "3.00.5", IMPOSSIBLE, 1),
         ("3.00.4.3 2025.12.01 LINUX x86_64", "V3.00.4.4", PATCH, 0),

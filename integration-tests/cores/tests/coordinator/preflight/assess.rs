@@ -236,7 +236,7 @@ fn shutdown_faults_of_the_running_version_are_reported() {
 
 #[test]
 fn notes_that_were_not_read_and_versions_that_are_not_known_are_unknown() {
-    let assessment = assessed(&path("3.00.4.1", "3.00.9"));
+    let assessment = assessed(&path("3.00.4.1", "3.00.99"));
     assert_eq!(find(&assessment, "notes-not-read").unwrap().severity, Severity::Unknown);
     let mut bench = path("2.00.8.10", "2.00.8.12");
     bench.host(1).nodes[0].version = unknown();
