@@ -13,6 +13,7 @@ mod test_programs;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
 use std::io::Write;
+use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -49,6 +50,9 @@ pub struct Arguments {
     /// Begin nothing after this time, such as `30m`, and leave out what has passed before. The same command continues.
     #[arg(long = "for", value_name = "TIME", value_parser = parse_time_limit)]
     time_limit: Option<Duration>,
+    /// How many labs run at once. Fast processors bear more than the default, which goes by their number.
+    #[arg(long, value_name = "N")]
+    jobs: Option<NonZero<usize>>,
     /// Print the names and run nothing.
     #[arg(long)]
     list: bool,
@@ -161,10 +165,11 @@ pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         tokio::task::spawn_blocking(Binaries::ensure).await??;
     }
 
+    let default_jobs = if is_ci { max_concurrent_labs() } else { max_concurrent_suite_labs() };
     let mut runner = Runner {
         program,
         logs,
-        labs_at_once: if is_ci { max_concurrent_labs() } else { max_concurrent_suite_labs() },
+        labs_at_once: arguments.jobs.map_or(default_jobs, NonZero::get),
         deadline: arguments.time_limit.map(|limit| Instant::now() + limit),
         results,
         summary,
