@@ -7,6 +7,7 @@ use std::os::unix::fs::{MetadataExt, chown};
 use anyhow::Context;
 use standin::config::Role;
 
+use super::table::Samples;
 use lab_harness::Lab;
 use lab_harness::observer::Report;
 
@@ -16,19 +17,65 @@ const MEBIBYTE: usize = 1 << 20;
 /// Of each file.
 const FILE_MIB: u64 = 64;
 
-/// For each host, the time from its first node going down until all were up again. The DolphinDB agent does not count:
+/// Whether a host has the leading controller. Its nodes can start again only after an election.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum HostRole {
+    Follower,
+    Leader,
+}
+
+impl HostRole {
+    pub(super) const ALL: [Self; 2] = [Self::Follower, Self::Leader];
+
+    pub(super) const fn description(self) -> &'static str {
+        match self {
+            Self::Follower => "a follower's host",
+            Self::Leader => "the leader's host",
+        }
+    }
+}
+
+/// How long hosts were down, in milliseconds.
+#[derive(Debug, Default)]
+pub(super) struct Downtimes(Vec<(HostRole, u64)>);
+
+impl Downtimes {
+    /// Observes the hosts while `operation` restarts each of them, the leader's last.
+    pub(super) async fn record<T>(
+        &mut self,
+        lab: &Lab,
+        operation: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<T> {
+        let leader = lab.leader(lab.cluster()).await?.host;
+        let observer = lab.observer()?;
+        let output = operation.await?;
+        let report = observer.stop();
+
+        for host in &lab.topology().hosts {
+            let role = if host.number == leader { HostRole::Leader } else { HostRole::Follower };
+            self.0.extend(host_downtime_ms(lab, &report, host.number).map(|ms| (role, ms)));
+        }
+        Ok(output)
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn samples(&self, role: HostRole) -> Samples {
+        self.0.iter().filter(|(it, _)| *it == role).map(|(_, ms)| *ms).collect()
+    }
+}
+
+/// The time from a host's first node going down until all were up again. The DolphinDB agent does not count:
 /// clients do not notice whether it runs.
-pub(super) fn per_host(lab: &Lab, seen: &Report) -> Vec<u64> {
-    let of_host = |host: u8| {
-        let serving = lab.cluster().nodes.iter().filter(|node| node.role != Role::DdbAgent);
-        let records =
-            serving.filter(|node| node.host == host).filter_map(|it| seen.node(it.alias()));
-        let spans: Vec<_> = records.flat_map(|record| record.down.iter()).collect();
-        let from = spans.iter().map(|span| span.from_ms).min()?;
-        let to = spans.iter().map(|span| span.to_ms.unwrap_or(seen.last_sample_ms)).max()?;
-        Some(to.saturating_sub(from))
-    };
-    lab.topology().hosts.iter().filter_map(|host| of_host(host.number)).collect()
+fn host_downtime_ms(lab: &Lab, report: &Report, host: u8) -> Option<u64> {
+    let serving = lab.cluster().nodes.iter().filter(|node| node.role != Role::DdbAgent);
+    let records = serving.filter(|node| node.host == host).filter_map(|it| report.node(it.alias()));
+    let spans: Vec<_> = records.flat_map(|record| record.down.iter()).collect();
+    let from = spans.iter().map(|span| span.from_ms).min()?;
+    let to = spans.iter().map(|span| span.to_ms.unwrap_or(report.last_sample_ms)).max()?;
+    Some(to.saturating_sub(from))
 }
 
 /// Gives each data node so many mebibytes of metadata more. They belong to its user, as if it had written them, and

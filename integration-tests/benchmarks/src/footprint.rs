@@ -81,13 +81,16 @@ async fn beside_manual_commands(row: Row, zip: &Path, scratch: &Path) -> anyhow:
     }
     fs::remove_dir_all(scratch)?;
 
+    let cpu_info = fs::read_to_string("/proc/cpuinfo").context("read `/proc/cpuinfo`")?;
+    let has_sha = cpu_info.split_whitespace().any(|flag| ["sha_ni", "sha2"].contains(&flag));
+    // Without them, SHA-256 is most of the time, and a host agent hashes more than the commands do.
+    let goal = if has_sha { Goal::NoMore } else { Goal::Times(3.0) };
+
     let sum = Figure::Ms(times.iter().map(|(_, ms)| ms).sum());
-    let row = row.with_baseline("these three together", Some(sum)).with_goal(Goal::Times(3.0));
+    let row = row.with_baseline("these three together", Some(sum)).with_goal(goal);
     let row = times
         .into_iter()
         .fold(row, |row, (name, ms)| row.with_baseline(name, Some(Figure::Ms(ms))));
-    let cpu_info = fs::read_to_string("/proc/cpuinfo").context("read `/proc/cpuinfo`")?;
-    let has_sha = cpu_info.split_whitespace().any(|flag| ["sha_ni", "sha2"].contains(&flag));
     let verb = if has_sha { "has" } else { "has no" };
     Ok(row.with_note(format!("the processor {verb} SHA instructions")))
 }

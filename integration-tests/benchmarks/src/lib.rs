@@ -51,6 +51,8 @@ const LARGE_FILES: u64 = 20;
 const PART_MAX: Duration = Duration::from_mins(20);
 /// The factor on the stand-in's times at which they are the documented ones.
 const DOCUMENTED: f64 = 1.0;
+/// The size of DolphinDB 2.00.9's package.
+const SMALL_PACKAGE_MIB: u64 = 70;
 
 /// What can be measured automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -63,6 +65,8 @@ pub enum Part {
     Down,
     /// The same at the documented times, with two rollouts: some 7 minutes.
     DownDocumented,
+    /// The same with packages as small as those of DolphinDB 2.00.9: some 5 minutes.
+    DownSmallPackage,
     /// A host agent's memory, processor time and ledger: some 3 minutes.
     Footprint,
     /// Requests and chunk scans that the database gets: some 11 minutes.
@@ -81,11 +85,12 @@ pub enum Part {
 
 impl Part {
     /// All of them, in the order in which they are measured.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::SmallFiles,
         Self::LargeFiles,
         Self::Down,
         Self::DownDocumented,
+        Self::DownSmallPackage,
         Self::Footprint,
         Self::Load,
         Self::Plans,
@@ -101,6 +106,7 @@ impl Part {
             Self::LargeFiles => "backups of few large files",
             Self::Down => "hosts that are down",
             Self::DownDocumented => "hosts that are down, at the documented times",
+            Self::DownSmallPackage => "hosts that are down, with a small package",
             Self::Footprint => "what a host agent takes",
             Self::Load => "the load on the database",
             Self::Hosts => "one coordinator with many host agents",
@@ -115,7 +121,7 @@ impl Part {
 /// What is measured.
 #[derive(Debug, Clone, clap::Parser)]
 #[command(
-    about = "Measures what Grayfin costs beside other ways to do the same, in some 35 minutes"
+    about = "Measures what Grayfin costs beside other ways to do the same, in some 45 minutes"
 )]
 pub struct Arguments {
     /// Rollouts, each over three hosts; at most one for each release after the first of its line.
@@ -180,6 +186,12 @@ impl Arguments {
             programs: None,
             scale: scale::Arguments::short(),
         }
+    }
+
+    /// Two rollouts at most, with the stand-in's timers as the vendor's manual gives them.
+    fn at_documented_times(&self) -> Self {
+        let rollouts = self.rollouts.min(2);
+        Self { time_scale: DOCUMENTED, rollouts, metadata_mib: 0, ..self.clone() }
     }
 
     fn small(&self) -> Dataset {
@@ -259,10 +271,12 @@ async fn measure(part: Part, arguments: &Arguments) -> anyhow::Result<Vec<Row>> 
         Part::Footprint => Box::pin(in_own_lab(arguments, folder, measure_footprint)).await,
         Part::Load => Box::pin(in_own_lab(arguments, folder, measure_load)).await,
         Part::DownDocumented => {
-            let (time_scale, rollouts) = (DOCUMENTED, arguments.rollouts.min(2));
-            let documented =
-                Arguments { time_scale, rollouts, metadata_mib: 0, ..arguments.clone() };
-            Box::pin(in_own_lab(&documented, folder, measure_downtime)).await
+            Box::pin(in_own_lab(&arguments.at_documented_times(), folder, measure_downtime)).await
+        }
+        Part::DownSmallPackage => {
+            let small =
+                Arguments { package_mib: SMALL_PACKAGE_MIB, ..arguments.at_documented_times() };
+            Box::pin(in_own_lab(&small, folder, measure_downtime)).await
         }
         Part::Hosts | Part::Plans | Part::Watchers | Part::FleetRollout | Part::Page => {
             Box::pin(scale::measure(part, &arguments.scale, folder.path())).await

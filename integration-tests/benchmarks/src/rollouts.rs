@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use grayfin_types::{events::Event, rollout::RolloutState, step::Step};
 
+use super::downtime::{Downtimes, HostRole};
 use super::idle;
 use super::manual::{self, HostTimings};
 use super::table::{Goal, Row, Samples};
@@ -28,9 +29,9 @@ pub(super) const CONSENTS: [&str; 4] =
 struct Measurements {
     turns: Vec<HostTimeline>,
     /// How long hosts were down in them.
-    down_ms: Vec<u64>,
+    upgrade_downtimes: Downtimes,
     /// The same in rolling restarts.
-    restart_down_ms: Vec<u64>,
+    restart_downtimes: Downtimes,
     /// The script with `upgrade.sh`, and without it.
     upgrading: ManualRuns,
     restarting: ManualRuns,
@@ -43,19 +44,20 @@ struct Measurements {
 #[derive(Debug, Default)]
 struct ManualRuns {
     taken: Vec<HostTimings>,
-    down_ms: Vec<u64>,
+    downtimes: Downtimes,
 }
 
 impl ManualRuns {
-    /// Goes through every host, and returns how long each was down.
-    async fn run(&mut self, lab: &Lab, version: Option<&str>) -> anyhow::Result<Vec<u64>> {
-        let observer = lab.observer()?;
-        self.taken.extend(manual::restart_all(lab, version).await.context("the tutorial's steps")?);
-        lab.wait_healthy().await?;
-        let down_ms = downtime::per_host(lab, &observer.stop());
-        self.down_ms.extend(&down_ms);
-        large_packages::flush_to_disk(lab)?;
-        Ok(down_ms)
+    /// Goes through every host.
+    async fn run(&mut self, lab: &Lab, version: Option<&str>) -> anyhow::Result<()> {
+        let script = async {
+            let timings =
+                manual::restart_all(lab, version).await.context("the tutorial's steps")?;
+            lab.wait_healthy().await?;
+            Ok(timings)
+        };
+        self.taken.extend(self.downtimes.record(lab, script).await?);
+        large_packages::flush_to_disk(lab)
     }
 
     fn samples(&self, part: impl Fn(&HostTimings) -> u64) -> Samples {
@@ -71,7 +73,10 @@ pub(super) async fn measure(lab: &Lab, arguments: &Arguments) -> anyhow::Result<
     let upgrades: Vec<&[&str]> = versions.windows(2).collect();
     let light = if arguments.metadata_mib > 0 { targets.len().div_ceil(2) } else { targets.len() };
     let (light, heavy) = upgrades.split_at(light);
-    let what = format!("host down, documented times × {}", arguments.time_scale);
+    let what = format!(
+        "package of {} MiB, documented times × {}",
+        arguments.package_mib, arguments.time_scale
+    );
     let mut rows = measure_rollouts(lab, arguments, light, &what).await?;
     if !heavy.is_empty() {
         downtime::add_metadata(lab, arguments.metadata_mib)?;
@@ -97,31 +102,45 @@ async fn measure_rollouts(
             break;
         }
     }
-    if measured.down_ms.is_empty() {
+    if measured.upgrade_downtimes.is_empty() {
         return Err(failed.unwrap_or_else(|| anyhow!("{what}: nobody saw a host down")));
     }
-    let median = |of: &[u64]| of.iter().copied().collect::<Samples>().median_ms();
-    let ours = Row::new(what, median(&measured.down_ms));
-    let restarting =
-        |row: Row| row.with_baseline("only restarted", Some(median(&measured.restarting.down_ms)));
-    let upgrading =
-        ours.clone().with_baseline("with `upgrade.sh`", Some(median(&measured.upgrading.down_ms)));
-    let upgrading = upgrading.with_goal(Goal::NoMore);
-    // Only at the documented times does a restart take what it takes.
-    let rows = if arguments.time_scale >= DOCUMENTED {
-        let restart = Row::new(format!("{what}, in a restart"), median(&measured.restart_down_ms))
-            .with_baseline("in an upgrade", Some(median(&measured.down_ms)));
-        let restart = restarting(restart).with_goal(Goal::NoMore);
-        vec![upgrading, restarting(ours).with_goal(Goal::Times(1.5)), restart]
-    } else {
-        vec![restarting(upgrading)]
-    };
+
+    let rows = HostRole::ALL.into_iter().flat_map(|role| measured.rows(arguments, role, what));
+    let rows = Vec::from_iter(rows);
     rows.iter().for_each(Row::print);
     print_summary(arguments, &measured);
     failed.map_or(Ok(rows), Err)
 }
 
 impl Measurements {
+    /// The downtime of the hosts with one role.
+    fn rows(&self, arguments: &Arguments, role: HostRole, setting: &str) -> Vec<Row> {
+        let median = |downtimes: &Downtimes| downtimes.samples(role).median_ms();
+        let what = format!("{} down, {setting}", role.description());
+        let beside_restart = |row: Row| {
+            row.with_baseline("only restarted", Some(median(&self.restarting.downtimes)))
+        };
+        let upgrade = Row::new(&what, median(&self.upgrade_downtimes));
+        let beside_script = upgrade
+            .clone()
+            .with_baseline("with `upgrade.sh`", Some(median(&self.upgrading.downtimes)))
+            .with_goal(Goal::NoMore);
+        // Only at the documented times does a restart take what it takes.
+        if arguments.time_scale < DOCUMENTED {
+            return vec![beside_restart(beside_script)];
+        }
+
+        let restart = Row::new(format!("{what}, in a restart"), median(&self.restart_downtimes))
+            .with_baseline("in an upgrade", Some(median(&self.upgrade_downtimes)))
+            .with_goal(Goal::NoMore);
+        vec![
+            beside_script,
+            beside_restart(upgrade).with_goal(Goal::Times(1.5)),
+            beside_restart(restart),
+        ]
+    }
+
     /// Runs both scripts on every host, and then a rollout over all of them.
     async fn measure_round(
         &mut self,
@@ -130,21 +149,18 @@ impl Measurements {
         from: &str,
         to: &str,
     ) -> anyhow::Result<()> {
-        let restarted = self.restarting.run(lab, None).await?;
+        self.restarting.run(lab, None).await?;
         if arguments.time_scale >= DOCUMENTED {
-            self.restart_down_ms.extend(run_restart(lab, arguments).await?);
+            self.restart_downtimes.record(lab, run_restart(lab, arguments)).await?;
+            large_packages::flush_to_disk(lab)?;
         }
-        let upgraded = self.upgrading.run(lab, Some(from)).await?;
-        let observer = lab.observer()?;
+        self.upgrading.run(lab, Some(from)).await?;
+
         let (agents, coordinators) =
             (agent_processes(lab).await?, coordinator_processes(lab).await?);
         let before = (cpu_times_ms(&agents)?, cpu_times_ms(&coordinators)?);
-        self.turns.extend(run_rollout(lab, arguments, to).await?);
-        let ours = downtime::per_host(lab, &observer.stop());
-        print_line(&format!(
-            "    {to}: down for {ours:?} ms, with `upgrade.sh` {upgraded:?} ms, only restarted {restarted:?} ms"
-        ));
-        self.down_ms.extend(ours);
+        self.turns
+            .extend(self.upgrade_downtimes.record(lab, run_rollout(lab, arguments, to)).await?);
         let differ = |before: Vec<u64>, after: Vec<u64>| {
             after.into_iter().zip(before).map(|(after, before)| after.saturating_sub(before))
         };
@@ -175,14 +191,11 @@ pub(super) fn cpu_times_ms(processes: &[ProcessId]) -> anyhow::Result<Vec<u64>> 
     processes.iter().map(|process| idle::cpu_time_ms(*process)).collect()
 }
 
-/// Restarts every host, and returns how long each was down.
-async fn run_restart(lab: &Lab, arguments: &Arguments) -> anyhow::Result<Vec<u64>> {
-    let observer = lab.observer()?;
+async fn run_restart(lab: &Lab, arguments: &Arguments) -> anyhow::Result<()> {
     let id = lab.start_restart(&["--canary", arguments.canary.as_str()]).await?;
     let status = lab.wait_rollout(&id, ROLLOUT_LIMIT).await?;
     ensure!(status.state == RolloutState::Succeeded, "the restart is {}", status.state);
-    large_packages::flush_to_disk(lab)?;
-    Ok(downtime::per_host(lab, &observer.stop()))
+    Ok(())
 }
 
 pub(super) async fn run_rollout(
@@ -231,6 +244,13 @@ fn print_steps(measured: &Measurements) {
 
 fn print_summary(arguments: &Arguments, measured: &Measurements) {
     print_steps(measured);
+    for role in HostRole::ALL {
+        let name = format!("{} down", role.description());
+        print_line(&measured.upgrade_downtimes.samples(role).line(&name));
+        print_line(&measured.upgrading.downtimes.samples(role).line("  with `upgrade.sh`"));
+        print_line(&measured.restarting.downtimes.samples(role).line("  only restarted"));
+    }
+
     let turns = &measured.turns;
     let of = |part: fn(&HostTimeline) -> u64| turns.iter().map(part).collect::<Samples>();
     let lock = of(HostTimeline::lock_ms);

@@ -141,6 +141,7 @@ pub async fn measure(part: Part, arguments: &Arguments, folder: &Path) -> anyhow
         | Part::LargeFiles
         | Part::Down
         | Part::DownDocumented
+        | Part::DownSmallPackage
         | Part::Footprint
         | Part::Load => {
             bail!("it needs no coordinator")
@@ -157,6 +158,7 @@ pub async fn measure(part: Part, arguments: &Arguments, folder: &Path) -> anyhow
         | Part::LargeFiles
         | Part::Down
         | Part::DownDocumented
+        | Part::DownSmallPackage
         | Part::Footprint
         | Part::Load => Ok(Vec::new()),
     };

@@ -22,7 +22,7 @@ async fn the_benchmark_fills_its_table() {
     in_lab(&options, async |lab| {
         let folder = lab_harness::lab::temp_lab_dir("bench-files-")?;
         ensure_filled(&bench::measure_both_backups(&arguments, folder.path()).await?, 4)?;
-        ensure_filled(&bench::measure_downtime(lab, &arguments).await?, 2)
+        ensure_filled(&bench::measure_downtime(lab, &arguments).await?, 4)
     })
     .await;
 }
