@@ -49,7 +49,7 @@ async fn the_benchmark_counts_scans_only_in_a_turn() {
             rows.into_iter().partition(|it| it.what.contains("scans"));
         let has_scans = Vec::from_iter(scans.iter().map(|row| row.ours.value() > 0.0));
         ensure!(has_scans == [false, false, true, false], "{scans:#?}");
-        ensure_filled(&requests, 5)
+        ensure_filled(&requests, 7)
     })
     .await;
 }
