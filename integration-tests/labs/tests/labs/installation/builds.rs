@@ -535,13 +535,18 @@ async fn the_alarm_for_an_older_host_agent_names_the_start_script_and_the_accoun
         let (id, _, next) = alarms::pause_after_first(lab).await?;
         lab.kill(&Target::Node(lab.alias(next, Role::Controller)?)).await?;
 
-        let alarm =
-            alarms::wait_for_notification(&file, "as DolphinDB's account and not as root").await?;
-        let script = alarm["remedy"].as_str().and_then(|it| it.split('`').nth(1));
-        let (host, script) = (lab.host(next)?, script.context("no script")?);
-        let work_dir = lab.paths().work(&host.name, lab.cluster());
-        let account = lab.database_user_prefix(host);
-        lab.shell(next, &format!("cd {} && {account}sh {script}", work_dir.display())).await?;
+        let alarm = alarms::wait_for_notification(&file, "needs you now").await?;
+        let remedy = alarm["remedy"].as_str().context("no remedy")?;
+        let quoted = remedy.split('`').nth(1).context("no command")?;
+        // Up to 0.3.0, a host agent does not report the whole start command.
+        let command = if remedy.contains("as DolphinDB's account and not as root") {
+            let host = lab.host(next)?;
+            let work_dir = lab.paths().work(&host.name, lab.cluster());
+            format!("cd {} && {}sh {quoted}", work_dir.display(), lab.database_user_prefix(host))
+        } else {
+            quoted.to_owned()
+        };
+        lab.shell(next, &command).await?;
 
         lab.wait_healthy().await?;
         lab.steer("resume", &id).await?;
