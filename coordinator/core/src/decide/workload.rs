@@ -1,12 +1,12 @@
 //! Decides what to record of the subscriptions and scheduled jobs of hosts before their stop.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, HostId, NodeAlias,
     host::{HostFacts, WorkloadFacts},
     pipelines::PipelineId,
-    subscriptions::{Flow, SubscriptionHealth},
+    subscriptions::{Flow, SubscriptionHealth, SubscriptionStatus, feed_name},
 };
 
 use crate::{
@@ -73,21 +73,35 @@ fn update_topics(
     }
 }
 
-/// Records which of the subscriptions have a steady flow now. One that had it before the previous host
-/// still counts, although that host's downtime has left a gap.
-fn update_flows(baseline: &mut WorkloadBaseline, facts: &WorkloadFacts) {
-    let previous = std::mem::take(&mut baseline.flowing);
-    for status in &facts.subscriptions {
-        let key = (status.node.clone(), status.topic.clone());
-        let is_flowing = match status.flow {
-            Some(Flow::Steady) => true,
-            Some(Flow::Active) => previous.contains(&key),
-            Some(Flow::Quiet | Flow::Silent) | None => false,
-        };
-        let topics = baseline.subscriptions.get(&status.node);
-        let is_expected = topics.is_some_and(|it| it.contains(&status.topic));
-        baseline.flowing.extend((is_flowing && is_expected).then_some(key));
+/// The subscriptions that flow before a stop, by node and topic. A feed counts on each node where it is
+/// steady. The previous host's downtime may have left a gap, or moved it. So any node with messages
+/// makes up for one on which it counted before that host.
+fn flowing_subscriptions(
+    hosts: &[(Option<&WorkloadBaseline>, &WorkloadFacts)],
+) -> BTreeSet<(NodeAlias, String)> {
+    let baselines = hosts.iter().filter_map(|(baseline, _)| *baseline);
+    let previous = BTreeSet::from_iter(baselines.flat_map(|it| &it.flowing));
+    let mut missing_by_feed: BTreeMap<&str, usize> = BTreeMap::new();
+    for (_, topic) in &previous {
+        *missing_by_feed.entry(feed_name(topic)).or_default() += 1;
     }
+
+    let key = |status: &SubscriptionStatus| (status.node.clone(), status.topic.clone());
+    let statuses = hosts.iter().flat_map(|(_, facts)| &facts.subscriptions);
+    let mut receiving =
+        Vec::from_iter(statuses.filter(|it| it.flow.is_some_and(Flow::has_messages)));
+    receiving
+        .sort_by_cached_key(|it| (it.flow != Some(Flow::Steady), !previous.contains(&key(it))));
+
+    let mut flowing = BTreeSet::new();
+    for status in receiving {
+        let missing = missing_by_feed.entry(feed_name(&status.topic)).or_default();
+        if status.flow == Some(Flow::Steady) || *missing > 0 {
+            flowing.insert(key(status));
+            *missing = missing.saturating_sub(1);
+        }
+    }
+    flowing
 }
 
 impl RolloutDecider<'_> {
@@ -118,6 +132,12 @@ impl RolloutDecider<'_> {
         let next_nodes = || rollout.plan.host(next_host).into_iter().flat_map(|it| &it.nodes);
         let input = self.gate_input(GatePhase::Grant, None);
         self.record_pipelines(pipelines::next_baseline(&input));
+
+        let hosts = rollout.hosts.iter().filter_map(|run| {
+            let facts = self.view.facts(&run.host, &rollout.cluster)?.value.workload.as_ref()?;
+            Some((rollout.workloads.get(&run.host).map(|it| &it.baseline), facts))
+        });
+        let flowing = flowing_subscriptions(&Vec::from_iter(hosts));
 
         for run in rollout.hosts.iter().filter(|_| rollout.plan.kind().controls_nodes()) {
             let Some(facts) = self.view.facts(&run.host, &rollout.cluster) else { continue };
@@ -150,7 +170,10 @@ impl RolloutDecider<'_> {
                     is_to_be_fixed(node) || has_upgraded_publisher(&input, topic)
                 });
             }
-            update_flows(&mut baseline, workload);
+            let is_expected = |(node, topic): &&(NodeAlias, String)| {
+                baseline.subscriptions.get(node).is_some_and(|it| it.contains(topic))
+            };
+            baseline.flowing = flowing.iter().filter(is_expected).cloned().collect();
             if baseline != recorded {
                 self.commands.push(Cmd::RecordWorkload {
                     rollout: rollout.id.clone(),

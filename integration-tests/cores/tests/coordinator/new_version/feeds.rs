@@ -191,6 +191,27 @@ fn a_publisher_that_fails_over_wakes_nobody() {
     assert!(world.status().caveats.is_empty());
 }
 
+/// Its new node has had a gap in the last half minute, so the flow there is not steady yet.
+#[test]
+fn a_feed_that_has_just_moved_is_awaited_after_the_next_host() {
+    let mut world = start_night(|facts| flowing_on(2, facts), PauseAfter::Never);
+    world.until_at_work(2);
+    world.tamper = |facts| subscribe(facts, if facts.host == host(3) { Active } else { Silent });
+    world.until_at_work(3);
+    world.tamper = silent;
+    assert!(until_feed_halt(&mut world).contains("node3"));
+}
+
+#[test]
+fn a_feed_that_has_moved_is_awaited_on_no_more_nodes_than_before() {
+    let mut world = start_night(|facts| flowing_on(2, facts), PauseAfter::Never);
+    world.until_at_work(2);
+    world.tamper = |facts| subscribe(facts, if facts.host == host(2) { Silent } else { Active });
+    world.until_at_work(3);
+    world.tamper = |facts| flowing_on(2, facts);
+    finish_unattended(&mut world);
+}
+
 #[test]
 fn the_wait_between_two_bursts_ends_by_itself() {
     let mut world = start_night(flowing, PauseAfter::Never);
