@@ -65,7 +65,7 @@ impl Lab {
         for node in report.nodes.iter().filter(|node| !disturbed.contains(&node.host)) {
             let mut changes = node.changed_surroundings();
             // Up to 0.4.0, a host agent starts nodes with the `path` of its configuration.
-            if self.options().other.contains(&Target::Agent(node.host)) {
+            if self.options().other.contains(&Target::Agent(self.host_number(&node.host)?)) {
                 changes.retain(|change| !change.starts_with("$PATH:"));
             }
             anyhow::ensure!(changes.is_empty(), "`{}` is not as it was: {changes:?}", node.alias);
