@@ -83,7 +83,8 @@ fn flowing_subscriptions(
     let previous = BTreeSet::from_iter(baselines.flat_map(|it| &it.flowing));
     let mut missing_by_feed: BTreeMap<&str, usize> = BTreeMap::new();
     for (_, topic) in &previous {
-        *missing_by_feed.entry(feed_name(topic)).or_default() += 1;
+        let missing = missing_by_feed.entry(feed_name(topic)).or_default();
+        *missing = missing.saturating_add(1);
     }
 
     let key = |status: &SubscriptionStatus| (status.node.clone(), status.topic.clone());
