@@ -24,7 +24,7 @@ use crate::installation::package::packed;
 /// The first page.
 const PAGE: &str = include_str!("../../../../../docs/operate/install.md");
 /// What stands on it for a site's own address and version.
-const EXAMPLE: [&str; 2] = ["db1:7430", "2.00.16.2"];
+const EXAMPLE: [&str; 2] = ["db1:7430", "3.00.4.3"];
 /// For all lines of the first page together.
 const FIRST_PAGE_LIMIT: Duration = Duration::from_secs(600);
 /// For a line that somebody types: each of them should be a matter of seconds.
