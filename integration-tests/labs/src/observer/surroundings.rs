@@ -6,6 +6,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use standin::HIDDEN_ARGUMENTS;
 
 /// A shell sets these anew at each start.
 const SET_BY_SHELL: [&str; 4] = ["_", "OLDPWD", "PWD", "SHLVL"];
@@ -66,8 +67,8 @@ impl Surroundings {
 fn variables(environ: &[u8]) -> BTreeMap<String, String> {
     let parse = |bytes: &[u8]| {
         let text = bytes.escape_ascii().to_string();
-        let (name, value) =
-            text.split_once('=').filter(|(name, _)| !SET_BY_SHELL.contains(name))?;
+        let is_inherited = |name: &str| !SET_BY_SHELL.contains(&name) && name != HIDDEN_ARGUMENTS;
+        let (name, value) = text.split_once('=').filter(|(name, _)| is_inherited(name))?;
         // The vendor's scripts put their directory in front of a search path at each start.
         let mut entries = Vec::from_iter(value.split(':'));
         entries.dedup();

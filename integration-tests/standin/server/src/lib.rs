@@ -17,6 +17,6 @@ pub mod quirks;
 mod store;
 mod version;
 
-pub use options::{Error as OptionsError, HELP, Options};
+pub use options::{Error as OptionsError, HELP, HIDDEN_ARGUMENTS, Options};
 pub use program::run;
 pub use version::{BadVersion, Version};

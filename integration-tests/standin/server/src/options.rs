@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::config::{Role, Site};
 
 /// A variable with more words for the command line, one on each line. Nobody sees them in the list of processes.
-pub(crate) const HIDDEN_ARGUMENTS: &str = "STANDIN_HIDDEN_ARGUMENTS";
+pub const HIDDEN_ARGUMENTS: &str = "STANDIN_HIDDEN_ARGUMENTS";
 
 /// What `-help` says.
 pub const HELP: &str = "\
