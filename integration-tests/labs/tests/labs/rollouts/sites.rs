@@ -210,7 +210,7 @@ async fn where_the_manual_is_unclear_settings_are_risks_and_block_nothing() {
 async fn the_impact_on_clients_of_a_host_going_down_is_shown_in_advance() {
     let options =
         Options { replication: 3, compute_nodes_per_host: 1, compute_groups: true, ..options() };
-    let words = ["`highAvailabilitySites`", "compute group `group2` are on host44", "may fail"];
+    let words = ["without `highAvailability`", "compute group `group2` are on host44", "may fail"];
     suite::in_lab(&options, async |lab| is_told(lab, &words).await).await;
 }
 
