@@ -19,6 +19,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use lab_harness::binaries::Binaries;
 use lab_harness::suite::{self, CANARY, FROM, TO};
+use lab_harness::verdict::Verdict;
 use lab_harness::{Options, Target};
 use seccompiler::{SeccompAction, SeccompFilter};
 
@@ -114,6 +115,7 @@ fn server() -> anyhow::Result<Server> {
 #[expect(clippy::panic, reason = "it fails the test")]
 fn report(outcome: anyhow::Result<()>) {
     if let Err(error) = outcome {
+        Verdict::from_error(&error).report();
         panic!("{error:#}");
     }
 }

@@ -8,9 +8,12 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 use grayfin_proto::sha256::Sha256;
+use lab_harness::verdict::MaybeFlaky;
 
 /// Seconds for one script.
 const LIMIT: &str = "300";
+/// The exit code of `timeout` after that time.
+const TIMED_OUT: i32 = 124;
 
 /// Lays the changes over this machine's files and runs a script there. It has no network and sees only its own
 /// processes, which end with it.
@@ -74,6 +77,9 @@ impl Server {
         let text = [output.stdout, output.stderr].concat();
         let text = String::from_utf8_lossy(&text).into_owned();
         lab_harness::suite::print_line(&format!("$ {script}\n{text}"));
+        if output.status.code() == Some(TIMED_OUT) {
+            return Err(MaybeFlaky(format!("`{script}` has not ended within {LIMIT} s")).into());
+        }
         Ok(ScriptOutput { code: output.status.code(), text })
     }
 
