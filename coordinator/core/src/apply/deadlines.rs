@@ -18,7 +18,7 @@ use crate::{
         notifications::{enqueue, gone_feed_notification, rollout_notification},
         operator_actions::{self, is_busy},
     },
-    legacy::text::promises_automatic_end,
+    legacy::text::{names_command, promises_automatic_end},
     state::{
         Rollout, StagingProgress, State,
         commands::Response,
@@ -70,14 +70,14 @@ fn with_deadlines(state: &State, rollout: &Rollout, mut waits: Vec<Reason>) -> V
         state.lock_of(&rollout.id).map(|lock| operator_actions::break_command(state, lock));
     for why in &mut waits {
         let code = why.code;
-        let last_resort = break_command.as_deref().filter(|it| why.remedy.contains(it));
+        let last_resort = break_command.as_deref().filter(|it| names_command(&why.remedy, it));
         if WaitClass::of(code) == WaitClass::Recovery {
             "see `getRecoveryTaskStatus()` on the leading DolphinDB controller"
                 .clone_into(&mut why.remedy);
         } else if why.remedy.is_empty() || promises_automatic_end(&why.remedy) {
             why.remedy = format!("`grayfin help {code}` says what to check");
         }
-        if let Some(command) = last_resort.filter(|it| !why.remedy.contains(it)) {
+        if let Some(command) = last_resort.filter(|it| !names_command(&why.remedy, it)) {
             why.remedy = operator_actions::with_last_resort(&why.remedy, command);
         }
     }
