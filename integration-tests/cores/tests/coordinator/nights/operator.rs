@@ -1,7 +1,6 @@
 //! The people of a night.
 
 use grayfin_types::{
-    Code,
     plan::PlanRequest,
     rollout::RolloutState,
     ways_out::{WayKind, WayOut},
@@ -181,11 +180,8 @@ impl NightSite {
         self.set_up(&nodes, true);
         self.world.connect(&lost);
         self.wait(5);
-
-        // A node that fails its clients keeps its own alarm.
-        let is_due = |code| code == Code::ClientsAffected && self.night.cause.fails_clients();
-        let stale = self.world.state.alarm_reasons(&cluster()).iter().find(|why| !is_due(why.code));
-        Property::Alarm.require(stale.is_none(), &format!("it does not end: {stale:?}"))
+        let emergency = self.world.state.alarm_reasons(&cluster()).first();
+        Property::Alarm.require(emergency.is_none(), &format!("it does not end: {emergency:?}"))
     }
 
     fn make_noise(&mut self) -> Result<(), Violation> {
