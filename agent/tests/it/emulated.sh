@@ -63,5 +63,6 @@ rm /nodes/slow-node43
 LOOK
 
 (cd "$root" && find . | cpio --quiet -o -H newc) > "$work/root.cpio"
+# The kernel's check of its timer panics where the emulator is short of processor time.
 timeout 1200 qemu-system-x86_64 -m 1536 -smp 2 -nographic -no-reboot -nic none -kernel "$GRAYFIN_KERNEL" -initrd "$work/root.cpio" \
-    -append 'console=ttyS0 quiet panic=-1 rdinit=/usr/lib/systemd/systemd systemd.unit=grayfin-agent.service' < /dev/null
+    -append 'console=ttyS0 quiet no_timer_check panic=-1 rdinit=/usr/lib/systemd/systemd systemd.unit=grayfin-agent.service' < /dev/null

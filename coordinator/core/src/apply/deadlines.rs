@@ -16,9 +16,9 @@ use crate::{
     apply::{
         Applier,
         notifications::{enqueue, gone_feed_notification, rollout_notification},
-        operator_actions::is_busy,
+        operator_actions::{self, is_busy},
     },
-    legacy::text::promises_automatic_end,
+    legacy::text::{names_command, promises_automatic_end},
     state::{
         Rollout, StagingProgress, State,
         commands::Response,
@@ -56,23 +56,29 @@ pub(crate) fn shown_waits(state: &State, rollout: &Rollout, waits: Vec<Reason>) 
         let alarms = state.clusters_of(rollout).flat_map(|it| state.alarm_reasons(it));
         reasons.extend(alarms.filter(|why| !is_repeated(why)).cloned());
     }
-    reasons.extend(with_deadlines(rollout, waits));
+    reasons.extend(with_deadlines(state, rollout, waits));
     reasons
 }
 
 /// For an overdue rollout, puts the overdue waits first and makes their remedies say what to check.
-fn with_deadlines(rollout: &Rollout, mut waits: Vec<Reason>) -> Vec<Reason> {
+fn with_deadlines(state: &State, rollout: &Rollout, mut waits: Vec<Reason>) -> Vec<Reason> {
     if !rollout.is_overdue() {
         return waits;
     }
 
+    let break_command =
+        state.lock_of(&rollout.id).map(|lock| operator_actions::break_command(state, lock));
     for why in &mut waits {
         let code = why.code;
+        let last_resort = break_command.as_deref().filter(|it| names_command(&why.remedy, it));
         if WaitClass::of(code) == WaitClass::Recovery {
             "see `getRecoveryTaskStatus()` on the leading DolphinDB controller"
                 .clone_into(&mut why.remedy);
         } else if why.remedy.is_empty() || promises_automatic_end(&why.remedy) {
             why.remedy = format!("`grayfin help {code}` says what to check");
+        }
+        if let Some(command) = last_resort.filter(|it| !names_command(&why.remedy, it)) {
+            why.remedy = operator_actions::with_last_resort(&why.remedy, command);
         }
     }
     let is_stalled = rollout.is_overdue_for(WaitClass::Step)
@@ -156,7 +162,7 @@ impl Applier<'_> {
 
     fn notify_overdue(&mut self, id: &RolloutId) {
         let Some(rollout) = self.state.rollouts.get(id) else { return };
-        let waits = with_deadlines(rollout, rollout.waiting.clone());
+        let waits = with_deadlines(self.state, rollout, rollout.waiting.clone());
         let reason = waits
             .iter()
             .find(|why| rollout.is_overdue_for(WaitClass::of(why.code)))

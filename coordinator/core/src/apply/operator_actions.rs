@@ -403,6 +403,11 @@ fn format_break_command(cluster: &ClusterId, lock: &HostLock) -> String {
     format!("grayfin lock break {cluster} --token {}", lock.token)
 }
 
+/// Adds the way out of a wait that not even an abort ends.
+pub(crate) fn with_last_resort(remedy: &str, command: &str) -> String {
+    format!("{remedy}; only if that cannot be repaired: `{command}`")
+}
+
 /// What a host agent is needed for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Work {

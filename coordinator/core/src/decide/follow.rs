@@ -211,8 +211,7 @@ impl<'a> RolloutDecider<'a> {
             let blocker = self.waiting.first_mut().filter(|why| why.code != Code::Soaking);
             if let Some((why, lock)) = blocker.zip(self.state.lock_of(&self.rollout.id)) {
                 let command = operator_actions::break_command(self.state, lock);
-                why.remedy =
-                    format!("{}; only if that cannot be repaired: `{command}`", why.remedy);
+                why.remedy = operator_actions::with_last_resort(&why.remedy, &command);
             }
             return;
         }

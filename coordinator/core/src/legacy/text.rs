@@ -24,6 +24,13 @@ pub(crate) fn promises_automatic_end(remedy: &str) -> bool {
     remedy.contains("automatically")
 }
 
+/// Only a wait's remedy says whether breaking the lock is its way out.
+///
+/// Needed up to format 18.
+pub(crate) fn names_command(remedy: &str, command: &str) -> bool {
+    remedy.contains(command)
+}
+
 /// An older host agent reports a missing table as a failed query.
 ///
 /// Needed up to format 17.

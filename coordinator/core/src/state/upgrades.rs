@@ -18,7 +18,7 @@ pub struct UpgradeRecord {
     pub rolled_back: BTreeMap<HostId, DdbVersion>,
     /// Those of them that have not passed a soak since. An acknowledgement is no substitute.
     pub unsoaked: BTreeSet<HostId>,
-    /// The [addresses](controller_addresses) of the cluster that it is about. Empty up to format
+    /// The `controller_addresses` of the cluster that it is about. Empty up to format
     /// 15.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub controllers: BTreeSet<String>,

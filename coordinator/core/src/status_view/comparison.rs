@@ -147,9 +147,11 @@ fn table_notes(
     if omitted > 0 {
         notes.push(format!("not listed: {}", pluralize(omitted, "node")));
     }
+    let writers = &rollout.canary.writers;
     let lacks_write_probes = probes.refusing_writes.is_none()
         && !probes.upgraded.is_empty()
-        && rollout.canary.writers.iter().all(|it| it.status.nodes.is_none());
+        && writers.iter().any(|it| it.status.acknowledged > 0)
+        && writers.iter().all(|it| it.status.nodes.is_none());
     if lacks_write_probes {
         notes.push(format!("writes are {}", not_judged("the host agent of the canary is too old")));
     }

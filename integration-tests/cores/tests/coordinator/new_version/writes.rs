@@ -97,6 +97,20 @@ fn with_an_older_host_agent_writes_are_not_judged() {
     assert_eq!(world.screen().comparison.unwrap().notes[1..], [format!("writes are {why}")]);
 }
 
+#[test]
+fn a_host_agent_is_not_called_too_old_before_the_canary_has_written() {
+    let mut world = refusing(&[]);
+    world.until_phase(2, HostPhase::Recovering);
+    world.steps(4);
+
+    // As at the start of a repair, where the first query can precede the canary's first report.
+    world.view.canaries.clear();
+    world.state.rollouts.get_mut(&world.id).unwrap().canary.writers.clear();
+    let comparison = world.screen().comparison.unwrap();
+    assert!(comparison.rows[0].now.is_some());
+    assert_eq!(comparison.notes, Vec::<String>::new());
+}
+
 /// The ways in which no node accepts a write, each with its switch.
 const OUTAGES: [fn(&mut Model, bool); 2] =
     [|model, is_on| model.refuses_writes = is_on, |model, is_on| model.writes_hang = is_on];

@@ -231,6 +231,12 @@ fn a_refused_login_has_an_alarm_of_its_own() {
     }));
 }
 
+#[test]
+fn a_lost_machine_beside_a_failing_node_ends_well() {
+    let nights = all_nights().into_iter();
+    play_all(nights.filter(|it| it.cause.fails_clients() && it.event == Event::LostMachine));
+}
+
 /// The stride is a prime, so that causes, events and goals go round.
 #[test]
 fn a_sample_of_nights_ends_well() {

@@ -1,6 +1,7 @@
 //! The people of a night.
 
 use grayfin_types::{
+    Code,
     plan::PlanRequest,
     rollout::RolloutState,
     ways_out::{WayKind, WayOut},
@@ -180,8 +181,11 @@ impl NightSite {
         self.set_up(&nodes, true);
         self.world.connect(&lost);
         self.wait(5);
-        let emergency = self.world.state.alarm_reasons(&cluster()).first();
-        Property::Alarm.require(emergency.is_none(), &format!("it does not end: {emergency:?}"))
+
+        // A node that fails its clients keeps its own alarm.
+        let is_due = |code| code == Code::ClientsAffected && self.night.cause.fails_clients();
+        let stale = self.world.state.alarm_reasons(&cluster()).iter().find(|why| !is_due(why.code));
+        Property::Alarm.require(stale.is_none(), &format!("it does not end: {stale:?}"))
     }
 
     fn make_noise(&mut self) -> Result<(), Violation> {

@@ -175,9 +175,17 @@ impl Oracle {
                     && (it.at_s == 0 || it.at_s + 15 < site.elapsed_s)
             })
         };
+        // An exit shows in the next report. Until then, the guard before the stop covers it.
+        let has_just_exited = |node: &Node| {
+            site.active_faults().any(|it| {
+                it.kind == FaultKind::Exits
+                    && it.node == node.spec.alias.as_str()
+                    && it.at_s + 1 >= site.elapsed_s
+            })
+        };
         let nodes = site.world.model.nodes.iter().filter(|it| it.spec.role == NodeRole::DataNode);
-        let hosts =
-            Vec::from_iter(nodes.filter(|it| it.answers).filter(may_answer).map(|it| &it.host));
+        let nodes = nodes.filter(|it| it.answers || has_just_exited(it));
+        let hosts = Vec::from_iter(nodes.filter(may_answer).map(|it| &it.host));
         require(hosts != [&locked] || !site.night.has_canary, Finding::LastNodeIsStopped, site)
     }
 
