@@ -2,6 +2,7 @@
 
 use grayfin_types::{
     NodeAlias,
+    caveats::Exemption,
     ids::NodeRole,
     plan::CanarySpec,
     serving::{Latency, ProbeResults, ProbeSnapshot, median},
@@ -12,7 +13,7 @@ use grayfin_types::{
 use crate::{
     gates::{
         GateInput, GatePhase,
-        evidence::subscriptions,
+        evidence::{subscriptions, writes::is_old_writer},
         new_version::{
             latency::{Speed, judge},
             serving::{Unjudged, not_judged},
@@ -147,13 +148,10 @@ fn table_notes(
     if omitted > 0 {
         notes.push(format!("not listed: {}", pluralize(omitted, "node")));
     }
-    let writers = &rollout.canary.writers;
-    let lacks_write_probes = probes.refusing_writes.is_none()
-        && !probes.upgraded.is_empty()
-        && writers.iter().any(|it| it.status.acknowledged > 0)
-        && writers.iter().all(|it| it.status.nodes.is_none());
-    if lacks_write_probes {
-        notes.push(format!("writes are {}", not_judged("the host agent of the canary is too old")));
+    let has_old_writer = rollout.canary.writers.last().is_some_and(|it| is_old_writer(&it.status))
+        || rollout.caveats.not_checked.contains_key(&Exemption::OldWriter);
+    if has_old_writer && probes.refusing_writes.is_none() && !probes.upgraded.is_empty() {
+        notes.push(format!("writes are {}", not_judged(Exemption::OldWriter.describe())));
     }
     notes
 }

@@ -8,7 +8,7 @@ use grayfin_types::{
     caveats::Exemption,
     ids::NodeRole,
     reason::Reason,
-    rollout::RolloutState,
+    rollout::{CanaryStatus, RolloutState},
     serving::{ACK_TIMEOUT_MS, ProbeResults},
 };
 
@@ -118,14 +118,22 @@ pub(crate) fn write_results<'a>(
 ) -> Result<&'a BTreeMap<NodeAlias, ProbeResults>, Unjudged> {
     static NONE: BTreeMap<NodeAlias, ProbeResults> = BTreeMap::new();
     let rollout = require_writer(input)?;
-    let nodes = match fresh_report(input) {
-        Some(report) => report.status.nodes.as_ref(),
-        None => {
-            // No results yet. The last writer's status shows whether its host agent reports any.
-            rollout.canary.writers.last().and_then(|it| it.status.nodes.as_ref()).map(|_| &NONE)
-        }
-    };
-    nodes.ok_or(Unjudged::Never(Exemption::OldWriter))
+    let fresh = fresh_report(input).map(|it| &it.status);
+    // Without a fresh report, the last writer's status shows whether results will come.
+    let status = fresh.or_else(|| rollout.canary.writers.last().map(|it| &it.status));
+    let status = status.ok_or(Unjudged::Never(Exemption::NoCanaryRows))?;
+
+    match &status.nodes {
+        Some(nodes) if fresh.is_some() => Ok(nodes),
+        Some(_) => Ok(&NONE),
+        None if is_old_writer(status) => Err(Unjudged::Never(Exemption::OldWriter)),
+        None => Err(Unjudged::Never(Exemption::NotProbed)),
+    }
+}
+
+/// Whether the writer runs, and reports on no node. A stopped or broken one shows no version.
+pub(crate) fn is_old_writer(status: &CanaryStatus) -> bool {
+    status.nodes.is_none() && status.state != CanaryState::Ended && !status.writer_broken
 }
 
 /// A node that fails queries fails writes too. The check `serves` judges it, so that one override

@@ -2,10 +2,10 @@
 
 use grayfin_coordinator_core::state::{commands::ControlAction, verdicts::verdict};
 use grayfin_types::{
-    Code, RolloutId,
+    CanaryState, Code, RolloutId,
     health::HealthLevel,
     plan::{PauseAfter, PlanRequest},
-    rollout::{HostPhase, RolloutState},
+    rollout::{CanaryStatus, HostPhase, RolloutState},
 };
 
 use crate::{
@@ -109,6 +109,30 @@ fn a_host_agent_is_not_called_too_old_before_the_canary_has_written() {
     let comparison = world.screen().comparison.unwrap();
     assert!(comparison.rows[0].now.is_some());
     assert_eq!(comparison.notes, Vec::<String>::new());
+    let why = "not judged: the canary has written no row yet";
+    assert_eq!(note(&world, "accepts-writes").as_deref(), Some(why));
+}
+
+#[test]
+fn a_host_agent_is_not_called_too_old_because_its_writer_does_not_run() {
+    let stopped =
+        CanaryStatus { state: CanaryState::Ended, acknowledged: 50, ..Default::default() };
+    let broken =
+        CanaryStatus { state: CanaryState::Failed, writer_broken: true, ..Default::default() };
+    for status in [stopped, broken] {
+        let mut world = refusing(&[]);
+        world.until_phase(2, HostPhase::Recovering);
+        world.steps(4);
+
+        // Only a running writer reports on the nodes. The canary has none while it moves.
+        world.view.canaries.clear();
+        for writer in &mut world.state.rollouts.get_mut(&world.id).unwrap().canary.writers {
+            writer.status = status.clone();
+        }
+        let why = "not judged: no node was queried yet";
+        assert_eq!(note(&world, "accepts-writes").as_deref(), Some(why));
+        assert_eq!(world.screen().comparison.unwrap().notes, Vec::<String>::new());
+    }
 }
 
 /// The ways in which no node accepts a write, each with its switch.
