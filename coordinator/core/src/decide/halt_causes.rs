@@ -13,7 +13,9 @@ use grayfin_types::{
 use crate::{
     apply::failures::halt_causes::{add_cause, follows_from_exit, is_node_symptom},
     decide::RolloutDecider,
-    gates::{self, Gate, GateInput, GatePhase, evidence::memory::missing_objects},
+    gates::{
+        self, Gate, GateInput, GatePhase, evidence::memory::missing_objects, new_version::old_nodes,
+    },
     state::{commands::Cmd, verdicts::verdict},
 };
 
@@ -76,7 +78,8 @@ impl RolloutDecider<'_> {
         let has_ended = finding.outcome(&[]) == CheckResult::Pass
             && !has_caveat
             && passes(Gate::FactsFresh)
-            && (!is_probe || are_nodes_serving());
+            && (!is_probe || are_nodes_serving())
+            && (check != Gate::OldNodesServe || old_nodes::have_all_answered(input));
         (!has_ended).then(|| why.clone())
     }
 

@@ -23,7 +23,7 @@ use crate::{
     support::{
         agent::Fault,
         model::{NEW, OLD, alias, cluster, host, version},
-        probes::FAST,
+        probes::{FAST, ReadProber, WriteProber},
         world::{World, hasher, request},
     },
 };
@@ -246,6 +246,53 @@ fn old_nodes_that_fail_count_against_the_upgraded_host_while_they_do() {
         world.abort();
         assert_eq!(records(&world), (Vec::from_iter(stands.then(|| host(2))), stands));
     }
+}
+
+/// One node fails its clients in a pause, in the way that halts with this code.
+fn halted_by_one_node(code: Code) -> World {
+    let mut world =
+        started(&PlanRequest { pause_after: PauseAfter::First, ..request(CANARY) }, |_| FAST);
+    world.writes = Some(WriteProber::default());
+    world.until_state(RolloutState::Paused);
+    let node = alias(if code == Code::OldNodeFails { "node1" } else { "node2" });
+    if code == Code::WritesRefused {
+        world.writes.as_mut().unwrap().refusing.push(node);
+    } else {
+        behave(&mut world, move |it| FAST.filter(|_| it.spec.alias != node));
+    }
+    assert_eq!(world.until_halted().code, code);
+    world.steps(20);
+    world
+}
+
+#[test]
+fn a_failing_node_stays_a_cause_until_a_probe_of_it_passes() {
+    let disturbances: [(&str, fn(&mut World)); 3] = [
+        ("an election", |world| {
+            (world.model.leader, world.model.elect_at) = (None, Some(world.now_ms + 10_000));
+        }),
+        ("probes that begin anew", |world| {
+            let behaviour = world.reads.take().unwrap().behaviour;
+            world.reads = Some(ReadProber::new(behaviour));
+            let refusing = world.writes.take().unwrap().refusing;
+            world.writes.insert(WriteProber::default()).refusing = refusing;
+        }),
+        ("a new coordinator", World::restart_coordinator),
+    ];
+
+    let mut cleared = Vec::new();
+    for code in [Code::OldNodeFails, Code::NotServing, Code::WritesRefused] {
+        for (name, disturb) in disturbances {
+            let mut world = halted_by_one_node(code);
+            disturb(&mut world);
+            let stands = (0..100).all(|_| {
+                world.step();
+                world.state.rollouts[&world.id].standing_causes().iter().any(|it| it.code == code)
+            });
+            cleared.extend((!stands).then_some((code, name)));
+        }
+    }
+    assert_eq!(cleared, []);
 }
 
 #[test]

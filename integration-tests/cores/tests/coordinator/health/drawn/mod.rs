@@ -85,3 +85,11 @@ fn the_named_nights_keep_both_rules() {
         DrawnSite::new(night, false).play().unwrap();
     }
 }
+
+#[test]
+fn an_election_in_a_halt_does_not_calm_the_screen_while_an_old_node_fails() {
+    let faults = vec![Fault { kind: FaultKind::FailsQueries, node: "compute3", at_s: 30 }];
+    let calm = Night::calm(Activity::Repair);
+    let night = Night { faults, soak_s: 10, recovery_s: 45, election_at_s: Some(119), ..calm };
+    DrawnSite::new(night, false).play().unwrap();
+}
