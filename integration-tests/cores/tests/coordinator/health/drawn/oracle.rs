@@ -199,7 +199,12 @@ impl Oracle {
             && activity != Activity::Turn
             && site.world.rollout_state() != Some(RolloutState::Halted);
         // Three probes confirm a failure, and the last of them come just before the first lock.
-        let is_from_before = self.first_lock_s.is_some_and(|lock_s| fault.at_s + 2 < lock_s);
+        let is_early = |it: &Fault| self.first_lock_s.is_some_and(|lock_s| it.at_s + 2 < lock_s);
+        // A node that has failed queries since then has failed writes all along.
+        let is_from_before = is_early(fault)
+            || site.night.faults.iter().any(|it| {
+                it.kind == FaultKind::FailsQueries && it.node == fault.node && is_early(it)
+            });
         let is_canary_running = site.world.agents.values().any(|it| it.canary.is_some());
         let is_excused = match fault.kind {
             FaultKind::FailsQueries => do_probes_rest || is_from_before || !site.night.has_canary,
