@@ -339,7 +339,8 @@ impl ConfigValidator<'_> {
                 .rsplit_once(':')
                 .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
             if !is_valid {
-                let why = format!("has `{}`, which is not `host:port`", address.get_ref())
+                let excerpt = text::truncate_foreign(address.get_ref());
+                let why = format!("has `{excerpt}`, which is not `host:port`")
                     + &text::line_lookalike_hint(address.get_ref(), 1);
                 return Err(self.invalid_value(&address.span(), "coordinators", why));
             }
@@ -491,7 +492,8 @@ impl ConfigValidator<'_> {
 
     fn absolute_path(&self, key: &str, value: &Spanned<PathBuf>) -> Result<PathBuf, Error> {
         if !value.get_ref().is_absolute() {
-            let why = format!("is `{}`: give an absolute path", value.get_ref().display());
+            let path = value.get_ref().to_string_lossy();
+            let why = format!("is `{}`: give an absolute path", text::truncate_foreign(&path));
             return Err(self.invalid_value(&value.span(), key, why));
         }
         Ok(value.get_ref().clone())

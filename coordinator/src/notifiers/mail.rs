@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use grayfin_types::text::truncate_foreign;
 use lettre::{
     Address,
     message::{
@@ -57,7 +58,9 @@ impl RawMailConfig {
     pub(super) fn validate(self, base: &Path) -> Result<Mail, FieldError> {
         let field_error = |key: &str, why: &str| (format!("notify.mail.{key}"), why.to_owned());
         let parse_mailbox = |key: &str, text: &str| {
-            text.parse().map_err(|_| field_error(key, &format!("`{text}` is no mail address")))
+            let parsed = text.parse();
+            let text = truncate_foreign(text);
+            parsed.map_err(|_| field_error(key, &format!("`{text}` is no mail address")))
         };
 
         let server = self.server.rsplit_once(':');

@@ -84,6 +84,29 @@ fn every_parser_survives_fresh_mutations() {
     all(TARGETS, now.as_secs() * FRESH, FRESH);
 }
 
+/// Each value in turn, also those of the examples in comments. A mutation seldom hits a given one.
+#[test]
+fn no_error_repeats_a_long_value_of_a_configuration() {
+    let long_value = format!("\"{}\"", "x".repeat(20_000));
+    let mut failures = Vec::new();
+    for target in TARGETS.iter().filter(|it| it.name.ends_with("_config")) {
+        let (_, sample) = corpus(target).into_iter().find(|(name, _)| name == "sample").unwrap();
+        let sample = String::from_utf8(sample).unwrap();
+        let lines = Vec::from_iter(sample.lines());
+        for (position, line) in lines.iter().enumerate() {
+            let Some((key, _)) = line.trim_start_matches("# ").split_once(" = ") else { continue };
+            for value in [long_value.clone(), format!("[{long_value}]")] {
+                let changed = format!("{key} = {value}");
+                let text = [&lines[..position], &[&changed], &lines[position + 1..]].concat();
+                if panic::catch_unwind(|| (target.run)(text.join("\n").as_bytes())).is_err() {
+                    failures.push(format!("{}: {key}", target.name));
+                }
+            }
+        }
+    }
+    assert_eq!(failures, Vec::<String>::new());
+}
+
 #[test]
 fn every_reader_has_a_corpus_and_a_fuzz_target_and_none_is_left_over() {
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));

@@ -10,7 +10,8 @@ pub const MAX_ID_BYTES: usize = 128;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "`{text}` is not a valid {what}: use 1 to 128 letters, digits, `.`, `_` or `-`, starting with \
-     a letter or digit"
+     a letter or digit",
+    text = crate::text::truncate_foreign(.text)
 )]
 pub struct BadId {
     what: &'static str,
