@@ -267,7 +267,8 @@ fn halted_by_one_node(code: Code) -> World {
 
 #[test]
 fn a_failing_node_stays_a_cause_until_a_probe_of_it_passes() {
-    let disturbances: [(&str, fn(&mut World)); 3] = [
+    type Disturbance = fn(&mut World);
+    let disturbances: [(&str, Disturbance); 3] = [
         ("an election", |world| {
             (world.model.leader, world.model.elect_at) = (None, Some(world.now_ms + 10_000));
         }),
