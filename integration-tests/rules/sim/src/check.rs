@@ -316,10 +316,15 @@ impl World {
         }
         let now_ms = self.now_ms;
         if self.cluster.is_healthy(&self.operator.gone) {
-            self.truth.whole_last_ms = now_ms;
             self.truth.bad_since_ms = None;
         } else {
-            let since = *self.truth.bad_since_ms.get_or_insert(now_ms);
+            self.truth.bad_since_ms.get_or_insert(now_ms);
+        }
+        if self.truth.bad_since_ms.is_none() || self.is_healthy_for_repair() {
+            self.truth.whole_last_ms = now_ms;
+            self.truth.unrecovered_since_ms = None;
+        } else {
+            let since = *self.truth.unrecovered_since_ms.get_or_insert(now_ms);
             if now_ms.saturating_sub(since) > SEEN_MS {
                 self.truth.bad_seen_ms = now_ms;
             }

@@ -457,7 +457,10 @@ impl Cluster {
     /// Tells whether all is well: every node up, except on hosts that were attested as gone, a leader, every
     /// replica current.
     pub fn is_healthy(&self, gone: &[usize]) -> bool {
-        let left_out = |node: usize| gone.contains(&self.nodes[node].host);
+        self.is_healthy_without(|node| gone.contains(&self.nodes[node].host))
+    }
+
+    pub fn is_healthy_without(&self, left_out: impl Fn(usize) -> bool) -> bool {
         self.leader.is_some()
             && (0..self.nodes.len()).all(|n| self.nodes[n].up || left_out(n))
             && self.chunks.iter().all(|c| {

@@ -8,7 +8,7 @@ use grayfin_coordinator_core::{
     apply::operator_actions::{RolloutAction, possible_actions},
     state::commands::ControlAction,
 };
-use grayfin_types::{Token, ids::NodeRole};
+use grayfin_types::{Token, ids::NodeRole, rollout::HostPhase};
 
 use crate::{cluster::InstalledSoftware, restarts::RESTARTS, world::World};
 
@@ -117,6 +117,24 @@ impl World {
         let rollout = self.groups[g].state.active_rollout(&self.cluster.id);
         rollout.is_some_and(|it| {
             it.plan.failed_hosts.contains(&self.agents[h].id) && !it.plan.failed_nodes.is_empty()
+        })
+    }
+
+    /// S7: a repair does not wait for the recorded nodes of the failed hosts that are still to come.
+    pub(crate) fn is_healthy_for_repair(&self) -> bool {
+        let state = &self.groups[0].state;
+        let Some(rollout) = state.active_rollout(&self.cluster.id) else { return false };
+        let locked = state.locks.get(&self.cluster.id).and_then(|it| self.host_index(&it.host));
+        let Some(repaired) = locked.filter(|h| self.is_repair(0, *h)) else { return false };
+
+        let is_done = |h: usize| {
+            rollout.host(&self.agents[h].id).is_some_and(|run| run.phase() == HostPhase::Done)
+        };
+        self.cluster.is_healthy_without(|n| {
+            let node = &self.cluster.nodes[n];
+            let is_recorded = rollout.plan.failed_nodes.contains(&node.spec.alias);
+            self.operator.gone.contains(&node.host)
+                || is_recorded && node.host != repaired && !is_done(node.host)
         })
     }
 }

@@ -71,11 +71,13 @@ pub struct HostTruth {
 #[derive(Debug, Clone, Default)]
 pub struct Truth {
     pub hosts: Vec<HostTruth>,
-    /// When it last was whole.
+    /// When it last was whole, apart from the nodes that a repair does not wait for.
     pub whole_last_ms: u64,
     /// When it was last not whole for long enough that looks had to see it.
     pub bad_seen_ms: u64,
-    /// Since when it is not whole.
+    /// Since when it is not whole in that sense.
+    pub unrecovered_since_ms: Option<u64>,
+    /// Since when it is not whole, without that excuse.
     pub bad_since_ms: Option<u64>,
     /// When clear facts of the whole cluster last reached a coordinator.
     pub clear_ms: u64,
