@@ -13,7 +13,7 @@ jobs:
     timeout-minutes: 360
     env:
       # For the labs `builds`: the newest release that has an older state format than this commit.
-      OLDER_RELEASE: 5c4ead9b
+      OLDER_RELEASE: 7e445ecc
     steps:
       - uses: actions/checkout@v5
         with:

@@ -11,6 +11,7 @@ use grayfin_proto::{
     documents,
     server::{CallSlot, ConcurrencyLimits},
     v1::{ControlAnswer, Document},
+    wire::{self, VERSION},
 };
 use grayfin_types::{Code, Generation, HostId, RolloutId};
 use serde::de::DeserializeOwned;
@@ -222,6 +223,31 @@ const OF_ANYBODY: usize = 256;
 /// The only call from operators and viewers that a diverged coordinator serves.
 const GROUP_STATUS: &str = "/grayfin.v1.Operator/Coordinators";
 
+/// The calls among Grayfin's own programs. The public API is in another package.
+const INTERNAL_CALLS: &str = "/grayfin.v1.";
+
+/// The internal calls that are admitted from any release. A session checks its hello, which names
+/// the version.
+const CALLS_OF_ANY_RELEASE: [&str; 3] = [
+    "/grayfin.v1.Admission/Greet",
+    "/grayfin.v1.HostAgentLink/RenewCertificate",
+    "/grayfin.v1.HostAgentLink/Session",
+];
+
+fn require_same_release(route: &str, headers: &http::HeaderMap) -> Result<(), Status> {
+    let user_agent = headers.get(http::header::USER_AGENT).and_then(|it| it.to_str().ok());
+    if !route.starts_with(INTERNAL_CALLS)
+        || CALLS_OF_ANY_RELEASE.contains(&route)
+        || user_agent.is_some_and(wire::is_own_user_agent)
+    {
+        return Ok(());
+    }
+    Err(bad_request(&format!(
+        "this program is of another release than the coordinator, which runs Grayfin {VERSION}: \
+         install that version on this machine"
+    )))
+}
+
 /// Describes that a coordinator is diverged, and what to run.
 pub(crate) fn describe_divergence(id: u64) -> String {
     format!(
@@ -277,8 +303,13 @@ impl<S> AuthLayer<S> {
     }
 
     /// Acquires a slot for a call, if its caller is authorized and below the concurrency limit.
-    fn admit(&self, request: &Request<()>) -> Result<Arc<CallSlot>, Status> {
+    fn admit(
+        &self,
+        request: &Request<()>,
+        headers: &http::HeaderMap,
+    ) -> Result<Arc<CallSlot>, Status> {
         (self.authorize)(request)?;
+        require_same_release(route(request), headers)?;
         if let Some(store) = self.store.as_deref().filter(|store| store.is_diverged())
             && require_viewer(request).is_ok()
             && route(request) != GROUP_STATUS
@@ -316,7 +347,7 @@ where
         let head =
             Request::from_parts(MetadataMap::new(), std::mem::take(&mut parts.extensions), ());
         let call = Call::from_request(&head);
-        let admission = self.admit(&head);
+        let admission = self.admit(&head, &parts.headers);
         let (_, extensions, ()) = head.into_parts();
         parts.extensions = extensions;
 

@@ -18,7 +18,6 @@ use grayfin_coordinator_core::{
     },
 };
 use grayfin_proto::{
-    WIRE,
     certificates::{self, Identity},
     clock::wall_ms,
     documents,
@@ -30,6 +29,7 @@ use grayfin_proto::{
         join_request::Who,
         joining_server::{Joining, JoiningServer},
     },
+    wire::{VERSION, WIRE},
 };
 use grayfin_types::{
     ClusterId, Code, HostId,
@@ -145,9 +145,7 @@ impl JoiningService {
     async fn handle_join(&self, request: JoinRequest) -> Result<JoinAnswer, JoinFailure> {
         if request.wire != WIRE {
             return Err(refuse(format!(
-                "its version of Grayfin does not fit these coordinators (wire version {}, not \
-                 {WIRE}): install the same version of Grayfin on both sides",
-                request.wire
+                "it is of another release than these coordinators: install Grayfin {VERSION} on it"
             ))
             .into());
         }
@@ -678,13 +676,14 @@ impl AdmissionService {
             group: ctx.store.state().group.clone(),
             leads: ctx.is_driving(),
             leader_address: leader.map(|(_, address)| address).unwrap_or_default(),
+            version: VERSION.to_owned(),
             ..Greeting::default()
         };
 
         if let Identity::HostAgent { host, .. } = identity {
             let state = ctx.store.state();
             ctx.view.read(|view| describe_session(&mut greeting, &state, view, &host));
-            let refusal = ctx.refusals.reason_for(&host).filter(|_| !greeting.connected);
+            let refusal = ctx.refusals.reason_for(&host, &state).filter(|_| !greeting.connected);
             greeting.refused =
                 refusal.map(|(code, why)| format!("{code}: {why}")).unwrap_or_default();
         }

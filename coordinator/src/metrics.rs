@@ -28,6 +28,7 @@ use grayfin_proto::{
     certificates::{self, Identity},
     clock::wall_ms,
     server::ClientConnection,
+    wire::VERSION,
 };
 use grayfin_types::{
     fleet::FleetRolloutState,
@@ -124,7 +125,7 @@ fn seconds(ms: u64) -> f64 {
 /// Encodes all metrics. Blocking.
 fn gather(ctx: &CoordinatorContext, is_leader: bool) -> prometheus::Result<String> {
     let mut out = Samples::default();
-    let version = [("version", env!("CARGO_PKG_VERSION"))];
+    let version = [("version", VERSION)];
     out.set(Metric::BuildInfo, &version, 1)?;
     out.set(Metric::CoordinatorLeader, &[], is_leader)?;
     if let Ok(validity) = ctx.config.tls.validity() {
@@ -136,6 +137,7 @@ fn gather(ctx: &CoordinatorContext, is_leader: bool) -> prometheus::Result<Strin
         let view = ctx.view.read(View::clone);
         let now_ms = monotonic_ms();
         gather_hosts(&mut out, &state, &view, now_ms)?;
+        gather_version_mismatches(&mut out, ctx, &state, &view)?;
         let mut newest = BTreeMap::new();
         for status in lists::list(&state, Some((&view, now_ms))) {
             newest.entry(status.cluster.clone()).or_insert(status);
@@ -174,6 +176,27 @@ fn gather_hosts(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> W
             for node in &observation.value.nodes {
                 gather_node(out, labels, node)?;
             }
+        }
+    }
+    Ok(())
+}
+
+fn gather_version_mismatches(
+    out: &mut Samples,
+    ctx: &CoordinatorContext,
+    state: &State,
+    view: &View,
+) -> WriteResult {
+    for (host, mismatch) in ctx.refusals.version_mismatches() {
+        let registration = state.hosts.get(&host).filter(|_| !view.is_connected(&host));
+        for cluster in registration.into_iter().flat_map(|it| &it.clusters) {
+            let labels = [
+                ("cluster", cluster.as_str()),
+                ("host", host.as_str()),
+                ("agent_version", &mismatch.agent_version),
+                ("coordinator_version", VERSION),
+            ];
+            out.set(Metric::HostVersionMismatch, &labels, 1)?;
         }
     }
     Ok(())

@@ -19,19 +19,19 @@
 # `firewall-cmd --permanent --add-port=7430/tcp && firewall-cmd --reload`.
 
 # Modules have their short names here: early versions of Ansible 2.9 do not understand `ansible.builtin.command`.
-- name: Install on servers without a coordinator, one after the other
-  hosts: grayfin_hosts:!grayfin_coordinator
+- name: Install on the coordinator's server first, which then refuses host agents of older releases
+  hosts: grayfin_coordinator
   become: true
   gather_facts: false
-  serial: 1
   tasks:
     - name: Install
       import_tasks: install.yml
 
-- name: Install on the coordinator's server, last
-  hosts: grayfin_coordinator
+- name: Install on the other servers, one after the other
+  hosts: grayfin_hosts:!grayfin_coordinator
   become: true
   gather_facts: false
+  serial: 1
   tasks:
     - name: Install
       import_tasks: install.yml

@@ -64,6 +64,16 @@ tests:
         eval_time: 14m
         exp_samples:
           - {labels: '{alertname="GrayfinHostAgentAway",host="dead"}', value: 1}
+  - name: a host agent of another release has its own alert
+    interval: 1m
+    input_series:
+      - {series: 'grayfin_coordinator_leader{instance="a"}', values: 1x30}
+      - {series: 'grayfin_host_connected{cluster="c",host="h"}', values: 0x30}
+      - {series: 'grayfin_host_version_mismatch{cluster="c",host="h"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="GrayfinVersionMismatch"}', value: 1}]
   - name: a locked host has time for a reboot, and is reported if it stays away
     interval: 1m
     input_series:

@@ -67,11 +67,19 @@ groups:
         expr: |
           grayfin_host_connected == 0
           unless on (host) (grayfin_host_locked == 1 and on (host) max_over_time(grayfin_host_connected[15m]) == 1)
+          unless on (host) grayfin_host_version_mismatch == 1
         for: 2m30s
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.host }} may be down: its host agent is not connected, and its nodes are unknown"
           description: "Check the machine. If it runs, type there: sudo systemctl status grayfin-agent"
+      - alert: GrayfinVersionMismatch
+        expr: grayfin_host_version_mismatch == 1
+        for: 2m30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.host }} runs Grayfin {{ $labels.agent_version }}, and the coordinator {{ $labels.coordinator_version }}"
+          description: "Its host agent is refused: its nodes are unknown, and a suspended recovery stays suspended. Type: grayfin hosts"
       - alert: GrayfinNoticeUnsent
         expr: grayfin_rollout_notice_unsent == 1
         for: 10m

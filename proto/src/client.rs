@@ -34,7 +34,7 @@ use crate::{
         is_untrusted_issuer,
     },
     certificates::{self, Identity},
-    dial,
+    dial, wire,
 };
 
 /// The timeout for connect and handshake, after name resolution.
@@ -158,6 +158,7 @@ impl TlsFiles {
 /// connection is plain HTTP.
 pub(crate) fn base_endpoint(address: &str) -> Result<Endpoint, Error> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
+        .and_then(|endpoint| endpoint.user_agent(wire::USER_AGENT))
         .map_err(|_| Error::Address { address: address.to_owned() })?;
     Ok(endpoint
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)

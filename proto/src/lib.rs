@@ -22,6 +22,7 @@ pub mod recovery_act;
 pub mod server;
 pub mod service;
 pub mod sha256;
+pub mod wire;
 
 /// Messages and services generated from `proto/grayfin.proto`.
 #[allow(unreachable_pub, clippy::all, clippy::allow_attributes, reason = "generated")]
@@ -40,8 +41,7 @@ pub mod v1 {
     tonic::include_proto!("grayfin.v1");
 }
 
-/// The wire version that this build speaks; `Hello` carries it.
-pub const WIRE: u32 = 1;
+pub use self::wire::WIRE;
 
 /// The DNS name in every coordinator's certificate, whatever its address.
 pub const COORDINATOR_NAME: &str = "coordinator";

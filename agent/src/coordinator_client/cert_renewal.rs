@@ -20,31 +20,50 @@ use crate::{files::PathExt, threads::run_blocking};
 /// The interval between expiry checks. Months are left when renewal is due.
 const CHECK_INTERVAL: Duration = Duration::from_hours(1);
 
+const RETRY_INTERVAL: Duration = Duration::from_mins(10);
+
 /// The timeout for the coordinator's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long a renewal waits for a session. A host agent of another release never gets one.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Renews the certificate whenever less than a third of its lifetime is left. Runs forever.
 pub(super) async fn renewal_loop(link: Arc<CoordinatorClient>) {
     let tls = &link.settings.tls;
-    let mut sessions = link.watch_session();
     loop {
-        let Ok(session) = sessions.wait_for(Option::is_some).await.map(|it| it.clone()) else {
-            return;
-        };
-
-        if let Some(session) = session
-            && run_blocking(|| tls.validity())
-                .is_ok_and(|validity| validity.is_renewal_due(system_ms()))
-        {
-            match renew(tls, session.channel).await {
-                Ok(days) => tracing::info!(days, "this host agent's certificate was renewed"),
+        let channels = renewal_channels(&link).await;
+        let is_due = run_blocking(|| tls.validity()).is_ok_and(|it| it.is_renewal_due(system_ms()));
+        let mut interval = CHECK_INTERVAL;
+        for channel in channels.into_iter().filter(|_| is_due) {
+            match renew(tls, channel).await {
+                Ok(days) => {
+                    tracing::info!(days, "this host agent's certificate was renewed");
+                    break;
+                }
                 Err(why) => {
                     tracing::warn!(code = %Code::CertificateEnds, why, "the host agent's certificate could not be renewed");
+                    interval = RETRY_INTERVAL;
                 }
             }
         }
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tokio::time::sleep(interval).await;
     }
+}
+
+/// The session's channel; without a session, one to each configured coordinator.
+async fn renewal_channels(link: &CoordinatorClient) -> Vec<Channel> {
+    let mut sessions = link.watch_session();
+    let connected = tokio::time::timeout(SESSION_TIMEOUT, sessions.wait_for(Option::is_some));
+    if let Some(session) = connected.await.ok().and_then(|it| it.ok()?.clone()) {
+        return vec![session.channel];
+    }
+
+    let dial = |address: &String| {
+        let revoked = link.revoked.revoked_names().ok()?;
+        link.settings.tls.channel_with_revoked(address, revoked).ok()
+    };
+    run_blocking(|| link.settings.coordinators.iter().filter_map(dial).collect())
 }
 
 async fn renew(tls: &certificate_files::TlsFiles, channel: Channel) -> Result<u64, String> {

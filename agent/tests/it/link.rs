@@ -69,6 +69,18 @@ async fn a_host_is_staged_upgraded_and_closed_and_all_of_it_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_certificate_is_renewed_without_a_session() {
+    let site = AgentDir::with_certificate_for(Duration::from_secs(10 * 60 * 60));
+    let until_ms = || site.files("agent").validity().unwrap().until_ms;
+    let before = until_ms();
+    let coordinator = Coordinator::start(&site).await;
+    coordinator.world(|world| world.leads = false);
+    let agent = RunningAgent::start(&site.configure(&[coordinator.address()]));
+    double::eventually("the certificate is renewed", || until_ms() > before).await;
+    agent.kill().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_that_ends_soon_is_renewed_by_itself() {
     let site = AgentDir::with_certificate_for(Duration::from_secs(10 * 60 * 60));
     let until_ms = || site.files("agent").validity().unwrap().until_ms;

@@ -4,6 +4,7 @@
 mod config;
 
 use std::{
+    collections::BTreeSet,
     path::{Path, PathBuf},
     sync::{
         Mutex,
@@ -25,6 +26,7 @@ use grayfin_proto::{
         Document, Empty, Greeting, admission_client::AdmissionClient,
         operator_client::OperatorClient,
     },
+    wire::{self, VERSION},
 };
 use grayfin_types::Code;
 use serde::de::DeserializeOwned;
@@ -119,6 +121,8 @@ pub(crate) struct Client {
     learned: Mutex<Vec<String>>,
     /// The coordinator that responded last, or was named as the leader.
     preferred: Mutex<String>,
+    /// The coordinators that are known to be of this release.
+    same_release: Mutex<BTreeSet<String>>,
     revoked: Option<RevocationFile>,
     /// A coordinator has responded: the addresses and certificate are right, and later errors may
     /// be transient.
@@ -181,6 +185,7 @@ impl Client {
             addresses,
             learned,
             preferred,
+            same_release: Mutex::default(),
             revoked,
             has_responded,
             silent,
@@ -386,17 +391,46 @@ impl Client {
             Err(error) => return Attempt::Refused(error),
         };
 
-        match timeout(limit, call(channel)).await {
+        let checked_call = async {
+            match self.check_release(address, channel.clone()).await? {
+                Some(mismatch) => Ok(Err(mismatch)),
+                None => call(channel).await.map(Ok),
+            }
+        };
+        match timeout(limit, checked_call).await {
             Err(_) => Attempt::Lost(NoResponse::transient(
                 address,
                 &format!("no answer in {} s", limit.as_secs()),
             )),
-            Ok(Ok(response)) if response.metadata().contains_key(STALE) => {
+            Ok(Ok(Ok(response))) if response.metadata().contains_key(STALE) => {
                 Attempt::Old(response.into_inner())
             }
-            Ok(Ok(response)) => Attempt::Answer(response.into_inner()),
+            Ok(Ok(Ok(response))) => Attempt::Answer(response.into_inner()),
+            Ok(Ok(Err(mismatch))) => Attempt::Lost(mismatch),
             Ok(Err(status)) => classify_status(address, &status),
         }
+    }
+
+    /// Asks a coordinator for its version, once. One of an older release would carry out a request
+    /// without the checks that this program promises. Another member of its group may be upgraded
+    /// already, so a mismatch rules out only this one.
+    async fn check_release(
+        &self,
+        address: &str,
+        channel: Channel,
+    ) -> Result<Option<NoResponse>, Status> {
+        if self.same_release.lock().is_ok_and(|it| it.contains(address)) {
+            return Ok(None);
+        }
+        let greeting = AdmissionClient::new(channel).greet(Empty {}).await?.into_inner();
+        if !wire::is_same_release(&greeting.version) {
+            return Ok(Some(NoResponse::other_release(address, &greeting.version)));
+        }
+
+        if let Ok(mut same_release) = self.same_release.lock() {
+            same_release.insert(address.to_owned());
+        }
+        Ok(None)
     }
 }
 
@@ -501,6 +535,16 @@ pub(crate) fn prefix_address(address: &str, why: &str) -> String {
 impl NoResponse {
     fn transient(address: &str, why: &str) -> Self {
         Self { why: prefix_address(address, why), is_permanent: false, refused: false, hint: None }
+    }
+
+    fn other_release(address: &str, version: &str) -> Self {
+        let why = if version.is_empty() {
+            format!("`{address}` runs an older release of Grayfin, and this program is {VERSION}")
+        } else {
+            format!("`{address}` runs Grayfin {version}, and this program is {VERSION}")
+        };
+        let hint = Some("install the same release on both, the coordinators first");
+        Self { why, is_permanent: true, refused: false, hint }
     }
 
     fn from_connect_error(error: &ConnectError) -> Self {

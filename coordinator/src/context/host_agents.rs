@@ -1,6 +1,7 @@
 //! The connected host agents, and the requests that are resent to them until they respond.
 
 mod refusals;
+mod version_mismatch;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -25,6 +26,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tonic::Status;
 
 pub use self::refusals::Refusals;
+pub(crate) use self::version_mismatch::VersionMismatch;
 use crate::raft::monotonic_ms;
 
 /// An unanswered order or promise request is resent after this: the session is up, so either the
@@ -786,7 +788,7 @@ mod tests {
             "no capacity for `db1`",
         );
         refusals.record_status(&host(), &full);
-        let (code, why) = refusals.reason_for(&host()).unwrap();
+        let (code, why) = refusals.reason_for(&host(), &State::default()).unwrap();
         assert_eq!(code, Code::TooManyHosts);
         assert!(why.contains("no capacity for `db1`"), "{why}");
     }

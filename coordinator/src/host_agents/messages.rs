@@ -33,7 +33,7 @@ use crate::{
     auth,
     context::{
         CoordinatorContext,
-        host_agents::{Outgoing, committed_message, to_host},
+        host_agents::{Outgoing, VersionMismatch, committed_message, to_host},
     },
     raft::{StoreRefusal, monotonic_ms},
 };
@@ -99,13 +99,6 @@ impl Peer {
     /// Checks a hello against the certificate's identity.
     pub(crate) fn handshake(holder: CertHolder, hello: &Hello) -> Result<Self, Error> {
         let CertHolder { host, generation, clusters: allowed_clusters } = holder;
-        if hello.wire != WIRE {
-            return Err(Error::Malformed(format!(
-                "the host agent of `{host}` does not fit this coordinator (wire version {}, not \
-                 {WIRE}): upgrade the older side",
-                hello.wire
-            )));
-        }
         if hello.host != host.as_str() {
             return Err(Error::Identity(format!(
                 "the certificate is of `{host}`, but the host agent says it is on `{}`: correct \
@@ -336,6 +329,26 @@ impl Peer {
             ))
         })
     }
+}
+
+/// Refuses a host agent of another release. Every coordinator does so at once: after a redirect to
+/// the leader, the host agent would retry without a backoff.
+pub(crate) fn reject_other_release(
+    ctx: &CoordinatorContext,
+    host: &HostId,
+    hello: &Hello,
+) -> Result<(), Status> {
+    if hello.wire == WIRE {
+        ctx.refusals.clear_version_mismatch(host);
+        return Ok(());
+    }
+    let mismatch = VersionMismatch {
+        agent_version: truncate_to(&hello.agent_version, 64),
+        is_agent_newer: hello.wire > WIRE,
+    };
+    let why = mismatch.describe(host, &ctx.store.state());
+    ctx.refusals.record_version_mismatch(host, mismatch);
+    Err(auth::status_with(Code::AgentMissing, tonic::Code::PermissionDenied, &why))
 }
 
 /// Parses the fencing tokens that the agent has promised for other hosts.
@@ -722,7 +735,6 @@ mod tests {
             greet(&Hello { host: "db2".to_owned(), ..hello() }),
             Err(Error::Identity(_))
         ));
-        assert!(matches!(greet(&Hello { wire: WIRE + 1, ..hello() }), Err(Error::Malformed(_))));
         let peer = greet(&hello()).unwrap();
         let answer = v1::PromiseAnswer { cluster: "other".to_owned(), ..Default::default() };
         assert!(matches!(peer.parse_promise_answer(&answer), Err(Error::Identity(_))));

@@ -200,6 +200,7 @@ async fn accept_session(
         return Err(Status::invalid_argument("GF0703: a session begins with a hello"));
     };
 
+    messages::reject_other_release(ctx, &holder.host, &hello)?;
     let names_clusters = !holder.clusters.is_empty();
     let peer = Peer::handshake(holder, &hello).map_err(|e| e.to_status())?;
     if !wait_until_driving(ctx).await {

@@ -35,6 +35,8 @@ metrics! {
         => "When this coordinator's certificate expires.",
     HostConnected: "grayfin_host_connected" ["cluster", "host"]
         => "1 if the host agent is connected.",
+    HostVersionMismatch: "grayfin_host_version_mismatch" ["cluster", "host", "agent_version", "coordinator_version"]
+        => "1 while the host agent is refused because it is of another release of Grayfin.",
     HostLocked: "grayfin_host_locked" ["cluster", "host"]
         => "1 while the host is locked, also in a halt.",
     HostFailed: "grayfin_host_failed" ["cluster", "host"]

@@ -4,18 +4,30 @@
 use std::sync::Arc;
 
 use fake_agent::Dialect;
-use grayfin_proto::v1::{Empty, RolloutName};
+use grayfin_coordinator::api::v1::{
+    ListClustersRequest, cluster_service_client::ClusterServiceClient,
+};
+use grayfin_proto::{
+    certificates::Identity,
+    v1::{
+        Empty, Hello, RolloutName, admission_client::AdmissionClient,
+        host_agent_link_client::HostAgentLinkClient, operator_client::OperatorClient,
+    },
+    wire::{VERSION, WIRE},
+};
 use grayfin_types::{
-    Code,
+    Code, Generation,
     events::{Event, EventBody},
     rollout::{HostInfo, RolloutState, RolloutStatus},
 };
+use tonic::transport::{Certificate, Channel, ClientTlsConfig};
 
 use crate::{
+    cli::grayfin,
     common,
-    coordinator::{end_of, operator, read},
+    coordinator::{end_of, operator, read, wish},
     rollout::{Lab, check_gapless, follow, is_final},
-    world::{Agent, agent_of_build, host},
+    world::{Agent, NEW, agent_of_build, host},
 };
 
 /// A lab whose host agents are of these builds.
@@ -122,22 +134,77 @@ fn a_build_that_cannot_be_understood_holds_its_host_until_it_can() {
 }
 
 #[test]
-fn both_sides_of_a_wire_version_are_told_what_to_do() {
+fn a_host_agent_of_another_release_is_refused_and_named_with_both_versions() {
     let lab = lab([Dialect::Same; 3]);
     common::process(async {
         let (_running, fakes) = lab.up().await;
         drop(fakes);
         let db1 = fake(&lab, "db1");
-        for wire in [grayfin_proto::WIRE + 1, grayfin_proto::WIRE - 1] {
-            let hello = grayfin_proto::v1::Hello { wire, ..db1.hello() };
-            let refused = db1.connect(hello).await.unwrap_err();
-            let words = refused.message();
-            assert!(
-                words.contains(&format!("wire version {wire}"))
-                    && words.contains("upgrade the older side"),
-                "{words}"
-            );
+        let is_gone = async || host_lines(&lab).await.iter().all(|it| !it.connected).then_some(());
+        common::until_told("the sessions to end", is_gone).await;
+
+        for (wire, version, remedy) in [
+            (1, "0.5.0", format!("install Grayfin {VERSION} on db1")),
+            (WIRE + 1, "9.9.0", "install Grayfin 9.9.0 on the coordinators".to_owned()),
+        ] {
+            let hello = Hello { wire, agent_version: version.to_owned(), ..db1.hello() };
+            let refusal = db1.connect(hello).await.unwrap_err();
+            assert_eq!(refusal.code(), tonic::Code::PermissionDenied);
+
+            let hosts = grayfin(&lab, &["hosts"]).await.out;
+            let preflight = grayfin(&lab, &["preflight", "--to", NEW]).await.out;
+            for text in [refusal.message(), &hosts, &preflight] {
+                let text = Vec::from_iter(text.split_whitespace()).join(" ");
+                let versions = format!("db1 runs Grayfin {version}, and the coordinator {VERSION}");
+                assert!(text.contains(&versions) && text.contains(&remedy), "{text}");
+            }
         }
+
+        drop(db1.connect(db1.hello()).await.unwrap());
+        assert!(!grayfin(&lab, &["hosts"]).await.out.contains("9.9.0"));
+    });
+}
+
+/// A channel that names no version, as those of 0.5.0.
+fn anonymous_channel(lab: &Lab, identity: &Identity) -> Channel {
+    let files = lab.pki.files(identity);
+    let pem = |path| std::fs::read(path).unwrap();
+    let tls = ClientTlsConfig::new()
+        .ca_certificate(Certificate::from_pem(pem(&files.ca)))
+        .identity(tonic::transport::Identity::from_pem(pem(&files.cert), pem(&files.key)))
+        .domain_name(grayfin_proto::COORDINATOR_NAME);
+    let endpoint = Channel::from_shared(format!("https://127.0.0.1:{}", lab.port)).unwrap();
+    endpoint.tls_config(tls).unwrap().connect_lazy()
+}
+
+#[test]
+fn another_release_reaches_only_the_greeting_the_public_api_and_the_renewal() {
+    let lab = lab([Dialect::Same; 3]);
+    common::process(async {
+        let (_running, _fakes) = lab.up().await;
+        let channel = anonymous_channel(&lab, &Identity::Operator("ann".to_owned()));
+        let refusal = OperatorClient::new(channel.clone()).start(wish("wish")).await.unwrap_err();
+        assert!(refusal.message().contains(&format!("runs Grayfin {VERSION}")), "{refusal}");
+
+        let greeting = AdmissionClient::new(channel.clone()).greet(Empty {}).await.unwrap();
+        assert_eq!(greeting.get_ref().version, VERSION);
+        let mut api = ClusterServiceClient::new(channel);
+        api.list_clusters(ListClustersRequest::default()).await.unwrap();
+
+        // This coordinator has no CA, which only the handler knows.
+        let agent = Identity::HostAgent { host: host("db1"), generation: Generation(1) };
+        let mut link = HostAgentLinkClient::new(anonymous_channel(&lab, &agent));
+        let refusal = link.renew_certificate(Empty {}).await.unwrap_err();
+        assert!(refusal.message().contains("`issuer_dir`"), "{refusal}");
+    });
+}
+
+#[test]
+fn a_document_of_a_newer_schema_is_refused_with_the_remedy() {
+    let lab = lab([Dialect::Same; 3]);
+    common::process(async {
+        let (_running, fakes) = lab.up().await;
+        drop(fakes);
         let beyond = agent_of_build(
             &lab.world,
             &host("db1"),

@@ -20,10 +20,14 @@ use grayfin_types::{Code, HostId, host::Problem, rollout::HostInfo};
 use parking_lot::Mutex;
 use tonic::Status;
 
+use super::version_mismatch::VersionMismatch;
 use crate::{config::Config, raft::uptime_ms};
 
 /// A refused host agent retries at least every half minute.
 const REMEMBERED: Duration = Duration::from_secs(150);
+
+/// A host agent of another release tries up to five coordinators in turn, each within a minute.
+const MISMATCH_REMEMBERED: Duration = Duration::from_secs(330);
 
 /// A client that rejects our certificate is anonymous. This many attempts rule out a human.
 const TRIES_MIN: u32 = 3;
@@ -52,6 +56,7 @@ pub(super) struct DuplicateAgent {
 #[derive(Debug, Default)]
 pub struct Refusals {
     logged: Mutex<BTreeMap<HostId, LoggedRefusal>>,
+    mismatches: Mutex<BTreeMap<HostId, (VersionMismatch, Instant)>>,
     pub(super) doubles: Mutex<BTreeMap<HostId, DuplicateAgent>>,
     server: OnceLock<server::TlsServer>,
 }
@@ -79,7 +84,7 @@ impl Refusals {
             // This coordinator is at capacity.
             tonic::Code::ResourceExhausted,
         ];
-        if !refusal_codes.contains(&status.code()) {
+        if !refusal_codes.contains(&status.code()) || self.mismatches.lock().contains_key(host) {
             return;
         }
 
@@ -88,6 +93,21 @@ impl Refusals {
             text.split_once(": ").and_then(|(code, why)| Some((Code::from_text(code)?, why)));
         let (code, why) = parsed.unwrap_or((Code::BadIdentity, text));
         self.record(host, code, format!("its agent runs and is refused: {why}"));
+    }
+
+    pub(crate) fn record_version_mismatch(&self, host: &HostId, mismatch: VersionMismatch) {
+        self.mismatches.lock().insert(host.clone(), (mismatch, Instant::now()));
+    }
+
+    pub(crate) fn clear_version_mismatch(&self, host: &HostId) {
+        self.mismatches.lock().remove(host);
+    }
+
+    /// The host agents that were lately refused for their release.
+    pub(crate) fn version_mismatches(&self) -> BTreeMap<HostId, VersionMismatch> {
+        let mut mismatches = self.mismatches.lock();
+        mismatches.retain(|_, (_, at)| at.elapsed() < MISMATCH_REMEMBERED);
+        mismatches.iter().map(|(host, (mismatch, _))| (host.clone(), mismatch.clone())).collect()
     }
 
     /// Records that a host's agent refuses these coordinators.
@@ -118,7 +138,10 @@ impl Refusals {
     }
 
     /// Returns why a host's agent has no session.
-    pub(crate) fn reason_for(&self, host: &HostId) -> Option<(Code, String)> {
+    pub(crate) fn reason_for(&self, host: &HostId, state: &State) -> Option<(Code, String)> {
+        if let Some(mismatch) = self.version_mismatches().get(host) {
+            return Some((Code::AgentMissing, mismatch.describe(host, state)));
+        }
         let logged = self.logged.lock();
         let recent = logged.get(host).filter(|it| it.at.elapsed() < REMEMBERED);
         recent.map(|it| (it.code, it.why.clone()))
@@ -131,6 +154,10 @@ impl Refusals {
             let logged = self.logged.lock();
             let recent = logged.iter().filter(|(_, it)| it.at.elapsed() < REMEMBERED);
             refusals.extend(recent.map(|(host, it)| (host.clone(), it.code, it.why.clone())));
+        }
+        for (host, mismatch) in self.version_mismatches() {
+            let why = mismatch.describe(&host, state);
+            refusals.push((host, Code::AgentMissing, why));
         }
         let rejected_clients =
             self.server.get().map(server::TlsServer::rejected_clients).unwrap_or_default();
@@ -152,6 +179,13 @@ impl Refusals {
             match existing {
                 Some(line) => line.problems.push(problem),
                 None => lines.push(unknown_host_line(host, problem)),
+            }
+        }
+
+        let mut mismatches = self.version_mismatches();
+        for line in lines.iter_mut().filter(|line| !line.connected) {
+            if let Some(mismatch) = mismatches.remove(&line.host) {
+                line.agent_version = mismatch.agent_version;
             }
         }
 

@@ -63,11 +63,7 @@ impl Lab {
             return Ok(());
         }
         for node in report.nodes.iter().filter(|node| !disturbed.contains(&node.host)) {
-            let mut changes = node.changed_surroundings();
-            // Up to 0.4.0, a host agent starts nodes with the `path` of its configuration.
-            if self.options().other.contains(&Target::Agent(self.host_number(&node.host)?)) {
-                changes.retain(|change| !change.starts_with("$PATH:"));
-            }
+            let changes = node.changed_surroundings();
             anyhow::ensure!(changes.is_empty(), "`{}` is not as it was: {changes:?}", node.alias);
         }
         Ok(())

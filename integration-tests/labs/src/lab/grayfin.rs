@@ -302,7 +302,7 @@ impl Lab {
         &self,
         arguments: impl IntoIterator<Item = S>,
     ) -> tokio::process::Command {
-        let mut command = tokio::process::Command::new(self.paths.bin_dir().join(COORDINATOR));
+        let mut command = tokio::process::Command::new(self.command_line());
         command
             .args(arguments)
             .envs(self.grayfin_environment())
@@ -312,6 +312,13 @@ impl Lab {
             .stdin(std::process::Stdio::null())
             .kill_on_drop(true);
         command
+    }
+
+    /// The command line of the first coordinator's build: it refuses any other release.
+    fn command_line(&self) -> PathBuf {
+        let machine = self.coordinator(1).ok().filter(|_| self.spec.options.other_build.is_some());
+        let installed = machine.map(|it| self.paths.machine_bin_dir(&it.name).join(COORDINATOR));
+        installed.filter(|it| it.exists()).unwrap_or_else(|| self.paths.bin_dir().join(COORDINATOR))
     }
 
     /// Waits until every host agent is connected to the coordinators.

@@ -1,4 +1,4 @@
-//! Parts of two builds in one cluster: an older release is upgraded to this build, in the middle of a
+//! An older release is upgraded to this build, in the middle of a
 //! rollout too, and what this one wrote is met by the older one.
 //!
 //! `GRAYFIN_OLDER_BUILD` names the directory with the older `grayfin` and `grayfin-agent`, development
@@ -22,6 +22,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use grayfin_agent::{ledger::Ledger, testing::take_turn};
 use grayfin_agent_core::entries::VERSION as LEDGER_FORMAT;
+use grayfin_proto::wire::VERSION;
 use grayfin_types::rollout::{HostPhase, RolloutState};
 use lab_harness::observer::Observer;
 use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, RESTART_INTERVAL_S, TO};
@@ -48,6 +49,7 @@ const _: () = assert!(LEDGER_FORMAT == 11, "name the option that came with the n
 
 const AGENTS: [Target; 3] = [Target::Agent(1), Target::Agent(2), Target::Agent(3)];
 const COORDINATOR: Target = Target::Coordinator(1);
+const ALL_PARTS: [Target; 4] = [COORDINATOR, Target::Agent(1), Target::Agent(2), Target::Agent(3)];
 const GROUP: [Target; 3] = [COORDINATOR, Target::Coordinator(2), Target::Coordinator(3)];
 
 /// Runs a test in a lab in which these parts are of the older build, with as many coordinators as are
@@ -117,48 +119,11 @@ async fn ends_well(lab: &Lab, id: &str, observer: Observer) -> anyhow::Result<()
     lab.ensure_controllers_restored(RESTART_INTERVAL_S).await
 }
 
-/// A whole rollout in which nothing is replaced.
-async fn rolls_out(older: &[Target]) {
-    in_mixed_lab(older, async |lab, _| {
-        let observer = lab.observer()?;
-        let id = start(lab).await?;
-        ends_well(lab, &id, observer).await
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn older_host_agents_under_this_coordinator() {
-    rolls_out(&AGENTS).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn an_older_coordinator_over_these_host_agents() {
-    rolls_out(&[COORDINATOR]).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn host_agents_of_both_under_this_coordinator() {
-    rolls_out(&AGENTS[..1]).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn host_agents_of_both_under_an_older_coordinator() {
-    rolls_out(&[COORDINATOR, Target::Agent(2)]).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn the_turn_of_an_older_command_line_outlives_reboots_of_an_older_host_agent() {
-    in_mixed_lab(&AGENTS, async |lab, older| {
-        let playbook = crate::rollouts::other_tools::take_turn_with(lab, older, 2)?;
-        crate::rollouts::other_tools::outlives_reboots(lab, playbook).await
-    })
-    .await;
+async fn upgrade_grayfin(lab: &Lab) -> anyhow::Result<()> {
+    for part in &ALL_PARTS {
+        lab.replace(part, &lab.paths().bin_dir()).await?;
+    }
+    lab.wait_hosts_connected().await
 }
 
 /// All parts are upgraded in this order while the first host is down, its lock open.
@@ -170,40 +135,53 @@ async fn upgraded_under_an_open_lock(order: [&[Target]; 2]) {
         lab.wait_agent_stopped(hosts[0]).await?;
         for part in order.concat() {
             lab.replace(&part, &lab.paths().bin_dir()).await?;
+            if part == COORDINATOR && order[0] == [COORDINATOR] {
+                ensure_refusal_is_explained(lab, &hosts).await?;
+            }
         }
         ends_well(lab, &id, observer).await
     })
     .await;
 }
 
+/// The first host is locked, and its agent stands still. Those of the others call, and are refused.
+async fn ensure_refusal_is_explained(lab: &Lab, hosts: &[u8]) -> anyhow::Result<()> {
+    let refused = &lab.host(hosts[1])?.name;
+    let phrases = [&format!("install Grayfin {VERSION} on {refused}"), "stays suspended"];
+    for command in [&["hosts"][..], &["preflight", "--to", TO]] {
+        let screen = wait::until("the refusal to be explained", NOTICE_LIMIT, || async {
+            let screen = lab.cli(command).await.map_err(|error| format!("{error:#}"))?.out;
+            let words = Vec::from_iter(screen.split_whitespace()).join(" ");
+            if phrases.iter().all(|it| words.contains(it)) { Ok(screen) } else { Err(screen) }
+        });
+        suite::print_line(&screen.await?);
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn units_that_an_older_host_agent_has_masked_come_back_after_an_upgrade_and_an_undo() {
-    in_mixed_lab_with(units::options(), &AGENTS, async |lab, _| {
+async fn units_that_an_older_host_agent_has_masked_come_back_after_an_undo() {
+    in_mixed_lab_with(units::options(), &ALL_PARTS, async |lab, _| {
         units::install(lab).await?;
-        let hosts = lab.arm_stop_points(&[DOWN_AT, "act.execute.backup.before"]).await?;
+        let hosts = lab.arm_stop_points(&["act.execute.backup.before"]).await?;
         let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
         lab.wait_agent_stopped(hosts[0]).await?;
-        lab.replace(&Target::Agent(hosts[0]), &lab.paths().bin_dir()).await?;
 
-        // The second host's backup fails, so the new host agent undoes the stop.
-        lab.wait_agent_stopped(hosts[1]).await?;
-        let backups = lab.paths().backups(&lab.host(hosts[1])?.name, lab.cluster());
-        lab.set_read_only(hosts[1], &backups).await?;
-        lab.replace(&Target::Agent(hosts[1]), &lab.paths().bin_dir()).await?;
+        // The backup fails, so the new host agent undoes the stop.
+        let backups = lab.paths().backups(&lab.host(hosts[0])?.name, lab.cluster());
+        lab.set_read_only(hosts[0], &backups).await?;
+        upgrade_grayfin(lab).await?;
         lab.wait_halted(&id, &["Read-only file system"]).await?;
-        lab.set_writable(hosts[1], &backups).await?;
+        lab.set_writable(hosts[0], &backups).await?;
         lab.steer("abort", &id).await?;
         lab.wait_state(&id, RolloutState::Aborted).await?;
         lab.wait_healthy().await?;
 
         let versions = lab.versions().await?;
-        for (host, expected) in [(hosts[0], TO), (hosts[1], FROM)] {
-            let node = lab.alias(host, Role::DataNode)?;
-            ensure!(versions.get(&node).is_some_and(|it| it == expected), "{versions:?}");
-            units::ensure_restored(lab, host)?;
-        }
-        Ok(())
+        let node = lab.alias(hosts[0], Role::DataNode)?;
+        ensure!(versions.get(&node).is_some_and(|it| it == FROM), "{versions:?}");
+        units::ensure_restored(lab, hosts[0])
     })
     .await;
 }
@@ -354,7 +332,7 @@ async fn an_older_part_leaves_alone_what_it_cannot_read() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_newer_coordinator_does_not_go_on_where_an_older_one_was_killed() {
-    in_mixed_lab(&[COORDINATOR], async |lab, older| {
+    in_mixed_lab(&ALL_PARTS, async |lab, older| {
         let observer = lab.observer()?;
         let id = start(lab).await?;
         lab.kill(&COORDINATOR).await?;
@@ -363,7 +341,7 @@ async fn a_newer_coordinator_does_not_go_on_where_an_older_one_was_killed() {
         ensure!(refused, "it applied what the older one had decided");
         lab.replace(&COORDINATOR, older).await?;
         lab.wait_hosts_connected().await?;
-        lab.replace(&COORDINATOR, &newer).await?;
+        upgrade_grayfin(lab).await?;
         ends_well(lab, &id, observer).await
     })
     .await;
@@ -375,22 +353,12 @@ async fn has_option(build: &Path, subcommand: &str, option: &str) -> anyhow::Res
     Ok(String::from_utf8(output.stdout)?.contains(option))
 }
 
-/// A build without `--leave-down` says so. With any, this one ends the rollout that the older one has halted.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_host_that_an_older_build_has_trapped_is_freed() {
-    let parts = [&AGENTS[..], &[COORDINATOR]].concat();
-    in_mixed_lab_with(repair::options(), &parts, async |lab, older| {
-        let (id, host) = repair::fail_to_start(lab, Role::DataNode).await?;
-        for (part, advice) in
-            [(COORDINATOR, "coordinators are too old"), (Target::Agent(host), "upgrade it")]
-        {
-            if !has_option(older, "abort", "--leave-down").await? {
-                ensure!(repair::leave_down(lab, &id, 1).await?.contains(advice));
-            }
-            lab.replace(&part, &lab.paths().bin_dir()).await?;
-            lab.wait_hosts_connected().await?;
-        }
+    in_mixed_lab_with(repair::options(), &ALL_PARTS, async |lab, _| {
+        let (id, _) = repair::fail_to_start(lab, Role::DataNode).await?;
+        upgrade_grayfin(lab).await?;
         repair::leave_down(lab, &id, 0).await?;
         repair::roll_out_fix(lab).await?;
         lab.ensure_controllers_restored(RESTART_INTERVAL_S).await
@@ -400,13 +368,9 @@ async fn a_host_that_an_older_build_has_trapped_is_freed() {
 
 /// The older build halts at a node of this role, and then every part of Grayfin is upgraded.
 async fn after_an_older_halt(role: Role, test: impl AsyncFnOnce(&Lab) -> anyhow::Result<()>) {
-    let parts = [&AGENTS[..], &[COORDINATOR]].concat();
-    in_mixed_lab_with(repair::options(), &parts, async |lab, _| {
+    in_mixed_lab_with(repair::options(), &ALL_PARTS, async |lab, _| {
         repair::fail_to_start(lab, role).await?;
-        for part in &parts {
-            lab.replace(part, &lab.paths().bin_dir()).await?;
-        }
-        lab.wait_hosts_connected().await?;
+        upgrade_grayfin(lab).await?;
         let output = repair::run(lab, &["explain"], 0).await?;
         ensure!(output.contains("choose a way out") && !output.contains("fix the cause"));
         test(lab).await?;
@@ -440,36 +404,22 @@ async fn the_halt_of_an_older_build_is_continued() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn the_pause_of_an_older_build_gets_alarms_that_its_command_line_shows() {
-    let parts = [&AGENTS[..], &[COORDINATOR]].concat();
-    in_mixed_lab(&parts, async |lab, older| {
+async fn the_pause_of_an_older_build_gets_alarms_and_its_command_line_is_refused() {
+    in_mixed_lab(&ALL_PARTS, async |lab, older| {
         let file = tell(lab).await?;
         let (id, _, next) = alarms::pause_after_first(lab).await?;
-        for part in &parts {
-            lab.replace(part, &lab.paths().bin_dir()).await?;
-        }
-        lab.wait_hosts_connected().await?;
-        let older_cli = async |verb: &str| {
-            let mut command = tokio::process::Command::new(older.join("grayfin"));
-            let output = command
-                .envs(lab.grayfin_environment())
-                .args(["rollout", verb, &id])
-                .output()
-                .await?;
-            let text = String::from_utf8(output.stdout)?;
-            ensure!(output.status.success() && text.contains("GF0442"), "{text}");
-            Ok(())
-        };
+        upgrade_grayfin(lab).await?;
+        let refusal = run_older(lab, older, &["rollout", "resume", &id]).await.err();
+        let refusal = refusal.context("the older command line was obeyed")?.to_string();
+        ensure!(refusal.contains(VERSION), "{refusal}");
 
         lab.kill(&Target::Host(next)).await?;
         alarms::wait_for_notification(&file, "needs you now").await?;
-        older_cli("status").await?;
 
         lab.lose_power(next, &std::collections::BTreeMap::new()).await?;
         lab.boot(next).await?;
         lab.steer("resume", &id).await?;
         lab.wait_state(&id, RolloutState::Succeeded).await?;
-        older_cli("watch").await?;
         goals::ensure_healthy(lab, TO).await
     })
     .await;
@@ -486,8 +436,7 @@ async fn run_older(lab: &Lab, older: &Path, arguments: &[&str]) -> anyhow::Resul
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn the_certificates_and_revocations_of_an_older_build_stay_in_force() {
-    let parts = [&AGENTS[..], &[COORDINATOR]].concat();
-    in_mixed_lab(&parts, async |lab, older| {
+    in_mixed_lab(&ALL_PARTS, async |lab, older| {
         let pki = lab.paths().pki().display().to_string();
         let host = &lab.host(1)?.name;
         for extension in ["pem", "key"] {
@@ -501,10 +450,7 @@ async fn the_certificates_and_revocations_of_an_older_build_stay_in_force() {
         let revoked = format!("{pki}/left.pem");
         run_older(lab, older, &["coordinator", "revoke", &revoked, "--reason", "left"]).await?;
 
-        for part in &parts {
-            lab.replace(part, &lab.paths().bin_dir()).await?;
-        }
-        lab.wait_hosts_connected().await?;
+        upgrade_grayfin(lab).await?;
         let freeze_as = async |name: &str, code| {
             let [cert, key] = ["pem", "key"].map(|extension| format!("{pki}/{name}.{extension}"));
             let mut command =
@@ -523,35 +469,6 @@ async fn the_certificates_and_revocations_of_an_older_build_stay_in_force() {
         lab.wait_hosts_connected().await?;
         ensure!(freeze_as("left", 1).await?.contains("revoked"));
         freeze_as("stays", 0).await.map(drop)
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn the_alarm_for_an_older_host_agent_names_the_start_script_and_the_account() {
-    in_mixed_lab(&AGENTS, async |lab, _| {
-        let file = tell(lab).await?;
-        let (id, _, next) = alarms::pause_after_first(lab).await?;
-        lab.kill(&Target::Node(lab.alias(next, Role::Controller)?)).await?;
-
-        let alarm = alarms::wait_for_notification(&file, "needs you now").await?;
-        let remedy = alarm["remedy"].as_str().context("no remedy")?;
-        let quoted = remedy.split('`').nth(1).context("no command")?;
-        // Up to 0.3.0, a host agent does not report the whole start command.
-        let command = if remedy.contains("as DolphinDB's account and not as root") {
-            let host = lab.host(next)?;
-            let work_dir = lab.paths().work(&host.name, lab.cluster());
-            format!("cd {} && {}sh {quoted}", work_dir.display(), lab.database_user_prefix(host))
-        } else {
-            quoted.to_owned()
-        };
-        lab.shell(next, &command).await?;
-
-        lab.wait_healthy().await?;
-        lab.steer("resume", &id).await?;
-        lab.wait_state(&id, RolloutState::Succeeded).await?;
-        goals::ensure_healthy(lab, TO).await
     })
     .await;
 }

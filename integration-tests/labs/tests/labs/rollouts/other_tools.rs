@@ -3,7 +3,6 @@
 //! Could run on a real cluster.
 
 use std::fs;
-use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context, ensure};
@@ -81,14 +80,9 @@ async fn no_host_goes_down_while_a_package_manager_works_on_another_one() {
 
 /// Takes a turn for a command that says when it has begun, and ends with its input.
 fn take_turn(lab: &Lab, host: u8) -> anyhow::Result<Child> {
-    take_turn_with(lab, &lab.paths().bin_dir(), host)
-}
-
-/// The same with the command line of any build.
-pub(crate) fn take_turn_with(lab: &Lab, build: &Path, host: u8) -> anyhow::Result<Child> {
     let name = &lab.host(host)?.name;
     let command = format!(": > {}/began-{host}; read -r _; exit 7", lab.paths().root().display());
-    let mut turn = Command::new(build.join("grayfin"));
+    let mut turn = Command::new(lab.paths().bin_dir().join("grayfin"));
     turn.args(["turn", name, "--", "sh", "-c", &command, "hunter2"]).kill_on_drop(true);
     turn.envs(lab.grayfin_environment()).env("XDG_STATE_HOME", lab.paths().pki().join("state"));
     Ok(turn.stdin(Stdio::piped()).spawn()?)
@@ -182,7 +176,7 @@ async fn tools_take_turns_and_a_turn_ends_by_proof() {
 const NEXT_TURN: [&str; 6] = ["turn", "host45", "--wait", "15s", "--", "true"];
 
 /// The command of host 2 runs on elsewhere while that host reboots twice, as a playbook does.
-pub(crate) async fn outlives_reboots(lab: &Lab, mut playbook: Child) -> anyhow::Result<()> {
+async fn outlives_reboots(lab: &Lab, mut playbook: Child) -> anyhow::Result<()> {
     let observer = lab.observer()?;
     let id = begun(lab, 2).await?;
     lab.lose_power(2, &[].into()).await?;
