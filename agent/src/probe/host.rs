@@ -469,6 +469,7 @@ impl Prober {
 
         let mut memory =
             self.merge_subscriptions(topology, inventories.await, &running, &startup, full).await;
+        self.apply_flows(&mut memory.objects);
         memory::add_publisher_peers(&mut memory, &startup.stream_groups);
         self.0.host_cache.state().memory = Some((Instant::now(), identities, memory.clone()));
         Ok(memory)

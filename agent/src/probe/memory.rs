@@ -9,7 +9,9 @@ use std::{
 use grayfin_proto::client::error_chain;
 use grayfin_types::{
     NodeAlias, ObjectKind,
-    host::{MemoryGap, MemoryInventory, MemoryObject, NodeSpec, ProcessIdentity, job_stem},
+    host::{
+        MemoryGap, MemoryInventory, MemoryObject, NodeSpec, ProcessIdentity, Unpersisted, job_stem,
+    },
     subscriptions::publisher_peers,
 };
 
@@ -175,8 +177,13 @@ impl ObjectCollector<'_> {
     /// Records shared tables, shared dictionaries and stream tables. `shared` is the response of
     /// `objs`. Stream tables are found if either `objs` or `getStreamTables` is readable.
     async fn query_tables(&mut self, shared: Result<&Table, String>) -> Result<(), String> {
+        let mut row_counts = shared.as_ref().map(|it| count_rows(it, "rows")).unwrap_or_default();
         let (streams, persisted) = match self.ask(&GET_STREAM_TABLES, &[Value::int(0)]).await {
-            Ok(value) => loaded_stream_tables(as_table(&GET_STREAM_TABLES, &value)?),
+            Ok(value) => {
+                let tables = as_table(&GET_STREAM_TABLES, &value)?;
+                row_counts.extend(count_rows(tables, "rowsInMemory"));
+                loaded_stream_tables(tables)
+            }
             // Fall back to the object's type. No stream table then counts as replicated by a Raft
             // group.
             Err(error) if error.is_unreadable() => {
@@ -189,11 +196,13 @@ impl ObjectCollector<'_> {
             Err(error) => return Err(describe_failure(self.spec, &GET_STREAM_TABLES, &error)),
         };
 
+        let rows = |name: &str| Some(Unpersisted::from_rows(row_counts.get(name).copied()));
         match shared {
             Ok(shared) => {
-                let tables = shared_objects(shared, "TABLE").into_iter();
-                self.add("shared_table", tables.filter(|name| !streams.contains(name)).collect());
-                self.add("shared_dict", shared_objects(shared, "DICTIONARY"));
+                let mut tables = shared_objects(shared, "TABLE");
+                tables.retain(|name| !streams.contains(name));
+                self.add_holding("shared_table", tables, rows);
+                self.add_holding("shared_dict", shared_objects(shared, "DICTIONARY"), rows);
             }
             Err(why) => {
                 self.add_gap("shared_table", why.clone());
@@ -205,7 +214,9 @@ impl ObjectCollector<'_> {
         let (replicated, streams) =
             streams.into_iter().partition(|name| raft_backed.contains(name));
         self.add_persisted("stream_table", replicated);
-        self.add("stream_table", streams);
+        let persisted = BTreeSet::from_iter(persisted);
+        let unpersisted_rows = |name: &str| rows(name).filter(|_| !persisted.contains(name));
+        self.add_holding("stream_table", streams, unpersisted_rows);
         Ok(())
     }
 
@@ -216,7 +227,12 @@ impl ObjectCollector<'_> {
                 let filter = (&FILTER_STREAMING_STAT, &GET_STREAMING_STAT);
                 let topics =
                     names_without_orca(pool, spec, call, filter, &stat, ungrouped_topics).await?;
-                self.add("subscription", topics);
+                let resuming = BTreeSet::from_iter(topics_where(&stat, persists_offset));
+                let unused = BTreeSet::from_iter(topics_where(&stat, has_had_no_message));
+                self.add_holding("subscription", topics, |topic| {
+                    let traffic = Unpersisted::from_traffic(!unused.contains(topic));
+                    (!resuming.contains(topic)).then_some(traffic)
+                });
                 self.listed_topics = topics_where(&stat, |_, _| true);
             }
             Err(error) if is_publishing_off(pool, spec, call, &error).await => {
@@ -269,6 +285,26 @@ fn shared_objects(objects: &Table, form: &str) -> Vec<String> {
         let is_handle =
             objects.column("extra").and_then(|c| c.str(row)).is_some_and(|t| !t.is_empty());
         flag("shared") == Some(true) && cell_equals(objects, "form", row, form) && !is_handle
+    })
+}
+
+/// The rows of each object that has a count in `column`.
+fn count_rows(objects: &Table, column: &str) -> BTreeMap<String, u64> {
+    let count = |row| {
+        let name = objects.column("name")?.text_at(row)?.into_owned();
+        Some((name, u64::try_from(objects.column(column)?.integer(row)?).ok()?))
+    };
+    (0..objects.rows).filter_map(count).collect()
+}
+
+fn persists_offset(workers: &Table, row: usize) -> bool {
+    workers.column("persistOffset").and_then(|column| column.boolean(row)) == Some(true)
+}
+
+/// A counter may be null before the first message.
+fn has_had_no_message(workers: &Table, row: usize) -> bool {
+    ["processedMsgCount", "failedMsgCount"].into_iter().all(|name| {
+        workers.column(name).is_some_and(|it| it.is_null(row) || it.number(row) == Some(0.0))
     })
 }
 
@@ -368,6 +404,7 @@ fn unfinished_jobs(spec: &NodeSpec, jobs: &Table) -> (Vec<MemoryObject>, JobTime
             // A clock that was set back makes the age unknown.
             age_ms: jobs.column("ageMs").and_then(|it| u64::try_from(it.integer(row)?).ok()),
             publisher_peers: Vec::new(),
+            unpersisted: None,
         })
     };
     let is_running =
@@ -514,18 +551,35 @@ struct ObjectCollector<'a> {
 impl ObjectCollector<'_> {
     /// Adds objects that only the startup script recreates.
     fn add(&mut self, kind: &str, names: Vec<String>) {
+        self.add_holding(kind, names, |_| None);
+    }
+
+    /// The same for objects whose contents a restart may lose.
+    fn add_holding(
+        &mut self,
+        kind: &str,
+        names: Vec<String>,
+        contents: impl Fn(&str) -> Option<Unpersisted>,
+    ) {
         for name in names {
             let survives_restart = (self.is_recreated)(kind, &name);
-            self.push(kind, name, survives_restart);
+            let unpersisted = contents(&name);
+            self.push(kind, name, survives_restart, unpersisted);
         }
     }
 
     /// Adds objects that DolphinDB persists and restores on start.
     fn add_persisted(&mut self, kind: &str, names: Vec<String>) {
-        names.into_iter().for_each(|name| self.push(kind, name, true));
+        names.into_iter().for_each(|name| self.push(kind, name, true, None));
     }
 
-    fn push(&mut self, kind: &str, name: String, survives_restart: bool) {
+    fn push(
+        &mut self,
+        kind: &str,
+        name: String,
+        survives_restart: bool,
+        unpersisted: Option<Unpersisted>,
+    ) {
         let node: NodeAlias = self.spec.alias.clone();
         self.inventory.objects.push(MemoryObject {
             node,
@@ -535,6 +589,7 @@ impl ObjectCollector<'_> {
             user: None,
             age_ms: None,
             publisher_peers: Vec::new(),
+            unpersisted,
         });
     }
 

@@ -11,7 +11,7 @@ use std::{
 
 use grayfin_types::{
     DdbVersion, ObjectKind,
-    host::{MemoryGap, MemoryInventory, MemoryObject, NodeSpec, ProcessIdentity},
+    host::{MemoryGap, MemoryInventory, MemoryObject, NodeSpec, ProcessIdentity, Unpersisted},
     ids::NodeRole,
     subscriptions::{feed_name, publisher_alias},
 };
@@ -60,7 +60,12 @@ const fn may_publish(spec: &&NodeSpec) -> bool {
     matches!(spec.role, NodeRole::DataNode | NodeRole::ComputeNode)
 }
 
-fn subscription_object(node: &NodeSpec, topic: String, startup: &StartupScripts) -> MemoryObject {
+/// A publisher does not know whether its subscriber persists the offset.
+fn subscription_object(
+    node: &NodeSpec,
+    SubscriberRow { topic, offset, .. }: SubscriberRow,
+    startup: &StartupScripts,
+) -> MemoryObject {
     MemoryObject {
         node: node.alias.clone(),
         kind: ObjectKind::Subscription,
@@ -69,6 +74,7 @@ fn subscription_object(node: &NodeSpec, topic: String, startup: &StartupScripts)
         user: None,
         age_ms: None,
         publisher_peers: Vec::new(),
+        unpersisted: Some(Unpersisted::from_traffic(offset != Some(0))),
     }
 }
 
@@ -135,7 +141,7 @@ impl Prober {
         let mut subscriptions = Vec::new();
         for node in hiding_nodes {
             let own_rows = self.select_rows(node, rows.clone()).await.into_iter();
-            subscriptions.extend(own_rows.map(|row| subscription_object(node, row.topic, startup)));
+            subscriptions.extend(own_rows.map(|row| subscription_object(node, row, startup)));
         }
         self.0.host_cache.state().published = Some((processes, subscriptions.clone()));
         Ok(subscriptions)
@@ -179,9 +185,8 @@ impl Prober {
             let mut own_rows = self.select_rows(node, rows.clone()).await;
             own_rows
                 .retain(|row| !listed_topics.iter().any(|it| is_same_subscription(it, &row.topic)));
-            subscriptions.extend(
-                own_rows.into_iter().map(|row| subscription_object(node, row.topic, startup)),
-            );
+            subscriptions
+                .extend(own_rows.into_iter().map(|row| subscription_object(node, row, startup)));
         }
         self.0.host_cache.state().idle_topics =
             subscriptions.iter().map(|it| it.name.clone()).collect();

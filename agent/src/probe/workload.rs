@@ -8,11 +8,13 @@ use std::{
 
 use grayfin_types::{
     NodeAlias, ObjectKind,
-    host::{HostFacts, NodeFacts, NodeSpec, ProcessState, WorkloadFacts},
+    host::{
+        HostFacts, MemoryObject, NodeFacts, NodeSpec, ProcessState, Unpersisted, WorkloadFacts,
+    },
     ids::NodeRole,
     reason::Observed,
     subscriptions::{
-        FlowTracker, SubscriptionCounters, SubscriptionHealth, SubscriptionStatus,
+        Flow, FlowTracker, SubscriptionCounters, SubscriptionHealth, SubscriptionStatus,
         SubscriptionTracker,
     },
     text::{ellipsize, millis},
@@ -309,6 +311,22 @@ impl Prober {
     pub(super) fn lists_absent_topic(&self, facts: &HostFacts) -> bool {
         let workloads = self.0.workloads.lock();
         workloads.iter().any(|(node, it)| !it.absent_topics.is_disjoint(&topics_of(facts, node)))
+    }
+
+    /// A list only shows whether a subscription has ever had a message. The samples show whether it
+    /// still gets any, and see through batches.
+    pub(super) fn apply_flows(&self, objects: &mut [MemoryObject]) {
+        let workloads = self.0.workloads.lock();
+        for object in objects.iter_mut().filter(|it| it.kind == ObjectKind::Subscription) {
+            let workload = workloads.get(&object.node).filter(|it| it.last_sample.elapsed() < SLOW);
+            let status = workload.and_then(|it| it.subscriptions.get(&object.name));
+            let Some(unpersisted) = &mut object.unpersisted else { continue };
+            match status.and_then(|(_, status)| status.flow) {
+                Some(Flow::Steady | Flow::Active) => *unpersisted = Unpersisted::Messages,
+                Some(Flow::Silent) => *unpersisted = Unpersisted::Nothing,
+                Some(Flow::Quiet) | None => {}
+            }
+        }
     }
 
     fn cached_workload(&self, facts: &HostFacts) -> WorkloadFacts {

@@ -527,6 +527,7 @@ mod tests {
             user: None,
             age_ms: None,
             publisher_peers: Vec::new(),
+            unpersisted: None,
         };
         let before = [object("a"), object("b"), object("c")];
         let accepted = ["node43/stream_table/b".to_owned()];
@@ -549,6 +550,7 @@ mod tests {
             user: None,
             age_ms: None,
             publisher_peers: Vec::new(),
+            unpersisted: None,
         };
         let before = [
             subscription("10.0.0.1:8902:node43/trades/agg"),

@@ -8,8 +8,8 @@ use grayfin_agent::{
 };
 use grayfin_types::{
     Code,
-    host::MemoryObject,
-    memory::ExpectedBack,
+    host::{MemoryObject, Unpersisted},
+    memory::ObjectList,
     plan::Override,
     step::{Direction, Step},
 };
@@ -26,6 +26,7 @@ fn table(name: &str) -> MemoryObject {
         user: None,
         age_ms: None,
         publisher_peers: Vec::new(),
+        unpersisted: None,
     }
 }
 
@@ -77,6 +78,19 @@ async fn a_new_table_leaves_every_node_running_and_a_retry_accepts_nothing() {
     host.fake.set(|inner| inner.memory = vec![table("accepted")]);
     quiesce(&host).await.unwrap();
     restart(&host).await.unwrap();
+}
+
+#[tokio::test]
+async fn rows_that_arrive_just_before_the_stop_need_consent() {
+    let ticks = |contents| MemoryObject {
+        survives_restart: true,
+        unpersisted: Some(contents),
+        ..table("ticks")
+    };
+    let host = guarded(&[&[ticks(Unpersisted::Nothing)], &[ticks(Unpersisted::Rows(7))]]).await;
+    let StepError { code, message, .. } = quiesce(&host).await.unwrap_err();
+    assert_eq!((code, host.count()), (Code::RowsInMemory, 3), "{message}");
+    assert!(message.contains("7 rows") && message.contains("node43/stream_table/ticks"));
 }
 
 /// The flush and the permit may take minutes.
@@ -163,7 +177,7 @@ async fn objects_that_are_expected_back_permit_the_stop_and_are_compared() {
     host.adjust_plan = |plan| {
         plan.hosts[0].memory = ["bids", "asks", "dropped"].map(table).into();
         let names = plan.hosts[0].memory.iter().map(MemoryObject::loss_name).collect();
-        plan.expected_back = Some(ExpectedBack { digest: "0badcafe".into(), names });
+        plan.expected_back = Some(ObjectList { digest: "0badcafe".into(), names });
     };
     let message = quiesce(&host).await.unwrap_err().message;
     assert!(

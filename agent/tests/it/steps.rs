@@ -571,6 +571,7 @@ async fn join_detects_a_wrong_version_a_changed_home_and_a_lost_table() {
         user: None,
         age_ms: None,
         publisher_peers: Vec::new(),
+        unpersisted: None,
     };
     let group = RaftGroup {
         kind: "streaming".into(),

@@ -34,6 +34,7 @@ fn table() -> MemoryObject {
         user: None,
         age_ms: None,
         publisher_peers: Vec::new(),
+        unpersisted: None,
     }
 }
 

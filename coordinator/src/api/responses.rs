@@ -361,6 +361,7 @@ pub(super) fn plan(response: &PlanResponse) -> v1::PlanRolloutResponse {
         estimated_duration: preflight.time.and_then(|it| duration(it.ms)),
         notes: preflight.notes,
         expect_back: preflight.expect_back.unwrap_or_default(),
+        accept_loss: preflight.accept_loss.unwrap_or_default(),
         fallback: response.plan.as_ref().map(|plan| plan.fallback().to_owned()).unwrap_or_default(),
     }
 }

@@ -442,7 +442,7 @@ fn plan_section(page_ctx: &PageContext<'_>, rollout: &Rollout, is_report: bool) 
         @if let Some(it) = rollout.loss.as_ref().and_then(|loss| loss.acknowledged.as_ref()) {
             (row(LocalizedText("Lost rows acknowledged"), html! { (page_ctx.format_date(it.at_ms)) " (" (it.by) "): " (it.reason) }, ""))
         }
-        @for name in &plan.accepted_losses { (row(LocalizedText("Accepted loss"), name, "")) }
+        @for name in plan.loss_consents() { (row(LocalizedText("Accepted loss"), name, "")) }
         (row(LocalizedText("Hash of the plan"), html! { .faint { (plan.hash) } }, ""))
         @if is_report {
             (row(LocalizedText("Hash of the log"), html! { .faint { (rollout.last_hash) } }, ""))

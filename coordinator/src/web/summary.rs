@@ -250,7 +250,7 @@ fn edit_and_loss_waivers(rollout: &Rollout) -> Vec<Waiver> {
     if let Some(consent) = &plan.expected_back {
         waivers.push(Waiver::new(WaiverKind::ExpectedBack, &consent.digest, &rollout.by, ""));
     }
-    for loss in &plan.accepted_losses {
+    for loss in &plan.loss_consents() {
         waivers.push(Waiver::new(WaiverKind::AcceptedLoss, loss, &rollout.by, ""));
     }
     waivers

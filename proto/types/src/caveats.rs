@@ -4,7 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{HostId, edited_files::list_files, memory::describe_objects, text::join_names};
+use crate::{
+    HostId,
+    edited_files::list_files,
+    memory::describe_objects,
+    text::{join_names, quoted},
+};
 
 /// The events of each host's step `join` have all its warnings.
 const WARNINGS_SHOWN_MAX: usize = 3;
@@ -65,6 +70,12 @@ impl Exemption {
 pub struct Caveats {
     /// The objects whose loss an operator has accepted.
     pub given_up: BTreeSet<String>,
+    /// The names that were given to `--accept-loss`, once a host may have stopped.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub accepted_losses: BTreeSet<String>,
+    /// The objects on stopped hosts whose rows or messages an operator has given up.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub accepted_row_losses: BTreeSet<String>,
     /// The subscriptions that had messages before a stop, and none after it.
     pub silent_feeds: BTreeSet<String>,
     /// Those that had messages after it too, and then ended on every node.
@@ -116,6 +127,8 @@ impl Caveats {
     pub fn merge(&mut self, other: Self) {
         let Self {
             given_up,
+            accepted_losses,
+            accepted_row_losses,
             silent_feeds,
             ended_feeds,
             failed_scripts,
@@ -124,6 +137,8 @@ impl Caveats {
             replaced_edits,
         } = other;
         self.given_up.extend(given_up);
+        self.accepted_losses.extend(accepted_losses);
+        self.accepted_row_losses.extend(accepted_row_losses);
         self.silent_feeds.extend(silent_feeds);
         self.ended_feeds.extend(ended_feeds);
         self.failed_scripts.extend(failed_scripts);
@@ -139,6 +154,14 @@ impl Caveats {
         let mut phrases = Vec::new();
         if !self.given_up.is_empty() {
             phrases.push(format!("given up: {names}", names = describe_objects(&self.given_up)));
+        }
+        let accepted = Vec::from_iter(self.accepted_losses.difference(&self.given_up));
+        if !accepted.is_empty() {
+            phrases.push(format!("accepted loss: {names}", names = quoted(&join_names(accepted))));
+        }
+        if !self.accepted_row_losses.is_empty() {
+            let names = describe_objects(&self.accepted_row_losses);
+            phrases.push(format!("accepted loss of rows and messages in memory: {names}"));
         }
         if !self.silent_feeds.is_empty() {
             let names = describe_objects(&self.silent_feeds);

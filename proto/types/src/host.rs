@@ -227,6 +227,37 @@ pub struct MemoryObject {
     /// For a subscription: the nodes that share a Raft group with its publisher.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub publisher_peers: Vec<String>,
+    /// Set if a restart loses what it holds, whoever creates it again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unpersisted: Option<Unpersisted>,
+}
+
+/// What a table or dictionary holds that nothing persists, or a subscription without
+/// `persistOffset`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Unpersisted {
+    /// It is empty, or idle.
+    Nothing,
+    Rows(u64),
+    /// The node does not say how many rows it has.
+    UnknownRows,
+    /// Messages arrive.
+    Messages,
+}
+
+impl Unpersisted {
+    pub const fn from_rows(rows: Option<u64>) -> Self {
+        match rows {
+            Some(0) => Self::Nothing,
+            Some(rows) => Self::Rows(rows),
+            None => Self::UnknownRows,
+        }
+    }
+
+    pub const fn from_traffic(has_messages: bool) -> Self {
+        if has_messages { Self::Messages } else { Self::Nothing }
+    }
 }
 
 impl MemoryObject {
@@ -250,10 +281,16 @@ impl MemoryObject {
     }
 
     /// Prepares it for a stored list. A young job is awaited, even if a script names it. The age
-    /// is dropped, so that two lists of the same objects are equal.
-    pub fn settle_age(&mut self, job_wait_ms: u64) {
+    /// and the rows are dropped, so that two lists of the same objects are equal.
+    pub fn settle(&mut self, job_wait_ms: u64) {
         self.survives_restart &= !self.is_young_job(job_wait_ms);
         self.age_ms = None;
+        self.unpersisted = None;
+    }
+
+    /// Whether a restart would now lose rows or messages of it.
+    pub fn has_unpersisted_rows(&self) -> bool {
+        self.unpersisted.is_some_and(|it| it != Unpersisted::Nothing)
     }
 
     /// The objects of `before` that are not in `now`. A new name stands in for only one old one.

@@ -1,4 +1,4 @@
-//! The consent that memory-only objects come back, and how lists of them are shown (S13).
+//! The consents for lists of memory-only objects, and how such lists are shown (S13).
 //!
 //! An object is named `NODE/KIND/NAME`, as by [`MemoryObject::loss_name`].
 
@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ObjectKind,
-    host::{MemoryObject, NodeSpec},
+    host::{MemoryObject, NodeSpec, Unpersisted},
     subscriptions::publisher_alias,
-    text::{join_names, quoted},
+    text::{join_names, pluralize, quoted},
 };
 
 /// Up to this many objects are shown with their full names.
@@ -19,16 +19,23 @@ pub const UNGROUPED_MAX: usize = 3;
 /// The most names in a grouped list; the other objects are counted.
 const LISTED_MAX: usize = 200;
 
-/// The objects that `--expect-back` covers. They may be stopped, and must exist again after the
-/// start.
+/// `--accept-loss` takes the digest of the objects with unpersisted rows after this.
+const ROW_LOSS_PREFIX: &str = "rows/";
+
+/// The objects that a consent by digest covers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ExpectedBack {
-    /// The value of the option. It identifies the cluster and the list.
+pub struct ObjectList {
+    /// It identifies the cluster and the list.
     pub digest: String,
     pub names: BTreeSet<String>,
 }
 
-impl ExpectedBack {
+impl ObjectList {
+    /// The value of `--accept-loss` that accepts the loss of these objects' rows.
+    pub fn row_loss_name(&self) -> String {
+        [ROW_LOSS_PREFIX, &self.digest].concat()
+    }
+
     /// The part that concerns these nodes, without the accepted losses.
     #[must_use]
     pub fn for_nodes(&self, nodes: &[NodeSpec], accepted_losses: &[String]) -> Self {
@@ -43,11 +50,69 @@ impl ExpectedBack {
     }
 
     /// Marks the objects that it covers as provided for.
-    pub fn mark(&self, objects: &mut [MemoryObject]) {
+    pub fn mark_expected(&self, objects: &mut [MemoryObject]) {
         for object in objects {
             object.survives_restart |= self.names.contains(&object.loss_name());
         }
     }
+}
+
+/// The digest in a value of `--accept-loss`, if it accepts the loss of rows.
+pub fn row_loss_digest(loss: &str) -> Option<&str> {
+    loss.strip_prefix(ROW_LOSS_PREFIX).filter(|it| it.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+/// Whether the loss of an object's rows is accepted: by the digest, or with the whole object.
+pub fn is_row_loss_accepted(
+    object: &MemoryObject,
+    consent: Option<&ObjectList>,
+    accepted_losses: &[String],
+) -> bool {
+    let name = object.loss_name();
+    consent.is_some_and(|it| it.names.contains(&name)) || accepted_losses.contains(&name)
+}
+
+/// Counts and names the rows and messages that a restart would lose now.
+pub fn describe_row_loss(objects: &[&MemoryObject]) -> String {
+    let mut counted = Vec::new();
+    let mut uncounted = Vec::new();
+    let mut subscriptions = Vec::new();
+    let mut total_rows = 0_u64;
+    for object in objects {
+        match object.unpersisted {
+            Some(Unpersisted::Rows(rows)) => {
+                total_rows = total_rows.saturating_add(rows);
+                counted.push(object.loss_name());
+            }
+            Some(Unpersisted::UnknownRows) => uncounted.push(object.loss_name()),
+            Some(Unpersisted::Messages) => subscriptions.push(object.loss_name()),
+            Some(Unpersisted::Nothing) | None => {}
+        }
+    }
+
+    let mut sentences = Vec::new();
+    if !counted.is_empty() {
+        let rows = pluralize(usize::try_from(total_rows).unwrap_or(usize::MAX), "row");
+        let count = pluralize(counted.len(), "object");
+        let names = describe_objects(counted);
+        sentences.push(format!(
+            "{rows} in {count}, only in memory, will be lost unless your scripts save or reload \
+             them: {names}"
+        ));
+    }
+    if !uncounted.is_empty() {
+        let names = describe_objects(uncounted);
+        sentences.push(format!(
+            "an unknown number of rows, only in memory, will be lost unless your scripts save or \
+             reload them: {names}"
+        ));
+    }
+    if !subscriptions.is_empty() {
+        let count = pluralize(subscriptions.len(), "subscription");
+        let names = describe_objects(subscriptions);
+        sentences.push(format!("{count} without `persistOffset` will skip messages: {names}"));
+    }
+    sentences.join("; ")
 }
 
 /// Shared tables and dictionaries are the likeliest to be made by hand.

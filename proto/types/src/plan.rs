@@ -12,7 +12,7 @@ use crate::{
     SCHEMA_REPAIR, SCHEMA_RESTART, SCHEMA_ROLLBACK, SCHEMA_SITE_STATE,
     edited_files::{EditChoice, EditPlan},
     host::{BackupPart, MemoryObject, NodeSpec, PendingSetting},
-    memory::ExpectedBack,
+    memory::ObjectList,
     proofs::Compatibility,
     reason::{CheckReport, HasReasons, Reason},
     rollback::RollbackConsent,
@@ -433,8 +433,12 @@ pub struct Plan {
     pub accepted_findings: Option<Vec<AcceptedFinding>>,
     /// Memory-only objects accepted by name, as `node/kind/name`.
     pub accepted_losses: Vec<String>,
+    /// `--expect-back`: these may be stopped, and must exist again after the start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expected_back: Option<ExpectedBack>,
+    pub expected_back: Option<ObjectList>,
+    /// `--accept-loss rows/DIGEST`: these may lose their rows or messages. It excuses no absence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub accepted_row_loss: Option<ObjectList>,
     /// `None` if no software is replaced, and in the plans of older coordinators.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edits: Option<EditPlan>,
@@ -548,6 +552,7 @@ impl Plan {
             accepted_findings: None,
             accepted_losses: Vec::new(),
             expected_back: None,
+            accepted_row_loss: None,
             edits: None,
             policy: Policy::default(),
             canary: CanarySpec::Off,
@@ -595,6 +600,7 @@ impl Plan {
         let nodes = self.host(host).map_or(&[][..], |it| &it.nodes);
         plan.expected_back =
             plan.expected_back.map(|it| it.for_nodes(nodes, &self.accepted_losses));
+        plan.accepted_row_loss = plan.accepted_row_loss.map(|it| it.for_nodes(nodes, &[]));
         if let Some(edits) = &mut plan.edits {
             edits.hosts.retain(|it, _| it == host);
         }
@@ -650,6 +656,12 @@ impl Plan {
             RolloutKind::Rollback => ROLLBACK_FALLBACK,
             RolloutKind::Upgrade | RolloutKind::Turn => UPGRADE_FALLBACK,
         }
+    }
+
+    /// Every value of `--accept-loss`.
+    pub fn loss_consents(&self) -> Vec<String> {
+        let row_loss = self.accepted_row_loss.iter().map(ObjectList::row_loss_name);
+        self.accepted_losses.iter().cloned().chain(row_loss).collect()
     }
 
     /// Whether an operator has given up the undo of a host. A restart would start the replaced
@@ -734,7 +746,7 @@ pub struct PlanRequest {
     /// `--override GATE=REASON`.
     #[serde(default)]
     pub overrides: Vec<(String, String)>,
-    /// `--accept-loss NODE/KIND/NAME`.
+    /// `--accept-loss NODE/KIND/NAME`, or `rows/DIGEST`.
     #[serde(default)]
     pub accept_losses: Vec<String>,
     /// `--expect-back DIGEST`. A fleet rollout passes on the digests of all its clusters.

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use crate::{
     CheckName, HostId, RolloutId, RolloutKind,
     edited_files::EditChoice,
+    memory::row_loss_digest,
     plan::{
         CANARY_RATE, CanarySpec, FAILED_VERSION, HOST_CHECKS, NODES_UP, Override, PauseAfter, Plan,
         PlanRequest, RecoveryPolicy, RequestedOptions, Schedule, UpgradeMode,
@@ -70,7 +71,16 @@ impl PlanRequest {
         self
     }
 
-    /// The same for a version that the operator is to fill in. No accepted risk carries over, and
+    /// Adds the consent to a loss of rows. It replaces an earlier one, except in a fleet rollout,
+    /// whose other clusters need theirs.
+    #[must_use]
+    pub fn with_row_loss(mut self, loss: String) -> Self {
+        self.accept_losses.retain(|it| self.for_fleet || row_loss_digest(it).is_none());
+        self.accept_losses.push(loss);
+        self
+    }
+
+    /// The request for a version that the operator is to fill in. No accepted risk carries over, and
     /// failed hosts go first.
     #[must_use]
     pub fn for_fixed_version(self) -> Self {
@@ -214,7 +224,7 @@ impl Plan {
             mode_of_hosts: mode.is_none(),
             accept_compat_risk,
             overrides: self.overrides.iter().map(to_pair).collect(),
-            accept_losses: self.accepted_losses.clone(),
+            accept_losses: self.loss_consents(),
             expect_back: self.expected_back.iter().map(|it| it.digest.clone()).collect(),
             edited_files: self.edits.as_ref().and_then(|it| it.choice),
             canary: self.canary.clone(),

@@ -333,6 +333,9 @@ pub struct Preflight {
     /// The value for `--expect-back`, if the rollout needs that consent or has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect_back: Option<String>,
+    /// The value for `--accept-loss`, if the hosts have objects whose rows are only in memory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub accept_loss: Option<String>,
     /// When the first host may stop, in words, if that is not at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_stop: Option<String>,
@@ -342,6 +345,9 @@ pub struct Preflight {
     /// What that command may lose.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_warning: Option<String>,
+    /// The loss of rows that that command accepts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_loss: Option<String>,
     /// If the checks lack a chunk scan that is still running: for how long it has run, in
     /// milliseconds. Ask again.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -122,6 +122,7 @@ pub static OBJS: Function = Function {
         column("form", Shape::Text),
         column("shared", Shape::Flag),
         optional("extra", Shape::Text),
+        optional("rows", Shape::Whole),
     ]),
     purpose: "list shared tables, which a restart takes away",
     ..HELD
@@ -138,6 +139,7 @@ pub static GET_STREAM_TABLES: Function = Function {
         column("name", Shape::Text),
         optional("persisted", Shape::Flag),
         optional("loaded", Shape::Flag),
+        optional("rowsInMemory", Shape::Whole),
     ]),
     purpose: "list stream tables and see whether they are loaded again",
     ..HELD
@@ -164,7 +166,11 @@ pub static GET_STREAMING_STAT: Function = Function {
     name: "getStreamingStat",
     answer: ReturnShape::Tables(
         "subWorkers",
-        &[optional("topic", Shape::Text), optional("raftGroup", Shape::Whole)],
+        &[
+            optional("topic", Shape::Text),
+            optional("raftGroup", Shape::Whole),
+            optional("persistOffset", Shape::Flag),
+        ],
     ),
     purpose: "list subscriptions to stream tables",
     ..HELD

@@ -178,3 +178,45 @@ async fn subscriptions_of_a_node_that_publishes_nothing_are_told_by_those_that_d
     assert_eq!(look(false).await, expected);
     assert!(look(true).await.unwrap_err().contains("on `n2`"));
 }
+
+#[tokio::test]
+async fn what_nothing_persists_is_counted() {
+    use grayfin_types::host::Unpersisted::{Messages, Nothing, Rows, UnknownRows};
+
+    let cluster = Cluster::start(PASSWORD).await;
+    let node = &cluster.data[0];
+    empty(node);
+    let shared = Value::table([
+        ("name", texts(&["orders", "prices", "kept", "ticks"])),
+        ("form", texts(&["TABLE", "DICTIONARY", "TABLE", "TABLE"])),
+        ("shared", Vector::bools([true; 4])),
+        ("rows", Vector::integers(Type::Int, [Some(3), Some(0), Some(9), Some(500)])),
+    ]);
+    node.set_reply("objs", shared.unwrap());
+    let tables = [("kept", true, true), ("ticks", false, true), ("uncounted", false, true)];
+    node.set_reply("getStreamTables", streams(&tables));
+    let workers = Value::table([
+        ("topic", texts(&["a:1:n/t/busy", "a:1:n/t/idle", "a:1:n/t/resumes"])),
+        ("processedMsgCount", Vector::integers(Type::Long, [Some(5), None, Some(5)])),
+        ("failedMsgCount", Vector::integers(Type::Long, [Some(0); 3])),
+        ("persistOffset", Vector::bools([false, false, true])),
+    ]);
+    node.set_reply("getStreamingStat", Value::dictionary([("subWorkers", workers.unwrap())]));
+
+    let objects = cluster.held(node).await.unwrap();
+    let mut contents = Vec::from_iter(objects.iter().map(|it| (it.name.as_str(), it.unpersisted)));
+    contents.sort();
+    assert_eq!(
+        contents,
+        [
+            ("a:1:n/t/busy", Some(Messages)),
+            ("a:1:n/t/idle", Some(Nothing)),
+            ("a:1:n/t/resumes", None),
+            ("kept", None),
+            ("orders", Some(Rows(3))),
+            ("prices", Some(Nothing)),
+            ("ticks", Some(Rows(500))),
+            ("uncounted", Some(UnknownRows)),
+        ]
+    );
+}

@@ -10,6 +10,7 @@ use grayfin_agent_core::entries::MISSING_OBJECTS;
 use grayfin_types::{
     Code,
     host::{MemoryInventory, MemoryObject},
+    memory::{describe_row_loss, is_row_loss_accepted},
     step::Step,
     text::{format_duration, millis},
     vouch::VouchedFact,
@@ -48,17 +49,57 @@ pub(in crate::steps) async fn memory_objects(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<Option<MemoryInventory>, StepError> {
+    Ok(list_memory(host, ctx).await?.map(|inventory| settle(ctx, inventory)))
+}
+
+/// The same before a stop. Fails if that would lose rows without consent.
+async fn list_before_stop(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<Option<MemoryInventory>, StepError> {
+    let Some(inventory) = list_memory(host, ctx).await? else { return Ok(None) };
+    if !is_memory_overridden(ctx) {
+        ensure_row_loss_accepted(ctx, &inventory.objects)?;
+    }
+    Ok(Some(settle(ctx, inventory)))
+}
+
+fn ensure_row_loss_accepted(ctx: &Context, objects: &[MemoryObject]) -> Result<(), StepError> {
+    let plan = ctx.plan();
+    let consent = plan.accepted_row_loss.as_ref();
+    let mut at_risk = Vec::from_iter(objects.iter().filter(|it| it.has_unpersisted_rows()));
+    at_risk.retain(|it| !is_row_loss_accepted(it, consent, &plan.accepted_losses));
+    if at_risk.is_empty() {
+        return Ok(());
+    }
+
+    // The digest is of all hosts, so only the coordinator can print the new start.
+    let loss = describe_row_loss(&at_risk);
+    let cluster = &plan.cluster;
+    let text = format!(
+        "nothing was stopped, because {loss}. Persist them, or accept the loss with `grayfin \
+         rollout repair {cluster} --way finish`"
+    );
+    Err(StepError::new(Code::RowsInMemory, text))
+}
+
+/// Prepares a list for the journal, and marks what `--expect-back` covers.
+fn settle(ctx: &Context, mut inventory: MemoryInventory) -> MemoryInventory {
+    inventory.objects.iter_mut().for_each(|it| it.settle(ctx.plan().job_wait_ms()));
+    if let Some(consent) = &ctx.plan().expected_back {
+        consent.mark_expected(&mut inventory.objects);
+    }
+    inventory
+}
+
+async fn list_memory(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<Option<MemoryInventory>, StepError> {
     let deadline = ctx.now() + TELLS_MEMORY;
     let mut poller = Poller::default();
     loop {
-        let mut result = ctx.with_deadline(host.nodes(ctx).memory_objects(ctx)).await?;
-        for object in result.iter_mut().flat_map(|inventory| &mut inventory.objects) {
-            object.settle_age(ctx.plan().job_wait_ms());
-        }
-        if let (Ok(inventory), Some(consent)) = (&mut result, &ctx.plan().expected_back) {
-            consent.mark(&mut inventory.objects);
-        }
-
+        let result = ctx.with_deadline(host.nodes(ctx).memory_objects(ctx)).await?;
         let (why, partial) = match result {
             Ok(inventory) => match inventory.why_incomplete() {
                 Some(why) if !are_gaps_excused(host, ctx, &inventory).await? => {
@@ -98,7 +139,7 @@ async fn are_gaps_excused(
 
 /// The objects that are known to be there now.
 async fn known_objects(host: &HostSteps, ctx: &Context) -> Result<Vec<MemoryObject>, StepError> {
-    Ok(memory_objects(host, ctx).await?.unwrap_or_default().objects)
+    Ok(list_before_stop(host, ctx).await?.unwrap_or_default().objects)
 }
 
 /// Tells whether the rollout was started with `--override memory-loss`.
@@ -165,7 +206,7 @@ pub(in crate::steps) async fn judge_before_stop(
         return Ok(());
     }
 
-    let mut inventory = memory_objects(host, ctx).await?;
+    let mut inventory = list_before_stop(host, ctx).await?;
     if let Some(inventory) = &mut inventory
         && ctx.captured(&DOWN)?.is_some()
     {

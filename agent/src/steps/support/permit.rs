@@ -52,7 +52,9 @@ pub(in crate::steps) async fn acquire_permit(
     loop {
         let error = match try_acquire_permit(host, ctx, nodes).await {
             Ok(granted) => return Ok(granted),
-            Err(error) if error.code == Code::MemoryLoss => return Err(error),
+            Err(error) if matches!(error.code, Code::MemoryLoss | Code::RowsInMemory) => {
+                return Err(error);
+            }
             Err(error) => error,
         };
 

@@ -126,6 +126,16 @@ impl Applier<'_> {
         caveats
     }
 
+    /// Called when a host may stop, so that an abort names its losses too.
+    pub(super) fn record_accepted_losses(&mut self, id: &RolloutId, host: &HostId) {
+        let Some(Rollout { caveats, plan, .. }) = self.state.rollouts.get_mut(id) else { return };
+        caveats.accepted_losses.extend(plan.accepted_losses.iter().cloned());
+        if let Some((consent, host_plan)) = plan.accepted_row_loss.as_ref().zip(plan.host(host)) {
+            let names = consent.for_nodes(&host_plan.nodes, &plan.accepted_losses).names;
+            caveats.accepted_row_losses.extend(names);
+        }
+    }
+
     pub(super) fn record_caveats(&mut self, id: &RolloutId, caveats: &Caveats) -> Response {
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(|it| !it.state.is_final())
         else {

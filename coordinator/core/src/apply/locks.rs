@@ -384,6 +384,9 @@ impl Applier<'_> {
             };
             self.emit(&decision.rollout, "coordinator", body);
         }
+        if decision.allowed && self.is_after_format_18() {
+            self.record_accepted_losses(&decision.rollout, &decision.host);
+        }
         Response::Permit { allowed: decision.allowed, reasons: decision.reasons.clone() }
     }
 

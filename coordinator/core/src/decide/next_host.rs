@@ -78,6 +78,13 @@ impl RolloutDecider<'_> {
         }
 
         self.waiting = gates::failures(&findings);
+        // Only a new plan can take the consent. Before its window, the site may still persist them.
+        let row_loss = self.waiting.iter().find(|why| why.code == Code::RowsInMemory);
+        if let Some(reason) = row_loss.filter(|_| !is_postponed(&self.waiting)).cloned() {
+            self.commands.push(Cmd::Halt { rollout: self.rollout.id.clone(), reason });
+            return;
+        }
+
         self.hide_skipped_scan();
         if self.waiting.is_empty() && self.verify_rows_after_rest() && self.record_baseline_probes()
         {
@@ -288,8 +295,9 @@ impl RolloutDecider<'_> {
             gates::evaluate_before_host(self.state, self.view, self.rollout, host, self.now_ms);
         let blockers = gates::failures(&findings);
         // Give the token up before a long wait, or its temporary settings could stay for days.
-        let is_rewound = blockers.iter().any(|why| why.code == Code::CoordinatorRefused);
-        if is_rewound || is_postponed(&blockers) || self.is_recovery_deadlocked(token, &blockers) {
+        let needs_operator =
+            |why: &Reason| matches!(why.code, Code::CoordinatorRefused | Code::RowsInMemory);
+        if blockers.iter().any(needs_operator) || is_postponed(&blockers) || self.is_recovery_deadlocked(token, &blockers) {
             self.commands.push(Cmd::AbandonToken { rollout, token });
             return;
         }

@@ -486,6 +486,7 @@ pub fn plan(
     let mut warnings = calendar_warnings(state, assignments.keys());
     warnings.extend(failure_notes(state, target, None));
     warnings.extend(expect_back_hint(terms, candidates));
+    warnings.extend(row_loss_hint(terms, candidates));
 
     FleetPlan {
         warnings,
@@ -539,6 +540,30 @@ fn expect_back_hint(
             "objects that were made by hand are lost in a restart. Only if startup scripts create \
              the listed ones in every cluster: `--expect-back {digests}`",
             digests = digests.join(",")
+        )
+    })
+}
+
+/// Suggests the missing consents to a loss of rows, one for each cluster.
+fn row_loss_hint(
+    terms: &RolloutOptions,
+    candidates: &BTreeMap<ClusterId, Candidate>,
+) -> Option<String> {
+    let mut options = Vec::new();
+    for (cluster, candidate) in candidates {
+        if let Candidate::Checked(outcome) = candidate
+            && let Some(loss) = &outcome.accept_loss
+            && !terms.losses_in(cluster).contains(loss)
+        {
+            options.push(format!("--accept-loss {loss}"));
+        }
+    }
+
+    (!options.is_empty()).then(|| {
+        format!(
+            "rows that are only in memory are lost unless your scripts save or reload them; \
+             `grayfin plan CLUSTER` counts them. To accept that, add `{options}`",
+            options = options.join(" ")
         )
     })
 }

@@ -207,6 +207,7 @@ pub fn preflight_outcome(response: &PlanResponse) -> CheckOutcome {
         supplied: package.is_none_or(|it| it.decision.is_pass()),
         hosts_ms,
         expect_back: preflight.expect_back.clone(),
+        accept_loss: preflight.accept_loss.clone(),
     }
 }
 

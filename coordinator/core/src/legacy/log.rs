@@ -47,6 +47,13 @@ impl Applier<'_> {
         self.format_version > 17
     }
 
+    /// A command of an earlier format keeps accepted losses out of the caveats.
+    ///
+    /// Needed up to format 18.
+    pub(crate) const fn is_after_format_18(&self) -> bool {
+        self.format_version > 18
+    }
+
     /// The refusal of `rollback-host` after the first start. `None` for a command of a later
     /// format.
     ///

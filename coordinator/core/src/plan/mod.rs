@@ -7,13 +7,14 @@ pub(crate) mod overrides;
 mod rollback;
 mod unattended;
 
-use std::collections::BTreeSet;
+use std::{borrow::Cow, collections::BTreeSet};
 
 use grayfin_types::{
     CheckName, Code, DdbVersion, HostId, NodeAlias, VolumePurpose,
     cluster::PlannedStop,
     host::{BackupClass, HostFacts, MemoryObject},
     ids::NodeRole,
+    memory::row_loss_digest,
     plan::{
         AcceptedFinding, HostPlan, MaintenanceTurn, Override, Package, Plan, PlanRequest,
         PlanResponse, Policy, RecoveryPolicy, RemainingCapacity, UpgradeMode,
@@ -36,7 +37,7 @@ use crate::{
         new_version::serving,
         package_of,
         software::{edited_files, known_problems, proofs},
-        workload::memory,
+        workload::{memory, row_loss},
     },
     packages,
     state::State,
@@ -94,6 +95,7 @@ pub fn build(
     if let Some((preflight, start)) = response.preflight.as_mut().zip(start) {
         preflight.start_command = Some(start.command);
         preflight.start_warning = start.warning;
+        preflight.start_loss = start.loss;
     }
     response
 }
@@ -200,6 +202,7 @@ fn response_with_preflight(
     let mut preflight = Preflight {
         notes: notes::describe(input, response.plan.as_ref()),
         expect_back,
+        accept_loss: row_loss::offer(input),
         scan_running_ms: input.awaited_scan_ms().filter(|_| !ready),
         ..lists::preflight_with_forecast(input.state, input.view, &response)
     };
@@ -495,9 +498,10 @@ fn assemble_plan(
 
     let expected_back = memory::consent_to_store(input, &hosts);
     if let Some(consent) = &expected_back {
-        hosts.iter_mut().for_each(|host| consent.mark(&mut host.memory));
+        hosts.iter_mut().for_each(|host| consent.mark_expected(&mut host.memory));
     }
 
+    let named_losses = request.accept_losses.iter().filter(|it| row_loss_digest(it).is_none());
     let failure = input.state.newest_blocking_failure(input.cluster, input.target);
     let failure = failure.filter(|_| input.is_overridden(Gate::FailedVersion));
     let mut plan = Plan {
@@ -515,8 +519,9 @@ fn assemble_plan(
         overrides: overrides.to_vec(),
         down: accepted_down(input),
         accepted_findings: accepted_findings(input, request),
-        accepted_losses: request.accept_losses.clone(),
+        accepted_losses: named_losses.cloned().collect(),
         expected_back,
+        accepted_row_loss: row_loss::consent(input).map(Cow::into_owned),
         edits: input.kind.replaces_software().then(|| edited_files::plan_edits(input)),
         policy: input.policy.clone(),
         canary: request.canary.clone(),
@@ -840,6 +845,6 @@ fn memory_objects(input: &GateInput<'_>, facts: &HostFacts) -> Vec<MemoryObject>
     // Young jobs come and go, so a plan that lists them could never be confirmed.
     let job_wait_ms = input.policy.job_wait_ms;
     objects.retain(|it| input.kind.is_turn() || !it.is_young_job(job_wait_ms));
-    objects.iter_mut().for_each(|it| it.settle_age(job_wait_ms));
+    objects.iter_mut().for_each(|it| it.settle(job_wait_ms));
     objects
 }

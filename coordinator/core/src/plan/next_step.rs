@@ -4,7 +4,7 @@ use grayfin_types::{
     CheckName, Code,
     edited_files::EditChoice,
     host::{HostFacts, MemoryObject},
-    memory::{describe_objects, is_shared_kind},
+    memory::{ObjectList, describe_objects, is_shared_kind, row_loss_digest},
     plan::{Plan, PlanRequest, PlanResponse},
     rollback::RollbackConsent,
     start_command::YOUR_REASON,
@@ -14,7 +14,10 @@ use grayfin_types::{
 
 use crate::{
     apply::windows::{WindowFit, clock_reason, closed_reason, first_fit, with_margin},
-    gates::{self, Gate, GateInput, workload::memory},
+    gates::{
+        self, Gate, GateInput,
+        workload::{memory, row_loss},
+    },
     view::View,
 };
 
@@ -22,10 +25,12 @@ pub(super) struct StartCommand {
     pub(super) command: String,
     /// What it may lose.
     pub(super) warning: Option<String>,
+    /// The loss of rows that it accepts.
+    pub(super) loss: Option<String>,
 }
 
 /// Returns the start command with the missing consents added, if `is_ready` accepts the request
-/// with them. A request with an override or an accepted loss gets no command to paste, because
+/// with them. A request with an override or a loss by name gets no command to paste, because
 /// those switch a check off.
 pub(super) fn start_command(
     view: &View,
@@ -33,7 +38,8 @@ pub(super) fn start_command(
     response: &PlanResponse,
     is_ready: impl Fn(&PlanRequest) -> bool,
 ) -> Option<StartCommand> {
-    if !request.overrides.is_empty() || !request.accept_losses.is_empty() {
+    let has_named_loss = request.accept_losses.iter().any(|it| row_loss_digest(it).is_none());
+    if !request.overrides.is_empty() || has_named_loss {
         return None;
     }
 
@@ -61,9 +67,11 @@ pub(super) fn start_command(
         candidate.rollback.as_mut()?.vendor_reference = Some(YOUR_REASON.to_owned());
     }
     let has_added_consent = candidate != *request;
+    let objects = Vec::from_iter(hosts.iter().flat_map(|it| it.known_memory()));
     (has_added_consent && is_ready(&candidate)).then(|| StartCommand {
         command: completed.start_command() + " --watch",
         warning: (!completed.expect_back.is_empty()).then(|| loss_warning(&hosts)),
+        loss: completed.accept_losses.last().map(|it| row_loss::explain_consent(&objects, it)),
     })
 }
 
@@ -104,6 +112,12 @@ fn with_missing_consents(
     }
     if lacks(Code::MemoryLoss) {
         completed.expect_back = preflight.expect_back.iter().cloned().collect();
+    }
+    // Also while the tables are empty: rows that arrive at night would halt the rollout. A repair
+    // that inherits the consent needs none.
+    let inherited = plan.accepted_row_loss.as_ref().map(ObjectList::row_loss_name);
+    if let Some(loss) = preflight.accept_loss.clone().filter(|it| Some(it) != inherited.as_ref()) {
+        completed = completed.with_row_loss(loss);
     }
     if lacks(Code::FilesEdited) {
         // Never `replace`: a repair would inherit that for files that nobody has seen.

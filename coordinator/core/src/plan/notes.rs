@@ -21,7 +21,7 @@ use crate::{
         failures::{other_cluster_notes, repair, rollback_note},
         new_version::serving,
         software::{edited_files, licence},
-        workload::{memory, pipelines, scheduled_jobs},
+        workload::{memory, pipelines, row_loss, scheduled_jobs},
     },
     plan::{overrides, rollback},
 };
@@ -66,6 +66,7 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
     notes.extend(setting_notes(input));
     if let Some(plan) = plan.filter(|it| it.kind().controls_nodes()) {
         notes.extend(licence::expiry_note(input));
+        notes.extend(row_loss::plan_notes(input));
         notes.extend(memory::plan_note(input, plan));
         notes.extend(scheduled_jobs::plan_notes(input, plan));
         notes.extend(feeds::plan_note(input));

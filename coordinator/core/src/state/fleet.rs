@@ -472,6 +472,9 @@ pub struct CheckOutcome {
     /// The value for `--expect-back`, if the cluster needs that consent or has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect_back: Option<String>,
+    /// The value for `--accept-loss`, if the cluster has objects whose rows are only in memory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub accept_loss: Option<String>,
 }
 
 /// An operator's request to change the fleet.

@@ -277,6 +277,7 @@ pub const fn verdict(code: Code) -> Verdict {
         | Code::StartAtRisk
         | Code::InitScriptChanged
         | Code::FilesEdited
+        | Code::RowsInMemory
         | Code::BackupsExposed
         | Code::UnitsStopToo
         | Code::NodeWouldChange

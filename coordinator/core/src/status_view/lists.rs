@@ -518,6 +518,8 @@ pub fn preflight_summary(response: &PlanResponse) -> Preflight {
         hosts: Vec::new(),
         notes: Vec::new(),
         expect_back: None,
+        accept_loss: None,
+        start_loss: None,
         first_stop: None,
         start_command: None,
         start_warning: None,

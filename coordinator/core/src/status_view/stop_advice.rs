@@ -109,7 +109,8 @@ fn describe_stop(input: &GateInput<'_>, host: &HostId, nodes: &[&NodeSpec]) -> S
     let memory = input.host_facts(host).into_iter().flat_map(|facts| facts.known_memory());
     let consent = input.rollout.and_then(|it| it.plan.expected_back.as_ref());
     let lost = memory
-        .filter(|it| !is_expected(it, consent) && nodes.iter().any(|node| node.alias == it.node));
+        .filter(|it| !is_expected(it, consent) || it.has_unpersisted_rows())
+        .filter(|it| nodes.iter().any(|node| node.alias == it.node));
     let lost: Vec<String> = lost.map(|object| object.loss_name()).collect();
     if !lost.is_empty() {
         parts.push(format!("the stop loses `{}`", lost.join(", ")));

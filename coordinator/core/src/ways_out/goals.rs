@@ -182,6 +182,7 @@ impl Situation<'_> {
         self.is_finish_chosen()
             || !self.failing_checks().is_empty()
             || self.is_halted_by(&TIMEOUTS)
+            || self.is_halted_by(&[Code::RowsInMemory])
             || self.failed_hosts.is_empty() && self.is_halted_by(&[Code::MemoryLoss])
     }
 
@@ -578,7 +579,9 @@ impl Situation<'_> {
             && matches!(
                             self.failed_step().and_then(HostRun::sequence),
                             Some(SequenceState::Failed { step, code, .. })
-                                if !is_failed_start(*step, *code) && verdict(*code).check() != Some(Gate::MemoryLoss)
+                                if !is_failed_start(*step, *code)
+                                    && verdict(*code).check() != Some(Gate::MemoryLoss)
+                                    && *code != Code::RowsInMemory
             )
     }
 

@@ -2,6 +2,7 @@
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion,
+    memory::row_loss_digest,
     plan::{PlanRequest, PlanResponse, Policy, REPAIR_WINDOW, undo_loss_name},
     reason::{CheckDecision, CheckReport, Reason, Responsible},
     rollback::{RISK, RollbackConsent},
@@ -316,7 +317,8 @@ impl Judge<'_> {
             );
             vec![Risk { consent: override_of(REPAIR_WINDOW), text }]
         } else if gate == Gate::MemoryLoss && is_blocked {
-            let lost = reasons.filter(|why| why.code == Code::MemoryLoss);
+            let lost =
+                reasons.filter(|why| matches!(why.code, Code::MemoryLoss | Code::RowsInMemory));
             lost.map(|why| risk_of(Consent::Loss(why.subject.clone()), why)).collect()
         } else if gate == Gate::SameSoftware && request.kind().replaces_software() {
             reasons.filter_map(lost_undo_risk).collect()
@@ -398,6 +400,9 @@ fn with_consent(mut request: PlanRequest, consent: &Consent) -> PlanRequest {
             return request.with_override(check);
         }
         Consent::Loss(name) if !request.accept_losses.contains(name) => {
+            if row_loss_digest(name).is_some() {
+                return request.with_row_loss(name.clone());
+            }
             request.accept_losses.push(name.clone());
         }
         Consent::Vendor => request.rollback = Some(RollbackConsent::template(true)),

@@ -160,8 +160,8 @@ struct RunArgs {
     /// prints the digest
     #[arg(long, value_name = "DIGEST", value_delimiter = ',', value_parser = parse_digest)]
     expect_back: Vec<String>,
-    /// Accept a loss that the plan names, such as of something that is only in memory; may be
-    /// repeated
+    /// Accept a loss that the plan names: of an object in memory, or with `rows/DIGEST` of the rows
+    /// that nothing persists; may be repeated
     #[arg(long, value_name = "NODE/KIND/NAME")]
     accept_loss: Vec<String>,
     /// Ignore a check, with a reason for the event log; may be repeated. `CHECK@ROLLOUT` covers no

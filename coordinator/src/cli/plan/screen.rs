@@ -59,12 +59,15 @@ pub(super) fn append_start_command(text: &mut Text, response: &PlanResponse, wid
         if let Some(warning) = &preflight.start_warning {
             text.paragraph(Tone::Wait, "", warning, width);
         }
-        text.paragraph(
-            Tone::Title,
-            "",
-            "Only your consent is missing. If you agree to all of the above:",
-            width,
-        );
+        let title = if response.ready {
+            "So that rows which arrive later do not halt the rollout:"
+        } else {
+            "Only your consent is missing. If you agree to all of the above:"
+        };
+        text.paragraph(Tone::Title, "", title, width);
+        if let Some(loss) = &preflight.start_loss {
+            text.paragraph(Tone::Wait, "", loss, width);
+        }
         text.command(command);
     }
 }
@@ -389,7 +392,7 @@ fn list_risks(
     for entry in &plan.overrides {
         line("ignored check", &format!("{}: {} ({})", entry.gate, quoted(&entry.reason), entry.by));
     }
-    for loss in &plan.accepted_losses {
+    for loss in &plan.loss_consents() {
         line("accepted loss", loss);
     }
 

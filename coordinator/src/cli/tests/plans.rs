@@ -105,6 +105,7 @@ pub(crate) fn sample_plan() -> Plan {
         agent_job_wait_ms: None,
         edits: None,
         expected_back: None,
+        accepted_row_loss: None,
         host_boot_id: None,
         site_check: false,
         repair: Vec::new(),
@@ -193,6 +194,7 @@ fn a_plan_always_shows_overrides_and_accepted_losses() {
         user: None,
         age_ms: None,
         publisher_peers: Vec::new(),
+        unpersisted: None,
     });
     let text = plan::draw_plan(&answer(sample), false, 80).render(false);
     assert_screen("plans-accepted_risks", &text);

@@ -258,6 +258,7 @@ impl FleetWorld {
             supplied: true,
             hosts_ms,
             expect_back: None,
+            accept_loss: None,
         };
         if !wanted.start || found.reason.is_some() {
             self.apply(Cmd::Fleet(FleetCmd::Checked { fleet_rollout, cluster, found }));

@@ -26,7 +26,7 @@ pub(super) fn for_start(response: &PlanResponse) -> BTreeSet<Waiver> {
 }
 
 fn waiver(check: &str, why: &Reason) -> Option<Waiver> {
-    if why.code == Code::MemoryLoss {
+    if matches!(why.code, Code::MemoryLoss | Code::RowsInMemory) {
         Some(("--accept-loss", why.subject.clone()))
     } else if why.code == Code::ExecutableReplaced {
         Some(("--accept-loss", undo_loss_name(&why.subject.parse().ok()?)))

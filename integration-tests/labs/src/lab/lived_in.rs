@@ -53,6 +53,19 @@ pub fn append(file: &Path, text: &str) -> anyhow::Result<()> {
     result.with_context(|| format!("append to `{}`", file.display()))
 }
 
+/// The rows that each data node has only in memory.
+pub const ROWS_IN_MEMORY: u32 = 500;
+
+pub(super) async fn fill_tables(lab: &Lab) -> anyhow::Result<()> {
+    let script = format!(
+        "tableInsert(Order1, table(take(now(), {ROWS_IN_MEMORY}) as time, take(9.5, {ROWS_IN_MEMORY}) as price))"
+    );
+    for node in lab.topology().clusters.iter().flat_map(|it| it.with_role(Role::DataNode)) {
+        lab.ddb(node.alias())?.run(&script).await?;
+    }
+    Ok(())
+}
+
 /// Each cluster gets a daily job. It is due in half a day, so that no rollout waits for it.
 pub(super) async fn schedule_jobs(lab: &Lab) -> anyhow::Result<()> {
     let hour = (jiff::Zoned::now().hour() + 12) % 24;

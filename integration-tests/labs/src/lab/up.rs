@@ -96,6 +96,7 @@ pub(super) async fn bring_up(
     lab.wait_healthy().await?;
     if options.lived_in {
         lived_in::schedule_jobs(&lab).await?;
+        lived_in::fill_tables(&lab).await?;
     }
     if !options.no_grayfin {
         lab.wait_hosts_connected().await?;

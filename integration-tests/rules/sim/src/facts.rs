@@ -238,6 +238,7 @@ fn memory_objects(cluster: &Cluster, host: usize) -> Vec<MemoryObject> {
         user: None,
         age_ms: None,
         publisher_peers: Vec::new(),
+        unpersisted: None,
     };
     let quotes = cluster.hosts[host].memory_there.then(|| object("quotes", true));
     let scratch = cluster.unrecreated_object(host).map(|_| object("scratch", false));

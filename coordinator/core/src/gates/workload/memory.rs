@@ -1,13 +1,14 @@
 //! The check of what is only in memory (S13), and its two consents.
 //!
 //! `--accept-loss` permits the stop and excuses the absence. `--expect-back` only permits the stop.
+//! What the objects hold is judged in `row_loss`.
 
 use std::{borrow::Cow, collections::BTreeSet};
 
 use grayfin_types::{
     Code, HostId, NodeAlias, ObjectKind, SCHEMA_SITE_STATE,
     host::{HostFacts, MemoryObject},
-    memory::{ExpectedBack, UNGROUPED_MAX, describe_objects, is_shared_kind},
+    memory::{ObjectList, UNGROUPED_MAX, describe_objects, is_shared_kind},
     plan::{HostPlan, Plan, PlanRequest},
     reason::{CheckDecision, CheckReport, Observed, Reason},
     rollout::RolloutState,
@@ -19,7 +20,12 @@ use grayfin_types::{
 use crate::{
     gates::{
         Gate, GateInput, GatePhase, GateResult, GateVerdict, check_each_host, evidence,
-        new_version::serving::not_judged, remedies::accept_loss_remedy, workload::pipelines,
+        new_version::serving::not_judged,
+        remedies::accept_loss_remedy,
+        workload::{
+            object_lists::{self, Field, objects},
+            pipelines, row_loss,
+        },
     },
     legacy,
 };
@@ -33,6 +39,9 @@ pub(in crate::gates) fn memory_loss(input: &GateInput<'_>) -> GateResult {
         ensure_listed(input, host, facts)
     });
 
+    if input.phase != GatePhase::After {
+        verdict.blocks.extend(row_loss::refusal(input));
+    }
     if input.phase == GatePhase::Start {
         verdict.list_all();
     } else if input.phase == GatePhase::After {
@@ -62,12 +71,6 @@ fn ensure_listed(input: &GateInput<'_>, host: &HostId, facts: &HostFacts) -> Res
     Err(input.offer_vouch(host, VouchedFact::Memory, unknown))
 }
 
-/// The objects on the hosts that are to be stopped.
-fn objects<'a>(input: &GateInput<'a>) -> impl Iterator<Item = &'a MemoryObject> {
-    let facts = input.hosts.iter().filter_map(|host| input.view.facts(host, input.cluster));
-    facts.flat_map(|it| it.value.known_memory())
-}
-
 /// Whether `--expect-back` is for this object.
 pub(crate) fn is_unmentioned(object: &MemoryObject) -> bool {
     !object.survives_restart && !object.is_batch_job()
@@ -83,50 +86,24 @@ pub(crate) fn nodes_without_script(facts: &HostFacts) -> impl Iterator<Item = &N
 
 /// The list that a new consent would cover. Accepted losses stay in it, so that they do not change
 /// its digest.
-fn current_list(input: &GateInput<'_>) -> ExpectedBack {
-    let unmentioned = objects(input).filter(|it| is_unmentioned(it));
-    let names: BTreeSet<String> = unmentioned.map(MemoryObject::loss_name).collect();
-
-    // It tells a changed list, and is no secret.
-    let mut hasher = crc32fast::Hasher::new();
-    for name in names.iter().map(String::as_str).chain([input.cluster.as_str()]) {
-        hasher.update(name.as_bytes());
-        hasher.update(&[0]);
-    }
-    ExpectedBack { digest: format!("{:08x}", hasher.finalize()), names }
+fn current_list(input: &GateInput<'_>) -> ObjectList {
+    object_lists::list_of(input.cluster, objects(input).filter(|it| is_unmentioned(it)))
 }
 
-/// The objects that the operator expects back after a restart (`--expect-back`). The option's
-/// digest names either the current list of objects, or one that an earlier plan has stored.
-fn consent<'a>(input: &GateInput<'a>) -> Option<Cow<'a, ExpectedBack>> {
-    if let Some(rollout) = input.rollout {
-        return rollout.plan.expected_back.as_ref().map(Cow::Borrowed);
-    }
-    let digests = &input.request.filter(|_| input.kind.controls_nodes())?.expect_back;
-    if digests.is_empty() {
-        return input.repaired_plans().find_map(|it| it.expected_back.as_ref()).map(Cow::Borrowed);
-    }
+const EXPECTED_BACK: Field = |plan| plan.expected_back.as_ref();
 
-    let current = current_list(input);
-    if digests.contains(&current.digest) {
-        return Some(Cow::Owned(current));
-    }
-    stored_consents(input).find(|it| digests.contains(&it.digest)).map(Cow::Borrowed)
-}
-
-/// Those of the cluster's earlier plans, newest first.
-fn stored_consents<'a>(input: &GateInput<'a>) -> impl Iterator<Item = &'a ExpectedBack> {
-    let mut rollouts =
-        Vec::from_iter(input.state.rollouts.values().filter(|it| it.cluster == *input.cluster));
-    rollouts.sort_by_key(|it| it.started_ms);
-    rollouts.into_iter().rev().filter_map(|it| it.plan.expected_back.as_ref())
+/// The objects that the operator expects back after a restart (`--expect-back`).
+fn consent<'a>(input: &GateInput<'a>) -> Option<Cow<'a, ObjectList>> {
+    let digests = input.request.into_iter().flat_map(|it| &it.expect_back);
+    let digests = Vec::from_iter(digests.map(String::as_str));
+    object_lists::resolve(input, EXPECTED_BACK, &digests, || current_list(input))
 }
 
 /// What a plan stores, and repairs inherit: no accepted loss, but the earlier names of the hosts
 /// that stay up.
-pub(crate) fn consent_to_store(input: &GateInput<'_>, hosts: &[HostPlan]) -> Option<ExpectedBack> {
+pub(crate) fn consent_to_store(input: &GateInput<'_>, hosts: &[HostPlan]) -> Option<ObjectList> {
     let mut consent = consent(input)?.into_owned();
-    if let Some(earlier) = stored_consents(input).next() {
+    if let Some(earlier) = object_lists::stored(input, EXPECTED_BACK).next() {
         for host in hosts.iter().filter(|it| it.already_done) {
             consent.names.extend(earlier.for_nodes(&host.nodes, &[]).names);
         }
@@ -135,14 +112,14 @@ pub(crate) fn consent_to_store(input: &GateInput<'_>, hosts: &[HostPlan]) -> Opt
     Some(consent)
 }
 
-pub(crate) fn is_expected(object: &MemoryObject, consent: Option<&ExpectedBack>) -> bool {
+pub(crate) fn is_expected(object: &MemoryObject, consent: Option<&ObjectList>) -> bool {
     object.survives_restart || consent.is_some_and(|it| it.names.contains(&object.loss_name()))
 }
 
 fn check_at_risk(
     input: &GateInput<'_>,
     facts: &HostFacts,
-    consent: Option<&ExpectedBack>,
+    consent: Option<&ObjectList>,
     verdict: &mut GateVerdict,
 ) {
     // The host agent waits for young jobs just before the stop. By then they have other IDs.
@@ -305,7 +282,7 @@ fn describe_offer(input: &GateInput<'_>, digest: &str) -> String {
 }
 
 /// What a passed check must not hide: losses, and objects whose return is only assumed.
-fn check_note(input: &GateInput<'_>, consent: Option<&ExpectedBack>) -> Option<String> {
+fn check_note(input: &GateInput<'_>, consent: Option<&ObjectList>) -> Option<String> {
     let is_unread = |host| {
         input
             .host_facts(host)
@@ -326,7 +303,7 @@ fn check_note(input: &GateInput<'_>, consent: Option<&ExpectedBack>) -> Option<S
 }
 
 /// Before a restart: the objects whose loss is accepted, and those whose return is only assumed.
-fn expected_objects_note(input: &GateInput<'_>, consent: Option<&ExpectedBack>) -> Option<String> {
+fn expected_objects_note(input: &GateInput<'_>, consent: Option<&ObjectList>) -> Option<String> {
     let (lost, others): (Vec<_>, Vec<_>) =
         objects(input).partition(|it| input.accepted_losses.contains(&it.loss_name()));
     let mut notes = Vec::new();
@@ -335,6 +312,9 @@ fn expected_objects_note(input: &GateInput<'_>, consent: Option<&ExpectedBack>) 
             "the loss of {count} is accepted",
             count = pluralize(lost.len(), "object")
         ));
+    }
+    if row_loss::consent(input).is_some() {
+        notes.push("the loss of rows in memory is accepted".to_owned());
     }
     let covered =
         others.iter().filter(|it| !it.survives_restart && is_expected(it, consent)).count();
@@ -363,7 +343,10 @@ pub(crate) fn plan_note(input: &GateInput<'_>, plan: &Plan) -> Option<String> {
     (!names.is_empty()).then(|| {
         let count = pluralize(names.len(), "object");
         // Without a consent, this lists only what the scripts name.
-        let consent = plan.expected_back.as_ref().or_else(|| stored_consents(input).next());
+        let consent = plan
+            .expected_back
+            .as_ref()
+            .or_else(|| object_lists::stored(input, EXPECTED_BACK).next());
         if did_all_come_back(input, consent.map(|it| &it.digest), names.iter()) {
             return format!("the rollout expects {count} back in memory; all came back last time");
         }

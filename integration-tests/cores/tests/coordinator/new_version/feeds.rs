@@ -72,6 +72,7 @@ pub(super) fn subscribe_to(facts: &mut HostFacts, publisher: &str, flow: Flow) {
         user: None,
         age_ms: None,
         publisher_peers: publisher_peers(&topic, "2:node1:node3"),
+        unpersisted: None,
     });
     facts.workload.get_or_insert_default().subscriptions.push(SubscriptionStatus {
         node: node.clone(),

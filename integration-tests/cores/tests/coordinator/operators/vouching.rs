@@ -173,6 +173,7 @@ fn a_vouch_for_memory_covers_only_what_was_unreadable() {
             user: None,
             age_ms: None,
             publisher_peers: Vec::new(),
+            unpersisted: None,
         }
     };
     let plan = &mut world.state.rollouts.get_mut(&world.id).unwrap().plan;

@@ -40,6 +40,7 @@ fn add_object(facts: &mut HostFacts, kind: &str, name: &str) {
         user: None,
         age_ms: None,
         publisher_peers: Vec::new(),
+        unpersisted: None,
     });
 }
 
@@ -92,7 +93,7 @@ pub(crate) fn only_refusal(world: &World, request: &PlanRequest) -> Reason {
     reason
 }
 
-fn ways(world: &World) -> WaysOut {
+pub(crate) fn ways(world: &World) -> WaysOut {
     ways_out::find(&world.state, &world.view, &WaysRequest::new(cluster()), world.now_ms).unwrap()
 }
 

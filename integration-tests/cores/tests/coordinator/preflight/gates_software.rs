@@ -26,6 +26,7 @@ fn memory_loss_is_accepted_by_name_only() {
         user: None,
         age_ms: None,
         publisher_peers: Vec::new(),
+        unpersisted: None,
     };
     bench.host(2).memory = Observed::Known(vec![table.clone()]);
     bench.stops(Gate::MemoryLoss, Code::MemoryLoss, "node2/stream_table/ticks");
@@ -52,6 +53,7 @@ fn a_batch_job_is_named_with_its_user_and_is_to_be_waited_for() {
         user: Some("etl".to_owned()),
         age_ms: None,
         publisher_peers: Vec::new(),
+        unpersisted: None,
     };
     bench.host(2).memory = Observed::Known(vec![job]);
     bench.stops(Gate::MemoryLoss, Code::MemoryLoss, "node2/batch_job/import");
@@ -179,6 +181,7 @@ fn a_bundled_plugin_that_lags_behind_blocks_unless_it_is_known_to_be_unused() {
             user: None,
             age_ms: None,
             publisher_peers: Vec::new(),
+            unpersisted: None,
         };
         host.memory = Observed::Known(vec![loaded]);
         bench.ask(Gate::Plugins).is_pass()

@@ -17,5 +17,6 @@ pub(crate) mod proofs;
 pub(crate) mod raft_groups;
 pub(crate) mod replaced_software;
 pub(crate) mod resized;
+mod row_loss;
 pub(crate) mod stopping;
 pub(crate) mod unattended;

@@ -171,6 +171,7 @@ fn with_table(facts: &mut HostFacts) {
         user: None,
         age_ms: None,
         publisher_peers: Vec::new(),
+        unpersisted: None,
     }]);
 }
 

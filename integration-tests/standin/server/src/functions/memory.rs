@@ -61,6 +61,7 @@ pub(crate) struct Subscription {
     /// `batchSize`; 0 if the handler gets each message at once.
     pub(crate) batch_size: i64,
     pub(crate) throttle_ms: i64,
+    pub(crate) persists_offset: bool,
     /// The messages that wait for a full batch, or for the throttle.
     pub(crate) batched: i64,
     pub(crate) last_batch_ms: i64,

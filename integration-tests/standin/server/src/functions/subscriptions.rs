@@ -7,7 +7,7 @@ use standin_lang::eval::CallError;
 use standin_lang::value::{Cell, Type, Value, Vector};
 
 use super::memory::{Subscriber, Subscription};
-use super::table::{Rows, int, nullable_int, text};
+use super::table::{Rows, flag, int, nullable_int, text};
 use super::{AllowedNodes, AllowedUsers, Call, Function, Outcome, f, remote};
 use crate::faults::Kind;
 use crate::node::{Node, log::local_ms};
@@ -174,6 +174,7 @@ async fn subscribe(call: &mut Call<'_>) -> Outcome {
         queued: 0,
         batch_size: number(6).unwrap_or(0),
         throttle_ms: number(7).unwrap_or(1) * 1_000,
+        persists_offset: call.optional(11).and_then(Value::as_bool) == Some(true),
         batched: 0,
         last_batch_ms: local_ms(),
     };
@@ -400,6 +401,7 @@ fn sub_workers(node: &Node) -> Outcome {
         ("lastErrMsg", Type::String),
         ("batchSize", Type::Int),
         ("throttle", Type::Int),
+        ("persistOffset", Type::Bool),
         ("raftGroup", Type::Int),
     ]);
     if node.shared.has(Quirk::OrcaGraph) {
@@ -434,7 +436,9 @@ fn sub_workers(node: &Node) -> Outcome {
         ];
         let group = nullable_int(subscription.raft_group.or(ordinary));
         let names = [int(subscription.worker), topic, text("tcp")];
-        rows.push(names.into_iter().chain(counts).chain([group]));
+        rows.push(
+            names.into_iter().chain(counts).chain([flag(subscription.persists_offset), group]),
+        );
     }
     rows.into_outcome()
 }

@@ -1,0 +1,116 @@
+//! The rows and messages that a restart loses even if their objects come back, and the one consent
+//! for them all: `--accept-loss rows/DIGEST` (S13).
+
+use std::borrow::Cow;
+
+use grayfin_types::{
+    Code,
+    host::MemoryObject,
+    memory::{ObjectList, describe_row_loss, is_row_loss_accepted, row_loss_digest},
+    reason::Reason,
+    text::pluralize,
+};
+
+use crate::gates::{
+    Gate, GateInput,
+    workload::object_lists::{self, objects},
+};
+
+/// The list that a new consent would cover. It has empty and idle objects too, and those of every
+/// host, so that its digest changes neither with the traffic nor with a rollout's progress.
+fn current_list(input: &GateInput<'_>) -> ObjectList {
+    let hosts = input.state.hosts_of(input.cluster);
+    let facts = hosts.filter_map(|it| input.view.facts(&it.host, input.cluster));
+    let memory = facts.flat_map(|it| it.value.known_memory());
+    object_lists::list_of(input.cluster, memory.filter(|it| it.unpersisted.is_some()))
+}
+
+pub(crate) fn consent<'a>(input: &GateInput<'a>) -> Option<Cow<'a, ObjectList>> {
+    let digests = Vec::from_iter(input.accepted_losses.iter().filter_map(|it| row_loss_digest(it)));
+    let current_list = || current_list(input);
+    object_lists::resolve(input, |plan| plan.accepted_row_loss.as_ref(), &digests, current_list)
+}
+
+/// The objects on the hosts to be stopped that nothing persists, and that no consent covers.
+fn unaccepted<'a>(input: &GateInput<'a>) -> Vec<&'a MemoryObject> {
+    let consent = consent(input);
+    let is_accepted = |it| is_row_loss_accepted(it, consent.as_deref(), input.accepted_losses);
+    objects(input).filter(|it| it.unpersisted.is_some() && !is_accepted(it)).collect()
+}
+
+/// Refuses a start, and halts a rollout. A wait would not end: tables seldom empty themselves.
+pub(super) fn refusal(input: &GateInput<'_>) -> Option<Reason> {
+    let mut at_risk = unaccepted(input);
+    at_risk.retain(|it| it.has_unpersisted_rows());
+    if at_risk.is_empty() {
+        return None;
+    }
+
+    let loss = current_list(input).row_loss_name();
+    let request = input.repeat_request().with_row_loss(loss.clone());
+    let accept = if request.for_fleet && input.state.fleet.active().is_some() {
+        format!("`grayfin fleet stop`, and start again with `--accept-loss {loss}`")
+    } else if input.rollout.is_some() {
+        input.start_commands(&request)
+    } else {
+        format!("add `--accept-loss {loss}`")
+    };
+    let remedy = format!(
+        "persist them: a stream table with `enableTableShareAndPersistence`, a subscription with \
+         `persistOffset=true`. To accept the loss: {accept}"
+    );
+    Some(Reason::new(Code::RowsInMemory, loss, describe_row_loss(&at_risk), remedy))
+}
+
+/// The value of `--accept-loss` that the rollout has, or needs as soon as rows arrive.
+pub(crate) fn offer(input: &GateInput<'_>) -> Option<String> {
+    if !input.kind.controls_nodes() || input.is_overridden(Gate::MemoryLoss) {
+        return None;
+    }
+    if unaccepted(input).is_empty() {
+        return consent(input).map(|it| it.row_loss_name());
+    }
+    Some(current_list(input).row_loss_name())
+}
+
+/// The objects whose rows only the consent by digest gives up.
+fn covered<'a>(input: &GateInput<'a>, consent: &ObjectList) -> Vec<&'a MemoryObject> {
+    let is_covered = |it: &&MemoryObject| {
+        let name = it.loss_name();
+        consent.names.contains(&name) && !input.accepted_losses.contains(&name)
+    };
+    objects(input).filter(is_covered).collect()
+}
+
+/// Says what the consent gives up. If the check passes without one, says when that will halt it.
+pub(crate) fn plan_notes(input: &GateInput<'_>) -> Vec<String> {
+    let mut notes = Vec::new();
+    let covered = consent(input).map(|it| covered(input, &it)).unwrap_or_default();
+    if covered.iter().any(|it| it.has_unpersisted_rows()) {
+        notes.push(format!("accepted loss: {loss}", loss = describe_row_loss(&covered)));
+    }
+
+    let unaccepted = unaccepted(input);
+    let (holding, empty): (Vec<_>, Vec<_>) =
+        unaccepted.into_iter().partition(|it| it.has_unpersisted_rows());
+    if holding.is_empty()
+        && !empty.is_empty()
+        && let Some(loss) = offer(input)
+    {
+        let count = pluralize(empty.len(), "object");
+        notes.push(format!(
+            "nothing persists the rows or messages of {count}, now empty or idle. If any arrive, \
+             the rollout halts before that host stops, unless it has `--accept-loss {loss}`"
+        ));
+    }
+    notes
+}
+
+/// The sentence above a printed command that accepts this loss.
+pub(crate) fn explain_consent(objects: &[&MemoryObject], loss: &str) -> String {
+    let count = pluralize(objects.iter().filter(|it| it.unpersisted.is_some()).count(), "object");
+    format!(
+        "With `--accept-loss {loss}`, the rows and messages of {count} in memory are lost unless \
+         your scripts save or reload them."
+    )
+}
