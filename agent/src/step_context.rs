@@ -177,6 +177,14 @@ pub struct Context {
     blocking_count: Arc<watch::Sender<usize>>,
     io_tracker: IoTracker,
     attempt: u32,
+    job_waits: Arc<parking_lot::Mutex<JobWaits>>,
+}
+
+/// The batch jobs for which a step has waited so far, before any of its stops.
+#[derive(Debug, Default)]
+pub(crate) struct JobWaits {
+    pub(crate) total: Duration,
+    pub(crate) jobs: Vec<String>,
 }
 
 impl fmt::Debug for Context {
@@ -216,6 +224,7 @@ impl Context {
             blocking_count: Arc::new(watch::Sender::new(0)),
             io_tracker: IoTracker::default(),
             attempt: 1,
+            job_waits: Arc::default(),
         }
     }
 
@@ -272,6 +281,10 @@ impl Context {
     /// abandoned.
     pub fn begin_change(&self, path: &Path) -> Result<PendingIoGuard, StepError> {
         self.io_tracker.begin_write(path).map_err(|_| self.cancel_error(CancelReason::Deadline))
+    }
+
+    pub(crate) fn job_waits(&self) -> parking_lot::MutexGuard<'_, JobWaits> {
+        self.job_waits.lock()
     }
 
     /// Sets the attempt number of the step. For the runner.

@@ -163,8 +163,10 @@ impl Prober {
         };
 
         let settings = self.refresh_settings(&local, &topology, refresh).await;
-        let (memory, partial_memory) =
-            memory_facts(self.probe_memory(&local, &topology, refresh).await);
+        let inventory = self.probe_memory(&local, &topology, refresh).await;
+        let unchecked_controllers =
+            inventory.as_ref().map(|it| it.unchecked_controllers.clone()).unwrap_or_default();
+        let (memory, partial_memory) = memory_facts(inventory);
         let licence = self.probe_licence(&local, &topology, refresh).await;
         let missing_rights = self.probe_rights(&local, &topology, refresh).await;
 
@@ -246,6 +248,7 @@ impl Prober {
             plugins: file_facts.plugins,
             memory,
             partial_memory,
+            unchecked_controllers,
             nodes_without_script: self.0.host_cache.state().nodes_without_script.clone(),
             canary_journals: file_facts.canary_journals,
             settings: Observed::Known(environment::local_settings(&settings, &local.configured)),
@@ -431,7 +434,7 @@ impl Prober {
         let running: Vec<(NodeSpec, ProcessIdentity)> = topology
             .local_nodes
             .iter()
-            .filter(|spec| matches!(spec.role, NodeRole::DataNode | NodeRole::ComputeNode))
+            .filter(|spec| spec.role != NodeRole::DdbAgent)
             .filter_map(|spec| {
                 Some((spec.clone(), local.processes.for_node(spec)?.identity.clone()))
             })

@@ -12,12 +12,13 @@ use grayfin_types::{
     host::{
         MemoryGap, MemoryInventory, MemoryObject, NodeSpec, ProcessIdentity, Unpersisted, job_stem,
     },
+    ids::NodeRole,
     subscriptions::publisher_peers,
 };
 
 use crate::{
     ddb::{
-        CallOptions, Table, Value, Vector,
+        CallOptions, Error, RedirectTag, Table, Value, Vector,
         catalogue::{
             self, FILTER_ENGINE_STAT, FILTER_STREAMING_STAT, Function, GET_LOADED_PLUGINS,
             GET_RECENT_JOBS, GET_REDO_LOG_GC_STAT, GET_SCHEDULED_JOBS, GET_SETTING,
@@ -82,7 +83,7 @@ const KINDS: [&str; 8] = [
     "scheduled_job",
 ];
 
-/// Lists the in-memory objects of one data or compute node. `is_recreated` says whether the startup
+/// Lists the in-memory objects of one node; of a controller, only its batch jobs. `is_recreated` says whether the startup
 /// script recreates an object of this kind and name; what DolphinDB itself persists counts as
 /// provided for. A query that fails leaves a gap, and the others still count.
 pub(super) async fn list_objects(
@@ -91,13 +92,14 @@ pub(super) async fn list_objects(
     call: &CallOptions,
     is_recreated: &(dyn Fn(&str, &str) -> bool + Sync),
 ) -> InMemoryState {
+    let is_controller = spec.role == NodeRole::Controller;
     let mut collector = ObjectCollector {
         pool,
         spec,
         call,
         is_recreated,
         inventory: MemoryInventory::default(),
-        pending_kinds: KINDS.to_vec(),
+        pending_kinds: if is_controller { vec!["batch_job"] } else { KINDS.to_vec() },
         hides_subscriptions: false,
         listed_topics: Vec::new(),
         job_times: JobTimes::new(),
@@ -119,6 +121,11 @@ impl ObjectCollector<'_> {
     /// Queries each kind of object in turn. Fails at the first query that gets no reply.
     async fn query_all(&mut self) -> Result<(), String> {
         let (pool, spec, call) = (self.pool, self.spec, self.call);
+        if spec.role == NodeRole::Controller {
+            let jobs = self.query_jobs().await;
+            return self.settle(&["batch_job"], jobs, &mut Instant::now());
+        }
+
         let shared = match pool.query(spec, &OBJS, &[Value::bool(true)], call).await {
             Err(error) if !error.is_unreadable() => {
                 return Err(describe_failure(spec, &OBJS, &error));
@@ -137,11 +144,7 @@ impl ObjectCollector<'_> {
         let plugins = self.query_plugins().await;
         self.settle(&["plugin"], plugins, &mut started_at)?;
 
-        let jobs = running_jobs(pool, spec, call).await;
-        let jobs = jobs.map(|(jobs, times)| {
-            self.inventory.objects.extend(jobs);
-            self.job_times = times;
-        });
+        let jobs = self.query_jobs().await;
         self.settle(&["batch_job"], jobs, &mut started_at)?;
         let scheduled = self.query_scheduled_jobs().await;
         self.settle(&["scheduled_job"], scheduled, &mut started_at)
@@ -266,6 +269,17 @@ impl ObjectCollector<'_> {
         Ok(())
     }
 
+    async fn query_jobs(&mut self) -> Result<(), String> {
+        match running_jobs(self.pool, self.spec, self.call).await? {
+            Some((jobs, times)) => {
+                self.inventory.objects.extend(jobs);
+                self.job_times = times;
+            }
+            None => self.inventory.unchecked_controllers.push(self.spec.alias.clone()),
+        }
+        Ok(())
+    }
+
     async fn query_scheduled_jobs(&mut self) -> Result<(), String> {
         let jobs = self.ask(&GET_SCHEDULED_JOBS, &[]).await;
         let jobs = jobs.map_err(|e| describe_failure(self.spec, &GET_SCHEDULED_JOBS, &e))?;
@@ -359,17 +373,23 @@ pub(super) async fn is_publishing_off(
     error.is_unreadable() && pool.query(spec, &GET_SETTING, &key, call).await.is_ok_and(is_off)
 }
 
-/// The unfinished batch jobs. Filtered on the node, or here if that fails.
+/// The unfinished batch jobs. Filtered on the node, or here if that fails. `None` from a follower
+/// controller that sends logins to its leader.
 async fn running_jobs(
     pool: &Pool,
     spec: &NodeSpec,
     call: &CallOptions,
-) -> Result<(Vec<MemoryObject>, JobTimes), String> {
+) -> Result<Option<(Vec<MemoryObject>, JobTimes)>, String> {
+    let is_redirect = |error: &QueryError| {
+        let tag = error.call_error().and_then(Error::tag);
+        spec.role == NodeRole::Controller && tag == Some(RedirectTag::NotLeader)
+    };
     let describe = |error| describe_failure(spec, &GET_RECENT_JOBS, &error);
     match pool.run_script(spec, &catalogue::running_jobs(), call).await {
         Ok(Value::Table(jobs)) if jobs.column("jobId").is_some() => {
-            return Ok(unfinished_jobs(spec, &jobs));
+            return Ok(Some(unfinished_jobs(spec, &jobs)));
         }
+        Err(error) if is_redirect(&error) => return Ok(None),
         Err(error) if !error.is_unreadable() => return Err(describe(error)),
         Ok(_) | Err(_) => {}
     }
@@ -381,7 +401,7 @@ async fn running_jobs(
     let jobs = as_table(&GET_RECENT_JOBS, &jobs)?;
     // A list that reaches the limit may lack an older job that still runs.
     if i32::try_from(jobs.rows).is_ok_and(|rows| rows < JOBS_MAX) {
-        return Ok(unfinished_jobs(spec, jobs));
+        return Ok(Some(unfinished_jobs(spec, jobs)));
     }
     Err(format!("`{GET_RECENT_JOBS}` on `{}` answered no list", spec.alias))
 }

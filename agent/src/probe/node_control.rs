@@ -116,10 +116,11 @@ pub trait NodeControl: Send + Sync + 'static {
         nodes: &'a [NodeSpec],
     ) -> Boxed<'a, StartRequestOutcome>;
 
-    /// What the nodes of this host hold only in memory.
+    /// What the nodes of this host hold only in memory; with `only`, just those nodes.
     fn memory_objects<'a>(
         &'a self,
         ctx: &'a Context,
+        only: Option<&'a [NodeAlias]>,
     ) -> Boxed<'a, Result<MemoryInventory, StepError>>;
 
     fn running_queries<'a>(&'a self, nodes: &'a [NodeSpec]) -> Boxed<'a, super::RunningQueries>;
@@ -392,9 +393,13 @@ impl ProbedNodes {
         }
     }
 
-    async fn list_memory_objects(&self) -> Result<MemoryInventory, StepError> {
+    async fn list_memory_objects(
+        &self,
+        only: Option<&[NodeAlias]>,
+    ) -> Result<MemoryInventory, StepError> {
         let local = self.0.0.probe_local().await;
-        let topology = self.0.topology(&local).await;
+        let mut topology = self.0.topology(&local).await;
+        topology.local_nodes.retain(|it| only.is_none_or(|nodes| nodes.contains(&it.alias)));
         let inventory = self.0.probe_memory(&local, &topology, Refresh::All).await;
         inventory.map_err(|why| StepError::new(Code::FactUnknown, why))
     }
@@ -656,8 +661,9 @@ impl NodeControl for ProbedNodes {
     fn memory_objects<'a>(
         &'a self,
         _: &'a Context,
+        only: Option<&'a [NodeAlias]>,
     ) -> Boxed<'a, Result<MemoryInventory, StepError>> {
-        Box::pin(self.list_memory_objects())
+        Box::pin(self.list_memory_objects(only))
     }
 
     fn running_queries<'a>(&'a self, nodes: &'a [NodeSpec]) -> Boxed<'a, super::RunningQueries> {

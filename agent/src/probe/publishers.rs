@@ -98,6 +98,7 @@ impl Prober {
         for InMemoryState { inventory, .. } in states {
             merged.objects.extend(inventory.objects);
             merged.gaps.extend(inventory.gaps);
+            merged.unchecked_controllers.extend(inventory.unchecked_controllers);
         }
         if hiding_nodes.is_empty() {
             return merged;
@@ -168,7 +169,8 @@ impl Prober {
         let mut old_nodes = Vec::new();
         for (state, (spec, _)) in states.iter().zip(running).filter(|_| !publishers.is_empty()) {
             // A node that leaves gaps may hang.
-            if state.inventory.gaps.is_empty()
+            if may_publish(&spec)
+                && state.inventory.gaps.is_empty()
                 && !state.hides_subscriptions
                 && let Ok(version) = self.query_version(spec).await
                 && version.known().is_some_and(lists_subscriptions_late)

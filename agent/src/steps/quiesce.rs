@@ -26,8 +26,9 @@ use crate::{
         hooks::{close_connections, is_out_of_service, return_to_service, take_out_of_service},
         host::{HostStep, HostSteps, Precheck},
         inheritance,
+        jobs::{take_job_waits, wait_for_jobs},
         launch_capture::capture_launch_specs,
-        memory::{describe_losses, is_before_first_stop, wait_for_jobs},
+        memory::{describe_losses, is_before_first_stop, record_before_stop},
         node_accounts::ensure_same_accounts,
         node_identity::capture_identities,
         permit::{acquire_permit, ensure_all_running, ensure_restartable},
@@ -82,7 +83,7 @@ impl HostStep for QuiesceStep {
         // Queries first: a batch job that begins meanwhile is still awaited.
         let queries_summary = wait_for_queries(host, ctx).await?;
         let drain_summary = close_connections(host, ctx).await?;
-        let jobs_summary = wait_for_jobs(host, ctx).await?;
+        wait_for_jobs(host, ctx).await?;
 
         capture_dependent_units(ctx).await?;
         mask_units(ctx).await?;
@@ -92,7 +93,12 @@ impl HostStep for QuiesceStep {
         let (workers, agents): (Vec<_>, Vec<_>) =
             running.into_iter().partition(|node| is_worker_role(node.spec.role));
         if workers.is_empty() && agents.is_empty() {
-            return Ok(join_summaries([NOTHING_RUNS.to_owned(), out_of_service, drain_summary]));
+            // Step `stop` checks the controller's jobs again, and `join` expects some back.
+            if is_before_first_stop(host, ctx).await? {
+                record_before_stop(host, ctx).await?;
+            }
+            let summaries = [NOTHING_RUNS.to_owned(), out_of_service, drain_summary];
+            return Ok(join_summaries(summaries.into_iter().chain([take_job_waits(ctx)])));
         }
 
         let specs: Vec<NodeSpec> = workers.iter().map(|node| node.spec.clone()).collect();
@@ -101,13 +107,13 @@ impl HostStep for QuiesceStep {
             out_of_service,
             queries_summary,
             drain_summary,
-            jobs_summary,
             flush_summary.0,
             describe_cut_off(host, ctx).await?,
         ]);
 
         summaries.extend(take_down_in_order(host, ctx, &workers, &agents).await?);
         summaries.push(take_down_restarted(host, ctx).await?);
+        summaries.push(take_job_waits(ctx));
         summaries.push(describe_losses(ctx)?);
         Ok(join_summaries(summaries))
     }

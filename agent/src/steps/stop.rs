@@ -15,9 +15,10 @@ use crate::{
     step_context::{Context, StepError, StepSummary, process_error},
     steps::support::{
         account::{script_account, site_program},
-        common::{fail_point, is_control_role},
+        common::{fail_point, is_control_role, join_summaries},
         host::{HostStep, HostSteps, Precheck},
         interlock::ensure_nothing_runs,
+        jobs::take_job_waits,
         records::DOWN,
         starting::start_controlling_nodes,
         stopping::{
@@ -61,7 +62,8 @@ impl HostStep for StopStep {
                 }
                 let elapsed = format_duration(millis(ctx.now().duration_since(started_at)));
                 let noun = if count == 1 { "process" } else { "processes" };
-                return Ok(format!("{count} {noun} ended after {elapsed}").into());
+                let summary = format!("{count} {noun} ended after {elapsed}");
+                return Ok(join_summaries([summary, take_job_waits(ctx)]));
             }
 
             count += running.len();

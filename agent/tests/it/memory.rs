@@ -112,15 +112,77 @@ async fn a_second_stop_in_the_same_lock_is_judged_anew() {
 }
 
 #[tokio::test]
-async fn a_running_job_is_awaited_and_a_later_one_is_only_named() {
-    let (first, both) = ([job("import")], [job("import"), job("later")]);
-    let host = guarded(&[&first, &both, &both, &[job("later")]]).await;
+async fn the_next_job_of_an_import_is_awaited_too() {
+    let host = guarded(&[&[job("first")], &[job("second")], &[]]).await;
+    let summary = quiesce(&host).await.unwrap();
+    assert!(summary.contains("/first (etl), node43/batch_job/second (etl)"), "{summary}");
+    assert!(!summary.contains("which ends them"), "{summary}");
+    restart(&host).await.expect("no job is expected back");
+}
+
+#[tokio::test]
+async fn a_job_that_only_the_last_check_finds_holds_the_stop() {
+    let mut host = guarded(&[&[], &[job("late")]]).await;
+    host.policy.job_wait_ms = 1_000;
+    let StepError { code, message, .. } = quiesce(&host).await.unwrap_err();
+    assert_eq!((code, host.count()), (Code::MemoryLoss, 3), "{message}");
+
+    host.undo_from(Step::Quiesce).await;
+    host.policy.job_wait_ms = 60_000;
+    host.fake.set(|inner| inner.next_memory = [vec![job("late")], Vec::new()].into());
+    host.fake.set(|inner| inner.memory.clear());
+    let summary = quiesce(&host).await.unwrap();
+    assert!(summary.contains("for these batch jobs: node43/batch_job/late"), "{summary}");
+}
+
+/// Each list has another young job.
+async fn with_overlapping_jobs() -> Host {
+    let young = |number| [MemoryObject { age_ms: Some(1), ..job(&format!("bars{number}")) }];
+    let lists = Vec::from_iter((0..60).map(young));
+    let mut host = guarded(&Vec::from_iter(lists.iter().map(|it| it.as_slice()))).await;
+    host.policy.job_wait_ms = 500;
+    host
+}
+
+#[tokio::test]
+async fn jobs_that_always_overlap_halt_the_stop_and_name_their_consent() {
+    let host = with_overlapping_jobs().await;
+    let StepError { code, message, .. } = quiesce(&host).await.unwrap_err();
+    assert_eq!((code, host.count()), (Code::JobsOverlap, 3), "{message}");
+    assert!(message.contains("--accept-loss short-jobs`"), "{message}");
+}
+
+#[tokio::test]
+async fn the_consent_ends_short_jobs_and_no_old_one() {
+    let mut host = with_overlapping_jobs().await;
+    host.accepted_losses.push("short-jobs".to_owned());
     let summary = quiesce(&host).await.unwrap();
     let (waited, ended) = summary.split_once("which ends them").expect(&summary);
-    assert!(waited.contains("for these batch jobs: node43/batch_job/import (etl)"), "{summary}");
-    assert!(ended.contains("node43/batch_job/later (etl)"), "{summary}");
-    assert!(!ended.contains("import"), "{summary}");
-    restart(&host).await.expect("no job is expected back");
+    assert!(waited.contains("/bars0") && ended.contains("/bars2"), "{summary}");
+
+    let mut host = guarded(&[&[], &[MemoryObject { age_ms: Some(900), ..job("old") }]]).await;
+    host.accepted_losses.push("short-jobs".to_owned());
+    host.policy.job_wait_ms = 500;
+    assert_eq!(quiesce(&host).await.unwrap_err().code, Code::MemoryLoss);
+}
+
+#[tokio::test]
+async fn a_job_that_reaches_the_controller_after_the_first_stop_keeps_it_running() {
+    let controller = "ctl43".parse().unwrap();
+    let mut host = guarded(&[&[], &[], &[MemoryObject { node: controller, ..job("late") }]]).await;
+    host.policy.job_wait_ms = 500;
+    quiesce(&host).await.unwrap();
+    let error = host.run(Step::Stop).await.unwrap_err();
+    assert_eq!((error.code, host.count()), (Code::MemoryLoss, 1), "{error}");
+}
+
+#[tokio::test]
+async fn an_old_job_that_the_operator_expects_back_is_compared() {
+    let mut host = guarded(&[&[job("collect20270103")]]).await;
+    host.adjust_plan = |plan| plan.expected_jobs = vec![job("collect20270103").loss_name()];
+    quiesce(&host).await.unwrap();
+    start_empty(&host).await;
+    assert!(join(&host).await.unwrap_err().contains("/collect20270103"));
 }
 
 #[tokio::test]

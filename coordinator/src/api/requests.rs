@@ -67,6 +67,7 @@ pub(super) fn plan_request(spec: Option<v1::RolloutSpec>) -> Result<PlanRequest,
         not_before,
         change_ticket,
         expect_back,
+        expected_jobs,
         edited_files,
     } = spec.unwrap_or_default();
 
@@ -87,6 +88,10 @@ pub(super) fn plan_request(spec: Option<v1::RolloutSpec>) -> Result<PlanRequest,
     request.overrides.sort();
     request.accept_losses = accept_losses;
     request.expect_back.extend(parse_optional::<String>("spec.expect_back", &expect_back)?);
+    if !expected_jobs.iter().all(|it| grayfin_types::memory::is_job_name(it)) {
+        return Err(bad_request("each of `spec.expected_jobs` is `NODE/batch_job/NAME`"));
+    }
+    request.expect_back.extend(expected_jobs);
     request.edited_files = match known("spec.edited_files", edited_files)? {
         v1::EditedFiles::Unspecified => None,
         v1::EditedFiles::Keep => Some(EditChoice::Keep),

@@ -247,8 +247,8 @@ fn edit_and_loss_waivers(rollout: &Rollout) -> Vec<Waiver> {
             waivers.push(Waiver::new(kind, &files, &rollout.by, ""));
         }
     }
-    if let Some(consent) = &plan.expected_back {
-        waivers.push(Waiver::new(WaiverKind::ExpectedBack, &consent.digest, &rollout.by, ""));
+    for value in plan.expected_back.iter().map(|it| &it.digest).chain(&plan.expected_jobs) {
+        waivers.push(Waiver::new(WaiverKind::ExpectedBack, value, &rollout.by, ""));
     }
     for loss in &plan.loss_consents() {
         waivers.push(Waiver::new(WaiverKind::AcceptedLoss, loss, &rollout.by, ""));

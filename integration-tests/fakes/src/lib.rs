@@ -63,6 +63,7 @@ pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
         plugins: Observed::Known(Vec::new()),
         memory: Observed::Known(Vec::new()),
         partial_memory: None,
+        unchecked_controllers: Vec::new(),
         nodes_without_script: Some([].into()),
         canary_journals: None,
         settings: Observed::Known(SettingsFacts::from_values(Vec::new())),

@@ -31,6 +31,8 @@ pub enum Exemption {
     /// The check `nodes-up` or `serves` judges that node.
     NodeUnavailable,
     Unreadable,
+    /// A follower controller does not list its batch jobs.
+    LoginRefused,
     Inconclusive,
     Overridden,
     /// A feed has stopped in a repair or a rollback, or under an override.
@@ -56,6 +58,7 @@ impl Exemption {
             Self::FailedBefore => "no old node answers queries either",
             Self::NodeUnavailable => "a node is down, or fails queries",
             Self::Unreadable => "an answer cannot be read, or a host agent is too old",
+            Self::LoginRefused => "a follower controller refuses the login, and lists no batch job",
             Self::Inconclusive => "the results kept changing",
             Self::Overridden => "an operator has overridden it",
             Self::ToleratedSilence | Self::ClosedMarket => "no message arrives",

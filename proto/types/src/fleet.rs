@@ -537,18 +537,25 @@ impl Default for RolloutOptions {
     }
 }
 
+/// With `CLUSTER:` before it, a name counts in that cluster only.
+fn names_in(cluster: &ClusterId, names: &[String]) -> Vec<String> {
+    // The name of a subscription has colons too, after its first slash.
+    let select = |name: &String| match name.split_once(':').filter(|(it, _)| !it.contains('/')) {
+        Some((scope, name)) => (scope == cluster.as_str()).then(|| name.to_owned()),
+        None => Some(name.clone()),
+    };
+    names.iter().filter_map(select).collect()
+}
+
 impl RolloutOptions {
     /// The accepted losses that count in a cluster.
     pub fn losses_in(&self, cluster: &ClusterId) -> Vec<String> {
-        // The name of a subscription has colons too, after its first slash.
-        let select = |loss: &String| match loss
-            .split_once(':')
-            .filter(|(prefix, _)| !prefix.contains('/'))
-        {
-            Some((scope, name)) => (scope == cluster.as_str()).then(|| name.to_owned()),
-            None => Some(loss.clone()),
-        };
-        self.accept_losses.iter().filter_map(select).collect()
+        names_in(cluster, &self.accept_losses)
+    }
+
+    /// The values of `--expect-back` that count in a cluster.
+    pub fn expect_back_in(&self, cluster: &ClusterId) -> Vec<String> {
+        names_in(cluster, &self.expect_back)
     }
 
     /// Builds the request for one cluster.
@@ -562,7 +569,7 @@ impl RolloutOptions {
             accept_proof: self.accept_proof,
             overrides: self.overrides.clone(),
             accept_losses: self.losses_in(cluster),
-            expect_back: self.expect_back.clone(),
+            expect_back: self.expect_back_in(cluster),
             edited_files: self.edited_files,
             canary: self.canary.clone(),
             soak_ms: self.soak_ms,

@@ -280,6 +280,11 @@ impl MemoryObject {
         self.age_ms.is_some_and(|age_ms| age_ms < job_wait_ms)
     }
 
+    /// Marks it as expected back if it is a batch job that the operator has named.
+    pub fn mark_expected_job(&mut self, expected_jobs: &[String]) {
+        self.survives_restart |= self.is_batch_job() && expected_jobs.contains(&self.loss_name());
+    }
+
     /// Prepares it for a stored list. A young job is awaited, even if a script names it. The age
     /// and the rows are dropped, so that two lists of the same objects are equal.
     pub fn settle(&mut self, job_wait_ms: u64) {
@@ -353,6 +358,9 @@ pub struct MemoryInventory {
     pub objects: Vec<MemoryObject>,
     /// The lists that are missing or incomplete.
     pub gaps: Vec<MemoryGap>,
+    /// The followers that refuse a login, and so do not list their batch jobs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unchecked_controllers: Vec<NodeAlias>,
 }
 
 /// One kind of object that a node did not list.
@@ -366,7 +374,7 @@ pub struct MemoryGap {
 
 impl MemoryInventory {
     pub const fn complete(objects: Vec<MemoryObject>) -> Self {
-        Self { objects, gaps: Vec::new() }
+        Self { objects, gaps: Vec::new(), unchecked_controllers: Vec::new() }
     }
 
     /// Why it is incomplete; `None` if it is not.
@@ -380,7 +388,8 @@ impl MemoryInventory {
         before: impl IntoIterator<Item = &'a MemoryObject>,
     ) -> Vec<&'a MemoryObject> {
         let is_listed = |object: &&MemoryObject| {
-            !self.gaps.iter().any(|gap| gap.node == object.node && gap.kind == object.kind)
+            !self.unchecked_controllers.contains(&object.node)
+                && !self.gaps.iter().any(|gap| gap.node == object.node && gap.kind == object.kind)
         };
         MemoryObject::missing(before.into_iter().filter(is_listed), &self.objects)
     }
@@ -488,6 +497,9 @@ pub struct HostFacts {
     /// What was read all the same, if `memory` is unknown. Older host agents discard it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partial_memory: Option<MemoryInventory>,
+    /// See [`MemoryInventory::unchecked_controllers`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unchecked_controllers: Vec<NodeAlias>,
     /// The data and compute nodes that run no startup script, as of the last full probe. `None`
     /// from older host agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -22,6 +22,16 @@ const LISTED_MAX: usize = 200;
 /// `--accept-loss` takes the digest of the objects with unpersisted rows after this.
 const ROW_LOSS_PREFIX: &str = "rows/";
 
+/// The value of `--accept-loss` with which a stop ends the batch jobs that are younger than
+/// `job_wait_ms`.
+pub const SHORT_JOBS: &str = "short-jobs";
+
+/// Whether a value of `--expect-back` names a batch job, and is no digest.
+pub fn is_job_name(value: &str) -> bool {
+    let (node, kind, name) = split_name(value);
+    !node.is_empty() && !name.is_empty() && ObjectKind::from(kind) == ObjectKind::BatchJob
+}
+
 /// The objects that a consent by digest covers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectList {

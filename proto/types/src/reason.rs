@@ -223,6 +223,7 @@ codes! {
     FeedStopped = "GF0448", You, "a subscription is gone, or gets no messages any more";
     WorkloadFails = "GF0449", DatabaseAdmin, "part of the workload keeps failing, or test rows are lost";
     RowsInMemory = "GF0450", You, "a restart would lose rows that are only in memory";
+    JobsOverlap = "GF0451", You, "a host is never without a batch job";
     StepTimeout = "GF0501", You, "a step took longer than its limit";
     StopFailed = "GF0502", You, "a process did not end";
     ProcessAppeared = "GF0503", You, "a DolphinDB process appeared while none may run";

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use crate::{
     CheckName, HostId, RolloutId, RolloutKind,
     edited_files::EditChoice,
-    memory::row_loss_digest,
+    memory::{is_job_name, row_loss_digest},
     plan::{
         CANARY_RATE, CanarySpec, FAILED_VERSION, HOST_CHECKS, NODES_UP, Override, PauseAfter, Plan,
         PlanRequest, RecoveryPolicy, RequestedOptions, Schedule, UpgradeMode,
@@ -68,6 +68,14 @@ impl PlanRequest {
     pub fn with_override(mut self, check: &str) -> Self {
         self.overrides.retain(|(name, _)| split_override(name).0 != split_override(check).0);
         self.overrides.push((check.to_owned(), "REASON".to_owned()));
+        self
+    }
+
+    /// Replaces the digest of `--expect-back`.
+    #[must_use]
+    pub fn with_expected_back(mut self, digest: String) -> Self {
+        self.expect_back.retain(|it| is_job_name(it));
+        self.expect_back.push(digest);
         self
     }
 
@@ -211,6 +219,7 @@ impl Plan {
     pub fn to_request(&self) -> PlanRequest {
         let RequestedOptions { mode, soak_ms, recovery, allow_kill, accept_compat_risk } =
             self.requested.clone().unwrap_or_else(|| self.inferred_options());
+        let digest = self.expected_back.iter().map(|it| &it.digest);
         let to_pair = |it: &Override| (it.gate.to_string(), it.reason.clone());
         let hosts = self.hosts.iter().filter(|it| !it.already_done).map(|it| &it.host);
         let target = if self.kind().starts_known_version() {
@@ -225,7 +234,7 @@ impl Plan {
             accept_compat_risk,
             overrides: self.overrides.iter().map(to_pair).collect(),
             accept_losses: self.loss_consents(),
-            expect_back: self.expected_back.iter().map(|it| it.digest.clone()).collect(),
+            expect_back: digest.chain(&self.expected_jobs).cloned().collect(),
             edited_files: self.edits.as_ref().and_then(|it| it.choice),
             canary: self.canary.clone(),
             soak_ms,

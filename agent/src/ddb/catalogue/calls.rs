@@ -222,6 +222,7 @@ pub static GET_RECENT_JOBS: Function = Function {
     trial: Some(|| vec![Value::int(1)]),
     answer: ReturnShape::Table(&[column("jobId", Shape::Text), column("endTime", Shape::Moment)]),
     purpose: "list batch jobs that a restart would break off",
+    on: CallTarget::Members,
     ..HELD
 };
 

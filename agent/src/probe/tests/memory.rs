@@ -220,3 +220,20 @@ async fn what_nothing_persists_is_counted() {
         ]
     );
 }
+
+#[tokio::test]
+async fn a_controller_lists_its_batch_jobs_unless_it_sends_the_caller_to_its_leader() {
+    let cluster = Cluster::start(PASSWORD).await;
+    let controller = &cluster.controllers[0];
+    let jobs =
+        [("jobId", texts(&["import"])), ("endTime", Vector::integers(Type::Timestamp, [None]))];
+    controller.set_reply("getRecentJobs", Value::table(jobs).unwrap());
+    let inventory = cluster.inventory(controller).await;
+    assert!(inventory.objects.iter().map(|it| &it.name).eq(["import"]), "{inventory:?}");
+    assert!(inventory.gaps.is_empty() && inventory.unchecked_controllers.is_empty());
+
+    controller
+        .set_behaviour("getRecentJobs", FakeBehaviour::Error("<NotLeader>db2:8990:ctl2".into()));
+    let inventory = cluster.inventory(controller).await;
+    assert_eq!((inventory.gaps.len(), inventory.unchecked_controllers.len()), (0, 1));
+}

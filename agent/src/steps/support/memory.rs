@@ -2,17 +2,17 @@
 //!
 //! The coordinator's list may be half a minute old, and a host may wait for its permit for much
 //! longer. So the host agent makes its own: once when the host is out of service, to wait for batch
-//! jobs, and again with the first permit.
+//! jobs, and again with the first permit. `jobs` does the waiting.
 
 use std::time::Duration;
 
 use grayfin_agent_core::entries::MISSING_OBJECTS;
 use grayfin_types::{
-    Code,
-    host::{MemoryInventory, MemoryObject},
+    Code, NodeAlias,
+    host::{MemoryInventory, MemoryObject, ProcessIdentity},
+    ids::NodeRole,
     memory::{describe_row_loss, is_row_loss_accepted},
     step::Step,
-    text::{format_duration, millis},
     vouch::VouchedFact,
 };
 
@@ -21,7 +21,7 @@ use crate::{
     steps::{
         legacy,
         support::{
-            common::{is_worker_role, join_summaries, with_remedy},
+            common::{join_summaries, with_remedy},
             failed_nodes::confirm_down_nodes,
             host::HostSteps,
             inheritance::unfinished_join,
@@ -33,7 +33,8 @@ use crate::{
 /// How long the query for a node's memory objects is retried: a busy node may be late.
 pub(in crate::steps) const TELLS_MEMORY: Duration = Duration::from_secs(30);
 
-const JOB_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The processes whose memory the recorded list describes.
+const LISTED_PROCESSES: Key<Vec<ProcessIdentity>> = Key::new("listed-processes");
 
 const MISSING: Key<Vec<String>> = Key::new(MISSING_OBJECTS);
 
@@ -49,19 +50,51 @@ pub(in crate::steps) async fn memory_objects(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<Option<MemoryInventory>, StepError> {
-    Ok(list_memory(host, ctx).await?.map(|inventory| settle(ctx, inventory)))
+    Ok(list_memory(host, ctx, None).await?.map(|inventory| settle(ctx, inventory)))
 }
 
-/// The same before a stop. Fails if that would lose rows without consent.
-async fn list_before_stop(
+/// A batch job that a stop would end, and that is neither expected back nor given up by name.
+#[derive(Debug, Clone)]
+pub(in crate::steps) struct RunningJob {
+    pub(in crate::steps) object: MemoryObject,
+    /// It is younger than `job_wait_ms`.
+    pub(in crate::steps) is_young: bool,
+}
+
+/// Lists the jobs of the whole host, or of some of its nodes. For the whole host, fails if a stop
+/// would lose anything else without consent.
+pub(in crate::steps) async fn running_jobs(
     host: &HostSteps,
     ctx: &Context,
-) -> Result<Option<MemoryInventory>, StepError> {
-    let Some(inventory) = list_memory(host, ctx).await? else { return Ok(None) };
-    if !is_memory_overridden(ctx) {
-        ensure_row_loss_accepted(ctx, &inventory.objects)?;
+    only: Option<&[NodeAlias]>,
+) -> Result<Vec<RunningJob>, StepError> {
+    let inventory = list_memory(host, ctx, only).await?.unwrap_or_default();
+    if only.is_none() {
+        ensure_losses_accepted(ctx, &inventory)?;
     }
-    Ok(Some(settle(ctx, inventory)))
+    Ok(jobs_at_risk(ctx, &inventory))
+}
+
+fn jobs_at_risk(ctx: &Context, inventory: &MemoryInventory) -> Vec<RunningJob> {
+    if is_memory_overridden(ctx) {
+        return Vec::new();
+    }
+    let is_young = |job: &MemoryObject| {
+        let mut listed =
+            inventory.objects.iter().filter(|it| it.is_young_job(ctx.plan().job_wait_ms()));
+        listed.any(|it| it.node == job.node && it.name == job.name)
+    };
+    let (jobs, _) = split_at_risk(ctx, &settle(ctx, inventory.clone()).objects);
+    jobs.into_iter().map(|object| RunningJob { is_young: is_young(&object), object }).collect()
+}
+
+/// Fails if a stop would lose an object other than a batch job, or rows, without consent.
+fn ensure_losses_accepted(ctx: &Context, inventory: &MemoryInventory) -> Result<(), StepError> {
+    if is_memory_overridden(ctx) {
+        return Ok(());
+    }
+    ensure_objects_accepted(ctx, &settle(ctx, inventory.clone()).objects)?;
+    ensure_row_loss_accepted(ctx, &inventory.objects)
 }
 
 fn ensure_row_loss_accepted(ctx: &Context, objects: &[MemoryObject]) -> Result<(), StepError> {
@@ -85,7 +118,10 @@ fn ensure_row_loss_accepted(ctx: &Context, objects: &[MemoryObject]) -> Result<(
 
 /// Prepares a list for the journal, and marks what `--expect-back` covers.
 fn settle(ctx: &Context, mut inventory: MemoryInventory) -> MemoryInventory {
-    inventory.objects.iter_mut().for_each(|it| it.settle(ctx.plan().job_wait_ms()));
+    for object in &mut inventory.objects {
+        object.mark_expected_job(&ctx.plan().expected_jobs);
+        object.settle(ctx.plan().job_wait_ms());
+    }
     if let Some(consent) = &ctx.plan().expected_back {
         consent.mark_expected(&mut inventory.objects);
     }
@@ -95,11 +131,12 @@ fn settle(ctx: &Context, mut inventory: MemoryInventory) -> MemoryInventory {
 async fn list_memory(
     host: &HostSteps,
     ctx: &Context,
+    only: Option<&[NodeAlias]>,
 ) -> Result<Option<MemoryInventory>, StepError> {
     let deadline = ctx.now() + TELLS_MEMORY;
     let mut poller = Poller::default();
     loop {
-        let result = ctx.with_deadline(host.nodes(ctx).memory_objects(ctx)).await?;
+        let result = ctx.with_deadline(host.nodes(ctx).memory_objects(ctx, only)).await?;
         let (why, partial) = match result {
             Ok(inventory) => match inventory.why_incomplete() {
                 Some(why) if !are_gaps_excused(host, ctx, &inventory).await? => {
@@ -137,11 +174,6 @@ async fn are_gaps_excused(
     Ok(inventory.gaps.iter().all(|gap| down.contains(&gap.node)))
 }
 
-/// The objects that are known to be there now.
-async fn known_objects(host: &HostSteps, ctx: &Context) -> Result<Vec<MemoryObject>, StepError> {
-    Ok(list_before_stop(host, ctx).await?.unwrap_or_default().objects)
-}
-
 /// Tells whether the rollout was started with `--override memory-loss`.
 pub(in crate::steps) fn is_memory_overridden(ctx: &Context) -> bool {
     ctx.plan().is_overridden(VouchedFact::Memory.name())
@@ -153,60 +185,14 @@ pub(in crate::steps) fn job_wait_limit(ctx: &Context) -> Duration {
     Duration::from_millis(ctx.plan().job_wait_ms()).min(ctx.remaining() / 4 + extra)
 }
 
-/// Waits for the batch jobs that are running now. Later ones do not hold the stop: a stream of
-/// short jobs never ends.
-pub(in crate::steps) async fn wait_for_jobs(
-    host: &HostSteps,
-    ctx: &Context,
-) -> Result<String, StepError> {
-    if !is_before_first_stop(host, ctx).await? || is_memory_overridden(ctx) {
-        return Ok(String::new());
-    }
-
-    let started_at = ctx.now();
-    let limit = job_wait_limit(ctx);
-    let awaited_jobs = jobs_at_risk(ctx, &known_objects(host, ctx).await?)?;
-    let mut running = awaited_jobs.clone();
-    while let Some(job) = running.first() {
-        if ctx.now().duration_since(started_at) >= limit {
-            let waited = format_duration(millis(limit));
-            let jobs = describe(&running);
-            let rollout = &ctx.input().rollout;
-            let commands = accept_commands(ctx, &running);
-            let text = format!(
-                "these batch jobs still run after {waited}, so nothing was stopped: {jobs}. When \
-                 they have ended: `grayfin rollout retry {rollout}`. To accept the loss: \
-                 {commands}"
-            );
-            return Err(StepError::new(Code::MemoryLoss, text));
-        }
-
-        let name = job_label(job, &job.name);
-        ctx.report_node(&job.node, &format!("is still running the batch job {name}"));
-        ctx.with_deadline(tokio::time::sleep(JOB_POLL_INTERVAL)).await?;
-        let current_jobs = jobs_at_risk(ctx, &known_objects(host, ctx).await?)?;
-        running.retain(|job| current_jobs.contains(job));
-    }
-
-    if awaited_jobs.is_empty() {
-        return Ok(String::new());
-    }
-    let waited = format_duration(millis(ctx.now().duration_since(started_at)));
-    Ok(format!("waited {waited} for these batch jobs: {}", describe(&awaited_jobs)))
-}
-
 /// Lists the memory-only objects just before the first node stops, and records them for `join`.
-/// Fails if the stop would lose one without consent, other than a batch job. Does nothing before
-/// later stops.
-pub(in crate::steps) async fn judge_before_stop(
+/// Fails if the stop would lose one without consent. Returns the batch jobs that it would end.
+pub(in crate::steps) async fn record_before_stop(
     host: &HostSteps,
     ctx: &Context,
-) -> Result<(), StepError> {
-    if ctx.step() != Step::Quiesce || !is_before_first_stop(host, ctx).await? {
-        return Ok(());
-    }
-
-    let mut inventory = list_before_stop(host, ctx).await?;
+) -> Result<Vec<RunningJob>, StepError> {
+    let listed = list_memory(host, ctx, None).await?;
+    let mut inventory = listed.clone().map(|it| settle(ctx, it));
     if let Some(inventory) = &mut inventory
         && ctx.captured(&DOWN)?.is_some()
     {
@@ -216,12 +202,10 @@ pub(in crate::steps) async fn judge_before_stop(
     }
     record_missing(ctx, &[], inventory.as_ref())?;
 
-    let objects = inventory.unwrap_or_default().objects;
-    if !is_memory_overridden(ctx) {
-        // Only the error matters here: running batch jobs no longer delay the stop.
-        jobs_at_risk(ctx, &objects)?;
-    }
+    let listed = listed.unwrap_or_default();
+    ensure_losses_accepted(ctx, &listed)?;
 
+    let objects = inventory.unwrap_or_default().objects;
     let expected = Vec::from_iter(objects.iter().filter(|it| it.survives_restart).cloned());
     if !expected.is_empty() && ctx.captured(&FIRST_EXPECTED)?.is_none() {
         ctx.capture(&FIRST_EXPECTED, &expected)?;
@@ -229,7 +213,41 @@ pub(in crate::steps) async fn judge_before_stop(
     if recorded_list(ctx)?.as_ref() != Some(&objects) {
         ctx.append_journal(&MEMORY, &objects)?;
     }
-    Ok(())
+
+    let members = host.running_nodes(ctx, has_memory).await?;
+    let processes = Vec::from_iter(members.into_iter().filter_map(|node| node.process));
+    if listed_processes(ctx)? != processes {
+        ctx.append_journal(&LISTED_PROCESSES, &processes)?;
+    }
+    Ok(jobs_at_risk(ctx, &listed))
+}
+
+const fn has_memory(role: NodeRole) -> bool {
+    !matches!(role, NodeRole::DdbAgent)
+}
+
+fn listed_processes(ctx: &Context) -> Result<Vec<ProcessIdentity>, StepError> {
+    Ok(ctx.read_journal(Step::Quiesce, &LISTED_PROCESSES)?.pop().unwrap_or_default())
+}
+
+/// Those of `nodes` that have served without a break since the recorded list. One that a watchdog
+/// has started again is still loading, and could not be asked.
+pub(in crate::steps) async fn undisturbed_nodes(
+    host: &HostSteps,
+    ctx: &Context,
+    nodes: &[NodeAlias],
+) -> Result<Vec<NodeAlias>, StepError> {
+    let listed = listed_processes(ctx)?;
+    let mut undisturbed = Vec::new();
+    for node in host.running_nodes(ctx, has_memory).await? {
+        if let Some(process) = node.process.filter(|it| listed.contains(it))
+            && nodes.contains(&node.spec.alias)
+            && !is_signalled(ctx, &process)?
+        {
+            undisturbed.push(node.spec.alias);
+        }
+    }
+    Ok(undisturbed)
 }
 
 /// Tells the coordinator which objects of the plan and of `expected` are absent, so that it does
@@ -288,7 +306,7 @@ fn recorded_list(ctx: &Context) -> Result<Option<Vec<MemoryObject>>, StepError> 
     Ok(ctx.read_journal(Step::Quiesce, &MEMORY)?.pop())
 }
 
-/// Whether data or compute nodes run, and this attempt has signalled none. After an undo they are
+/// Whether controllers, data or compute nodes run, and this attempt has signalled none. After an undo they are
 /// new processes.
 pub(in crate::steps) async fn is_before_first_stop(
     host: &HostSteps,
@@ -297,13 +315,13 @@ pub(in crate::steps) async fn is_before_first_stop(
     if ctx.captured(&DOWN)?.is_some() && recorded_list(ctx)?.is_some() {
         return Ok(false);
     }
-    let workers = host.running_nodes(ctx, is_worker_role).await?;
-    for process in workers.iter().filter_map(|node| node.process.as_ref()) {
+    let members = host.running_nodes(ctx, has_memory).await?;
+    for process in members.iter().filter_map(|node| node.process.as_ref()) {
         if is_signalled(ctx, process)? {
             return Ok(false);
         }
     }
-    Ok(!workers.is_empty())
+    Ok(!members.is_empty())
 }
 
 /// The batch jobs and the other objects that are neither provided for nor accepted by name.
@@ -317,11 +335,10 @@ fn split_at_risk(
     at_risk.cloned().partition(MemoryObject::is_batch_job)
 }
 
-/// The batch jobs that a stop would end. Fails if it would lose anything else.
-fn jobs_at_risk(ctx: &Context, objects: &[MemoryObject]) -> Result<Vec<MemoryObject>, StepError> {
-    let (jobs, others) = split_at_risk(ctx, objects);
+fn ensure_objects_accepted(ctx: &Context, objects: &[MemoryObject]) -> Result<(), StepError> {
+    let (_, others) = split_at_risk(ctx, objects);
     if others.is_empty() {
-        return Ok(jobs);
+        return Ok(());
     }
     let names = describe(&others);
     let commands = accept_commands(ctx, &others);
@@ -335,13 +352,13 @@ fn jobs_at_risk(ctx: &Context, objects: &[MemoryObject]) -> Result<Vec<MemoryObj
 }
 
 /// Names the objects that the message shows. The new rollout's checks list any others.
-fn accept_commands(ctx: &Context, objects: &[MemoryObject]) -> String {
+pub(in crate::steps) fn accept_commands(ctx: &Context, objects: &[MemoryObject]) -> String {
     let names: Vec<String> = objects.iter().take(SHOWN_MAX).map(MemoryObject::loss_name).collect();
     ctx.plan().accept_loss_commands(&ctx.input().rollout, &names, grayfin_proto::clock::wall_ms())
 }
 
 /// Adds a batch job's user to its name.
-fn job_label(object: &MemoryObject, name: &str) -> String {
+pub(in crate::steps) fn job_label(object: &MemoryObject, name: &str) -> String {
     object.user.as_ref().map_or_else(|| name.to_owned(), |user| format!("{name} ({user})"))
 }
 
@@ -349,11 +366,11 @@ fn describe_all(objects: &[MemoryObject]) -> Vec<String> {
     objects.iter().map(|it| job_label(it, &it.loss_name())).collect()
 }
 
-fn describe(objects: &[MemoryObject]) -> String {
+pub(in crate::steps) fn describe(objects: &[MemoryObject]) -> String {
     format_names(&describe_all(objects))
 }
 
-fn format_names(names: &[String]) -> String {
+pub(in crate::steps) fn format_names(names: &[String]) -> String {
     let first_names: Vec<&str> = names.iter().take(SHOWN_MAX).map(String::as_str).collect();
     let ellipsis = if names.len() > SHOWN_MAX { ", …" } else { "" };
     format!("{}{ellipsis}", first_names.join(", "))

@@ -12,6 +12,7 @@ pub(super) mod hooks;
 pub(super) mod host;
 pub(crate) mod inheritance;
 pub(super) mod interlock;
+pub(crate) mod jobs;
 pub(super) mod launch_capture;
 pub(super) mod memory;
 pub(super) mod node_accounts;

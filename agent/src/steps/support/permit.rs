@@ -15,7 +15,7 @@ use crate::{
     steps::support::{
         config_drift::ensure_no_drift,
         host::HostSteps,
-        memory::judge_before_stop,
+        jobs::{LastCheck, check_before_stop},
         running_software::{ensure_not_newer, ensure_same_software, is_forward_only},
         start_logs::log_excerpt,
     },
@@ -27,6 +27,9 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The delay between retries: each denied permit is an event in the log.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// No retry helps against these.
+const NEED_CONSENT: [Code; 3] = [Code::MemoryLoss, Code::RowsInMemory, Code::JobsOverlap];
 
 /// Checks the host itself: every node to be stopped is running, and could start again.
 pub(in crate::steps) async fn check_host(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
@@ -42,7 +45,7 @@ pub(in crate::steps) async fn check_host(host: &HostSteps, ctx: &Context) -> Res
 /// Requests a permit to take `nodes` down, and checks from here as if this whole host were down. A
 /// node may be unresponsive for a moment, or a chunk between two versions, so a refusal is retried,
 /// with a new permit, before it counts. The time for retries starts over after waiting for a chunk
-/// scan.
+/// scan or a batch job.
 pub(in crate::steps) async fn acquire_permit(
     host: &HostSteps,
     ctx: &Context,
@@ -51,10 +54,12 @@ pub(in crate::steps) async fn acquire_permit(
     let mut deadline = ctx.now() + RETRY_TIMEOUT;
     loop {
         let error = match try_acquire_permit(host, ctx, nodes).await {
-            Ok(granted) => return Ok(granted),
-            Err(error) if matches!(error.code, Code::MemoryLoss | Code::RowsInMemory) => {
-                return Err(error);
+            Ok(Some(granted)) => return Ok(granted),
+            Ok(None) => {
+                deadline = ctx.now() + RETRY_TIMEOUT;
+                continue;
             }
+            Err(error) if NEED_CONSENT.contains(&error.code) => return Err(error),
             Err(error) => error,
         };
 
@@ -68,21 +73,24 @@ pub(in crate::steps) async fn acquire_permit(
     }
 }
 
+/// `None` if it has waited for batch jobs, and so needs a new permit.
 async fn try_acquire_permit(
     host: &HostSteps,
     ctx: &Context,
     nodes: &[NodeAlias],
-) -> Result<(StopPermit, StepSummary), StepError> {
+) -> Result<Option<(StopPermit, StepSummary)>, StepError> {
     let permit = ctx.request_permit(nodes).await?;
     if ctx.step() != Step::Guard && test_breaks_rule("guard-before-each-stop") {
-        return Ok((permit, StepSummary::default()));
+        return Ok(Some((permit, StepSummary::default())));
     }
 
     // The cluster's check comes last: nothing slow may lie between it and the signal (S4).
-    judge_before_stop(host, ctx).await?;
+    if check_before_stop(host, ctx, nodes).await? == LastCheck::Waited {
+        return Ok(None);
+    }
     let probe_started_at = ctx.now();
     let summary = ctx.with_deadline(host.nodes(ctx).guard(ctx, &all_nodes(ctx))).await??;
-    Ok((renew_if_stale(ctx, nodes, permit, probe_started_at).await?, summary))
+    Ok(Some((renew_if_stale(ctx, nodes, permit, probe_started_at).await?, summary)))
 }
 
 /// Fails if a node of this host is down, unless an operator has accepted that. Such a node may be

@@ -750,7 +750,9 @@ impl NodeControl for FakeNodes {
     fn memory_objects<'a>(
         &'a self,
         _: &'a Context,
+        only: Option<&'a [NodeAlias]>,
     ) -> Boxed<'a, Result<MemoryInventory, StepError>> {
+        let is_asked = |node: &NodeAlias| only.is_none_or(|nodes| nodes.contains(node));
         let unreadable = self.get(|inner| inner.unreadable == Some(VouchedFact::Memory));
         let loads = unreadable || self.get(|inner| inner.loading > 0 || inner.late > 0);
         self.set(|inner| inner.late = inner.late.saturating_sub(1));
@@ -759,8 +761,9 @@ impl NodeControl for FakeNodes {
             Err(error())
         } else {
             Ok(self.get(|it| MemoryInventory {
-                objects: it.memory.clone(),
-                gaps: it.memory_gaps.clone(),
+                objects: it.memory.iter().filter(|it| is_asked(&it.node)).cloned().collect(),
+                gaps: it.memory_gaps.iter().filter(|it| is_asked(&it.node)).cloned().collect(),
+                unchecked_controllers: Vec::new(),
             }))
         };
         self.set(|inner| {

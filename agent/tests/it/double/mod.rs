@@ -226,6 +226,7 @@ impl FactSource for Looker {
             plugins: Observed::Unknown(unknown()),
             memory: Observed::Unknown(unknown()),
             partial_memory: None,
+            unchecked_controllers: Vec::new(),
             nodes_without_script: Some([].into()),
             canary_journals: None,
             settings: Observed::Unknown(unknown()),

@@ -297,7 +297,10 @@ impl RolloutDecider<'_> {
         // Give the token up before a long wait, or its temporary settings could stay for days.
         let needs_operator =
             |why: &Reason| matches!(why.code, Code::CoordinatorRefused | Code::RowsInMemory);
-        if blockers.iter().any(needs_operator) || is_postponed(&blockers) || self.is_recovery_deadlocked(token, &blockers) {
+        if blockers.iter().any(needs_operator)
+            || is_postponed(&blockers)
+            || self.is_recovery_deadlocked(token, &blockers)
+        {
             self.commands.push(Cmd::AbandonToken { rollout, token });
             return;
         }

@@ -521,6 +521,7 @@ fn assemble_plan(
         accepted_findings: accepted_findings(input, request),
         accepted_losses: named_losses.cloned().collect(),
         expected_back,
+        expected_jobs: memory::expected_jobs(input),
         accepted_row_loss: row_loss::consent(input).map(Cow::into_owned),
         edits: input.kind.replaces_software().then(|| edited_files::plan_edits(input)),
         policy: input.policy.clone(),
@@ -845,6 +846,10 @@ fn memory_objects(input: &GateInput<'_>, facts: &HostFacts) -> Vec<MemoryObject>
     // Young jobs come and go, so a plan that lists them could never be confirmed.
     let job_wait_ms = input.policy.job_wait_ms;
     objects.retain(|it| input.kind.is_turn() || !it.is_young_job(job_wait_ms));
-    objects.iter_mut().for_each(|it| it.settle(job_wait_ms));
+    let expected_jobs = memory::expected_jobs(input);
+    for object in &mut objects {
+        object.mark_expected_job(&expected_jobs);
+        object.settle(job_wait_ms);
+    }
     objects
 }

@@ -4,7 +4,7 @@ use grayfin_types::{
     CheckName, Code,
     edited_files::EditChoice,
     host::{HostFacts, MemoryObject},
-    memory::{ObjectList, describe_objects, is_shared_kind, row_loss_digest},
+    memory::{ObjectList, describe_objects, is_job_name, is_shared_kind, row_loss_digest},
     plan::{Plan, PlanRequest, PlanResponse},
     rollback::RollbackConsent,
     start_command::YOUR_REASON,
@@ -31,7 +31,7 @@ pub(super) struct StartCommand {
 
 /// Returns the start command with the missing consents added, if `is_ready` accepts the request
 /// with them. A request with an override or a loss by name gets no command to paste, because
-/// those switch a check off.
+/// those switch a check off. Nor does one that names a job, which only the operator can know.
 pub(super) fn start_command(
     view: &View,
     request: &PlanRequest,
@@ -39,7 +39,8 @@ pub(super) fn start_command(
     is_ready: impl Fn(&PlanRequest) -> bool,
 ) -> Option<StartCommand> {
     let has_named_loss = request.accept_losses.iter().any(|it| row_loss_digest(it).is_none());
-    if !request.overrides.is_empty() || has_named_loss {
+    let has_named_job = request.expect_back.iter().any(|it| is_job_name(it));
+    if !request.overrides.is_empty() || has_named_loss || has_named_job {
         return None;
     }
 

@@ -67,6 +67,7 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
     if let Some(plan) = plan.filter(|it| it.kind().controls_nodes()) {
         notes.extend(licence::expiry_note(input));
         notes.extend(row_loss::plan_notes(input));
+        notes.extend(memory::short_jobs_note(input, plan));
         notes.extend(memory::plan_note(input, plan));
         notes.extend(scheduled_jobs::plan_notes(input, plan));
         notes.extend(feeds::plan_note(input));

@@ -278,6 +278,7 @@ pub const fn verdict(code: Code) -> Verdict {
         | Code::InitScriptChanged
         | Code::FilesEdited
         | Code::RowsInMemory
+        | Code::JobsOverlap
         | Code::BackupsExposed
         | Code::UnitsStopToo
         | Code::NodeWouldChange

@@ -182,7 +182,7 @@ impl Situation<'_> {
         self.is_finish_chosen()
             || !self.failing_checks().is_empty()
             || self.is_halted_by(&TIMEOUTS)
-            || self.is_halted_by(&[Code::RowsInMemory])
+            || self.is_halted_by(&[Code::RowsInMemory, Code::JobsOverlap])
             || self.failed_hosts.is_empty() && self.is_halted_by(&[Code::MemoryLoss])
     }
 
@@ -581,7 +581,7 @@ impl Situation<'_> {
                             Some(SequenceState::Failed { step, code, .. })
                                 if !is_failed_start(*step, *code)
                                     && verdict(*code).check() != Some(Gate::MemoryLoss)
-                                    && *code != Code::RowsInMemory
+                                    && !matches!(code, Code::RowsInMemory | Code::JobsOverlap)
             )
     }
 

@@ -2,7 +2,7 @@
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion,
-    memory::row_loss_digest,
+    memory::{SHORT_JOBS, row_loss_digest},
     plan::{PlanRequest, PlanResponse, Policy, REPAIR_WINDOW, undo_loss_name},
     reason::{CheckDecision, CheckReport, Reason, Responsible},
     rollback::{RISK, RollbackConsent},
@@ -121,7 +121,11 @@ impl Judge<'_> {
         mut request: PlanRequest,
         target: Target<'_>,
     ) -> (PlanRequest, Vec<CheckReport>, Vec<Risk>) {
-        let mut risks = Vec::new();
+        let mut risks = Vec::from_iter(self.short_jobs_risk(&request));
+        for risk in &risks {
+            request = with_consent(request, &risk.consent);
+        }
+
         // One consent can uncover the need for another, so plan again until none is missing.
         let mut findings = self.plan(&request, target);
         for _ in 0..ROUNDS_MAX {
@@ -146,6 +150,14 @@ impl Judge<'_> {
             risks.splice(..0, texts.map(|text| Risk { consent: Consent::RollbackRisk, text }));
         }
         (request, findings, risks)
+    }
+
+    /// No check sees that jobs overlap: only the halt shows it.
+    fn short_jobs_risk(&self, request: &PlanRequest) -> Option<Risk> {
+        self.last?.halted.as_ref().filter(|why| why.code == Code::JobsOverlap)?;
+        let text = "each stop ends the batch jobs that are younger than `job_wait_ms`".to_owned();
+        let is_missing = request.accept_losses.iter().all(|it| it != SHORT_JOBS);
+        is_missing.then(|| Risk { consent: Consent::Loss(SHORT_JOBS.to_owned()), text })
     }
 
     /// The hung nodes that hold `request` back, and the stalled checks that it does not override.

@@ -157,11 +157,11 @@ pub(crate) struct RolloutOptionArgs {
 #[derive(Debug, Clone, Args)]
 struct RunArgs {
     /// The listed objects in memory come back after a restart, or the rollout halts; `preflight`
-    /// prints the digest
+    /// prints the digest. `NODE/batch_job/NAME` says that of one old batch job
     #[arg(long, value_name = "DIGEST", value_delimiter = ',', value_parser = parse_digest)]
     expect_back: Vec<String>,
-    /// Accept a loss that the plan names: of an object in memory, or with `rows/DIGEST` of the rows
-    /// that nothing persists; may be repeated
+    /// Accept a loss that the plan names: an object in memory, `rows/DIGEST` for the rows that
+    /// nothing persists, or `short-jobs`; may be repeated
     #[arg(long, value_name = "NODE/KIND/NAME")]
     accept_loss: Vec<String>,
     /// Ignore a check, with a reason for the event log; may be repeated. `CHECK@ROLLOUT` covers no
@@ -217,6 +217,9 @@ enum PauseAfter {
 fn parse_digest(text: &str) -> Result<String, &'static str> {
     if text.len() == 8 && text.bytes().all(|it| it.is_ascii_hexdigit()) {
         return Ok(text.to_ascii_lowercase());
+    }
+    if grayfin_types::memory::is_job_name(text) {
+        return Ok(text.to_owned());
     }
     Err("a digest has 8 hexadecimal digits: copy it from the preflight")
 }
@@ -300,9 +303,10 @@ impl RolloutOptionArgs {
 pub(super) fn build_request(args: &PlanArgs, cluster: ClusterId) -> PlanRequest {
     let options = args.options.to_options();
     let accept_losses = options.losses_in(&cluster);
+    let expect_back = options.expect_back_in(&cluster);
     let RolloutOptions {
         accept_losses: _,
-        expect_back,
+        expect_back: _,
         edited_files,
         accept_compat_risk,
         accept_proof,

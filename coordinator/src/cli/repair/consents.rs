@@ -48,8 +48,8 @@ pub(super) struct ConsentArgs {
     /// Rely on another cluster of yours that has proven this upgrade
     #[arg(long)]
     accept_proof: bool,
-    /// Accept a loss that the plan names: of an object in memory, or with `rows/DIGEST` of the rows
-    /// that nothing persists; may be repeated
+    /// Accept a loss that the plan names: an object in memory, `rows/DIGEST` for the rows that
+    /// nothing persists, or `short-jobs`; may be repeated
     #[arg(long, value_name = "NODE/KIND/NAME")]
     accept_loss: Vec<String>,
     /// What becomes of shipped files that you have edited, and that the new package changes too

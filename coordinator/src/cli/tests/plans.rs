@@ -106,6 +106,7 @@ pub(crate) fn sample_plan() -> Plan {
         edits: None,
         expected_back: None,
         accepted_row_loss: None,
+        expected_jobs: Vec::new(),
         host_boot_id: None,
         site_check: false,
         repair: Vec::new(),

@@ -274,6 +274,11 @@ pub(crate) fn caveats(input: &GateInput<'_>, findings: &[CheckReport]) -> Caveat
         unchecked.push((Exemption::Unreadable, Gate::Subscriptions.name().to_owned()));
     }
 
+    let mut facts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
+    if input.kind.controls_nodes() && facts.any(|it| !it.unchecked_controllers.is_empty()) {
+        unchecked.push((Exemption::LoginRefused, Gate::MemoryLoss.name().to_owned()));
+    }
+
     for (exemption, check) in unchecked {
         caveats.not_checked.entry(exemption).or_default().insert(check);
     }

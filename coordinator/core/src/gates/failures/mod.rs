@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutKind,
+    memory::SHORT_JOBS,
     plan::CanarySpec,
     reason::{CheckReport, Reason},
     text::quoted,
@@ -293,6 +294,7 @@ fn disproves(
     let accepts_more = input
         .accepted_losses
         .iter()
+        .filter(|it| *it != SHORT_JOBS)
         .chain(missing_objects)
         .chain(&rollout.caveats.given_up)
         .any(|it| earlier_losses.is_none_or(|losses| !losses.contains(it)));

@@ -8,12 +8,14 @@ use std::{borrow::Cow, collections::BTreeSet};
 use grayfin_types::{
     Code, HostId, NodeAlias, ObjectKind, SCHEMA_SITE_STATE,
     host::{HostFacts, MemoryObject},
-    memory::{ObjectList, UNGROUPED_MAX, describe_objects, is_shared_kind},
-    plan::{HostPlan, Plan, PlanRequest},
+    memory::{
+        ObjectList, SHORT_JOBS, UNGROUPED_MAX, describe_objects, is_job_name, is_shared_kind,
+    },
+    plan::{HostPlan, Plan},
     reason::{CheckDecision, CheckReport, Observed, Reason},
     rollout::RolloutState,
     rule::check_rule,
-    text::{join_names, pluralize},
+    text::{join_names, pluralize, shell_quote},
     vouch::VouchedFact,
 };
 
@@ -95,8 +97,19 @@ const EXPECTED_BACK: Field = |plan| plan.expected_back.as_ref();
 /// The objects that the operator expects back after a restart (`--expect-back`).
 fn consent<'a>(input: &GateInput<'a>) -> Option<Cow<'a, ObjectList>> {
     let digests = input.request.into_iter().flat_map(|it| &it.expect_back);
-    let digests = Vec::from_iter(digests.map(String::as_str));
+    let digests = Vec::from_iter(digests.map(String::as_str).filter(|it| !is_job_name(it)));
     object_lists::resolve(input, EXPECTED_BACK, &digests, || current_list(input))
+}
+
+/// The old batch jobs that the operator expects back. A repair inherits them.
+pub(crate) fn expected_jobs(input: &GateInput<'_>) -> Vec<String> {
+    if let Some(rollout) = input.rollout {
+        return rollout.plan.expected_jobs.clone();
+    }
+    let named = input.request.into_iter().flat_map(|it| &it.expect_back);
+    let inherited = input.repaired_plans().flat_map(|it| &it.expected_jobs);
+    let jobs = BTreeSet::from_iter(named.filter(|it| is_job_name(it)).chain(inherited));
+    jobs.into_iter().cloned().collect()
 }
 
 /// What a plan stores, and repairs inherit: no accepted loss, but the earlier names of the hosts
@@ -125,7 +138,9 @@ fn check_at_risk(
     // The host agent waits for young jobs just before the stop. By then they have other IDs.
     let objects =
         facts.known_memory().iter().filter(|it| !it.is_young_job(input.policy.job_wait_ms));
-    for object in objects.filter(|it| !is_expected(it, consent)) {
+    let expected_jobs = expected_jobs(input);
+    let is_expected = |it| is_expected(it, consent) || expected_jobs.contains(&it.loss_name());
+    for object in objects.filter(|it| !is_expected(it)) {
         if !check_rule("loss-accepted", input.accepted_losses.contains(&object.loss_name())) {
             verdict.block_at_start(input, at_risk_reason(input, object));
         }
@@ -151,7 +166,13 @@ fn at_risk_reason(input: &GateInput<'_>, object: &MemoryObject) -> Reason {
             || "this batch job is running: a restart ends it".to_owned(),
             |user| format!("this batch job of `{user}` is running: a restart ends it"),
         );
-        let remedy = format!("wait for its end, or accept the loss with {accept}");
+        let mut remedy = format!("wait for its end, or accept the loss with {accept}");
+        if input.rollout.is_none() {
+            let name = shell_quote(&name);
+            remedy = format!(
+                "{remedy}. Only if a startup script submits it again: `--expect-back {name}`"
+            );
+        }
         return Reason::new(Code::MemoryLoss, name, evidence, remedy);
     }
 
@@ -259,11 +280,10 @@ fn describe_offer(input: &GateInput<'_>, digest: &str) -> String {
         // Keep the digests already given: the other clusters still need them.
         let digest = [request.expect_back, vec![digest.to_owned()]].concat().join(",");
         format!("`grayfin fleet stop`, and start again with `--expect-back {digest}`")
-    } else if request.for_fleet || request.expect_back.is_empty() {
+    } else if request.for_fleet || request.expect_back.iter().all(|it| is_job_name(it)) {
         format!("add `--expect-back {digest}`")
     } else {
-        let command =
-            PlanRequest { expect_back: vec![digest.to_owned()], ..request }.start_command();
+        let command = request.with_expected_back(digest.to_owned()).start_command();
         format!("your digest is of another list, so start with `{command}`")
     };
 
@@ -322,6 +342,14 @@ fn expected_objects_note(input: &GateInput<'_>, consent: Option<&ObjectList>) ->
         notes.push(format!("`--expect-back` covers {count}", count = pluralize(covered, "object")));
     }
 
+    let facts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
+    let followers = join_names(facts.flat_map(|it| &it.unchecked_controllers));
+    if !followers.is_empty() {
+        notes.push(format!(
+            "the batch jobs on `{followers}` are not checked: a follower refuses the login"
+        ));
+    }
+
     let mut shared = others;
     shared.retain(|it| it.survives_restart && is_shared_kind(&it.kind));
     if !shared.is_empty() && input.phase == GatePhase::Start {
@@ -331,6 +359,17 @@ fn expected_objects_note(input: &GateInput<'_>, consent: Option<&ObjectList>) ->
         ));
     }
     (!notes.is_empty()).then(|| notes.join("; "))
+}
+
+/// Names the consent for short jobs to a site that runs some right now.
+pub(crate) fn short_jobs_note(input: &GateInput<'_>, plan: &Plan) -> Option<String> {
+    let has_young_job = objects(input).any(|it| it.is_young_job(plan.policy.job_wait_ms));
+    (has_young_job && !plan.ends_short_jobs() && !plan.is_overridden(Gate::MemoryLoss)).then(|| {
+        format!(
+            "short batch jobs are running, and a host stops only in a moment without any. If they \
+             always overlap, the rollout halts, unless it has `--accept-loss {SHORT_JOBS}`"
+        )
+    })
 }
 
 /// Names what a plan merely expects back. Scheduled jobs are on disk.

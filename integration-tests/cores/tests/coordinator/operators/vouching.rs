@@ -182,8 +182,11 @@ fn a_vouch_for_memory_covers_only_what_was_unreadable() {
     let gap =
         MemoryGap { node: alias("node2"), kind: "scheduled_job".into(), why: "???".to_owned() };
     let facts = world.view.hosts.get_mut(&db2).unwrap().facts.get_mut(&cluster()).unwrap();
-    std::sync::Arc::make_mut(facts).value.partial_memory =
-        Some(MemoryInventory { objects: vec![object("shared_table", false)], gaps: vec![gap] });
+    std::sync::Arc::make_mut(facts).value.partial_memory = Some(MemoryInventory {
+        objects: vec![object("shared_table", false)],
+        gaps: vec![gap],
+        ..MemoryInventory::default()
+    });
 
     for (phase, named) in
         [(GatePhase::Grant, "node2/shared_table/x"), (GatePhase::After, "node2/engine/x")]

@@ -23,6 +23,7 @@ use crate::{
         halts::fail_join,
     },
     support::{
+        agent::Fault,
         model::{NEW, cluster, host, version},
         typing::type_command,
         world::{World, request},
@@ -400,6 +401,43 @@ fn an_old_job_of_a_startup_script_needs_no_consent_and_is_back_under_any_suffix(
         let job = MemoryObject { name: id.to_owned(), ..before[0].clone() };
         assert_eq!(MemoryObject::missing(&before, &[job]).len(), missing);
     }
+}
+
+#[test]
+fn only_the_operator_names_an_old_job_that_is_expected_back() {
+    let mut world = site(|facts| add_job(facts, "collect", 3_600_000, false));
+    let response = world.plan(&request(CANARY));
+    assert!(failures(&response.findings)[0].remedy.contains("`--expect-back node"));
+    assert_eq!(response.preflight.unwrap().start_command, None);
+
+    let expect_back = Vec::from_iter((1..=3).map(|it| format!("node{it}/batch_job/collect")));
+    let plan = world.start(&PlanRequest { expect_back, ..request(CANARY) }).plan.unwrap();
+    assert!(plan.expected_back.is_none() && plan.accepted_losses.is_empty());
+    assert!(plan.hosts.iter().all(|it| it.memory[0].survives_restart));
+    world.finish(RolloutState::Succeeded);
+}
+
+#[test]
+fn preflight_and_the_way_out_of_its_halt_name_the_consent_for_short_jobs() {
+    let mut world = site(|facts| add_job(facts, "bars", 5_000, false));
+    let notes = world.start(&request(CANARY)).preflight.unwrap().notes;
+    assert!(notes.concat().contains("`--accept-loss short-jobs`"), "{notes:?}");
+
+    let agent = world.agents.get_mut(&host(2)).unwrap();
+    agent.fault = Some(Fault::UndoFor(Step::Quiesce, Code::JobsOverlap));
+    assert_eq!(world.until_halted().code, Code::JobsOverlap);
+    assert!(!world.impact().urgent);
+    let finish = ways(&world).ways.into_iter().find(|it| it.kind == WayKind::Finish).unwrap();
+    assert!(finish.risks.iter().any(|it| it.consent == Consent::Loss("short-jobs".to_owned())));
+    assert!(finish.commands.last().unwrap().contains("--accept-loss short-jobs"));
+}
+
+#[test]
+fn a_follower_that_lists_no_jobs_is_not_checked() {
+    let mut world = site(|facts| facts.unchecked_controllers = vec!["ctl1".parse().unwrap()]);
+    assert!(world.start(&request(CANARY)).ready);
+    world.finish(RolloutState::Succeeded);
+    assert!(world.status().caveats.describe().concat().contains("not checked: `memory-loss`"));
 }
 
 #[test]

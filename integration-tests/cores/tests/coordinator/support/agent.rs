@@ -50,6 +50,8 @@ pub(crate) enum Fault {
     Refuse,
     /// The step fails and is undone (before the first start).
     Undo(Step),
+    /// Likewise, with this code.
+    UndoFor(Step, Code),
     /// The step fails and cannot be undone, or must not be.
     Fail(Step),
 }
@@ -483,6 +485,7 @@ impl FakeHostAgent {
         match self.fault {
             Some(Fault::Refuse) if step == Step::Guard => return failed(Code::GuardRefused),
             Some(Fault::Undo(at)) if at == step => return failed(Code::StopFailed),
+            Some(Fault::UndoFor(at, code)) if at == step => return failed(code),
             Some(Fault::Fail(at)) if at == step => {
                 self.undo_fails = !step.is_past_first_start();
                 return Some(Err((self.failure_code, "it does not start")));
