@@ -81,6 +81,8 @@ pub struct Installation {
     pub units: Units,
     /// TLS settings for DolphinDB's nodes; `None` if they do not use TLS.
     pub database_tls: Option<DatabaseTls>,
+    /// Outside TLS, passwords are sent without encryption.
+    pub clear_text_login: bool,
     /// The site's commands before and after this host's upgrade.
     pub hooks: Hooks,
 }
@@ -292,6 +294,7 @@ struct RawInstallation {
     stop_script: Option<Spanned<Vec<String>>>,
     units: Option<BTreeMap<String, String>>,
     database_tls: Option<DatabaseTls>,
+    clear_text_login: Option<bool>,
     hooks: Option<Spanned<RawHooks>>,
 }
 
@@ -435,6 +438,7 @@ impl ConfigValidator<'_> {
             stop: self.stop_method(raw.stop.as_ref(), raw.stop_script.as_ref())?,
             units: parse_units(raw.units.unwrap_or_default()),
             database_tls: raw.database_tls,
+            clear_text_login: raw.clear_text_login.unwrap_or(false),
             hooks: self.hooks(raw.hooks)?,
             server_dir,
         })

@@ -311,10 +311,10 @@ pub(crate) fn build_prober(
     installation: &Arc<Installation>,
 ) -> Result<Prober, CliError> {
     let tls = installation.database_tls.as_ref().map(database_tls).transpose()?;
-    if tls.as_ref().is_none_or(|tls| tls.controllers_only) {
+    if installation.clear_text_login && tls.as_ref().is_none_or(|tls| tls.controllers_only) {
         tracing::warn!(
             cluster = %installation.cluster,
-            "passwords of DolphinDB accounts cross the network in clear text: `[installation.database_tls]` is not set for all nodes"
+            "passwords of DolphinDB accounts cross the network in clear text: `clear_text_login` is set"
         );
     }
 

@@ -654,6 +654,7 @@ pub fn installation(dir: &Path) -> Installation {
         stop: StopMethod::Signal,
         units: Units { systemctl: "/no/such/systemctl".to_owned(), names: BTreeMap::new() },
         database_tls: None,
+        clear_text_login: false,
         hooks: Hooks::default(),
         server_dir,
         work_dir,

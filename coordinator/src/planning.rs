@@ -45,6 +45,9 @@ pub(crate) async fn plan(
     by: String,
 ) -> Result<PlanResponse, Status> {
     request.by = by;
+    let mut reasons =
+        request.overrides.iter().map(|(_, reason)| reason).chain(&request.accept_compat_risk);
+    reasons.try_for_each(|reason| auth::check_reason(reason))?;
     if let Some(consent) = &request.rollback {
         auth::check_reason(&consent.reason)?;
         if let Some(reference) = &consent.vendor_reference {

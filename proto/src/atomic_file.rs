@@ -21,7 +21,8 @@ pub fn replace(file: &Path, bytes: &[u8]) -> io::Result<()> {
     write_with_owner(&file, bytes, metadata.mode(), Some((metadata.uid(), metadata.gid())))
 }
 
-fn write_with_owner(
+/// Like [`write()`], with a user and a group.
+pub fn write_with_owner(
     file: &Path,
     bytes: &[u8],
     mode: u32,

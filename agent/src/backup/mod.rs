@@ -344,7 +344,16 @@ impl<'a> BackupStore<'a> {
             return Err(refused(format!("`{}` is not empty", target.display())));
         }
 
-        create_dirs_durably(self.disk, target, 0o755)?;
+        // Where the files belong, a private parent may protect them.
+        create_dirs_durably(self.disk, target, 0o700)?;
+        let make_private = || {
+            let attributes = files::Attributes {
+                mode: 0o700,
+                ..files::Attributes::read(target, &target.lstat()?)?
+            };
+            self.disk.set_attributes(target, &attributes, OwnerPolicy::WhereAllowed)
+        };
+        make_private().map_err(files::Error::with_context("set owner and mode of", target))?;
         let mut restored = Vec::new();
         for (number, copied) in backup.select_parts(parts)? {
             let destination = target.join(&copied.part.id);

@@ -7,8 +7,8 @@
 //! `newValuePartitionPolicy=add`, which is off by default and without which rows of an undeclared
 //! partition vanish silently.
 //!
-//! The first writer of a rollout drops and recreates the canary's own table, so that it holds the
-//! rows of one rollout only.
+//! Where the running version can do so safely, the coordinator has the first writer of a rollout
+//! drop and recreate the canary's own table, so that it holds the rows of one rollout only.
 
 use std::{
     collections::HashMap,

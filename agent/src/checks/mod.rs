@@ -13,6 +13,7 @@ pub(crate) mod pending_settings;
 pub(crate) mod preloads;
 mod script_failures;
 pub mod start_command;
+mod stop_command;
 pub(crate) mod stop_script;
 mod units;
 
@@ -43,6 +44,7 @@ use crate::{
 };
 
 pub use account::LoginSwitch;
+pub(crate) use stop_command::skipped_stop_commands;
 
 /// Shells, which take a script's name as their argument.
 const SHELLS: [&str; 5] = ["sh", "bash", "dash", "ksh", "zsh"];

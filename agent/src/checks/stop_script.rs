@@ -196,7 +196,8 @@ const HARMLESS: [&str; 75] = [
 ];
 
 /// Files that only set variables when a script sources them.
-const PROFILES: [&str; 5] = ["profile", ".profile", ".bash_profile", ".bashrc", "functions"];
+pub(super) const PROFILES: [&str; 5] =
+    ["profile", ".profile", ".bash_profile", ".bashrc", "functions"];
 
 /// A line of the stop script whose effect cannot be determined statically.
 #[derive(Debug, Clone, PartialEq, Eq)]

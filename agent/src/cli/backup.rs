@@ -11,6 +11,7 @@ use grayfin_agent_core::host_sequence::Phase;
 use grayfin_proto::{client::error_chain, command_line};
 use grayfin_types::{
     Code,
+    step::Step,
     text::{self, pluralize},
 };
 use serde::Deserialize;
@@ -193,6 +194,10 @@ fn restore(args: &RestoreArgs) -> Result<(), CliError> {
             control: &control,
             installation: &installation,
             lock: lock.as_ref().map(|lock| lock.token),
+            // The undo of the backup lets nodes start.
+            is_backup_current: lock
+                .as_ref()
+                .is_some_and(|it| it.has_begun(Step::Backup) && !it.first_start),
             at_work: lock.is_some_and(|lock| !matches!(lock.phase, Phase::Ended(_))),
             open: &open,
         };

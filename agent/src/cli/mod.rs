@@ -432,10 +432,12 @@ pub(crate) mod tests {
         let folder = tempfile::tempdir().unwrap();
         let at = folder.path().display();
         certificates::create_ca(folder.path()).unwrap();
-        let plain = configuration(folder.path());
+        let default = configuration(folder.path());
+        let plain =
+            default.replace("[[installation]]", "[[installation]]\nclear_text_login = true");
         let with_tls = format!("{plain}[installation.database_tls]\nca = \"{at}/ca.pem\"\n");
         let in_part = format!("{with_tls}controllers_only = true\n");
-        for (text, warns) in [(plain, true), (with_tls, false), (in_part, true)] {
+        for (text, warns) in [(default, false), (plain, true), (with_tls, false), (in_part, true)] {
             let settings = AgentConfig::parse(Path::new("agent.toml"), &text).unwrap();
             let log = folder.path().join("log");
             let file = File::create(&log).unwrap();

@@ -22,7 +22,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::Deserialize;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::ddb::{self, catalogue::Account};
+use crate::ddb::{self, catalogue::Account, is_transient};
 
 /// The group and other permission bits.
 const FOREIGN_BITS: u32 = 0o077;
@@ -160,6 +160,7 @@ pub struct Credentials {
     file: PathBuf,
     state: Mutex<CredentialsState>,
     login_permits: Arc<Semaphore>,
+    allows_clear_text: bool,
 }
 
 impl fmt::Debug for Credentials {
@@ -180,7 +181,14 @@ impl Credentials {
     /// Does not read the file yet.
     pub fn new(file: PathBuf) -> Self {
         let login_permits = Arc::new(Semaphore::new(LOGINS_AT_ONCE as usize));
-        Self { file, state: Mutex::default(), login_permits }
+        Self { file, state: Mutex::default(), login_permits, allows_clear_text: false }
+    }
+
+    /// `clear_text_login` of agent.toml.
+    #[must_use]
+    pub const fn with_clear_text(mut self, is_allowed: bool) -> Self {
+        self.allows_clear_text = is_allowed;
+        self
     }
 
     fn state(&self) -> MutexGuard<'_, CredentialsState> {
@@ -202,7 +210,10 @@ impl Credentials {
         if is_same && is_settled {
             return;
         }
-        let logins = read_logins(&self.file);
+        let mut logins = read_logins(&self.file);
+        for login in logins.iter_mut().flat_map(BTreeMap::values_mut) {
+            login.is_inline = self.allows_clear_text;
+        }
         if is_same && logins == state.logins {
             return;
         }
@@ -452,15 +463,6 @@ impl Credentials {
 fn is_lockout(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
     ["is locked", "been locked"].iter().any(|part| lower.contains(part))
-}
-
-/// Whether the message means that the node temporarily rejects everybody, whatever the password.
-pub(super) fn is_transient(text: &str) -> bool {
-    let lower = text.to_ascii_lowercase();
-    ddb::is_shutdown_message(text)
-        || ["connection", "initializ", "not ready", "not available", "leader", "s00006"]
-            .iter()
-            .any(|part| lower.contains(part))
 }
 
 /// Reads the credentials file. An error never quotes the file, because it holds passwords.

@@ -8,10 +8,9 @@ use tokio::io::{
 };
 
 use crate::ddb::{
-    CallStage, Endpoint, Error, RedirectTag, ReplyLimits, Tls,
+    CallStage, Endpoint, Error, Login, RedirectTag, ReplyLimits, Tls,
     catalogue::{Function, PartialApplication, ResponseSchema, Script},
     codec::{self, DecodeError, Decoder},
-    is_bad_credentials_message,
     values::Value,
 };
 
@@ -23,33 +22,6 @@ const MESSAGES: usize = 10_000;
 const FLAG_CLIENT: u32 = 32;
 /// Request flag: urgent, bypasses busy workers.
 const FLAG_URGENT: u32 = 1;
-
-/// A user name with its password.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Login {
-    pub user: String,
-    password: String,
-}
-
-impl Login {
-    pub fn new(user: impl Into<String>, password: impl Into<String>) -> Self {
-        Self { user: user.into(), password: password.into() }
-    }
-
-    /// Redacts the password from a node's message, in case the node echoes it.
-    fn redact(&self, text: &str) -> String {
-        if self.password.is_empty() {
-            return text.to_owned();
-        }
-        text.replace(&self.password, "***")
-    }
-}
-
-impl fmt::Debug for Login {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
-    }
-}
 
 /// Timeout, priority and size limits of one call.
 #[derive(Debug, Clone)]
@@ -120,7 +92,8 @@ impl Connection {
         let stream = tokio::time::timeout_at(expires_at, Self::dial(endpoint, tls))
             .await
             .map_err(|_| timeout(CallStage::Accept))??;
-        tokio::time::timeout_at(expires_at, Self::handshake(endpoint, stream, login))
+        let login = login.map(|it| if tls.is_some() { it.inline() } else { it.clone() });
+        tokio::time::timeout_at(expires_at, Self::handshake(endpoint, stream, login.as_ref()))
             .await
             .map_err(|_| timeout(CallStage::Login))?
     }
@@ -147,7 +120,7 @@ impl Connection {
         Ok(Box::new(stream))
     }
 
-    /// Sends the connect request over a stream and reads its answer.
+    /// Sends the connect request over a stream, and logs in.
     pub(super) async fn handshake(
         endpoint: &Endpoint,
         stream: Box<dyn Stream>,
@@ -162,51 +135,33 @@ impl Connection {
             usable: false,
         };
 
-        let mut body = "connect\n".to_owned();
-        if let Some(Login { user, password }) = login {
-            if [user, password].iter().any(|text| text.contains(['\n', '\0'])) {
-                let what = "a user name or password with a line break";
-                return Err(Error::Request { endpoint: endpoint.clone(), what });
-            }
-            body = format!("connect\nlogin\n{user}\n{password}\nfalse");
-        }
+        let inline_login = login.filter(|it| it.is_inline);
+        let body = match inline_login {
+            Some(login) => login.connect_body(endpoint)?,
+            None => "connect\n".to_owned(),
+        };
 
         let limits = ReplyLimits::default();
         let request = format!("API 0 {} / {FLAG_CLIENT}_1_4_2\n{body}", body.len());
         connection.send(request.as_bytes()).await?;
 
         let reply = connection.read_reply(&limits, true).await;
-        if let Some(login) = login {
-            connection.check_login_reply(login, reply)?;
-        } else {
-            reply?;
+        match inline_login {
+            Some(login) => login.check_reply(endpoint, reply)?,
+            None => drop(reply?),
         }
         connection.usable = true;
-        Ok(connection)
-    }
 
-    /// Fails unless the reply accepts the login. The server's error text is redacted.
-    fn check_login_reply(&self, login: &Login, reply: Result<Value, Error>) -> Result<(), Error> {
-        match reply {
-            Ok(value) if value.boolean() == Some(false) => {
-                Err(self.login_error(login, "the node answered `false`"))
-            }
-            Ok(_) => Ok(()),
-            Err(Error::Server { text, .. }) if is_bad_credentials_message(&text) => {
-                Err(self.login_error(login, &text))
-            }
-            Err(Error::Server { endpoint, text, tag }) => {
-                Err(Error::Server { endpoint, text: login.redact(&text), tag })
-            }
-            Err(error) => Err(error),
+        if let Some(login) = login.filter(|it| !it.is_inline) {
+            // Like a connect request, it must not wait for busy workers. The caller limits the time.
+            let call = CallOptions::urgent(Duration::MAX);
+            // The key is fetched each time: a node may change it.
+            let key_reply = connection.call_by_name("getDynamicPublicKey", &[], &call).await;
+            let arguments = login.encrypt(endpoint, key_reply)?;
+            login
+                .check_reply(endpoint, connection.call_by_name("login", &arguments, &call).await)?;
         }
-    }
-
-    /// Builds the error for a refused login.
-    fn login_error(&self, login: &Login, text: &str) -> Error {
-        let user = login.user.clone();
-        let text = login.redact(text);
-        Error::Refused { endpoint: self.endpoint.clone(), user, text }
+        Ok(connection)
     }
 
     /// Whether another call can be made.

@@ -19,6 +19,7 @@ pub mod accounts;
 pub mod catalogue;
 mod codec;
 mod connection;
+mod login;
 pub mod pool;
 mod tls;
 mod values;
@@ -31,7 +32,8 @@ use self::catalogue::ResponseSchema;
 
 pub use self::tls::Tls;
 pub use codec::decode;
-pub use connection::{CallOptions, Connection, Login};
+pub use connection::{CallOptions, Connection};
+pub use login::Login;
 pub use values::{Data, DataType, Dictionary, Table, Value, Vector};
 
 /// Size and depth limits, so that a faulty node cannot exhaust memory.
@@ -370,6 +372,15 @@ fn is_unknown_function_token(error: &str) -> bool {
 fn is_shutdown_message(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
     lower.contains("s00005") || lower.contains("shutdown") || lower.contains("shutting down")
+}
+
+/// Whether the message means that the node temporarily rejects everybody, whatever the password.
+fn is_transient(text: &str) -> bool {
+    let lower = text.to_ascii_lowercase();
+    is_shutdown_message(text)
+        || ["connection", "initializ", "not ready", "not available", "leader", "s00006"]
+            .iter()
+            .any(|part| lower.contains(part))
 }
 
 /// Whether a login error means that the credentials are wrong. Anything else (not ready, too many

@@ -16,8 +16,9 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::ddb::{
     CallOptions, Connection, Endpoint, Error, Tls, Value,
-    accounts::{Credentials, CredentialsError, is_transient},
+    accounts::{Credentials, CredentialsError},
     catalogue::{Account, Function, PartialApplication, Script},
+    is_transient,
 };
 
 /// Idle connections per node and account: one for a probe and one for a concurrent guard. A node

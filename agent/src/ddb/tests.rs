@@ -441,7 +441,7 @@ async fn a_listener_that_never_accepts_costs_the_deadline() {
 
 #[tokio::test]
 async fn logins_are_told_apart_and_passwords_never_show() {
-    let login = Login::new("probe", "s3cret");
+    let login = Login::new("probe", "s3cret").inline();
     for (reply, refused) in [
         (&b"1 0 1\nThe user name or password is incorrect. RefId: S04\n"[..], true),
         (b"1 0 1\nuser probe with s3cret is locked\n", true),
@@ -463,9 +463,62 @@ async fn logins_are_told_apart_and_passwords_never_show() {
         assert_eq!(&sent[..n], b"API 0 32 / 32_1_4_2\nconnect\nlogin\nprobe\ns3cret\nfalse");
     }
     let (ours, _theirs) = duplex(4096);
-    let bad = Login::new("probe", "a\nb");
+    let bad = Login::new("probe", "a\nb").inline();
     let error = Connection::handshake(&endpoint(), Box::new(ours), Some(&bad)).await.unwrap_err();
     assert!(matches!(error, Error::Request { .. }));
+}
+
+/// Logs in to a node that gives these replies after that to the connect request. Returns all that
+/// the node has received.
+async fn log_in_encrypted(replies: &[u8]) -> (Result<Connection, Error>, Vec<u8>) {
+    let (ours, mut theirs) = duplex(8192);
+    theirs.write_all(&[b"1 0 1\nOK\n", replies].concat()).await.unwrap();
+    let login = Login::new("probe", "s3cret");
+    let opened = Connection::handshake(&endpoint(), Box::new(ours), Some(&login)).await;
+    let mut sent = vec![0; 8192];
+    let length = theirs.read(&mut sent).await.unwrap();
+    sent.truncate(length);
+    assert!(!String::from_utf8_lossy(&sent).contains("s3cret"));
+    (opened, sent)
+}
+
+fn key_reply(pem: &str) -> Vec<u8> {
+    [b"1 1 1\nOK\n\x12\0", pem.as_bytes(), b"\0"].concat()
+}
+
+#[tokio::test]
+async fn outside_tls_a_login_is_encrypted_with_the_nodes_key() {
+    use standin_lang::wire::{Body, Limits, Request, login_key};
+
+    let replies = [key_reply(&login_key::public_pem().unwrap()), b"1 1 1\nOK\n\x01\0\x01".to_vec()];
+    let (opened, sent) = log_in_encrypted(&replies.concat()).await;
+    opened.unwrap();
+
+    let (mut sent, mut last) = (sent.as_slice(), None);
+    while let Some(request) = Request::read(&mut sent, &Limits::default()).await.unwrap() {
+        last = Some(request.body);
+    }
+    let Some(Body::Function { name, args }) = last else { panic!("{last:?}") };
+    let texts = [0, 1].map(|it| login_key::decrypt(args[it].as_str().unwrap()).unwrap());
+    assert_eq!((name.as_str(), args[2].as_bool()), ("login", Some(true)));
+    assert_eq!(texts, ["probe", "s3cret"]);
+}
+
+#[tokio::test]
+async fn a_failed_encrypted_login_names_the_key_for_clear_text_and_does_not_fall_back() {
+    let key = key_reply(&standin_lang::wire::login_key::public_pem().unwrap());
+    for (replies, is_refusal, names_key) in [
+        (b"1 0 1\nCan't recognize function name getDynamicPublicKey\n".to_vec(), false, true),
+        (key_reply(""), false, true),
+        (b"1 0 1\n<DataNodeNotReady>Wait\n".to_vec(), false, false),
+        ([&key[..], b"1 0 1\nThe user name or password is incorrect.\n"].concat(), true, true),
+        ([&key[..], b"1 0 1\nFailed to decrypt.\n"].concat(), false, true),
+        ([&key[..], b"1 0 1\n<NotLeader>h:1:c2\n"].concat(), false, false),
+    ] {
+        let error = log_in_encrypted(&replies).await.0.unwrap_err();
+        assert_eq!(matches!(error, Error::Refused { .. }), is_refusal, "{error}");
+        assert_eq!(error.to_string().contains("clear_text_login"), names_key, "{error}");
+    }
 }
 
 fn refused_with(text: &str) -> Error {

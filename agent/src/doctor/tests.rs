@@ -17,6 +17,7 @@ async fn played() -> Cluster {
     let lines = Vector::strings(["198.51.100.7:8920:c1,controller"]);
     for controller in &cluster.controllers {
         let access = [("userId", Vector::strings(["operate"])), ("isAdmin", Vector::bools([true]))];
+        memory::empty(controller);
         controller.set_reply("getUserAccess", Value::table(access).unwrap());
         controller.set_reply("getDatanodeRestartInterval", Value::int(0));
         controller.set_reply("loadClusterNodesConfigs", Vector::strings(["maxMemSize=4"]).into());

@@ -18,7 +18,11 @@ use grayfin_types::{NodeAlias, host::ProcessIdentity, reason::Observed, text::qu
 use jiff::{civil::DateTime, tz::TimeZone};
 use parking_lot::Mutex;
 
-use crate::{files::open_file, host::started_ms, process};
+use crate::{
+    files::{decode_lines, open_file},
+    host::started_ms,
+    process,
+};
 
 // The last lines of a node's log, with secrets redacted.
 //
@@ -191,7 +195,7 @@ fn read_tail(log: &Path) -> Option<String> {
     let mut bytes = Vec::new();
     file.take(TAIL_BYTES).read_to_end(&mut bytes).ok()?;
 
-    let text = documents::decode(&bytes).text;
+    let text = decode_lines(&bytes);
     if offset == 0 {
         return Some(text);
     }
@@ -203,13 +207,35 @@ fn non_blank_lines(text: &str) -> Vec<&str> {
 }
 
 fn quote_line(log: &Path, line: &str) -> LogLine {
-    let printable: String = line.chars().filter(|letter| !letter.is_control()).collect();
-    let masked = redact_secrets(printable.trim());
-    let mut line: String = masked.chars().take(SHOWN_MAX).collect();
-    if line.len() < masked.len() {
-        line.push('…');
+    LogLine { file: log.to_path_buf(), line: quote(line) }
+}
+
+/// Makes a line that a node wrote fit to be shown. DolphinDB writes errors as
+/// `STATEMENT => CAUSE`, and any argument in the statement may be a password: only the time and
+/// level before it, and the cause, are kept.
+pub fn quote(line: &str) -> String {
+    let line = line.replace(char::is_control, " ");
+    let line = match line.rsplit_once(" => ") {
+        Some((statement, cause)) => format!("{}{cause}", log_prefix(statement)),
+        None => line,
+    };
+    let masked = redact_secrets(line.trim());
+    let mut shown: String = masked.chars().take(SHOWN_MAX).collect();
+    if shown.len() < masked.len() {
+        shown.push('…');
     }
-    LogLine { file: log.to_path_buf(), line }
+    shown
+}
+
+/// The time, thread and level with which a line of a log begins; empty for any other text.
+fn log_prefix(line: &str) -> &str {
+    let is_prefix =
+        |text: &&str| text.chars().all(|it| it.is_ascii_alphanumeric() || " -:.,<>".contains(it));
+    line.split_inclusive("> :")
+        .next()
+        .filter(|it| it.ends_with("> :"))
+        .filter(is_prefix)
+        .unwrap_or_default()
 }
 
 /// Truncates a line where a secret may begin. The rest may be useful, but the end of a secret
@@ -218,7 +244,10 @@ pub fn redact_secrets(line: &str) -> String {
     // ASCII lowercasing keeps all byte offsets, so they are valid in `line` too.
     let lower = line.to_ascii_lowercase();
     let secret_start =
-        [secret_keyword_end(&lower), url_credentials_start(&lower)].into_iter().flatten().min();
+        [secret_keyword_end(&lower), url_credentials_start(&lower), text_arguments_start(&lower)]
+            .into_iter()
+            .flatten()
+            .min();
     match secret_start.and_then(|index| line.get(..index)) {
         Some(prefix) if prefix.len() < line.len() => format!("{prefix} (the rest is hidden)"),
         Some(_) | None => line.to_owned(),
@@ -239,6 +268,17 @@ fn secret_keyword_end(lower: &str) -> Option<usize> {
             .find(may_precede_secret)
     });
     keyword_ends.min()
+}
+
+/// The offset of the arguments of the first call that is given a text. A statement has no arrow
+/// after it in a syntax error, or if it is cut or has several lines.
+fn text_arguments_start(line: &str) -> Option<usize> {
+    let has_text = |start: &usize| {
+        let (before, arguments) = line.split_at_checked(*start).unwrap_or_default();
+        let is_call = before.chars().rev().nth(1).is_some_and(|it| it.is_ascii_alphanumeric());
+        is_call && arguments.split(')').next().is_some_and(|it| it.contains(['"', '\'', '`']))
+    };
+    line.match_indices(['(', '{']).map(|(index, _)| index + 1).find(has_text)
 }
 
 /// The offset of `user` in the first URL that is like `https://user:password@host`.
@@ -621,7 +661,9 @@ fn read_lines(
             let room = LINE_MAX.saturating_sub(partial_line.len());
             partial_line.extend(part.iter().take(room));
             if part.ends_with(b"\n") {
-                let should_stop = on_line(&String::from_utf8_lossy(partial_line));
+                // A line that was cut inside a character would be taken for another encoding.
+                while partial_line.pop_if(|byte| !byte.is_ascii()).is_some() {}
+                let should_stop = on_line(&documents::decode(partial_line).text);
                 partial_line.clear();
                 if should_stop {
                     return Ok(());

@@ -38,8 +38,8 @@ use crate::{
 /// What these directories hold works with any version.
 const DATA_DIRS: [&str; 4] = [CALENDARS, "modules", "dict", "tzdb"];
 
-/// Other checks compare these: `same-software`, and `host-checks` (GF0326).
-const CHECKED_ELSEWHERE: [&str; 2] = [BINARY, "dolphindb.dos"];
+/// With the old package, `host-checks` finds the site's lines in it (GF0326).
+const INIT_SCRIPT: &str = "dolphindb.dos";
 
 /// For calendars and the descriptions of plugins. A century of holidays takes some 30 KB.
 const TEXT_BYTES_MAX: u64 = 4 << 20;
@@ -199,7 +199,8 @@ pub struct EditScan<'a> {
 
 impl EditScan<'_> {
     /// Finds locally edited files by comparing the installation with the packages of `base` and
-    /// `target`. Without a readable package of `base`, only the calendars are compared.
+    /// `target`. Without a readable package of `base`, it compares what can be kept, and
+    /// `dolphindb.dos`: all other files differ between versions anyway.
     pub fn run(
         &self,
         base: Option<&DdbVersion>,
@@ -211,10 +212,14 @@ impl EditScan<'_> {
             base.and_then(|version| PackageIndex::open(package_dir, version).ok());
         let paths: BTreeSet<PathBuf> = match &old_package {
             Some(old_package) => {
-                old_package.files.keys().chain(new_package.files.keys()).cloned().collect()
+                let paths = old_package.files.keys().chain(new_package.files.keys());
+                paths.filter(|it| *it != Path::new(INIT_SCRIPT)).cloned().collect()
             }
             None => {
-                new_package.files.keys().filter(|it| it.starts_with(CALENDARS)).cloned().collect()
+                let is_telling = |path: &&PathBuf| {
+                    FileClass::of(path) != FileClass::Software || *path == Path::new(INIT_SCRIPT)
+                };
+                new_package.files.keys().filter(is_telling).cloned().collect()
             }
         };
 
@@ -239,7 +244,10 @@ impl EditScan<'_> {
                     self.classify(path, on_disk, old_package, &new_package)
                 }
                 // Without the old package, any other difference may be the site's.
-                (Some(DateComparison::Diverged(_)) | None, None) => Some(EditKind::Conflict),
+                (Some(DateComparison::Diverged(_)) | None, None) => {
+                    let can_be_kept = FileClass::of(path) != FileClass::Software;
+                    Some(if can_be_kept { EditKind::Conflict } else { EditKind::VersionBound })
+                }
             };
 
             if let (Some(EditKind::Conflict), Some(DateComparison::Diverged(conflict))) =
@@ -253,7 +261,8 @@ impl EditScan<'_> {
     }
 
     fn is_compared(&self, path: &Path) -> bool {
-        let is_exempt = NEVER.iter().chain(&CHECKED_ELSEWHERE).any(|it| path.starts_with(it))
+        // The check `same-software` compares the executable.
+        let is_exempt = NEVER.iter().chain(&[BINARY]).any(|it| path.starts_with(it))
             || self.site_paths.iter().any(|it| path.starts_with(it))
             || self.only_keepable && FileClass::of(path) == FileClass::Software;
         // Grayfin installs nothing below a link.

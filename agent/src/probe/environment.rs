@@ -26,8 +26,6 @@ use crate::{
     probe::node::NodeSettings,
 };
 
-/// A startup script larger than this is not read.
-pub(super) const TEXT_MAX: u64 = 1 << 20;
 /// A package has some hundred files, and a backup more.
 const FILES_MIN: u64 = 5_000;
 /// Timeout for probing a volume. Facts age by that much, and no host is stopped on facts that are

@@ -15,7 +15,7 @@ use grayfin_types::{host::NodeSpec, ids::NodeRole};
 use standin_lang::{
     eval::{self, BoxFuture, CallError, Host, RegexLoop, Scan, Session},
     value::{Cell, Table, TableHandle, Type, Value, Vector},
-    wire::{Body, Flags, Limits, Request, write_reply},
+    wire::{Body, Flags, Limits, Request, login_key, write_reply},
 };
 use tokio::{
     io::{AsyncWriteExt, BufReader},
@@ -201,27 +201,17 @@ impl FakeNode {
         let (reader, mut writer) = stream.into_split();
         let (mut reader, mut session) = (BufReader::new(reader), Session::new("7"));
         while let Ok(Some(request)) = Request::read(&mut reader, &Limits::default()).await {
-            let (login_error, refused) =
-                (lock(&self.login_error).clone(), *lock(&self.refused_word));
+            let refused = *lock(&self.refused_word);
             let outcome = match request.body {
-                Body::Connect { login: Some(_) } if login_error.is_some() => {
-                    Err(login_error.unwrap_or_default())
-                }
                 Body::Script(source) if refused.is_some_and(|word| source.contains(word)) => {
                     Err("Syntax Error: [line #1] unexpected word".to_owned())
                 }
-                Body::Connect { login } => match login {
-                    Some(login) if login.password != PASSWORD => {
-                        self.logins.fetch_add(1, Ordering::SeqCst);
-                        Err("The user name or password is incorrect.".to_owned())
-                    }
-                    Some(login) => {
-                        self.logins.fetch_add(1, Ordering::SeqCst);
-                        session.user = login.user;
-                        Ok(None)
-                    }
-                    None => Ok(None),
-                },
+                Body::Connect { login: None } => Ok(None),
+                Body::Connect { login: Some(_) } => Err("a password in clear text".to_owned()),
+                Body::Function { name, .. } if name == "getDynamicPublicKey" => {
+                    Ok(login_key::public_pem().map(Value::string))
+                }
+                Body::Function { name, args } if name == "login" => self.login(&mut session, &args),
                 Body::Script(source) => {
                     if request.flags.has(Flags::URGENT) {
                         lock(&self.urgent_scripts).push(source.clone());
@@ -245,6 +235,15 @@ impl FakeNode {
                 return;
             }
         }
+    }
+
+    fn login(&self, session: &mut Session, arguments: &[Value]) -> Result<Option<Value>, String> {
+        lock(&self.login_error).clone().map_or(Ok(()), Err)?;
+        self.logins.fetch_add(1, Ordering::SeqCst);
+        let decrypt = |index: usize| login_key::decrypt(arguments.get(index)?.as_str()?);
+        let user = decrypt(0).filter(|_| decrypt(1).as_deref() == Some(PASSWORD));
+        session.user = user.ok_or("The user name or password is incorrect.")?;
+        Ok(Some(Value::bool(true)))
     }
 
     /// Adds rows to the table of a handle.

@@ -185,6 +185,7 @@ impl Prober {
         problems.extend(shared_host_problem(&topology.local_nodes));
         problems.extend(self.0.pool.credentials().problems());
         problems.extend(missing_rights);
+        problems.extend(partial_memory.iter().flat_map(memory::overfull_nodes));
         problems.extend(licence.problems);
         problems.extend(self.placement_problems(&local, &topology));
         problems.extend(file_facts.problems);
@@ -654,6 +655,8 @@ impl Inner {
             let findings = next_start.find_blockers(&self.installation, &sources, local_nodes);
             let mut blockers = findings.sure;
             blockers.extend(init_script::local_edits(&self.installation, &installed, package));
+            blockers.extend(init_script::unreadable_scripts(&self.installation, settings));
+            blockers.extend(crate::checks::skipped_stop_commands(&next_start.nodes));
             let mut notes = next_start.find_notes(&self.installation, &sources, findings.perhaps);
             if can_read_backups {
                 notes.extend(environment::exposed_backups(&self.installation));

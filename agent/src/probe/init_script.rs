@@ -2,12 +2,13 @@
 //! with it, and yet sites add lines to it, or have nodes run another file in its place.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs,
+    collections::{BTreeMap, BTreeSet, HashSet},
+    fs, io,
     path::{Path, PathBuf},
+    sync::OnceLock,
 };
 
-use grayfin_proto::documents;
+use grayfin_proto::documents::{self, FILE_MAX};
 use grayfin_types::{
     Code, DdbVersion, NodeAlias, host::Problem, host::job_stem, ids::NodeRole, reason::Observed,
 };
@@ -17,14 +18,12 @@ use crate::{
     files::{self, RealDisk},
     packages::{self, read_file},
     probe::{
-        environment::{TEXT_MAX, included_scripts, strip_comments},
+        environment::{included_scripts, strip_comments},
         node::NodeSettings,
     },
 };
 
 const NAME: &str = "dolphindb.dos";
-/// The vendor's is smaller.
-const BYTES_MAX: u64 = 8 << 20;
 /// Maximum number of lines shown; the rest are counted.
 const SHOWN_MAX: usize = 3;
 /// Calls that sites add and no vendor script has. Without the original to compare with, they
@@ -94,10 +93,10 @@ pub(crate) fn local_edits(
     target: Option<&DdbVersion>,
 ) -> Option<Problem> {
     let file = installation.server_dir.join(NAME);
-    let current = files::read_text(&file, BYTES_MAX).ok()??.text;
+    let current = files::read_text(&file, FILE_MAX).ok()??.text;
     let packaged_script = |version: &DdbVersion| {
         let package = packages::find(&installation.package_dir, version).ok()?;
-        let bytes = read_file(&RealDisk, &package.path, NAME, BYTES_MAX).ok()??;
+        let bytes = read_file(&RealDisk, &package.path, NAME, FILE_MAX).ok()??;
         Some(documents::decode(&bytes).text)
     };
     let original = installed.known().and_then(packaged_script);
@@ -165,6 +164,8 @@ pub(crate) struct StartupScripts {
     pub(super) node_scripts: BTreeMap<NodeAlias, [String; 2]>,
     /// `streamingRaftGroups`: a script may subscribe to whichever member leads.
     pub(super) stream_groups: String,
+    /// The words of `text`: thousands of names are looked up in megabytes.
+    pub(super) words: OnceLock<HashSet<String>>,
 }
 
 /// A script's file, and the home directory of the node that runs it.
@@ -217,9 +218,12 @@ fn entry_scripts<'a>(
     scripts
 }
 
-/// Returns the joined text of the scripts and of all that they include, without comments.
-fn read_with_includes(installation: &Installation, mut unread: Vec<NodeScript<'_>>) -> String {
-    let mut texts: BTreeMap<PathBuf, String> = BTreeMap::new();
+/// Reads the scripts and all that they include, without comments.
+fn read_each(
+    installation: &Installation,
+    mut unread: Vec<NodeScript<'_>>,
+) -> BTreeMap<PathBuf, io::Result<String>> {
+    let mut texts = BTreeMap::new();
     let mut visited = BTreeSet::new();
     while let Some(NodeScript { home, file }) = unread.pop() {
         // Nodes share most scripts, and two scripts may include each other.
@@ -228,14 +232,36 @@ fn read_with_includes(installation: &Installation, mut unread: Vec<NodeScript<'_
             continue;
         }
         let text = texts.entry(file).or_insert_with_key(|file| {
-            let contents = files::read_text(file, TEXT_MAX).ok().flatten().unwrap_or_default();
-            strip_comments(&contents.text)
+            Ok(strip_comments(&files::read_text(file, FILE_MAX)?.unwrap_or_default().text))
         });
-        unread.extend(
-            included_scripts(text).filter_map(|name| NodeScript::find(installation, home, name)),
-        );
+        let included = text.iter().flat_map(|text| included_scripts(text));
+        unread.extend(included.filter_map(|name| NodeScript::find(installation, home, name)));
     }
-    texts.into_values().collect()
+    texts
+}
+
+/// Returns the joined text of those that can be read.
+fn read_with_includes(installation: &Installation, scripts: Vec<NodeScript<'_>>) -> String {
+    read_each(installation, scripts).into_values().flatten().collect()
+}
+
+/// Reports the startup scripts that are too large, or cannot be read.
+pub(super) fn unreadable_scripts(
+    installation: &Installation,
+    nodes: &[NodeSettings],
+) -> Vec<Problem> {
+    let to_problem = |(file, text): (PathBuf, io::Result<String>)| {
+        let error = text.err()?;
+        Some(Problem {
+            code: Code::CannotCheck,
+            subject: file.display().to_string(),
+            detail: format!(
+                "this startup script cannot be read, so it is unknown what it creates: {error}"
+            ),
+        })
+    };
+    let scripts = read_each(installation, entry_scripts(installation, nodes));
+    scripts.into_iter().filter_map(to_problem).collect()
 }
 
 /// Finds the data and compute nodes that have no startup script, or only one of comments.
@@ -246,7 +272,9 @@ pub(super) fn nodes_without_script(
     let lacks_script = |node: &&NodeSettings| {
         let scripts = entry_scripts(installation, std::slice::from_ref(node));
         matches!(node.source.spec.role, NodeRole::DataNode | NodeRole::ComputeNode)
-            && read_with_includes(installation, scripts).trim().is_empty()
+            && read_each(installation, scripts)
+                .into_values()
+                .all(|text| text.is_ok_and(|it| it.trim().is_empty()))
     };
     nodes.iter().filter(lacks_script).map(|node| node.source.spec.alias.clone()).collect()
 }
@@ -271,7 +299,7 @@ impl StartupScripts {
 
         let mut groups = nodes.iter().filter_map(|node| node.get("streamingRaftGroups"));
         let stream_groups = groups.find(|it| !it.is_empty()).unwrap_or_default();
-        Self { text, preload, node_scripts, stream_groups }
+        Self { text, preload, node_scripts, stream_groups, words: OnceLock::new() }
     }
 
     /// Which of a node's scripts submit a job of this name: 0 is `startup.dos`, 1 `postStart.dos`.
@@ -303,6 +331,10 @@ impl StartupScripts {
     /// Whether a name occurs in the scripts as a whole word.
     fn contains_word(&self, name: &str) -> bool {
         let is_word_char = |c: char| c.is_alphanumeric() || c == '_';
+        if name.chars().all(is_word_char) {
+            let words = || self.text.split(|c| !is_word_char(c)).map(str::to_owned).collect();
+            return self.words.get_or_init(words).contains(name);
+        }
         self.text.match_indices(name).any(|(offset, _)| {
             let before = self.text.get(..offset).and_then(|text| text.chars().next_back());
             let after = self.text.get(offset + name.len()..).and_then(|text| text.chars().next());
@@ -324,6 +356,23 @@ fn names_job(script: &str, id: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_startup_script_is_read_up_to_the_stated_limit_and_reported_beyond_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let site = crate::testing::installation(dir.path());
+        fs::create_dir_all(&site.work_dir).unwrap();
+        for (mebibytes, is_read) in [(2, true), (8, false)] {
+            let script = format!("{}share t as trades", "\n".repeat(mebibytes << 20));
+            fs::write(site.work_dir.join("startup.dos"), script).unwrap();
+            assert_eq!(
+                StartupScripts::read(&site, &[]).recreates("shared_table", "trades"),
+                is_read
+            );
+            let code = unreadable_scripts(&site, &[]).pop().map(|it| it.code);
+            assert_eq!(code, (!is_read).then_some(Code::CannotCheck));
+        }
+    }
 
     #[test]
     fn a_job_is_named_only_by_the_id_that_a_script_submits() {

@@ -8,9 +8,10 @@ use std::{
 
 use grayfin_proto::client::error_chain;
 use grayfin_types::{
-    NodeAlias, ObjectKind,
+    Code, NodeAlias, ObjectKind,
     host::{
-        MemoryGap, MemoryInventory, MemoryObject, NodeSpec, ProcessIdentity, Unpersisted, job_stem,
+        MemoryGap, MemoryInventory, MemoryObject, NodeSpec, Problem, ProcessIdentity, Unpersisted,
+        job_stem,
     },
     ids::NodeRole,
     subscriptions::publisher_peers,
@@ -31,7 +32,7 @@ use crate::{
 };
 
 /// Maximum objects listed per node; a kind that does not fit is reported as a gap.
-const OBJECTS_MAX: usize = 10_000;
+pub(super) const OBJECTS_MAX: usize = 10_000;
 /// Batch jobs to fetch if the node cannot filter for the running ones.
 const JOBS_MAX: i32 = 10_000;
 /// Stream tables per query.
@@ -71,6 +72,20 @@ impl InMemoryState {
     }
 }
 
+/// The nodes whose lists were cut at the limit.
+pub(super) fn overfull_nodes(inventory: &MemoryInventory) -> Vec<Problem> {
+    let count = |node: &NodeAlias| inventory.objects.iter().filter(|it| it.node == *node).count();
+    let nodes = BTreeSet::from_iter(inventory.gaps.iter().map(|it| &it.node));
+    let to_problem = |node: &NodeAlias| Problem {
+        code: Code::CannotCheck,
+        subject: node.to_string(),
+        detail: format!(
+            "it holds more than {OBJECTS_MAX} objects, and the others cannot be checked"
+        ),
+    };
+    nodes.into_iter().filter(|node| count(node) >= OBJECTS_MAX).map(to_problem).collect()
+}
+
 /// Every kind of object that is listed.
 const KINDS: [&str; 8] = [
     "shared_table",
@@ -83,9 +98,10 @@ const KINDS: [&str; 8] = [
     "scheduled_job",
 ];
 
-/// Lists the in-memory objects of one node; of a controller, only its batch jobs. `is_recreated` says whether the startup
-/// script recreates an object of this kind and name; what DolphinDB itself persists counts as
-/// provided for. A query that fails leaves a gap, and the others still count.
+/// Lists the in-memory objects of one node; of a controller, its batch jobs and shared objects.
+/// `is_recreated` says whether the startup script recreates an object of this kind and name; what
+/// DolphinDB itself persists counts as provided for. A query that fails leaves a gap, and the
+/// others still count.
 pub(super) async fn list_objects(
     pool: &Pool,
     spec: &NodeSpec,
@@ -99,7 +115,11 @@ pub(super) async fn list_objects(
         call,
         is_recreated,
         inventory: MemoryInventory::default(),
-        pending_kinds: if is_controller { vec!["batch_job"] } else { KINDS.to_vec() },
+        pending_kinds: if is_controller {
+            vec!["batch_job", "shared_table", "shared_dict"]
+        } else {
+            KINDS.to_vec()
+        },
         hides_subscriptions: false,
         listed_topics: Vec::new(),
         job_times: JobTimes::new(),
@@ -123,7 +143,9 @@ impl ObjectCollector<'_> {
         let (pool, spec, call) = (self.pool, self.spec, self.call);
         if spec.role == NodeRole::Controller {
             let jobs = self.query_jobs().await;
-            return self.settle(&["batch_job"], jobs, &mut Instant::now());
+            self.settle(&["batch_job"], jobs, &mut Instant::now())?;
+            let shared = self.query_controller_objects().await;
+            return self.settle(&["shared_table", "shared_dict"], shared, &mut Instant::now());
         }
 
         let shared = match pool.query(spec, &OBJS, &[Value::bool(true)], call).await {
@@ -220,6 +242,21 @@ impl ObjectCollector<'_> {
         let persisted = BTreeSet::from_iter(persisted);
         let unpersisted_rows = |name: &str| rows(name).filter(|_| !persisted.contains(name));
         self.add_holding("stream_table", streams, unpersisted_rows);
+        Ok(())
+    }
+
+    /// A controller persists no table. A follower that lists no jobs is not asked.
+    async fn query_controller_objects(&mut self) -> Result<(), String> {
+        if !self.inventory.unchecked_controllers.is_empty() {
+            return Ok(());
+        }
+        let response = self.ask(&OBJS, &[Value::bool(true)]).await;
+        let response = response.map_err(|error| describe_failure(self.spec, &OBJS, &error))?;
+        let shared = as_table(&OBJS, &response)?;
+        let row_counts = count_rows(shared, "rows");
+        let rows = |name: &str| Some(Unpersisted::from_rows(row_counts.get(name).copied()));
+        self.add_holding("shared_table", shared_objects(shared, "TABLE"), rows);
+        self.add_holding("shared_dict", shared_objects(shared, "DICTIONARY"), rows);
         Ok(())
     }
 

@@ -341,7 +341,8 @@ impl Prober {
         state_dir: PathBuf,
         options: Options,
     ) -> Self {
-        let credentials = Arc::new(Credentials::new(installation.credentials_file.clone()));
+        let credentials = Credentials::new(installation.credentials_file.clone());
+        let credentials = Arc::new(credentials.with_clear_text(installation.clear_text_login));
         let cache = ProbeCache {
             config_paths: ConfigPaths::for_work_dir(&installation.work_dir),
             configured: None,

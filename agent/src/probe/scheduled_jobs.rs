@@ -13,11 +13,8 @@ use crate::{
         CallOptions, DataType, Table, Value, Vector,
         catalogue::{GET_JOB_SCHEDULES, NOW},
     },
-    probe::Prober,
+    probe::{Prober, memory::OBJECTS_MAX},
 };
-
-/// Jobs per node; the rest count as unread.
-const JOBS_MAX: usize = 1_000;
 
 #[derive(Debug, Default)]
 pub(super) struct JobList {
@@ -51,16 +48,18 @@ fn utc_offset_minutes(local_ms: i64, utc_ms: u64) -> Option<i16> {
 
 fn parse_jobs(node: &NodeAlias, table: &Table, utc_offset_minutes: i16) -> JobList {
     let mut list = JobList { jobs: Vec::new(), is_complete: true };
+    let mut indexes = std::collections::HashMap::<String, usize>::new();
     for row in 0..table.rows {
         let Some(job) = parse_job(node, table, row, utc_offset_minutes) else {
             list.is_complete = false;
             continue;
         };
-        if let Some(existing) = list.jobs.iter_mut().rev().find(|it| it.id == job.id) {
+        if let Some(existing) = indexes.get(&job.id).and_then(|it| list.jobs.get_mut(*it)) {
             existing.minutes.extend(job.minutes);
             existing.weekdays.extend(job.weekdays);
             existing.month_days.extend(job.month_days);
-        } else if list.jobs.len() < JOBS_MAX {
+        } else if list.jobs.len() < OBJECTS_MAX {
+            indexes.insert(job.id.clone(), list.jobs.len());
             list.jobs.push(job);
         } else {
             list.is_complete = false;

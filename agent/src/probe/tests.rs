@@ -558,4 +558,5 @@ async fn objects_in_memory_are_listed_by_kind() {
     let inventory = cluster.inventory(node).await;
     assert!(inventory.objects.iter().any(|it| it.name == "lookup"));
     assert!(inventory.gaps.iter().any(|it| it.why.contains("more than 10000")));
+    assert_eq!(super::memory::overfull_nodes(&inventory)[0].code, Code::CannotCheck);
 }

@@ -17,11 +17,12 @@ use grayfin_types::{
         Flow, FlowTracker, SubscriptionCounters, SubscriptionHealth, SubscriptionStatus,
         SubscriptionTracker,
     },
-    text::{ellipsize, millis},
+    text::millis,
 };
 
 use crate::{
     ddb::{CallOptions, Table, catalogue::GET_STREAMING_STAT},
+    host::logs,
     probe::{
         Prober, SLOW,
         publishers::{Publication, lists_subscriptions_late},
@@ -31,12 +32,6 @@ use crate::{
 
 /// The shortest time between two samples.
 const INTERVAL: Duration = Duration::from_secs(1);
-
-/// Subscriptions per node; the rest count as unread.
-const TOPICS_MAX: usize = 1_000;
-
-/// Bytes of a handler's error.
-const ERROR_MAX: usize = 300;
 
 /// What is known of one process. It outlasts a timeout of a busy node.
 #[derive(Debug)]
@@ -92,7 +87,7 @@ impl NodeWorkload {
         let published = publications.iter().filter(|(_, it)| **it != Publication::Unlisted);
         let idle_rows = published.map(|(topic, _)| WorkerRow { topic, ..WorkerRow::default() });
         for WorkerRow { worker, topic, mut counters, error } in
-            rows().filter(|row| topics.contains(row.topic)).chain(idle_rows).take(TOPICS_MAX)
+            rows().filter(|row| topics.contains(row.topic)).chain(idle_rows)
         {
             counters.worker_handled =
                 worker.and_then(|id| handled_by_worker.get(&id).copied()).unwrap_or(0);
@@ -107,7 +102,7 @@ impl NodeWorkload {
             let last_error = if health == SubscriptionHealth::Healthy {
                 String::new()
             } else {
-                error_cause(error)
+                logs::quote(error)
             };
             let count = message_count(counters, publications.get(topic));
             let status = SubscriptionStatus {
@@ -122,7 +117,7 @@ impl NodeWorkload {
 
         let absent =
             unlisted_topics(workers, topics).filter(|it| !self.subscriptions.contains_key(*it));
-        self.absent_topics = absent.take(TOPICS_MAX).cloned().collect();
+        self.absent_topics = absent.cloned().collect();
         self.last_sample = Instant::now();
     }
 }
@@ -148,12 +143,6 @@ fn unlisted_topics<'a>(
     let listed = rows.iter().flat_map(|row| row.topic.split(','));
     let listed = BTreeSet::from_iter(listed.map(|topic| topic.trim().to_owned()));
     topics.iter().filter(move |it| is_readable && !listed.contains(*it))
-}
-
-/// DolphinDB writes `STATEMENT => CAUSE`. The statement is left out: it may have a password.
-fn error_cause(error: &str) -> String {
-    let cause = error.rsplit(" => ").next().unwrap_or(error);
-    ellipsize(cause.trim(), ERROR_MAX).replace(char::is_control, " ")
 }
 
 /// A row of `subWorkers`.
@@ -313,18 +302,16 @@ impl Prober {
         workloads.iter().any(|(node, it)| !it.absent_topics.is_disjoint(&topics_of(facts, node)))
     }
 
-    /// A list only shows whether a subscription has ever had a message. The samples show whether it
-    /// still gets any, and see through batches.
+    /// A list shows no message of a subscription whose first batch is still open; the samples do.
+    /// Silence proves nothing: a slow feed may publish while the node is down.
     pub(super) fn apply_flows(&self, objects: &mut [MemoryObject]) {
         let workloads = self.0.workloads.lock();
         for object in objects.iter_mut().filter(|it| it.kind == ObjectKind::Subscription) {
             let workload = workloads.get(&object.node).filter(|it| it.last_sample.elapsed() < SLOW);
             let status = workload.and_then(|it| it.subscriptions.get(&object.name));
             let Some(unpersisted) = &mut object.unpersisted else { continue };
-            match status.and_then(|(_, status)| status.flow) {
-                Some(Flow::Steady | Flow::Active) => *unpersisted = Unpersisted::Messages,
-                Some(Flow::Silent) => *unpersisted = Unpersisted::Nothing,
-                Some(Flow::Quiet) | None => {}
+            if matches!(status.and_then(|(_, it)| it.flow), Some(Flow::Steady | Flow::Active)) {
+                *unpersisted = Unpersisted::Messages;
             }
         }
     }
@@ -374,7 +361,7 @@ mod tests {
 
     #[test]
     fn an_error_loses_its_statement() {
-        assert_eq!(error_cause("f: login(`a, `secret) => no such\nuser"), "no such user");
+        assert_eq!(logs::quote("f: login(`a, `secret) => no such\nuser"), "no such user");
     }
 
     /// The health of a quiet topic on worker 0, whose queue grows for a minute while another topic

@@ -461,7 +461,7 @@ const ENV_FILE_PROPERTIES: [&str; 2] = ["EnvironmentFile", "EnvironmentFiles"];
 /// The properties that are queried for a unit's definition.
 const PROPERTIES: &str = "--property=LoadState,FragmentPath,DropInPaths,EnvironmentFiles,\
                           NeedDaemonReload,ExecStart,WorkingDirectory,User,Environment,LimitNOFILE,\
-                          MainPID";
+                          MainPID,ExecStop";
 
 /// The command, user and environment of a systemd unit. What systemd does not report is empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -473,6 +473,8 @@ pub struct UnitDefinition {
     /// One of them was changed, and systemd has not read it since.
     pub is_outdated: bool,
     pub command: Vec<String>,
+    /// The words of each `ExecStop`. Systemd shows them without their quotes.
+    pub stop_commands: Vec<Vec<String>>,
     /// The command's working directory.
     pub folder: Option<PathBuf>,
     /// The user that it runs as.
@@ -553,9 +555,9 @@ fn parse_dependents(text: &str) -> Vec<String> {
 }
 
 /// Returns the command's words in a value like `{ path=… ; argv[]=COMMAND ARGUMENTS ; … }`.
-fn parse_exec_start(text: &str) -> Vec<String> {
+fn parse_command(text: &str) -> Vec<String> {
     let Some((_, rest)) = text.split_once("argv[]=") else { return Vec::new() };
-    let command = rest.split(" ;").next().unwrap_or(rest);
+    let command = rest.split(" ; ignore_errors=").next().unwrap_or(rest);
     command.split_whitespace().map(str::to_owned).collect()
 }
 
@@ -588,7 +590,8 @@ fn parse_definition(text: &str) -> UnitDefinition {
         name: String::new(),
         files: unit_files.chain(environment_files.iter().cloned()).collect(),
         is_outdated: value("NeedDaemonReload") == Some("yes"),
-        command: value("ExecStart").map(parse_exec_start).unwrap_or_default(),
+        command: value("ExecStart").map(parse_command).unwrap_or_default(),
+        stop_commands: values("ExecStop").map(parse_command).filter(|it| !it.is_empty()).collect(),
         folder: value("WorkingDirectory").and_then(parse_working_directory),
         user: value("User").map(str::to_owned),
         environment_files,

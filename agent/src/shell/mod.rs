@@ -17,7 +17,7 @@ const GRAMMAR: [&str; 13] =
 const RUNNERS: [&str; 5] = ["exec", "nohup", "setsid", "command", "builtin"];
 
 /// Programs that run the commands given with `-c`.
-const SHELLS: [&str; 8] = ["sh", "bash", "dash", "ksh", "zsh", "su", "runuser", "sudo"];
+pub(crate) const SHELLS: [&str; 8] = ["sh", "bash", "dash", "ksh", "zsh", "su", "runuser", "sudo"];
 
 /// The prefix of the word for a standalone arithmetic command.
 pub(crate) const SUM: &str = "((";

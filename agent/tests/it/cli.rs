@@ -15,7 +15,9 @@ use grayfin_agent::{
 use grayfin_agent_core::{
     EntryBody,
     entries::{BACKUP_TAKEN, Event, LeaderEpoch, Order, OrderResponse, Task},
-    host_sequence::{self, ActionOutcome, NextAction, PrecheckResult, SequenceInput, StepFailure},
+    host_sequence::{
+        self, ActionOutcome, NextAction, PrecheckResult, SequenceInput, StepFailure, StepSuccess,
+    },
 };
 use grayfin_proto::{
     certificates::{self, Identity},
@@ -162,8 +164,9 @@ async fn the_host_agent_connects_takes_its_locks_and_exits_when_told_to() {
     assert_eq!(ended.code(), Some(0));
 }
 
-/// Opens a lock in a site's ledger whose sequence was refused: the host agent rests.
-fn open_lock(site: &AgentDir) {
+/// Opens a lock in a site's ledger whose sequence has failed at a step: the host agent rests. Each
+/// undo fails, unless it is `undone`.
+fn open_lock(site: &AgentDir, token: Token, failing: Step, undone: bool) {
     std::fs::create_dir(site.path().join("state")).unwrap();
     let ledger = Ledger::open(&site.path().join("state"), &HOST.parse().unwrap()).unwrap();
     let (group, boot_id) = ("g".to_owned(), "b".to_owned());
@@ -171,28 +174,37 @@ fn open_lock(site: &AgentDir) {
         authority: LeaderEpoch { group, incarnation: Incarnation(1), term: Term(1) },
         cluster: CLUSTER.parse().unwrap(),
         number: OrderNumber(1),
-        token: Token(5),
+        token,
         rollout: "r1".parse().unwrap(),
         task: Task::Run { plan: Box::new(plan()) },
     });
     ledger
         .append(EntryBody::Ordered { order, answer: OrderResponse::accept(None), boot_id })
         .unwrap();
+    let write = |event| ledger.append(EntryBody::Sequence { token, event }).map(drop).unwrap();
+    let result = |step, is_ok: bool| {
+        let failure = StepFailure { step, code: Code::UndoImpossible, message: "no".to_owned() };
+        is_ok.then_some(StepSuccess { detail: String::new(), took_ms: 1 }).ok_or(failure)
+    };
     let mut outcome = None;
     loop {
         let seen = SequenceInput { boot_id: "b", outcome: outcome.take() };
         match ledger.state(|state| host_sequence::next_action(state.lock.as_ref().unwrap(), &seen))
         {
-            NextAction::Write(event) => {
-                ledger.append(EntryBody::Sequence { token: Token(5), event }).unwrap();
-            }
+            NextAction::Write(event) => write(event),
             NextAction::Check(step) => {
-                let failure =
-                    StepFailure { step, code: Code::PackageMissing, message: "gone".to_owned() };
-                outcome = Some(ActionOutcome::Checked(step, PrecheckResult::Refused(failure)));
+                outcome = Some(ActionOutcome::Checked(step, PrecheckResult::Ready));
+            }
+            NextAction::Run { intents, step, .. } => {
+                intents.into_iter().for_each(write);
+                outcome = Some(ActionOutcome::Ran(step, result(step, step != failing)));
+            }
+            NextAction::Undo { intent, step, .. } => {
+                write(intent);
+                outcome = Some(ActionOutcome::Undid(step, result(step, undone)));
             }
             NextAction::Idle => return,
-            other => panic!("{other:?} after {}", Step::Stage),
+            NextAction::Release => panic!("nobody has asked to leave the host down"),
         }
     }
 }
@@ -201,7 +213,7 @@ fn open_lock(site: &AgentDir) {
 fn a_host_that_is_being_worked_on_is_not_idle() {
     let (site, config) = site();
     assert_eq!(run(&mut program(), &["idle"], &config).status.code(), Some(0));
-    open_lock(&site);
+    open_lock(&site, Token(5), Step::Stage, true);
     let busy = run(&mut program(), &["idle"], &config);
     assert_eq!(busy.status.code(), Some(1));
     assert!(said(&busy).contains("rollout r1 upgrades host43 now"), "{busy:?}");
@@ -253,10 +265,31 @@ fn back_up(site: &AgentDir) -> std::path::PathBuf {
 }
 
 #[test]
+fn metadata_on_which_a_node_has_run_since_are_not_restored_in_place() {
+    for (case, token, failing, undone) in [
+        ("an earlier lock's backup", 6, Step::Upgrade, false),
+        ("the new version has run", 5, Step::Join, false),
+        ("the old version has run again", 5, Step::Upgrade, true),
+    ] {
+        let (site, config) = site();
+        let log = back_up(&site);
+        open_lock(&site, Token(token), failing, undone);
+        std::fs::write(&log, "newer").unwrap();
+
+        let output = run(&mut program(), &["backup", "restore", "b1", "--in-place"], &config);
+        assert!(
+            said(&output).contains("GF0803") && said(&output).contains("--to"),
+            "{case}: {output:?}"
+        );
+        assert_eq!(std::fs::read_to_string(&log).unwrap(), "newer", "{case}");
+    }
+}
+
+#[test]
 fn a_restore_in_place_that_was_killed_is_done_again_before_anything_else() {
     let (site, config) = site();
     let log = back_up(&site);
-    open_lock(&site);
+    open_lock(&site, Token(5), Step::Upgrade, false);
     std::fs::write(&log, "newer").unwrap();
     let executable = site.path().join("server/dolphindb");
     let restore = |part: &str, place: &str| {
@@ -294,8 +327,9 @@ fn a_backup_that_others_could_have_written_is_restored_only_after_a_yes() {
         let args = [&["backup", "restore", "b1", "--to", &to], more].concat();
         (run(&mut program(), &args, &config), folder)
     };
-    let (good, _) = restore(&[]);
+    let (good, restored) = restore(&[]);
     assert_eq!((good.status.code(), said(&good)), (Some(0), String::new()));
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&restored.metadata().unwrap()) & 0o777, 0o700);
 
     open_to_all(&site);
     let (refused, folder) = restore(&[]);
@@ -310,7 +344,7 @@ fn a_backup_that_others_could_have_written_is_restored_only_after_a_yes() {
     assert_eq!(std::fs::read_to_string(folder.join("ctl43-raft/raftWAL")).unwrap(), "old");
 
     // The host agent has taken it itself.
-    open_lock(&site);
+    open_lock(&site, Token(5), Step::Stage, true);
     let host = HOST.parse().unwrap();
     let store = grayfin_agent::backup::BackupStore { disk: &RealDisk, folder: site.path() };
     let value = serde_json::json!({ "name": "b1", "digest": store.open("b1").unwrap().digest });

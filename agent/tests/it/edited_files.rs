@@ -169,7 +169,6 @@ fn a_calendar_that_only_adds_later_dates_wins_with_or_without_the_old_package() 
         ("marketHoliday/both.csv", [TO_2025, SITES_2025, TO_2026], Some(Conflict)),
         ("marketHoliday/damaged.csv", [TO_2024, "2024.10.07\nclosed\n", TO_2026], Some(Conflict)),
         ("marketHoliday/corrected.csv", [TO_2025, TO_2025, "2025.10.09\n2024.10.07\n"], None),
-        (MODULE, ["old", "old", "new"], None),
     ];
     let host = host_with(&files);
     assert_eq!(scan(&host).files, kinds(&files));
@@ -179,6 +178,21 @@ fn a_calendar_that_only_adds_later_dates_wins_with_or_without_the_old_package() 
     files[7].2 = Some(Conflict);
     let edits = scan(&host);
     assert_eq!((edits.base, edits.files), (None, kinds(&files)));
+}
+
+#[test]
+fn without_the_old_package_each_file_that_differs_and_can_be_kept_is_a_conflict() {
+    let files = [
+        (MODULE, ["old", "ours", "new"], Some(Conflict)),
+        ("modules/unedited.dos", ["old", "old", "new"], Some(Conflict)),
+        ("modules/same.dos", ["old", "old", "old"], None),
+        ("libstdc++.so.6", ["old", "ours", "new"], Some(Conflict)),
+        (PAGE, ["old", "old", "new"], None),
+        ("dolphindb.dos", ["old", "ours", "new"], Some(VersionBound)),
+    ];
+    let host = host_with(&files);
+    remove_old_package(&host);
+    assert_eq!(scan(&host).files, kinds(&files));
 }
 
 #[tokio::test]

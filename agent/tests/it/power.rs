@@ -357,7 +357,15 @@ async fn restore_at_each_operation(site: &PowerLossHost, held: bool) {
         let control = IoControl::default();
         let (disk, installation) = (&*site.disk, &host.installation);
         let open = &|store: &BackupStore<'_>, name: &str| store.open(name);
-        let how = RestoreContext { disk, control: &control, installation, lock, at_work, open };
+        let how = RestoreContext {
+            disk,
+            control: &control,
+            installation,
+            lock,
+            at_work,
+            is_backup_current: true,
+            open,
+        };
         restore_in_place(&how, &name, parts).map_err(|e| e.code)
     };
     assert_eq!(restore(&parts, None, false), Err(Code::RestoreRefused), "no lock");

@@ -73,7 +73,7 @@ impl Node {
             "isControllerInitialized" => leads().map(|()| flag(*locked(&self.is_ready)))?,
             "getClusterPerf" => result_table(name, self.nodes(&leader, first.text() == "1")),
             "getClusterChunksStatus" => result_table(name, self.chunks()),
-            "getRecoveryTaskStatus" => result_table(name, []),
+            "getRecoveryTaskStatus" | "getRecentJobs" | "objs" => result_table(name, []),
             "suspendRecovery" | "resumeRecovery" => Value::Void,
             "getDatanodeRestartInterval" => scalar(INT, locked(&self.restart_interval)),
             "setDatanodeRestartInterval" => {

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod functions;
+mod login;
 mod node;
 mod run;
 mod script;

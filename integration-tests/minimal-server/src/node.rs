@@ -13,8 +13,9 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cluster::{Catalog, Journal, Site};
+use crate::login;
 use crate::run::Session;
-use crate::value::Value;
+use crate::value::{STRING, Value, flag, scalar};
 
 pub(crate) type Settings = BTreeMap<String, String>;
 
@@ -259,9 +260,15 @@ fn request(session: &mut Session, body: &str, from: &mut dyn BufRead) -> Result<
         }
         ["connect", ..] => bail!("The user name or password is incorrect."),
         ["script", lines @ ..] => session.run(&lines.join("\n")),
+        ["function", "getDynamicPublicKey", ..] => Ok(scalar(STRING, login::public_key()?)),
         ["function", name, count, ..] => {
             let all = (0..count.parse::<u8>()?).map(|_| Ok((String::new(), Value::read(from)?)));
             let mut all = all.collect::<Result<Vec<_>>>()?;
+            if *name == "login" {
+                login::verify(&all)?;
+                session.is_admin = true;
+                return Ok(flag(true));
+            }
             let Some((name, first)) = name.split_once('{') else { return session.call(name, &all) };
             all.insert(0, (String::new(), session.run(first.trim_end_matches('}'))?));
             session.call(name, &all)

@@ -87,8 +87,8 @@ pub fn is_risky_conflict(path: &str, kind: EditKind) -> bool {
 /// A host's files, compared with two packages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EditedFiles {
-    /// The version of the old package. `None` if that was not available: then only calendars are
-    /// compared.
+    /// The version of the old package. `None` if that was not available: then each file that
+    /// can be kept, and differs from the new package, is a conflict.
     pub base: Option<DdbVersion>,
     pub target: DdbVersion,
     pub files: BTreeMap<String, EditKind>,
@@ -143,6 +143,12 @@ impl EditedFiles {
         self.newer_calendars.contains(path) || self.files.get(path) == Some(&EditKind::Superseded)
     }
 
+    /// Without the old package, an upgrade of a failed host and a rollback judge only calendars:
+    /// they must not wait for a choice.
+    pub fn retain_calendars(&mut self) {
+        self.files.retain(|path, _| Path::new(path).starts_with(CALENDARS));
+    }
+
     /// Adds what an earlier comparison has found. The dates of a calendar count before that.
     pub fn inherit(&mut self, earlier: impl IntoIterator<Item = (String, EditKind)>) {
         for (path, kind) in earlier {
@@ -172,10 +178,10 @@ impl EditPlan {
         self.hosts.keys().any(|host| self.kept_files(host).next().is_some())
     }
 
-    /// Whether a file may be in conflict only because the vendor has changed it.
+    /// Whether a file may differ only because the vendor has changed it.
     pub fn has_doubtful_conflicts(&self) -> bool {
         let without_base = self.hosts.values().filter(|it| it.base.is_none());
-        without_base.flat_map(|it| it.files.values()).any(|kind| *kind == EditKind::Conflict)
+        without_base.flat_map(|it| it.files.values()).any(|kind| kind.needs_choice())
     }
 
     /// The edits that a host loses.

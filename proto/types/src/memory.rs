@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ObjectKind,
     host::{MemoryObject, NodeSpec, Unpersisted},
+    subscriptions::is_same_topic,
     subscriptions::publisher_alias,
     text::{join_names, pluralize, quoted},
 };
@@ -46,6 +47,17 @@ impl ObjectList {
         [ROW_LOSS_PREFIX, &self.digest].concat()
     }
 
+    /// Whether it names an object. A subscription is renamed when its publisher's Raft group gets
+    /// another leader, and a rollout causes that.
+    pub fn covers(&self, object: &MemoryObject) -> bool {
+        let name = object.loss_name();
+        let prefix = name.strip_suffix(&object.name).unwrap_or(&name);
+        let alike = self.names.range(prefix.to_owned()..).map_while(|it| it.strip_prefix(prefix));
+        let mut topics = alike.take_while(|_| object.kind == ObjectKind::Subscription);
+        self.names.contains(&name)
+            || topics.any(|earlier| is_same_topic(earlier, &object.name, &object.publisher_peers))
+    }
+
     /// The part that concerns these nodes, without the accepted losses.
     #[must_use]
     pub fn for_nodes(&self, nodes: &[NodeSpec], accepted_losses: &[String]) -> Self {
@@ -78,8 +90,7 @@ pub fn is_row_loss_accepted(
     consent: Option<&ObjectList>,
     accepted_losses: &[String],
 ) -> bool {
-    let name = object.loss_name();
-    consent.is_some_and(|it| it.names.contains(&name)) || accepted_losses.contains(&name)
+    consent.is_some_and(|it| it.covers(object)) || accepted_losses.contains(&object.loss_name())
 }
 
 /// Counts and names the rows and messages that a restart would lose now.
@@ -120,7 +131,9 @@ pub fn describe_row_loss(objects: &[&MemoryObject]) -> String {
     if !subscriptions.is_empty() {
         let count = pluralize(subscriptions.len(), "subscription");
         let names = describe_objects(subscriptions);
-        sentences.push(format!("{count} without `persistOffset` will skip messages: {names}"));
+        sentences.push(format!(
+            "{count} with no `persistOffset` to be seen will skip messages: {names}"
+        ));
     }
     sentences.join("; ")
 }

@@ -136,6 +136,7 @@ codes! {
     NodeDown = "GF0207", DatabaseAdmin, "a node is down";
     SharedHost = "GF0208", DatabaseAdmin, "several DolphinDB controllers of one cluster share a host";
     NodesMoved = "GF0209", HostAdmin, "nodes run from another directory than the configured one";
+    CannotCheck = "GF0210", DatabaseAdmin, "Grayfin cannot check all objects or startup scripts of a node";
     UnknownVersion = "GF0301", You, "the new version is unknown or not written correctly";
     CompatRisk = "GF0302", You, "the vendor does not publish rolling upgrade for this pair of versions";
     PackageMissing = "GF0303", HostAdmin, "the package is not in the host's package directory";
@@ -173,6 +174,7 @@ codes! {
     RollbackOffered = "GF0337", You, "you can attempt a rollback";
     SettingsNotCompared = "GF0338", You, "the settings of a controller cannot be compared before its restart";
     FilesEdited = "GF0339", You, "the package would replace files that were edited";
+    StopCommandSkipped = "GF0340", HostAdmin, "a unit's stop command would be skipped, and does more than stop its node";
     QuorumAtRisk = "GF0401", DatabaseAdmin, "too few DolphinDB controllers would stay alive";
     ReplicaAtRisk = "GF0402", DatabaseAdmin, "a chunk would have no current replica on another host";
     GroupAtRisk = "GF0403", DatabaseAdmin, "a streaming or MVCC Raft group would lose its majority";

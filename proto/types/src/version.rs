@@ -95,6 +95,16 @@ impl DdbVersion {
         &self.variant
     }
 
+    /// In other versions, `dropTable` while clients write can hang the cluster. The vendor's
+    /// release notes name the repair for these.
+    pub fn can_drop_during_writes(&self) -> bool {
+        match self.numbers() {
+            [3, 0, 2, patch] => patch >= 7,
+            [3, 0, 4, patch] => patch >= 3,
+            _ => self.release() >= [3, 0, 5],
+        }
+    }
+
     /// Variants never mix in one installation.
     pub fn has_same_variant(&self, other: &Self) -> bool {
         self.variant == other.variant

@@ -125,6 +125,7 @@ pub static OBJS: Function = Function {
         optional("rows", Shape::Whole),
     ]),
     purpose: "list shared tables, which a restart takes away",
+    on: CallTarget::Members,
     ..HELD
 };
 

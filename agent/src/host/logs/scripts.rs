@@ -126,8 +126,7 @@ pub fn read_runs(log: &Path, since: Option<LogPosition>) -> io::Result<Vec<Scrip
         let history = since.filter(|_| has_failed).and_then(|it| read_history(log, it, run.script));
         ScriptRun {
             state: run.state,
-            // DolphinDB writes `STATEMENT => CAUSE`, and the statement may have a password.
-            error: error.map(|line| quote_line(log, line.rsplit(" => ").next().unwrap_or(line))),
+            error: error.map(|line| quote_line(log, line)),
             history: history.unwrap_or_default(),
         }
     };
@@ -280,6 +279,6 @@ mod tests {
     fn a_failure_has_its_cause_and_the_earlier_runs() {
         let run = last_run(&[BEGINS, NAMED_ERROR, BEGINS, ENDS], &[BEGINS, ERROR, MARKER]).unwrap();
         assert_eq!(run.history, [Failed, Completed]);
-        assert_eq!(run.error.unwrap().line, "No such table.");
+        assert_eq!(run.error.unwrap().line, "<ERROR> :No such table.");
     }
 }

@@ -89,6 +89,39 @@ fn the_end_of_a_long_log_is_read() {
 }
 
 #[test]
+fn no_argument_of_a_failed_statement_is_quoted() {
+    for (line, shown) in [
+        (r#"startFeed("plant", "Hunter2xy") => No such plugin."#, "No such plugin."),
+        (r#"x = f(1, "a> :Hunter2xy => b") => g(x) => No such plugin."#, "No such plugin."),
+        (
+            r#"Syntax Error: mqtt::subscribe(h, 1883, "Hunter2xy"#,
+            "Syntax Error: mqtt::subscribe( (the rest is hidden)",
+        ),
+        (
+            "Usage: loadTable(database, name). 't' is unknown",
+            "Usage: loadTable(database, name). 't' is unknown",
+        ),
+    ] {
+        let (_dir, path) = log(&format!("2026-12-20 08:00:01.000001,7f0a <ERROR> :{line}\n"));
+        let expected = format!("2026-12-20 08:00:01.000001,7f0a <ERROR> :{shown}");
+        assert_eq!(last_error(&path, None).unwrap().line, expected);
+        assert_eq!(last_line(&path, None).unwrap().line, expected);
+    }
+}
+
+#[test]
+fn a_long_chinese_log_is_quoted_as_written_wherever_its_tail_begins() {
+    let earlier =
+        format!("2026-12-20 08:00:00.000001 <INFO> :{}\n", "正在连接".repeat(500)).repeat(20);
+    for padding in ["", " ", "  "] {
+        let error = "2026-12-20 08:00:01.000001 <ERROR> :连接失败，password=Tiger123";
+        let (_dir, path) = log(&format!("{earlier}{error}{padding}\n"));
+        let shown = last_error(&path, None).unwrap().line;
+        assert!(shown.ends_with(":连接失败，password (the rest is hidden)"), "{shown}");
+    }
+}
+
+#[test]
 fn secrets_are_hidden_in_quoted_log_lines() {
     for (line, shown) in [
         ("s3SecretAccessKey=abc is wrong", "s3Secret (the rest is hidden)"),

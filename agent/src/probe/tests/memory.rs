@@ -222,14 +222,21 @@ async fn what_nothing_persists_is_counted() {
 }
 
 #[tokio::test]
-async fn a_controller_lists_its_batch_jobs_unless_it_sends_the_caller_to_its_leader() {
+async fn a_controller_lists_its_batch_jobs_and_tables_unless_it_sends_the_caller_to_its_leader() {
     let cluster = Cluster::start(PASSWORD).await;
     let controller = &cluster.controllers[0];
     let jobs =
         [("jobId", texts(&["import"])), ("endTime", Vector::integers(Type::Timestamp, [None]))];
     controller.set_reply("getRecentJobs", Value::table(jobs).unwrap());
+    let shared = Vector::integers(Type::Bool, [Some(1)]);
+    let tables = [("name", texts(&["limits"])), ("form", texts(&["TABLE"])), ("shared", shared)];
+    controller.set_reply("objs", Value::table(tables).unwrap());
     let inventory = cluster.inventory(controller).await;
-    assert!(inventory.objects.iter().map(|it| &it.name).eq(["import"]), "{inventory:?}");
+    let listed = inventory.objects.iter().map(|it| (it.name.as_str(), it.has_unpersisted_rows()));
+    assert_eq!(
+        std::collections::BTreeSet::from_iter(listed),
+        [("import", false), ("limits", true)].into()
+    );
     assert!(inventory.gaps.is_empty() && inventory.unchecked_controllers.is_empty());
 
     controller

@@ -66,11 +66,16 @@ fn scan(
             EditedFiles::new(None, target.clone(), BTreeMap::new())
         }
     };
+    let is_repair =
+        ctx.plan().kind().is_rollback() || ctx.plan().failed_hosts.contains(&ctx.input().host);
+    if is_repair || planned.is_some_and(|it| it.base.is_some()) {
+        edits.retain_calendars();
+    }
     let planned_files = planned.into_iter().flat_map(|it| it.files.clone());
     edits.inherit(planned_files.filter(|(_, kind)| *kind != EditKind::Superseded));
 
     // The plan lacked the old package, which may have arrived since. Use it only to find more edits
-    // to keep, because the plan has said that edits are not checked.
+    // to keep, because the operator has chosen without it.
     if base.is_none()
         && let Ok(three_way) = scan.run(ctx.host_plan().from.as_ref(), target)
     {
@@ -98,7 +103,8 @@ pub(in crate::steps) fn ensure_edits_named(
 
     let rollout = &ctx.input().rollout;
     let mut request = ctx.plan().repeat_request(rollout).as_of(grayfin_proto::clock::wall_ms());
-    if unnamed.iter().any(|(path, kind)| is_risky_conflict(path, *kind)) {
+    let lacks_base = planned_edits(ctx).is_none_or(|it| it.base.is_none());
+    if lacks_base || unnamed.iter().any(|(path, kind)| is_risky_conflict(path, *kind)) {
         // That start is refused, and says what either choice loses.
         request.edited_files = None;
     } else {

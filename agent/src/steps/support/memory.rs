@@ -61,8 +61,8 @@ pub(in crate::steps) struct RunningJob {
     pub(in crate::steps) is_young: bool,
 }
 
-/// Lists the jobs of the whole host, or of some of its nodes. For the whole host, fails if a stop
-/// would lose anything else without consent.
+/// Lists the jobs of the whole host, or of some of its nodes. Fails if a stop would lose rows
+/// without consent, and for the whole host also any other object.
 pub(in crate::steps) async fn running_jobs(
     host: &HostSteps,
     ctx: &Context,
@@ -71,6 +71,9 @@ pub(in crate::steps) async fn running_jobs(
     let inventory = list_memory(host, ctx, only).await?.unwrap_or_default();
     if only.is_none() {
         ensure_losses_accepted(ctx, &inventory)?;
+    } else if !is_memory_overridden(ctx) {
+        // An awaited job may have filled a table since the host's list.
+        ensure_row_loss_accepted(ctx, &inventory.objects)?;
     }
     Ok(jobs_at_risk(ctx, &inventory))
 }
@@ -110,7 +113,7 @@ fn ensure_row_loss_accepted(ctx: &Context, objects: &[MemoryObject]) -> Result<(
     let loss = describe_row_loss(&at_risk);
     let cluster = &plan.cluster;
     let text = format!(
-        "nothing was stopped, because {loss}. Persist them, or accept the loss with `grayfin \
+        "the stop was refused, because {loss}. Persist them, or accept the loss with `grayfin \
          rollout repair {cluster} --way finish`"
     );
     Err(StepError::new(Code::RowsInMemory, text))

@@ -107,7 +107,7 @@ pub(in crate::steps) async fn log_excerpt(
     let text = std::fs::read(output_file(ctx, alias)).unwrap_or_default();
     let text = files::decode_lines(&text);
     let mut last_lines: Vec<String> =
-        text.lines().rev().take(COMMAND_LINES).map(logs::redact_secrets).collect();
+        text.lines().rev().take(COMMAND_LINES).map(logs::quote).collect();
     last_lines.reverse();
     if last_lines.is_empty() {
         return String::new();

@@ -5,7 +5,7 @@
 //! write at all.
 
 use grayfin_types::{
-    CanaryState, HostId, OrderNumber, RolloutId, Token,
+    CanaryState, DdbVersion, HostId, OrderNumber, RolloutId, Token,
     events::EventBody,
     plan::CanaryOrder,
     rollout::{CanaryStatus, RolloutState},
@@ -48,6 +48,7 @@ impl Applier<'_> {
     /// selects the idle rate, whereas `CanaryPhase::Idle` means that no writer runs.
     pub(crate) fn canary_start(&mut self, id: &RolloutId, host: &HostId, idle: bool) -> Response {
         let is_locked = self.state.lock_in_force(host).is_some();
+        let is_after_format_18 = self.is_after_format_18();
         let do_repairs_keep_table = self.is_after_format_17();
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
@@ -89,7 +90,13 @@ impl Applier<'_> {
         // If a later writer cleared the table, the rows of this rollout would count as lost. In a
         // write outage a repair could not create it again, and its queries need it.
         let keeps_table = rollout.has_begun() || (do_repairs_keep_table && rollout.is_repairing());
-        let reset = rollout.canary.epoch == 1 && !keeps_table;
+        let is_drop_safe = rollout
+            .plan
+            .hosts
+            .iter()
+            .all(|it| it.from.as_ref().is_some_and(DdbVersion::can_drop_during_writes));
+        let reset =
+            rollout.canary.epoch == 1 && !keeps_table && (is_drop_safe || !is_after_format_18);
         let body = OrderBody::Canary(CanaryOrder { idle, reset, ..rollout.canary_writer() });
         registration.push_order(&rollout.cluster, Token(0), OrderKind::CanaryStart, id, body);
         self.emit_canary_event(id);

@@ -562,7 +562,7 @@ fn row_loss_hint(
     (!options.is_empty()).then(|| {
         format!(
             "rows that are only in memory are lost unless your scripts save or reload them; \
-             `grayfin plan CLUSTER` counts them. To accept that, add `{options}`",
+             a cluster's own plan counts them. To accept that, add `{options}`",
             options = options.join(" ")
         )
     })

@@ -2,7 +2,7 @@
 
 use grayfin_types::{
     CheckName, Code,
-    edited_files::EditChoice,
+    edited_files::{EditChoice, EditPlan},
     host::{HostFacts, MemoryObject},
     memory::{ObjectList, describe_objects, is_job_name, is_shared_kind, row_loss_digest},
     plan::{Plan, PlanRequest, PlanResponse},
@@ -122,7 +122,9 @@ fn with_missing_consents(
     }
     if lacks(Code::FilesEdited) {
         // Never `replace`: a repair would inherit that for files that nobody has seen.
-        plan.edits.as_ref().filter(|it| !it.has_risky_conflicts())?;
+        // Without the old package, `keep` would be a guess.
+        let is_known = |edits: &&EditPlan| edits.hosts.values().all(|it| it.base.is_some());
+        plan.edits.as_ref().filter(is_known).filter(|it| !it.has_risky_conflicts())?;
         completed.edited_files = Some(EditChoice::Keep);
     }
     if let Some(consent) = completed.rollback.as_mut().filter(|it| it.reason.is_empty()) {

@@ -281,6 +281,8 @@ pub const fn verdict(code: Code) -> Verdict {
         | Code::JobsOverlap
         | Code::BackupsExposed
         | Code::UnitsStopToo
+        | Code::StopCommandSkipped
+        | Code::CannotCheck
         | Code::NodeWouldChange
         | Code::ClockSkew
         | Code::SiteCheckBroken

@@ -88,7 +88,7 @@ impl View {
         (canary != CanarySpec::Off).then_some(ReadProbe { rollout, canary })
     }
 
-    /// A rollout's first writer drops the canary's table, and creates it anew. No query may meet
+    /// A rollout's first writer may drop the canary's table, and create it anew. No query may meet
     /// that. A repair keeps the table, and a rollout that has halted is on duty without a writer.
     pub(crate) fn may_query(&self, rollout: &Rollout) -> bool {
         let is_on_duty_without_writer = rollout.state == RolloutState::Halted

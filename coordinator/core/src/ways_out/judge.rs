@@ -38,6 +38,8 @@ pub(super) struct Judge<'a> {
     pub(super) ending: Option<&'a Ending>,
     /// The cluster's last rollout that is no turn.
     pub(super) last: Option<&'a Rollout>,
+    /// Why the open rollout has halted. The abort forgets that.
+    pub(super) halt: Option<Code>,
     pub(super) stalled: Vec<(Gate, Reason)>,
     pub(super) request: &'a WaysRequest,
     pub(super) now_ms: u64,
@@ -154,7 +156,7 @@ impl Judge<'_> {
 
     /// No check sees that jobs overlap: only the halt shows it.
     fn short_jobs_risk(&self, request: &PlanRequest) -> Option<Risk> {
-        self.last?.halted.as_ref().filter(|why| why.code == Code::JobsOverlap)?;
+        self.halt.filter(|code| *code == Code::JobsOverlap)?;
         let text = "each stop ends the batch jobs that are younger than `job_wait_ms`".to_owned();
         let is_missing = request.accept_losses.iter().all(|it| it != SHORT_JOBS);
         is_missing.then(|| Risk { consent: Consent::Loss(SHORT_JOBS.to_owned()), text })

@@ -284,7 +284,7 @@ fn store_revocations(revoked: &RevocationFile, serials: &[String]) -> io::Result
 pub(crate) struct UnixAccount {
     pub(crate) name: String,
     pub(super) uid: u32,
-    pub(super) gid: u32,
+    pub(crate) gid: u32,
     pub(super) home: PathBuf,
 }
 

@@ -159,7 +159,7 @@ fn bootstrap_group(
     let (certificate, key) = issue_certificate(paths, &Identity::Coordinator(1))?;
     let access = issue_credentials(paths, std::slice::from_ref(&address), output)?;
     install_files(paths, owner, &certificate, &key)?;
-    paths.write_config(1, false, &address)?;
+    paths.write_config(1, false, &address, owner)?;
     Ok(SetupResult { access, address, id: 1 })
 }
 
@@ -226,7 +226,7 @@ fn join_group(
         (answer.ca.as_str(), answer.operator_certificate.as_str(), operator_csr.key.as_str());
     let access = store_credentials(paths, &unix_account, &coordinators, credentials, output)?;
     install_files(paths, account.as_ref(), &answer.certificate, &coordinator_csr.key)?;
-    paths.write_config(answer.id, true, &address)?;
+    paths.write_config(answer.id, true, &address, account.as_ref())?;
     Ok(SetupResult { access, address, id: answer.id })
 }
 

@@ -185,8 +185,15 @@ impl SetupPaths {
     }
 
     /// Writes the configuration. This is the last step, so its presence implies that everything
-    /// else exists.
-    pub(super) fn write_config(&self, id: u64, join: bool, advertise: &str) -> Result<(), Error> {
+    /// else exists. Besides its writer, only the coordinator's group may read it: it will hold
+    /// the tokens of webhooks.
+    pub(super) fn write_config(
+        &self,
+        id: u64,
+        join: bool,
+        advertise: &str,
+        reader: Option<&UnixAccount>,
+    ) -> Result<(), Error> {
         let toml_path = |path: &Path| toml::Value::from(path.display().to_string()).to_string();
         let settings = [
             ("state_dir", toml_path(&self.data.join("state"))),
@@ -211,7 +218,13 @@ impl SetupPaths {
             lines.push_str(&format!("{key} = {}\n", toml_path(&path)));
         }
 
-        let result = grayfin_proto::atomic_file::write(&self.config, lines.as_bytes(), 0o644);
+        let owner = reader.map(|it| (rustix::process::geteuid().as_raw(), it.gid));
+        let result = grayfin_proto::atomic_file::write_with_owner(
+            &self.config,
+            lines.as_bytes(),
+            0o640,
+            owner,
+        );
         result.map_err(|e| write_error(&self.config, &e))
     }
 
@@ -532,7 +545,8 @@ mod tests {
         place.ensure_ca(None).unwrap();
         assert_eq!(fs::read(place.ca.join("ca.key")).unwrap(), before, "it was only cut off");
         assert!(!is_open(&place.ca.join("ca.key")) && !is_open(&place.ca));
-        place.write_config(2, true, "db1.example:7430").unwrap();
+        place.write_config(2, true, "db1.example:7430", None).unwrap();
+        assert_eq!(fs::metadata(&place.config).unwrap().permissions().mode() & 0o777, 0o640);
         let config = Config::read(&place.config).unwrap();
         assert_eq!((config.id, config.join), (2, true));
         assert_eq!(

@@ -109,7 +109,7 @@ fn a_coordinator_that_its_group_does_not_know_yet_is_not_called_ready() {
     let dir = tempfile::tempdir().unwrap();
     let place = SetupPaths::new(Some(dir.path())).unwrap();
     let said = |join: bool, group: &str| {
-        place.write_config(2, join, "db2:7430").unwrap();
+        place.write_config(2, join, "db2:7430", None).unwrap();
         let config = Config::read(&place.config).unwrap();
         let greeting = Greeting { group: group.to_owned(), ..Greeting::default() };
         pending_join_hint(&config, Some(&Ok(greeting)))
@@ -124,7 +124,7 @@ fn a_coordinator_that_its_group_does_not_know_yet_is_not_called_ready() {
 fn setup_reports_the_options_that_it_ignores() {
     let dir = tempfile::tempdir().unwrap();
     let place = SetupPaths::new(Some(dir.path())).unwrap();
-    place.write_config(1, false, "db1:7430").unwrap();
+    place.write_config(1, false, "db1:7430", None).unwrap();
     let config = Config::read(&place.config).unwrap();
     let said = |address: Option<&str>, join: Option<&str>| {
         let (address, join) = (address.map(str::to_owned), join.map(str::to_owned));
@@ -140,7 +140,7 @@ fn setup_reports_the_options_that_it_ignores() {
     assert!(moved.contains("correct `advertise` in "), "{moved}");
     let joined = said(Some("db1"), Some("db3:7430")).unwrap();
     assert!(joined.contains("did not join the coordinators at db3:7430"), "{joined}");
-    place.write_config(2, true, "db2:7430").unwrap();
+    place.write_config(2, true, "db2:7430", None).unwrap();
     let config = Config::read(&place.config).unwrap();
     let again =
         SetupArgs { address: None, join: Some("db1".to_owned()), token_file: None, dir: None };

@@ -6,12 +6,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use grayfin_agent::ddb::{Connection, Endpoint, Login};
 use rustix::process::Signal;
 use standin::config::Role;
 use standin_lang::value::{Value, format::text};
 
 use super::{Trial, degraded_writes, probes, workload};
-use lab_harness::ddb::Ddb;
+use lab_harness::ddb::{Ddb, PASSWORD, USER};
 use lab_harness::hostns::Finished;
 use lab_harness::topology::Node;
 use lab_harness::vendor::Vendor;
@@ -40,6 +41,7 @@ questions! {
     BATCHED_FLOW = "batched-flow", "the publisher's `msgOffset` advances while a subscriber's batch is not full";
     FAILED_SCRIPT = "failed-script", "the log shows that a startup script has failed, in a form that Grayfin reads";
     JOB_LISTS = "job-lists", "`getScheduledJobs` shows several times and days of a job in a form that Grayfin reads";
+    ENCRYPTED_LOGIN = "encrypted-login", "controllers and data nodes take a login that is encrypted with `getDynamicPublicKey`";
     NO_ZONE = "no-zone", "`zone` in `getClusterPerf` is empty or absent without zones";
     ALIAS_IN_ARGUMENTS = "alias-in-arguments", "a data node's process names it by `-localSite`, `-config` or the end of `-home`";
     DEFAULTS_TOLD = "defaults-told", "`getConfig()` also tells the directories that are not configured";
@@ -125,6 +127,7 @@ pub(super) async fn check_running_cluster(lab: &Lab, trial: &mut Trial) {
         Ok((zones.iter().flatten().all(String::is_empty), format!("the zones are {zones:?}")))
     };
     trial.record_answer(&NO_ZONE, zones.await);
+    trial.record_answer(&ENCRYPTED_LOGIN, check_encrypted_login(lab).await);
     let defaults = async {
         let (mut told, mut holds) = (Vec::new(), true);
         for (role, name) in [
@@ -153,6 +156,18 @@ pub(super) async fn check_running_cluster(lab: &Lab, trial: &mut Trial) {
     trial.record_answer(&PLAIN_SUBSCRIPTION, check_subscription(lab).await);
     trial.record_answer(&BATCHED_FLOW, workload::check_batched_flow(lab).await);
     trial.record_answer(&JOB_LISTS, Box::pin(check_job_lists(lab)).await);
+}
+
+/// Asks through Grayfin's own client.
+async fn check_encrypted_login(lab: &Lab) -> CheckResult {
+    let login = Login::new(USER, PASSWORD);
+    for node in [lab.leader(lab.cluster()).await?, node(lab, Role::DataNode)?] {
+        let endpoint = Endpoint::new(node.site.host.clone(), node.site.port);
+        if let Err(error) = Connection::open(&endpoint, Some(&login), None, WATCHED).await {
+            return Ok((false, error.to_string()));
+        }
+    }
+    Ok((true, "both have taken it".to_owned()))
 }
 
 /// Asked last: a restart would forget the volume, and the chunks on it.

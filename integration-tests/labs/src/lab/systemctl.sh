@@ -94,7 +94,7 @@ property() {
         KillMode) value KillMode | grep . || echo control-group ;;
         Restart) value Restart | grep . || echo no ;;
         ControlGroup) [ -z "$(members)" ] || echo / ;;
-        ExecStart) value ExecStart | sed 's/\([^ ]*\).*/{ path=\1 ; argv[]=& ; ignore_errors=no }/' ;;
+        ExecStart | ExecStop) value "$1" | sed 's/\([^ ]*\).*/{ path=\1 ; argv[]=& ; ignore_errors=no }/' ;;
         *) value "$1" ;;
     esac
 }

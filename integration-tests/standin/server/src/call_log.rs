@@ -53,6 +53,12 @@ impl CallCounts {
         self.runs_of("getClusterChunksStatus")
     }
 
+    /// How often this user's password has arrived without encryption.
+    #[must_use]
+    pub fn clear_text_logins(&self, user: &str) -> u64 {
+        self.runs_of(&clear_text_line(user))
+    }
+
     #[must_use]
     pub fn runs_of(&self, function: &str) -> u64 {
         self.0.get(function).copied().unwrap_or(0)
@@ -61,6 +67,14 @@ impl CallCounts {
 
 pub(crate) fn log_request(faults: &Faults) {
     log_function(faults, REQUEST);
+}
+
+pub(crate) fn log_clear_text_login(faults: &Faults, user: &str) {
+    log_function(faults, &clear_text_line(user));
+}
+
+fn clear_text_line(user: &str) -> String {
+    format!("clear-text login of {user}")
 }
 
 pub(crate) fn log_function(faults: &Faults, name: &str) {

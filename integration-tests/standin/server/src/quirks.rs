@@ -34,6 +34,8 @@ macro_rules! quirks {
 quirks! {
     /// A following controller redirects every login to the leader.
     FollowerRefusesLogin = "follower-refuses-login",
+    /// `getDynamicPublicKey` does not exist.
+    NoEncryptedLogin = "no-encrypted-login",
     /// A following controller redirects changes of its own settings to the leader.
     FollowerRefusesSettings = "follower-refuses-settings",
     /// `isNodeInitialized` is false at a following controller.
@@ -133,6 +135,7 @@ const REPLACED: &[(Quirk, Change, &[&str])] = &[
         Change::Missing,
         &["setDatanodeRestartInterval", "getDatanodeRestartInterval"],
     ),
+    (Quirk::NoEncryptedLogin, Change::Missing, &["getDynamicPublicKey"]),
     (Quirk::NoActiveMaster, Change::Missing, &["getActiveMaster"]),
     (Quirk::NoLiveClusterConfig, Change::Missing, &["loadClusterNodesConfigs"]),
     (Quirk::NoMarketCalendar, Change::Missing, &["getMarketCalendar"]),

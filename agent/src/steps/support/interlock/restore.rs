@@ -32,13 +32,16 @@ pub struct RestoreContext<'a> {
     pub lock: Option<Token>,
     /// The host agent is working under that lock now.
     pub at_work: bool,
+    /// By the ledger, no node has run since the backup of that lock.
+    pub is_backup_current: bool,
     /// Opens the backup, or refuses what may be somebody else's.
     pub open: &'a dyn Fn(&BackupStore<'_>, &str) -> Result<Backup, Error>,
 }
 
 /// Restores parts of a backup (all but software, if none are named) where they belong; returns
 /// their paths. What was there is moved aside. Refused without an open lock, while the host agent
-/// works under it, and while a process of the installation runs.
+/// works under it, while a process of the installation runs, and if a node has run since the
+/// backup.
 pub fn restore_in_place(
     ctx: &RestoreContext<'_>,
     name: &str,
@@ -57,8 +60,14 @@ pub fn restore_in_place(
     let store = BackupStore { disk: ctx.disk, folder: &ctx.installation.backup_dir };
     let running = ctx.running_processes()?;
     let preconditions = RestorePreconditions { lock: ctx.lock, running: &running };
-    let copies = preconditions.check(name).and_then(|_| {
+    let copies = preconditions.check(name).and_then(|token| {
         let backup = (ctx.open)(&store, name)?;
+        let is_current = backup.header.token == token && ctx.is_backup_current;
+        if !is_current && interrupted.as_ref().is_none_or(|it| it.backup != name) {
+            let why = "nodes may have run on this host since that backup, and would then lose \
+                       committed changes with its metadata. To read its files: `--to DIR`";
+            return Err(Error::Refused { name: name.into(), why: why.into() });
+        }
         store.stage_restore(&backup, parts, preconditions, ctx.control)
     });
     let copies = copies.map_err(|e| to_step_error(&e))?;

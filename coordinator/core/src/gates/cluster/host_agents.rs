@@ -267,6 +267,13 @@ pub(crate) fn host_findings(input: &GateInput<'_>) -> Vec<(HostId, Problem)> {
         let problems = problems.filter(|it| parse_name(&it.subject).is_none()).cloned();
         let is_for_upgrades = |code| matches!(code, Code::InitScriptChanged | Code::UpgradeFailed);
         let problems = problems.filter(|it| !input.kind.is_restart() || !is_for_upgrades(it.code));
+        // These protect what a healthy host holds, and only from a stop.
+        let is_at_stake = input.hosts.contains(host) && !input.is_repair(host);
+        let problems = problems.filter(|it| {
+            (it.code != Code::CannotCheck || is_at_stake)
+                && (it.code != Code::StopCommandSkipped
+                    || is_at_stake && input.kind.controls_nodes())
+        });
         // `config-equal` reports nodes that are unclaimed because `cluster.nodes` lacks them.
         let lacks_lines =
             || edits.iter().any(|(facts, it)| facts.host == *host && !it.add.is_empty());

@@ -94,7 +94,10 @@ pub(crate) fn missing_objects<'a>(
         .chain(owed);
 
     let mut missing = match (&facts.memory, &facts.partial_memory) {
-        (Observed::Known(current), _) => MemoryObject::missing(expected, current),
+        (Observed::Known(current), _) => {
+            let is_listed = |it: &&MemoryObject| !facts.unchecked_controllers.contains(&it.node);
+            MemoryObject::missing(expected.filter(is_listed), current)
+        }
         (Observed::Unknown(_), Some(partial)) => partial.missing(expected),
         (Observed::Unknown(_), None) => Vec::new(),
     };

@@ -36,7 +36,9 @@ pub(in crate::gates) fn edited_files(input: &GateInput<'_>) -> GateResult {
 
     // Ask for a choice only after all waits: the old package may show that none is needed.
     if plan.choice.is_none() && verdict.waits.is_empty() {
-        verdict.blocks.extend(choice_reason(input, &plan));
+        verdict
+            .blocks
+            .extend(old_package_reason(input, &plan).or_else(|| choice_reason(input, &plan)));
     }
 
     let hosts = if input.kind.is_rollback() { input.hosts } else { &[] };
@@ -71,6 +73,9 @@ pub(crate) fn plan_edits(input: &GateInput<'_>) -> EditPlan {
         let Some(mut edits) = reported_edits(input, facts).cloned() else { continue };
         // Without the old package to compare with, add the edits that earlier plans kept.
         if edits.base.is_none() {
+            if !needs_old_package(input, host) {
+                edits.retain_calendars();
+            }
             for plan in earlier_plans() {
                 let files = plan.hosts.get(host).into_iter().flat_map(|it| it.files.clone());
                 edits.inherit(files.filter(|(_, kind)| kind.is_kept(plan.choice)));
@@ -86,12 +91,17 @@ pub(crate) fn plan_edits(input: &GateInput<'_>) -> EditPlan {
     EditPlan { choice, hosts }
 }
 
-/// Waits while the installed version's package is on its way. A repair does not.
+/// A repair and a rollback must not wait for it, or for a choice in its place.
+fn needs_old_package(input: &GateInput<'_>, host: &HostId) -> bool {
+    !input.kind.is_rollback() && !input.is_repair(host)
+}
+
+/// Waits while the installed version's package is on its way.
 fn await_old_package(input: &GateInput<'_>, facts: &HostFacts) -> Result<(), Reason> {
     let host = &facts.host;
     let lacks_base = reported_edits(input, facts).is_some_and(|it| it.base.is_none());
     let Some(installed) = facts.installed.known() else { return Ok(()) };
-    if !lacks_base || input.state.has_failed_hosts(input.cluster) {
+    if !lacks_base || !needs_old_package(input, host) {
         return Ok(());
     }
 
@@ -113,6 +123,38 @@ fn await_old_package(input: &GateInput<'_>, facts: &HostFacts) -> Result<(), Rea
         evidence,
         "`grayfin package list` shows its progress",
     ))
+}
+
+/// Without the installed version's package, nobody can tell an edit from the vendor's change.
+fn old_package_reason(input: &GateInput<'_>, plan: &EditPlan) -> Option<Reason> {
+    let hosts = plan.hosts.iter().filter(|(_, edits)| edits.base.is_none()).map(|(host, _)| host);
+    let hosts = Vec::from_iter(hosts.filter(|host| needs_old_package(input, host)));
+    if hosts.is_empty() {
+        return None;
+    }
+    let installed = hosts.iter().filter_map(|it| input.host_facts(it).ok()?.installed.known());
+    let versions = join_names(BTreeSet::from_iter(installed));
+    let hosts = join_names(hosts);
+
+    let mut evidence = vec![format!(
+        "the package of the installed version {versions} is not on {hosts}, so it is unknown which \
+         files were edited"
+    )];
+    evidence.extend(
+        plan.describe(|kind| kind == EditKind::Conflict)
+            .map(|files| format!("these files differ from the new package: {files}")),
+    );
+    evidence.extend(plan.describe_date_conflicts());
+    evidence.extend(
+        plan.describe(|kind| kind == EditKind::VersionBound)
+            .map(|files| format!("these differ too, and are always replaced: {files}")),
+    );
+    evidence.push(describe_backups(input));
+    let remedy = "add that package: `grayfin package add FILE`. If you cannot get it, choose for \
+                  all hosts: `--edited-files keep` leaves the data files that differ, edited or \
+                  not, and `--edited-files replace` installs the vendor's. Both replace all \
+                  software";
+    Some(Reason::new(Code::FilesEdited, input.cluster.as_str(), evidence.join("; "), remedy))
 }
 
 fn choice_reason(input: &GateInput<'_>, plan: &EditPlan) -> Option<Reason> {
@@ -195,6 +237,10 @@ fn describe_unchecked(input: &GateInput<'_>, plan: &EditPlan) -> Vec<String> {
     for facts in input.hosts.iter().filter_map(|host| input.host_facts(host).ok()) {
         let cause = match plan.hosts.get(&facts.host) {
             Some(edits) if edits.base.is_some() => continue,
+            Some(_) if needs_old_package(input, &facts.host) => {
+                "software was not checked for edits, and any file that differs counts as edited. \
+                 To know, add the package of the installed version"
+            }
             Some(_) => {
                 "only calendars were checked for edits. To check dolphindb.dos and all other \
                  files, add the package of the installed version"

@@ -346,7 +346,7 @@ fn expected_objects_note(input: &GateInput<'_>, consent: Option<&ObjectList>) ->
     let followers = join_names(facts.flat_map(|it| &it.unchecked_controllers));
     if !followers.is_empty() {
         notes.push(format!(
-            "the batch jobs on `{followers}` are not checked: a follower refuses the login"
+            "the batch jobs and tables on `{followers}` are not checked: a follower refuses the login"
         ));
     }
 

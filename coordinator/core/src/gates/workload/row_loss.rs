@@ -75,10 +75,8 @@ pub(crate) fn offer(input: &GateInput<'_>) -> Option<String> {
 
 /// The objects whose rows only the consent by digest gives up.
 fn covered<'a>(input: &GateInput<'a>, consent: &ObjectList) -> Vec<&'a MemoryObject> {
-    let is_covered = |it: &&MemoryObject| {
-        let name = it.loss_name();
-        consent.names.contains(&name) && !input.accepted_losses.contains(&name)
-    };
+    let is_covered =
+        |it: &&MemoryObject| consent.covers(it) && !input.accepted_losses.contains(&it.loss_name());
     objects(input).filter(is_covered).collect()
 }
 

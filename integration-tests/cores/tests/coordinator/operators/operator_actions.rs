@@ -68,7 +68,7 @@ fn expected(trouble: Trouble) -> [Does; 6] {
         Trouble::Unstaged => {
             [WRONG, Ends(Succeeded), Ends(Succeeded), Ends(Incomplete), WRONG, Ends(Aborted)]
         }
-        Trouble::Sequence(Fault::Refuse | Fault::Undo(_)) => {
+        Trouble::Sequence(Fault::Refuse | Fault::Undo(_) | Fault::UndoFor(..)) => {
             [WRONG, WRONG, Ends(Succeeded), Ends(Incomplete), WRONG, Ends(Aborted)]
         }
         Trouble::Sequence(Fault::Fail(step)) if step < Step::Start => {
@@ -161,7 +161,8 @@ fn is_started(trouble: Trouble) -> bool {
     match trouble {
         Trouble::Sequence(Fault::Fail(step)) => step >= Step::Start,
         Trouble::NotRecovered => true,
-        Trouble::Unstaged | Trouble::Sequence(Fault::Refuse | Fault::Undo(_)) => false,
+        Trouble::Unstaged
+        | Trouble::Sequence(Fault::Refuse | Fault::Undo(_) | Fault::UndoFor(..)) => false,
     }
 }
 
@@ -176,7 +177,9 @@ fn check(trouble: Trouble, verb: RolloutAction, does: Does) {
             let untouched = world.model.nodes.iter().all(|node| node.up && node.start_ticks == 1);
             assert!(untouched, "{trouble:?}: something was touched");
         }
-        Trouble::Sequence(Fault::Undo(_)) => assert!(old_version_is_up(&world), "{trouble:?}"),
+        Trouble::Sequence(Fault::Undo(_) | Fault::UndoFor(..)) => {
+            assert!(old_version_is_up(&world), "{trouble:?}");
+        }
         Trouble::Sequence(Fault::Fail(_)) | Trouble::NotRecovered => {}
     }
     let rollout = &world.state.rollouts[&world.id];

@@ -97,10 +97,42 @@ fn an_older_host_agent_is_not_judged_and_cannot_promise_to_keep_a_file() {
 }
 
 #[test]
+fn without_the_old_package_an_upgrade_needs_a_choice_that_no_printed_command_makes() {
+    let unedited: fn(&mut HostFacts) = |facts| report(facts, None, NEW, &[]);
+    let differing: fn(&mut HostFacts) = |facts| {
+        let files =
+            [("modules/ta.dos", EditKind::Conflict), ("dolphindb.dos", EditKind::VersionBound)];
+        report(facts, None, NEW, &files);
+    };
+    for (tamper, names) in [(unedited, &[OLD][..]), (differing, &[OLD, "ta.dos", "dolphindb.dos"])]
+    {
+        let world = site(tamper);
+        let why = only_refusal(&world, &request(CANARY));
+        assert!(names.iter().all(|it| why.evidence.contains(it)), "{why:?}");
+        assert!(why.remedy.contains("grayfin package add"), "{why:?}");
+        assert_eq!(world.plan(&request(CANARY)).preflight.unwrap().start_command, None);
+        assert!(world.plan(&choosing(EditChoice::Replace)).ready && world.plan(&restart()).ready);
+    }
+}
+
+#[test]
+fn a_repair_needs_neither_the_old_package_nor_a_choice() {
+    let mut world = site(|facts| report(facts, Some(OLD), NEW, &[]));
+    assert!(world.start(&request(CANARY)).ready);
+    fail_join(&mut world, 2, Code::JoinFailed);
+    world.agents.get_mut(&host(2)).unwrap().fault = None;
+    world.abort();
+
+    world.model.target = FIX;
+    world.tamper = |facts| report(facts, None, FIX, &[("modules/ta.dos", EditKind::Conflict)]);
+    let repair = PlanRequest { target: FIX.to_owned(), repair: vec![host(2)], ..request(CANARY) };
+    let response = world.start_next(&repair);
+    assert!(response.ready && !response.plan.unwrap().edits.unwrap().keeps_files());
+}
+
+#[test]
 fn the_installed_package_is_fetched_last_and_awaited_once_it_is_added() {
     let mut world = site(|facts| report(facts, None, NEW, &[]));
-    assert!(world.plan(&request(CANARY)).ready);
-    assert!(check(&world, &request(CANARY)).detail.contains("only calendars"));
 
     let files = [NEW, OLD].map(|it| format!("DolphinDB_Linux64_V{it}.zip"));
     for file in &files {
@@ -121,7 +153,8 @@ fn a_repair_inherits_the_choice_and_does_not_wait_for_the_old_package() {
 
     add(&mut world, &format!("DolphinDB_Linux64_V{NEW}.zip"), "ab");
     world.model.target = FIX;
-    world.tamper = |facts| report(facts, None, FIX, &[("XSHG.csv", EditKind::Conflict)]);
+    world.tamper =
+        |facts| report(facts, None, FIX, &[("marketHoliday/XSHG.csv", EditKind::Conflict)]);
     let response = world.start_next(&PlanRequest {
         target: FIX.to_owned(),
         repair: vec![host(2)],
@@ -135,7 +168,7 @@ fn a_repair_inherits_the_choice_and_does_not_wait_for_the_old_package() {
             .edits
             .unwrap()
             .kept_files(&host(2))
-            .eq(["XSHG.csv", "modules/ta.dos"])
+            .eq(["marketHoliday/XSHG.csv", "modules/ta.dos"])
     );
 }
 

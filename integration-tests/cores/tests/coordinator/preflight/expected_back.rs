@@ -487,3 +487,26 @@ fn an_abort_gives_no_all_clear_for_a_failed_script_that_blames_nobody() {
     world.steps(30);
     assert_eq!((records(&world), world.impact().urgent), ((vec![], false), true));
 }
+
+#[test]
+fn a_skipped_stop_command_and_an_overfull_node_refuse_an_upgrade_and_no_repair() {
+    fn add_problems(facts: &mut HostFacts) {
+        facts.problems.extend([Code::StopCommandSkipped, Code::CannotCheck].map(|code| {
+            let (subject, detail) = (code.to_string(), "it is so".to_owned());
+            grayfin_types::host::Problem { code, subject, detail }
+        }));
+    }
+    let world = site(add_problems);
+    assert!(!world.plan(&request(CANARY)).ready);
+    let overrides = [("host-checks".to_owned(), "we have a hook".to_owned())].into();
+    assert!(world.plan(&PlanRequest { overrides, ..request(CANARY) }).ready);
+
+    let mut world = site(|_| {});
+    assert!(world.start(&request(CANARY)).ready);
+    fail_join(&mut world, 2, Code::JoinFailed);
+    world.agents.get_mut(&host(2)).unwrap().fault = None;
+    world.abort();
+    (world.model.target, world.tamper) = (FIX, add_problems);
+    let repair = PlanRequest { target: FIX.to_owned(), repair: vec![host(2)], ..request(CANARY) };
+    assert!(world.start_next(&repair).ready);
+}

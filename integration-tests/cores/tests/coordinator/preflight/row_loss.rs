@@ -199,3 +199,26 @@ fn a_loss_by_name_covers_its_rows_and_is_named_at_the_end() {
     world.finish(RolloutState::Succeeded);
     assert!(world.status().caveats.describe().concat().contains("node3/stream_table/ticks"));
 }
+
+#[test]
+fn the_consent_follows_a_subscription_to_the_next_leader_of_its_publishers_group() {
+    let names = ["node1/subscription/db2:8848:node2/trades/save".to_owned()].into();
+    let consent = grayfin_types::memory::ObjectList { digest: "0".to_owned(), names };
+    let covers = |topic: &str, peer: &str| {
+        consent.covers(&MemoryObject {
+            node: "node1".parse().unwrap(),
+            kind: "subscription".into(),
+            name: topic.to_owned(),
+            survives_restart: true,
+            user: None,
+            age_ms: None,
+            publisher_peers: vec![peer.to_owned()],
+            unpersisted: Some(Unpersisted::Messages),
+        })
+    };
+    assert!(covers("db3:8848:node3/trades/save", "node2"));
+    assert!(
+        !covers("db3:8848:node3/trades/save", "node4")
+            && !covers("db3:8848:node3/quotes/save", "node2")
+    );
+}

@@ -72,7 +72,7 @@ fn the_canary_rests_until_the_first_window_and_idles_between_windows() {
 
     set_window(&mut world, true);
     world.until("a writer", |w| writer(w).is_some());
-    assert!(writer(&world).unwrap().reset, "the first one removes the rows of earlier rollouts");
+    assert!(!writer(&world).unwrap().reset, "`dropTable` can hang a cluster of this version");
     world.until_phase(2, HostPhase::Recovering);
     set_window(&mut world, false);
     world.until_phase(2, HostPhase::Done);
@@ -158,4 +158,11 @@ fn no_host_is_locked_beside_an_idle_writer_whenever_windows_and_pauses_come() {
         world.control(ControlAction::Resume);
         world.finish(RolloutState::Succeeded);
     }
+}
+
+#[test]
+fn only_repaired_versions_drop_the_canarys_table() {
+    let can_drop = |text| crate::support::model::version(text).can_drop_during_writes();
+    assert!(["3.00.2.7", "3.00.4.3", "3.00.5", "3.00.6.1"].into_iter().all(can_drop));
+    assert!(!["2.00.18", "3.00.2.6", "3.00.3.4", "3.00.4.2"].into_iter().any(can_drop));
 }

@@ -5,8 +5,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::RolloutState;
-use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
+use lab_harness::suite::{self, CANARY, NOTICE_LIMIT};
 use lab_harness::{Lab, Options, Target, wait};
+
+/// On older versions the canary leaves its table.
+const FROM: &str = "3.00.5";
+const TO: &str = "3.00.5.1";
 
 async fn rows(lab: &Lab) -> anyhow::Result<u64> {
     let count = "exec count(*) from loadTable(\"dfs://grayfin_canary\", \"rows\")";

@@ -56,11 +56,17 @@ async fn objects(lab: &Lab) -> anyhow::Result<BTreeSet<String>> {
     Ok(objects)
 }
 
-fn printed_digest(screen: &str) -> anyhow::Result<&str> {
-    screen
-        .split_once("--expect-back ")
-        .and_then(|(_, rest)| rest.get(..8))
-        .context("no consent is offered")
+/// The options of a screen for the objects that are expected back, and for their rows.
+fn printed_consents(screen: &str) -> anyhow::Result<[&str; 4]> {
+    let value = |before: &str, length: usize| {
+        let mut values =
+            screen.match_indices(before).filter_map(|(at, _)| screen.get(at..at + length));
+        values
+            .find(|it| it.ends_with(|last: char| last.is_ascii_hexdigit()))
+            .context("no consent is offered")
+    };
+    let digest = value("--expect-back ", 22)?.trim_start_matches("--expect-back ");
+    Ok(["--expect-back", digest, "--accept-loss", value("rows/", 13)?])
 }
 
 /// Fails unless a file ends with `text` on every host.
@@ -117,6 +123,10 @@ async fn one_preflight_and_one_start_upgrade_the_site_while_the_official_client_
         let observer = lab.observer()?;
         let id = paste(lab, &command, "tested on staging\ny\n").await?;
         lab.wait_succeeded(&id, TO, observer).await?;
+
+        ensure!(command.contains("--accept-loss rows/"), "{command}");
+        let screen = show(lab, &["rollout", "status", &id]).await?;
+        ensure!(screen.contains("Order1"), "the accepted loss is named");
 
         // The short log knows today's wording of each routine detail.
         let log = lab.cli(&["rollout", "watch", &id]).await?.out;
@@ -214,15 +224,10 @@ async fn a_version_that_drops_the_subscriptions_halts_after_one_host_and_a_fix_b
         }
 
         let screen = show(lab, &["preflight", "--to", BAD]).await?;
-        let consents = [
-            "--accept-compat-risk",
-            "tested",
-            "--edited-files",
-            "keep",
-            "--expect-back",
-            printed_digest(&screen)?,
-        ];
-        let id = lab.start_rollout(BAD, &[&consents[..], &CANARY].concat()).await?;
+        let consents = ["--accept-compat-risk", "tested", "--edited-files", "keep"];
+        let id = lab
+            .start_rollout(BAD, &[&consents[..], &printed_consents(&screen)?, &CANARY].concat())
+            .await?;
         lab.wait_halted(&id, &["GF0411", "10 objects", "Trade9/save9"]).await?;
         show(lab, &["rollout", "status"]).await?;
         ensure!(lab.versions().await?.values().filter(|it| *it == BAD).count() == 3);
@@ -250,9 +255,9 @@ async fn a_retry_gives_up_a_table_on_the_last_host_and_what_was_dropped_in_a_pau
         let screen = show(lab, &["preflight", "--restart"]).await?;
         ensure!(["92 objects", "«scratch»", "«Trade»"].iter().all(|it| screen.contains(it)));
 
-        let consent = ["--expect-back", printed_digest(&screen)?, "--pause-after", "first"];
+        let consent = [&printed_consents(&screen)?[..], &["--pause-after", "first"]].concat();
         ensure!(show(lab, &[&["plan", "--restart"], &consent[..]].concat()).await?.contains("«Trade»"));
-        let id = lab.start_restart(&[consent, CANARY].concat()).await?;
+        let id = lab.start_restart(&[&consent[..], &CANARY].concat()).await?;
         lab.wait_state(&id, RolloutState::Paused).await?;
         lab.ddb(&last)?.run(r#"undef("scratch", SHARED); unsubscribeTable(tableName="Order1", actionName="debug")"#).await?;
         lab.steer("resume", &id).await?;
@@ -304,7 +309,7 @@ async fn no_printed_command_loses_anything_and_a_rollback_names_the_replaced_edi
             lab.inject_fault(node.alias(), Kind::RefuseInserts, FROM)?;
         }
         let screen = preflight().await?;
-        let consents = ["--edited-files", "replace", "--expect-back", printed_digest(&screen)?];
+        let consents = [&["--edited-files", "replace"][..], &printed_consents(&screen)?].concat();
         let id = lab.start_rollout(FROM, &[&consents[..], &CANARY].concat()).await?;
         lab.wait_halted(&id, &[]).await?;
         let way = ["rollout", "repair", "--yes", "--reason", "no fix", "--way", "rollback"];

@@ -13,7 +13,7 @@ use lab_harness::{
     suite::{self, CANARY, FROM, TO},
     wait,
 };
-use standin::{config::Role, faults::Kind};
+use standin::{call_log::CallCounts, config::Role, faults::Kind};
 
 use crate::{
     clients::official_client::{Client, python},
@@ -42,6 +42,38 @@ async fn start_writing<'lab>(lab: &'lab Lab, python: &Path) -> anyhow::Result<Cl
     Ok(client)
 }
 
+/// Gives the host agents an account that no other client has, and has every node log its logins.
+async fn watch_logins(lab: &Lab) -> anyhow::Result<()> {
+    let create = "createUser(`grayfin, \"Hunter2xy\", , true); grant(`grayfin, DB_OWNER)";
+    lab.ddb(lab.leader(lab.cluster()).await?.alias())?.run(create).await?;
+    for node in &lab.cluster().nodes {
+        lab.inject_fault(node.alias(), Kind::LogCalls, "")?;
+    }
+    for node in lab.cluster().nodes.iter().filter(|it| it.role != Role::DdbAgent) {
+        let client = lab.ddb(node.alias())?;
+        let knows_user = async || client.run("login(`grayfin, \"Hunter2xy\")").await.is_ok();
+        wait::until_true("the new account", suite::NOTICE_LIMIT, knows_user).await?;
+    }
+    let account = "user = \"grayfin\"\npassword = \"Hunter2xy\"\n";
+    for host in &lab.topology().hosts {
+        let file = lab.paths().agent(&host.name).join("credentials.toml");
+        let text = format!("[probe]\n{account}[operate]\n{account}");
+        grayfin_proto::atomic_file::replace(&file, text.as_bytes())?;
+    }
+    Ok(())
+}
+
+/// The logins in clear text with the host agents' account, and the encrypted ones.
+fn count_logins(lab: &Lab) -> anyhow::Result<(u64, u64)> {
+    lab.cluster().nodes.iter().try_fold((0, 0), |(clear, encrypted), node| {
+        let calls = CallCounts::read(&lab.faults(node.alias())?)?;
+        Ok((
+            clear + calls.clear_text_logins("grayfin"),
+            encrypted + calls.runs_of("getDynamicPublicKey"),
+        ))
+    })
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn the_tutorials_upgrade_loses_no_row_and_wakes_nobody() {
@@ -49,6 +81,9 @@ async fn the_tutorials_upgrade_loses_no_row_and_wakes_nobody() {
     suite::in_lab(&options("2.00.7.4"), async |lab| {
         let notification_file = tell(lab).await?;
         let mut client = start_writing(lab, &python).await?;
+        watch_logins(lab).await?;
+        let before = count_logins(lab)?;
+        ensure!(before.0 > 0, "the lab's own logins in clear text are counted");
 
         lab.wait_ready(TO, &CANARY).await?;
         let observer = lab.observer()?;
@@ -58,6 +93,8 @@ async fn the_tutorials_upgrade_loses_no_row_and_wakes_nobody() {
         client.rows(10).await?;
         let rows = client.finish().await?;
         client.ensure_rows_stored(rows).await?;
+        let after = count_logins(lab)?;
+        ensure!(after.0 == before.0 && after.1 > before.1, "logins: {before:?}, then {after:?}");
         let ended = wait_for_notification(&notification_file, "\"ended\"").await?;
         let all = notifications(&notification_file, "");
         ensure!(all.len() == 1 && ended["urgent"] == false, "{all:?}");

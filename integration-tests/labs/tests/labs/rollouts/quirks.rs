@@ -106,6 +106,7 @@ const TABLE: &[Run] = &[
         versions: NEW,
         rows: &[
             (Quirk::NoActiveMaster, Always),
+            (Quirk::NoEncryptedLogin, Always),
             (Quirk::FollowerNotInitialized, Always),
             (Quirk::OddControllerFlag, Always),
             (Quirk::AliasInHome, Upgrade),
@@ -139,8 +140,10 @@ fn options(run: &Run) -> Options {
     } else {
         cluster_cfg.push("streamingRaftGroups=2:node43:node44:node45".to_owned());
     }
+    let needs_clear_text = run.rows.iter().any(|(quirk, _)| *quirk == Quirk::NoEncryptedLogin);
     Options {
         version: run.versions.0.to_owned(),
+        installation_cfg: vec![format!("clear_text_login={needs_clear_text}")],
         controller_cfg: if run.restarts { suite::restart_interval() } else { Vec::new() },
         cluster_cfg,
         ..Options::default()

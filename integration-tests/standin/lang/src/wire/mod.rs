@@ -4,6 +4,7 @@
 mod decode;
 mod encode;
 mod line;
+pub mod login_key;
 mod primitives;
 mod reply;
 mod request;

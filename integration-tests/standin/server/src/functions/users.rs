@@ -8,12 +8,14 @@ use data_encoding::HEXLOWER;
 use ring::digest::SHA256;
 use standin_lang::eval::{CallError, Session};
 use standin_lang::value::{TableHandle, Type, Value};
+use standin_lang::wire::login_key;
 use standin_model::message::LeaderRequest;
 use standin_model::meta::{Command, User};
 
 use super::identity::texts;
 use super::table::{Rows, flag, text};
 use super::{AllowedNodes, AllowedUsers, Call, Function, Outcome, f};
+use crate::call_log;
 use crate::config::Role;
 use crate::node::session::LockoutPolicy;
 use crate::node::{Node, NodeEngine};
@@ -21,6 +23,7 @@ use crate::quirks::Quirk;
 
 pub(super) const FUNCTIONS: &[Function] = &[
     f("login", &["userId", "password", "encrypted"], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("getDynamicPublicKey", &[], AllowedNodes::Any, AllowedUsers::Anybody),
     f("logout", &["userId"], AllowedNodes::Any, AllowedUsers::Anybody),
     f("getCurrentSessionAndUser", &[], AllowedNodes::Any, AllowedUsers::Anybody),
     f(
@@ -51,14 +54,20 @@ const AGENT_LOGIN_SINCE: [u32; 4] = [3, 0, 2, 0];
 pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
     match call.name {
         "login" => {
-            let (user, password) = (call.text(0)?, call.text(1)?);
+            let (mut user, mut password) = (call.text(0)?, call.text(1)?);
             if call.arg(2).as_bool() == Some(true) {
-                return Err(call.unmodelled("an encrypted login"));
+                let decrypted = login_key::decrypt(&user).zip(login_key::decrypt(&password));
+                (user, password) = decrypted.ok_or_else(|| CallError::text(WRONG))?;
+            } else {
+                call_log::log_clear_text_login(&call.node.shared.faults, &user);
             }
             let from = call.caller.remote.ip();
             login(call.node, call.session, from, &user, &password).await?;
             Ok(Value::bool(true))
         }
+        "getDynamicPublicKey" => login_key::public_pem()
+            .map(Value::string)
+            .ok_or_else(|| CallError::text("There is no key.")),
         "logout" => {
             call.session.user.clear();
             call.session.admin = false;

@@ -186,6 +186,7 @@ async fn handle_request(
             if encrypted {
                 return Err("Encrypted login is not modelled by the stand-in.".to_owned());
             }
+            call_log::log_clear_text_login(&node.shared.faults, &user);
             let from = caller.remote().ip();
             users::login(node, session, from, &user, &password).await.map_err(|e| e.to_string())?;
             Ok(None)
