@@ -233,10 +233,7 @@ async fn a_controller_lists_its_batch_jobs_and_tables_unless_it_sends_the_caller
     controller.set_reply("objs", Value::table(tables).unwrap());
     let inventory = cluster.inventory(controller).await;
     let listed = inventory.objects.iter().map(|it| (it.name.as_str(), it.has_unpersisted_rows()));
-    assert_eq!(
-        std::collections::BTreeSet::from_iter(listed),
-        [("import", false), ("limits", true)].into()
-    );
+    assert_eq!(BTreeSet::from_iter(listed), [("import", false), ("limits", true)].into());
     assert!(inventory.gaps.is_empty() && inventory.unchecked_controllers.is_empty());
 
     controller

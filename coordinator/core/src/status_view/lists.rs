@@ -680,17 +680,20 @@ fn list_reasons(reasons: &[Reason]) -> String {
 }
 
 /// Writes the reasons of a check in one line: those like the first one, and how many others there
-/// are.
+/// are. A loss of rows is always written out, because the printed start command accepts it.
 fn summarize_reasons(reasons: &[Reason]) -> String {
     let Some(first) = reasons.first() else { return String::new() };
     let alike = Vec::from_iter(reasons.iter().filter(|reason| reason.evidence == first.evidence));
     let others = reasons.iter().filter(|reason| reason.evidence != first.evidence);
+    let (losses, others): (Vec<_>, Vec<_>) = others.partition(|it| it.code == Code::RowsInMemory);
+    let losses = String::from_iter(losses.iter().flat_map(|it| ["; ", &it.evidence]));
     let suffix = match others
+        .iter()
         .map(|reason| reason.split_omitted().1.saturating_add(1))
         .fold(0, usize::saturating_add)
     {
         0 => String::new(),
         count => format!(" (other findings: {count})"),
     };
-    format!("{}{suffix}", join_alike(&alike))
+    format!("{}{losses}{suffix}", join_alike(&alike))
 }

@@ -58,10 +58,13 @@ pub const ROWS_IN_MEMORY: u32 = 500;
 
 pub(super) async fn fill_tables(lab: &Lab) -> anyhow::Result<()> {
     let script = format!(
-        "tableInsert(Order1, table(take(now(), {ROWS_IN_MEMORY}) as time, take(9.5, {ROWS_IN_MEMORY}) as price))"
+        "tableInsert(objByName(`Order1, true), table(take(now(), {ROWS_IN_MEMORY}) as time, take(9.5, {ROWS_IN_MEMORY}) as price))"
     );
     for node in lab.topology().clusters.iter().flat_map(|it| it.with_role(Role::DataNode)) {
-        lab.ddb(node.alias())?.run(&script).await?;
+        let client = lab.ddb(node.alias())?;
+        let insert = async || client.run(&script).await.map_err(|error| format!("{error:#}"));
+        crate::wait::until("the startup script's table", crate::suite::NOTICE_LIMIT, insert)
+            .await?;
     }
     Ok(())
 }

@@ -2,10 +2,11 @@
 
 use std::{path::Path, time::Duration};
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use grayfin_proto::clock::wall_ms;
 use grayfin_types::{
     Code,
+    plan::PlanResponse,
     rollout::{RolloutState, RolloutStatus},
 };
 use lab_harness::{
@@ -39,6 +40,14 @@ pub(crate) async fn set_up(lab: &Lab, lines: &[&str]) -> anyhow::Result<()> {
         tokio::fs::write(lab.home(node)?.join("startup.dos"), &script).await?;
     }
     Ok(())
+}
+
+/// The option that accepts the loss of the rows and messages in memory, as `preflight` gives it.
+pub(crate) async fn row_consent(lab: &Lab) -> anyhow::Result<String> {
+    let output = lab.cli(&["preflight", "--restart", "--json"]).await?.out;
+    let preflight = serde_json::from_str::<PlanResponse>(&output)?.preflight;
+    let loss = preflight.and_then(|it| it.accept_loss).context("no loss of rows is offered")?;
+    Ok(format!("--accept-loss={loss}"))
 }
 
 /// Messages arrive on these hosts, and on no other.
@@ -97,7 +106,9 @@ async fn a_market_that_closes_in_the_last_soak_wakes_nobody() {
         wait_for_plan(lab, 2, 1).await?;
 
         let observer = lab.observer()?;
-        let id = lab.start_rollout(TO, &[&CANARY[..], &["--soak", "50s"]].concat()).await?;
+        let consent = row_consent(lab).await?;
+        let id =
+            lab.start_rollout(TO, &[&CANARY[..], &["--soak", "50s", &consent]].concat()).await?;
         lab.wait_status(&id, "to soak", |it| is_in_soak(it, 3) && has_waited(it, SURVIVAL)).await?;
         set_traffic(lab, &[])?;
         lab.wait_succeeded(&id, TO, observer).await?;
@@ -122,7 +133,8 @@ async fn a_feed_may_move_and_subscribe_anew_and_a_resume_accepts_its_end() {
         wait_for_plan(lab, 1, 0).await?;
 
         // The publisher fails over to the next host.
-        let flags = [&CANARY[..], &["--soak", "10s", "--pause-after", "first"]].concat();
+        let consent = row_consent(lab).await?;
+        let flags = [&CANARY[..], &["--soak", "10s", "--pause-after", "first", &consent]].concat();
         let id = lab.start_in_order(&hosts, TO, &flags).await?;
         lab.wait_status(&id, "to soak", |it| is_in_soak(it, 1)).await?;
         set_traffic(lab, &hosts[1..2])?;

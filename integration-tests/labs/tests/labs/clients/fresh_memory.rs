@@ -23,21 +23,36 @@ const CANCEL: &str = r#"cancelJob("import")"#;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn a_batch_job_that_has_just_begun_is_awaited() {
+async fn a_batch_job_that_has_just_begun_is_awaited_and_so_is_the_next() {
     suite::in_lab(&options(), async |lab| {
         let observer = lab.observer()?;
         let (id, node) = run_before_the_stop(lab, JOB).await?;
-        let waits = wait::until("the wait for the job", NOTICE_LIMIT, || async {
-            let status = lab.cli(&["rollout", "status", &id, "--json"]).await;
-            let status = status.map_err(|error| error.to_string())?.out;
-            if status.contains("batch job import (admin)") { Ok(()) } else { Err(status) }
-        });
-        waits.await?;
+        let wait_for_job = async |name: &str| {
+            wait::until("the wait for the job", NOTICE_LIMIT, || async {
+                let status = lab.cli(&["rollout", "status", &id, "--json"]).await;
+                let status = status.map_err(|error| error.to_string())?.out;
+                if status.contains(&format!("batch job {name} (admin)")) {
+                    Ok(())
+                } else {
+                    Err(status)
+                }
+            })
+            .await
+        };
+        wait_for_job("import").await?;
+
+        // The import's next step begins as the first one ends, and on the controller.
+        let host =
+            lab.cluster().nodes.iter().find(|it| it.alias() == node).context("no node")?.host;
+        let controller = lab.ddb(&lab.alias(host, Role::Controller)?)?;
+        controller.run(&JOB.replace("import", "next")).await?;
         lab.ddb(&node)?.run(CANCEL).await?;
+        wait_for_job("next").await?;
+        controller.run(&CANCEL.replace("import", "next")).await?;
         lab.wait_succeeded(&id, TO, observer).await?;
         let events = lab.cli(&["rollout", "watch", &id, "--json"]).await?.out;
         let named = format!("for these batch jobs: {node}/batch_job/import (admin)");
-        ensure!(events.contains(&named), "{events}");
+        ensure!(events.contains(&named) && events.contains("/batch_job/next (admin)"), "{events}");
         Ok(())
     })
     .await;

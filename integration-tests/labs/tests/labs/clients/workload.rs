@@ -11,7 +11,10 @@ use lab_harness::suite::{self, CANARY, TO};
 use lab_harness::{Lab, Options};
 use standin::{config::Role, faults::Kind};
 
-use crate::rollouts::restarts::{options, show};
+use crate::{
+    clients::feeds::row_consent,
+    rollouts::restarts::{options, show},
+};
 
 pub(crate) async fn wait_for(lab: &Lab, id: &str, code: Code) -> anyhow::Result<RolloutStatus> {
     let waits = |status: &RolloutStatus| status.waiting.iter().any(|reason| reason.code == code);
@@ -51,7 +54,7 @@ async fn a_failing_subscription_holds_the_next_host_back_and_an_idle_one_does_no
             tokio::fs::write(lab.home(node)?.join("startup.dos"), &script).await?;
         }
         let observer = lab.observer()?;
-        let id = lab.start_rollout(TO, &CANARY).await?;
+        let id = lab.start_rollout(TO, &[&CANARY[..], &[&row_consent(lab).await?]].concat()).await?;
         let status = wait_for(lab, &id, Code::SubscriptionFails).await?;
         ensure!(status.hosts.iter().filter(|host| host.started_ms.is_some()).count() == 1);
         let output = show(lab, &["explain", &id]).await?;

@@ -205,8 +205,10 @@ async fn follow_the_first_page(lab: &Lab, tarball: &Path) -> anyhow::Result<()> 
     }
 
     // The desk is the first host; nobody has put a package where agents look.
-    let zip = Release::find(TO).context("the target is modelled")?.zip_name();
-    put(lab, 1, &zip, &fs::read(lab.paths().packages(&lab.host(1)?.name).join(&zip))?)?;
+    for version in [FROM, TO] {
+        let zip = Release::find(version).context("the version is modelled")?.zip_name();
+        put(lab, 1, &zip, &fs::read(lab.paths().packages(&lab.host(1)?.name).join(&zip))?)?;
+    }
     let said = lab.run_interactive(lab.host(1)?, add, &[], LINE_LIMIT).await?;
     ensure!(said.contains("3 of 3"), "every host has it: {said}");
     wait::until("a rollout to be possible", NOTICE_LIMIT, || async {

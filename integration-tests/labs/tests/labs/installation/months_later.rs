@@ -82,9 +82,12 @@ async fn set_up(lab: &Lab) -> anyhow::Result<String> {
 }
 
 async fn add_package(lab: &Lab) -> anyhow::Result<()> {
-    let zip = Release::find(TO).context("the target is modelled")?.zip_name();
-    put(lab, 1, &zip, &fs::read(lab.paths().packages(HOSTS[0]).join(&zip))?)?;
-    works(lab, 1, &format!("grayfin package add {zip}"), "").await.map(drop)
+    for version in [FROM, TO] {
+        let zip = Release::find(version).context("the version is modelled")?.zip_name();
+        put(lab, 1, &zip, &fs::read(lab.paths().packages(HOSTS[0]).join(&zip))?)?;
+        works(lab, 1, &format!("grayfin package add {zip}"), "").await?;
+    }
+    Ok(())
 }
 
 /// The fourth server begins as a copy of the third.

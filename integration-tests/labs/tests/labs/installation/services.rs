@@ -63,9 +63,11 @@ async fn nodes_with_mounts_of_their_own_are_found_and_upgraded() {
         wait_connected(lab, &["host43", "host44", "host45"]).await?;
 
         let desk = lab.host(1)?;
-        let zip = Release::find(TO).context("the target is modelled")?.zip_name();
-        let zip = lab.paths().packages(&desk.name).join(zip);
-        works(lab, 1, &format!("grayfin package add {}", zip.display()), "").await?;
+        for version in [suite::FROM, TO] {
+            let zip = Release::find(version).context("the version is modelled")?.zip_name();
+            let zip = lab.paths().packages(&desk.name).join(zip);
+            works(lab, 1, &format!("grayfin package add {}", zip.display()), "").await?;
+        }
         wait::until("a rollout to be possible", NOTICE_LIMIT, || async {
             let line = format!("grayfin preflight --to {TO}");
             works(lab, 1, &line, "").await.map_err(|error| format!("{error:#}"))

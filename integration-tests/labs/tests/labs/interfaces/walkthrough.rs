@@ -19,8 +19,9 @@ use crate::{repairs::goals::ensure_healthy, rollouts::lived_in::add_packages};
 const BAD: &str = "3.00.5";
 
 static ANSWER: LazyLock<Regex> = LazyLock::new(|| regex("‹(.*?)›"));
-/// The digest of the objects in memory, whose names include the lab's addresses.
-static CONSENT: LazyLock<Regex> = LazyLock::new(|| regex("--expect-back [0-9a-f]{8}"));
+/// The digests of the objects in memory, whose names include the lab's addresses.
+static CONSENT: LazyLock<Regex> =
+    LazyLock::new(|| regex("--expect-back [0-9a-f]{8} --accept-loss rows/[0-9a-f]{8}"));
 static ESCAPE: LazyLock<Regex> = LazyLock::new(|| regex(r"\x1b\[[0-9;?]*[a-zA-Z]|\r"));
 
 /// A version, which must match; or an id or a number with its unit, which differ between runs.

@@ -27,7 +27,10 @@ use standin::config::Role;
 use self::faults::Fault;
 use crate::{
     clients::{
-        feeds::{SUBSCRIBE, TABLE, has_waited, is_in_soak, set_traffic, set_up, started_hosts},
+        feeds::{
+            SUBSCRIBE, TABLE, has_waited, is_in_soak, row_consent, set_traffic, set_up,
+            started_hosts,
+        },
         workload::wait_for,
     },
     installation::packages::tell,
@@ -89,7 +92,8 @@ impl<'a> Cell<'a> {
         moment: Moment,
     ) -> anyhow::Result<Self> {
         let earlier_notifications = notifications(notification_file, "").len();
-        let mut flags = [&CANARY[..], &["--soak", "12s"]].concat();
+        let consent = row_consent(lab).await?;
+        let mut flags = [&CANARY[..], &["--soak", "12s", &consent]].concat();
         if matches!(moment, Moment::Pause | Moment::BeforeAbort) {
             flags.extend(["--pause-after", "first"]);
         }

@@ -144,13 +144,20 @@ async fn one_preflight_and_one_start_upgrade_the_site_while_the_official_client_
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn the_plan_has_fifty_lines_at_most_and_the_next_one_lists_no_object() {
+async fn the_plan_has_fifty_five_lines_at_most_and_the_next_one_lists_no_object() {
     suite::in_lab(&options(FROM), async |lab| {
         add_packages(lab, [FROM, TO]).await?;
         let command = printed_command(lab, &["--to", TO]).await?;
         let plan = lab.cli(&["plan", "--to", TO]).await?.out;
-        ensure!(plan.lines().count() <= 50 && plan.matches("Order10").count() == 1, "{plan}");
-        for risk in ["GF0302", "modules/ta.dos", "lastPrice", "catalogs can be lost", "rollback"] {
+        ensure!(plan.lines().count() <= 55 && plan.matches("Order10").count() == 1, "{plan}");
+        for risk in [
+            "GF0302",
+            "1500 rows",
+            "modules/ta.dos",
+            "lastPrice",
+            "catalogs can be lost",
+            "rollback",
+        ] {
             ensure!(plan.contains(risk), "{risk}");
         }
         let plan = run(lab, &["plan", "--to", TO, "--verbose"], 1).await?;
@@ -364,7 +371,11 @@ async fn a_fleet_of_two_such_clusters_starts_with_the_printed_digests() {
             let screen = screen.split_whitespace().collect::<Vec<_>>().join(" ");
             let hint =
                 screen.split_once("in every cluster: `").and_then(|(_, it)| it.split_once('`'));
-            hint.map(|(hint, _)| hint.to_owned()).ok_or_else(|| screen.clone())
+            let rows =
+                screen.split_once("To accept that, add `").and_then(|(_, it)| it.split_once('`'));
+            hint.zip(rows)
+                .map(|((hint, _), (rows, _))| format!("{hint} {rows}"))
+                .ok_or_else(|| screen.clone())
         })
         .await?;
 

@@ -44,7 +44,7 @@ async fn start_writing<'lab>(lab: &'lab Lab, python: &Path) -> anyhow::Result<Cl
 
 /// Gives the host agents an account that no other client has, and has every node log its logins.
 async fn watch_logins(lab: &Lab) -> anyhow::Result<()> {
-    let create = "createUser(`grayfin, \"Hunter2xy\", , true); grant(`grayfin, DB_OWNER)";
+    let create = "createUser(`grayfin, \"Hunter2xy\", , true)";
     lab.ddb(lab.leader(lab.cluster()).await?.alias())?.run(create).await?;
     for node in &lab.cluster().nodes {
         lab.inject_fault(node.alias(), Kind::LogCalls, "")?;
