@@ -394,6 +394,21 @@ mod tests {
         );
     }
 
+    #[test]
+    fn every_listed_subscription_is_sampled() {
+        let topics = BTreeSet::from_iter((0..1_200).map(|it| format!("h:1:n1/trades/{it}")));
+        let counters =
+            ["workerId", "queueDepth", "processedMsgCount", "failedMsgCount", "batchSize"];
+        let mut columns =
+            counters.map(|it| (it.to_owned(), Vector::int(vec![0; topics.len()]))).to_vec();
+        columns.push(("topic".to_owned(), Vector::text(&topics)));
+
+        let mut workload = NodeWorkload::new(ProcessState::Absent);
+        let workers = Table { rows: topics.len(), columns };
+        workload.record_sample(&"n1".parse().unwrap(), &workers, &topics, &BTreeMap::new());
+        assert!(workload.subscriptions.keys().eq(&topics));
+    }
+
     #[tokio::test]
     async fn no_node_is_queried_while_the_host_is_down() {
         let cluster = Cluster::start(PASSWORD).await;

@@ -70,7 +70,9 @@ async fn a_failing_subscription_holds_the_next_host_back_and_an_idle_one_does_no
         lab.wait_status(&id, "to name the error", has_error).await?;
         set_traffic("")?;
         lab.wait_succeeded(&id, TO, observer).await?;
-        let events = events(lab, &id).await?;
+        let screen = events(lab, &id).await?;
+        // The summary names every subscription whose messages may be lost.
+        let (events, _) = screen.split_once("the rollout has succeeded").context("no end")?;
         ensure!(
             ["/idle", "/behind", "/broken"].iter().all(|action| !events.contains(action)),
             "{events}"

@@ -232,6 +232,14 @@ async fn upgrade_and_remove(lab: &Lab) -> anyhow::Result<()> {
     // It runs, and is not the one in the package.
     let older = "cp /opt/grayfin/bin/grayfin-agent older && echo older >> older \
         && mv older /opt/grayfin/bin/grayfin-agent";
+    let config = "/etc/grayfin/coordinator.toml";
+    let ensure_private = async || {
+        let mode = works(lab, 1, &format!("stat -c '%a %G' {config}"), "").await?;
+        ensure!(mode.trim() == "640 grayfin", "{mode}");
+        anyhow::Ok(())
+    };
+    ensure_private().await?;
+    works(lab, 1, &format!("chgrp root {config} && chmod 644 {config}"), "").await?;
     for host in [3, 2, 1] {
         let said = works(lab, host, &format!("{older} && sh grayfin-*/install.sh"), "").await?;
         let services =
@@ -240,6 +248,7 @@ async fn upgrade_and_remove(lab: &Lab) -> anyhow::Result<()> {
         ensure!(said.contains(&restarted), "no `{restarted}`: {said}");
         wait_connected(lab, &names).await?;
     }
+    ensure_private().await?;
     for host in [3, 2, 1] {
         // What the rollout changed in the cluster is restored within a moment.
         wait::until("it to leave", NOTICE_LIMIT, || async {
