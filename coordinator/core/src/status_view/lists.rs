@@ -647,7 +647,7 @@ fn describe_check(
 fn merged_remedies(reasons: &[Reason]) -> String {
     let Some(first) = reasons.first() else { return String::new() };
     let mut remedies: Vec<&str> = Vec::new();
-    for reason in reasons.iter().filter(|reason| reason.code == first.code) {
+    for reason in reasons.iter().filter(|it| [first.code, Code::RowsInMemory].contains(&it.code)) {
         if !remedies.iter().any(|listed| listed.ends_with(&reason.remedy)) {
             remedies.push(&reason.remedy);
         }

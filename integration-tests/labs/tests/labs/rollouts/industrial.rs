@@ -90,7 +90,7 @@ async fn start_workload(lab: &Lab) -> anyhow::Result<JoinSet<()>> {
 async fn accept_collectors(lab: &Lab, target: &str) -> anyhow::Result<String> {
     let screen = wait::until("the collectors to be old", NOTICE_LIMIT, async || {
         let output = lab.cli(&["preflight", "--to", target]).await.map_err(|it| it.to_string())?;
-        let is_refused = output.out.matches("/batch_job/collector`").count() == 3;
+        let is_refused = output.out.matches("/batch_job/collector`.").count() == 3;
         if is_refused { Ok(output.out) } else { Err(output.out) }
     })
     .await?;
