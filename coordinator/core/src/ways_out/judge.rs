@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// One consent can uncover the need for another, as that for down nodes does for their memory.
-const ROUNDS_MAX: usize = 3;
+const ROUNDS_MAX: usize = 4;
 
 /// Faults of the request itself, which no abort mends.
 const OF_REQUEST: [Code; 5] = [
@@ -331,8 +331,10 @@ impl Judge<'_> {
             );
             vec![Risk { consent: override_of(REPAIR_WINDOW), text }]
         } else if gate == Gate::MemoryLoss && is_blocked {
-            let lost =
-                reasons.filter(|why| matches!(why.code, Code::MemoryLoss | Code::RowsInMemory));
+            // Objects come first: to give one up covers its rows too.
+            let has_objects = reasons.clone().any(|why| why.code == Code::MemoryLoss);
+            let code = if has_objects { Code::MemoryLoss } else { Code::RowsInMemory };
+            let lost = reasons.filter(|why| why.code == code);
             lost.map(|why| risk_of(Consent::Loss(why.subject.clone()), why)).collect()
         } else if gate == Gate::SameSoftware && request.kind().replaces_software() {
             reasons.filter_map(lost_undo_risk).collect()

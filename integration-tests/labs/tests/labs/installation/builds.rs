@@ -23,7 +23,10 @@ use anyhow::{Context, bail, ensure};
 use grayfin_agent::{ledger::Ledger, testing::take_turn};
 use grayfin_agent_core::entries::VERSION as LEDGER_FORMAT;
 use grayfin_proto::wire::VERSION;
-use grayfin_types::rollout::{HostPhase, RolloutState};
+use grayfin_types::{
+    Code,
+    rollout::{HostPhase, RolloutState},
+};
 use lab_harness::observer::Observer;
 use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, RESTART_INTERVAL_S, TO};
 use lab_harness::{Lab, Options, Target, wait};
@@ -264,13 +267,21 @@ async fn refuses(lab: &Lab, part: &Target, build: &Path, words: &str) -> anyhow:
     // It may have ended before anybody saw it run.
     lab.restart(part).await.ok();
     let refused = wait::until(&format!("{part} to end or to work"), NOTICE_LIMIT, || async {
-        let said = fs::read_to_string(&log).map_err(|error| error.to_string())?.contains(words);
+        let text = fs::read_to_string(&log).map_err(|error| error.to_string())?;
+        let said = text.contains(words);
+        // A host agent of another release has read its ledger, and gets no session.
+        let has_greeted = matches!(part, Target::Agent(_))
+            && text
+                .lines()
+                .rev()
+                .take_while(|it| !it.contains("host agent started"))
+                .any(|it| it.contains(Code::AgentMissing.as_str()));
         let running = lab.processes_of(part).await.map_err(|error| format!("{error:#}"))?;
         // Not for long: it may be about to end.
         let works = tokio::time::timeout(Duration::from_secs(5), lab.wait_hosts_connected());
         match (said, running.is_empty()) {
             (true, true) => Ok(true),
-            (false, false) if matches!(works.await, Ok(Ok(()))) => Ok(false),
+            (false, false) if has_greeted || matches!(works.await, Ok(Ok(()))) => Ok(false),
             (said, ended) => Err(format!("said why: {said}, ended: {ended}")),
         }
     })
