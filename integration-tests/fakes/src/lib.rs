@@ -15,7 +15,7 @@ use grayfin_types::{
     proofs::FeaturesInUse,
     reason::Observed,
 };
-pub use ports::free_port;
+pub use ports::{ensure_free, free_port};
 
 /// A fact that every test has to supply itself.
 fn not_faked<T>() -> Observed<T> {

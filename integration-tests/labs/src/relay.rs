@@ -176,6 +176,20 @@ mod tests {
         assert_eq!(answered(&mut again).await.unwrap(), 7);
     }
 
+    /// A child process has copies of its parent's sockets until it starts its program.
+    #[tokio::test]
+    async fn a_free_port_can_be_used_while_another_thread_starts_processes() {
+        let spawner = std::thread::spawn(|| {
+            for _ in 0..100 {
+                std::process::Command::new("true").status().unwrap();
+            }
+        });
+        for _ in (0..200).take_while(|_| !spawner.is_finished()) {
+            TcpListener::bind(("127.0.0.1", fakes::free_port())).await.unwrap();
+        }
+        spawner.join().unwrap();
+    }
+
     #[tokio::test]
     async fn a_slow_relay_delivers_data_late_but_intact() {
         let listen = format!("127.0.0.1:{}", fakes::free_port());

@@ -137,8 +137,8 @@ fn serve(program: &std::path::Path, folder: &std::path::Path) -> anyhow::Result<
 /// coordinator which is being replaced.
 fn free_addresses() -> anyhow::Result<(String, String)> {
     let first = 20_000 + u16::try_from(std::process::id() % 10_000)?;
-    let all = (first..32_000).map(|port| format!("127.0.0.1:{port}"));
-    let mut free = all.filter(|address| std::net::TcpListener::bind(address).is_ok());
+    let all = (first..32_000).map(|port| std::net::SocketAddr::from(([127, 0, 0, 1], port)));
+    let mut free = all.filter(|it| fakes::ensure_free(*it).is_ok()).map(|it| it.to_string());
     free.next().zip(free.next()).context("no port is free")
 }
 

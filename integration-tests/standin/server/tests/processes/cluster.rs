@@ -3,7 +3,7 @@
 #![expect(clippy::print_stderr, reason = "a failed test shows the nodes' logs")]
 
 use std::fs;
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
@@ -62,8 +62,7 @@ fn free_range() -> ([u8; 3], UdpSocket) {
     for _ in 0..100 {
         let [a, b, c] = [127, rand::random_range(1..250), rand::random_range(1..250)];
         let Ok(claim) = UdpSocket::bind((Ipv4Addr::new(a, b, c, 1), 8920)) else { continue };
-        let free =
-            (1..=3).all(|host| TcpListener::bind((Ipv4Addr::new(a, b, c, host), 8920)).is_ok());
+        let free = (1..=3).all(|host| fakes::ensure_free(([a, b, c, host], 8920).into()).is_ok());
         if free {
             return ([a, b, c], claim);
         }
