@@ -75,6 +75,10 @@ impl World {
         self.truth.expect("S13", lost.is_none(), || {
             format!("`{host}` is granted, and nobody accepted that {lost:?} vanishes")
         });
+        let loses_rows = self.has_unaccepted_rows(g, rollout, h);
+        self.truth.expect("S13", !loses_rows, || {
+            format!("`{host}` is granted, and nobody accepted the loss of its rows")
+        });
     }
 
     /// Tells whether nobody waits until all is well before this host: one is switched off for good, or this one is

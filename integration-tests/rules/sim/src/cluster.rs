@@ -103,6 +103,8 @@ pub struct Host {
     pub forgets_memory: bool,
     /// Somebody has a table in memory that no startup script makes again.
     pub scratch: bool,
+    /// Since when the startup script's table has rows that nothing persists.
+    pub rows_since_ms: Option<u64>,
     /// A helper process of a dead host agent continues with the copy until then.
     pub helper_until: Option<u64>,
     /// What becomes of a start.
@@ -357,6 +359,7 @@ impl Cluster {
         machine.ran_ms = now_ms;
         if one.spec.role == NodeRole::DataNode {
             machine.scratch = false;
+            machine.rows_since_ms = None;
             machine.memory_there = !std::mem::take(&mut machine.forgets_memory);
         }
         Some(seen)
@@ -486,6 +489,7 @@ fn machine(number: usize, units_on: bool) -> Host {
         full: false,
         memory_there: true,
         forgets_memory: false,
+        rows_since_ms: None,
         scratch: false,
         helper_until: None,
         starts: Startability::Well,

@@ -4,7 +4,7 @@ use grayfin_coordinator_core::{
     Cmd, Response,
     state::{CanaryPhase, LockStage, Rollout, commands::ControlAction},
 };
-use grayfin_types::{HostId, RolloutId, Token, rollout::RolloutState};
+use grayfin_types::{Code, HostId, RolloutId, Token, rollout::RolloutState};
 
 use crate::{check::SEEN_MS, operator::policy, world::World};
 
@@ -24,6 +24,11 @@ impl World {
             lock: lock.map(|h| (h.token, h.host.clone(), h.stage)),
             state: active.map(|r| r.state),
         }
+    }
+
+    fn has_rows_on_locked_host(&self, before: &PreCommit) -> bool {
+        let locked = before.lock.as_ref().and_then(|(_, host, _)| self.host_index(host));
+        locked.is_some_and(|h| self.cluster.hosts[h].rows_since_ms.is_some())
     }
 
     /// Checks what a group just committed.
@@ -57,6 +62,13 @@ impl World {
                 self.check_grant(g, before, host, *token);
                 self.check_grant_clauses(g, rollout, host);
                 self.check_window_and_partners(g, rollout);
+            }
+            Cmd::AllocateToken { host, .. } => self.receive_rows(host),
+            Cmd::AbandonToken { .. } if self.has_rows_on_locked_host(before) => {
+                self.tally.record("token abandoned while rows were only in memory");
+            }
+            Cmd::Halt { reason, .. } if reason.code == Code::RowsInMemory => {
+                self.tally.record("halt for rows that are only in memory");
             }
             Cmd::Close { host, .. } => {
                 self.check_ledger(g, host);
@@ -95,7 +107,6 @@ impl World {
             | Cmd::RecordLosses { .. }
             | Cmd::RecordFailure { .. }
             | Cmd::RecordPipelines { .. }
-            | Cmd::AllocateToken { .. }
             | Cmd::AbandonToken { .. }
             | Cmd::RecordPromise(_)
             | Cmd::OrderAnswered(_)

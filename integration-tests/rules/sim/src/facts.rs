@@ -10,7 +10,7 @@ use grayfin_types::{
     },
     host::{
         AgentStatus, BackupClass, BackupPart, HostFacts, MemoryObject, NodeFacts, PackageFacts,
-        ProcessIdentity, ProcessState, VolumeFacts,
+        ProcessIdentity, ProcessState, Unpersisted, VolumeFacts,
     },
     ids::NodeRole,
     reason::Observed,
@@ -240,7 +240,9 @@ fn memory_objects(cluster: &Cluster, host: usize) -> Vec<MemoryObject> {
         publisher_peers: Vec::new(),
         unpersisted: None,
     };
-    let quotes = cluster.hosts[host].memory_there.then(|| object("quotes", true));
+    let unpersisted = cluster.hosts[host].rows_since_ms.map(|_| Unpersisted::Rows(1));
+    let quotes = MemoryObject { unpersisted, ..object("quotes", true) };
+    let quotes = cluster.hosts[host].memory_there.then_some(quotes);
     let scratch = cluster.unrecreated_object(host).map(|_| object("scratch", false));
     quotes.into_iter().chain(scratch).collect()
 }

@@ -12,6 +12,7 @@
 //!   long to stop, or answer with the old version. A service of the site restarts them when a package is unpacked beside
 //!   them.
 //! - **Steps** fail, hang or lie. Disks are full, clocks jump, startup scripts fail, and the cluster loses rows.
+//!   Rows that nothing persists reach a host while its lock is acquired (`strays.rs`).
 //! - **Sites** (`site.rs`): a host could not start again, and nobody sees that while it runs. Starts take very long. Hosts
 //!   that stay away would have their replicas copied to volumes without room. Somebody saves a setting between two hosts.
 //!   The last old host dies, and the new ones refuse it until it is upgraded too.
@@ -491,6 +492,7 @@ impl World {
         for host in &mut self.cluster.hosts {
             host.full = false;
             host.forgets_memory = false;
+            host.rows_since_ms = None;
         }
         for node in &mut self.cluster.nodes {
             node.deaf = false;
