@@ -1,7 +1,7 @@
 //! Host agents of other builds: rolled out side by side, replaced in the middle, and refused where they
 //! cannot be understood.
 
-use std::sync::Arc;
+use std::{future::ready, sync::Arc};
 
 use fake_agent::Dialect;
 use grayfin_coordinator::api::v1::{
@@ -20,7 +20,10 @@ use grayfin_types::{
     events::{Event, EventBody},
     rollout::{HostInfo, RolloutState, RolloutStatus},
 };
-use tonic::transport::{Certificate, Channel, ClientTlsConfig};
+use http_body_util::{BodyExt, Full};
+use tonic::transport::{
+    Certificate, Channel, ClientTlsConfig, Server, ServerTlsConfig, server::TcpIncoming,
+};
 
 use crate::{
     cli::grayfin,
@@ -162,6 +165,37 @@ fn a_host_agent_of_another_release_is_refused_and_named_with_both_versions() {
 
         drop(db1.connect(db1.hello()).await.unwrap());
         assert!(!grayfin(&lab, &["hosts"]).await.out.contains("9.9.0"));
+    });
+}
+
+/// The greeting of 0.5.0 has no version.
+#[test]
+fn the_command_line_asks_an_older_coordinator_for_nothing_but_its_greeting() {
+    let lab = Lab::new();
+    common::process(async {
+        let (paths, mut called) = tokio::sync::mpsc::unbounded_channel();
+        let answer_empty = tower::service_fn(move |request: hyper::Request<tonic::body::Body>| {
+            paths.send(request.uri().path().to_owned()).unwrap();
+            let mut trailers = hyper::HeaderMap::new();
+            tonic::Status::ok("").add_header(&mut trailers).unwrap();
+            let body = Full::new(&[0_u8; 5][..]).with_trailers(ready(Some(Ok(trailers))));
+            let response = hyper::Response::builder().header("content-type", "application/grpc");
+            ready(response.body(tonic::body::Body::new(
+                body.map_frame(|frame| frame.map_data(hyper::body::Bytes::from_static)),
+            )))
+        });
+        let files = lab.pki.files(&Identity::Coordinator(1));
+        let pem = |path| std::fs::read(path).unwrap();
+        let identity = tonic::transport::Identity::from_pem(pem(&files.cert), pem(&files.key));
+        let server = Server::builder().tls_config(ServerTlsConfig::new().identity(identity));
+        let incoming = TcpIncoming::bind(([127, 0, 0, 1], lab.port).into()).unwrap();
+        tokio::spawn(server.unwrap().serve_with_incoming(answer_empty, incoming));
+
+        let output = grayfin(&lab, &["rollout", "start", "trade", "--to", NEW, "--yes"]).await;
+        assert!(output.code != 0 && output.err.contains("an older release"), "{}", output.err);
+        while let Ok(path) = called.try_recv() {
+            assert!(path.ends_with("/Greet"), "{path}");
+        }
     });
 }
 

@@ -12,7 +12,7 @@ use grayfin_coordinator_core::Cmd;
 use grayfin_language::Language;
 use grayfin_proto::{
     certificates::{self, Identity},
-    v1::{Empty, PageWish, web_client::WebClient},
+    v1::{Empty, Hello, PageWish, web_client::WebClient},
 };
 use grayfin_types::{Code, Generation, events::EventBody, reason::Reason, rollout::RolloutState};
 use http_body_util::BodyExt;
@@ -279,6 +279,31 @@ fn a_rollout_is_pushed_as_it_goes_on_and_what_people_typed_stays_text() {
         assert!(report.contains(&last.hash) && report.contains("&lt;script&gt;"), "{report}");
         assert!(["<script", "href=\"/", "src="].iter().all(|it| !report.contains(it)), "{report}");
         running.stop().await.unwrap();
+    });
+}
+
+#[test]
+fn a_metric_names_a_host_agent_of_another_release_until_it_is_upgraded() {
+    let lab = Lab::new();
+    common::process(async {
+        let (running, fakes) = lab.up_with(with_page(&lab)).await;
+        drop(fakes);
+        let scraper = channel(&lab, &viewer(), running.context().config.metrics.unwrap());
+        let scrape = async || text(send(&scraper, "GET", "/metrics", "").await).await;
+        let is_gone = |metrics: String| {
+            metrics.contains(r#"grayfin_host_connected{cluster="trade",host="db1"} 0"#)
+        };
+        common::until_told("the session to end", async || is_gone(scrape().await).then_some(()))
+            .await;
+
+        let db1 = lab.fakes.iter().find(|it| it.host == host("db1")).unwrap();
+        let hello = Hello { wire: 1, agent_version: "0.5.0".to_owned(), ..db1.hello() };
+        db1.connect(hello).await.unwrap_err();
+        let line = r#"grayfin_host_version_mismatch{agent_version="0.5.0",cluster="trade""#;
+        assert!(scrape().await.contains(line), "{}", scrape().await);
+
+        drop(db1.connect(db1.hello()).await.unwrap());
+        assert!(!scrape().await.contains(line));
     });
 }
 

@@ -98,6 +98,24 @@ pub(crate) fn put(lab: &Lab, host: u8, name: &str, content: &[u8]) -> anyhow::Re
     Ok(fs::set_permissions(&file, fs::Permissions::from_mode(0o600))?)
 }
 
+/// The zips of the running version and of the target, where the lab has put them on the first host.
+pub(crate) fn zips(lab: &Lab) -> anyhow::Result<[std::path::PathBuf; 2]> {
+    let dir = lab.paths().packages(&lab.host(1)?.name);
+    let zip = |version| Release::find(version).map(|it| dir.join(it.zip_name()));
+    zip(FROM).zip(zip(TO)).map(Into::into).context("the versions are modelled")
+}
+
+/// Copies both zips into the first host's home directory, and returns their names.
+pub(crate) fn download_zips(lab: &Lab) -> anyhow::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for zip in zips(lab)? {
+        let name = zip.file_name().context("a zip has a name")?.display().to_string();
+        put(lab, 1, &name, &fs::read(zip)?)?;
+        names.push(name);
+    }
+    Ok(names)
+}
+
 /// Every process of the database, by node.
 pub(crate) fn nodes(lab: &Lab) -> anyhow::Result<BTreeMap<String, i32>> {
     let of = |alias: &str| lab.node(alias)?.pid().with_context(|| format!("`{alias}` is down"));
@@ -205,10 +223,7 @@ async fn follow_the_first_page(lab: &Lab, tarball: &Path) -> anyhow::Result<()> 
     }
 
     // The desk is the first host; nobody has put a package where agents look.
-    for version in [FROM, TO] {
-        let zip = Release::find(version).context("the version is modelled")?.zip_name();
-        put(lab, 1, &zip, &fs::read(lab.paths().packages(&lab.host(1)?.name).join(&zip))?)?;
-    }
+    download_zips(lab)?;
     let said = lab.run_interactive(lab.host(1)?, add, &[], LINE_LIMIT).await?;
     ensure!(said.contains("3 of 3"), "every host has it: {said}");
     wait::until("a rollout to be possible", NOTICE_LIMIT, || async {

@@ -18,9 +18,10 @@ use lab_harness::{
     suite::{self, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO, print_line},
     wait,
 };
-use standin::package::Release;
 
-use crate::installation::first_hour::{has_new_servers, put, token, typed, wait_connected, works};
+use crate::installation::first_hour::{
+    download_zips, has_new_servers, put, token, typed, wait_connected, works,
+};
 
 const HOSTS: [&str; 4] = ["host43", "host44", "host45", "host46"];
 
@@ -82,9 +83,7 @@ async fn set_up(lab: &Lab) -> anyhow::Result<String> {
 }
 
 async fn add_package(lab: &Lab) -> anyhow::Result<()> {
-    for version in [FROM, TO] {
-        let zip = Release::find(version).context("the version is modelled")?.zip_name();
-        put(lab, 1, &zip, &fs::read(lab.paths().packages(HOSTS[0]).join(&zip))?)?;
+    for zip in download_zips(lab)? {
         works(lab, 1, &format!("grayfin package add {zip}"), "").await?;
     }
     Ok(())

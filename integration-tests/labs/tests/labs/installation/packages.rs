@@ -46,7 +46,7 @@ pub(crate) async fn tell(lab: &Lab) -> anyhow::Result<PathBuf> {
     Ok(heard)
 }
 
-/// Takes every package away from the hosts; returns the one of the target, as if it had just been downloaded.
+/// Takes the target's package away from the hosts, and returns it as if it had just been downloaded.
 fn downloaded(lab: &Lab, desk: &tempfile::TempDir) -> anyhow::Result<String> {
     let name = Release::find(TO).context("the target is modelled")?.zip_name();
     let zip = desk.path().join(&name);
@@ -55,7 +55,7 @@ fn downloaded(lab: &Lab, desk: &tempfile::TempDir) -> anyhow::Result<String> {
         if !zip.exists() {
             fs::copy(folder.join(&name), &zip)?;
         }
-        fs::remove_dir_all(folder)?;
+        fs::remove_file(folder.join(&name))?;
     }
     Ok(zip.display().to_string())
 }

@@ -5,13 +5,13 @@
 
 use std::fs;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use lab_harness::ddb::{PASSWORD, USER};
 use lab_harness::suite::{self, CANARY, NOTICE_LIMIT, ROLLOUT_LIMIT, TO, options};
 use lab_harness::{Lab, Options, Target, wait};
-use standin::{config::Role, package::Release};
+use standin::config::Role;
 
-use crate::installation::first_hour::{has_new_servers, put, token, wait_connected, works};
+use crate::installation::first_hour::{has_new_servers, put, token, wait_connected, works, zips};
 
 /// Starts the nodes of a host again, as services for which `mount` was done and for nobody else.
 async fn start_with_own_mounts(lab: &Lab, number: u8, mount: &str) -> anyhow::Result<()> {
@@ -62,10 +62,7 @@ async fn nodes_with_mounts_of_their_own_are_found_and_upgraded() {
         }
         wait_connected(lab, &["host43", "host44", "host45"]).await?;
 
-        let desk = lab.host(1)?;
-        for version in [suite::FROM, TO] {
-            let zip = Release::find(version).context("the version is modelled")?.zip_name();
-            let zip = lab.paths().packages(&desk.name).join(zip);
+        for zip in zips(lab)? {
             works(lab, 1, &format!("grayfin package add {}", zip.display()), "").await?;
         }
         wait::until("a rollout to be possible", NOTICE_LIMIT, || async {
@@ -74,7 +71,7 @@ async fn nodes_with_mounts_of_their_own_are_found_and_upgraded() {
         })
         .await?;
         let start = format!("grayfin rollout start --to {TO} --yes --watch --soak 2s");
-        let said = lab.run_interactive(desk, &start, &[], ROLLOUT_LIMIT).await?;
+        let said = lab.run_interactive(lab.host(1)?, &start, &[], ROLLOUT_LIMIT).await?;
         ensure!(said.contains(&format!("trade to {TO}: done")), "{said}");
         Ok(())
     })

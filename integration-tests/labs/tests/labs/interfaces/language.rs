@@ -3,14 +3,13 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use lab_harness::ddb::{PASSWORD, USER};
 use lab_harness::suite::{self, FROM, NOTICE_LIMIT, TO, print_line};
 use lab_harness::{Lab, Options, wait};
-use standin::package::Release;
 use standin::{config::Role, faults::Kind};
 
-use crate::installation::first_hour::{has_new_servers, token, works};
+use crate::installation::first_hour::{has_new_servers, token, works, zips};
 
 const LINE_LIMIT: Duration = Duration::from_secs(300);
 
@@ -52,9 +51,9 @@ async fn a_chinese_terminal_is_spoken_to_in_chinese_from_setup_to_the_end() {
             }
             shows(lab, host, &format!("grayfin-agent join {address}"), &answers, "已接入").await?;
         }
-        let zip = Release::find(TO).context("the target is modelled")?.zip_name();
-        let zip = lab.paths().packages(&lab.host(1)?.name).join(zip);
-        shows(lab, 1, &format!("grayfin package add {}", zip.display()), &[], "已添加").await?;
+        for zip in zips(lab)? {
+            shows(lab, 1, &format!("grayfin package add {}", zip.display()), &[], "已添加").await?;
+        }
         wait::until("a rollout to be possible", NOTICE_LIMIT, || async {
             works(lab, 1, &format!("grayfin preflight --to {TO}"), "")
                 .await

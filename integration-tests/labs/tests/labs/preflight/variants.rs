@@ -35,6 +35,7 @@ async fn a_jit_build_takes_no_plain_package_and_the_traps_of_the_path_are_named(
     let version = INSTALLED.to_owned();
     let options = Options { version, hosts: 4, zones: true, ..Options::default() };
     suite::in_lab(&options, async |lab| {
+        put_package(lab, INSTALLED).await?;
         put_package(lab, JIT).await?;
         lab.wait_ready(JIT, &MORE).await?;
         let names = ["host43", "host44", "host45", "JIT"];
