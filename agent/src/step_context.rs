@@ -180,10 +180,14 @@ pub struct Context {
     job_waits: Arc<parking_lot::Mutex<JobWaits>>,
 }
 
-/// The batch jobs for which a step has waited so far, before any of its stops.
+/// How long a host has waited for batch jobs before its stops.
 #[derive(Debug, Default)]
 pub(crate) struct JobWaits {
+    /// Since `quiesce` began.
     pub(crate) total: Duration,
+    /// The part of it that an earlier step has reported.
+    pub(crate) reported: Duration,
+    /// The jobs that no step has reported yet.
     pub(crate) jobs: Vec<String>,
 }
 

@@ -6,19 +6,20 @@ use std::{collections::BTreeMap, path::Path};
 use grayfin_types::{Code, host::Problem};
 
 use crate::{
-    checks::stop_script::PROFILES,
+    checks::stop_script::{PROFILES, SCRIPT_BYTES_MAX},
     files,
     host::RunningNode,
     process::units::UnitDefinition,
-    shell::{self, SHELLS, SUM, ShellCommand, Word, file_name},
+    shell::{self, SHELLS, SUM, ShellCommand, Word, file_name, is_inline_option},
 };
-
-const SCRIPT_BYTES_MAX: u64 = 1 << 20;
 
 /// How many scripts may run each other.
 const DEPTH_MAX: usize = 4;
 
 const SIGNALLERS: [&str; 3] = ["kill", "killall", "pkill"];
+
+/// A script may also start a node of the cluster, in a branch that its stop does not take.
+const NODE_MODES: [&str; 4] = ["agent", "computenode", "controller", "datanode"];
 
 /// Commands that find processes, wait for them, or keep the script's own books.
 const HOUSEKEEPING: [&str; 48] = [
@@ -58,11 +59,6 @@ fn find_other_program(unit: &UnitDefinition) -> Option<String> {
     })
 }
 
-/// Whether a shell's script follows this word.
-fn is_inline_option(word: &str) -> bool {
-    matches!(word, "-c" | "-lc" | "-ec")
-}
-
 /// Relative names are searched in `dirs`.
 fn find_in_script(text: &str, dirs: &[&Path], depth: usize) -> Option<String> {
     let script = shell::parse_script(text);
@@ -92,8 +88,10 @@ fn find_in_command(command: &ShellCommand, dirs: &[&Path], depth: usize) -> Opti
 
     // A launcher's arguments name the program.
     let programs = words.iter().take(if is_shell || name == "xargs" { words.len() } else { 1 });
-    let signals = programs.clone().any(|it| SIGNALLERS.contains(&file_name(it)));
-    let starts_node = words.iter().any(|it| it == "-mode");
+    // The arguments of a shell's script name none.
+    let signals = !is_shell && programs.clone().any(|it| SIGNALLERS.contains(&file_name(it)));
+    let starts_node = words.windows(2).any(|it| matches!(it, [option, mode] if option == "-mode" && NODE_MODES.contains(&mode.as_str())))
+        && !words.iter().any(|it| it == "-run");
     // The commands of such a script are listed after the shell's.
     let has_inline_script = is_shell && words.iter().any(|it| is_inline_option(it));
     if signals || starts_node || has_inline_script || HOUSEKEEPING.contains(&name) {
@@ -165,6 +163,10 @@ esac
             ("/bin/bash -c source save.sh ; kill $MAINPID", Some("dolphindb")),
             ("/bin/sh save.sh", Some("dolphindb")),
             ("/bin/sh -c pkill dolphindb ; /usr/bin/python3 save.py", Some("python3")),
+            ("/usr/bin/python3 save.py -mode full", Some("python3")),
+            ("/ddb/dolphindb -mode single -run save.dos", Some("dolphindb")),
+            ("/bin/sh save.sh kill", Some("dolphindb")),
+            ("/bin/sh -xc pkill dolphindb", None),
             ("/bin/sh missing.sh", Some("sh")),
             ("/bin/sh loop.sh", Some("sh")),
         ] {

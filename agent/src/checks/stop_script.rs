@@ -47,7 +47,7 @@ pub(super) fn check_stop_script(
 // analyzed this way is not used.
 
 /// The size limit for a stop script.
-const SCRIPT_BYTES_MAX: u64 = 1 << 20;
+pub(super) const SCRIPT_BYTES_MAX: u64 = 1 << 20;
 
 /// The remedy that works for any script.
 const REMEDY: &str = "write `stop = \"signal\"` into agent.toml, which ends exactly the processes \

@@ -7,6 +7,7 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
+use grayfin_agent_core::entries::BACKUP_TAKEN;
 use grayfin_agent_core::host_sequence::Phase;
 use grayfin_proto::{client::error_chain, command_line};
 use grayfin_types::{
@@ -189,16 +190,16 @@ fn restore(args: &RestoreArgs) -> Result<(), CliError> {
         let state =
             ledger::peek(&settings.state_dir).map_err(|e| CliError::refused(e.code(), &e))?;
         let lock = state.lock.filter(|lock| lock.cluster == installation.cluster);
+        // The undo of the backup lets nodes start, and empties this journal.
+        let taken = lock.as_ref().filter(|it| !it.first_start);
+        let taken = taken.and_then(|it| it.journal(Step::Backup, BACKUP_TAKEN).last());
         let ctx = RestoreContext {
             disk: &RealDisk,
             control: &control,
             installation: &installation,
             lock: lock.as_ref().map(|lock| lock.token),
-            // The undo of the backup lets nodes start.
-            is_backup_current: lock
-                .as_ref()
-                .is_some_and(|it| it.has_begun(Step::Backup) && !it.first_start),
-            at_work: lock.is_some_and(|lock| !matches!(lock.phase, Phase::Ended(_))),
+            current_backup: taken.and_then(|it| it.get("name")?.as_str()),
+            at_work: lock.as_ref().is_some_and(|lock| !matches!(lock.phase, Phase::Ended(_))),
             open: &open,
         };
         restore_in_place(&ctx, &args.name, &args.parts).map_err(|error| CliError {

@@ -240,7 +240,7 @@ fn log_prefix(line: &str) -> &str {
 
 /// Truncates a line where a secret may begin. The rest may be useful, but the end of a secret
 /// cannot be detected.
-pub fn redact_secrets(line: &str) -> String {
+pub(crate) fn redact_secrets(line: &str) -> String {
     // ASCII lowercasing keeps all byte offsets, so they are valid in `line` too.
     let lower = line.to_ascii_lowercase();
     let secret_start =
@@ -276,7 +276,12 @@ fn text_arguments_start(line: &str) -> Option<usize> {
     let has_text = |start: &usize| {
         let (before, arguments) = line.split_at_checked(*start).unwrap_or_default();
         let is_call = before.chars().rev().nth(1).is_some_and(|it| it.is_ascii_alphanumeric());
-        is_call && arguments.split(')').next().is_some_and(|it| it.contains(['"', '\'', '`']))
+        let mut depth = 1_i32;
+        let mut inside = arguments.chars().take_while(|letter| {
+            depth += i32::from(*letter == '(') - i32::from(*letter == ')');
+            depth > 0
+        });
+        is_call && inside.any(|it| matches!(it, '"' | '\'' | '`'))
     };
     line.match_indices(['(', '{']).map(|(index, _)| index + 1).find(has_text)
 }

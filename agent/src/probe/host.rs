@@ -435,7 +435,7 @@ impl Prober {
         let running: Vec<(NodeSpec, ProcessIdentity)> = topology
             .local_nodes
             .iter()
-            .filter(|spec| spec.role != NodeRole::DdbAgent)
+            .filter(|spec| spec.role.is_member())
             .filter_map(|spec| {
                 Some((spec.clone(), local.processes.for_node(spec)?.identity.clone()))
             })
@@ -508,9 +508,8 @@ impl Prober {
             return problems;
         }
 
-        let is_running = |spec: &NodeSpec| {
-            spec.role != NodeRole::DdbAgent && local.processes.for_node(spec).is_some()
-        };
+        let is_running =
+            |spec: &NodeSpec| spec.role.is_member() && local.processes.for_node(spec).is_some();
         // If no node runs, no rollout can start anyway, and other facts show that.
         let results = if topology.local_nodes.iter().any(is_running) {
             let queries =

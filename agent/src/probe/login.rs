@@ -13,7 +13,7 @@ impl Prober {
             let confirmation = tokio::spawn(async move {
                 let _guard = prober.0.login_lock.lock().await;
                 let mut nodes = prober.nodes().await;
-                nodes.retain(|it| it.role != NodeRole::DdbAgent);
+                nodes.retain(|it| it.role.is_member());
                 // Controllers come last, because a follower may accept no logins at all.
                 nodes.sort_by_key(|it| it.role == NodeRole::Controller);
                 prober.0.pool.confirm_refusal(&nodes, prober.0.options.probe).await;

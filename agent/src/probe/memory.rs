@@ -223,12 +223,7 @@ impl ObjectCollector<'_> {
 
         let rows = |name: &str| Some(Unpersisted::from_rows(row_counts.get(name).copied()));
         match shared {
-            Ok(shared) => {
-                let mut tables = shared_objects(shared, "TABLE");
-                tables.retain(|name| !streams.contains(name));
-                self.add_holding("shared_table", tables, rows);
-                self.add_holding("shared_dict", shared_objects(shared, "DICTIONARY"), rows);
-            }
+            Ok(shared) => self.add_shared(shared, &streams, rows),
             Err(why) => {
                 self.add_gap("shared_table", why.clone());
                 self.add_gap("shared_dict", why);
@@ -255,9 +250,20 @@ impl ObjectCollector<'_> {
         let shared = as_table(&OBJS, &response)?;
         let row_counts = count_rows(shared, "rows");
         let rows = |name: &str| Some(Unpersisted::from_rows(row_counts.get(name).copied()));
-        self.add_holding("shared_table", shared_objects(shared, "TABLE"), rows);
-        self.add_holding("shared_dict", shared_objects(shared, "DICTIONARY"), rows);
+        self.add_shared(shared, &[], rows);
         Ok(())
+    }
+
+    fn add_shared(
+        &mut self,
+        shared: &Table,
+        streams: &[String],
+        rows: impl Fn(&str) -> Option<Unpersisted> + Copy,
+    ) {
+        let mut tables = shared_objects(shared, "TABLE");
+        tables.retain(|name| !streams.contains(name));
+        self.add_holding("shared_table", tables, rows);
+        self.add_holding("shared_dict", shared_objects(shared, "DICTIONARY"), rows);
     }
 
     async fn query_subscriptions(&mut self) -> Result<(), String> {

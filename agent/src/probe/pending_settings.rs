@@ -31,7 +31,8 @@ use crate::{
     process::{self, installation::option_value},
 };
 
-/// How many settings a host reports. Those that change an identity come first.
+/// How many settings a host reports. Those that change an identity come first, then one of each
+/// key, for the release notes.
 const REPORTED_MAX: usize = 200;
 
 /// What the configuration of the next start means for the running nodes.
@@ -196,7 +197,8 @@ fn compare_all(
         }
     }
 
-    pending.sort_by_key(|it| !it.changes_identity);
+    let mut keys = BTreeSet::new();
+    pending.sort_by_cached_key(|it| (!it.changes_identity, !keys.insert(it.key.clone())));
     pending.truncate(REPORTED_MAX);
     NextConfig { pending: Observed::Known(pending), ..config }
 }

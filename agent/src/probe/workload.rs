@@ -11,7 +11,6 @@ use grayfin_types::{
     host::{
         HostFacts, MemoryObject, NodeFacts, NodeSpec, ProcessState, Unpersisted, WorkloadFacts,
     },
-    ids::NodeRole,
     reason::Observed,
     subscriptions::{
         Flow, FlowTracker, SubscriptionCounters, SubscriptionHealth, SubscriptionStatus,
@@ -229,7 +228,7 @@ impl Prober {
     /// Returns what to ask each ready node now, and schedules its next turn. Forgets the workload
     /// of a node whose process has changed.
     fn take_due_queries(&self, facts: &HostFacts, full: bool) -> Vec<DueWorkloadQueries> {
-        let members = || facts.nodes.iter().filter(|node| node.spec.role != NodeRole::DdbAgent);
+        let members = || facts.nodes.iter().filter(|node| node.spec.role.is_member());
         let is_up = |node: &NodeFacts| node.ready == Observed::Known(true);
         let is_host_down = facts.agent_status.open_lock.is_some() && !members().all(is_up);
 
@@ -319,7 +318,7 @@ impl Prober {
     fn cached_workload(&self, facts: &HostFacts) -> WorkloadFacts {
         let workloads = self.0.workloads.lock();
         let mut result = WorkloadFacts::default();
-        for node in facts.nodes.iter().filter(|node| node.spec.role != NodeRole::DdbAgent) {
+        for node in facts.nodes.iter().filter(|node| node.spec.role.is_member()) {
             let alias = &node.spec.alias;
             let workload = workloads.get(alias);
             let sample = workload.filter(|it| it.last_sample.elapsed() < SLOW);

@@ -149,6 +149,8 @@ pub enum Error {
     },
     #[error("it is unknown which processes run: {0}")]
     Unknown(String),
+    #[error("more than {0} units depend on the units of the nodes")]
+    TooManyUnits(usize),
 }
 
 impl Error {
@@ -164,7 +166,7 @@ impl Error {
     /// The error code, which has its own documentation page.
     pub const fn code(&self) -> Code {
         match self {
-            Self::Io { .. } | Self::Unknown(_) => Code::FactUnknown,
+            Self::Io { .. } | Self::Unknown(_) | Self::TooManyUnits(_) => Code::FactUnknown,
             Self::NotTheSame { .. } | Self::Signal { .. } => Code::StopFailed,
             Self::Run { .. } | Self::Failed { .. } | Self::NotEmptied { .. } => Code::ScriptFailed,
             Self::Timeout { .. } => Code::StepTimeout,

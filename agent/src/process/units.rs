@@ -381,9 +381,10 @@ impl Systemctl {
         let mut root_ids = Vec::new();
         let mut index = 0;
         // Search breadth first. The queue begins with `units`, the roots.
-        while index < FOLLOWED_UNITS_MAX
-            && let Some(unit) = queue.get(index).cloned()
-        {
+        while let Some(unit) = queue.get(index).cloned() {
+            if index == FOLLOWED_UNITS_MAX {
+                return Err(Error::TooManyUnits(FOLLOWED_UNITS_MAX));
+            }
             let text = self.call(&["show", DEPS_QUERY, "--", &unit]).await?;
             let is_active = shown_values(&text, "ActiveState").any(|state| state == "active");
             let is_root = index < units.len();

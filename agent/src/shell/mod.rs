@@ -150,6 +150,11 @@ impl Word {
     }
 }
 
+/// Whether a shell's script follows this word.
+pub(crate) fn is_inline_option(word: &str) -> bool {
+    word == "--command" || word.starts_with('-') && !word.starts_with("--") && word.ends_with('c')
+}
+
 impl ShellCommand {
     /// The program with its arguments, without leading reserved words, variable assignments and
     /// wrappers.
@@ -171,12 +176,7 @@ impl ShellCommand {
     /// The script that it passes to another shell with `-c`.
     fn inline_script(&self) -> Option<String> {
         self.name().filter(|name| SHELLS.contains(&&**name))?;
-        let is_option = |word: &Word| {
-            let text = word.literal_prefix();
-            text == "--command"
-                || text.starts_with('-') && !text.starts_with("--") && text.ends_with('c')
-        };
-        let index = self.words.iter().position(is_option)?;
+        let index = self.words.iter().position(|it| is_inline_option(it.literal_prefix()))?;
         self.words.get(index + 1).map(Word::render)
     }
 

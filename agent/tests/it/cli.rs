@@ -167,6 +167,10 @@ async fn the_host_agent_connects_takes_its_locks_and_exits_when_told_to() {
 /// Opens a lock in a site's ledger whose sequence has failed at a step: the host agent rests. Each
 /// undo fails, unless it is `undone`.
 fn open_lock(site: &AgentDir, token: Token, failing: Step, undone: bool) {
+    open_lock_with_backup(site, token, failing, undone, "b1");
+}
+
+fn open_lock_with_backup(site: &AgentDir, token: Token, failing: Step, undone: bool, name: &str) {
     std::fs::create_dir(site.path().join("state")).unwrap();
     let ledger = Ledger::open(&site.path().join("state"), &HOST.parse().unwrap()).unwrap();
     let (group, boot_id) = ("g".to_owned(), "b".to_owned());
@@ -197,6 +201,10 @@ fn open_lock(site: &AgentDir, token: Token, failing: Step, undone: bool) {
             }
             NextAction::Run { intents, step, .. } => {
                 intents.into_iter().for_each(write);
+                if step == Step::Backup {
+                    let value = serde_json::json!({ "name": name, "digest": "", "bytes": 3 });
+                    write(Event::Journal { step, key: BACKUP_TAKEN.to_owned(), value });
+                }
                 outcome = Some(ActionOutcome::Ran(step, result(step, step != failing)));
             }
             NextAction::Undo { intent, step, .. } => {
@@ -266,14 +274,15 @@ fn back_up(site: &AgentDir) -> std::path::PathBuf {
 
 #[test]
 fn metadata_on_which_a_node_has_run_since_are_not_restored_in_place() {
-    for (case, token, failing, undone) in [
-        ("an earlier lock's backup", 6, Step::Upgrade, false),
-        ("the new version has run", 5, Step::Join, false),
-        ("the old version has run again", 5, Step::Upgrade, true),
+    for (case, token, failing, undone, newest_backup) in [
+        ("an earlier lock's backup", 6, Step::Upgrade, false, "b1"),
+        ("the new version has run", 5, Step::Join, false, "b1"),
+        ("the old version has run again", 5, Step::Upgrade, true, "b1"),
+        ("the backup before a retry", 5, Step::Upgrade, false, "b2"),
     ] {
         let (site, config) = site();
         let log = back_up(&site);
-        open_lock(&site, Token(token), failing, undone);
+        open_lock_with_backup(&site, Token(token), failing, undone, newest_backup);
         std::fs::write(&log, "newer").unwrap();
 
         let output = run(&mut program(), &["backup", "restore", "b1", "--in-place"], &config);

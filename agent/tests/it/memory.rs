@@ -177,6 +177,53 @@ async fn a_job_that_reaches_the_controller_after_the_first_stop_keeps_it_running
 }
 
 #[tokio::test]
+async fn a_table_that_reaches_the_controller_after_the_first_stop_keeps_it_running() {
+    let late = MemoryObject { node: "ctl43".parse().unwrap(), ..table("late") };
+    let host = guarded(&[&[], &[], &[late]]).await;
+    quiesce(&host).await.unwrap();
+    let error = host.run(Step::Stop).await.unwrap_err();
+    assert_eq!((error.code, host.count()), (Code::MemoryLoss, 1), "{error}");
+}
+
+/// The host agent may have ended in `quiesce`, which then counts as done on a controller's host.
+#[tokio::test]
+async fn a_stop_without_a_recorded_list_still_waits_for_jobs() {
+    let mut host = guarded(&[&[job("import")]]).await;
+    host.policy.job_wait_ms = 500;
+    let error = host.steps.execute(Step::Stop, &host.context(Step::Stop)).await.unwrap_err();
+    assert_eq!((error.code, host.count()), (Code::MemoryLoss, 3), "{error}");
+}
+
+#[tokio::test]
+async fn both_stops_share_the_five_waits_and_a_retry_gets_new_ones() {
+    let young = |node: &str, number| {
+        let node = node.parse().unwrap();
+        vec![MemoryObject { node, age_ms: Some(1), ..job(&format!("bars{number}")) }]
+    };
+    // Each list takes a second, or longer on a busy machine, and the five waits are five seconds.
+    let lists = |node: &str, count| (0..count).map(|it| young(node, it)).chain([vec![]]).collect();
+    let mut host = guarded(&[&[]]).await;
+    host.policy.job_wait_ms = 1_000;
+    let ctx = host.context(Step::Quiesce);
+    let execute = async |step| {
+        let limit = Duration::from_secs(60);
+        let ctx = ctx.for_step(step, Direction::Forward, limit, Canceller::default());
+        host.steps.execute(step, &ctx).await.map(drop).map_err(|error| error.code)
+    };
+
+    host.fake.set(|inner| inner.next_memory = lists("node43", 60));
+    assert_eq!(execute(Step::Quiesce).await, Err(Code::JobsOverlap));
+    host.undo_from(Step::Quiesce).await;
+
+    host.fake
+        .set(|inner| (inner.memory, inner.next_memory) = (young("node43", 9), lists("node43", 1)));
+    assert_eq!(execute(Step::Quiesce).await, Ok(()));
+    host.fake
+        .set(|inner| (inner.memory, inner.next_memory) = (young("ctl43", 9), lists("ctl43", 3)));
+    assert_eq!(execute(Step::Stop).await, Err(Code::JobsOverlap));
+}
+
+#[tokio::test]
 async fn an_old_job_that_the_operator_expects_back_is_compared() {
     let mut host = guarded(&[&[job("collect20270103")]]).await;
     host.adjust_plan = |plan| plan.expected_jobs = vec![job("collect20270103").loss_name()];

@@ -363,7 +363,7 @@ async fn restore_at_each_operation(site: &PowerLossHost, held: bool) {
             installation,
             lock,
             at_work,
-            is_backup_current: true,
+            current_backup: Some(&name),
             open,
         };
         restore_in_place(&how, &name, parts).map_err(|e| e.code)

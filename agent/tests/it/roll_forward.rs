@@ -96,7 +96,7 @@ async fn with_its_metadata_restored_a_host_goes_back_after_all() {
         installation: &host.installation,
         lock: Some(host.token),
         at_work: false,
-        is_backup_current: true,
+        current_backup: Some(&name),
         open: &|store, name| store.open(name),
     };
     restore_in_place(&how, &name, &[]).unwrap();

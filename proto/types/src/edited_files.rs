@@ -181,7 +181,7 @@ impl EditPlan {
     /// Whether a file may differ only because the vendor has changed it.
     pub fn has_doubtful_conflicts(&self) -> bool {
         let without_base = self.hosts.values().filter(|it| it.base.is_none());
-        without_base.flat_map(|it| it.files.values()).any(|kind| kind.needs_choice())
+        without_base.flat_map(|it| it.files.values()).any(|kind| *kind == EditKind::Conflict)
     }
 
     /// The edits that a host loses.

@@ -170,6 +170,13 @@ pub enum NodeRole {
     ComputeNode,
 }
 
+impl NodeRole {
+    /// Whether it has accounts, jobs and objects in memory. A DolphinDB agent has none.
+    pub const fn is_member(self) -> bool {
+        !matches!(self, Self::DdbAgent)
+    }
+}
+
 impl fmt::Display for NodeRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

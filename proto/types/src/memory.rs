@@ -147,7 +147,9 @@ pub const fn is_shared_kind(kind: &ObjectKind) -> bool {
 pub fn describe_objects(names: impl IntoIterator<Item: AsRef<str>>) -> String {
     let names = Vec::from_iter(names);
     let names = BTreeSet::from_iter(names.iter().map(AsRef::as_ref));
-    if names.len() <= UNGROUPED_MAX {
+    let objects = BTreeSet::from_iter(names.iter().map(|it| it.split_once('/').map(|it| it.1)));
+    let is_same_everywhere = objects.len() == 1 && names.len() > 2;
+    if names.len() <= UNGROUPED_MAX && !is_same_everywhere {
         return quoted(&join_names(names));
     }
 

@@ -570,7 +570,7 @@ impl Plan {
         if self.kind().is_turn() && step == Step::Join {
             return self.policy.recover_timeout_ms;
         }
-        // A host waits once for queries, and in both steps for batch jobs.
+        // A host waits once for queries, and in either step for batch jobs.
         let waits = match (step, direction.is_undo()) {
             (Step::Quiesce, false) => JOB_WAITS_MAX + 1,
             (Step::Stop, false) => JOB_WAITS_MAX,

@@ -190,7 +190,8 @@ impl PlanRequest {
             "--edited-files",
             edited_files.filter(|_| restart.is_none()).map(EditChoice::name),
         );
-        command.option("--expect-back", expect_back);
+        // Whether a script submits a job again is for the operator to say, each time.
+        command.option("--expect-back", expect_back.iter().filter(|it| !is_job_name(it)));
         command.option("--accept-loss", accept_losses);
         let overrides = overrides.iter().map(|(check, reason)| format!("{check}={reason}"));
         command.option("--override", overrides);
@@ -214,8 +215,8 @@ impl Plan {
         request
     }
 
-    /// This plan's request. It has no `--first`, as that host may be done, and no `--accept-proof`,
-    /// which is needed only once.
+    /// This plan's request. It has no `--first`, as that host may be done, no `--accept-proof`,
+    /// which is needed only once, and no job that was expected back.
     pub fn to_request(&self) -> PlanRequest {
         let RequestedOptions { mode, soak_ms, recovery, allow_kill, accept_compat_risk } =
             self.requested.clone().unwrap_or_else(|| self.inferred_options());
@@ -234,7 +235,7 @@ impl Plan {
             accept_compat_risk,
             overrides: self.overrides.iter().map(to_pair).collect(),
             accept_losses: self.loss_consents(),
-            expect_back: digest.chain(&self.expected_jobs).cloned().collect(),
+            expect_back: digest.cloned().collect(),
             edited_files: self.edits.as_ref().and_then(|it| it.choice),
             canary: self.canary.clone(),
             soak_ms,

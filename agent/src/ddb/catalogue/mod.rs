@@ -70,7 +70,7 @@ impl CallTarget {
     pub const fn includes(self, role: NodeRole) -> bool {
         match self {
             Self::Every => true,
-            Self::Members => !matches!(role, NodeRole::DdbAgent),
+            Self::Members => role.is_member(),
             Self::Controllers | Self::Leader => matches!(role, NodeRole::Controller),
             Self::Workers => matches!(role, NodeRole::DataNode | NodeRole::ComputeNode),
             Self::DataNodes => matches!(role, NodeRole::DataNode),

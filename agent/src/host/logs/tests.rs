@@ -93,6 +93,7 @@ fn no_argument_of_a_failed_statement_is_quoted() {
     for (line, shown) in [
         (r#"startFeed("plant", "Hunter2xy") => No such plugin."#, "No such plugin."),
         (r#"x = f(1, "a> :Hunter2xy => b") => g(x) => No such plugin."#, "No such plugin."),
+        (r#"Syntax Error: f(h, int(p), "Hunter2xy""#, "Syntax Error: f( (the rest is hidden)"),
         (
             r#"Syntax Error: mqtt::subscribe(h, 1883, "Hunter2xy"#,
             "Syntax Error: mqtt::subscribe( (the rest is hidden)",

@@ -34,11 +34,12 @@ pub(in crate::steps) enum LastCheck {
 }
 
 /// Waits for the host's jobs once it is out of service. Those that run now are awaited even if
-/// short jobs may be ended.
+/// short jobs may be ended. Each attempt of `quiesce` has the whole time limit.
 pub(in crate::steps) async fn wait_for_jobs(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<(), StepError> {
+    *ctx.job_waits() = JobWaits::default();
     if !is_before_first_stop(host, ctx).await? || is_memory_overridden(ctx) {
         return Ok(());
     }
@@ -121,7 +122,7 @@ async fn wait_until_idle(
     Ok(())
 }
 
-/// How long a step may wait for jobs in all, as far as that leaves it time for the stop.
+/// How long a host may wait for jobs in all, as far as that leaves the step time for the stop.
 fn total_limit(ctx: &Context) -> Duration {
     let in_all = |ms| Duration::from_millis(ms).saturating_mul(JOB_WAITS_MAX);
     let available = ctx.remaining().saturating_add(in_all(ctx.plan().extra_job_wait_ms())) / 2;
@@ -156,10 +157,12 @@ fn overlap_error(ctx: &Context, jobs: &[RunningJob], limit: Duration) -> StepErr
 
 /// Names the jobs for which the step has waited, and forgets them.
 pub(in crate::steps) fn take_job_waits(ctx: &Context) -> String {
-    let JobWaits { total, jobs } = std::mem::take(&mut *ctx.job_waits());
+    let JobWaits { total, reported, jobs } = &mut *ctx.job_waits();
+    let jobs = std::mem::take(jobs);
+    let waited = total.saturating_sub(std::mem::replace(reported, *total));
     if jobs.is_empty() {
         return String::new();
     }
-    let waited = format_duration(millis(total));
+    let waited = format_duration(millis(waited));
     format!("waited {waited} for these batch jobs: {}", format_names(&jobs))
 }

@@ -62,19 +62,14 @@ pub(in crate::steps) struct RunningJob {
 }
 
 /// Lists the jobs of the whole host, or of some of its nodes. Fails if a stop would lose rows
-/// without consent, and for the whole host also any other object.
+/// or another object without consent: an awaited job may have made them.
 pub(in crate::steps) async fn running_jobs(
     host: &HostSteps,
     ctx: &Context,
     only: Option<&[NodeAlias]>,
 ) -> Result<Vec<RunningJob>, StepError> {
     let inventory = list_memory(host, ctx, only).await?.unwrap_or_default();
-    if only.is_none() {
-        ensure_losses_accepted(ctx, &inventory)?;
-    } else if !is_memory_overridden(ctx) {
-        // An awaited job may have filled a table since the host's list.
-        ensure_row_loss_accepted(ctx, &inventory.objects)?;
-    }
+    ensure_losses_accepted(ctx, &inventory)?;
     Ok(jobs_at_risk(ctx, &inventory))
 }
 
@@ -217,33 +212,30 @@ pub(in crate::steps) async fn record_before_stop(
         ctx.append_journal(&MEMORY, &objects)?;
     }
 
-    let members = host.running_nodes(ctx, has_memory).await?;
+    let members = host.running_nodes(ctx, NodeRole::is_member).await?;
     let processes = Vec::from_iter(members.into_iter().filter_map(|node| node.process));
-    if listed_processes(ctx)? != processes {
+    if listed_processes(ctx)?.as_ref() != Some(&processes) {
         ctx.append_journal(&LISTED_PROCESSES, &processes)?;
     }
     Ok(jobs_at_risk(ctx, &listed))
 }
 
-const fn has_memory(role: NodeRole) -> bool {
-    !matches!(role, NodeRole::DdbAgent)
-}
-
-fn listed_processes(ctx: &Context) -> Result<Vec<ProcessIdentity>, StepError> {
-    Ok(ctx.read_journal(Step::Quiesce, &LISTED_PROCESSES)?.pop().unwrap_or_default())
+fn listed_processes(ctx: &Context) -> Result<Option<Vec<ProcessIdentity>>, StepError> {
+    Ok(ctx.read_journal(Step::Quiesce, &LISTED_PROCESSES)?.pop())
 }
 
 /// Those of `nodes` that have served without a break since the recorded list. One that a watchdog
-/// has started again is still loading, and could not be asked.
+/// has started again is still loading, and could not be asked. Without a list, each counts.
 pub(in crate::steps) async fn undisturbed_nodes(
     host: &HostSteps,
     ctx: &Context,
     nodes: &[NodeAlias],
 ) -> Result<Vec<NodeAlias>, StepError> {
     let listed = listed_processes(ctx)?;
+    let is_listed = |process: &_| listed.as_ref().is_none_or(|it| it.contains(process));
     let mut undisturbed = Vec::new();
-    for node in host.running_nodes(ctx, has_memory).await? {
-        if let Some(process) = node.process.filter(|it| listed.contains(it))
+    for node in host.running_nodes(ctx, NodeRole::is_member).await? {
+        if let Some(process) = node.process.filter(is_listed)
             && nodes.contains(&node.spec.alias)
             && !is_signalled(ctx, &process)?
         {
@@ -318,7 +310,7 @@ pub(in crate::steps) async fn is_before_first_stop(
     if ctx.captured(&DOWN)?.is_some() && recorded_list(ctx)?.is_some() {
         return Ok(false);
     }
-    let members = host.running_nodes(ctx, has_memory).await?;
+    let members = host.running_nodes(ctx, NodeRole::is_member).await?;
     for process in members.iter().filter_map(|node| node.process.as_ref()) {
         if is_signalled(ctx, process)? {
             return Ok(false);
@@ -346,7 +338,7 @@ fn ensure_objects_accepted(ctx: &Context, objects: &[MemoryObject]) -> Result<()
     let names = describe(&others);
     let commands = accept_commands(ctx, &others);
     let text = format!(
-        "a restart would lose what is only in memory, so nothing was stopped: {names}. Have \
+        "a restart would lose what is only in memory, so the stop was refused: {names}. Have \
          startup.dos create it, or remove it, then `grayfin rollout retry {}`. To accept the \
          loss: {commands}",
         ctx.input().rollout

@@ -81,8 +81,7 @@ pub(super) fn outlook(input: &GateInput<'_>, plan: &Plan) -> Vec<String> {
     };
     if !is_same_release(&previous, target) {
         return vec![format!(
-            "once {target} has started, Grayfin would not attempt a rollback to {previous}: more \
-             than the fourth number differs"
+            "no rollback to {previous} once {target} has started: only patches can be rolled back"
         )];
     }
 

@@ -643,11 +643,16 @@ fn describe_check(
     }
 }
 
+/// A loss of rows is never summarized away, because the printed start command accepts it.
+fn is_always_shown(reason: &Reason) -> bool {
+    reason.code == Code::RowsInMemory
+}
+
 /// Each distinct remedy of the reasons that [`summarize_reasons`] merges into one line.
 fn merged_remedies(reasons: &[Reason]) -> String {
     let Some(first) = reasons.first() else { return String::new() };
     let mut remedies: Vec<&str> = Vec::new();
-    for reason in reasons.iter().filter(|it| [first.code, Code::RowsInMemory].contains(&it.code)) {
+    for reason in reasons.iter().filter(|it| it.code == first.code || is_always_shown(it)) {
         if !remedies.iter().any(|listed| listed.ends_with(&reason.remedy)) {
             remedies.push(&reason.remedy);
         }
@@ -680,12 +685,12 @@ fn list_reasons(reasons: &[Reason]) -> String {
 }
 
 /// Writes the reasons of a check in one line: those like the first one, and how many others there
-/// are. A loss of rows is always written out, because the printed start command accepts it.
+/// are.
 fn summarize_reasons(reasons: &[Reason]) -> String {
     let Some(first) = reasons.first() else { return String::new() };
     let alike = Vec::from_iter(reasons.iter().filter(|reason| reason.evidence == first.evidence));
     let others = reasons.iter().filter(|reason| reason.evidence != first.evidence);
-    let (losses, others): (Vec<_>, Vec<_>) = others.partition(|it| it.code == Code::RowsInMemory);
+    let (losses, others): (Vec<_>, Vec<_>) = others.partition(|it| is_always_shown(it));
     let losses = String::from_iter(losses.iter().flat_map(|it| ["; ", &it.evidence]));
     let suffix = match others
         .iter()

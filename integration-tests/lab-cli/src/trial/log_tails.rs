@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use grayfin_agent::host::logs::redact_secrets;
-use grayfin_types::text::truncate_foreign;
+use grayfin_agent::{files::decode_lines, host::logs::quote};
 use walkdir::WalkDir;
 
 const LINES_KEPT: usize = 30;
@@ -36,11 +35,9 @@ impl LogTails {
             let fresh = bytes.get(previous..).filter(|_| is_appended).unwrap_or(&bytes);
 
             // A path that was cut in two could not be replaced any more.
-            let text =
-                String::from_utf8_lossy(fresh).replace(&*self.lab_dir.to_string_lossy(), "LAB");
+            let text = decode_lines(fresh).replace(&*self.lab_dir.to_string_lossy(), "LAB");
             let lines = text.lines().skip(text.lines().count().saturating_sub(LINES_KEPT));
-            let lines =
-                Vec::from_iter(lines.map(|it| truncate_foreign(&redact_secrets(it)).into_owned()));
+            let lines = Vec::from_iter(lines.map(quote));
             if !lines.is_empty() {
                 let name = path.strip_prefix(&self.lab_dir).unwrap_or(&path);
                 tails.push((name.display().to_string(), lines));

@@ -91,7 +91,7 @@ pub fn summary(risk: &Risk) -> Vec<Line> {
 }
 
 fn headline(risk: &Risk) -> Line {
-    let caveat = if risk.unconfirmed { " (unconfirmed for these versions)" } else { "" };
+    let caveat = if risk.unconfirmed { " (unconfirmed)" } else { "" };
     let may_block = risk.severity == Severity::Blocks && !risk.is_blocking();
     let label = if may_block { "MAY BLOCK" } else { severity_label(risk.severity) };
     Line::Labelled(label, [risk.what.as_str(), caveat].concat())

@@ -32,8 +32,8 @@ pub struct RestoreContext<'a> {
     pub lock: Option<Token>,
     /// The host agent is working under that lock now.
     pub at_work: bool,
-    /// By the ledger, no node has run since the backup of that lock.
-    pub is_backup_current: bool,
+    /// The name of that lock's backup, if by the ledger no node has run since.
+    pub current_backup: Option<&'a str>,
     /// Opens the backup, or refuses what may be somebody else's.
     pub open: &'a dyn Fn(&BackupStore<'_>, &str) -> Result<Backup, Error>,
 }
@@ -62,7 +62,7 @@ pub fn restore_in_place(
     let preconditions = RestorePreconditions { lock: ctx.lock, running: &running };
     let copies = preconditions.check(name).and_then(|token| {
         let backup = (ctx.open)(&store, name)?;
-        let is_current = backup.header.token == token && ctx.is_backup_current;
+        let is_current = backup.header.token == token && ctx.current_backup == Some(name);
         if !is_current && interrupted.as_ref().is_none_or(|it| it.backup != name) {
             let why = "nodes may have run on this host since that backup, and would then lose \
                        committed changes with its metadata. To read its files: `--to DIR`";

@@ -149,11 +149,11 @@ fn old_package_reason(input: &GateInput<'_>, plan: &EditPlan) -> Option<Reason> 
         plan.describe(|kind| kind == EditKind::VersionBound)
             .map(|files| format!("these differ too, and are always replaced: {files}")),
     );
+    evidence.extend(runtime_warning(plan));
     evidence.push(describe_backups(input));
     let remedy = "add that package: `grayfin package add FILE`. If you cannot get it, choose for \
-                  all hosts: `--edited-files keep` leaves the data files that differ, edited or \
-                  not, and `--edited-files replace` installs the vendor's. Both replace all \
-                  software";
+                  all hosts: `--edited-files keep` leaves the files that differ and can be kept, \
+                  edited or not, and `--edited-files replace` installs the vendor's";
     Some(Reason::new(Code::FilesEdited, input.cluster.as_str(), evidence.join("; "), remedy))
 }
 
@@ -171,7 +171,6 @@ fn choice_reason(input: &GateInput<'_>, plan: &EditPlan) -> Option<Reason> {
         }
     };
 
-    let has_runtime = plan.hosts.values().any(|it| it.files.contains_key(CPP_RUNTIME));
     let dates = plan.describe_date_conflicts();
     let evidence = [
         conflicts
@@ -185,20 +184,28 @@ fn choice_reason(input: &GateInput<'_>, plan: &EditPlan) -> Option<Reason> {
              installed version would tell"
                 .to_owned()
         }),
-        has_runtime.then(|| {
-            "the new version may not start with a libstdc++ that is older than its own".to_owned()
-        }),
+        runtime_warning(plan),
         Some(describe_backups(input)),
     ];
     let evidence = Vec::from_iter(evidence.into_iter().flatten()).join("; ");
     Some(Reason::new(Code::FilesEdited, input.cluster.as_str(), evidence, remedy))
 }
 
+fn runtime_warning(plan: &EditPlan) -> Option<String> {
+    plan.hosts.values().any(|it| it.files.contains_key(CPP_RUNTIME)).then(|| {
+        "the new version may not start with a libstdc++ that is older than its own".to_owned()
+    })
+}
+
+/// Names the backups' directory if all hosts have the same.
 fn describe_backups(input: &GateInput<'_>) -> String {
     let facts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
     let volumes = facts.flat_map(|it| &it.volumes).filter(|it| it.purpose == VolumePurpose::Backup);
-    let dirs = join_names(BTreeSet::from_iter(volumes.map(|it| &it.path)));
-    format!("your copies go into each host's backup, below `{dirs}`")
+    let dirs = BTreeSet::from_iter(volumes.map(|it| &it.path));
+    match dirs.first().filter(|_| dirs.len() == 1) {
+        Some(dir) => format!("your copies go into each host's backup, below `{dir}`"),
+        None => "your copies go into each host's backup".to_owned(),
+    }
 }
 
 /// Says what becomes of each edit, and what was not checked.

@@ -30,9 +30,14 @@ use crate::{
     },
 };
 
-fn add_object(facts: &mut HostFacts, kind: &str, name: &str) {
+/// Adds an object that no startup script mentions.
+pub(crate) fn add_object<'a>(
+    facts: &'a mut HostFacts,
+    kind: &str,
+    name: &str,
+) -> Option<&'a mut MemoryObject> {
     let node = facts.nodes.iter().find(|it| it.spec.role == NodeRole::DataNode).unwrap();
-    let Observed::Known(memory) = &mut facts.memory else { return };
+    let Observed::Known(memory) = &mut facts.memory else { return None };
     memory.push(MemoryObject {
         node: node.spec.alias.clone(),
         kind: kind.into(),
@@ -43,6 +48,7 @@ fn add_object(facts: &mut HostFacts, kind: &str, name: &str) {
         publisher_peers: Vec::new(),
         unpersisted: None,
     });
+    memory.last_mut()
 }
 
 /// Each node has 13 objects whose names its startup script computes.
@@ -52,7 +58,9 @@ pub(crate) fn with_feed(facts: &mut HostFacts) {
 }
 
 fn without_engine(facts: &mut HostFacts) {
-    (1..=12).for_each(|number| add_object(facts, "stream_table", &format!("ticks{number}")));
+    for number in 1..=12 {
+        add_object(facts, "stream_table", &format!("ticks{number}"));
+    }
 }
 
 pub(crate) fn with_manual_table(facts: &mut HostFacts) {
@@ -374,9 +382,7 @@ fn a_failed_host_is_described_with_the_objects_that_it_lacks() {
 }
 
 fn add_job(facts: &mut HostFacts, id: &str, age_ms: u64, is_in_script: bool) {
-    add_object(facts, "batch_job", id);
-    let Observed::Known(memory) = &mut facts.memory else { return };
-    let job = memory.last_mut().unwrap();
+    let Some(job) = add_object(facts, "batch_job", id) else { return };
     job.age_ms = Some(age_ms);
     job.survives_restart = is_in_script;
 }
@@ -411,9 +417,14 @@ fn only_the_operator_names_an_old_job_that_is_expected_back() {
     assert_eq!(response.preflight.unwrap().start_command, None);
 
     let expect_back = Vec::from_iter((1..=3).map(|it| format!("node{it}/batch_job/collect")));
-    let plan = world.start(&PlanRequest { expect_back, ..request(CANARY) }).plan.unwrap();
+    let request = PlanRequest { expect_back, ..request(CANARY) };
+    let plan = world.start(&request).plan.unwrap();
     assert!(plan.expected_back.is_none() && plan.accepted_losses.is_empty());
     assert!(plan.hosts.iter().all(|it| it.memory[0].survives_restart));
+
+    for command in [request.start_command(), plan.repeat_request(&world.id).start_command()] {
+        assert!(!command.contains("batch_job"), "{command}");
+    }
     world.finish(RolloutState::Succeeded);
 }
 

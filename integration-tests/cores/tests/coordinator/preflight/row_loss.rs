@@ -5,16 +5,14 @@ use grayfin_types::{
     Code,
     fleet::RolloutOptions,
     host::{HostFacts, MemoryObject, Unpersisted},
-    ids::NodeRole,
     plan::PlanRequest,
-    reason::Observed,
     rollout::{HostPhase, RolloutState},
     ways_out::{Consent, WayKind},
 };
 
 use crate::{
     new_version::serving::CANARY,
-    preflight::expected_back::{only_refusal, site, ways},
+    preflight::expected_back::{self, only_refusal, site, ways},
     repairs::{failures::FIX, halts::fail_join},
     support::{
         model::{NEW, cluster, host, version},
@@ -25,18 +23,9 @@ use crate::{
 
 /// Adds an object that the startup script creates.
 fn add_object(facts: &mut HostFacts, kind: &str, name: &str, contents: Unpersisted) {
-    let node = facts.nodes.iter().find(|it| it.spec.role == NodeRole::DataNode).unwrap();
-    let Observed::Known(memory) = &mut facts.memory else { return };
-    memory.push(MemoryObject {
-        node: node.spec.alias.clone(),
-        kind: kind.into(),
-        name: name.into(),
-        survives_restart: true,
-        user: None,
-        age_ms: None,
-        publisher_peers: Vec::new(),
-        unpersisted: Some(contents),
-    });
+    if let Some(object) = expected_back::add_object(facts, kind, name) {
+        (object.survives_restart, object.unpersisted) = (true, Some(contents));
+    }
 }
 
 fn with_rows(facts: &mut HostFacts) {

@@ -332,7 +332,7 @@ fn the_plan_of_an_upgrade_says_whether_it_would_be_attempted_and_upgraded_hosts_
         world.plan(&request).preflight.unwrap().notes.join("\n")
     };
     let mut world = World::new(3);
-    assert!(notes(&mut world, "2.00.9.4").contains("would not attempt a rollback"));
+    assert!(notes(&mut world, "2.00.9.4").contains("no rollback to"));
     assert!(notes(&mut world, NEW).ends_with("so add it now: `grayfin package add FILE`"));
     let package = PackageRecord { sha256: String::new(), bytes: 1, by: "ann".to_owned(), at_ms: 0 };
     world.state.packages.insert(format!("DolphinDB_Linux64_V{OLD}.zip"), package);
