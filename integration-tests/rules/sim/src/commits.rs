@@ -52,6 +52,9 @@ impl World {
             let drives = matches!(state, Some(RolloutState::Running | RolloutState::Paused));
             self.truth.expect("Commitment", drives, || format!("a permit while it is {state:?}"));
         }
+        if let Cmd::AllocateToken { host, .. } = cmd {
+            self.receive_rows(host);
+        }
         self.check_control(g, cmd, answer);
         self.check_turn_commit(g, cmd, answer);
         if *answer != Response::Done {
@@ -62,8 +65,11 @@ impl World {
                 self.check_grant(g, before, host, *token);
                 self.check_grant_clauses(g, rollout, host);
                 self.check_window_and_partners(g, rollout);
+                let run = self.groups[g].state.rollouts.get(rollout).and_then(|it| it.host(host));
+                if run.is_some_and(|it| it.retried_for_permit) {
+                    self.tally.record("host tried again after a missing permit");
+                }
             }
-            Cmd::AllocateToken { host, .. } => self.receive_rows(host),
             Cmd::AbandonToken { .. } if self.has_rows_on_locked_host(before) => {
                 self.tally.record("token abandoned while rows were only in memory");
             }
@@ -107,6 +113,7 @@ impl World {
             | Cmd::RecordLosses { .. }
             | Cmd::RecordFailure { .. }
             | Cmd::RecordPipelines { .. }
+            | Cmd::AllocateToken { .. }
             | Cmd::AbandonToken { .. }
             | Cmd::RecordPromise(_)
             | Cmd::OrderAnswered(_)
