@@ -386,7 +386,11 @@ impl Writer {
                 continue;
             }
 
-            match self.insert(lease, &batch, may_be_applied, insert_limit).await {
+            let result = self.insert(lease, &batch, may_be_applied, insert_limit).await;
+            if result.is_err() {
+                self.shared.state().probes.mark_failures_shared();
+            }
+            match result {
                 Ok(()) => refusals = 0,
                 Err(error) if error.is_server() => {
                     let part = self.parts.pick_fallback(batch.part);
@@ -431,8 +435,11 @@ impl Writer {
         self.shared.state().probe_ms = millis(limit);
         let outcome = match connect(&site, nodes, &alias, limit).await {
             Ok(mut lease) => {
+                let sent_at = Instant::now();
                 let result = self.insert(&mut lease, batch, false, limit).await;
-                result.map_err(|error| (error_chain(&error), error.is_outcome_unknown()))
+                result
+                    .map(|()| sent_at.elapsed())
+                    .map_err(|error| (error_chain(&error), error.is_outcome_unknown()))
             }
             Err(why) => {
                 self.shared.state().tally.record_send(batch.rows(), true, false);

@@ -233,6 +233,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether nothing listens at the node's address.
+    pub fn is_connection_refused(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if source.kind() == std::io::ErrorKind::ConnectionRefused)
+    }
+
     /// Whether the node itself returned the error, so the connection is still usable.
     pub const fn is_server(&self) -> bool {
         matches!(self, Self::Server { .. })

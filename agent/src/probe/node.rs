@@ -85,6 +85,9 @@ impl Prober {
             // cost a timeout each time.
             Err(error) => {
                 let mut response = NodeResponse::unknown(spec.role, &error.describe());
+                if error.call_error().is_some_and(Error::is_connection_refused) {
+                    self.forget_reads(&spec.alias);
+                }
                 if is_not_ready_error(&error) {
                     response.ready = Observed::Known(false);
                 }

@@ -17,7 +17,7 @@ use grayfin_types::{
     plan::{CanarySpec, ReadProbe},
     reason::Observed,
     serving::{Latency, ProbeWindow, ReadFacts},
-    text::millis,
+    text::{micros, millis},
 };
 use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinHandle};
@@ -37,6 +37,8 @@ const FIRST_WAIT: Duration = Duration::from_millis(250);
 /// Results are dropped if nobody has asked for so long: another host agent was the observer
 /// meanwhile.
 const EXPIRY: Duration = Duration::from_secs(60);
+
+const NO_ANSWER: &str = "it did not answer in time";
 
 /// The probes of the request that was seen last.
 #[derive(Debug)]
@@ -64,6 +66,8 @@ struct NodeProbe {
     spec: NodeSpec,
     version: Observed<DdbVersion>,
     created_at: Instant,
+    /// A node that is not up is neither queried nor reported. Its results wait for its return.
+    is_up: bool,
     window: Arc<Mutex<ProbeWindow>>,
     last_task: Option<ProbeTask>,
 }
@@ -113,6 +117,13 @@ impl Prober {
         ClusterFacts { reads: Some(reads), pipelines, ..facts }
     }
 
+    /// A node has no process, and its next one begins without results.
+    pub(super) fn forget_reads(&self, node: &NodeAlias) {
+        if let Some(probes) = &mut *self.0.read_probes.lock() {
+            probes.nodes.remove(node);
+        }
+    }
+
     pub(crate) fn set_write_targets(&self, nodes: Vec<NodeAlias>) {
         *self.0.write_targets.lock() = Some((Instant::now(), nodes));
     }
@@ -138,7 +149,7 @@ impl Prober {
         tokio::time::timeout(timeout, all_ended).await.ok();
 
         let probes = self.0.read_probes.lock();
-        let nodes = probes.iter().flat_map(|probes| &probes.nodes);
+        let nodes = probes.iter().flat_map(|probes| &probes.nodes).filter(|(_, node)| node.is_up);
         let nodes = nodes.map(|(alias, node)| (alias.clone(), node.window.lock().results()));
         let mut reads = ReadFacts {
             rollout: request.rollout.clone(),
@@ -171,6 +182,9 @@ impl Prober {
         if let Some(nodes) = facts.nodes.known() {
             probes.sync_nodes(nodes);
         }
+        if facts.leader.known().is_none() {
+            probes.nodes.values().for_each(|node| node.window.lock().mark_failure_shared());
+        }
         self.start_due_reads(probes, true);
 
         let is_for_plan = request.rollout.is_none();
@@ -185,9 +199,8 @@ impl Prober {
         let is_due = |last: &ProbeTask| {
             !only_new && last.task.is_finished() && last.started_at.elapsed() >= INTERVAL
         };
-        for node in
-            probes.nodes.values_mut().filter(|node| node.last_task.as_ref().is_none_or(is_due))
-        {
+        let up_nodes = probes.nodes.values_mut().filter(|node| node.is_up);
+        for node in up_nodes.filter(|node| node.last_task.as_ref().is_none_or(is_due)) {
             let prober = self.clone();
             let spec = node.spec.clone();
             let canary = probes.request.canary.clone();
@@ -201,15 +214,16 @@ impl Prober {
                 let _end_guard = end_guard;
                 let read = prober.read_through(&spec, &canary, &table);
                 let result = tokio::time::timeout(prober.0.options.read, read).await;
-                match result.unwrap_or_else(|_| Err("it did not answer in time".to_owned())) {
-                    Ok(Some(latency)) => window.lock().record_success(latency),
+                let now_ms = millis(created_at.elapsed());
+                match result.unwrap_or_else(|_| Err(NO_ANSWER.to_owned())) {
+                    Ok(Some(latency)) => window.lock().record_success(latency, now_ms),
                     // The canary may yet create the table, and no failure must be left then.
                     Ok(None) => *window.lock() = ProbeWindow::default(),
                     // A query that could not be sent says nothing about the node.
                     Err(_) if prober.is_login_at_fault(is_for_plan).await => {
                         *window.lock() = ProbeWindow::default();
                     }
-                    Err(why) => window.lock().record_failure(&why, millis(created_at.elapsed())),
+                    Err(why) => window.lock().record_failure(&why, now_ms),
                 }
             });
             node.last_task = Some(ProbeTask { started_at: Instant::now(), task, ended });
@@ -254,10 +268,10 @@ impl Prober {
         let ping = started_at.elapsed();
         pool.run_script(spec, &query, &call).await.map_err(|error| error.describe())?;
 
-        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         Ok(Some(Latency {
             ping_us: micros(ping),
             query_us: micros(started_at.elapsed().saturating_sub(ping)),
+            write_us: 0,
         }))
     }
 
@@ -292,27 +306,34 @@ impl Prober {
 }
 
 impl ReadProbes {
-    /// Keeps one probe for each data or compute node that is up.
-    /// A node that was down, or has another version, begins without results.
+    /// Keeps one probe for each data or compute node that is up, or has only fallen silent: that
+    /// counts as a failed probe. A node that is starting, or has another version, begins anew.
     fn sync_nodes(&mut self, nodes: &[ClusterNode]) {
         let up = up_nodes(nodes);
         let mut previous = std::mem::take(&mut self.nodes);
-        for ClusterNode { spec, version, .. } in nodes {
+        for ClusterNode { spec, version, answers, .. } in nodes {
+            let is_same = |it: &NodeProbe| {
+                it.spec == *spec
+                    && *answers != Observed::Known(false)
+                    && (answers.known().is_none() || it.version.known() == version.known())
+            };
             let is_worker = matches!(spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
-            if !is_worker || !up.contains(&spec.alias) {
-                continue;
-            }
-
-            let is_same =
-                |it: &NodeProbe| it.spec == *spec && it.version.known() == version.known();
-            let probe = previous.remove(&spec.alias).filter(is_same).unwrap_or_else(|| NodeProbe {
+            let is_up = is_worker && up.contains(&spec.alias);
+            let new_probe = || NodeProbe {
                 spec: spec.clone(),
                 version: version.clone(),
                 created_at: Instant::now(),
+                is_up,
                 window: Arc::default(),
                 last_task: None,
-            });
-            self.nodes.insert(spec.alias.clone(), probe);
+            };
+
+            let known = previous.remove(&spec.alias).filter(is_same);
+            let Some(probe) = known.or_else(|| is_up.then(new_probe)) else { continue };
+            if answers.known().is_none() {
+                probe.window.lock().record_failure(NO_ANSWER, millis(probe.created_at.elapsed()));
+            }
+            self.nodes.insert(spec.alias.clone(), NodeProbe { is_up, ..probe });
         }
     }
 }

@@ -10,8 +10,8 @@ use grayfin_types::{
     reason::{CheckReport, Responsible},
     rollout::{RolloutState, RolloutStatus},
     status_view::{
-        Check, CheckResult, HostGroup, HostSummary, Preflight, PreflightOutcome, RolloutHealth,
-        StatusView, Wait,
+        Check, CheckResult, ComparisonRow, HostGroup, HostSummary, Preflight, PreflightOutcome,
+        RolloutHealth, StatusView, Wait,
     },
     text::{format_duration, format_estimate, pluralize},
     ways_out::WaysOut,
@@ -230,17 +230,38 @@ fn draw_host_table(out: &mut Text, view: &StatusView, now_ms: u64, layout: Statu
     }
 }
 
-/// Below the times: a terminal of 80 columns has no room beside them.
-fn draw_memory(out: &mut Text, nodes: &[grayfin_types::status_view::ComparisonRow], width: usize) {
-    let mut rows = vec![TableRow::new(Tone::Title, ["NODE", "MEMORY BEFORE", "NOW", "LIMIT"])];
-    for row in nodes {
-        let Some([before, now, limit]) = row.memory() else { continue };
-        let cells: [&str; 4] = [&row.node, &before, &now, &limit];
-        rows.push(TableRow::new(Tone::Plain, cells));
+/// Below the other times: a terminal of 80 columns has no room beside them.
+fn draw_writes_and_memory(out: &mut Text, nodes: &[ComparisonRow], width: usize) {
+    let has_writes = nodes.iter().any(|it| it.write_times().is_some());
+    let has_memory = nodes.iter().any(|it| it.memory().is_some());
+    let shown_cells = |node: &str, writes: [String; 2], memory: [String; 3]| {
+        let writes = writes.into_iter().filter(|_| has_writes);
+        let memory = memory.into_iter().filter(|_| has_memory);
+        Vec::from_iter([node.to_owned()].into_iter().chain(writes).chain(memory))
+    };
+
+    let writes = ["WRITE BEFORE", "NOW"].map(str::to_owned);
+    let memory = ["MEMORY BEFORE", "NOW", "LIMIT"].map(str::to_owned);
+    let head = shown_cells("NODE", writes, memory);
+    let last_column = head.len() - 1;
+    let mut rows = vec![TableRow::from_cells(Tone::Title, head)];
+    for row in nodes.iter().filter(|it| it.write_times().is_some() || it.memory().is_some()) {
+        let writes = row.write_times().unwrap_or_else(|| ["-"; 2].map(str::to_owned));
+        let memory = row.memory().unwrap_or_else(|| ["-"; 3].map(str::to_owned));
+        rows.push(TableRow::from_cells(Tone::Plain, shown_cells(&node_label(row), writes, memory)));
     }
     if rows.len() > 1 {
         out.blank_line();
-        out.table(&rows, 3, width);
+        out.table(&rows, last_column, width);
+    }
+}
+
+/// The row without a result summarizes the old nodes. Translates its label, but no node name.
+fn node_label(row: &ComparisonRow) -> String {
+    if row.result.is_empty() {
+        grayfin_language::translate(&row.node).into_owned()
+    } else {
+        row.node.clone()
     }
 }
 
@@ -251,12 +272,7 @@ pub(super) fn draw_comparison(out: &mut Text, view: &StatusView, width: usize) {
     let mut rows = vec![TableRow::new(Tone::Title, head)];
     for row in &comparison.rows {
         let [query_before, query_now, ping_before, ping_now] = row.times();
-        // The row without a result summarizes the old nodes. Translate its label, but no node name.
-        let node = if row.result.is_empty() {
-            grayfin_language::translate(&row.node)
-        } else {
-            row.node.as_str().into()
-        };
+        let node = node_label(row);
         let cells: [&str; 6] =
             [&node, &query_before, &query_now, &ping_before, &ping_now, &row.result];
         rows.push(TableRow::new(if row.failed { Tone::Bad } else { Tone::Plain }, cells));
@@ -266,7 +282,7 @@ pub(super) fn draw_comparison(out: &mut Text, view: &StatusView, width: usize) {
         out.blank_line();
         out.table(&rows, 5, width);
     }
-    draw_memory(out, &comparison.rows, width);
+    draw_writes_and_memory(out, &comparison.rows, width);
     for note in &comparison.notes {
         out.paragraph(Tone::Plain, "", note, width);
     }

@@ -295,6 +295,7 @@ fn comparison_section(situation: &StatusView) -> Markup {
                     html! {
                         div { (translate("Query")) " " (query_before) " → " (query_now) }
                         div { (translate("Ping")) " " (ping_before) " → " (ping_now) }
+                        @if let Some([before, now]) = it.write_times() { div { (translate("Write")) " " (translate(&before)) " → " (translate(&now)) } }
                         @if let Some([before, now, limit]) = it.memory() { div { (translate("Memory")) " " (before) " → " (now) span.faint { " / " (limit) } } }
                     },
                     html! { span class=[it.failed.then_some("word bad")] { (LocalizedText(&it.result)) } },

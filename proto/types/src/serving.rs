@@ -1,4 +1,4 @@
-//! Whether each data and compute node serves queries, and how fast (S7).
+//! Whether each data and compute node serves queries and writes, and how fast (S7).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -9,8 +9,15 @@ use crate::{CanaryState, NodeAlias, RolloutId, text::truncate_foreign};
 /// How many of a node's latest successful probes its medians are taken over.
 pub const WINDOW: usize = 9;
 
-/// So many probes must fail in a row before a node counts as failing.
+/// So many probes must fail before a node counts as failing.
 pub const FAILURE_THRESHOLD: u32 = 3;
+
+/// Failures are remembered for so many times their duration. So a node that fails for more than a
+/// quarter of the time never counts as recovered.
+const MEMORY_FACTOR: u64 = 3;
+
+/// The least and the most time for which they are remembered.
+const MEMORY_MS: (u64, u64) = (10_000, 60_000);
 
 /// After this long without an acknowledgement, the canary's writer has failed.
 pub const ACK_TIMEOUT_MS: u64 = 10_000;
@@ -59,9 +66,15 @@ pub struct ProbeResults {
     pub latency: Latency,
     /// Their lower quartiles: three in four probes took at least so long.
     pub lower_quartile: Latency,
-    /// Set if the last probe failed.
+    /// Set if the last probe failed, or if probes fail on and off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<FailureStreak>,
+    /// Probes have failed so recently that another failure would add to theirs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub failed_recently: bool,
+    /// How many writes the write times are of, once they were added to the results of queries.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub timed_writes: usize,
     /// Shown, and never judged: a restarted node refills its caches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemoryUsage>,
@@ -81,26 +94,47 @@ pub struct Latency {
     pub ping_us: u64,
     /// A query of the canary's table, which may involve other nodes.
     pub query_us: u64,
+    /// A write to that table, which involves the nodes of its replicas. 0 if none was timed.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub write_us: u64,
 }
 
-/// Probes that have failed in a row.
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
+}
+
+/// Probes that have failed in a row, or with short pauses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailureStreak {
     pub count: u32,
-    /// The time from the first to the last of them.
+    /// The time from the first to the last of them, without the pauses.
     pub lasted_ms: u64,
     /// The last error.
     pub error: String,
+    /// Probes have succeeded between them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_intermittent: bool,
+    /// The last probe has succeeded.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_paused: bool,
 }
 
 impl ProbeResults {
     /// Before the first probe.
     pub const NONE: Self = {
-        let zero = Latency { ping_us: 0, query_us: 0 };
-        Self { successes: 0, latency: zero, lower_quartile: zero, failure: None, memory: None }
+        let zero = Latency { ping_us: 0, query_us: 0, write_us: 0 };
+        Self {
+            successes: 0,
+            latency: zero,
+            lower_quartile: zero,
+            failure: None,
+            failed_recently: false,
+            timed_writes: 0,
+            memory: None,
+        }
     };
 
-    /// Whether the last probe succeeded.
+    /// Whether the last probe succeeded, and probes do not fail on and off.
     pub const fn serves(&self) -> bool {
         self.successes > 0 && self.failure.is_none()
     }
@@ -114,37 +148,117 @@ impl ProbeResults {
     pub fn failing(&self) -> Option<&FailureStreak> {
         self.failure.as_ref().filter(|streak| streak.count >= FAILURE_THRESHOLD)
     }
+
+    /// Whether only further probes can tell a passing fault from a lasting one. A node that has
+    /// failed for a minute needs no more until one succeeds.
+    pub fn is_in_doubt(&self) -> bool {
+        match &self.failure {
+            Some(streak) => streak.is_intermittent || streak.lasted_ms < MEMORY_MS.1,
+            None => self.failed_recently,
+        }
+    }
+
+    /// Adds the times of the same node's write probe to the results of its queries.
+    #[must_use]
+    pub fn with_write_times(mut self, writes: Option<&Self>) -> Self {
+        if let Some(writes) = writes {
+            self.latency.write_us = writes.latency.write_us;
+            self.lower_quartile.write_us = writes.lower_quartile.write_us;
+            self.timed_writes = writes.successes;
+        }
+        self
+    }
 }
 
-/// Collects the probes of one node.
+/// Collects the probes of one process of a node. Times are from a monotonic clock.
+///
+/// A success ends a single streak of failures. Once they have come back, the node counts as failing
+/// until they are forgotten.
 #[derive(Debug, Clone, Default)]
 pub struct ProbeWindow {
     samples: VecDeque<Latency>,
-    /// With the time of its first failure.
-    failure: Option<(u64, FailureStreak)>,
+    /// Set if the last probe failed.
+    current: Option<CurrentStreak>,
+    /// The streaks before it, with the time at which they are forgotten.
+    earlier: Option<(u64, FailureStreak)>,
+}
+
+#[derive(Debug, Clone)]
+struct CurrentStreak {
+    since_ms: u64,
+    streak: FailureStreak,
+    /// Other nodes have failed meanwhile, so it is not remembered against this one.
+    is_shared: bool,
 }
 
 impl ProbeWindow {
-    pub fn record_success(&mut self, latency: Latency) {
+    pub fn record_success(&mut self, latency: Latency, now_ms: u64) {
         if self.samples.len() == WINDOW {
             self.samples.pop_front();
         }
         self.samples.push_back(latency);
-        self.failure = None;
+
+        let total = self.total_failures();
+        match (self.current.take(), total) {
+            (Some(CurrentStreak { since_ms, streak, is_shared: false }), Some(total)) => {
+                let failed_ms = now_ms.saturating_sub(since_ms);
+                let left_ms = self.earlier.as_ref().map_or(0, |it| it.0.saturating_sub(since_ms));
+                let memory_ms = failed_ms.saturating_mul(MEMORY_FACTOR).saturating_add(left_ms);
+                let until_ms = now_ms.saturating_add(memory_ms.clamp(MEMORY_MS.0, MEMORY_MS.1));
+                let lasted_ms =
+                    total.lasted_ms.saturating_sub(streak.lasted_ms).saturating_add(failed_ms);
+                let total = FailureStreak { lasted_ms, has_paused: true, ..total };
+                self.earlier = Some((until_ms, total));
+            }
+            // The time of a shared failure proves no recovery.
+            (Some(CurrentStreak { since_ms, .. }), _) => {
+                if let Some((until_ms, _)) = &mut self.earlier {
+                    *until_ms = until_ms.saturating_add(now_ms.saturating_sub(since_ms));
+                }
+            }
+            (None, _) => self.forget_old_failures(now_ms),
+        }
     }
 
-    /// `now_ms` is from a monotonic clock.
     pub fn record_failure(&mut self, error: &str, now_ms: u64) {
-        let (since_ms, count) = self
-            .failure
-            .as_ref()
-            .map_or((now_ms, 0), |(since_ms, streak)| (*since_ms, streak.count));
+        if self.current.is_none() {
+            self.forget_old_failures(now_ms);
+        }
+        let (since_ms, count, is_shared) = (self.current.as_ref())
+            .map_or((now_ms, 0, false), |it| (it.since_ms, it.streak.count, it.is_shared));
         let streak = FailureStreak {
             count: count.saturating_add(1),
             lasted_ms: now_ms.saturating_sub(since_ms),
             error: truncate_foreign(error).into_owned(),
+            is_intermittent: false,
+            has_paused: false,
         };
-        self.failure = Some((since_ms, streak));
+        self.current = Some(CurrentStreak { since_ms, streak, is_shared });
+    }
+
+    /// Other nodes fail now too, as in an election.
+    pub const fn mark_failure_shared(&mut self) {
+        if let Some(current) = &mut self.current {
+            current.is_shared = true;
+        }
+    }
+
+    fn forget_old_failures(&mut self, now_ms: u64) {
+        self.earlier.take_if(|(until_ms, _)| *until_ms <= now_ms);
+    }
+
+    /// The remembered failures that are this node's own.
+    fn total_failures(&self) -> Option<FailureStreak> {
+        let current = self.current.as_ref().filter(|it| !it.is_shared).map(|it| &it.streak);
+        match (self.earlier.as_ref().map(|(_, streak)| streak), current) {
+            (Some(earlier), Some(current)) => Some(FailureStreak {
+                count: earlier.count.saturating_add(current.count),
+                lasted_ms: earlier.lasted_ms.saturating_add(current.lasted_ms),
+                is_intermittent: true,
+                ..current.clone()
+            }),
+            (earlier, current) => earlier.or(current).cloned(),
+        }
     }
 
     pub fn results(&self) -> ProbeResults {
@@ -155,15 +269,20 @@ impl ProbeWindow {
             Latency {
                 ping_us: quantile_of(|it| it.ping_us),
                 query_us: quantile_of(|it| it.query_us),
+                write_us: quantile_of(|it| it.write_us),
             }
         };
+        let is_confirmed = |it: &FailureStreak| it.is_intermittent && it.count >= FAILURE_THRESHOLD;
+        let current = || self.current.as_ref().map(|it| it.streak.clone());
         ProbeResults {
             successes: self.samples.len(),
             // The divisor 2 selects the median.
             latency: latency_at(2),
             lower_quartile: latency_at(4),
             memory: None,
-            failure: self.failure.as_ref().map(|(_, streak)| streak.clone()),
+            failure: self.total_failures().filter(is_confirmed).or_else(current),
+            failed_recently: self.earlier.is_some(),
+            timed_writes: 0,
         }
     }
 }

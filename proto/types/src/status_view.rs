@@ -164,6 +164,13 @@ impl ComparisonRow {
         Some(sizes.map(|bytes| bytes.map_or_else(|| "-".to_owned(), format_bytes)))
     }
 
+    /// The write before and now; `None` if none was timed.
+    pub fn write_times(&self) -> Option<[String; 2]> {
+        let times = [self.before, self.now].map(|it| it.map(|it| it.write_us).filter(|us| *us > 0));
+        let format = |us: Option<u64>| us.map_or_else(|| "-".to_owned(), format_latency);
+        times.iter().any(Option::is_some).then(|| times.map(format))
+    }
+
     /// The query before and now, then the ping before and now.
     pub fn times(&self) -> [String; 4] {
         let query = |it: Latency| it.query_us;

@@ -53,6 +53,36 @@ async fn each_node_is_queried_itself_and_at_most_once_a_second() {
 }
 
 #[tokio::test]
+async fn silences_of_one_process_add_up_and_a_closed_port_ends_them() {
+    let (cluster, request) = (cluster_with_table().await, request(Some("r1")));
+    let node = &cluster.data[1];
+    let until_answered = async || {
+        let began = Instant::now();
+        loop {
+            let results = probe(&cluster, &request).await.swap_remove(1);
+            if results.successes > 0 && results.failure.as_ref().is_none_or(|it| it.has_paused) {
+                return results;
+            }
+            assert!(began.elapsed() < Duration::from_secs(60), "{results:?}");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+
+    let mut results = until_answered().await;
+    while results.failing().is_none() {
+        node.set_down(true);
+        assert_eq!(probe(&cluster, &request).await.len(), 1, "a silent node is not reported");
+        node.set_down(false);
+        results = until_answered().await;
+        assert!(results.failed_recently, "{results:?}");
+    }
+
+    let exited = NodeSpec { port: fakes::free_port(), ..node.spec.clone() };
+    cluster.prober.query_node(&exited).await;
+    assert!(!until_answered().await.failed_recently);
+}
+
+#[tokio::test]
 async fn a_refused_login_excuses_a_node_only_if_another_host_refuses_it_too() {
     for refusing in [1, 2] {
         let cluster = cluster_with_table().await;

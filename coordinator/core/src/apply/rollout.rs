@@ -684,8 +684,12 @@ impl Applier<'_> {
         token: Token,
         state: &SequenceState,
     ) {
+        let has_permit_retry = self.is_after_format_18();
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
         let is_aborting = rollout.state == RolloutState::Aborting;
+        let may_retry = has_permit_retry
+            && matches!(rollout.state, RolloutState::Running | RolloutState::Paused)
+            && rollout.plan.kind().controls_nodes();
         let is_closing = self
             .state
             .locks
@@ -698,7 +702,9 @@ impl Applier<'_> {
             return;
         }
 
-        let request = run.on_reported(state);
+        let request = run
+            .on_reported(state)
+            .or_else(|| (may_retry && run.take_permit_retry()).then_some(PendingHostAction::Again));
         match state {
             SequenceState::Up if test_breaks_rule("close-before-release") => {
                 run.on_close_ordered(Some(CloseAs::Done));

@@ -10,6 +10,7 @@ use crate::{
     gates::evidence::standing::is_watched,
     health::{
         self, Concern, Health,
+        clients::{ClientFailure, ClientFault},
         losses::{LossReview, is_healthy},
     },
     state::{
@@ -17,12 +18,19 @@ use crate::{
         alarms::{Alarm, FailingNodes},
         commands::{Cmd, NotificationAction},
     },
-    view::{View, timers::Duty},
+    view::{
+        View,
+        cluster::longest_election_ms,
+        timers::{Duty, NodeTimer},
+    },
 };
 
 /// Outlasts an election (16 s) and the restart of a host agent. Facts turn stale after 15 s, so an
 /// alarm takes less than a minute.
 const GRACE_MS: u64 = 30_000;
+
+/// A heavy query may slow a node down for a minute, and its probes show that somewhat longer.
+const SLOW_GRACE_MS: u64 = 120_000;
 
 /// How long it takes until the end of an election is seen, at a site whose elections take longer.
 const ELECTION_LAG_MS: u64 = 14_000;
@@ -31,6 +39,7 @@ const ELECTION_LAG_MS: u64 = 14_000;
 const RECONNECT_MS: u64 = 60_000;
 
 /// An alarm ends after this long without its cause, so that a flapping node is notified once.
+/// So does the timer of a node.
 const RECOVERY_MS: u64 = 60_000;
 
 impl View {
@@ -65,7 +74,7 @@ impl View {
             );
             // Trouble prolongs the duty, or an outage that begins just before a rollout ends would
             // raise no alarm.
-            if needs_duty || duty.trouble.is_running() {
+            if needs_duty || duty.has_trouble {
                 duties.insert(cluster.clone(), duty);
             }
         }
@@ -90,8 +99,12 @@ impl Duty {
 
         let may_not_serve = health.level.may_not_serve() || unproven.is_some();
         let has_trouble = may_not_serve || !concerns.is_empty();
+        self.has_trouble = has_trouble;
         let grace_ms = GRACE_MS.max(self.election_ms.saturating_add(ELECTION_LAG_MS));
-        let has_trouble_lasted = self.trouble.update(has_trouble, now_ms) >= grace_ms;
+        let has_cluster_trouble = may_not_serve || concerns.iter().any(|it| it.node.is_none());
+        let failed_before_exit_ms = self.time_faulty_nodes(health, now_ms);
+        self.trouble.backdate(failed_before_exit_ms, now_ms);
+        let has_trouble_lasted = self.trouble.update(has_cluster_trouble, now_ms) >= grace_ms;
         let has_outage_lasted = self.outage.update(may_not_serve, now_ms) >= grace_ms;
         let is_outage_seen =
             self.seen_outage.update(health.level == HealthLevel::Outage, now_ms) >= grace_ms;
@@ -107,7 +120,9 @@ impl Duty {
             return;
         }
 
-        let is_first = has_trouble_lasted && state.alarm_reasons(cluster).is_empty();
+        let has_fault_lasted = concerns.iter().any(|it| self.has_fault_lasted(it));
+        let is_first =
+            (has_trouble_lasted || has_fault_lasted) && state.alarm_reasons(cluster).is_empty();
         let mut alarm = Alarm { reasons: Vec::new(), ..stored_alarm.cloned().unwrap_or_default() };
         let is_outage_due = |is_lasting: bool| {
             alarm.is_outage || has_outage_lasted || is_first || (is_lasting && is_critical)
@@ -126,6 +141,49 @@ impl Duty {
         self.alarm = is_open.then_some(alarm);
     }
 
+    /// Adds the time since the last tick to each node whose probes have failed throughout. Returns
+    /// the time of a node that has failed until it exited: its exit gets no new grace.
+    fn time_faulty_nodes(&mut self, health: &Health<'_>, now_ms: u64) -> u64 {
+        let mut previous = std::mem::take(&mut self.faulty_nodes);
+        for row in &health.clients.nodes {
+            let pid = row.node.pid();
+            let is_kept = |it: &NodeTimer| {
+                it.pid.zip(pid).is_none_or(|(earlier, current)| earlier == current)
+                    && now_ms.saturating_sub(it.faulty_ms) < RECOVERY_MS
+            };
+            let timer = previous.remove(row.alias()).filter(is_kept);
+            let failure = row.failure.filter(|it| !it.is_excused);
+            let Some(mut timer) = timer.or_else(|| failure.map(|_| NodeTimer::default())) else {
+                continue;
+            };
+
+            let elapsed_ms =
+                timer.counted_ms.take().map_or(0, |at_ms| now_ms.saturating_sub(at_ms));
+            if let Some(ClientFailure { fault, evidence, .. }) = failure {
+                (timer.pid, timer.faulty_ms) = (pid.or(timer.pid), now_ms);
+                if evidence.is_current {
+                    let total_ms = if fault == ClientFault::Slow {
+                        &mut timer.slow_ms
+                    } else {
+                        &mut timer.failed_ms
+                    };
+                    *total_ms = total_ms.saturating_add(elapsed_ms);
+                    timer.counted_ms = Some(now_ms);
+                }
+                // The probes have seen more: between two ticks, and before a failover.
+                timer.failed_ms = timer.failed_ms.max(evidence.intermittent_ms);
+            }
+            self.faulty_nodes.insert(row.alias().clone(), timer);
+        }
+        let exited = previous.values().filter(|it| it.counted_ms.is_some());
+        exited.map(|it| it.failed_ms).max().unwrap_or(0)
+    }
+
+    fn has_fault_lasted(&self, concern: &Concern<'_>) -> bool {
+        let timer = concern.node.and_then(|node| self.faulty_nodes.get(node));
+        timer.is_some_and(|it| it.failed_ms >= GRACE_MS || it.slow_ms >= SLOW_GRACE_MS)
+    }
+
     /// Adds to the alarm the concerns that are critical or have lasted, or all if the alarm is new.
     /// A host that begins to fail while an alarm is open gets its own grace period.
     fn add_due_concerns(
@@ -139,6 +197,10 @@ impl Duty {
         self.troubled_hosts.retain(|host, _| concerns.iter().any(|it| it.host == Some(host)));
         for concern in concerns.into_iter().take(REASONS_MAX) {
             let has_lasted = match concern.host {
+                host if concern.node.is_some() => {
+                    self.has_fault_lasted(&concern)
+                        || host.is_some_and(|it| alarm.hosts.contains(it))
+                }
                 Some(host) => {
                     let timer = self.troubled_hosts.entry(host.clone()).or_default();
                     timer.update(true, now_ms) >= GRACE_MS || alarm.hosts.contains(host)
@@ -167,8 +229,7 @@ impl Duty {
             self.announced_ms.insert(host.host.clone(), *now_ms);
         }
         if let Some(tick) = facts.observed.and_then(|it| it.election_tick.known()) {
-            // Up to two timeouts, in ticks of 10 ms.
-            self.election_ms = tick.saturating_mul(20);
+            self.election_ms = longest_election_ms(*tick);
         }
     }
 }

@@ -156,7 +156,7 @@ impl RolloutDecider<'_> {
             writes::refusing_before(&input)
         };
 
-        match (serving::baseline_probes(&input), refusing) {
+        match (serving::baseline_probes(&input, writes::current_results(&input)), refusing) {
             (Ok(before), Ok(refusing)) => {
                 let refusing_before =
                     (refusing != rollout.refused_writes_before).then_some(refusing);

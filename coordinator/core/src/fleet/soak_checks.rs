@@ -80,8 +80,7 @@ impl View {
 
         let health = health::of(state, self, cluster, now_ms);
         let failure = health.clients.urgent_faults().next();
-        let failure =
-            failure.map(|(row, fault)| (row.alias().clone(), fault.describe(row.alias())));
+        let failure = failure.map(|(row, fault)| (row.alias().clone(), row.describe(fault)));
         if failure.is_some() || !is_decided(&health) {
             return Some(SoakCheck { failure, ..check.clone() });
         }

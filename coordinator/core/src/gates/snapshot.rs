@@ -10,11 +10,15 @@ use crate::gates::{
 
 pub(crate) fn snapshot(input: &GateInput<'_>) -> Result<ProbeSnapshot, Unjudged> {
     let mut snapshot = ProbeSnapshot::default();
+    let writes = write_results(input).ok();
     for node in probed_nodes(input)? {
         let side = if node.upgraded { &mut snapshot.upgraded } else { &mut snapshot.old };
-        side.insert(node.alias.clone(), node.now.clone());
+        side.insert(
+            node.alias.clone(),
+            node.now.clone().with_write_times(writes.and_then(|it| it.get(node.alias))),
+        );
     }
-    snapshot.refusing_writes = write_results(input).ok().map(|nodes| {
+    snapshot.refusing_writes = writes.map(|nodes| {
         nodes
             .iter()
             .filter(|(_, it)| it.failing().is_some())

@@ -224,7 +224,7 @@ fn failing_everywhere(facts: &HealthFacts<'_>, clients: &ClientTable<'_>) -> Opt
 
 fn do_all_fail(probes: impl Iterator<Item = ProbeState>) -> bool {
     let mut probes = probes.peekable();
-    probes.peek().is_some() && probes.all(ProbeState::is_failing)
+    probes.peek().is_some() && probes.all(ProbeState::fails_now)
 }
 
 /// Why it cannot be told whether the database serves, if that is so.

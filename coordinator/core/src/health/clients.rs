@@ -4,7 +4,7 @@
 //! It starts from the nodes that run, not from the results that have come. A missing result is
 //! "not checked", and ends no failure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     ClusterId, Code, NodeAlias,
@@ -18,7 +18,11 @@ use crate::{
     gates::{
         Gate, GateInput, GatePhase,
         evidence::{standing::StandingFailure, writes::write_results},
-        new_version::serving::Unjudged,
+        new_version::{
+            latency::{Speed, current_speeds},
+            serving::Unjudged,
+        },
+        snapshot,
     },
     health::facts::{HealthFacts, NodeState, ObservedNode},
     state::{Rollout, State, alarms::FailingNodes},
@@ -28,11 +32,21 @@ use crate::{
 /// Probes that failed in an election may be reported for this long after it.
 const ELECTION_ECHO_MS: u64 = 15_000;
 
+/// A node that is much slower than before fails its clients once a probe takes longer than this.
+const SLOW_US: u64 = 1_000_000;
+
 /// What the queries or the writes through a node show.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProbeState {
     Works,
+    /// It works, and has failed a short while ago.
+    WorksAgain,
     Fails,
+    /// It fails on and off: for so long in all, and perhaps not now.
+    Intermittent {
+        failed_ms: u64,
+        has_paused: bool,
+    },
     /// It failed when it was last probed, or a failure on record names it.
     FailedEarlier,
     /// Its latest result is old or bad, but confirms no failure.
@@ -42,7 +56,12 @@ pub(crate) enum ProbeState {
 
 impl ProbeState {
     pub(crate) const fn is_failing(self) -> bool {
-        matches!(self, Self::Fails | Self::FailedEarlier)
+        matches!(self, Self::Fails | Self::Intermittent { .. } | Self::FailedEarlier)
+    }
+
+    /// Whether it is failing, and its last probe has not succeeded.
+    pub(crate) const fn fails_now(self) -> bool {
+        self.is_failing() && !matches!(self, Self::Intermittent { has_paused: true, .. })
     }
 }
 
@@ -54,17 +73,11 @@ pub(crate) enum ClientFault {
     },
     Queries,
     Writes,
+    /// It is upgraded, and much slower than before.
+    Slow,
 }
 
 impl ClientFault {
-    pub(crate) fn describe(self, node: &NodeAlias) -> String {
-        match self {
-            Self::Hang { .. } => format!("`{node}` hangs, and so do its clients"),
-            Self::Queries => format!("queries through `{}` fail", node.as_str()),
-            Self::Writes => format!("writes through `{node}` fail"),
-        }
-    }
-
     /// The probe that can end a failure with this code, if it is one of these.
     pub(super) fn of_record(record: &StandingFailure) -> Option<Self> {
         let is_about_queries = record.code == Code::NotServing
@@ -81,6 +94,16 @@ pub(crate) struct ClientFailure {
     pub(crate) fault: ClientFault,
     /// It is muted, overridden or from before the rollout, or its node is being restarted.
     pub(crate) is_excused: bool,
+    pub(crate) evidence: FailureEvidence,
+}
+
+/// What the alarm's timer counts of a node's failure.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct FailureEvidence {
+    /// Its last probe has failed, and neither an election nor a stop keeps the next from telling.
+    pub(crate) is_current: bool,
+    /// For how long in all its probes have failed on and off.
+    pub(crate) intermittent_ms: u64,
 }
 
 /// A row of the table: a data or compute node that has not exited.
@@ -98,13 +121,34 @@ impl<'a> ServingNode<'a> {
         &self.node.spec.alias
     }
 
+    fn probe(&self, fault: ClientFault) -> Option<ProbeState> {
+        match fault {
+            ClientFault::Queries => Some(self.queries),
+            ClientFault::Writes => self.writes,
+            ClientFault::Hang { .. } | ClientFault::Slow => None,
+        }
+    }
+
+    pub(crate) fn describe(&self, fault: ClientFault) -> String {
+        let node = self.alias();
+        let is_intermittent = matches!(self.probe(fault), Some(ProbeState::Intermittent { .. }));
+        match (fault, is_intermittent) {
+            (ClientFault::Hang { .. }, _) => format!("`{node}` hangs, and so do its clients"),
+            (ClientFault::Queries, false) => format!("queries through `{node}` fail"),
+            (ClientFault::Queries, true) => format!("queries through `{node}` fail on and off"),
+            (ClientFault::Writes, false) => format!("writes through `{node}` fail"),
+            (ClientFault::Writes, true) => format!("writes through `{node}` fail on and off"),
+            (ClientFault::Slow, _) => format!("`{node}` is much slower than before its restart"),
+        }
+    }
+
     /// Names each probe that fails. [`Self::failure`] has only the worst fault.
     pub(super) fn describe_all(&self, fault: ClientFault) -> String {
         let node = self.alias();
         if fault == ClientFault::Queries && self.writes.is_some_and(ProbeState::is_failing) {
             return format!("queries and writes through `{node}` fail");
         }
-        fault.describe(node)
+        self.describe(fault)
     }
 
     /// How it fails its clients, unless that is excused.
@@ -143,7 +187,7 @@ impl<'a> ClientTable<'a> {
                 (ClientFault::Writes, row.writes, writes),
             ];
             for (fault, probe, failing) in probes {
-                if probe == Some(ProbeState::Works) {
+                if matches!(probe, Some(ProbeState::Works | ProbeState::WorksAgain)) {
                     failing.remove(row.alias());
                 } else if probe.is_some_and(|it| judge.must_remember(node, fault, it)) {
                     failing.insert(row.alias().clone());
@@ -176,6 +220,7 @@ struct NodeJudge<'a, 'f> {
     reads: Results<'a>,
     writes: Results<'a>,
     has_had_election: bool,
+    slow_nodes: BTreeSet<NodeAlias>,
 }
 
 impl<'a, 'f> NodeJudge<'a, 'f> {
@@ -200,7 +245,9 @@ impl<'a, 'f> NodeJudge<'a, 'f> {
         let has_had_election =
             leaderless_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) <= ELECTION_ECHO_MS);
         let reads = read_results(state, view, cluster, facts);
-        Self { state, view, cluster, facts, input, reads, writes, has_had_election }
+        let slow_nodes =
+            input.as_ref().filter(|_| reads.is_ok()).map(slow_nodes).unwrap_or_default();
+        Self { state, view, cluster, facts, input, reads, writes, has_had_election, slow_nodes }
     }
 
     fn judge(&self, node: &ObservedNode<'a>) -> ServingNode<'a> {
@@ -212,12 +259,34 @@ impl<'a, 'f> NodeJudge<'a, 'f> {
             hang(node),
             queries.is_failing().then_some(ClientFault::Queries),
             writes.filter(|it| it.is_failing()).map(|_| ClientFault::Writes),
+            self.slow_nodes.contains(&node.spec.alias).then_some(ClientFault::Slow),
         ];
-        let failures = faults.into_iter().flatten().filter(|it| self.reaches_clients(node, *it));
-        let failure = failures
-            .map(|fault| ClientFailure { fault, is_excused: self.is_excused(node, fault) })
-            .min_by_key(|it| it.is_excused);
-        ServingNode { node: *node, queries, writes, failure }
+        let row = ServingNode { node: *node, queries, writes, failure: None };
+        let faults = faults.into_iter().flatten().filter(|it| self.reaches_clients(node, *it));
+        let failures = faults.map(|fault| ClientFailure {
+            fault,
+            is_excused: self.is_excused(node, fault),
+            evidence: self.evidence(row.probe(fault)),
+        });
+        let failure = failures.min_by_key(|it| (it.is_excused, !it.evidence.is_current));
+        ServingNode { failure, ..row }
+    }
+
+    /// A hang and slowness have no probe state, and are always current.
+    fn evidence(&self, probe: Option<ProbeState>) -> FailureEvidence {
+        let Some(probe) = probe else {
+            return FailureEvidence { is_current: true, intermittent_ms: 0 };
+        };
+        let do_probes_rest =
+            self.state.active_rollout(self.cluster).is_some_and(Rollout::do_probes_rest);
+        FailureEvidence {
+            is_current: probe.fails_now() && !self.has_had_election && !do_probes_rest,
+            intermittent_ms: if let ProbeState::Intermittent { failed_ms, .. } = probe {
+                failed_ms
+            } else {
+                0
+            },
+        }
     }
 
     fn probe_state(
@@ -235,7 +304,19 @@ impl<'a, 'f> NodeJudge<'a, 'f> {
         let is_current = fault != ClientFault::Writes || self.facts.do_writes_work();
 
         match results {
-            Ok(results) if results.serves() && is_current => ProbeState::Works,
+            Ok(results) if results.serves() && is_current => {
+                if results.failed_recently {
+                    ProbeState::WorksAgain
+                } else {
+                    ProbeState::Works
+                }
+            }
+            Ok(ProbeResults { failure: Some(streak), .. }) if streak.is_intermittent => {
+                ProbeState::Intermittent {
+                    failed_ms: streak.lasted_ms,
+                    has_paused: streak.has_paused,
+                }
+            }
             Ok(results) if results.failing().is_some() && !self.has_had_election => {
                 ProbeState::Fails
             }
@@ -251,7 +332,7 @@ impl<'a, 'f> NodeJudge<'a, 'f> {
         self.state.failing_nodes.get(self.cluster).is_some_and(|nodes| match fault {
             ClientFault::Queries => nodes.queries.contains(node),
             ClientFault::Writes => nodes.writes.contains(node),
-            ClientFault::Hang { .. } => false,
+            ClientFault::Hang { .. } | ClientFault::Slow => false,
         })
     }
 
@@ -275,7 +356,8 @@ impl<'a, 'f> NodeJudge<'a, 'f> {
     ) -> bool {
         let is_unrecorded =
             probe == ProbeState::FailedEarlier && !self.is_on_record(&node.spec.alias, fault);
-        (probe == ProbeState::Fails || is_unrecorded) && !self.is_stopping_or_starting(node)
+        (matches!(probe, ProbeState::Fails | ProbeState::Intermittent { .. }) || is_unrecorded)
+            && !self.is_stopping_or_starting(node)
     }
 
     /// A restart proves nothing. What failed before it stands until a probe passes.
@@ -331,6 +413,7 @@ impl<'a, 'f> NodeJudge<'a, 'f> {
         let is_overridden = |gate| self.input.is_some_and(|it| it.is_overridden_for(gate, alias));
         let is_waived = match fault {
             ClientFault::Hang { .. } => false,
+            ClientFault::Slow => is_overridden(Gate::Latency),
             ClientFault::Queries => is_overridden(Gate::Serves),
             ClientFault::Writes => {
                 is_overridden(Gate::Serves) || is_overridden(Gate::AcceptsWrites)
@@ -360,13 +443,21 @@ impl<'a, 'f> NodeJudge<'a, 'f> {
         let failed_queries =
             origin.probes_before.get(alias).is_some_and(|it| it.failing().is_some());
         let has_failed = match fault {
-            ClientFault::Hang { .. } => false,
+            ClientFault::Hang { .. } | ClientFault::Slow => false,
             ClientFault::Queries => failed_queries,
             ClientFault::Writes => failed_queries || origin.refused_writes_before.contains(alias),
         };
         let run = node.host.and_then(|host| origin.host(host));
         has_failed && !run.is_some_and(|it| it.soaked && origin.plan.kind().controls_nodes())
     }
+}
+
+/// The upgraded nodes that the check `latency` finds slow, and whose probes take long.
+fn slow_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAlias> {
+    let Ok(probes) = snapshot(input) else { return BTreeSet::new() };
+    let speeds = current_speeds(input, &probes).into_iter();
+    let is_slow = |speed: &Speed| matches!(speed, Speed::Slow { now_us, .. } if *now_us > SLOW_US);
+    speeds.filter(|(_, speed)| is_slow(speed)).map(|(node, _)| node.clone()).collect()
 }
 
 /// Its own host agent sees its process, and neither that nor the observer gets an answer.

@@ -81,6 +81,8 @@ pub(crate) struct HealthFacts<'a> {
     /// `None` where the host agent is silent.
     pub(crate) hosts: BTreeMap<&'a HostId, Option<&'a HostFacts>>,
     pub(crate) nodes: BTreeMap<&'a NodeAlias, ObservedNode<'a>>,
+    /// The hosts whose nodes answer only their own host agent.
+    pub(super) cut_off_hosts: BTreeSet<&'a HostId>,
     /// What the observer sees. An idle cluster has none.
     pub(crate) observed: Option<&'a ClusterFacts>,
     pub(super) chunks: Option<&'a ChunkFacts>,
@@ -128,8 +130,15 @@ impl<'a> HealthFacts<'a> {
             .map(|it| GateInput::for_rollout(state, view, it, GatePhase::Grant, None, now_ms));
         let writes = input.and_then(|it| evidence::assess(&it, Aspect::ClusterWrites).pop());
 
+        let reporting = hosts.iter().filter(|(_, facts)| facts.is_some() && observed.is_some());
+        let cut_off_hosts = reporting
+            .map(|(host, _)| *host)
+            .filter(|host| view.is_cut_off(host, cluster))
+            .collect();
+
         let mut facts = Self {
             hosts,
+            cut_off_hosts,
             nodes: BTreeMap::new(),
             observed,
             chunks: scan.map(|it| &*it.facts),
@@ -242,6 +251,10 @@ impl<'a> HealthFacts<'a> {
     ) -> impl Iterator<Item = &ObservedNode<'a>> + Clone {
         self.nodes.values().filter(move |node| node.spec.role == role)
     }
+}
+
+pub(super) fn describe_cut_off(host: &HostId) -> String {
+    format!("{host} may be cut off from the other hosts: its nodes answer only its own host agent")
 }
 
 fn count_baseline(rollout: &Rollout) -> Option<u64> {

@@ -13,7 +13,10 @@ use grayfin_types::{
 use crate::{
     apply::operator_actions::{is_busy, start_now_remedy},
     gates::{GateInput, GatePhase},
-    health::{self, Concern, Health, NodeState, facts::ObservedNode},
+    health::{
+        self, Concern, Health, NodeState,
+        facts::{ObservedNode, describe_cut_off},
+    },
     state::{
         FailedHost, Rollout, State,
         commands::{Response, wrong_state},
@@ -60,7 +63,7 @@ impl<'a> LossReview<'a> {
                 missing.iter().any(|it| it.state.is_down() && it.machine() != node.machine());
             let is_critical =
                 node.state == NodeState::Exited && (is_halted_or_busy || is_second_host);
-            losses.push(Concern { host: node.host, reason, is_critical });
+            losses.push(Concern { host: node.host, node: None, reason, is_critical });
         }
         losses
     }
@@ -219,6 +222,12 @@ impl<'a> LossReview<'a> {
             let remedy = "start the machine and its host agent; `grayfin hosts` then shows which \
                           nodes are down";
             return Reason::new(Code::PossibleOutage, host, evidence, remedy);
+        }
+
+        if let Some(host) = node.host.filter(|it| self.health.facts.cut_off_hosts.contains(it)) {
+            let remedy =
+                "check that host's network and firewall, and restart no node of another host";
+            return Reason::new(Code::NodeLost, host.as_str(), describe_cut_off(host), remedy);
         }
 
         let Some((owner, local)) =

@@ -9,7 +9,7 @@ pub(crate) mod losses;
 mod summary;
 pub(crate) mod urgency;
 
-use grayfin_types::{ClusterId, HostId, reason::Reason};
+use grayfin_types::{ClusterId, HostId, NodeAlias, reason::Reason};
 
 pub(crate) use self::{assess::Health, facts::NodeState};
 pub use self::{
@@ -22,6 +22,8 @@ use crate::{state::State, view::View};
 #[derive(Debug)]
 pub(crate) struct Concern<'a> {
     pub(crate) host: Option<&'a HostId>,
+    /// Set if it is a running node that fails its clients. Each has a timer of its own.
+    pub(crate) node: Option<&'a NodeAlias>,
     pub(crate) reason: Reason,
     /// A node has exited during a halt, or beside another host that is down. That skips the grace.
     pub(crate) is_critical: bool,

@@ -15,6 +15,7 @@ use crate::{
     health::{
         self, Health, NodeState,
         clients::{ProbeState, ServingNode},
+        facts::describe_cut_off,
     },
     state::{State, alarms::Mute},
     view::View,
@@ -97,6 +98,7 @@ impl Health<'_> {
         sentences
             .extend(self.describe_faults(true).map(|faults| format!("Known already: {faults}.")));
         sentences.extend(list(down).map(|names| format!("Down: {names}.")));
+        sentences.extend(facts.cut_off_hosts.iter().map(|host| describe_cut_off(host) + "."));
         sentences.extend(list(silent.chain(unseen)).map(|names| format!("No news of: {names}.")));
 
         let has_all_data_nodes =
@@ -116,7 +118,7 @@ impl Health<'_> {
     fn describe_faults(&self, are_excused: bool) -> Option<String> {
         let faults = Vec::from_iter(self.clients.nodes.iter().filter_map(|row| {
             let fault = row.failure.filter(|it| it.is_excused == are_excused)?.fault;
-            Some(if are_excused { row.describe_all(fault) } else { fault.describe(row.alias()) })
+            Some(if are_excused { row.describe_all(fault) } else { row.describe(fault) })
         }));
         let omitted = faults.len().saturating_sub(FAULTS_MAX);
         let rest = (omitted > 0).then(|| format!("and {omitted} more like this"));
@@ -148,7 +150,11 @@ impl Health<'_> {
         self.clients.up_nodes().filter_map(probe).find_map(|state| match state {
             ProbeState::NotChecked(why) => Some(why),
             ProbeState::Suspect => Some(Exemption::Unconfirmed),
-            ProbeState::Works | ProbeState::Fails | ProbeState::FailedEarlier => None,
+            ProbeState::Works
+            | ProbeState::WorksAgain
+            | ProbeState::Fails
+            | ProbeState::Intermittent { .. }
+            | ProbeState::FailedEarlier => None,
         })
     }
 

@@ -25,10 +25,15 @@ impl<'a> LossReview<'a> {
         for (row, fault) in self.health.clients.urgent_faults() {
             // A node that hangs is also missing. What its clients suffer says more.
             concerns.retain(|it| !it.reason.is_about(row.alias()));
-            let evidence = fault.describe(row.alias());
+            let evidence = row.describe(fault);
             let remedy = self.client_remedy(row, fault);
             let reason = Reason::new(Code::ClientsAffected, row.alias().as_str(), evidence, remedy);
-            concerns.push(Concern { host: row.node.host, reason, is_critical: false });
+            concerns.push(Concern {
+                host: row.node.host,
+                node: Some(row.alias()),
+                reason,
+                is_critical: false,
+            });
         }
 
         let workload_failure = self.lost_rows().or_else(|| self.health.workload_failure.clone());
@@ -38,7 +43,7 @@ impl<'a> LossReview<'a> {
                 Code::WorkloadFails
             );
             let reason = Reason::new(Code::WorkloadFails, "workload", evidence, remedy);
-            Concern { host: None, reason, is_critical: false }
+            Concern { host: None, node: None, reason, is_critical: false }
         }));
         concerns
     }
@@ -65,7 +70,7 @@ impl<'a> LossReview<'a> {
                 format!("if its log shows no progress, end it: `kill -9 {pid}` on {machine}")
             }
             (ClientFault::Writes, Some(host)) if is_untested => self.retest_remedy(host),
-            (ClientFault::Queries | ClientFault::Writes, _) => {
+            (ClientFault::Queries | ClientFault::Writes | ClientFault::Slow, _) => {
                 "see its log, and point its clients at other nodes".to_owned()
             }
         }

@@ -119,6 +119,9 @@ pub struct HostRun {
     /// window: it is queued again when it is up.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     retry_when_up: bool,
+    /// It was queued again once, because no permit had reached it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub retried_for_permit: bool,
     /// The running undo has started the nodes again, and they are ready.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     restarted_by_undo: bool,
@@ -223,6 +226,7 @@ impl HostRun {
             attempt: 0,
             close_as: None,
             retry_when_up: false,
+            retried_for_permit: false,
             restarted_by_undo: false,
             loan: None,
             lent_for_boot: None,
@@ -350,6 +354,20 @@ impl HostRun {
             SequenceState::Closed => {}
         }
         None
+    }
+
+    /// Whether to queue it again by itself: it is as before, only because no permit reached it, and
+    /// for the first time. A permit that was denied has a cause, which a person must see.
+    pub fn take_permit_retry(&mut self) -> bool {
+        let lacked_permit = matches!(
+            self.sequence,
+            Some(
+                SequenceState::Refused { code: Code::NoPermit, .. }
+                    | SequenceState::Undone { code: Code::NoPermit, .. }
+            )
+        );
+        let was_denied = self.last_go.as_ref().is_some_and(|last| !last.allowed);
+        lacked_permit && !was_denied && !std::mem::replace(&mut self.retried_for_permit, true)
     }
 
     /// Records a sequence state without a transition: the host's lock is being closed, or was

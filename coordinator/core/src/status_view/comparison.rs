@@ -1,5 +1,7 @@
 //! The table of upgraded nodes: before beside now.
 
+use std::collections::BTreeMap;
+
 use grayfin_types::{
     NodeAlias,
     caveats::Exemption,
@@ -15,7 +17,7 @@ use crate::{
         GateInput, GatePhase,
         evidence::{subscriptions, writes::is_old_writer},
         new_version::{
-            latency::{Speed, judge},
+            latency::{Speed, current_speeds, judge},
             serving::{Unjudged, not_judged},
         },
         snapshot,
@@ -69,7 +71,11 @@ pub(super) fn build(
 
     // An ended rollout shows its recorded figures, whatever the node's state is now.
     let live_health = health.filter(|_| live.is_some());
-    let mut rows = node_rows(rollout, &nodes, &shown_probes, live_health, is_current);
+    let speeds = match input.as_ref().filter(|_| is_current) {
+        Some(input) => current_speeds(input, &shown_probes),
+        None => judge(&rollout.probes_before, &shown_probes, rollout.plan.policy.slow_factor),
+    };
+    let mut rows = node_rows(rollout, &nodes, &shown_probes, &speeds, live_health, is_current);
     let omitted = rows.len().saturating_sub(ROWS_MAX);
     rows.truncate(ROWS_MAX);
     rows.extend(control_row(rollout, &shown_probes));
@@ -85,10 +91,10 @@ fn node_rows(
     rollout: &Rollout,
     upgraded: &[&NodeAlias],
     probes: &ProbeSnapshot,
+    speeds: &BTreeMap<&NodeAlias, Speed>,
     health: Option<&Health<'_>>,
     is_current: bool,
 ) -> Vec<ComparisonRow> {
-    let speeds = judge(&rollout.probes_before, probes, rollout.plan.policy.slow_factor);
     let mut rows = Vec::new();
     for &alias in upgraded {
         let node_state = health.map_or(NodeState::Up, |it| it.facts.state_of(alias));
@@ -228,7 +234,9 @@ fn control_row(rollout: &Rollout, current: &ProbeSnapshot) -> Option<ComparisonR
         current.old.iter().filter_map(latency_pair).unzip();
     let median_latency = |latencies: &[Latency]| {
         let ping_us = median(latencies.iter().map(|it| it.ping_us))?;
-        Some(Latency { ping_us, query_us: median(latencies.iter().map(|it| it.query_us))? })
+        let query_us = median(latencies.iter().map(|it| it.query_us))?;
+        let write_us = median(latencies.iter().map(|it| it.write_us).filter(|us| *us > 0));
+        Some(Latency { ping_us, query_us, write_us: write_us.unwrap_or(0) })
     };
     let before = median_latency(&before);
     let now = Some(median_latency(&now)?);

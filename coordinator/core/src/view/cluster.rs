@@ -8,9 +8,10 @@ use std::{
 use grayfin_types::{
     ChunkState, ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId,
     cluster::{
-        BaselineComparison, BaselineRef, BaselineRequest, ChunkFacts, ClusterFacts, UnsettledChunk,
+        BaselineComparison, BaselineRef, BaselineRequest, ChunkFacts, ClusterFacts,
+        DEFAULT_ELECTION_TICK, UnsettledChunk,
     },
-    host::{HostFacts, NodeSpec, ProcessState},
+    host::{HostFacts, NodeFacts, NodeSpec, ProcessState},
     ids::NodeRole,
     plan::CanarySpec,
     reason::{Observed, Reason},
@@ -29,7 +30,12 @@ pub struct Observer {
     pub host: HostId,
     /// When it was designated, or last reported.
     pub heard_ms: u64,
+    /// Since when it has seen no leader among the DolphinDB controllers.
+    pub leaderless_since_ms: Option<u64>,
 }
+
+/// How long it takes until the end of an election is seen.
+const PROBE_LAG_MS: u64 = 3_000;
 
 /// A demand for probes from outside a rollout, as for a plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,6 +79,10 @@ pub struct ClusterView {
     pub votes: BTreeMap<NodeAlias, (NodeAlias, u64)>,
     /// When a probe last found no leader.
     pub leaderless_ms: Option<u64>,
+    /// The last observer that was replaced because it saw no leader, until another one reaches it.
+    pub blind_observer: Option<HostId>,
+    /// When a probe last found chunks being recovered.
+    pub recovering_ms: Option<u64>,
     /// Chunks in construction: id to version and the time of the first scan that saw that version.
     pub constructing: BTreeMap<String, (i64, u64)>,
     /// Those of them that did not move between two scans far enough apart (S7).
@@ -102,6 +112,8 @@ impl ClusterView {
 
         if let Some(observer) = &mut self.observer {
             observer.heard_ms = now_ms;
+            let since_ms = observer.leaderless_since_ms.unwrap_or(now_ms);
+            observer.leaderless_since_ms = facts.leader.known().is_none().then_some(since_ms);
         }
         if let Some(Observed::Known(reads)) = &mut facts.reads {
             reads.lacks_table |= legacy::text::lacks_canary_table(reads);
@@ -124,7 +136,16 @@ impl ClusterView {
         }
 
         self.facts = Some(Timestamped { at_ms: now_ms, value: facts });
+        if self.is_recovering() {
+            self.recovering_ms = Some(now_ms);
+        }
         true
+    }
+
+    pub(super) fn is_recovering(&self) -> bool {
+        let mut chunks = self.chunks.iter().flat_map(|scan| scan.facts.chunk_groups());
+        self.facts.as_ref().and_then(|it| it.value.recovery_tasks.known()) > Some(&0)
+            || chunks.any(|(state, ..)| *state == ChunkState::Recovering)
     }
 
     /// Records whom each controller names as its leader, and since when.
@@ -264,10 +285,20 @@ impl View {
 
     /// Chooses who probes a cluster: a connected host agent whose ledger is not stale and whose
     /// host is not locked. One that falls silent is replaced by the next, so that a host with a
-    /// wrong password does not blind us.
+    /// wrong password does not blind us. So is one that may be cut off from the others.
     pub(super) fn designate_observer(&mut self, state: &State, cluster: &ClusterId, now_ms: u64) {
-        let eligible = self.eligible_observers(state, cluster);
+        let mut eligible = self.eligible_observers(state, cluster);
+        let blind_observer = self.blind_observer(cluster, now_ms);
+        let can_replace = |host: &HostId| {
+            let heard_ms = self.facts(host, cluster).map(|it| it.at_ms);
+            blind_observer.as_ref().is_some_and(|blind| blind != host)
+                && heard_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) <= OBSERVER_SILENT_MS)
+        };
+        if eligible.iter().any(can_replace) {
+            eligible.retain(can_replace);
+        }
         let entry = self.clusters.entry(cluster.clone()).or_default();
+        entry.blind_observer = blind_observer;
         let rollout = state.active_rollout(cluster);
         // Keepers are the hosts that store, or are to store, the list of under-replicated chunks.
         let keepers =
@@ -293,7 +324,49 @@ impl View {
             .as_ref()
             .and_then(|previous| candidates.iter().find(|host| *host > previous))
             .or_else(|| candidates.first());
-        entry.observer = next.map(|host| Observer { host: host.clone(), heard_ms: now_ms });
+        entry.observer = next.map(|host| Observer {
+            host: host.clone(),
+            heard_ms: now_ms,
+            leaderless_since_ms: None,
+        });
+    }
+
+    /// The host that has seen no leader for longer than an election, while it may be cut off.
+    fn blind_observer(&self, cluster: &ClusterId, now_ms: u64) -> Option<HostId> {
+        let view = self.clusters.get(cluster)?;
+        let election_ms = self.duties.get(cluster).map_or(0, |it| it.election_ms);
+        let limit_ms = election_ms
+            .max(longest_election_ms(DEFAULT_ELECTION_TICK))
+            .saturating_add(PROBE_LAG_MS);
+        let is_blind = |it: &&Observer| {
+            it.leaderless_since_ms
+                .is_some_and(|since_ms| now_ms.saturating_sub(since_ms) > limit_ms)
+        };
+        if let Some(observer) = view.observer.as_ref().filter(is_blind) {
+            return Some(observer.host.clone());
+        }
+
+        let has_leader = view.facts.as_ref().is_some_and(|it| it.value.leader.known().is_some());
+        view.blind_observer.clone().filter(|host| !has_leader || self.is_cut_off(host, cluster))
+    }
+
+    /// Whether the nodes of a host answer its own host agent, and none of them answers an observer
+    /// that sees a leader.
+    pub(crate) fn is_cut_off(&self, host: &HostId, cluster: &ClusterId) -> bool {
+        let observed = self.clusters.get(cluster).and_then(|it| it.facts.as_ref());
+        let observed = observed.map(|it| &it.value).filter(|it| it.seen_from != *host);
+        let Some(seen) = observed.and_then(|it| it.leader.known().and_then(|_| it.nodes.known()))
+        else {
+            return false;
+        };
+        let local = self.facts(host, cluster).into_iter().flat_map(|it| &it.value.nodes);
+        let mut running = local.filter(|node| node.version.known().is_some()).peekable();
+        let is_unreached = |node: &NodeFacts| {
+            let mut same = seen.iter().filter(|it| it.spec.alias == node.spec.alias);
+            same.any(|it| it.answers != Observed::Known(true))
+                && !self.is_starting(host, cluster, &node.spec.alias)
+        };
+        self.is_connected(host) && running.peek().is_some() && running.all(is_unreached)
     }
 
     /// The connected hosts of a cluster that are not locked, and whose ledger is not stale.
@@ -315,6 +388,11 @@ impl View {
 /// Returns how the chunks compare with a list from before a rollout, if a host agent reports that.
 fn baseline_comparison(chunks: &ChunkFacts) -> Option<&BaselineComparison> {
     chunks.under_replicated.as_ref()?.comparison.as_ref()?.known()
+}
+
+/// An election of the DolphinDB controllers takes up to two timeouts, in ticks of 10 ms.
+pub(crate) const fn longest_election_ms(election_tick: u64) -> u64 {
+    election_tick.saturating_mul(20)
 }
 
 /// Counts the controllers that name this leader.

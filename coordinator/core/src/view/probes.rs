@@ -2,7 +2,7 @@
 //! not from a rollout's phase.
 
 use grayfin_types::{
-    ChunkState, ClusterId, HostId, NodeAlias,
+    ClusterId, HostId, NodeAlias,
     cluster::up_nodes,
     host::ProcessState,
     ids::NodeRole,
@@ -160,10 +160,9 @@ impl View {
         let is_electing =
             view.leaderless_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) <= ACK_TIMEOUT_MS);
         let facts = view.facts.as_ref().map(|it| &it.value);
-        let mut chunks = view.chunks.iter().flat_map(|scan| scan.facts.chunk_groups());
-        let is_recovering = facts.and_then(|it| it.recovery_tasks.known()) > Some(&0)
-            || chunks.any(|(state, ..)| *state == ChunkState::Recovering);
         let mut nodes = facts.and_then(|it| it.nodes.known()).into_iter().flatten();
-        is_electing || is_recovering || nodes.any(|it| it.spec.role == NodeRole::DataNode && !it.up)
+        is_electing
+            || view.is_recovering()
+            || nodes.any(|it| it.spec.role == NodeRole::DataNode && !it.up)
     }
 }

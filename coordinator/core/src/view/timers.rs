@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use grayfin_types::{HostId, plan::Policy};
+use grayfin_types::{HostId, NodeAlias, plan::Policy};
 
 use crate::state::{
     alarms::{Alarm, FailingNodes},
@@ -35,9 +35,22 @@ impl Stopwatch {
         self.0.map_or(0, |since_ms| now_ms.saturating_sub(since_ms))
     }
 
-    pub(crate) const fn is_running(self) -> bool {
-        self.0.is_some()
+    /// If the condition holds at the next update, it has held for at least this long.
+    pub(crate) fn backdate(&mut self, held_ms: u64, now_ms: u64) {
+        self.0 = Some(self.0.unwrap_or(now_ms).min(now_ms.saturating_sub(held_ms)));
     }
+}
+
+/// For how long in all one process of a node has failed its clients. Pauses do not reset it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct NodeTimer {
+    pub(crate) pid: Option<u32>,
+    pub(crate) failed_ms: u64,
+    pub(crate) slow_ms: u64,
+    /// The last tick, if the node's failure counted then.
+    pub(crate) counted_ms: Option<u64>,
+    /// The last tick at which it had a fault.
+    pub(crate) faulty_ms: u64,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -46,8 +59,11 @@ pub struct Duty {
     pub(crate) alarm: Option<Alarm>,
     /// As they should be stored; `None` while that is not known.
     pub(crate) failing_nodes: Option<FailingNodes>,
+    pub(crate) has_trouble: bool,
     /// One clock for all that is urgent, so that one cause does not restart the grace of another.
+    /// Nodes that fail their clients have their own.
     pub(crate) trouble: Stopwatch,
+    pub(crate) faulty_nodes: BTreeMap<NodeAlias, NodeTimer>,
     pub(crate) calm: Stopwatch,
     pub(crate) outage: Stopwatch,
     pub(crate) seen_outage: Stopwatch,

@@ -1,5 +1,5 @@
 //! The cluster accepts the canary's writes, and so does each upgraded data node. The others are
-//! probed too, and hold nothing back when they fail.
+//! probed too, and hold the next host back only until their alarm is raised.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,12 +9,12 @@ use grayfin_types::{
     ids::NodeRole,
     reason::Reason,
     rollout::{CanaryStatus, RolloutState},
-    serving::{ACK_TIMEOUT_MS, ProbeResults},
+    serving::{ACK_TIMEOUT_MS, FailureStreak, ProbeResults},
 };
 
 use crate::{
     gates::{
-        Gate, GateInput,
+        Gate, GateInput, GatePhase,
         evidence::{EvidenceState, Outcome, Reaction, verdict_due_ms},
         new_version::serving::{
             Unjudged, baseline_reason, failure_remedy, has_lasted, holds_back, probed_nodes,
@@ -27,6 +27,9 @@ use crate::{
 
 /// After writes have failed through all nodes, each is probed again within this time.
 const REPROBE_MS: u64 = 30_000;
+
+/// A node that has refused writes for this long has raised its alarm, unless it is excused.
+const ALARM_DUE_MS: u64 = 45_000;
 
 fn require_writer<'a>(input: &GateInput<'a>) -> Result<&'a Rollout, Unjudged> {
     require_canary(input)?;
@@ -94,7 +97,8 @@ fn shows_failure(input: &GateInput<'_>, writer: &LiveCanary) -> bool {
     // At its first error, the writer has not tried the other nodes yet.
     let is_repeated = writer.had_problem || writer.status.state == CanaryState::Failed;
     let lacks_login = input.host_facts(&writer.host).is_ok_and(|it| it.login_failure.is_some());
-    is_repeated && !lacks_login && !writer.status.writer_broken
+    let is_cut_off = input.view.is_cut_off(&writer.host, input.cluster);
+    is_repeated && !lacks_login && !is_cut_off && !writer.status.writer_broken
 }
 
 /// Whether a host was restarted, and neither an election nor a missing node explains the failure.
@@ -167,6 +171,15 @@ pub(super) fn assess_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<Outcome<'a>>
     });
     let mut outcomes = Vec::from_iter(outcomes);
 
+    for (node, streak) in newly_refusing(input) {
+        if outcomes.iter().all(|it| it.node != Some(node)) {
+            let evidence = format!("writes through `{node}` fail: {}", streak.error);
+            let remedy = "it continues automatically within a minute";
+            let why = Reason::new(Code::NodeProbed, node.as_str(), evidence, remedy);
+            outcomes.push(Outcome::of_node(node, EvidenceState::Pending(why)));
+        }
+    }
+
     // No probe follows the last soak, so each must show by its end whether a node fails.
     for node in undecided_nodes(input, results) {
         if outcomes.iter().all(|it| it.node != Some(node)) {
@@ -180,6 +193,19 @@ pub(super) fn assess_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<Outcome<'a>>
         }
     }
     Ok(outcomes)
+}
+
+/// The nodes whose writes have just begun to fail. The next host waits until that has ended or has
+/// raised its alarm, because its stop makes the probes rest.
+fn newly_refusing<'a>(input: &GateInput<'a>) -> Vec<(&'a NodeAlias, &'a FailureStreak)> {
+    let rollout = input.rollout.filter(|it| it.has_begun() && input.phase == GatePhase::Grant);
+    let Some((rollout, results)) = rollout.zip(current_results(input)) else { return Vec::new() };
+    let is_known = |node: &NodeAlias| {
+        rollout.refused_writes_before.contains(node)
+            || input.state.alarm_reasons(input.cluster).iter().any(|why| why.is_about(node))
+    };
+    let streaks = results.iter().filter_map(|(node, it)| Some((node, it.failing()?)));
+    streaks.filter(|(node, streak)| streak.lasted_ms < ALARM_DUE_MS && !is_known(node)).collect()
 }
 
 /// The running data nodes that have neither accepted their last write, nor keep failing.
@@ -199,12 +225,16 @@ fn undecided_nodes<'a>(
     undecided
 }
 
+/// The same as [`write_results`], while the writer continues to probe.
+pub(crate) fn current_results<'a>(
+    input: &GateInput<'a>,
+) -> Option<&'a BTreeMap<NodeAlias, ProbeResults>> {
+    write_results(input).ok().filter(|_| assess_cluster(input) == EvidenceState::Works)
+}
+
 /// The data nodes that refuse writes before the first host, or what is still missing to tell.
 pub(crate) fn refusing_before(input: &GateInput<'_>) -> Result<BTreeSet<NodeAlias>, Reason> {
-    let results = write_results(input).ok();
-    let Some(results) = results.filter(|_| assess_cluster(input) == EvidenceState::Works) else {
-        return Ok(BTreeSet::new());
-    };
+    let Some(results) = current_results(input) else { return Ok(BTreeSet::new()) };
     if let Some(node) = undecided_nodes(input, results).first() {
         return Err(baseline_reason(node));
     }

@@ -2,7 +2,8 @@
 //!
 //! Each node is compared with itself before its upgrade. The old nodes are the control: a slowdown
 //! that they share is load, or the network. Ping and query are judged separately, because an old
-//! node's query may read a replica on the slow node, and its ping does not.
+//! node's query may read a replica on the slow node, and its ping does not. A write always
+//! involves other nodes, so it blames a node only if no old node shares its slowdown.
 
 use std::collections::BTreeMap;
 
@@ -20,8 +21,8 @@ use crate::gates::{
     snapshot,
 };
 
-/// Shorter times count as this one: among them, noise makes large ratios.
-const FLOOR_US: u64 = 10_000;
+/// Writes that began in a recovery are among a node's latest for this long after it.
+const RECOVERY_ECHO_MS: u64 = 15_000;
 
 const NO_CONTROL: &str = "no old node to compare with";
 
@@ -36,16 +37,44 @@ pub enum Speed {
     /// load.
     Suspect,
     Slow {
+        metric: Metric,
         before_us: u64,
         now_us: u64,
     },
     NotJudged(&'static str),
 }
 
-/// The slowdown in percent; [`UNCHANGED`] at least.
-fn slowdown(before_us: u64, now_us: u64) -> u64 {
-    let percent = now_us.saturating_mul(UNCHANGED).checked_div(before_us.max(FLOOR_US));
-    percent.unwrap_or(UNCHANGED).max(UNCHANGED)
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Metric {
+    Query,
+    Ping,
+    Write,
+}
+
+impl Metric {
+    const fn of(self, latency: Latency) -> u64 {
+        match self {
+            Self::Query => latency.query_us,
+            Self::Ping => latency.ping_us,
+            Self::Write => latency.write_us,
+        }
+    }
+
+    const fn samples(self, results: &ProbeResults) -> usize {
+        match self {
+            Self::Query | Self::Ping => results.successes,
+            Self::Write => results.timed_writes,
+        }
+    }
+
+    /// The slowdown in percent; [`UNCHANGED`] at least.
+    fn slowdown(self, before: Latency, now: Latency) -> u64 {
+        // Shorter times count as this one: among them, noise makes large ratios.
+        let floor_us = if self == Self::Write { 200_000 } else { 10_000 };
+        let percent =
+            self.of(now).saturating_mul(UNCHANGED).checked_div(self.of(before).max(floor_us));
+        percent.unwrap_or(UNCHANGED).max(UNCHANGED)
+    }
 }
 
 /// Judges every upgraded node of a snapshot against the probes from before.
@@ -54,20 +83,14 @@ pub fn judge<'a>(
     snapshot: &'a ProbeSnapshot,
     factor: u32,
 ) -> BTreeMap<&'a NodeAlias, Speed> {
-    let controls = [
-        MetricControl::measure(|latency| latency.query_us, before, snapshot),
-        MetricControl::measure(|latency| latency.ping_us, before, snapshot),
-    ];
-    let awaits_old_node = snapshot
-        .old
-        .iter()
-        .any(|(alias, results)| results.is_empty() && usable_baseline(before, alias).is_some());
+    let controls = [Metric::Query, Metric::Ping, Metric::Write]
+        .map(|metric| MetricControl::measure(metric, before, snapshot));
 
     let mut speeds = BTreeMap::new();
     for (alias, results) in &snapshot.upgraded {
         let speed = match usable_baseline(before, alias) {
             Some(baseline) if results.successes > 0 => {
-                judge_node(baseline.latency, results, &controls, factor, awaits_old_node)
+                judge_node(baseline, results, &controls, factor)
             }
             Some(_) | None => Speed::NotJudged("too few samples"),
         };
@@ -86,68 +109,97 @@ fn usable_baseline<'a>(
 
 /// One measure of latency, with the old nodes as its control group.
 struct MetricControl {
-    metric: fn(Latency) -> u64,
-    /// Their median slowdown, which shows load that all nodes share. `None` without samples.
+    metric: Metric,
+    /// Their slowdown, which shows load that all nodes share. `None` without samples.
     old_slowdown: Option<u64>,
+    /// An old node that was timed before has no samples yet.
+    awaits_samples: bool,
 }
 
 impl MetricControl {
     /// Compares the old nodes with the lower quartile of their short baseline, because a cold start
     /// or a spike there would hide the shared load.
     fn measure(
-        metric: fn(Latency) -> u64,
+        metric: Metric,
         before: &BTreeMap<NodeAlias, ProbeResults>,
         snapshot: &ProbeSnapshot,
     ) -> Self {
-        let answering = snapshot.old.iter().filter(|(_, results)| results.successes > 0);
-        let slowdowns = answering.filter_map(|(alias, results)| {
-            let baseline = usable_baseline(before, alias)?;
-            Some(slowdown(metric(baseline.lower_quartile), metric(results.latency)))
-        });
-        Self { metric, old_slowdown: median(slowdowns) }
+        let mut slowdowns = Vec::new();
+        let mut awaits_samples = false;
+        for (alias, results) in &snapshot.old {
+            let baseline = usable_baseline(before, alias).filter(|it| metric.samples(it) > 0);
+            let Some(baseline) = baseline else { continue };
+            if metric.samples(results) > 0 {
+                slowdowns.push(metric.slowdown(baseline.lower_quartile, results.latency));
+            } else {
+                awaits_samples |= results.failure.is_none() && !snapshot.refuses_writes(alias);
+            }
+        }
+        let old_slowdown =
+            if metric == Metric::Write { slowdowns.into_iter().max() } else { median(slowdowns) };
+        Self { metric, old_slowdown, awaits_samples }
     }
 
     /// Whether a node has slowed down over `factor` times as much as the old nodes.
-    fn is_exceeded(&self, baseline: Latency, current: Latency, factor: u32) -> bool {
-        let metric = self.metric;
+    fn is_exceeded(&self, baseline: &ProbeResults, current: Latency, factor: u32) -> bool {
         let limit = self.old_slowdown.unwrap_or(UNCHANGED).saturating_mul(factor.into());
-        slowdown(metric(baseline), metric(current)) > limit
+        self.metric.samples(baseline) > 0 && self.metric.slowdown(baseline.latency, current) > limit
     }
 }
 
-/// Judges one upgraded node. `awaits_old_node` says that an old node's first samples are due.
+/// Judges one upgraded node.
 fn judge_node(
-    baseline: Latency,
+    baseline: &ProbeResults,
     results: &ProbeResults,
     controls: &[MetricControl],
     factor: u32,
-    awaits_old_node: bool,
 ) -> Speed {
-    let first_exceeded = |current: Latency| {
-        controls.iter().find(|control| control.is_exceeded(baseline, current, factor))
-    };
-    let Some(exceeded) = first_exceeded(results.latency) else { return Speed::Fine };
-    // Slow, but no old node is or will be there to compare with.
-    if exceeded.old_slowdown.is_none() && !awaits_old_node {
-        return Speed::NotJudged(NO_CONTROL);
-    }
-
+    let exceeded =
+        || controls.iter().filter(|it| it.is_exceeded(baseline, results.latency, factor));
     // Slow over a full window of samples, also in comparison with the old nodes.
-    if results.successes >= WINDOW
-        && let Some(control) = first_exceeded(results.lower_quartile)
-        && control.old_slowdown.is_some()
-    {
-        let metric = control.metric;
-        return Speed::Slow { before_us: metric(baseline), now_us: metric(results.latency) };
+    let is_confirmed = |control: &&MetricControl| {
+        control.metric.samples(results) >= WINDOW
+            && control.old_slowdown.is_some()
+            && control.is_exceeded(baseline, results.lower_quartile, factor)
+    };
+
+    let confirmed = exceeded().filter(is_confirmed).map(|it| it.metric);
+    if let Some(metric) = confirmed.max_by_key(|it| it.of(results.latency)) {
+        let (before_us, now_us) = (metric.of(baseline.latency), metric.of(results.latency));
+        Speed::Slow { metric, before_us, now_us }
+    } else if exceeded().any(|it| it.old_slowdown.is_some() || it.awaits_samples) {
+        Speed::Suspect
+    } else if exceeded().next().is_some() {
+        // Slow, but no old node is or will be there to compare with.
+        Speed::NotJudged(NO_CONTROL)
+    } else {
+        Speed::Fine
     }
-    Speed::Suspect
+}
+
+/// Judges the upgraded nodes of a rollout now. Slow writes blame no node during a recovery.
+pub(crate) fn current_speeds<'a>(
+    input: &GateInput<'_>,
+    probes: &'a ProbeSnapshot,
+) -> BTreeMap<&'a NodeAlias, Speed> {
+    let Some(rollout) = input.rollout else { return BTreeMap::new() };
+    let mut speeds = judge(&rollout.probes_before, probes, input.policy.slow_factor);
+    let recovering_ms = input.view.clusters.get(input.cluster).and_then(|it| it.recovering_ms);
+    if recovering_ms.is_some_and(|at_ms| input.now_ms.saturating_sub(at_ms) <= RECOVERY_ECHO_MS) {
+        for speed in speeds.values_mut() {
+            if matches!(speed, Speed::Slow { metric: Metric::Write, .. }) {
+                *speed = Speed::Suspect;
+            }
+        }
+    }
+    speeds
 }
 
 /// Whether a node of the input's hosts is slower than before, and no old node shows whether the
 /// load is the cause.
 pub(in crate::gates) fn may_be_slow(input: &GateInput<'_>) -> bool {
-    let (Ok(probes), Some(rollout)) = (snapshot(input), input.rollout) else { return false };
-    let speeds = judge(&rollout.probes_before, &probes, input.policy.slow_factor);
+    let Ok(probes) = snapshot(input) else { return false };
+    let speeds = current_speeds(input, &probes);
     let mut nodes = input.hosts.iter().flat_map(|host| input.nodes_of(host).unwrap_or_default());
     nodes.any(|node| speeds.get(&node) == Some(&Speed::NotJudged(NO_CONTROL)))
 }
@@ -158,28 +210,20 @@ pub(in crate::gates) fn latency(input: &GateInput<'_>) -> GateResult {
         Err(why) => return why.into(),
     };
     let mut verdict = GateVerdict::default();
-    let Some(rollout) = input.rollout else { return Ok(verdict) };
-
-    for (alias, speed) in judge(&rollout.probes_before, &probes, input.policy.slow_factor) {
+    for (alias, speed) in current_speeds(input, &probes) {
         match speed {
             Speed::Fine => {}
             Speed::NotJudged(why) => verdict.set_note(format!("{alias}: {}", not_judged(why))),
-            // A failing node yields no more samples to wait for. The check `serves` reports it.
-            Speed::Suspect
-                if probes.upgraded.get(alias).is_some_and(|it| it.failing().is_some()) => {}
+            // A failing node yields no more samples to wait for. Another check reports it.
+            Speed::Suspect if probes.fails_clients(alias) => {}
             Speed::Suspect => {
                 let evidence = "its last answers were slow, so it is probed for longer".to_owned();
                 verdict.wait(probing_reason(input, Gate::Latency, alias.as_str(), evidence));
             }
-            Speed::Slow { before_us, now_us } => verdict.wait(Reason::new(
+            Speed::Slow { metric, before_us, now_us } => verdict.wait(Reason::new(
                 Code::NodeSlow,
                 alias.as_str(),
-                format!(
-                    "it answers in {}, and did in {} before its restart; the other nodes have not \
-                     slowed down like that",
-                    format_latency(now_us),
-                    format_latency(before_us)
-                ),
+                describe_slowdown(metric, before_us, now_us),
                 format!(
                     "see its log and the load of its host; it continues when the node is faster. \
                      {}",
@@ -189,4 +233,18 @@ pub(in crate::gates) fn latency(input: &GateInput<'_>) -> GateResult {
         }
     }
     Ok(verdict)
+}
+
+fn describe_slowdown(metric: Metric, before_us: u64, now_us: u64) -> String {
+    let (now, before) = (format_latency(now_us), format_latency(before_us));
+    if metric == Metric::Write {
+        return format!(
+            "a write through it takes {now}, and took {before} before its restart; the other nodes \
+             have not slowed down like that"
+        );
+    }
+    format!(
+        "it answers in {now}, and did in {before} before its restart; the other nodes have not \
+         slowed down like that"
+    )
 }

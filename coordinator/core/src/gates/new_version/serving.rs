@@ -19,8 +19,9 @@ use crate::gates::{
 /// So many successful probes make a node's baseline: their median ignores a cold first one.
 pub(in crate::gates) const BASELINE_PROBES: usize = 3;
 
-/// A node must fail for the soak time, but within these bounds, before the rollout halts.
-const FAILING_MS: (u64, u64) = (5_000, 60_000);
+/// A node must fail for the soak time, but within these bounds, before the rollout halts. A
+/// fault of 15 s halts none, however short the soak.
+const FAILING_MS: (u64, u64) = (20_000, 60_000);
 
 const ENDS_SOON: &str = "it continues automatically within seconds";
 
@@ -158,8 +159,8 @@ pub(in crate::gates) fn holds_back(input: &GateInput<'_>, results: &ProbeResults
     input.phase == GatePhase::Grant || input.phase == GatePhase::After && results.successes == 0
 }
 
-/// Whether a node has failed for long enough to halt the rollout. A resume gives it that time
-/// again.
+/// Whether a node has failed for long enough to halt the rollout, and still does. A resume gives it
+/// that time again.
 pub(in crate::gates) fn has_lasted(input: &GateInput<'_>, streak: &FailureStreak) -> bool {
     let Some(rollout) = input.rollout else { return true };
     let since_ms = input.view.stages.get(&rollout.id).map_or(input.now_ms, |stage| stage.at_ms);
@@ -167,7 +168,7 @@ pub(in crate::gates) fn has_lasted(input: &GateInput<'_>, streak: &FailureStreak
     let leaderless_ms = input.view.clusters.get(input.cluster).and_then(|it| it.leaderless_ms);
     let since_ms = since_ms.max(leaderless_ms.unwrap_or(0));
     let lasted_ms = streak.lasted_ms.min(input.now_ms.saturating_sub(since_ms));
-    lasted_ms >= input.policy.soak_ms.clamp(FAILING_MS.0, FAILING_MS.1)
+    !streak.has_paused && lasted_ms >= input.policy.soak_ms.clamp(FAILING_MS.0, FAILING_MS.1)
 }
 
 pub(in crate::gates) fn failure_remedy(input: &GateInput<'_>, gate: Gate) -> String {
@@ -251,6 +252,7 @@ pub(crate) fn has_any(input: &GateInput<'_>, host: &HostId, nodes: &BTreeSet<Nod
 /// for that. Until the first host they replace earlier ones.
 pub(crate) fn baseline_probes(
     input: &GateInput<'_>,
+    writes: Option<&BTreeMap<NodeAlias, ProbeResults>>,
 ) -> Result<BTreeMap<NodeAlias, ProbeResults>, Reason> {
     let nodes = match probed_nodes(input) {
         Ok(nodes) => nodes,
@@ -274,13 +276,17 @@ pub(crate) fn baseline_probes(
         if lacks_samples && unstable.contains(node.alias) {
             continue;
         }
-        if lacks_samples && node.now.failing().is_none() {
+        let writes = writes.and_then(|it| it.get(node.alias));
+        let lacks_writes = writes.is_some_and(|it| it.serves() && it.successes < samples_needed)
+            && !unstable.contains(node.alias);
+        if (lacks_samples || lacks_writes) && node.now.failing().is_none() {
             return Err(baseline_reason(node.alias));
         }
         let earlier = healthy_probes
             .and_then(|probes| probes.get(node.alias))
             .filter(|earlier| earlier.serves() && node.now.serves());
-        baseline.insert(node.alias.clone(), earlier.unwrap_or(node.now).clone());
+        let current = || node.now.clone().with_write_times(writes);
+        baseline.insert(node.alias.clone(), earlier.map_or_else(current, Clone::clone));
     }
     Ok(baseline)
 }

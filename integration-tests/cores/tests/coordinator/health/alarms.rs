@@ -2,7 +2,8 @@
 
 use grayfin_coordinator_core::{health::review_mute, state::commands::ControlAction};
 use grayfin_types::{
-    Code, events::EventBody, host::Problem, reason::Observed, rollout::RolloutState,
+    Code, events::EventBody, health::HealthLevel, host::Problem, reason::Observed,
+    rollout::RolloutState,
 };
 
 use super::site::{HealthSite, Loss, Situation};
@@ -287,4 +288,35 @@ fn the_alarm_for_a_refused_login_names_the_credentials_file() {
     let alarm = site.notifications().last().unwrap();
     assert!(alarm.text.contains("/etc/grayfin/credentials"), "{alarm:?}");
     assert!(alarm.remedy.starts_with("correct the credentials file"), "{alarm:?}");
+}
+
+#[test]
+fn a_host_that_is_cut_off_from_the_others_is_named_and_is_no_outage() {
+    for situation in [Situation::Soak, Situation::Pause, Situation::HaltUp] {
+        for (victim, leader) in [(1, "ctl3"), (3, "ctl1")] {
+            let mut site = HealthSite::new(situation);
+            let view = &mut site.world.view;
+            view.clusters.get_mut(&cluster()).unwrap().observer.as_mut().unwrap().host =
+                host(victim);
+            site.world.model.leader = Some(alias(leader));
+            site.world.model.cut_off = Some(host(victim));
+            let earlier = site.notifications().count();
+            site.wait(45);
+
+            let impact = site.world.impact();
+            let named = format!("db{victim} may be cut off");
+            assert_eq!(
+                (impact.urgent, impact.health),
+                (true, Some(HealthLevel::Degraded)),
+                "{impact:?}"
+            );
+            assert!(impact.serves.contains(&named), "{impact:?}");
+            let sent = Vec::from_iter(site.notifications().skip(earlier));
+            assert!(matches!(sent.as_slice(), [alarm] if alarm.text.contains(&named)), "{sent:?}");
+
+            site.world.model.cut_off = None;
+            site.wait_minutes(2);
+            assert!(site.world.state.alarms.is_empty(), "{situation:?}");
+        }
+    }
 }

@@ -22,7 +22,8 @@ use crate::{
     },
 };
 
-pub(crate) const SLOW: Option<Latency> = Some(Latency { ping_us: 400, query_us: 210_000 });
+pub(crate) const SLOW: Option<Latency> =
+    Some(Latency { ping_us: 400, query_us: 210_000, write_us: 0 });
 
 pub(crate) fn new_is_slow(node: &Node) -> Option<Latency> {
     if is_new(node) { SLOW } else { FAST }
@@ -103,7 +104,11 @@ fn a_slow_node_is_found_by_its_ping_if_the_old_nodes_read_its_replicas() {
     let mut world = started(&request(CANARY), |_| FAST);
     world.until_at_work(2);
     behave(&mut world, |node| {
-        Some(Latency { ping_us: if is_new(node) { 150_000 } else { 400 }, query_us: 210_000 })
+        Some(Latency {
+            ping_us: if is_new(node) { 150_000 } else { 400 },
+            query_us: 210_000,
+            write_us: 0,
+        })
     });
     assert_eq!(world.until_waiting(Code::NodeSlow).subject, "node2");
 }
@@ -126,7 +131,7 @@ fn slow_seconds(seed: u64, slowdown: u64) -> usize {
     let mut probe = |window: &mut ProbeWindow, times: u64| {
         let spike = if dice.roll(50) == 0 { 40 } else { 1 };
         let query_us = base_us * times * spike * (50 + dice.roll(101)) / 100;
-        window.record_success(Latency { ping_us: query_us / 8, query_us });
+        window.record_success(Latency { ping_us: query_us / 8, query_us, write_us: 0 }, 0);
     };
     let names = ["new", "old1", "old2"].map(alias);
     let mut before = BTreeMap::new();

@@ -90,7 +90,7 @@ fn the_printed_command_carries_the_loss_and_the_end_names_it() {
         assert!(world.state.rollouts[&world.id].plan.accepted_losses.is_empty());
         assert_eq!(world.status().caveats.accepted_row_losses.len(), 3);
         let ending = &world.state.notifications.pending.back().unwrap().text;
-        assert!(ending.contains("node2/stream_table/ticks"), "{ending}");
+        assert!(ending.contains("on `node1, node2, node3`: «ticks»"), "{ending}");
     }
 }
 

@@ -75,18 +75,28 @@ fn a_link_that_breaks_while_a_host_is_down_delays_and_nothing_more() {
 }
 
 #[test]
-fn a_link_that_breaks_before_a_go_makes_the_host_undo_and_the_rollout_halt() {
+fn a_host_that_was_undone_for_a_missing_permit_is_tried_once_more() {
+    let undo_without_permit = |world: &mut World| {
+        world.until("db2 stops", |w| {
+            w.agents[&host(2)].lock.as_ref().is_some_and(|h| h.current_step() == Some(Step::Stop))
+        });
+        world.disconnect(&host(2));
+        world.steps(60);
+        assert!(world.model.of_host(&host(2)).all(|n| n.up));
+        world.connect(&host(2));
+    };
+
     let mut world = World::started(3, CanarySpec::Off);
-    world.until("db2 stops", |w| {
-        w.agents[&host(2)].lock.as_ref().is_some_and(|h| h.current_step() == Some(Step::Stop))
-    });
-    world.disconnect(&host(2));
-    world.steps(60);
-    assert!(world.model.of_host(&host(2)).all(|n| n.up));
-    world.connect(&host(2));
+    undo_without_permit(&mut world);
+    world.finish(RolloutState::Succeeded);
+    assert_eq!(world.granted(), [2, 2, 3, 1].map(host));
+
+    let mut world = World::started(3, CanarySpec::Off);
+    undo_without_permit(&mut world);
+    undo_without_permit(&mut world);
     world.until_state(RolloutState::Halted);
     assert_eq!(codes(&world), [Code::NoPermit]);
-    assert_eq!(world.held(), Some(host(2)));
+    assert_eq!((world.held(), world.granted().len()), (Some(host(2)), 2));
 }
 
 #[test]

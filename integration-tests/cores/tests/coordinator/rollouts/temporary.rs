@@ -148,11 +148,11 @@ fn no_node_stops_until_a_restarted_controller_has_its_temporary_settings_again()
     for up in [false, true] {
         world.model.set_up(&alias("ctl3"), up, now_ms);
     }
-    world.until_state(RolloutState::Halted);
+    world.until("it is queued again", |w| w.phase(2) == HostPhase::Granting);
+    world.steps(200);
     let run = world.state.rollouts[&world.id].host(&host(2)).unwrap();
     assert!(!run.is_disturbed() && run.last_go.is_none(), "it went down unprotected");
     all(&mut world, false);
-    assert_eq!(world.control(ControlAction::Retry), Response::Done);
     world.finish(RolloutState::Succeeded);
 }
 
@@ -281,10 +281,10 @@ fn a_failed_host_stops_no_further_node_until_temporary_settings_are_reapplied() 
     all(&mut world, true);
     world.agents.get_mut(&host(2)).unwrap().fault = None;
     assert_eq!(world.control(ControlAction::Retry), Response::Done);
-    world.until_state(RolloutState::Halted);
+    world.until("it is queued again", |w| w.phase(2) == HostPhase::Granting);
+    world.steps(200);
     assert_eq!(permits(&world), before, "it went down unprotected");
     all(&mut world, false);
-    assert_eq!(world.control(ControlAction::Retry), Response::Done);
     world.finish(RolloutState::Succeeded);
 }
 

@@ -404,7 +404,9 @@ impl FakeHostAgent {
     fn write_canary(&mut self, model: &Model, now_ms: u64) {
         let Some(CanaryOrder { rollout, epoch, idle, .. }) = &self.canary else { return };
         let rows = self.acked.entry(*epoch).or_default();
+        let is_cut_off = model.cut_off.as_ref() == Some(&self.host);
         let problem = self.write_problem.clone().or_else(|| model.write_error());
+        let problem = problem.or_else(|| is_cut_off.then(|| "no node answers".to_owned()));
         let ack_wait_ms = if problem.is_some() || model.writes_hang {
             now_ms - *self.unacked_since_ms.entry(*epoch).or_insert(now_ms)
         } else {

@@ -88,6 +88,8 @@ pub(crate) struct Model {
     pub(crate) refuses_writes: bool,
     /// Inserts get no answer, and so no error either.
     pub(crate) writes_hang: bool,
+    /// The host that reaches the coordinator, and no other host.
+    pub(crate) cut_off: Option<HostId>,
     pub(crate) has_canary_table: bool,
     pub(crate) chunks: Vec<Chunk>,
     pub(crate) factor: u32,
@@ -165,6 +167,7 @@ impl Model {
             election_ms: 800,
             refuses_writes: false,
             writes_hang: false,
+            cut_off: None,
             has_canary_table: true,
             chunks,
             factor: 2,
@@ -351,6 +354,10 @@ impl Model {
     }
 
     pub(crate) fn cluster_facts(&self, from: &HostId, probe_seq: u64, now_ms: u64) -> ClusterFacts {
+        if self.cut_off.as_ref() == Some(from) {
+            return ClusterFacts { probe_seq, ..fakes::cluster(&cluster(), from) };
+        }
+        let is_reached = |node: &Node| self.cut_off.as_ref() != Some(&node.host);
         let leader = match &self.leader {
             Some(leader) => Observed::Known(leader.clone()),
             None => Observed::Unknown("no majority names a leader".to_owned()),
@@ -358,7 +365,7 @@ impl Model {
         let leader_votes = self
             .nodes
             .iter()
-            .filter(|n| n.spec.role == NodeRole::Controller && n.up)
+            .filter(|n| n.spec.role == NodeRole::Controller && n.up && is_reached(n))
             .filter_map(|n| Some((n.spec.alias.clone(), self.leader.clone()?)))
             .collect();
         let nodes = match self.leader {
@@ -369,8 +376,8 @@ impl Model {
                     .map(|n| ClusterNode {
                         memory: None,
                         spec: n.spec.clone(),
-                        up: n.up,
-                        answers: Observed::Known(n.answers),
+                        up: n.up && is_reached(n),
+                        answers: Observed::Known(n.answers && is_reached(n)),
                         version: Observed::Known(n.version.clone()),
                     })
                     .collect(),

@@ -14,14 +14,31 @@ use crate::support::model::{Model, Node, is_worker};
 /// How a node answers a probe; `None` if it fails.
 pub(crate) type Behaviour = Box<dyn FnMut(&Node) -> Option<Latency>>;
 
-pub(crate) const FAST: Option<Latency> = Some(Latency { ping_us: 400, query_us: 3_000 });
+pub(crate) const FAST: Option<Latency> =
+    Some(Latency { ping_us: 400, query_us: 3_000, write_us: 0 });
 
 /// The observer drops results that nobody has requested for so long.
 const EXPIRY_MS: u64 = 60_000;
 
+/// The probes of one node, whoever has sent them.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Calls {
+    pub(crate) sent: u64,
+    /// Those that the node's own fault has failed.
+    pub(crate) failed: u64,
+}
+
+impl Calls {
+    fn count(&mut self, has_failed: bool) {
+        self.sent += 1;
+        self.failed += u64::from(has_failed);
+    }
+}
+
 /// The observer's read probe.
 pub(crate) struct ReadProber {
     pub(crate) behaviour: Behaviour,
+    pub(crate) calls: BTreeMap<NodeAlias, Calls>,
     /// The observer, and what it was asked.
     asked: Option<(HostId, ReadProbe)>,
     requested_ms: u64,
@@ -33,6 +50,7 @@ impl ReadProber {
     pub(crate) fn new(behaviour: impl FnMut(&Node) -> Option<Latency> + 'static) -> Self {
         Self {
             behaviour: Box::new(behaviour),
+            calls: BTreeMap::new(),
             asked: None,
             requested_ms: 0,
             nodes: BTreeMap::new(),
@@ -64,16 +82,28 @@ impl ReadProber {
             let alias = node.spec.alias.clone();
             let known = self.nodes.remove(&alias).filter(|(version, ..)| *version == node.version);
             if !node.answers {
+                // The port of a node that hangs stays open.
+                if let Some((version, last_ms, mut window)) = known.filter(|_| node.hangs) {
+                    window.record_failure("it did not answer in time", now_ms);
+                    self.nodes.insert(alias, (version, last_ms, window));
+                }
                 continue;
             }
             let (version, mut last_ms, mut window) =
                 known.unwrap_or_else(|| (node.version.clone(), 0, ProbeWindow::default()));
             facts.nodes.insert(alias.clone(), window.results());
-            if now_ms - last_ms >= 1_000 && model.has_canary_table {
-                last_ms = now_ms;
-                match (self.behaviour)(node) {
-                    _ if model.leader.is_none() => window.record_failure("no leader", now_ms),
-                    Some(latency) => window.record_success(latency),
+            if now_ms >= last_ms + 1_000 && model.has_canary_table {
+                let answer = (self.behaviour)(node);
+                self.calls.entry(alias.clone()).or_default().count(answer.is_none());
+                // The next probe waits for this one.
+                last_ms =
+                    now_ms + answer.map_or(0, |it| (it.query_us / 1_000).saturating_sub(1_000));
+                match answer {
+                    _ if model.leader.is_none() => {
+                        window.record_failure("no leader", now_ms);
+                        window.mark_failure_shared();
+                    }
+                    Some(latency) => window.record_success(latency, now_ms),
                     None => window.record_failure("no such table", now_ms),
                 }
             }
@@ -94,6 +124,9 @@ const IDLE_MS: u64 = 10_000;
 pub(crate) struct WriteProber {
     /// The nodes that refuse.
     pub(crate) refusing: Vec<NodeAlias>,
+    /// How long a write takes through the nodes that are slow.
+    pub(crate) write_ms: BTreeMap<NodeAlias, u64>,
+    pub(crate) calls: BTreeMap<NodeAlias, Calls>,
     /// Without it an idle writer probes as often as a busy one, for tests with short timers.
     has_idle_rate: bool,
     /// The writer whose results these are.
@@ -128,19 +161,25 @@ impl WriteProber {
             .map(|(alias, (_, window))| (alias.clone(), window.results()))
             .collect();
         if is_retrying {
+            self.nodes.values_mut().for_each(|(_, window)| window.mark_failure_shared());
             return before;
         }
 
         for alias in self.due_nodes(writer, named, now_ms) {
             let answers = model.nodes.iter().any(|it| it.spec.alias == alias && it.answers);
             let refuses = self.refusing.contains(&alias);
+            let write_ms = self.write_ms.get(&alias).copied().unwrap_or(70);
+            self.calls.entry(alias.clone()).or_default().count(refuses);
             let (last_ms, window) = self.nodes.entry(alias).or_default();
-            *last_ms = now_ms;
+            *last_ms = now_ms + write_ms / 1_000 * 1_000;
             self.last_row_ms = now_ms;
             match (answers, refuses) {
                 (false, _) => window.record_failure("it does not answer", now_ms),
                 (true, true) => window.record_failure("read-only", now_ms),
-                (true, false) => window.record_success(Latency::default()),
+                (true, false) => window.record_success(
+                    Latency { write_us: write_ms * 1_000, ..Latency::default() },
+                    now_ms,
+                ),
             }
         }
         before
@@ -149,16 +188,17 @@ impl WriteProber {
     /// Each probe takes a row, so an idle writer gets to one node at a time.
     fn due_nodes(&self, writer: &CanaryOrder, named: &[NodeAlias], now_ms: u64) -> Vec<NodeAlias> {
         let last_ms = |alias: &&NodeAlias| self.nodes.get(*alias).map_or(0, |(at_ms, _)| *at_ms);
-        let due = named.iter().filter(|alias| now_ms - last_ms(alias) >= 1_000);
+        let due = named.iter().filter(|alias| now_ms >= last_ms(alias) + 1_000);
         if !self.has_idle_rate || !writer.idle {
             return due.cloned().collect();
         }
         let is_suspect = |alias: &&NodeAlias| {
             let results = self.nodes.get(*alias).map(|(_, window)| window.results());
-            results.is_some_and(|it| it.failure.is_some() && it.failing().is_none())
+            results.is_some_and(|it| it.is_in_doubt())
         };
-        if let Some(suspect) = due.clone().find(is_suspect) {
-            return vec![suspect.clone()];
+        if named.iter().any(|it| is_suspect(&it)) {
+            let is_due = |it: &&NodeAlias| is_suspect(it) || now_ms >= last_ms(it) + IDLE_MS;
+            return Vec::from_iter(due.filter(is_due).min_by_key(last_ms).cloned());
         }
         let is_row_due = now_ms - self.last_row_ms >= IDLE_MS;
         Vec::from_iter(due.min_by_key(last_ms).filter(|_| is_row_due).cloned())

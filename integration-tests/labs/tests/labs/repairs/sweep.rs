@@ -37,8 +37,8 @@ use crate::{
     repairs::{alarms::notifications, repair::run},
 };
 
-/// Longer than the timeout of a soak, which is the slowest way to a notification.
-const NOTIFICATION_LIMIT: Duration = Duration::from_secs(100);
+/// Longer than the timeout of a soak, and than the alarm for a slow node.
+const NOTIFICATION_LIMIT: Duration = Duration::from_secs(180);
 
 /// Longer than an alarm takes.
 const ALARM_LIMIT: Duration = Duration::from_secs(45);
@@ -89,11 +89,12 @@ impl<'a> Cell<'a> {
     async fn start(
         lab: &'a Lab,
         notification_file: &'a Path,
-        moment: Moment,
+        &Night { moment, fault, .. }: &Night,
     ) -> anyhow::Result<Self> {
         let earlier_notifications = notifications(notification_file, "").len();
         let consent = row_consent(lab).await?;
-        let mut flags = [&CANARY[..], &["--soak", "12s", &consent]].concat();
+        let mut flags =
+            [&CANARY[..], &["--soak", fault.map_or("12s", Fault::soak), &consent]].concat();
         if matches!(moment, Moment::Pause | Moment::BeforeAbort) {
             flags.extend(["--pause-after", "first"]);
         }
@@ -140,11 +141,18 @@ impl<'a> Cell<'a> {
         if matches!(fault, Fault::SubscriptionGone | Fault::SubscriptionSilent) {
             return self.play_feed_wait(fault, &node, &before).await;
         }
-        let notification = self.await_notification().await?;
-        let status = self.status().await?;
-        run(self.lab, &["rollout", "status", &self.rollout], 0).await?;
-        suite::print_line(&format!("notified: {notification}"));
-        ensure!(!fault.spares_clients(self.lab, &node).await?, "{fault:?} has no effect");
+        let observe = async {
+            let notification = self.await_notification().await?;
+            let status = self.status().await?;
+            run(self.lab, &["rollout", "status", &self.rollout], 0).await?;
+            suite::print_line(&format!("notified: {notification}"));
+            ensure!(!fault.spares_clients(self.lab, &node).await?, "{fault:?} has no effect");
+            Ok((notification, status))
+        };
+        let (notification, status) = tokio::select! {
+            observed = observe => observed?,
+            Err(error) = fault.recur(self.lab, &node) => return Err(error),
+        };
 
         // Clients fail over from a node that has exited.
         let is_urgent = fault != Fault::NodeExits;
@@ -271,7 +279,7 @@ async fn play_nights(nights: &[Night]) {
 
         let mut failed_cells = Vec::new();
         for night in nights {
-            let cell = Cell::start(lab, &notification_file, night.moment).await?;
+            let cell = Cell::start(lab, &notification_file, night).await?;
             let contradictions = match night.fault {
                 Some(fault) => Box::pin(cell.play(fault, night.host_offset)).await?,
                 None => Box::pin(cell.play_without_fault()).await?,
@@ -319,6 +327,26 @@ async fn hangs_failing_queries_and_exits_are_reported() {
         (Some(Fault::NodeExits), Moment::LastSoak),
         (Some(Fault::QueriesFail), Moment::LastSoak),
         (Some(Fault::QueriesFail), Moment::BeforeAbort),
+    ])
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn faults_that_come_and_go_are_reported() {
+    sweep(&[
+        (Some(Fault::HalfOfQueriesFail), Moment::FirstSoak),
+        (Some(Fault::NodeHangsOnAndOff), Moment::FirstSoak),
+    ])
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn writes_that_are_slow_or_half_fail_are_reported() {
+    sweep(&[
+        (Some(Fault::WritesAreSlow), Moment::FirstSoak),
+        (Some(Fault::HalfOfWritesFail), Moment::FirstSoak),
     ])
     .await;
 }

@@ -20,7 +20,7 @@ use crate::{
 const LONG_PAUSE: Course = Course::Paused { at_s: 100, for_s: 900 };
 
 fn site_with(night: Night, faults: &[(FaultKind, &'static str, u64)]) -> DrawnSite {
-    let faults = faults.iter().map(|&(kind, node, at_s)| Fault { kind, node, at_s }).collect();
+    let faults = faults.iter().map(|&(kind, node, at_s)| Fault::steady(kind, node, at_s)).collect();
     DrawnSite::new(Night { faults, ..night }, false)
 }
 

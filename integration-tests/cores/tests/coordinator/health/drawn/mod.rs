@@ -1,9 +1,11 @@
 //! Drawn nights: an activity, its course, and up to two faults, at any time and on any node.
+//! A fault stays, ends, or comes and goes.
 //!
 //! The oracle knows the faults, and uses none of the product's tables. `GRAYFIN_SEED=N` plays one
 //! night, and prints it.
 
 mod excuses;
+mod intermittent;
 mod night;
 mod oracle;
 mod site;
@@ -57,7 +59,7 @@ fn new_nights_keep_both_rules() {
 #[test]
 fn the_named_nights_keep_both_rules() {
     use FaultKind::{DoesNotStart, FailsQueries, Hangs, RefusesWrites};
-    let fault = |kind, node, at_s| Fault { kind, node, at_s };
+    let fault = Fault::steady;
     let pause = Course::Paused { at_s: 100, for_s: 900 };
     let nights = [
         (Activity::Upgrade, Course::Running, vec![fault(Hangs, "node2", 120)]),
@@ -88,7 +90,7 @@ fn the_named_nights_keep_both_rules() {
 
 #[test]
 fn an_election_in_a_halt_does_not_calm_the_screen_while_an_old_node_fails() {
-    let faults = vec![Fault { kind: FaultKind::FailsQueries, node: "compute3", at_s: 30 }];
+    let faults = vec![Fault::steady(FaultKind::FailsQueries, "compute3", 30)];
     let calm = Night::calm(Activity::Repair);
     let night = Night { faults, soak_s: 10, recovery_s: 45, election_at_s: Some(119), ..calm };
     DrawnSite::new(night, false).play().unwrap();

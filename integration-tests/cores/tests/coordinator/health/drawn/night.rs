@@ -38,6 +38,38 @@ pub(super) enum FaultKind {
     Hangs,
     FailsQueries,
     RefusesWrites,
+    SlowQueries,
+    SlowWrites,
+}
+
+impl FaultKind {
+    pub(super) const fn is_slowness(self) -> bool {
+        matches!(self, Self::SlowQueries | Self::SlowWrites)
+    }
+}
+
+/// When a fault that has begun is in force.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rhythm {
+    Steady,
+    /// At most 15 s, or a minute for slowness.
+    Once {
+        for_s: u64,
+    },
+    OnAndOff {
+        on_s: u64,
+        off_s: u64,
+    },
+    /// In the calls whose bit is set, over and over.
+    HalfOfCalls {
+        pattern: u8,
+    },
+}
+
+impl Rhythm {
+    pub(super) const fn is_intermittent(self) -> bool {
+        matches!(self, Self::OnAndOff { .. } | Self::HalfOfCalls { .. })
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +77,7 @@ pub(super) struct Fault {
     pub(super) kind: FaultKind,
     pub(super) node: &'static str,
     pub(super) at_s: u64,
+    pub(super) rhythm: Rhythm,
 }
 
 #[derive(Debug, Clone)]
@@ -62,10 +95,14 @@ pub(super) struct Night {
     /// An election that no stop has caused.
     pub(super) election_at_s: Option<u64>,
     pub(super) failover_at_s: Option<u64>,
+    /// From then on, all nodes are slow.
+    pub(super) load_at_s: Option<u64>,
 }
 
 /// A pause up to this long is not overdue.
 pub(super) const SHORT_PAUSE_S: u64 = 90;
+
+const ELECTION_S: u64 = 16;
 
 const DATA_NODES: [&str; 3] = ["node1", "node2", "node3"];
 const WORKERS: [&str; 4] = ["node1", "node2", "node3", "compute3"];
@@ -97,6 +134,7 @@ impl Night {
             recovery_s: 0,
             election_at_s: None,
             failover_at_s: None,
+            load_at_s: None,
         }
     }
 
@@ -117,10 +155,17 @@ impl Night {
         };
 
         let mut faults: Vec<Fault> = Vec::new();
-        for _ in 0..pick(dice, &[0, 1, 1, 2, 2]) {
+        for _ in 0..pick(dice, &[0, 1, 1, 1, 2, 2]) {
             faults.push(Fault::draw(dice, duration_s, faults.first()));
         }
         faults.dedup_by_key(|it| (it.kind, it.node));
+        let election_at_s = (dice.roll(2) == 0).then(|| dice.roll(duration_s));
+        if let Some(election_at_s) = election_at_s
+            && let [fault @ Fault { rhythm: Rhythm::Once { .. }, .. }] = faults.as_mut_slice()
+        {
+            fault.at_s = election_at_s + ELECTION_S + dice.roll(3);
+        }
+        let has_load = faults.is_empty() && dice.roll(3) == 0;
         Self {
             activity,
             course,
@@ -129,18 +174,47 @@ impl Night {
             soak_s: pick(dice, &[10, 60]),
             start_s: pick(dice, &[0, 0, 20, 100]),
             recovery_s: pick(dice, &[0, 0, 45]),
-            election_at_s: (dice.roll(2) == 0).then(|| dice.roll(duration_s)),
+            election_at_s,
+            load_at_s: has_load.then(|| dice.roll(duration_s)),
             failover_at_s: (dice.roll(4) == 0).then(|| dice.roll(duration_s)),
         }
     }
 }
 
 impl Fault {
+    pub(super) const fn steady(kind: FaultKind, node: &'static str, at_s: u64) -> Self {
+        Self { kind, node, at_s, rhythm: Rhythm::Steady }
+    }
+
+    /// Whether it strikes a node's call with this number, in this second.
+    pub(super) fn is_in_force(&self, now_s: u64, call: u64) -> bool {
+        now_s.checked_sub(self.at_s).is_some_and(|since_s| match self.rhythm {
+            Rhythm::Steady => true,
+            Rhythm::Once { for_s } => since_s < for_s,
+            Rhythm::OnAndOff { on_s, off_s } => since_s % (on_s + off_s) < on_s,
+            Rhythm::HalfOfCalls { pattern } => pattern >> (call % 8) & 1 == 1,
+        })
+    }
+
     /// A second fault often has the cause of the first, and so its kind and time.
     fn draw(dice: &mut Dice, duration_s: u64, first: Option<&Self>) -> Self {
-        use FaultKind::{DoesNotStart, Exits, FailsQueries, Hangs, RefusesWrites};
-        let kinds =
-            [Exits, DoesNotStart, Hangs, FailsQueries, FailsQueries, RefusesWrites, RefusesWrites];
+        use FaultKind::{
+            DoesNotStart, Exits, FailsQueries, Hangs, RefusesWrites, SlowQueries, SlowWrites,
+        };
+        let kinds = [
+            Exits,
+            DoesNotStart,
+            Hangs,
+            Hangs,
+            FailsQueries,
+            FailsQueries,
+            FailsQueries,
+            RefusesWrites,
+            RefusesWrites,
+            RefusesWrites,
+            SlowQueries,
+            SlowWrites,
+        ];
         let (kind, at_s) = match first.filter(|_| dice.roll(3) == 0) {
             Some(first) => (first.kind, first.at_s),
             // One in nine is there from the beginning.
@@ -148,11 +222,32 @@ impl Fault {
                 (pick(dice, &kinds), dice.roll(duration_s * 9 / 8).saturating_sub(duration_s / 8))
             }
         };
+        let rhythm = Rhythm::draw(dice, kind);
         let node = match kind {
+            Hangs if rhythm != Rhythm::Steady => pick(dice, &WORKERS),
             Exits | DoesNotStart | Hangs => pick(dice, &NODES),
-            FailsQueries => pick(dice, &WORKERS),
-            RefusesWrites => pick(dice, &DATA_NODES),
+            FailsQueries | SlowQueries => pick(dice, &WORKERS),
+            RefusesWrites | SlowWrites => pick(dice, &DATA_NODES),
         };
-        Self { kind, node, at_s }
+        Self { kind, node, at_s, rhythm }
+    }
+}
+
+impl Rhythm {
+    fn draw(dice: &mut Dice, kind: FaultKind) -> Self {
+        match (kind, dice.roll(5)) {
+            (FaultKind::Exits | FaultKind::DoesNotStart, _) | (_, 0 | 1) => Self::Steady,
+            (_, 2) if kind.is_slowness() => Self::Once { for_s: pick(dice, &[40, 60]) },
+            (_, _) if kind.is_slowness() => Self::Steady,
+            (_, 2) => Self::Once { for_s: pick(dice, &[4, 10, 15, 15]) },
+            (FaultKind::Hangs, _) | (_, 3) => {
+                let (on_s, off_s) = pick(dice, &[(5, 5), (10, 10), (20, 6), (20, 20), (28, 28)]);
+                Self::OnAndOff { on_s, off_s }
+            }
+            _ => {
+                let patterns = [0b0101_0101, 0b0011_0011, 0b0000_1111, 0b1001_0110];
+                Self::HalfOfCalls { pattern: pick(dice, &patterns) }
+            }
+        }
     }
 }

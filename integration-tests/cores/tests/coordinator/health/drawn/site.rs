@@ -16,10 +16,11 @@ use grayfin_types::{
     ids::NodeRole,
     plan::{CanarySpec, MaintenanceTurn, PauseAfter, PlanRequest},
     rollout::{HostPhase, RolloutState},
+    serving::Latency,
 };
 
 use super::{
-    night::{Activity, Course, Fault, FaultKind, Night},
+    night::{Activity, Course, Fault, FaultKind, Night, Rhythm},
     oracle::{Oracle, Violation},
 };
 use crate::{
@@ -42,6 +43,9 @@ const WAVE_SOAK_S: u64 = 420;
 
 /// A night with faults ends so long after its last event.
 const AFTERMATH_S: u64 = 200;
+
+/// What a query and a write take through a slow node.
+const SLOW_MS: (u64, u64) = (2_000, 4_000);
 
 /// No night without faults takes longer.
 const NIGHT_MAX_S: u64 = 1_500;
@@ -209,7 +213,8 @@ impl DrawnSite {
             Course::Paused { for_s, .. } => for_s <= super::night::SHORT_PAUSE_S,
             Course::Halted { .. } | Course::Aborted { .. } => false,
         };
-        is_undisturbed && self.night.faults.is_empty()
+        let is_brief = |it: &Fault| matches!(it.rhythm, Rhythm::Once { .. });
+        is_undisturbed && self.night.faults.len() <= 1 && self.night.faults.iter().all(is_brief)
     }
 
     /// Grayfin has finished, and watches nothing any more.
@@ -232,7 +237,19 @@ impl DrawnSite {
     }
 
     fn nodes_with(&self, kind: FaultKind) -> BTreeSet<NodeAlias> {
-        self.active_faults().filter(|it| it.kind == kind).map(|it| alias(it.node)).collect()
+        let calls = if kind == FaultKind::RefusesWrites {
+            &self.world.writes.as_ref().unwrap().calls
+        } else {
+            &self.world.reads.as_ref().unwrap().calls
+        };
+        let is_in_force = |it: &&Fault| {
+            let call = calls.get(&alias(it.node)).map_or(0, |it| it.sent);
+            it.kind == kind && it.is_in_force(self.elapsed_s, call)
+        };
+        let has_load = self.night.load_at_s.is_some_and(|at_s| at_s <= self.elapsed_s);
+        let loaded = self.world.model.nodes.iter().filter(|_| has_load && kind.is_slowness());
+        let faulty = self.night.faults.iter().filter(is_in_force).map(|it| alias(it.node));
+        faulty.chain(loaded.map(|it| it.spec.alias.clone())).collect()
     }
 
     pub(super) fn wait(&mut self, seconds: u64) {
@@ -262,24 +279,41 @@ impl DrawnSite {
 
     fn inject_faults(&mut self) {
         let now_ms = self.world.now_ms;
-        for fault in self.night.faults.iter().filter(|it| it.at_s == self.elapsed_s) {
+        for fault in self.night.faults.iter().filter(|it| it.at_s <= self.elapsed_s) {
             let node = self.world.model.node_mut(fault.node);
+            let begins = fault.at_s == self.elapsed_s;
             match fault.kind {
+                FaultKind::Hangs if fault.rhythm != Rhythm::Steady => {
+                    let is_started = node.up && !self.starting.contains_key(&node.spec.alias);
+                    if is_started {
+                        node.hangs = fault.is_in_force(self.elapsed_s, 0);
+                        node.answers = !node.hangs;
+                    }
+                }
+                _ if !begins => {}
                 FaultKind::Exits => self.world.model.set_up(&alias(fault.node), false, now_ms),
                 FaultKind::DoesNotStart => node.fails_in = [OLD, NEW, FIX].map(version).into(),
                 FaultKind::Hangs if node.answers => (node.answers, node.hangs) = (false, true),
-                FaultKind::Hangs | FaultKind::FailsQueries | FaultKind::RefusesWrites => {}
+                _ => {}
             }
         }
 
         let failing = self.nodes_with(FaultKind::FailsQueries);
         let refusing = self.nodes_with(FaultKind::RefusesWrites);
+        let slow_queries = self.nodes_with(FaultKind::SlowQueries);
+        let slow_writes = self.nodes_with(FaultKind::SlowWrites);
         let model = &mut self.world.model;
         let mut data_nodes = model.nodes.iter().filter(|it| it.spec.role == NodeRole::DataNode);
         model.refuses_writes =
             data_nodes.all(|it| !it.answers || refusing.contains(&it.spec.alias));
-        self.world.writes.as_mut().unwrap().refusing = Vec::from_iter(refusing);
-        behave(&mut self.world, move |node| FAST.filter(|_| !failing.contains(&node.spec.alias)));
+        let writes = self.world.writes.as_mut().unwrap();
+        writes.refusing = Vec::from_iter(refusing);
+        writes.write_ms = slow_writes.into_iter().map(|node| (node, SLOW_MS.1)).collect();
+        let slow = FAST.map(|fast| Latency { query_us: SLOW_MS.0 * 1_000, ..fast });
+        behave(&mut self.world, move |node| {
+            let latency = if slow_queries.contains(&node.spec.alias) { slow } else { FAST };
+            latency.filter(|_| !failing.contains(&node.spec.alias))
+        });
     }
 
     /// What a healthy cluster does too.

@@ -1,6 +1,6 @@
 //! The faults of the sweep, and how a client notices each.
 
-use std::time::Duration;
+use std::{convert::Infallible, time::Duration};
 
 use anyhow::Context;
 use lab_harness::{Lab, Target, load};
@@ -19,6 +19,10 @@ pub(super) enum Fault {
     WritesHang,
     QueriesFail,
     NodeHangs,
+    HalfOfQueriesFail,
+    HalfOfWritesFail,
+    NodeHangsOnAndOff,
+    WritesAreSlow,
     NodeExits,
     SubscriptionFails,
     SubscriptionGone,
@@ -33,6 +37,30 @@ async fn inject_everywhere(lab: &Lab, kind: Kind) -> anyhow::Result<()> {
 }
 
 impl Fault {
+    /// Switches an injected fault off and on, if it is one that comes and goes. Never returns.
+    pub(super) async fn recur(self, lab: &Lab, node: &str) -> anyhow::Result<Infallible> {
+        let is_half = matches!(self, Self::HalfOfQueriesFail | Self::HalfOfWritesFail);
+        if !is_half && self != Self::NodeHangsOnAndOff {
+            return std::future::pending().await;
+        }
+        loop {
+            let [on_ms, off_ms] = if is_half {
+                [(); 2].map(|()| rand::random_range(100..900))
+            } else {
+                [20_000, 6_000]
+            };
+            tokio::time::sleep(Duration::from_millis(on_ms)).await;
+            self.remove(lab, node).await?;
+            tokio::time::sleep(Duration::from_millis(off_ms)).await;
+            self.inject(lab, node).await?;
+        }
+    }
+
+    /// A fault that begins in a soak must have the time to show in it.
+    pub(super) const fn soak(self) -> &'static str {
+        if matches!(self, Self::WritesAreSlow) { "60s" } else { "12s" }
+    }
+
     pub(super) async fn inject(self, lab: &Lab, node: &str) -> anyhow::Result<()> {
         match self {
             Self::WritesRefused => inject_everywhere(lab, Kind::RefuseInserts).await,
@@ -41,7 +69,10 @@ impl Fault {
                 let version = lab.version_of(spec).await?;
                 lab.inject_fault(node, Kind::RefuseInserts, &version)
             }
-            Self::NodeHangs => lab.inject_fault(node, Kind::Hang, ""),
+            Self::NodeHangs | Self::NodeHangsOnAndOff => lab.inject_fault(node, Kind::Hang, ""),
+            Self::HalfOfQueriesFail => lab.inject_fault(node, Kind::OutOfMemory, "loadTable"),
+            Self::HalfOfWritesFail => lab.inject_fault(node, Kind::OutOfMemory, "tableInsert"),
+            Self::WritesAreSlow => lab.inject_fault(node, Kind::SlowAnswer, "tableInsert=4000"),
             Self::WritesHang => inject_everywhere(lab, Kind::HangInserts).await,
             Self::QueriesFail => lab.inject_fault(node, Kind::StrangeAnswer, "loadTable"),
             Self::NodeExits => lab.kill(&Target::Node(node.to_owned())).await,
@@ -59,7 +90,9 @@ impl Fault {
         match self {
             Self::WritesRefused | Self::NodeRefusesWrites => clear(Kind::RefuseInserts),
             Self::WritesHang => clear(Kind::HangInserts),
-            Self::NodeHangs => clear(Kind::Hang),
+            Self::NodeHangs | Self::NodeHangsOnAndOff => clear(Kind::Hang),
+            Self::HalfOfQueriesFail | Self::HalfOfWritesFail => clear(Kind::OutOfMemory),
+            Self::WritesAreSlow => clear(Kind::SlowAnswer),
             Self::QueriesFail => clear(Kind::StrangeAnswer),
             Self::NodeExits => lab.restart(&Target::Node(node.to_owned())).await,
             Self::SubscriptionGone => lab.ddb(node)?.run(SUBSCRIBE).await.map(drop),
@@ -76,7 +109,18 @@ impl Fault {
             Self::WritesRefused | Self::WritesHang => {
                 load::run_on_any(&lab.data_nodes()?, load::WRITE).await.is_ok()
             }
-            Self::NodeRefusesWrites => client.run(load::WRITE).await.is_ok(),
+            Self::NodeRefusesWrites | Self::WritesAreSlow => client.run(load::WRITE).await.is_ok(),
+            Self::HalfOfQueriesFail | Self::HalfOfWritesFail | Self::NodeHangsOnAndOff => {
+                let script = if self == Self::HalfOfWritesFail { load::WRITE } else { QUERY };
+                // For longer than a pause.
+                let started_at = std::time::Instant::now();
+                while started_at.elapsed() < Duration::from_secs(7) {
+                    if client.run(script).await.is_err() {
+                        return Ok(false);
+                    }
+                }
+                true
+            }
             Self::QueriesFail | Self::NodeHangs | Self::NodeExits => {
                 client.run(QUERY).await.is_ok()
             }
