@@ -308,6 +308,9 @@ pub async fn run(config_file: &Path) -> Result<(), Error> {
         Some(error) => {
             // Skip the orderly stop, which needs a working engine. The Raft log is already on disk.
             tracing::error!(%error, "the coordinator ends");
+            // Its host agents look for another coordinator meanwhile.
+            coordinator.ctx.stop();
+            notifications::notify_exit(&coordinator.ctx, &error.to_string()).await;
             Err(error)
         }
     }

@@ -3,13 +3,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use grayfin_proto::{clock::wall_ms, v1::NoticeWay};
+use grayfin_proto::clock::wall_ms;
 use grayfin_types::notifications::Notification;
 use tokio::task::JoinSet;
 
 use crate::{
     context::CoordinatorContext,
-    notifiers::{Message, Notifier},
+    notifiers::{DeliveryError, Message, Notifier},
 };
 
 /// A little more than the default timeout of a channel.
@@ -25,12 +25,13 @@ impl CoordinatorContext {
         Message { language, ..Message::for_test(Notification::for_test(id, text, wall_ms())) }
     }
 
-    /// Sends a message once through each selected channel, and records the results.
-    pub(crate) async fn test_channels(
+    /// Sends a message once through each selected channel. Records the results, and returns them
+    /// with the channels' names.
+    pub(crate) async fn send_once(
         &self,
         message: &Message,
         is_selected: impl Fn(&Notifier) -> bool,
-    ) -> Vec<NoticeWay> {
+    ) -> Vec<(String, Result<(), DeliveryError>)> {
         let Some(settings) = &self.config.notify else { return Vec::new() };
         let mut tasks = JoinSet::new();
         for (index, channel) in settings.ways.iter().filter(|it| is_selected(it)).enumerate() {
@@ -46,8 +47,7 @@ impl CoordinatorContext {
         let mut ways = Vec::new();
         while let Some(Ok((index, way, result))) = tasks.join_next().await {
             self.unsent.record(&message.notification, &way, &result);
-            let problem = result.err().map(|it| it.describe()).unwrap_or_default();
-            ways.push((index, NoticeWay { way, problem }));
+            ways.push((index, (way, result)));
         }
         ways.sort_by_key(|(index, _)| *index);
         ways.into_iter().map(|(_, way)| way).collect()
@@ -62,7 +62,7 @@ impl CoordinatorContext {
         let ctx = Arc::clone(self);
         tokio::spawn(async move {
             let needs_test = |it: &Notifier| !ctx.unsent.is_proven(&it.name(), wall_ms());
-            ctx.test_channels(&message, needs_test).await;
+            ctx.send_once(&message, needs_test).await;
             drop(guard);
         });
     }

@@ -6,6 +6,7 @@
 //! channels, as it does not know what its predecessor delivered; the id in the document stays the
 //! same.
 
+mod exit;
 mod outbox;
 
 use std::{sync::Arc, time::Duration};
@@ -22,6 +23,7 @@ use grayfin_types::{Code, notifications::Notification, text::millis};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
+pub use self::exit::notify_exit;
 use self::outbox::{DeliveryContext, Outbox};
 use crate::{
     auth, context::CoordinatorContext, coordinators::require_leader, notifiers::Message,
@@ -148,7 +150,11 @@ impl Notices for NotificationService {
     /// Works on any coordinator: each may become the leader and have to notify.
     async fn test(&self, request: Request<Empty>) -> Result<Response<NoticesTried>, Status> {
         let operator = auth::require_operator(&request)?.name;
-        let ways = self.ctx.test_channels(&self.ctx.test_message(&operator), |_| true).await;
+        let results = self.ctx.send_once(&self.ctx.test_message(&operator), |_| true).await;
+        let ways = Vec::from_iter(results.into_iter().map(|(way, result)| NoticeWay {
+            way,
+            problem: result.err().map(|it| it.describe()).unwrap_or_default(),
+        }));
         Ok(Response::new(NoticesTried { coordinator: self.ctx.store.id(), ways }))
     }
 

@@ -133,6 +133,7 @@ impl Delivery {
                 self.attempts += 1;
                 self.state = DeliveryState::Due(now + self.backoff.advance(BACKOFF_MAX));
             }
+            Retry::Needless => {}
             Retry::Backoff | Retry::Never => {
                 tracing::error!(%code, notice = notification, way, "a notification could not be sent, and is not retried");
             }

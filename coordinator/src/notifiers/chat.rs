@@ -1,11 +1,12 @@
 //! Group chat bots: each service's request format, and how it reports errors. Most report them in a
 //! 200 response.
 
-use std::{path::PathBuf, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use data_encoding::BASE64;
 use grayfin_types::text::{format_duration, millis};
 use hyper::StatusCode;
+use parking_lot::Mutex;
 use ring::hmac;
 use serde_json::{Value, json};
 
@@ -20,6 +21,9 @@ const TEXT_MAX: usize = 2_048;
 /// The limits of `mention`.
 const MENTIONS_MAX: usize = 10;
 const MENTION_BYTES_MAX: usize = 64;
+
+/// No service takes more than one message a second for sure.
+const RESEND_DELAY: Duration = Duration::from_secs(1);
 
 /// In `mention`: everybody in the group.
 const EVERYBODY: &str = "all";
@@ -54,7 +58,7 @@ impl ChatService {
     }
 
     /// The least time between two messages. It leaves room for `notify test`.
-    pub(super) const fn interval(self) -> Duration {
+    const fn interval(self) -> Duration {
         Duration::from_secs(match self {
             // 20 a minute.
             Self::DingTalk | Self::WeCom => 4,
@@ -116,8 +120,9 @@ impl ChatService {
                 document["text"]["mentioned_list"] = users.collect();
                 document["text"]["mentioned_mobile_list"] = phones.into();
             }
+            // Feishu accepts an unknown ID, and then shows the tag's text.
             Self::Feishu => append(&mut document["content"]["text"], |user| {
-                format!("<at user_id=\"{user}\"></at>")
+                format!("<at user_id=\"{user}\">{user}</at>")
             }),
             Self::Slack => append(&mut document["text"], |user| {
                 if user == EVERYBODY { "<!channel>".to_owned() } else { format!("<@{user}>") }
@@ -196,28 +201,69 @@ pub(crate) struct Chat {
     pub(super) keyword: Option<String>,
     /// Who is mentioned in all but routine messages.
     pub(super) mention: Vec<String>,
+    /// Set while the service takes messages only without mentions.
+    pub(super) mention_refusal: Arc<Mutex<Option<DeliveryError>>>,
 }
 
 impl Chat {
+    /// A message that is refused with its mentions is sent again without them. That refusal is the
+    /// result of each delivery until a mention is accepted, or good news would hide it.
     pub(super) async fn send(&self, message: &Message, now_ms: u64) -> Result<(), DeliveryError> {
         let secret = match &self.secret {
             Some(file) => Some(read_secret("secret_file", file).await?),
             None => None,
         };
-        let (query, document) = self.build_request(message, secret.as_deref(), now_ms);
-        self.service.check_response(&self.webhook.post(&query, document.to_string()).await?)
+        let post = async |mentions: &[String]| {
+            let (query, document) =
+                self.build_request(message, mentions, secret.as_deref(), now_ms);
+            self.webhook.post(&query, document.to_string()).await
+        };
+
+        let mentions = self.mentions_for(message);
+        let response = post(mentions).await?;
+        match self.service.check_response(&response) {
+            Ok(()) if mentions.is_empty() => {}
+            Ok(()) => *self.mention_refusal.lock() = None,
+            Err(refusal)
+                if !mentions.is_empty()
+                    && refusal.retry == Retry::Backoff
+                    && !response.status.is_server_error() =>
+            {
+                tokio::time::sleep(RESEND_DELAY).await;
+                self.service.check_response(&post(&[]).await?)?;
+                let why = format!(
+                    "messages arrive only without mentions, so change `mention`, or what the \
+                     group allows: {}",
+                    refusal.why
+                );
+                let refusal = DeliveryError { why, retry: Retry::Needless, ..refusal };
+                *self.mention_refusal.lock() = Some(refusal);
+            }
+            Err(error) => return Err(error),
+        }
+        self.mention_refusal.lock().clone().map_or(Ok(()), Err)
+    }
+
+    /// The least time between two messages. One whose mentions are refused takes two requests.
+    pub(super) fn interval(&self) -> Duration {
+        self.service.interval() * (1 + u32::from(self.mention_refusal.lock().is_some()))
+    }
+
+    fn mentions_for(&self, message: &Message) -> &[String] {
+        if message.mentions_nobody || message.is_routine() { &[] } else { &self.mention }
     }
 
     fn build_request(
         &self,
         message: &Message,
+        mentions: &[String],
         secret: Option<&str>,
         now_ms: u64,
     ) -> (String, Value) {
         let (query, mut document) =
             self.service.build_request(&self.render_text(message), secret, now_ms);
-        if !self.mention.is_empty() && !message.mentions_nobody && !message.is_routine() {
-            self.service.mention(&mut document, &self.mention);
+        if !mentions.is_empty() {
+            self.service.mention(&mut document, mentions);
         }
         (query, document)
     }
@@ -374,7 +420,7 @@ mod tests {
             (
                 ChatService::Feishu,
                 &with_phone[..2],
-                r#"x\n<at user_id=\"ann\"></at> <at user_id=\"all\"></at>"#,
+                r#"x\n<at user_id=\"ann\">ann</at> <at user_id=\"all\">all</at>"#,
             ),
             (ChatService::DingTalk, &with_phone[..], "x @ann @13800000000"),
             (ChatService::Slack, &with_phone[..2], r"x\n<@ann> <!channel>"),
@@ -386,9 +432,11 @@ mod tests {
                 secret: None,
                 keyword: None,
                 mention: mention.to_vec(),
+                mention_refusal: Arc::default(),
             };
             let body = |notification: &Notification| {
-                chat.build_request(&Message::for_test(notification.clone()), None, 0).1.to_string()
+                let message = Message::for_test(notification.clone());
+                chat.build_request(&message, chat.mentions_for(&message), None, 0).1.to_string()
             };
             assert!(body(&test).contains(expected), "{}", body(&test));
             assert!(!body(&success).contains("ann"), "{}", body(&success));
@@ -412,6 +460,7 @@ mod tests {
                 secret: None,
                 keyword,
                 mention: Vec::new(),
+                mention_refusal: Arc::default(),
             };
             let text = chat.render_text(&Message::for_test(notification.clone()));
             assert!(text.len() <= TEXT_MAX && !text.contains('<'), "{text}");

@@ -7,6 +7,7 @@ mod webhook;
 
 use std::{
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -18,6 +19,7 @@ use grayfin_coordinator_core::{
 use grayfin_language::Language;
 use grayfin_proto::{clock::wall_ms, documents};
 use grayfin_types::{
+    Code,
     notifications::{Notification, NotificationKind},
     text::{format_duration, millis, quoted},
     ways_out::WaysOut,
@@ -64,6 +66,8 @@ pub(crate) enum Retry {
     /// The service's rate limit was hit: it takes nothing for this long.
     After(Duration),
     Never,
+    /// The message has arrived, but not as it should.
+    Needless,
 }
 
 /// The wait after a refusal for rate that names no time.
@@ -102,10 +106,10 @@ impl Notifier {
     }
 
     /// The least time between two messages; `None` without a rate limit.
-    pub(crate) const fn interval(&self) -> Option<Duration> {
+    pub(crate) fn interval(&self) -> Option<Duration> {
         match self {
             Self::Command(_) | Self::Webhook(_) => None,
-            Self::Chat(chat) => Some(chat.service.interval()),
+            Self::Chat(chat) => Some(chat.interval()),
             Self::Mail(_) => Some(MAIL_INTERVAL),
         }
     }
@@ -257,6 +261,9 @@ impl Message {
 
         if matches!(notification.event, NotificationKind::Test) {
             return translate("Grayfin: a test");
+        }
+        if notification.code == Some(Code::Internal) && notification.cluster.is_none() {
+            return format!("{urgent}{}", translate("Grayfin: a coordinator has exited"));
         }
         if !self.merged.is_empty() {
             return translate(&format!(
@@ -413,7 +420,14 @@ impl RawChatConfig {
         let webhook = self.to_webhook(&table, base)?;
         service.check_mentions(&self.mention).map_err(|why| (format!("{table}.mention"), why))?;
         let secret = self.secret_file.map(|file| base.join(file));
-        Ok(Chat { service, webhook, secret, keyword: self.keyword, mention: self.mention })
+        Ok(Chat {
+            service,
+            webhook,
+            secret,
+            keyword: self.keyword,
+            mention: self.mention,
+            mention_refusal: Arc::default(),
+        })
     }
 }
 
@@ -523,7 +537,7 @@ mod tests {
         let notification = Notification {
             event: NotificationKind::Waiting,
             state: Some(grayfin_types::rollout::RolloutState::Paused),
-            code: Some(grayfin_types::Code::WrongState),
+            code: Some(Code::WrongState),
             cluster: "trade".parse().ok(),
             rollout: "r1".parse().ok(),
             ..Notification::for_test("a".to_owned(), "It is paused".to_owned(), 0)

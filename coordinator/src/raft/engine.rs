@@ -1,6 +1,7 @@
 //! The store on the Raft engine.
 
 mod proposer;
+mod step_down;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -83,11 +84,7 @@ pub struct ReplicatedStore {
     network: Network,
     proposer: Proposer,
     leadership: watch::Receiver<Leadership>,
-    /// True while this coordinator steps down: it accepts no commands, so that the others elect a
-    /// new leader.
-    stepping_down: watch::Sender<bool>,
-    /// The timeout for stepping down: another leader is elected within this time.
-    step_down_max: Duration,
+    step_down: step_down::StepDown,
     /// How many snapshots are being received.
     incoming_snapshots: watch::Sender<usize>,
     /// A learner has caught up when it lags by at most this.
@@ -162,18 +159,21 @@ impl ReplicatedStore {
             incoming_snapshots.subscribe(),
             machine.health(),
         );
+        let step_down = step_down::StepDown {
+            raft: raft.clone(),
+            is_active: stepping_down,
+            limit: STEP_DOWN_MARGIN + Duration::from_millis(options.timing.election_max_ms) * 4,
+        };
         let store = Self {
             id,
             instance,
-            proposer: Proposer::start(raft.clone()),
+            proposer: Proposer::start(raft.clone(), step_down.clone()),
             raft,
             log,
             machine,
             network,
             leadership,
-            stepping_down,
-            step_down_max: STEP_DOWN_MARGIN
-                + Duration::from_millis(options.timing.election_max_ms) * 4,
+            step_down,
             incoming_snapshots,
             lag_max: Duration::from_millis(options.timing.election_min_ms),
             repair_lock: Arc::default(),
@@ -513,7 +513,7 @@ impl ReplicatedStore {
                 leader: self.leadership.borrow().leader.clone(),
             });
         }
-        if *self.stepping_down.borrow() {
+        if *self.step_down.is_active.borrow() {
             Err(StoreRefusal::NotLeader { leader: None })
         } else {
             Ok(())
@@ -546,7 +546,7 @@ impl ReplicatedStore {
                 })
                 .await
             }
-            MembershipChange::StepAside => self.step_down().await,
+            MembershipChange::StepAside => self.step_down.run().await,
             MembershipChange::Repair(id) => {
                 let store = self.clone();
                 // The repair has its own task, because on a slow link it outlasts the caller.
@@ -632,31 +632,6 @@ impl ReplicatedStore {
         members: ChangeMembers<u64, NodeInfo>,
     ) -> Result<(), StoreRefusal> {
         write_with_timeout(CHANGE_MAX, self.raft.change_membership(members, false)).await
-    }
-
-    /// The engine has no leadership transfer, so the leader goes silent and accepts nothing until
-    /// the others time out and elect a new one. It costs as much as a failover.
-    async fn step_down(&self) -> Result<(), StoreRefusal> {
-        let store = self.clone();
-        // A separate task: the caller may be cancelled, and the silence must end in any case.
-        let task = tokio::spawn(async move {
-            let local_id = store.id;
-            let mut metrics = store.raft.metrics();
-            store.stepping_down.send_replace(true);
-            let new_leader =
-                metrics.wait_for(|m| m.current_leader.is_some_and(|it| it != local_id));
-            let is_replaced = tokio::time::timeout(store.step_down_max, new_leader).await.is_ok();
-            store.stepping_down.send_replace(false);
-            is_replaced
-        });
-
-        match task.await {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(StoreRefusal::Group(
-                "no other coordinator took over in time; this one still leads".to_owned(),
-            )),
-            Err(error) => Err(StoreRefusal::Stopped(error.to_string())),
-        }
     }
 }
 

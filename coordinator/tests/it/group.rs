@@ -261,6 +261,41 @@ fn a_newcomer_on_a_slow_link_catches_up_and_votes_only_then() {
     });
 }
 
+/// The engine never answers a write whose entry a snapshot has replaced.
+#[test]
+fn a_leader_that_returns_through_a_snapshot_records_commands_again() {
+    let (pki, dir, timing) =
+        (Pki::new(), tempfile::tempdir().unwrap(), config::RaftConfig::default());
+    common::process(async {
+        let one = Member::open_with(&pki, dir.path(), 1, true, timing).await;
+        fill(&one.store).await;
+        let raft = one.store.raft();
+        common::purge_everything(raft).await;
+        let mut snapshot = raft.get_snapshot().await.unwrap().unwrap();
+        let two = Member::open_with(&pki, dir.path(), 2, false, timing).await;
+        raft.add_learner(2, two.node(), true).await.unwrap();
+        raft.change_membership(BTreeSet::from([1, 2]), false).await.unwrap();
+        two.store.close().await.unwrap();
+
+        let last_index = raft.metrics().borrow().last_log_index;
+        let replace_log = async {
+            let is_appended =
+                || (raft.metrics().borrow().last_log_index > last_index).then_some(());
+            common::until("the entry", is_appended).await;
+            // Another leader has gone on, and has left the group since.
+            let term = raft.metrics().borrow().current_term + 1;
+            let last = blank_ent::<TypeConfig>(term, 2, 1_000).log_id;
+            let alone = snapshot.meta.last_membership.membership().clone();
+            snapshot.meta.last_log_id = Some(last);
+            snapshot.meta.last_membership = openraft::StoredMembership::new(Some(last), alone);
+            raft.install_full_snapshot(Vote::new_committed(term, 2), snapshot).await.unwrap();
+        };
+        let (lost, ()) = tokio::join!(one.store.propose(common::register("db4")), replace_log);
+        lost.unwrap_err();
+        surely(&[&one], common::register("db5")).await;
+    });
+}
+
 /// Proposes a command to whoever leads.
 async fn surely(members: &[&Member], command: Cmd) {
     common::until_told("a leader", async || {

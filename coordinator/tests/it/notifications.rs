@@ -146,7 +146,7 @@ fn a_start_tests_only_the_channel_that_is_not_known_to_work_and_mentions_nobody(
         let screen = grayfin(&lab, &preflight).await.expect(0).out;
         let screen = screen.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(screen.contains("the last message through `wecom 127.0.0.1:"), "{screen}");
-        assert_eq!(posted.lock().unwrap().len(), 1, "preflight sends nothing");
+        assert_eq!(posted.lock().unwrap().len(), 2, "preflight sends nothing");
 
         let start = ["rollout", "start", "--to", NEW, "--canary", "off", "--yes"];
         let warning = grayfin(&lab, &start).await.expect(0).err;
@@ -154,10 +154,58 @@ fn a_start_tests_only_the_channel_that_is_not_known_to_work_and_mentions_nobody(
         assert!(warning.contains("403") && !warning.contains("command"), "{warning}");
 
         let mentions = |(_, body): &(String, String)| body.contains("mentioned_list");
-        let mentions = Vec::from_iter(posted.lock().unwrap().iter().take(2).map(mentions));
-        assert_eq!(mentions, [true, false]);
+        let mentions = Vec::from_iter(posted.lock().unwrap().iter().take(3).map(mentions));
+        assert_eq!(mentions, [true, false, false]);
         assert_eq!(heard(&file).iter().filter(|it| it.event == NotificationKind::Test).count(), 1);
         running.stop().await.unwrap();
+    });
+}
+
+#[test]
+fn a_chat_that_refuses_a_mention_gets_the_message_without_it_and_the_refusal_stays_visible() {
+    let lab = Lab::new();
+    common::process(async {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, posted) = (listener.local_addr().unwrap(), Posted::default());
+        let answers = [("200 OK", r#"{"errcode":450103}"#), ("200 OK", r#"{"errcode":0}"#)];
+        tokio::spawn(listen(listener, Arc::clone(&posted), answers));
+        let robot = format!("[dingtalk]\nurl = 'http://{address}/'\nmention = ['all']");
+        let (running, _fakes) = lab.up_with(with(&lab, &robot)).await;
+
+        let refusal = grayfin(&lab, &["notify", "test"]).await.expect(1).out;
+        let mentions =
+            Vec::from_iter(posted.lock().unwrap().iter().map(|it| it.1.contains("isAtAll")));
+        assert_eq!(mentions, [true, false]);
+        assert!(refusal.contains("450103") && refusal.contains("`mention`"), "{refusal}");
+
+        // The start's test mentions nobody, and arrives.
+        let start = ["rollout", "start", "--to", NEW, "--canary", "off", "--yes"];
+        let warning = grayfin(&lab, &start).await.expect(0).err;
+        assert!(warning.contains("450103"), "{warning}");
+
+        grayfin(&lab, &["notify", "test"]).await.expect(0);
+        running.stop().await.unwrap();
+    });
+}
+
+#[test]
+fn a_coordinator_that_must_exit_says_so_once_and_urgently_during_a_rollout() {
+    let lab = Lab::new();
+    let file = lab.dir.path().join("heard");
+    common::process(async {
+        let command = format!("command = ['sh', '-c', 'cat >> {}']", file.display());
+        let (running, _fakes) = lab.up_with(with(&lab, &command)).await;
+        lab.fakes.iter().for_each(|fake| fake.refuses.store(true, Ordering::Relaxed));
+        lab.begin("wish").await;
+        running.store().close().await.unwrap();
+        for _ in 0..2 {
+            grayfin_coordinator::notifications::notify_exit(running.context(), "the disk is full")
+                .await;
+        }
+
+        let text = fs::read_to_string(&file).unwrap();
+        let exits = Vec::from_iter(text.lines().filter(|it| it.contains("the disk is full")));
+        assert!(matches!(exits.as_slice(), [exit] if exit.contains(r#""urgent":true"#)), "{text}");
     });
 }
 
