@@ -113,9 +113,10 @@ async fn cut(moment: Moment) {
         let observer = lab.observer()?;
         let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
         let mut done = false;
-        for step in back {
+        for (attempt, step) in back.into_iter().enumerate() {
             done = alone(lab, hosts[0], step, moment).await? == TO;
-            if !done {
+            // The first missing permit is followed by another attempt, without a halt.
+            if !done && attempt > 0 {
                 lab.wait_state(&id, RolloutState::Halted).await?;
                 lab.retry(&id).await?;
             }

@@ -7,4 +7,5 @@ pub(crate) mod node_self_check;
 pub(crate) mod readiness;
 pub(crate) mod refusals;
 pub(crate) mod restartability;
+pub(crate) mod unknowns;
 pub(crate) mod variants;
