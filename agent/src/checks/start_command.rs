@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use grayfin_proto::packages::elf::read_interpreter;
 use grayfin_types::{Code, host::Problem, ids::NodeRole};
 
 use crate::{
@@ -26,7 +27,6 @@ use crate::{
         self, Owner,
         environment::{Environment, SearchPath},
         installation::option_value,
-        launch::read_interpreter,
         launch_spec::open_files_limit,
         units::UnitDefinition,
     },
@@ -546,8 +546,8 @@ pub(super) fn limit_shortfall(current: Option<u64>, next: Option<u64>) -> Option
 /// On old systems some sites patch the executable to use their own, newer C library. A package's
 /// executable lacks that patch.
 pub(super) fn check_loader(node: &RunningNode) -> Option<Problem> {
-    let mut file = File::open(process::proc_path(node.process.pid, "exe")).ok()?;
-    loader_problem(node, &read_interpreter(&mut file)?)
+    let file = File::open(process::proc_path(node.process.pid, "exe")).ok()?;
+    loader_problem(node, &read_interpreter(file)?)
 }
 
 /// Reports a non-system loader, which a package's executable would not use.

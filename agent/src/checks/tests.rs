@@ -1,6 +1,6 @@
 //! Nodes that could not start again, one reason at a time.
 
-use std::{fs::File, io::Cursor, process::Command};
+use std::process::Command;
 
 use super::*;
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
         config_files::NodeAddress,
         state_dirs::{InstallationSource, select_parts},
     },
-    process::{launch::read_interpreter, permissions::User, units::UnitDefinition},
+    process::{permissions::User, units::UnitDefinition},
 };
 
 /// A controller with its Raft directory, "run" by this very process.
@@ -359,28 +359,6 @@ fn a_library_of_the_sites_own_that_nobody_can_load_any_more_is_found() {
     assert!(!has_replacement(&file));
     fs::write(folder.path().join("libPluginZip.so.2"), "").unwrap();
     assert!(has_replacement(&file));
-}
-
-#[test]
-fn the_loader_of_a_program_is_read() {
-    let own = read_interpreter(&mut File::open("/proc/self/exe").unwrap());
-    assert!(own.is_none_or(|loader| loader.starts_with("/lib")), "a static program has none");
-    // The smallest file that has one.
-    let mut elf = vec![0_u8; 64 + 56];
-    elf[..6].copy_from_slice(b"\x7fELF\x02\x01");
-    elf[32] = 64;
-    elf[54] = 56;
-    elf[56] = 1;
-    elf[64] = 3;
-    elf[64 + 8] = 120;
-    let path = b"/opt/glibc/ld.so\0";
-    elf[64 + 32] = 17;
-    elf.extend_from_slice(path);
-    assert_eq!(read_interpreter(&mut Cursor::new(&elf)).as_deref(), Some("/opt/glibc/ld.so"));
-    for length in [0, 5, 63, 70, 119] {
-        assert_eq!(read_interpreter(&mut Cursor::new(&elf[..length])), None, "{length} bytes");
-    }
-    assert!(read_interpreter(&mut File::open(Path::new("/etc/passwd")).unwrap()).is_none());
 }
 
 #[test]

@@ -49,6 +49,11 @@ impl DirHandle {
     pub fn open_parent(path: &Path) -> io::Result<Self> {
         open(parent(path)).map(Self)
     }
+
+    /// Makes a directory the working directory of this process.
+    pub(crate) fn enter(path: &Path) -> io::Result<()> {
+        Ok(rustix::process::fchdir(open(path)?)?)
+    }
 }
 
 /// The parent directory of a path; the current directory for a bare name.

@@ -273,9 +273,6 @@ impl RunningNode {
 /// The executable as the vendor ships it.
 pub(crate) const EXECUTABLE: &str = "dolphindb";
 
-/// The script next to every server's executable, whatever that is called.
-pub(crate) const INIT_SCRIPT: &str = "dolphindb.dos";
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,7 +12,8 @@ use grayfin_types::{
 
 use crate::{
     config::Installation,
-    host::{INIT_SCRIPT, NodeProcess, ports::listening_ports},
+    host::{NodeProcess, ports::listening_ports},
+    packages::INIT_SCRIPT,
     process::{self, installation::InstallationProcess},
 };
 

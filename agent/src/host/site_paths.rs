@@ -11,6 +11,7 @@ use crate::{
         state_dirs::{BackupSource, Scope},
     },
     packages::NEVER,
+    process::installation::InstallationProcess,
 };
 
 /// Software, also where a node's home is the installation itself.
@@ -34,6 +35,15 @@ pub(crate) fn find(
         !is_software && !NEVER.iter().any(|protected_path| path.starts_with(protected_path))
     });
     paths
+}
+
+/// The files of the installation that a node's arguments name, relative to it. DolphinDB looks for
+/// some in its working directory, and then beside the executable.
+pub(crate) fn argument_files(server_dir: &Path, process: &InstallationProcess) -> Vec<PathBuf> {
+    let bases = [Path::new(&process.identity.working_directory), server_dir];
+    let arguments = process.arguments.iter().skip(1);
+    let paths = arguments.flat_map(|argument| bases.map(|base| base.join(argument)));
+    paths.filter(|it| it.is_regular_file()).filter_map(|it| relative_to(server_dir, &it)).collect()
 }
 
 /// What a part of the backup shows to be the site's: the part itself, or what the software leaves

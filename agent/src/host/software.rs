@@ -12,6 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use grayfin_proto::packages::elf::read_library_names;
 use grayfin_types::host::ProcessIdentity;
 use procfs_core::{
     FromRead,
@@ -21,7 +22,7 @@ use procfs_core::{
 use crate::{
     config::Installation,
     host::started_ms,
-    process::{self, DELETED, installation::HELD, launch::read_dynstr, proc_path},
+    process::{self, DELETED, installation::HELD, proc_path},
 };
 
 /// Where the system keeps its own libraries.
@@ -125,22 +126,13 @@ impl InstalledFiles {
         changed_ms.ok() > started_ms(process)
     }
 
-    /// The installed libraries whose names appear in the ELF string table of a loaded file: as a
-    /// dependency, or as that file's own name.
+    /// The installed libraries that a loaded file names: as a dependency, or as its own name.
     fn linked_names(&self, process: &ProcessIdentity, mappings: &Mappings) -> BTreeSet<String> {
         let libraries = mappings.keys().filter(|it| may_be_own(it)).cloned();
         let files = libraries.chain([proc_path(process.pid, "exe")]);
 
-        let mut linked_names = BTreeSet::new();
-        for table in files.filter_map(|path| read_dynstr(&mut File::open(path).ok()?)) {
-            let names = table.split(|byte| *byte == 0).filter_map(|it| str::from_utf8(it).ok());
-            linked_names.extend(
-                names
-                    .filter(|it| *it != self.executable && self.files.contains_key(*it))
-                    .map(str::to_owned),
-            );
-        }
-        linked_names
+        let names = files.filter_map(|path| read_library_names(File::open(path).ok()?)).flatten();
+        names.filter(|it| *it != self.executable && self.files.contains_key(it)).collect()
     }
 
     /// Whether the process has mapped the content of the library `name` under another file name,

@@ -21,9 +21,10 @@ use crate::{
     checks::start_command,
     files::{self, volumes::remote_mount_points},
     host::{
-        EXECUTABLE, INIT_SCRIPT, NodeProcess,
+        EXECUTABLE, NodeProcess,
         config_files::{ConfigPaths, DdbConfig, is_local_address},
     },
+    packages::INIT_SCRIPT,
     process::{
         installation::{InstallationProcess, OWN_PREFIX},
         launch_spec::user_name,

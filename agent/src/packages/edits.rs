@@ -27,7 +27,7 @@ use crate::{
     config::Installation,
     files::{self, BLOCK, Disk, FileStamp, PathExt, RealDisk, encode_path},
     packages::{
-        BINARY, Error, NEVER, PluginOverlay,
+        BINARY, Error, INIT_SCRIPT, NEVER, PluginOverlay,
         calendars::{self, DateComparison},
         find, list, open_package,
         plugins::PLUGINS,
@@ -37,9 +37,6 @@ use crate::{
 
 /// What these directories hold works with any version.
 const DATA_DIRS: [&str; 4] = [CALENDARS, "modules", "dict", "tzdb"];
-
-/// With the old package, `host-checks` finds the site's lines in it (GF0326).
-const INIT_SCRIPT: &str = "dolphindb.dos";
 
 /// For calendars and the descriptions of plugins. A century of holidays takes some 30 KB.
 const TEXT_BYTES_MAX: u64 = 4 << 20;

@@ -5,9 +5,10 @@
 mod calendars;
 mod download;
 pub mod edits;
-mod libc;
+pub mod loader;
 pub mod obstacles;
 mod plugins;
+pub mod preview;
 mod repack;
 pub mod skipped_files;
 mod unpacked;
@@ -19,7 +20,7 @@ use std::{
 };
 
 use grayfin_proto::packages::{Archive, EntryKind, InvalidPackage};
-pub use grayfin_proto::packages::{BINARY, Plugin, TOP};
+pub use grayfin_proto::packages::{BINARY, INIT_SCRIPT, Plugin, TOP};
 use grayfin_types::{
     Code, DdbVersion,
     packages::{Platform, file_name, parse_name},
@@ -28,7 +29,6 @@ use grayfin_types::{
 use crate::files::{self, Disk, IoControl, hash_file};
 
 pub use download::{FetchError, FetchedPackages, PackageToFetch, PartialDownload};
-pub use libc::{libc_incompatibility, unloadable_library, unloadable_plugins};
 pub use plugins::{inspect_plugin, list_installed_plugins, read_plugin_descriptions};
 pub use unpacked::{
     PluginOverlay, STAGE_PREFIX, StagedPackage, UnpackOptions, adjacent_dir, is_staging_dir_name,

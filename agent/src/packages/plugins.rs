@@ -130,17 +130,10 @@ pub fn list_installed_plugins(folder: &Path) -> Result<Vec<Plugin>, String> {
     Ok(plugins)
 }
 
-/// The libraries that the descriptions in a plugin's directory name.
-pub(super) fn plugin_libraries(dir: &Path) -> Vec<String> {
-    let library = |file: &PathBuf| {
-        Some(Plugin::library(&documents::decode(&read_head(file).ok()?).text)?.to_owned())
-    };
-    list_dir(dir)
-        .unwrap_or_default()
-        .iter()
-        .filter(|it| can_be_description(it))
-        .filter_map(library)
-        .collect()
+/// The library that a plugin's description names; `None` for any other file.
+pub(super) fn described_library(file: &Path) -> Option<String> {
+    let head = read_head(Some(file).filter(|it| can_be_description(it))?).ok()?;
+    Some(Plugin::library(&documents::decode(&head).text)?.to_owned())
 }
 
 /// Reads only the beginning of a file: dictionaries and samples may be stored next to a

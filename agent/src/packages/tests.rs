@@ -5,13 +5,9 @@ use std::{fs::File, io::Write, os::unix::fs::PermissionsExt};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use zip::{System, ZipWriter, write::SimpleFileOptions};
 
-use super::{
-    libc::{PLACES, read_minor_version},
-    *,
-};
+use super::*;
 use crate::{
-    files::{self, Attributes, BLOCK, FileKind, RealDisk, TreeEntry},
-    process::launch::tests::minimal_library,
+    files::{self, RealDisk},
     testing::{BESIDE_SERVER, Fault, FaultyDisk},
 };
 
@@ -26,7 +22,7 @@ type Item = (&'static str, u32, Vec<u8>);
 fn good() -> Vec<Item> {
     let noise: Vec<u8> =
         (0..40_000_u32).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
-    let mut binary = noise;
+    let mut binary = fakes::executable(&noise);
     binary.extend_from_slice(b"\x00 2.00.8.12 2023.01.10\x00");
     let mut all = vec![
         ("server/dolphindb", 0o644, binary),
@@ -35,6 +31,7 @@ fn good() -> Vec<Item> {
         ("server/clusterDemo/startAgent.sh", 0o755, b"#!/bin/sh\n".to_vec()),
         ("server/web/index.html", 0o600, b"<html>".to_vec()),
         ("server/tzdb/", 0o755, Vec::new()),
+        ("server/dolphindb.dos", 0o644, b"def f(){}".to_vec()),
     ];
     all.extend(BESIDE_SERVER.map(|name| (name, 0o644, b"placeholder".to_vec())));
     all
@@ -499,54 +496,29 @@ fn installed_plugins_are_found_whatever_their_descriptions_are_called() {
 }
 
 #[test]
-fn the_version_of_the_c_library_is_read() {
-    let says = b"\0GNU C Library (GNU libc) stable release version 2.17, by Roland\0";
-    for before in (BLOCK - says.len()..=BLOCK).chain([0]) {
-        let library = [&vec![0; before][..], says].concat();
-        assert_eq!(read_minor_version(&library[..]), Some(17), "behind {before} bytes");
-    }
-    assert_eq!(read_minor_version(&b"release version 2.36"[..]), Some(36));
-    assert_eq!(read_minor_version(&b"release version 3.1"[..]), None);
-}
+fn a_package_needs_a_whole_executable_and_its_init_script() {
+    let program = fs::read("/bin/sh").unwrap();
+    let with_executable = |content: &[u8]| {
+        let mut items = good();
+        items[0].2 = content.to_vec();
+        items
+    };
+    Scratch::new(&with_executable(&program)).inspect().unwrap();
 
-#[test]
-fn a_package_for_newer_systems_is_known_before_anything_is_stopped() {
-    let dir = tempfile::tempdir().unwrap();
-    fs::create_dir_all(dir.path().join("server/plugins")).unwrap();
-    let files = ["server/dolphindb", "server/libMore.so.1", "server/plugins/libOwn.so"];
-    let entry = |path: &&str| TreeEntry {
-        path: (*path).to_owned(),
-        kind: FileKind::File { size: 0, sha256: String::new() },
-        attributes: Attributes::default(),
-    };
-    let staged = StagedPackage {
-        plugin_dirs: Vec::new(),
-        root: dir.path().to_owned(),
-        version: "2.00.8.12".parse().unwrap(),
-        sha256: String::new(),
-        entries: files.iter().map(entry).collect(),
-        quick: crate::files::Blake3BySha256::new(),
-    };
-    let write = |file: &str, needs: &[u8]| {
-        fs::write(dir.path().join(file), minimal_library(needs)).unwrap();
-    };
-    write(files[0], b"GLIBC_2.2.5\0");
-    // Nobody has to load a plugin.
-    write(files[2], b"GLIBC_2.9999\0");
-    assert_eq!(libc_incompatibility(&staged), None);
-    write(files[1], b"GLIBC_2.9999\0");
-    assert_eq!(libc_incompatibility(&staged), None, "nothing loads it");
-    write(files[0], b"libMore.so.1\0GLIBC_2.2.5\0");
-    let (more, aside) = (dir.path().join(files[1]), dir.path().join("aside"));
-    fs::rename(&more, &aside).unwrap();
-    let (pipe, mode) = (rustix::fs::FileType::Fifo, rustix::fs::Mode::RWXU);
-    rustix::fs::mknodat(rustix::fs::CWD, &more, pipe, mode, 0).unwrap();
-    assert_eq!(libc_incompatibility(&staged), None, "a pipe in its place is not waited for");
-    fs::rename(&aside, &more).unwrap();
-    // Some systems have another C library.
-    if PLACES.iter().any(|place| Path::new(place).exists()) {
-        let why = libc_incompatibility(&staged).unwrap();
-        assert!(why.contains("`server/libMore.so.1` of the package needs"), "{why}");
+    let mut without_script = good();
+    without_script.retain(|(name, ..)| !name.ends_with(".dos"));
+    for (items, cause) in [
+        (with_executable(b""), "is empty"),
+        (with_executable(b"<html>Not found</html>"), "no program"),
+        (with_executable(&program[..program.len() / 2]), "cut short"),
+        (with_executable(&program[..program.len() - 1]), "cut short"),
+        (without_script, "`dolphindb.dos` is missing"),
+    ] {
+        let error = Scratch::new(&items).inspect().unwrap_err();
+        assert!(
+            error.code() == Code::PackageCorrupt && error.to_string().contains(cause),
+            "{error}"
+        );
     }
 }
 
@@ -606,7 +578,9 @@ fn implied_directories_and_the_length_of_a_name_have_limits() {
 #[test]
 fn a_program_for_another_processor_is_refused_whatever_its_package_is_called() {
     let program = |machine: u8| {
-        [&b"\x7fELF\x02\x01\x01"[..], &[0; 11], &[machine, 0], b" 2.00.8.12 "].concat()
+        let mut program = fakes::executable(b" 2.00.8.12 ");
+        program[18] = machine;
+        program
     };
     let (own, other) = if local_platform() == Platform::Arm64 { (183, 62) } else { (62, 183) };
     let with = |machine| {

@@ -72,6 +72,11 @@ impl HelperOutcome {
         self.status == "exit 0"
     }
 
+    /// Whether a signal ended it.
+    pub fn was_signalled(&self) -> bool {
+        self.status.starts_with("signal ")
+    }
+
     /// The end of its output, on one line.
     pub fn output_tail(&self) -> String {
         one_line_tail(&self.output)

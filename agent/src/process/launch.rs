@@ -6,8 +6,6 @@
 //! the host agent's own executable is started again as a small single-threaded launcher, which does
 //! this work and then execs or supervises the program.
 
-mod elf;
-
 use std::{
     fs,
     io::{self, Read, Write},
@@ -31,12 +29,12 @@ use tokio::{
     process::Child,
 };
 
-pub(crate) use self::elf::{
-    is_complete, leading_number, read_dynstr, read_interpreter, read_machine, required_glibc_minor,
-};
-use crate::process::{
-    self, Error, Owner, ProcessSession, environment::Environment, identify,
-    installation::with_descendants, scheduling::Scheduling,
+use crate::{
+    files::DirHandle,
+    process::{
+        self, Error, Owner, ProcessSession, environment::Environment, identify,
+        installation::with_descendants, scheduling::Scheduling,
+    },
 };
 
 /// First argument that makes the executable a launcher.
@@ -65,6 +63,9 @@ pub struct Program {
     pub arguments: Vec<String>,
     /// Its working directory.
     pub folder: PathBuf,
+    /// Enters that directory before the user is changed, who may be unable to reach it.
+    #[serde(default)]
+    pub enters_folder_first: bool,
     /// Its whole environment.
     pub environment: Environment,
     /// The user to run as; `None` for ourselves.
@@ -85,6 +86,7 @@ impl Program {
         Self {
             arguments: arguments.to_vec(),
             folder: folder.to_path_buf(),
+            enters_folder_first: false,
             environment: Environment::default(),
             owner: None,
             umask: None,
@@ -431,13 +433,19 @@ fn exec_program() -> io::Result<ExitCode> {
     if let Some(mask) = program.umask {
         rustix::process::umask(Mode::from_raw_mode(mask & 0o777));
     }
+    if program.enters_folder_first {
+        DirHandle::enter(&program.folder)?;
+    }
     set_owner(&program)?;
 
     let Some((name, arguments)) = program.arguments.split_first() else {
         return Err(io::Error::other("no program was given"));
     };
     let mut command = Command::new(name);
-    command.args(arguments).env_clear().envs(program.environment.0).current_dir(&program.folder);
+    command.args(arguments).env_clear().envs(program.environment.0);
+    if !program.enters_folder_first {
+        command.current_dir(&program.folder);
+    }
     let error = exec_with_retry(&mut command);
     Err(io::Error::new(error.kind(), format!("start `{name}`: {error}")))
 }
@@ -521,51 +529,4 @@ fn read_line() -> io::Result<Vec<u8>> {
         }
     }
     Err(io::Error::other("the order is too long"))
-}
-
-#[cfg(test)]
-pub(crate) mod tests {
-    use std::io::Cursor;
-
-    use super::{
-        elf::{DYNAMIC, LOADED, NAMES, NAMES_LENGTH},
-        *,
-    };
-
-    /// The smallest ELF library with this dynamic string table.
-    pub(crate) fn minimal_library(names: &[u8]) -> Vec<u8> {
-        let (dynamic, begin, address) = (176_u64, 224_u64, 0x4000_u64);
-        let all = begin + names.len() as u64;
-        let mut elf = b"\x7fELF\x02\x01".to_vec();
-        elf.resize(64, 0);
-        (elf[32], elf[54], elf[56]) = (64, 56, 2);
-        for (kind, offset, address, length) in
-            [(LOADED, 0, address, all), (DYNAMIC, dynamic, address + dynamic, begin - dynamic)]
-        {
-            elf.extend(u64::from(kind).to_le_bytes());
-            [offset, address, address, length, length, 0]
-                .iter()
-                .for_each(|number: &u64| elf.extend(number.to_le_bytes()));
-        }
-        for (entry, value) in [(NAMES, address + begin), (NAMES_LENGTH, names.len() as u64), (0, 0)]
-        {
-            elf.extend(entry.to_le_bytes());
-            elf.extend(value.to_le_bytes());
-        }
-        elf.extend(names);
-        elf
-    }
-
-    #[test]
-    fn the_newest_c_library_that_is_needed_counts() {
-        let c_library_of = |elf: &[u8]| required_glibc_minor(&read_dynstr(&mut Cursor::new(elf))?);
-        let elf =
-            minimal_library(b"\0libc.so.6\0GLIBC_2.2.5\0GLIBC_2.28\0GLIBC_2.9\0GLIBC_PRIVATE\0");
-        assert_eq!(c_library_of(&elf), Some(28));
-        for length in [0, 63, 175, 223, elf.len() - 1] {
-            assert_eq!(c_library_of(&elf[..length]), None, "{length} bytes");
-        }
-        assert_eq!(c_library_of(&minimal_library(b"\0libm.so.6\0")), None);
-        assert_eq!(c_library_of(&[b'#'; 200]), None);
-    }
 }

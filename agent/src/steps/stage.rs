@@ -6,22 +6,14 @@ use std::{
     time::Duration,
 };
 
-use grayfin_types::{
-    Code,
-    host::BackupClass,
-    plan::{C_LIBRARY, UpgradeMode},
-    text::format_bytes,
-};
+use grayfin_types::{Code, host::BackupClass, plan::UpgradeMode, text::format_bytes};
 
 use crate::{
     backup::{BackupStore, Retention, required_space},
     config::Installation,
     files::{self, PathExt, display_path, remove_tree, sync_rename},
     host::state_dirs::{BackupSource, measure_sizes},
-    packages::{
-        StagedPackage,
-        obstacles::{InstalledTree, Obstacle},
-    },
+    packages::{StagedPackage, obstacles::InstalledTree},
     step_context::{Context, StepError, StepSummary},
     steps::support::{
         backup_volume::{ensure_volume_responsive, select_parts},
@@ -33,10 +25,11 @@ use crate::{
         copying::has_backup,
         edited_files::{ensure_edits_named, ensure_init_script_unedited},
         host::{HostStep, HostSteps, Precheck, VerifiedStage},
-        plugins::{ensure_installable, ensure_unused},
+        loading::ensure_loadable,
+        plugins::ensure_installable,
         room::script_requirement,
         site_paths::find_site_paths,
-        software::{OLD_PREFIX, dry_run_native, dry_run_script},
+        software::{DryRun, OLD_PREFIX, dry_run_native, dry_run_script},
         unpacking::{
             ensure_package, ensure_space, inspect_package, space_requirement, unpack_package,
         },
@@ -107,7 +100,7 @@ impl HostStep for StageStep {
 
         let owned_host = host.clone();
         let site_paths = find_site_paths(host, ctx).await?;
-        let (summary, unloadable, skipped) = ctx
+        let (staged, files, dry_run) = ctx
             .run_blocking(move |ctx| {
                 let Some(mut staged) = owned_host.open_staged(ctx)? else {
                     let message = "the package is not unpacked, or not the plan's";
@@ -122,22 +115,18 @@ impl HostStep for StageStep {
                     }
                 };
 
-                ensure_loadable(ctx, &staged)?;
                 ensure_replaceable(ctx.installation())?;
-                let (change, skipped) = dry_run(&owned_host, ctx, &mut staged, site_paths)?;
-                Ok((
-                    format!("{files} files verified; {change}"),
-                    crate::packages::unloadable_plugins(&staged),
-                    skipped,
-                ))
+                let dry_run = dry_run(&owned_host, ctx, &mut staged, site_paths)?;
+                Ok((staged, files, dry_run))
             })
             .await?;
 
-        ensure_unused(host, ctx, &unloadable).await?;
-        ensure_installable(host, ctx, &skipped).await?;
+        ensure_installable(host, ctx, &dry_run.skipped).await?;
+        let unchecked = ensure_loadable(host, ctx, &staged, dry_run.changes).await?;
         let disk_space = check_disk_space(host, ctx, None).await?;
         snapshot_settings(host, ctx).await?;
-        Ok(format!("{summary}; {disk_space}").into())
+        let parts = [format!("{files} files verified"), dry_run.summary, disk_space];
+        Ok(join_summaries(parts.into_iter().chain(unchecked)))
     }
 }
 
@@ -160,14 +149,13 @@ fn take_cached_verification(host: &HostSteps, ctx: &Context) -> Option<u64> {
 }
 
 /// Excludes from `staged` what the host keeps, and describes what the upgrade would then change.
-/// Also returns the files that it could not install. Fails if it would lose an edit that the plan
-/// does not name.
+/// Fails if it would lose an edit that the plan does not name.
 fn dry_run(
     host: &HostSteps,
     ctx: &Context,
     staged: &mut StagedPackage,
     site_paths: Vec<PathBuf>,
-) -> Result<(String, Vec<(PathBuf, Obstacle)>), StepError> {
+) -> Result<DryRun, StepError> {
     let outdated_plugins = staged.skip_outdated_plugins(&ctx.installation().server_dir);
     let skipped_site_paths = staged.skip(&site_paths);
     ensure_init_script_unedited(ctx)?;
@@ -175,20 +163,22 @@ fn dry_run(
     staged.skip(&kept_files);
     let untouched_paths = [site_paths, kept_files].concat();
 
-    let (mut change, skipped) = match ctx.mode() {
+    let mut dry_run = match ctx.mode() {
         UpgradeMode::Native => dry_run_native(host, ctx, staged, &untouched_paths)?,
-        UpgradeMode::Script => (dry_run_script(ctx)?, Vec::new()),
+        UpgradeMode::Script => dry_run_script(ctx, staged)?,
     };
     for plugin in &outdated_plugins {
         let plugin = plugin.display();
-        change.push_str(&format!("; `{plugin}` stays, since the package has an older one"));
+        dry_run
+            .summary
+            .push_str(&format!("; `{plugin}` stays, since the package has an older one"));
     }
     if !skipped_site_paths.is_empty() {
         let names: Vec<String> = skipped_site_paths.iter().map(|it| display_path(it)).collect();
         let names = names.join(", ");
-        change.push_str(&format!("; skipped, since they are this host's own: {names}"));
+        dry_run.summary.push_str(&format!("; skipped, since they are this host's own: {names}"));
     }
-    Ok((change, skipped))
+    Ok(dry_run)
 }
 
 /// Fails if a volume is too small for what is still to come. `unpacked_bytes` is none once the
@@ -277,29 +267,6 @@ fn prune_backups(host: &HostSteps, ctx: &Context) -> Result<Vec<String>, StepErr
             &cancellable_control(ctx),
         )
         .map_err(|e| backup_error(ctx, &e))
-}
-
-/// S14: fails if a library of the new version is damaged, or this system is too old for it. After
-/// its first start it would be too late to find out.
-fn ensure_loadable(ctx: &Context, staged: &StagedPackage) -> Result<(), StepError> {
-    if let Some(why) = crate::packages::unloadable_library(staged, &ctx.installation().server_dir) {
-        let message =
-            format!("{why}: the new version would not start. Use the vendor's zip as it came");
-        return Err(StepError::new(Code::PackageCorrupt, message));
-    }
-
-    let plan = ctx.plan();
-    let input = ctx.input();
-    let is_accepted = plan.accepts_finding(&input.host, Code::MayNotRestart, C_LIBRARY);
-    let Some(why) = crate::packages::libc_incompatibility(staged).filter(|_| !is_accepted) else {
-        return Ok(());
-    };
-    let commands = plan.accept_finding_commands(&input.rollout, grayfin_proto::clock::wall_ms());
-    let message = format!(
-        "{why}: the new version would not start here. Update the system, or ask the vendor for a \
-         package that runs on it. To continue all the same: {commands}"
-    );
-    Err(StepError::new(Code::MayNotRestart, message))
 }
 
 /// The disk space that a backup of these parts needs. A part that cannot be measured cannot be

@@ -22,6 +22,7 @@ mod inheritance;
 mod joining;
 mod last_check;
 mod link;
+mod loader;
 mod memory;
 mod obstacles;
 mod packages;

@@ -22,7 +22,7 @@ fn replace_by_link(host: &Host, name: &str) {
     symlink(target, path).unwrap();
 }
 
-fn load_zip_plugin(host: &mut Host) {
+pub(crate) fn load_zip_plugin(host: &mut Host) {
     host.adjust_plan = |plan| {
         let plugin = r#"{"node": "node43", "kind": "plugin", "name": "zip", "provided_for": true}"#;
         plan.hosts[0].memory = vec![serde_json::from_str::<MemoryObject>(plugin).unwrap()];

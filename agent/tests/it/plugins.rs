@@ -94,7 +94,7 @@ async fn a_package_that_was_staged_without_an_archive_is_staged_again() {
 async fn a_bad_archive_is_refused_before_any_stop() {
     let mut host = Host::up().await;
     let library = ("libOdbc.so", "new");
-    let arm = "\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0\0\0\x28\0";
+    let arm = &format!("\x7fELF\x02\x01\x01{}\x28{}", "\0".repeat(11), "\0".repeat(45));
     for (files, words) in [
         (&[library][..], "no description"),
         (&[("O.txt", DESCRIPTION)], "no library"),

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use grayfin_types::{Code, step::Step};
+use grayfin_types::step::Step;
 
 use crate::common::{Host, NEW, OLD};
 
@@ -60,27 +60,18 @@ async fn a_nodes_files_are_not_retired_because_the_old_package_had_them() {
 }
 
 #[tokio::test]
-async fn a_needed_library_that_cannot_be_loaded_is_refused_by_name_before_any_stop() {
-    let mut host = Host::up().await;
-    // Any program of this machine needs its C library, and can stand in for a library.
-    let program = fs::read("/bin/sh").unwrap();
-    let mut foreign = program.clone();
-    foreign[18] ^= 1;
-    for (library, cause) in [
-        (&b"libc-2.17.so"[..], "a link to `libc-2.17.so` that became a text file"),
-        (b"", "no ELF file"),
-        (&program[..program.len() / 2], "cut short"),
-        (&foreign, "another processor"),
-    ] {
-        host.add_to_package(NEW, &[("dolphindb", &program), ("libc.so.6", library)]);
-        let error = host.run(Step::Stage).await.expect_err(cause);
-        assert_eq!((error.code, host.count()), (Code::PackageCorrupt, 3), "{error}");
-        assert!(
-            error.message.contains("`server/libc.so.6`") && error.message.contains(cause),
-            "{error}"
-        );
+async fn a_file_that_a_nodes_command_line_names_is_not_retired() {
+    let mut host = Host::new("dolphindb");
+    let files: [(&str, &[u8]); 2] = [("site.dos", b"named"), ("other.dos", b"not named")];
+    host.add_to_package(OLD, &files);
+    for (name, content) in files {
+        fs::write(host.installation.server_dir.join(name), content).unwrap();
     }
-    // Nothing needs the other libraries of this package, which are text too.
-    host.add_to_package(NEW, &[("dolphindb", &program), ("libc.so.6", &program)]);
-    host.run(Step::Stage).await.unwrap();
+    let script = host.work_file("startAgent.sh");
+    let text = fs::read_to_string(&script).unwrap();
+    fs::write(script, text.replace(" > ", " -startup site.dos > ")).unwrap();
+    host.start_all().await;
+
+    host.run_to(Step::Upgrade).await;
+    assert_eq!(files.map(|(name, _)| read(&host, name)), [Some("named".to_owned()), None]);
 }

@@ -58,10 +58,12 @@ fn zip_of(files: &[(&str, &[u8])]) -> Vec<u8> {
     zip.finish().unwrap().into_inner()
 }
 
+const INIT_SCRIPT: (&str, &[u8]) = ("server/dolphindb.dos", b"def f(){}");
+
 /// A package of two pieces and a half.
 fn content() -> Vec<u8> {
     let program: Vec<u8> = (0..655_360_u32).flat_map(u32::to_le_bytes).collect();
-    zip_of(&[("server/dolphindb", &program)])
+    zip_of(&[("server/dolphindb", &fakes::executable(&program)), INIT_SCRIPT])
 }
 
 fn package(bytes: &[u8]) -> PackageFile {
@@ -337,11 +339,13 @@ fn a_zip_is_judged_before_it_is_sent_and_added_under_the_vendors_name() {
         std::fs::write(&path, bytes).unwrap();
         grayfin(&lab, &["package", "add", "--no-wait", &path.display().to_string()]).await
     };
-    let program: (&str, &[u8]) = ("server/dolphindb", b"program");
+    let executable = fakes::executable(b"");
+    let program: (&str, &[u8]) = ("server/dolphindb", &executable);
     let mut damaged = zip_of(&[program]);
     let at = damaged.windows(11).position(|bytes| bytes == b"placeholder").unwrap();
     damaged[at] ^= 1;
-    let for_arm = [&b"\x7fELF"[..], &[0; 14], &[183, 0]].concat();
+    let mut for_arm = executable.clone();
+    for_arm[18] = 183;
     let later: (&str, &[u8]) = ("server/plugins/zip/PluginZip.txt", b"zip,libzip.so,2.00.17\n");
     common::process(async {
         let (running, _fakes) = lab.up().await;
@@ -351,14 +355,19 @@ fn a_zip_is_judged_before_it_is_sent_and_added_under_the_vendors_name() {
             (zip_of(&[program, ("server/../../x", b"")]), "GF0304", "could lead out"),
             (zip_of(&[(program.0, &for_arm)]), "GF0304", "for ARM64 processors"),
             (damaged, "GF0304", ".pdf` is damaged"),
-            (zip_of(&[program, later]), "GF0305", "is for 2.00.17"),
+            (zip_of(&[(program.0, &executable[..100]), INIT_SCRIPT]), "GF0304", "cut short"),
+            (zip_of(&[program]), "GF0304", "`dolphindb.dos` is missing"),
+            (zip_of(&[program, INIT_SCRIPT, later]), "GF0305", "is for 2.00.17"),
         ] {
             let said = add(FILE, &bytes).await.expect(1).err;
             assert!(said.contains(code) && said.contains(cause), "{said}");
         }
         assert!(!running.context().package_store.dir().exists(), "nothing was sent");
 
-        let repacked = zip_of(&[("download\\server\\dolphindb", b"program")]);
+        let repacked = zip_of(&[
+            ("download\\server\\dolphindb", &executable),
+            ("download\\server\\dolphindb.dos", INIT_SCRIPT.1),
+        ]);
         let name = "DolphinDB_Linux64_V2.00.16.2 (1).ZIP";
         let added = add(name, &repacked).await.expect(3);
         assert!(added.out.contains(FILE), "{}", added.out);

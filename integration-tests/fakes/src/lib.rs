@@ -4,9 +4,11 @@
 //! `..fakes::host(…)`. So a new fact needs a value in this file only.
 
 mod agent_core;
+mod elf;
 mod ports;
 
 pub use agent_core::{AgentCore, StepCall};
+pub use elf::executable;
 use grayfin_types::{
     ClusterId, Generation, HostId, LedgerId, Token,
     cluster::ClusterFacts,

@@ -29,6 +29,9 @@ pub const TOP: &str = "server";
 /// The binary's name in every package; an installation may call it otherwise.
 pub const BINARY: &str = "dolphindb";
 
+/// The script that every node runs first. It belongs to its version.
+pub const INIT_SCRIPT: &str = "dolphindb.dos";
+
 /// A real package has a few thousand entries.
 const ENTRIES_MAX: usize = 200_000;
 /// Directories in a package, also those that only a path implies. A real package has a few hundred.

@@ -19,17 +19,18 @@ use grayfin_types::{
     DdbVersion,
     packages::{Platform, PluginArchiveName},
 };
+use object::elf::{EM_AARCH64, EM_LOONGARCH, EM_X86_64};
 
 use crate::{
     documents,
     packages::{
-        Archive, BINARY, DESCRIPTION_BYTES, EntryKind, InvalidPackage, Plugin, can_be_description,
-        plugin::is_library,
+        Archive, ArchiveEntry, BINARY, DESCRIPTION_BYTES, EntryKind, INIT_SCRIPT, InvalidPackage,
+        Plugin, can_be_description, elf, plugin::is_library,
     },
 };
 
-/// The ELF header's `e_machine` field is the last two of this many bytes.
-const ELF_HEAD: usize = 20;
+/// How much of the executable is kept for its headers.
+const ELF_HEAD: usize = 4096;
 
 /// The maximum number of version-like strings collected from one binary; more mean nothing.
 const TEXTS_MAX: usize = 1000;
@@ -73,7 +74,10 @@ impl Archive {
                 advance(bytes.len() as u64)
             })?;
 
-            if let Some(why) = architecture_mismatch(&head, platform) {
+            if scanner.is_some()
+                && let Some(why) = architecture_mismatch(&head, platform)
+                    .or_else(|| executable_damage(&head, entry.bytes))
+            {
                 return Err(InvalidPackage::unusable(self.path(), why).into());
             }
             let dir = entry.path.parent().and_then(|dir| dir.iter().nth(1));
@@ -83,6 +87,15 @@ impl Archive {
             if let Some(scanner) = scanner {
                 hints.texts = scanner.finish();
             }
+        }
+
+        let is_init_script = |it: &&ArchiveEntry| it.path == Path::new(INIT_SCRIPT);
+        if self.entries().iter().find(is_init_script).is_none_or(|it| it.bytes == 0) {
+            let why = format!(
+                "its `{INIT_SCRIPT}` is missing or empty, and no node starts without it. Use the \
+                 vendor's zip as it came"
+            );
+            return Err(InvalidPackage::unusable(self.path(), why).into());
         }
 
         if let Some(evidence) = hints.refute_version(claimed) {
@@ -157,21 +170,17 @@ fn refute_plugin_release(plugins: &[Plugin], name: &PluginArchiveName) -> Option
 
 /// An error message if this ELF header is not for the platform in the package's name.
 fn architecture_mismatch(head: &[u8], platform: Platform) -> Option<String> {
-    let [0x7f, b'E', b'L', b'F', .., low, high] = *head.first_chunk::<ELF_HEAD>()? else {
-        return None;
-    };
-
+    let actual = elf::machine(head)?;
     let name = |machine| match machine {
-        62 => "x86-64",
-        183 => "ARM64",
-        258 => "LoongArch",
+        EM_X86_64 => "x86-64",
+        EM_AARCH64 => "ARM64",
+        EM_LOONGARCH => "LoongArch",
         _ => "other",
     };
     let expected = match platform {
-        Platform::Linux64 => 62,
-        Platform::Arm64 => 183,
+        Platform::Linux64 => EM_X86_64,
+        Platform::Arm64 => EM_AARCH64,
     };
-    let actual = u16::from_le_bytes([low, high]);
     (actual != expected).then(|| {
         format!(
             "its executable is for {} processors, and its name stands for {}: get the vendor's \
@@ -181,6 +190,17 @@ fn architecture_mismatch(head: &[u8], platform: Platform) -> Option<String> {
             platform.name()
         )
     })
+}
+
+/// An error message unless a file of `size` bytes that begins with `head` is a whole executable.
+fn executable_damage(head: &[u8], size: u64) -> Option<String> {
+    let why = match elf::declared_size(head) {
+        Some(declared) if declared <= size => return None,
+        Some(declared) => format!("its executable is cut short: it has {size} of {declared} bytes"),
+        None if size == 0 => "its executable is empty".to_owned(),
+        None => "its executable is no program for Linux".to_owned(),
+    };
+    Some(format!("{why}. Use the vendor's zip as it came"))
 }
 
 /// The plugins and version strings found in a package.
@@ -372,7 +392,8 @@ mod tests {
 
     #[test]
     fn a_program_must_be_for_the_platform_of_its_name() {
-        let program = |machine: u8| [&b"\x7fELF\x02\x01\x01"[..], &[0; 11], &[machine, 0]].concat();
+        let program =
+            |machine: u8| [&b"\x7fELF\x02\x01\x01"[..], &[0; 11], &[machine], &[0; 45]].concat();
         assert_eq!(architecture_mismatch(&program(183), Platform::Arm64), None);
         let why = architecture_mismatch(&program(62), Platform::Arm64).unwrap();
         assert!(why.contains("`ARM64` package"), "{why}");

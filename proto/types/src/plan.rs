@@ -68,9 +68,8 @@ pub const REPAIR_WINDOW: &str = "repair-window";
 /// The rows that the canary writes per second, unless a request says otherwise.
 pub const CANARY_RATE: u32 = 100;
 
-/// The subject of the finding that a package needs a newer C library than a host has. Only staging
-/// finds it.
-pub const C_LIBRARY: &str = "C library";
+/// The subject of the finding that a host's loader refuses the new executable. Only staging finds it.
+pub const LIBRARIES: &str = "libraries";
 
 /// A finding of [`HOST_CHECKS`] that an operator accepted.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

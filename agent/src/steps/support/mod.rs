@@ -14,6 +14,7 @@ pub(crate) mod inheritance;
 pub(super) mod interlock;
 pub(crate) mod jobs;
 pub(super) mod launch_capture;
+pub(super) mod loading;
 pub(super) mod memory;
 pub(super) mod node_accounts;
 pub(super) mod node_identity;

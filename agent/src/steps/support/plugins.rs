@@ -1,8 +1,8 @@
-//! S14: a plugin that a node uses must load in its new version too.
+//! S14: finds the plugins that the nodes use. An upgrade must be able to install them.
 
 use std::{collections::BTreeSet, path::PathBuf};
 
-use grayfin_types::{CheckName, Code, ObjectKind};
+use grayfin_types::{Code, ObjectKind};
 
 use crate::{
     checks::{
@@ -10,30 +10,10 @@ use crate::{
         start_command::{config_file, read_settings},
     },
     packages::obstacles::{Obstacle, PluginsInUse, plugin_of},
+    probe::node_control::LocalNode,
     step_context::{Context, StepError},
     steps::support::host::HostSteps,
 };
-
-/// Fails if a plugin is in use that would not load after the upgrade.
-/// `unloadable` has the directory of each such plugin, and the cause.
-pub(in crate::steps) async fn ensure_unused(
-    host: &HostSteps,
-    ctx: &Context,
-    unloadable: &[(String, String)],
-) -> Result<(), StepError> {
-    if unloadable.is_empty() || ctx.plan().is_overridden(CheckName::Plugins) {
-        return Ok(());
-    }
-
-    let plugins = plugins_in_use(host, ctx).await?;
-    let used = unloadable.iter().find(|(dir, _)| plugins.contains(dir));
-    let Some((name, why)) = used else { return Ok(()) };
-    let text = format!(
-        "the plugin `{name}` is in use, and would not load: {why}. Abort, and add an archive of \
-         it that fits this system"
-    );
-    Err(StepError::new(Code::PluginMismatch, text))
-}
 
 /// Fails if one of the files that the upgrade would skip belongs to a plugin in use.
 pub(in crate::steps) async fn ensure_installable(
@@ -45,8 +25,10 @@ pub(in crate::steps) async fn ensure_installable(
         return Ok(());
     }
 
-    let plugins = plugins_in_use(host, ctx).await?;
-    let is_used = |file: &PathBuf| plugin_of(file).is_some_and(|dir| plugins.contains(dir));
+    let nodes = plugins_by_node(host, ctx).await?;
+    let is_used = |file: &PathBuf| {
+        plugin_of(file).is_some_and(|dir| nodes.iter().any(|(_, plugins)| plugins.contains(dir)))
+    };
     match skipped.iter().find(|(file, _)| is_used(file)) {
         Some((file, obstacle)) => {
             Err(StepError::new(Code::PluginMismatch, obstacle.describe(file)))
@@ -55,7 +37,11 @@ pub(in crate::steps) async fn ensure_installable(
     }
 }
 
-async fn plugins_in_use(host: &HostSteps, ctx: &Context) -> Result<PluginsInUse, StepError> {
+/// The nodes of this host, each with the plugins that it preloads, has mapped or has reported.
+pub(in crate::steps) async fn plugins_by_node(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<Vec<(LocalNode, PluginsInUse)>, StepError> {
     let live_settings = ctx
         .with_deadline(host.nodes(ctx).live_settings(ctx))
         .await?
@@ -64,19 +50,21 @@ async fn plugins_in_use(host: &HostSteps, ctx: &Context) -> Result<PluginsInUse,
     let nodes = host.local_nodes(ctx, |_| true).await?;
 
     ctx.run_blocking(move |ctx| {
-        let mut dirs = BTreeSet::new();
-        for node in nodes {
-            let pid = node.process.map(|it| it.pid).unwrap_or_default();
-            let file_settings = config_file(ctx.installation(), node.spec.role, pid)
+        let with_plugins = |node: LocalNode| {
+            let (alias, role) = (&node.spec.alias, node.spec.role);
+            let pid = node.process.as_ref().map(|it| it.pid).unwrap_or_default();
+            let file_settings = config_file(ctx.installation(), role, pid)
                 .map(|file| read_settings(&file).unwrap_or_default());
-            dirs.extend(preloaded_plugins(
-                file_settings.as_ref().unwrap_or(&live_settings),
-                node.spec.alias.as_str(),
-            ));
+            let settings = file_settings.as_ref().unwrap_or(&live_settings);
+            let mut dirs = BTreeSet::from_iter(preloaded_plugins(settings, alias.as_str()));
             dirs.extend(mapped_plugins(pid, &ctx.installation().server_dir));
-        }
-        let reported = ctx.host_plan().memory.iter().filter(|it| it.kind == ObjectKind::Plugin);
-        Ok(PluginsInUse { dirs, names: reported.map(|it| it.name.clone()).collect() })
+
+            let objects = ctx.host_plan().memory.iter();
+            let reported = objects.filter(|it| it.kind == ObjectKind::Plugin && it.node == *alias);
+            let names = reported.map(|it| it.name.clone()).collect();
+            (node, PluginsInUse { dirs, names })
+        };
+        Ok(nodes.into_iter().map(with_plugins).collect())
     })
     .await
 }

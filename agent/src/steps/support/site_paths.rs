@@ -1,6 +1,6 @@
 //! Finds the site's own files while the nodes run, and keeps their paths for the later steps.
 
-use std::path::PathBuf;
+use std::{collections::BTreeSet, path::PathBuf};
 
 use crate::{
     files::{decode_path, encode_path},
@@ -11,6 +11,19 @@ use crate::{
 
 /// The paths as they were while the nodes ran, encoded. Older host agents captured none.
 const SITE_PATHS: Key<Vec<String>> = Key::new("site-paths");
+
+/// The files that the nodes' command lines named while they ran, encoded.
+const ARGUMENT_FILES: Key<Vec<String>> = Key::new("argument-files");
+
+/// The files of the installation that a node's command line names, relative to it. Blocks.
+pub(in crate::steps) fn argument_files(ctx: &Context) -> Result<BTreeSet<PathBuf>, StepError> {
+    let captured = ctx.captured(&ARGUMENT_FILES)?.unwrap_or_default();
+    let mut files = BTreeSet::from_iter(captured.iter().filter_map(|it| decode_path(it)));
+    for process in installation_processes(ctx)? {
+        files.extend(site_paths::argument_files(&ctx.installation().server_dir, &process));
+    }
+    Ok(files)
+}
 
 /// Finds the nodes' configuration files, homes, metadata and volumes, relative to the installation.
 pub(in crate::steps) async fn find_site_paths(
@@ -37,6 +50,11 @@ pub(in crate::steps) async fn capture_site_paths(
     let paths = find_site_paths(host, ctx).await?;
     if !paths.is_empty() && ctx.captured(&SITE_PATHS)?.is_none() {
         ctx.capture(&SITE_PATHS, &paths.iter().map(|it| encode_path(it)).collect())?;
+    }
+
+    let files = ctx.run_blocking(argument_files).await?;
+    if !files.is_empty() && ctx.captured(&ARGUMENT_FILES)?.is_none() {
+        ctx.capture(&ARGUMENT_FILES, &files.iter().map(|it| encode_path(it)).collect())?;
     }
     Ok(())
 }

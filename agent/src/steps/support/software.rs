@@ -9,9 +9,11 @@ use grayfin_types::Code;
 
 use crate::{
     backup::Backup,
-    files::{PathExt, display_path, volumes::nested_mounts},
+    files::{PathExt, decode_path, display_path, volumes::nested_mounts},
     host::state_dirs::BackupSource,
-    packages::{self, BINARY, Error, StagedPackage, adjacent_dir, obstacles::Obstacle},
+    packages::{
+        self, BINARY, Error, StagedPackage, adjacent_dir, obstacles::Obstacle, preview::FileChanges,
+    },
     step_context::{Context, StepError},
     steps::support::{
         common::{backup_error, cancellable_control, file_error, package_error, stage_dir},
@@ -19,8 +21,9 @@ use crate::{
         interlock::{InterlockState, installation_interlock},
         replacement::{
             operations::UpgradePaths,
-            plan::{DiffError, DiffInput, UpgradeDiff},
+            plan::{DiffError, DiffInput, UpgradeDiff, expected_entries},
         },
+        site_paths::argument_files,
     },
 };
 
@@ -54,14 +57,28 @@ pub(in crate::steps) fn compare_with_backup(
 /// The name prefix of old trees.
 pub(in crate::steps) const OLD_PREFIX: &str = ".grayfin-old-";
 
+/// What an upgrade would do.
+#[derive(Debug)]
+pub(in crate::steps) struct DryRun {
+    pub(in crate::steps) summary: String,
+    pub(in crate::steps) changes: FileChanges,
+    /// The optional files that it could not install.
+    pub(in crate::steps) skipped: Vec<(PathBuf, Obstacle)>,
+}
+
+/// The files and links of a package, except for those that the installation keeps.
+fn installed_files(staged: &StagedPackage, kept: &[String]) -> BTreeSet<PathBuf> {
+    expected_entries(&staged.entries, BINARY, kept).into_iter().map(|(path, _)| path).collect()
+}
+
 /// Plans the operations without changing anything, so that obstacles are found before anything is
-/// stopped. Returns a summary, and the optional files that would be skipped.
+/// stopped.
 pub(in crate::steps) fn dry_run_native(
     host: &HostSteps,
     ctx: &Context,
     staged: &StagedPackage,
     site_paths: &[PathBuf],
-) -> Result<(String, Vec<(PathBuf, Obstacle)>), StepError> {
+) -> Result<DryRun, StepError> {
     // Each attempt rehashes all files, whatever went wrong in the previous one.
     host.hashed.clear();
     let diff = plan_operations(host, ctx, staged, site_paths)?;
@@ -75,7 +92,11 @@ pub(in crate::steps) fn dry_run_native(
     if !staged.plugin_dirs.is_empty() {
         text.push_str(&format!("; from plugin archives: {}", staged.plugin_dirs.join(", ")));
     }
-    Ok((text, diff.skipped))
+    let changes = FileChanges {
+        installed: installed_files(staged, &diff.notes.kept),
+        retired: diff.notes.retired.iter().filter_map(|it| decode_path(it)).collect(),
+    };
+    Ok(DryRun { summary: text, changes, skipped: diff.skipped })
 }
 
 pub(in crate::steps) fn old_tree(ctx: &Context) -> PathBuf {
@@ -105,7 +126,12 @@ pub(in crate::steps) fn plan_operations(
     let interlock = installation_interlock(ctx);
     let executable =
         if interlock.state() == InterlockState::On { &interlock.held } else { &interlock.open };
-    let old_names = old_package_names(host, ctx)?;
+    let mut old_names = old_package_names(host, ctx)?;
+    // Only files of the old package are retired, and none that a node is started with.
+    if let Some(names) = &mut old_names {
+        let argument_files = argument_files(ctx)?;
+        names.retain(|name| !argument_files.contains(name));
+    }
 
     let input = DiffInput {
         disk: &*host.disk,
@@ -143,8 +169,22 @@ fn old_package_names(
     }
 }
 
+/// The dry run in script mode.
+pub(in crate::steps) fn dry_run_script(
+    ctx: &Context,
+    staged: &StagedPackage,
+) -> Result<DryRun, StepError> {
+    ensure_script_usable(ctx)?;
+    Ok(DryRun {
+        summary: "the site's script will replace the software".to_owned(),
+        // The script removes nothing.
+        changes: FileChanges { installed: installed_files(staged, &[]), ..FileChanges::default() },
+        skipped: Vec::new(),
+    })
+}
+
 /// Finds anything that would prevent running the script, before any node is stopped.
-pub(in crate::steps) fn dry_run_script(ctx: &Context) -> Result<String, StepError> {
+pub(in crate::steps) fn ensure_script_usable(ctx: &Context) -> Result<(), StepError> {
     let installation = ctx.installation();
     let refuse = |text: String| Err(StepError::new(Code::ScriptFailed, text));
 
@@ -165,8 +205,7 @@ pub(in crate::steps) fn dry_run_script(ctx: &Context) -> Result<String, StepErro
     if !installation.upgrade_script.is_regular_file() {
         return refuse(format!("{} is not there", display_path(&installation.upgrade_script)));
     }
-
-    Ok("the site's script will replace the software".to_owned())
+    Ok(())
 }
 
 pub(in crate::steps) fn script_dir(ctx: &Context) -> PathBuf {

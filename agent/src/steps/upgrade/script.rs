@@ -39,7 +39,7 @@ use crate::{
             interlock::{Interlock, InterlockState, ensure_nothing_runs, installation_interlock},
             replacement::plan::expected_entries,
             site_paths::captured_site_paths,
-            software::{dry_run_script, old_tree, script_dir},
+            software::{ensure_script_usable, old_tree, script_dir},
         },
         upgrade::{
             InstallCheck, check_installed, remove_empty_old_tree, require_staged,
@@ -77,7 +77,7 @@ pub(super) fn is_script_done(
     ctx: &Context,
     staged: &StagedPackage,
 ) -> Result<bool, StepError> {
-    dry_run_script(ctx)?;
+    ensure_script_usable(ctx)?;
     Ok(has_script_started(ctx)?
         && installation_interlock(ctx).state() == InterlockState::On
         && matches!(check_installed(host, ctx, staged, &[])?, InstallCheck::Matches(_)))

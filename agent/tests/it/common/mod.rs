@@ -91,7 +91,7 @@ fn write(path: &Path, bytes: impl AsRef<[u8]>, mode: u32) {
 }
 
 fn binary(version: &str, runs: bool) -> Vec<u8> {
-    let mut bytes = if runs { fs::read("/bin/bash").unwrap() } else { b"no program".to_vec() };
+    let mut bytes = if runs { fs::read("/bin/bash").unwrap() } else { fakes::executable(b"") };
     bytes.extend_from_slice(format!("\n version {version:>16}").as_bytes());
     bytes
 }
@@ -114,6 +114,7 @@ fn package(version: &str, runs: bool) -> Vec<(String, Vec<u8>, u32)> {
         file(&own, "only in this version".to_owned(), 0o644),
         file("plugins/zip/PluginZip.txt", format!("zip,libPluginZip.so,{version}\n"), 0o644),
         file("web/index.html", format!("page of {version}"), 0o644),
+        file("dolphindb.dos", "def f(){}\n".to_owned(), 0o644),
         file("dolphindb.cfg", "sample".to_owned(), 0o644),
         file("clusterDemo/upgrade.sh", "sample".to_owned(), 0o755),
     ]
@@ -200,9 +201,8 @@ impl Host {
         let server = root.join("srv/server");
         let work = server.join("clusterDemo");
         for (name, bytes, _) in package(OLD, runs) {
-            let name = name.replace("server/dolphindb", &format!("server/{executable}"));
-            // The configuration file keeps its vendor's name, whatever the executable is called.
-            let name = name.replace(&format!("{executable}.cfg"), "dolphindb.cfg");
+            let name =
+                if name == "server/dolphindb" { format!("server/{executable}") } else { name };
             let mode = if name == format!("server/{executable}") { 0o755 } else { 0o644 };
             write(&root.join("srv").join(name), bytes, mode);
         }

@@ -45,7 +45,7 @@ pub(in crate::steps) struct DiffNotes {
     /// Files of the package that were not installed, because of an [`Obstacle`].
     pub(in crate::steps) kept: Vec<String>,
     /// Files that only the old package had.
-    pub(super) retired: Vec<String>,
+    pub(in crate::steps) retired: Vec<String>,
     /// Other files, and entire directories, that the new package lacks: the site's own, plugins
     /// that it may use, or files of the old package if that is unavailable.
     pub(super) unknown: Vec<String>,

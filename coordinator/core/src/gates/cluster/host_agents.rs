@@ -8,7 +8,7 @@ use grayfin_types::{
     host::{LOGIN_REMEDY, Problem, ProcessState},
     ids::NodeRole,
     packages::parse_name,
-    plan::{C_LIBRARY, PlanRequest},
+    plan::{LIBRARIES, PlanRequest},
     reason::{Observed, Reason},
     rollback::RollbackConsent,
     rollout::HostPhase,
@@ -302,7 +302,7 @@ fn staging_problem(input: &GateInput<'_>, host: &HostId) -> Option<Problem> {
         };
         let finding = legacy::text::staging_finding(message);
         let detail = format!("rollout {} found: {finding}", rollout.id);
-        Some(Problem { code: Code::MayNotRestart, subject: C_LIBRARY.to_owned(), detail })
+        Some(Problem { code: Code::MayNotRestart, subject: LIBRARIES.to_owned(), detail })
     })
 }
 

@@ -9,7 +9,7 @@ use grayfin_types::{
     Code, RolloutId,
     fleet::RolloutOptions,
     host::Problem,
-    plan::{C_LIBRARY, CanarySpec, Plan, PlanRequest, PlanResponse},
+    plan::{CanarySpec, LIBRARIES, Plan, PlanRequest, PlanResponse},
     rollout::RolloutState,
 };
 
@@ -67,7 +67,7 @@ fn every_finding_is_listed_and_only_those_are_covered() {
         assert!(listed(&answer).contains(&line), "{line}: {}", listed(&answer));
         assert!(accepts(plan, *number, subject) && !accepts(plan, 3, subject));
     }
-    assert!(!accepts(plan, 1, "/other") && !accepts(plan, 1, C_LIBRARY));
+    assert!(!accepts(plan, 1, "/other") && !accepts(plan, 1, LIBRARIES));
     assert!(!plan.accepts_finding(&host(1), Code::HookFailed, "/file0"));
 }
 
@@ -95,12 +95,12 @@ fn starting_again_lists_and_covers_what_staging_found() {
     world.id = RolloutId::new("r2").unwrap();
     let answer = world.start(&overriding());
     assert!(
-        listed(&answer).ends_with("db2: C library: rollout r1 found: it needs glibc 2.28"),
+        listed(&answer).ends_with("db2: libraries: rollout r1 found: it needs glibc 2.28"),
         "{}",
         listed(&answer)
     );
     let plan = &world.state.rollouts[&world.id].plan;
-    assert!(accepts(plan, 2, C_LIBRARY) && !accepts(plan, 1, C_LIBRARY));
+    assert!(accepts(plan, 2, LIBRARIES) && !accepts(plan, 1, LIBRARIES));
     let log = serde_json::to_string(&world.bodies().collect::<Vec<_>>()).unwrap();
     assert!(log.contains("glibc 2.28") && !log.contains("accepted_findings"), "{log}");
 }

@@ -94,12 +94,12 @@ async fn a_finding_of_staging_is_listed_and_covered_by_the_next_start() {
         let mut listed = 0;
         while listed < hosts.len() {
             let id = lab.start_rollout(TO, &options).await?;
-            lab.wait_halted(&id, &["GF0316", "needs the C library 2.99", &again]).await?;
+            lab.wait_halted(&id, &["GF0316", "libc.so.6`, with `GLIBC_2.99`", &again]).await?;
             lab.steer("abort", &id).await?;
             lab.wait_state(&id, RolloutState::Aborted).await?;
             let shown = lab.cli(&[&["preflight", "--to", TO][..], &options].concat()).await?.out;
             suite::print_line(&shown);
-            let now = shown.split_whitespace().collect::<String>().matches(":Clibrary").count();
+            let now = shown.split_whitespace().collect::<String>().matches(":libraries").count();
             ensure!(now > listed, "the new finding is not listed");
             listed = now;
         }

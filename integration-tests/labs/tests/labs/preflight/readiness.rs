@@ -2,11 +2,11 @@
 
 use std::{fs, io::Write, path::Path};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use grayfin_types::rollout::RolloutState;
 use lab_harness::suite::{self, CANARY, TO};
 use lab_harness::{Lab, Options, Target};
-use standin::{config::Role, faults::Kind};
+use standin::{config::Role, faults::Kind, package::shared_library};
 
 use crate::rollouts::restarts::{configure, controller_cfg, options, save_live, show};
 
@@ -38,7 +38,7 @@ fn install_plugin(lab: &Lab, name: &str, description: &str) -> anyhow::Result<()
         let dir = lab.paths().server(&host.name, lab.cluster()).join("plugins").join(name);
         fs::create_dir_all(&dir)?;
         fs::write(dir.join("P.txt"), description)?;
-        fs::write(dir.join("libP.so"), "old")?;
+        fs::write(dir.join("libP.so"), shared_library(&[], b"old"))?;
     }
     Ok(())
 }
@@ -177,12 +177,7 @@ async fn variants_of_a_plugin_are_judged_and_installed_by_directory() {
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_plugin_for_a_newer_system_is_refused_if_it_is_used() {
     suite::in_lab(&options(), async |lab| {
-        let mut library = fs::read("/bin/sh")?;
-        let at = library
-            .windows(11)
-            .position(|it| it.starts_with(b"GLIBC_2.") && it[9].is_ascii_digit())
-            .context("a version")?;
-        library[at..at + 10].copy_from_slice(b"GLIBC_2.99");
+        let library = shared_library(&["libgomp-absent.so.1"], b"");
         install_plugin(lab, "rates", "rates,libP.so,2.00.8\n")?;
         add_plugin(lab, "rates", "rates", &library).await?;
         lab.wait_ready(TO, &CANARY).await?;
@@ -194,8 +189,23 @@ async fn a_plugin_for_a_newer_system_is_refused_if_it_is_used() {
         save_live(lab, "preloadModules=plugins::rates").await?;
         let id = lab.start_rollout(TO, &later).await?;
         lab.wait_status(&id, "to end its staging", |it| it.state != RolloutState::Staging).await?;
-        ensure_shows(lab, &["rollout", "status", &id], &["halted", "`rates` is in use", "2.99"])
-            .await
+        let expected = ["halted", "`rates` is in use", "`libgomp-absent.so.1`"];
+        ensure_shows(lab, &["rollout", "status", &id], &expected).await?;
+        show(lab, &["rollout", "status", &id, "--lang", "zh"]).await?;
+        lab.steer("abort", &id).await?;
+        lab.wait_state(&id, RolloutState::Aborted).await?;
+
+        // The remedy: the site puts the library where its nodes look.
+        for host in &lab.topology().hosts {
+            let server_dir = lab.paths().server(&host.name, lab.cluster());
+            fs::write(server_dir.join("libgomp-absent.so.1"), shared_library(&[], b""))?;
+        }
+        let observer = lab.observer()?;
+        let id = lab.start_rollout(TO, &CANARY).await?;
+        lab.wait_succeeded(&id, TO, observer).await?;
+        let events = lab.cli(&["rollout", "watch", &id, "--json"]).await?.out;
+        ensure!(!events.contains("libraries not checked"), "{events}");
+        Ok(())
     })
     .await;
 }

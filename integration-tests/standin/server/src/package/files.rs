@@ -103,7 +103,11 @@ fn add_content(release: &Release, add: &mut impl FnMut(&str, u32, Vec<u8>)) {
     ] {
         let text = format!("{folder},{library}{for_version}\nversion,version,system,0,0,0\n");
         add(&format!("plugins/{folder}/{file}"), PLAIN, text.into_bytes());
-        add(&format!("plugins/{folder}/{library}"), PLAIN, noise(version, library, 5_000));
+        add(
+            &format!("plugins/{folder}/{library}"),
+            PLAIN,
+            super::shared_library(&[], &noise(version, library, 5_000)),
+        );
     }
     let script = format!("assets/main-{}.js", version.replace('.', "-"));
     let page =

@@ -6,6 +6,7 @@
 
 mod build;
 mod files;
+mod library;
 pub mod license;
 mod release;
 pub mod trailer;
@@ -13,5 +14,6 @@ pub mod unzip;
 
 pub use build::{Builder, Error, write_executable};
 pub use files::{BESIDE_SERVER, CLUSTER_SCRIPTS, Content, PROGRAM, PackageFile, calendar, files};
+pub use library::shared_library;
 pub use license::License;
 pub use release::Release;

@@ -1,0 +1,194 @@
+//! This machine's loader judges packages with real executables and libraries, which `cc` builds.
+
+use std::{fs, os::unix::fs::symlink, process::Command};
+
+use grayfin_agent::step_context::StepError;
+use grayfin_types::{Code, plan::UpgradeMode, step::Step};
+use tempfile::TempDir;
+
+use crate::{
+    common::{Host, NEW, OLD},
+    obstacles::load_zip_plugin,
+    script::use_vendor_script,
+};
+
+const PLUGIN: &str = "plugins/zip/libPluginZip.so";
+
+/// Builds programs and libraries that find each other by name.
+struct Workshop(TempDir);
+
+impl Workshop {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    fn build(&self, name: &str, source: &str, options: &str) -> Vec<u8> {
+        fs::write(self.0.path().join("source.c"), source).unwrap();
+        let mut command = Command::new("cc");
+        command.args(["-fPIC", "-o", name, "source.c", "-L.", "-Wl,--no-as-needed,-rpath-link,."]);
+        let status = command.args(options.split_whitespace()).current_dir(self.0.path()).status();
+        assert!(status.unwrap().success(), "{name}");
+        fs::read(self.0.path().join(name)).unwrap()
+    }
+
+    fn library(&self, name: &str, source: &str, options: &str) -> Vec<u8> {
+        self.build(name, source, &format!("-shared -Wl,-soname,{name} {options}"))
+    }
+
+    /// `libEngine.so`, whose variable has this symbol version.
+    fn engine(&self, version: &str) -> Vec<u8> {
+        fs::write(self.0.path().join("map"), format!("{version} {{ global: *; }};")).unwrap();
+        let source = "int engine = 1; char table[100000] = {1};";
+        self.library("libEngine.so", source, "-Wl,--version-script=map")
+    }
+
+    /// It needs `libEngine.so`, and leaves a file if any of its code runs.
+    fn server(&self, options: &str) -> Vec<u8> {
+        let source = format!(
+            r#"#include <stdio.h>
+            extern int engine; int server;
+            __attribute__((constructor)) static void mark(void) {{ fopen("{}/ran", "w"); }}
+            int main(void) {{ return engine; }}"#,
+            self.0.path().display()
+        );
+        self.build("server", &source, &format!("-rdynamic -lEngine {options}"))
+    }
+}
+
+/// A host whose nodes have the installation in their library path, as by the vendor's scripts.
+async fn host() -> Host {
+    let host = Host::new("dolphindb");
+    for script in ["startController.sh", "startAgent.sh"].map(|it| host.work_file(it)) {
+        let text = fs::read_to_string(&script).unwrap();
+        fs::write(script, text.replace("nohup ./", "LD_LIBRARY_PATH=$PWD/..: nohup ./")).unwrap();
+    }
+    host.start_all().await;
+    host
+}
+
+async fn stage(host: &mut Host, files: &[(&str, &[u8])]) -> Result<String, StepError> {
+    host.add_to_package(NEW, files);
+    let summary = host.run(Step::Stage).await.map(|it| it.0);
+    assert_eq!(host.count(), 3);
+    assert!(!summary.as_ref().is_ok_and(|it| it.contains("not checked")), "{summary:?}");
+    summary
+}
+
+fn assert_refused(result: Result<String, StepError>, code: Code, words: &str) {
+    let error = result.expect_err(words);
+    assert!(error.code == code && error.message.contains(words), "{error}");
+}
+
+#[tokio::test]
+async fn an_executable_that_would_not_load_is_refused_and_never_run() {
+    let (mut host, shop) = (host().await, Workshop::new());
+    let old_engine = shop.engine("ENGINE_1.9");
+    let engine = shop.engine("ENGINE_1.10");
+    let server = shop.server("");
+    let other_loader = shop.server("-Wl,--dynamic-linker=/lib/ld-absent.so.2");
+    let emptied = shop.library("libEngine.so", "int other;", "-Wl,--version-script=map");
+
+    for (executable, library, code, words) in [
+        (&server, None, Code::MayNotRestart, "`dolphindb` needs `libEngine.so`"),
+        (
+            &server,
+            Some(&old_engine[..]),
+            Code::MayNotRestart,
+            "newer `libEngine.so`, with `ENGINE_1.10`",
+        ),
+        (&server, Some(&emptied), Code::MayNotRestart, "needs the symbol `engine`"),
+        (&other_loader, Some(&engine), Code::MayNotRestart, "needs `/lib/ld-absent.so.2`"),
+        (&server, Some(b"libEngine.so.1"), Code::PackageCorrupt, "refuses `libEngine.so`"),
+        (&server, Some(&engine[..4096]), Code::PackageCorrupt, "`libEngine.so` is cut short"),
+        (&server, Some(&engine[..60_000]), Code::PackageCorrupt, "`libEngine.so` is cut short"),
+    ] {
+        let mut files = vec![("dolphindb", &executable[..])];
+        files.extend(library.map(|content| ("libEngine.so", content)));
+        assert_refused(stage(&mut host, &files).await, code, words);
+    }
+
+    stage(&mut host, &[("dolphindb", &server), ("libEngine.so", &engine)]).await.unwrap();
+    assert!(!shop.0.path().join("ran").exists());
+}
+
+#[tokio::test]
+async fn the_sites_own_libraries_count_and_retired_ones_do_not() {
+    let (mut host, shop) = (host().await, Workshop::new());
+    let server_dir = host.installation.server_dir.clone();
+    let (engine, server) = (shop.engine("ENGINE_1"), shop.server(""));
+    fs::write(server_dir.join("libEngine.so.1"), &engine).unwrap();
+    symlink("libEngine.so.1", server_dir.join("libEngine.so")).unwrap();
+    stage(&mut host, &[("dolphindb", &server)]).await.unwrap();
+
+    host.add_to_package(OLD, &[("libEngine.so.1", &engine)]);
+    let result = stage(&mut host, &[("dolphindb", &server)]).await;
+    assert_refused(result, Code::MayNotRestart, "needs `libEngine.so`");
+
+    // The vendor's script removes nothing.
+    use_vendor_script(&mut host);
+    assert_eq!(host.mode, UpgradeMode::Script);
+    stage(&mut host, &[("dolphindb", &server)]).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_run_path_finds_the_new_libraries_without_a_library_path() {
+    let (mut host, shop) = (Host::up().await, Workshop::new());
+    let server_dir = host.installation.server_dir.clone();
+    let old_engine = shop.engine("ENGINE_1");
+    fs::write(server_dir.join("libEngine.so"), &old_engine).unwrap();
+    host.add_to_package(OLD, &[("libEngine.so", &old_engine)]);
+    let engine = shop.engine("ENGINE_2");
+
+    for run_path in ["$ORIGIN", server_dir.to_str().unwrap()] {
+        let server = shop.server(&format!("-Wl,--enable-new-dtags,-rpath,{run_path}"));
+        stage(&mut host, &[("dolphindb", &server), ("libEngine.so", &engine)]).await.unwrap();
+        let result = stage(&mut host, &[("dolphindb", &server)]).await;
+        assert_refused(result, Code::MayNotRestart, "needs `libEngine.so`");
+    }
+}
+
+#[tokio::test]
+async fn a_plugin_in_use_may_need_the_server_and_its_neighbours_but_nothing_absent() {
+    let (mut host, shop) = (host().await, Workshop::new());
+    let (engine, server) = (shop.engine("ENGINE_1"), shop.server(""));
+    let neighbour = shop.library("libNeighbour.so", "int neighbour;", "");
+    let source = "extern int server, engine, neighbour; void never_called(void);
+        int version(void) { return server + engine + neighbour; } void f(void) { never_called(); }";
+    let plugin = shop.library("libPluginZip.so", source, "-lNeighbour -Wl,-z,lazy,-rpath,$ORIGIN");
+    let mut files = vec![("dolphindb", &server[..]), ("libEngine.so", &engine), (PLUGIN, &plugin)];
+    stage(&mut host, &files).await.expect("nobody uses it");
+
+    load_zip_plugin(&mut host);
+    let words = format!("`{PLUGIN}` needs `libNeighbour.so`");
+    assert_refused(stage(&mut host, &files).await, Code::PluginMismatch, &words);
+
+    files.push(("plugins/zip/libNeighbour.so", &neighbour));
+    stage(&mut host, &files).await.unwrap();
+
+    files[2].1 = b"not a library";
+    let words = format!("refuses `{PLUGIN}`");
+    assert_refused(stage(&mut host, &files).await, Code::PluginMismatch, &words);
+}
+
+/// A startup script may load that library through another plugin.
+#[tokio::test]
+async fn a_library_that_the_running_plugin_needs_too_is_not_missed() {
+    let (mut host, shop) = (host().await, Workshop::new());
+    load_zip_plugin(&mut host);
+    let (engine, server) = (shop.engine("ENGINE_1"), shop.server(""));
+    shop.library("libElsewhere.so", "int elsewhere;", "");
+    let plugin = shop.library("libPluginZip.so", "int plugin;", "-lElsewhere");
+    fs::write(host.installation.server_dir.join(PLUGIN), &plugin).unwrap();
+
+    let files = [("dolphindb", &server[..]), ("libEngine.so", &engine), (PLUGIN, &plugin)];
+    stage(&mut host, &files).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_loader_that_cannot_trace_leaves_the_libraries_unchecked() {
+    let (mut host, shop) = (host().await, Workshop::new());
+    shop.engine("ENGINE_1");
+    host.add_to_package(NEW, &[("dolphindb", &shop.server("-Wl,--dynamic-linker=/bin/false"))]);
+    let summary = host.run(Step::Stage).await.unwrap().0;
+    assert!(summary.contains("libraries not checked: `/bin/false --verify`"), "{summary}");
+}
