@@ -68,6 +68,10 @@ pub enum Fault {
     Crash(u64),
     /// The disk is full after this many bytes.
     Full(u64),
+    /// Every volume reports that no more files fit.
+    OutOfInodes,
+    /// Every volume reports that it is read-only.
+    ReadOnly,
     /// The read with this index fails.
     Read(u64),
 }
@@ -443,6 +447,10 @@ impl Disk for FaultyDisk {
         if let Fault::Full(limit) = state.fault {
             space.free_bytes = limit.saturating_sub(state.written);
         }
+        if state.fault == Fault::OutOfInodes {
+            space.free_inodes = Some(0);
+        }
+        space.is_read_only |= state.fault == Fault::ReadOnly;
         Ok(space)
     }
 }

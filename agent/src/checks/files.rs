@@ -24,6 +24,7 @@ use crate::{
         start_command::log_path,
     },
     config::Installation,
+    files::volumes::{DiskSpace, Headroom},
     files::volumes::{Mount, OWN_WAYS, containing_mounts, parse_fstab, parse_mountinfo},
     host::{RunningNode, started_ms, state_dirs::BackupSource},
     process::{
@@ -324,8 +325,7 @@ pub(super) fn mount_unit_name(path: &Path) -> String {
 
 /// A start writes logs, locks and a checkpoint or two: some dozens of files, some megabytes. Below
 /// these limits a running node is about to fail as well.
-const FILES_MIN: u64 = 1_000;
-const BYTES_MIN: u64 = 64 << 20;
+const HEADROOM: Headroom = Headroom { bytes: 64 << 20, inodes: 1_000 };
 
 /// The paths that a node writes to.
 fn write_paths(node: &RunningNode, parts: &[BackupSource]) -> Vec<PathBuf> {
@@ -349,16 +349,8 @@ pub(super) fn check_disk_space(node: &RunningNode, parts: &[BackupSource]) -> Ve
 }
 
 fn space_problem(node: &RunningNode, path: PathBuf) -> Option<Problem> {
-    let stats = rustix::fs::statvfs(&path).ok()?;
-    // File systems that allocate inodes dynamically report none.
-    let inode_shortage = (stats.f_files > 0 && stats.f_favail < FILES_MIN)
-        .then(|| format!("only {} more files fit on its volume (`df -i`)", stats.f_favail));
-    let block_size = if stats.f_frsize == 0 { stats.f_bsize } else { stats.f_frsize };
-    let free_bytes = stats.f_bavail.saturating_mul(block_size);
-    let space_shortage =
-        (free_bytes < BYTES_MIN).then(|| format!("its volume has {} MiB left", free_bytes >> 20));
-    let why = inode_shortage.or(space_shortage)?;
-    let detail = format!("{why}: `{}` could not start again. Free disk space", node.alias());
+    let why = DiskSpace::for_path(&path).ok()?.fault(HEADROOM)?.describe(&path);
+    let detail = format!("`{}` could not start again: {why}", node.alias());
     Some(restart_problem(&path, detail))
 }
 

@@ -106,7 +106,7 @@ pub(crate) fn remote_mount_points() -> Vec<PathBuf> {
     read_mounts().into_iter().filter(is_remote).map(|it| it.mount_point).collect()
 }
 
-/// Free and total bytes of one file system.
+/// The room on one file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpace {
     /// Identifies the file system.
@@ -115,6 +115,44 @@ pub struct DiskSpace {
     pub free_bytes: u64,
     /// Bytes in all.
     pub total_bytes: u64,
+    /// Files that an ordinary user may still create; `None` if inodes are allocated on demand.
+    pub free_inodes: Option<u64>,
+    pub is_read_only: bool,
+}
+
+/// What a volume must have free.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Headroom {
+    pub bytes: u64,
+    pub inodes: u64,
+}
+
+/// Why nothing can be written to a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum VolumeFault {
+    ReadOnly,
+    OutOfInodes { free: u64 },
+    Full { free_bytes: u64 },
+}
+
+impl VolumeFault {
+    /// Names the fault of the volume with `path`, and its remedy.
+    pub fn describe(self, path: &Path) -> String {
+        let dir = path.display();
+        match self {
+            Self::ReadOnly => format!(
+                "the volume of `{dir}` is read-only: `dmesg` says why, and `mount -o remount,rw` \
+                 makes it writable"
+            ),
+            Self::OutOfInodes { free } => format!(
+                "only {free} more files fit on the volume of `{dir}` (`df -i`): remove some"
+            ),
+            Self::Full { free_bytes } => {
+                let size = format_bytes(free_bytes);
+                format!("the volume of `{dir}` has {size} left: free some room there")
+            }
+        }
+    }
 }
 
 impl DiskSpace {
@@ -128,7 +166,21 @@ impl DiskSpace {
             // `f_bavail`: blocks reserved for root are not counted.
             free_bytes: stat.f_bavail.saturating_mul(block_size),
             total_bytes: stat.f_blocks.saturating_mul(block_size),
+            free_inodes: (stat.f_files > 0).then_some(stat.f_favail),
+            is_read_only: stat.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY),
         })
+    }
+
+    /// The one test of whether a volume can be written to.
+    pub fn fault(&self, needed: Headroom) -> Option<VolumeFault> {
+        if self.is_read_only {
+            Some(VolumeFault::ReadOnly)
+        } else if let Some(free) = self.free_inodes.filter(|free| *free < needed.inodes) {
+            Some(VolumeFault::OutOfInodes { free })
+        } else {
+            let free_bytes = self.free_bytes;
+            (free_bytes < needed.bytes).then_some(VolumeFault::Full { free_bytes })
+        }
     }
 }
 
@@ -207,8 +259,14 @@ mod tests {
             |bytes| SpaceRequirement { path: "/data".into(), purpose: "backup".to_owned(), bytes };
         let (first, second) = (need(60), need(50));
         let short = |free_bytes, quota_free| {
-            let whole = DiskSpace { device: 1, free_bytes, total_bytes: 1_000 };
-            let quota = DiskSpace { device: 1, free_bytes: quota_free, total_bytes: 100 };
+            let whole = DiskSpace {
+                device: 1,
+                free_bytes,
+                total_bytes: 1_000,
+                free_inodes: None,
+                is_read_only: false,
+            };
+            let quota = DiskSpace { free_bytes: quota_free, total_bytes: 100, ..whole };
             let places =
                 [("/data".into(), whole, &first), ("/data/backups".into(), quota, &second)];
             let short = compute_shortages(&places, 0);

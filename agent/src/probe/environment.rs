@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 
 use crate::{
     config::Installation,
+    files::volumes::Headroom,
     files::{DiskSpace, HangGuard, IoControl, RealDisk, find_untrusted_dir},
     host::config_files::{DdbConfig, Properties, effective_settings},
     host::software::{FileId, file_id},
@@ -26,8 +27,8 @@ use crate::{
     probe::node::NodeSettings,
 };
 
-/// A package has some hundred files, and a backup more.
-const FILES_MIN: u64 = 5_000;
+/// A package has some hundred files, and a backup more. The coordinator judges the bytes.
+const HEADROOM: Headroom = Headroom { bytes: 0, inodes: 5_000 };
 /// Timeout for probing a volume. Facts age by that much, and no host is stopped on facts that are
 /// 15 s old.
 const VOLUME_TIMEOUT: Duration = Duration::from_secs(5);
@@ -83,19 +84,14 @@ fn probe_volume(path: &Path, purpose: VolumePurpose) -> (Option<VolumeFacts>, Ve
     // A directory that is yet to be created is on the volume of its nearest existing ancestor.
     let existing = path.ancestors().find(|path| path.exists()).unwrap_or(path);
 
-    let must_be_writable = purpose != VolumePurpose::Package;
-    if must_be_writable && is_read_only(existing) {
-        let detail = format!("it is read-only: there is no disk space for {purpose}");
-        problems.push(problem(Code::DiskTooSmall, detail));
-    }
-    if must_be_writable && has_few_inodes(existing) {
-        let detail = format!(
-            "fewer than {FILES_MIN} more files fit on its volume (`df -i`): too few for {purpose}"
-        );
-        problems.push(problem(Code::DiskTooSmall, detail));
+    let space = DiskSpace::for_path(existing);
+    if purpose != VolumePurpose::Package
+        && let Some(fault) = space.as_ref().ok().and_then(|it| it.fault(HEADROOM))
+    {
+        problems.push(problem(Code::DiskTooSmall, fault.describe(path)));
     }
 
-    let volume = match DiskSpace::for_path(existing) {
+    let volume = match space {
         Ok(space) => Some(VolumeFacts {
             path: path.display().to_string(),
             purpose,
@@ -148,18 +144,6 @@ pub(super) fn data_volumes(nodes: &[NodeSettings]) -> Vec<VolumeFacts> {
         }
     }
     volumes
-}
-
-/// File systems that allocate inodes on demand report a total of zero.
-fn has_few_inodes(path: &Path) -> bool {
-    rustix::fs::statvfs(path).is_ok_and(|stats| stats.f_files > 0 && stats.f_favail < FILES_MIN)
-}
-
-/// Whether the volume is mounted read-only. If it cannot be queried, the disk space probe reports
-/// that.
-fn is_read_only(path: &Path) -> bool {
-    rustix::fs::statvfs(path)
-        .is_ok_and(|stats| stats.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY))
 }
 
 /// Caches the results of verifying package files.

@@ -33,7 +33,7 @@ use crate::{
         },
         node_accounts::ensure_same_accounts,
         node_identity::ensure_same_nodes,
-        room::blame_full_volume,
+        room::blame_volume,
         start_logs::{StartProgress, describe_waiting, log_excerpt, log_marks},
         starting::{blame_login, is_version_match, runs_installed_executable},
         startup_scripts::{ScriptVerdict, judge_scripts, read_script_runs},
@@ -109,7 +109,7 @@ impl HostStep for JoinStep {
             progress.report_if_due(ctx, waiting.iter().map(|(node, why)| (node, why.as_str())));
             if let Err(error) = poller.pause(ctx).await {
                 let error = join_error(&error, &describe_waiting(host, ctx, &waiting).await);
-                let error = blame_full_volume(host, ctx, error).await;
+                let error = blame_volume(host, ctx, error).await;
                 return Err(if may_lack_login {
                     blame_login(host, ctx, error).await
                 } else {
@@ -181,7 +181,7 @@ async fn exit_error(host: &HostSteps, ctx: &Context, node: &LocalNode) -> StepEr
     let alias = &node.spec.alias;
     let excerpt = log_excerpt(host, ctx, &node.spec).await;
     let message = format!("`{alias}` has ended after its start{excerpt}");
-    blame_full_volume(host, ctx, StepError::new(Code::JoinFailed, message)).await
+    blame_volume(host, ctx, StepError::new(Code::JoinFailed, message)).await
 }
 
 /// What one poll of this host's nodes has found.

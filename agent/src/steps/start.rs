@@ -18,7 +18,7 @@ use crate::{
             host::{HostStep, HostSteps, Precheck},
             interlock::{InterlockState, installation_interlock},
             node_accounts::ensure_same_accounts,
-            room::blame_full_volume,
+            room::blame_volume,
             running_software::ensure_undo_exists,
             software::compare_with_backup,
             start_logs::{LOG_MARKS, log_excerpt, log_marks},
@@ -52,7 +52,7 @@ impl HostStep for StartStep {
 
         let mut result = match start_all(host, ctx).await {
             Ok(summary) => Ok(summary),
-            Err(error) => Err(blame_full_volume(host, ctx, error).await),
+            Err(error) => Err(blame_volume(host, ctx, error).await),
         };
         // If a node runs under the wrong account, report that as the cause of the failure.
         if result.is_err()
@@ -90,7 +90,7 @@ impl HostStep for StartStep {
                     message.push_str(&log_excerpt(host, ctx, &node.spec).await);
                 }
             }
-            return Err(blame_full_volume(host, ctx, StepError::new(code, message)).await);
+            return Err(blame_volume(host, ctx, StepError::new(code, message)).await);
         }
         Ok(format!("{} nodes run", nodes.len()).into())
     }

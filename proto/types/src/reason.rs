@@ -245,6 +245,7 @@ codes! {
     StartObstructed = "GF0517", HostAdmin, "something on the host keeps a node from starting";
     StartupScriptRegressed = "GF0518", You, "a startup script fails that completed before";
     StartupScriptFailed = "GF0519", You, "a startup script fails, and may have failed before";
+    WrongDirectory = "GF0520", HostAdmin, "a node was started on the wrong directory";
     HookFailed = "GF0521", You, "a hook of the site failed";
     PromiseMissing = "GF0601", Automatic, "a host agent has not promised the fencing token";
     TokenStale = "GF0602", You, "an order or a command is out of date";

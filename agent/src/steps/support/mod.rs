@@ -16,6 +16,7 @@ pub(crate) mod jobs;
 pub(super) mod launch_capture;
 pub(super) mod loading;
 pub(super) mod memory;
+pub(super) mod misplaced;
 pub(super) mod node_accounts;
 pub(super) mod node_identity;
 pub(super) mod permit;

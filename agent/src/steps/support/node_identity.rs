@@ -22,12 +22,14 @@ use serde::{Deserialize, Serialize};
 use crate::{
     files::{PathExt, decode_path, encode_path},
     host::state_dirs::{BackupSource, CHUNKS, NodeSource, volumes},
+    probe::node_control::LocalNode,
     step_context::{Context, Key, Poller, StepError},
     steps::support::{
         backup_volume::select_parts,
         failed_nodes::down_failed_nodes,
         host::HostSteps,
         inheritance,
+        misplaced::{DirStamps, ensure_started_anew, report_misplaced},
         records::{backup_sources, is_backed_up},
     },
 };
@@ -271,8 +273,13 @@ pub(in crate::steps) async fn ensure_same_nodes(
     let before = ctx.captured(&IDENTITIES)?.unwrap_or_default();
     let token = ctx.token();
     let nodes = read_identities(host, ctx).await?;
+    let parts = (backup_sources(ctx)?, select_parts(host, ctx).await?);
+    for node in host.local_nodes(ctx, |_| true).await? {
+        ensure_same_dirs(ctx, &node, (&before.nodes, &nodes), (&parts.0, &parts.1))?;
+    }
+
     let mut changes = identity_changes(&before.nodes, &nodes, token);
-    changes.extend(moved_metadata(&backup_sources(ctx)?, &select_parts(host, ctx).await?, token));
+    changes.extend(moved_metadata(&parts.0, &parts.1, token));
     let ack_token = (!changes.is_empty()).then_some(token);
 
     let mut losses =
@@ -303,14 +310,74 @@ pub(in crate::steps) async fn ensure_same_nodes(
     Ok(())
 }
 
+/// Fails if a node runs on another home, volume or metadata directory than before its stop, or has
+/// done so without a new start. The pairs have what was recorded, and what is there now.
+fn ensure_same_dirs(
+    ctx: &Context,
+    node: &LocalNode,
+    identities: (&[NodeIdentity], &[NodeIdentity]),
+    parts: (&[BackupSource], &[BackupSource]),
+) -> Result<(), StepError> {
+    let (alias, token) = (&node.spec.alias, ctx.token());
+    let old = identities.0.iter().find(|it| it.alias == *alias);
+    let new = identities.1.iter().find(|it| it.alias == *alias);
+    let (Some(old), Some(new), Some(process)) = (old, new, &node.process) else { return Ok(()) };
+
+    let mut changes = dir_changes(old, new, token);
+    let own_parts = Vec::from_iter(parts.0.iter().filter(|it| it.node == alias.as_str()).cloned());
+    changes.extend(moved_metadata(&own_parts, parts.1, token));
+    if check_rule("same-node-again", changes.is_empty()) {
+        return ensure_started_anew(ctx, (alias, process.pid), &dir_stamps(old));
+    }
+
+    let mut error =
+        report_misplaced(ctx, (alias, process.pid), dir_stamps(old), &changes.join("; "));
+    error.message.push_str(&ack_hint(token));
+    Err(error)
+}
+
+/// For a start that has failed: the error if a data node's volume has vanished since it was
+/// checked. Blocks.
+pub(in crate::steps) fn find_unmounted_volume(
+    ctx: &Context,
+    nodes: &[LocalNode],
+) -> Option<StepError> {
+    let token = ctx.token();
+    ctx.captured(&IDENTITIES).ok()??.nodes.iter().find_map(|old| {
+        let missing_dir = find_missing_dir(std::slice::from_ref(old), &[], token)?;
+        let alias = &old.alias;
+        let process =
+            nodes.iter().find(|it| it.spec.alias == *alias).and_then(|it| it.process.as_ref());
+        Some(match process {
+            Some(process) => {
+                let finding = describe_lost_volume(alias, missing_dir.parent()?);
+                report_misplaced(ctx, (alias, process.pid), dir_stamps(old), &finding)
+            }
+            None => {
+                StepError::new(Code::StartObstructed, describe_missing_dir(&missing_dir, token))
+            }
+        })
+    })
+}
+
+/// What is now in the places of a node's home and chunks.
+fn dir_stamps(node: &NodeIdentity) -> DirStamps {
+    let chunk_dirs = node.volumes.iter().filter_map(|it| Some(decode_path(&it.path)?.join(CHUNKS)));
+    decode_path(&node.home).into_iter().chain(chunk_dirs).map(|dir| dir_identity(&dir)).collect()
+}
+
+/// Says how to accept a changed directory, as the end of a message.
+fn ack_hint(token: Token) -> String {
+    let ack_file = ack_file_name(token);
+    format!(
+        ". If a directory is meant to be another one, put an empty file `{ack_file}` into it, and \
+         retry"
+    )
+}
+
 /// With a token, it also says how to accept a changed directory.
 fn describe_changes(changes: &[String], ack_token: Option<Token>) -> String {
-    let ack_hint = ack_token.map(ack_file_name).map_or_else(String::new, |ack_file| {
-        format!(
-            ". If a directory is meant to be another one, put an empty file `{ack_file}` into it, \
-             and retry"
-        )
-    });
+    let ack_hint = ack_token.map(ack_hint).unwrap_or_default();
     format!(
         "{}. Grayfin has not touched its old state: find out what has changed, put that right, \
          and retry{ack_hint}",
@@ -482,19 +549,27 @@ fn identity_changes(
         if new.site != old.site {
             changes.push(format!("`{alias}` is at {} now, not at {}", new.site, old.site));
         }
-        if new.home != old.home && !is_path_acknowledged(&new.home, token) {
-            let (new, old) = (display_encoded(&new.home), display_encoded(&old.home));
-            changes.push(format!("`{alias}` has its home in `{new}` now, not in `{old}`"));
-        }
-        for volume in lost_volumes(old, new, token) {
-            let volume = display_encoded(&volume.path);
-            changes.push(format!(
-                "`{alias}` does not have its chunks in `{volume}` any more: is that volume \
-                 mounted?"
-            ));
-        }
+        changes.extend(dir_changes(old, new, token));
     }
     changes
+}
+
+/// Describes how a node's home and volumes differ from the recorded ones.
+fn dir_changes(old: &NodeIdentity, new: &NodeIdentity, token: Token) -> Vec<String> {
+    let alias = &old.alias;
+    let mut changes = Vec::new();
+    if new.home != old.home && !is_path_acknowledged(&new.home, token) {
+        let (new, old) = (display_encoded(&new.home), display_encoded(&old.home));
+        changes.push(format!("`{alias}` has its home in `{new}` now, not in `{old}`"));
+    }
+    let volumes = lost_volumes(old, new, token).into_iter().filter_map(|it| decode_path(&it.path));
+    changes.extend(volumes.map(|volume| describe_lost_volume(alias, &volume)));
+    changes
+}
+
+fn describe_lost_volume(alias: &NodeAlias, volume: &Path) -> String {
+    let volume = volume.display();
+    format!("`{alias}` does not have its chunks in `{volume}` any more")
 }
 
 /// The volumes with chunks that a node no longer has, unless an operator has acknowledged that.

@@ -1,25 +1,25 @@
-//! Disk space for the rest of a host's sequence. A volume may fill up while the nodes are down.
+//! The volumes, for the rest of a host's sequence. One may fill up or fail while the nodes are down.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use grayfin_types::{Code, plan::UpgradeMode};
 
 use crate::{
-    files::{SpaceRequirement, find_shortages},
+    files::{
+        Disk, SpaceRequirement,
+        volumes::{Headroom, nearest_existing_dir},
+    },
     step_context::{Context, StepError},
     steps::support::{
         host::HostSteps,
+        node_identity::{find_unmounted_volume, homes_and_volumes},
         records::backup_sources,
         unpacking::{ensure_space_above, space_requirement},
     },
 };
 
-/// A volume with less than this counts as full: a node cannot even log its start there.
-const START_BYTES: u64 = 512 << 10;
+/// With less than this on a volume, a node cannot even log its start there.
+const START_HEADROOM: Headroom = Headroom { bytes: 512 << 10, inodes: 20 };
 
 /// A volume that hangs must not delay the report of a failed start.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,50 +47,56 @@ pub(in crate::steps) fn ensure_room_to_upgrade(
     let has_undo = !ctx.plan().lacks_undo(&ctx.input().host) && !ctx.is_backup_suspect();
     let floor = if has_undo { ctx.plan().policy.free_floor_bytes } else { 0 };
     let server_dir = &ctx.installation().server_dir;
-    let software = script_requirement(ctx, None).unwrap_or_else(|| start_requirement(server_dir));
+    let software = script_requirement(ctx, None)
+        .unwrap_or_else(|| space_requirement(server_dir, "start", START_HEADROOM.bytes));
     ensure_space_above(host, ctx, &[software], floor)?;
 
     // Preflight asks for no floor on the nodes' own volumes.
-    node_dirs(ctx)
-        .iter()
-        .try_for_each(|dir| ensure_space_above(host, ctx, &[start_requirement(dir)], 0))
+    let dirs = [vec![server_dir.clone()], node_dirs(ctx)].concat();
+    let fault = describe_volume_fault(&*host.disk, &dirs);
+    fault.map_or(Ok(()), |why| Err(StepError::new(Code::DiskTooSmall, why)))
 }
 
-/// If a node has failed to start and one of its volumes is full, blames that and not the version.
-pub(in crate::steps) async fn blame_full_volume(
+/// If a node has failed to start, and one of its volumes is gone or cannot be written to, blames
+/// that and not the version.
+pub(in crate::steps) async fn blame_volume(
     host: &HostSteps,
     ctx: &Context,
     error: StepError,
 ) -> StepError {
-    if !matches!(error.code, Code::StartFailed | Code::JoinFailed) {
+    if !matches!(error.code, Code::StartFailed | Code::JoinFailed | Code::StepTimeout) {
         return error;
     }
 
     let nodes = host.nodes(ctx).local_nodes(ctx).await.unwrap_or_default();
-    let paths =
-        Vec::from_iter(node_dirs(ctx).into_iter().chain(nodes.into_iter().filter_map(|it| it.log)));
-    let disk = Arc::clone(&host.disk);
+    let (disk, ctx) = (Arc::clone(&host.disk), ctx.clone());
     // The step's own time may be up by now.
     let search = tokio::task::spawn_blocking(move || {
-        let shortages = |path: &PathBuf| find_shortages(&*disk, &[start_requirement(path)], 0);
-        paths.iter().find_map(|path| shortages(path).ok()?.pop())
+        find_unmounted_volume(&ctx, &nodes).or_else(|| {
+            let logs = nodes.into_iter().filter_map(|it| it.log);
+            let dirs = Vec::from_iter(node_dirs(&ctx).into_iter().chain(logs));
+            let why = describe_volume_fault(&*disk, &dirs)?;
+            Some(StepError::new(Code::StartObstructed, format!("{why}. Then retry")))
+        })
     });
-    let Ok(Ok(Some(shortage))) = tokio::time::timeout(SEARCH_TIMEOUT, search).await else {
+    let Ok(Ok(Some(cause))) = tokio::time::timeout(SEARCH_TIMEOUT, search).await else {
         return error;
     };
-
-    let dir = shortage.path.display();
-    let cause = format!("the volume of `{dir}` is full: free some room there, and retry");
-    StepError::new(Code::StartObstructed, [cause, error.message].join("; "))
+    StepError::new(cause.code, [cause.message, error.message].join("; "))
 }
 
-fn start_requirement(path: &Path) -> SpaceRequirement {
-    space_requirement(path, "start", START_BYTES)
+/// Describes the first volume with one of these paths on which a node could not start.
+fn describe_volume_fault(disk: &dyn Disk, paths: &[PathBuf]) -> Option<String> {
+    paths.iter().find_map(|path| {
+        let dir = nearest_existing_dir(path);
+        Some(disk.space(&dir).ok()?.fault(START_HEADROOM)?.describe(&dir))
+    })
 }
 
 /// Where the nodes write as they start.
 fn node_dirs(ctx: &Context) -> Vec<PathBuf> {
     let parts = backup_sources(ctx).unwrap_or_default();
     let metadata = parts.iter().filter(|part| !part.node.is_empty()).map(|part| part.path());
-    [ctx.installation().work_dir.clone()].into_iter().chain(metadata).collect()
+    let homes = homes_and_volumes(ctx).unwrap_or_default();
+    [ctx.installation().work_dir.clone()].into_iter().chain(homes).chain(metadata).collect()
 }

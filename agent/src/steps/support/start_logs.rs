@@ -17,6 +17,7 @@ use crate::{
     probe::node_control::LocalNode,
     process::{LaunchSpec, ProcessSession, launch::exited_with_error},
     step_context::{Context, Key, StepError},
+    steps::support::misplaced::record_new_start,
     steps::support::{common::installation_systemctl, host::HostSteps},
 };
 
@@ -46,6 +47,7 @@ pub(in crate::steps) fn record_start(
     alias: &NodeAlias,
     command: Option<&ProcessSession>,
 ) {
+    record_new_start(ctx, alias);
     let bytes = serde_json::to_vec(&command).unwrap_or_default();
     if let Err(error) = std::fs::write(start_record_file(ctx, alias), bytes) {
         tracing::warn!(%alias, %error, "a later life of this host agent will not know of this start");

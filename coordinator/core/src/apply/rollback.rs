@@ -11,6 +11,7 @@ use grayfin_types::{
 
 use crate::{
     apply::{Applier, data_loss},
+    state::verdicts::verdict,
     state::{
         FailedHost, Failure, HostRun, Rollout, State, UpgradeRecord, commands::Response,
         rollout::RolloutStart, upgrades::controller_addresses,
@@ -69,7 +70,7 @@ pub(crate) fn offer(state: &State, rollout: &Rollout) -> Option<RollbackOffer> {
 /// Whether it is a rollback in which the older version has failed on a host.
 pub(crate) fn has_failed(state: &State, rollout: &Rollout) -> bool {
     let is_from_rollback = |failure: &Failure| {
-        failure.code != Code::StartObstructed
+        !verdict(failure.code).is_obstructed_start()
             && (failure.rollout == rollout.id || failure.is_of(&rollout.plan.target))
     };
     rollout.plan.kind().is_rollback()
@@ -84,7 +85,7 @@ fn is_left_down_by_version(run: &HostRun) -> bool {
     run.is_left_down()
         && !matches!(
             run.sequence(),
-            Some(SequenceState::Failed { code: Code::StartObstructed, .. })
+            Some(SequenceState::Failed { code, .. }) if verdict(*code).is_obstructed_start()
         )
 }
 

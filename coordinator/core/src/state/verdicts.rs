@@ -156,6 +156,11 @@ impl Verdict {
         })
     }
 
+    /// Whether a start has failed for a cause that was found on the host.
+    pub fn is_obstructed_start(self) -> bool {
+        self.cause == Cause::Unknown && self.is_recorded(AtFailedStart)
+    }
+
     /// Whether the node runs, and fails its clients.
     pub fn fails_clients(self) -> bool {
         self.cause == Cause::Node && self.is_recorded(AtHalt)
@@ -211,6 +216,8 @@ pub const fn verdict(code: Code) -> Verdict {
         }
         // The cause is the host's, but the new version has not shown that it starts.
         Code::StartObstructed => unknown(Gate::Versions, CanWait).recorded(AtFailedStart),
+        // It answers its clients from an empty state.
+        Code::WrongDirectory => unknown(Gate::Versions, Urgent).recorded(AtFailedStart),
         Code::OldNodeFails => {
             unknown(Gate::OldNodesServe, Urgent).stops_fleet(Always).offers_rollback()
         }

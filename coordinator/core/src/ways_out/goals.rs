@@ -260,7 +260,7 @@ impl Situation<'_> {
             "accept the loss of what is still gone or silent, and continue".to_owned()
         } else if self.is_version_suspect() {
             "retry, only if the version is not at fault".to_owned()
-        } else if causes.iter().any(|it| it.code == Code::StartObstructed) {
+        } else if causes.iter().any(|it| verdict(it.code).is_obstructed_start()) {
             "retry, once you have removed the cause on the host".to_owned()
         } else if let Some(Reason { subject, .. }) =
             causes.iter().find(|it| rollout.is_old_node_down(it))

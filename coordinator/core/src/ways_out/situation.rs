@@ -172,7 +172,7 @@ impl<'a> Situation<'a> {
             && self.is_running(&failure.host);
 
         failure.spares_host
-            || failure.code == Code::StartObstructed
+            || verdict(failure.code).is_obstructed_start()
             || is_clean_exit(failure)
             || follows_clean_exit
             || has_started_since

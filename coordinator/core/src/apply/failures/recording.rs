@@ -193,7 +193,7 @@ impl Applier<'_> {
             && is_failed_start(*step, *code)
         {
             if self.is_after_format_14()
-                && *code != Code::StartObstructed
+                && !verdict(*code).is_obstructed_start()
                 && self.state.rollouts.get(id).is_some_and(|it| it.plan.kind().is_rollback())
                 && let Some(run) = self.run_mut(id, host)
             {

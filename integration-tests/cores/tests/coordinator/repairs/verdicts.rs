@@ -17,7 +17,7 @@ fn the_verdicts_that_stored_commands_depend_on_are_pinned() {
     assert_eq!(recorded(Recording::AtOnce), "NodeExited");
     assert_eq!(
         recorded(Recording::AtFailedStart),
-        "VersionNotReached StepTimeout StartFailed JoinFailed StartObstructed"
+        "VersionNotReached StepTimeout StartFailed JoinFailed StartObstructed WrongDirectory"
     );
     assert_eq!(recorded(Recording::AtHalt), "NotServing WritesRefused SiteCheckFailed");
     assert_eq!(recorded(Recording::AtAbort), "NodeSlow NodeHung SubscriptionFails WritesFail");

@@ -401,7 +401,7 @@ async fn no_bytes(lab: &Lab) -> anyhow::Result<()> {
          mount -o remount,size=$((used + 32768))k {storage}"
     );
     let mend = format!("mount -o remount,size=256m {storage}");
-    is_missed(lab, 3, [&harm, &mend], [&node, "MiB left"]).await
+    is_missed(lab, 3, [&harm, &mend], [&node, "free some room"]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

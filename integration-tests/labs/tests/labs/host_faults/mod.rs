@@ -10,3 +10,4 @@ pub(crate) mod guards;
 pub(crate) mod hangs;
 pub(crate) mod helpers;
 pub(crate) mod link_loss;
+pub(crate) mod sick_volumes;
