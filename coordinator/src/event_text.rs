@@ -306,6 +306,7 @@ pub(crate) fn rollout_title(status: &RolloutStatus) -> String {
     let title = match (&status.turn, status.kind()) {
         (Some(turn), _) => format!("{}, {turn}", status.cluster),
         (None, RolloutKind::Restart) => format!("{}, restart", status.cluster),
+        (None, RolloutKind::Isolation) => format!("{}, isolation", status.cluster),
         (None, RolloutKind::Rollback) => format!(
             "{cluster}, rollback to {version}",
             cluster = status.cluster,

@@ -100,7 +100,7 @@ async fn probe_for(ctx: &CoordinatorContext, request: &PlanRequest) {
     let state = ctx.store.state();
     let target = match request.kind() {
         // A restart has no target version, but a deep probe must name one: use a placeholder.
-        RolloutKind::Restart => NO_PACKAGE.parse().ok(),
+        RolloutKind::Restart | RolloutKind::Isolation => NO_PACKAGE.parse().ok(),
         RolloutKind::Upgrade | RolloutKind::Rollback | RolloutKind::Turn => {
             // Ignore the hosts to repair: before an abort, they may not count as failed yet.
             let full_request = PlanRequest { repair: Vec::new(), ..request.clone() };

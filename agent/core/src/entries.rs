@@ -44,8 +44,8 @@ pub const SCRIPT_WARNINGS: &str = "script-warnings";
 ///
 /// 6: undo of a start that changed nothing. 7: another tool takes the host's turn. 8: an operator
 /// vouches for a fact. 9: a rolling restart, or plugin archives. 10: a host is left down, or a
-/// rollback. 11: objects are expected back, or edited files are kept.
-pub const VERSION: u8 = 11;
+/// rollback. 11: objects are expected back, or edited files are kept. 12: an isolation.
+pub const VERSION: u8 = 12;
 
 /// An entry of the write-ahead ledger. Positions count from 1.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -176,6 +176,7 @@ impl EntryBody {
     /// Returns the format version that an order with this task needs, if it needs a special one.
     fn version_required_by(task: &Task) -> Option<u8> {
         match task {
+            Task::Stage { plan } | Task::Run { plan } if plan.kind().is_isolation() => Some(12),
             Task::Stage { plan } | Task::Run { plan } if plan.schema() >= SCHEMA_SITE_STATE => {
                 Some(11)
             }

@@ -1,9 +1,7 @@
 //! The host sequence's state machine: the lock, the next step, undo, and crash recovery.
-//!
-//! Another tool's turn has three of the steps: `guard`; `stop`, which the tool performs while the
-//! host is lent to it; and `join`, which waits for the nodes. A turn is never undone.
 
 mod leave_down;
+mod steps;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -171,8 +169,10 @@ impl SequenceRun {
             (step == Step::Backup && test_breaks_rule("backup-before-upgrade"))
                 || (step == Step::Upgrade && self.plan.kind().is_restart())
         };
-        let steps: &[Step] = if self.is_turn() { &TURN_STEPS } else { &Step::ALL };
-        steps.iter().copied().find(|step| !self.is_done(*step) && !is_skipped(*step))
+        steps::of(self.plan.kind())
+            .iter()
+            .copied()
+            .find(|step| !self.is_done(*step) && !is_skipped(*step))
     }
 
     /// Whether this lock is another tool's turn.
@@ -366,6 +366,7 @@ impl SequenceRun {
                     return Err("a start without the first-start intent".to_owned());
                 }
                 self.steps.insert(*step, StepProgress::Done);
+                self.finish_isolation();
             }
             Event::Failed { step, code, message } => self.apply_failed(*step, *code, message)?,
             Event::UndoStarted { step, attempt, again } => {
@@ -542,6 +543,7 @@ impl SequenceRun {
         if !is_stopping {
             return Err("nodes go down outside `quiesce` and `stop`".to_owned());
         }
+        self.require_isolated(nodes)?;
         self.check_can_continue()?;
 
         for node in nodes {
@@ -617,9 +619,6 @@ impl SequenceRun {
 //
 // The runner calls `next_action` in a loop, also after a crash. It needs no state but the
 // `SequenceRun`: if the last outcome was lost, the step is checked again.
-
-/// The steps of a turn that another tool takes.
-const TURN_STEPS: [Step; 3] = [Step::Guard, Step::Stop, Step::Join];
 
 /// How often a step, or its undo, is attempted before it counts as failed. Each crash of the host
 /// agent during the step costs one attempt, so a step that kills the host agent, for example by

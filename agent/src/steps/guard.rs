@@ -40,8 +40,11 @@ impl HostStep for GuardStep {
 
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         confirm_down_nodes(host, ctx).await?;
-        check_host(host, ctx).await?;
-        ensure_inherited_data(host, ctx).await?;
+        // An isolation starts nothing, and what keeps a node from starting may be why it fails.
+        if !ctx.plan().kind().is_isolation() {
+            check_host(host, ctx).await?;
+            ensure_inherited_data(host, ctx).await?;
+        }
         // Requests a permit this early so that a rollout that may not continue fails before
         // anything is prepared.
         let (_permit, summary) = acquire_permit(host, ctx, &all_nodes(ctx)).await?;

@@ -1,6 +1,8 @@
 //! Step `quiesce`: captures how everything runs, inhibits automatic restarts, and stops the
 //! DolphinDB agent and the nodes that it starts.
 
+mod isolation;
+
 use std::time::Duration;
 
 use grayfin_types::{
@@ -61,6 +63,7 @@ impl HostStep for QuiesceStep {
             ctx.captured(&LAUNCH_SPECS)?.is_some() && ctx.captured(&BACKUP_SOURCES)?.is_some();
         let is_prepared = is_captured && is_out_of_service(ctx)?;
         if is_prepared
+            && !ctx.plan().kind().is_isolation()
             && local_nodes.iter().all(|node| node.process.is_none())
             && are_units_masked(ctx).await?
         {
@@ -71,6 +74,9 @@ impl HostStep for QuiesceStep {
 
     /// Drains the host, then stops its workers (data and compute nodes) and DolphinDB agents.
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        if ctx.plan().kind().is_isolation() {
+            return isolation::stop_isolated_nodes(host, ctx).await;
+        }
         if ctx.captured(&DOWN)?.is_none() {
             // A node may have exited since the guard's probe: the host agent may have been down
             // meanwhile.
@@ -119,7 +125,8 @@ impl HostStep for QuiesceStep {
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        let local_nodes = host.local_nodes(ctx, is_stopped_in_quiesce).await?;
+        let mut local_nodes = host.local_nodes(ctx, is_stopped_in_quiesce).await?;
+        local_nodes.retain(|node| is_affected(ctx, &node.spec));
         let still_running =
             local_nodes.iter().filter(|node| node.process.is_some()).map(|node| &node.spec.alias);
         let still_running = format_aliases(still_running);
@@ -430,14 +437,19 @@ async fn mask_units(ctx: &Context) -> Result<(), StepError> {
     let systemctl = installation_systemctl(ctx);
     if ctx.captured(&UNITS)?.is_none() {
         let mut states = Vec::new();
-        for unit in node_units(&launch_specs(ctx)?) {
+        let mut launches = launch_specs(ctx)?;
+        launches.retain(|launch| is_affected(ctx, &launch.spec));
+        let inhibited = inheritance::unfinished_join(ctx)?.inhibited_units;
+        for unit in node_units(&launches) {
             let state = ctx.with_deadline(systemctl.show(&unit)).await?.map_err(to_step_error)?;
             if state.load == "not-found" {
                 let message =
                     format!("there is no systemd unit `{unit}`: correct `[installation.units]`");
                 return Err(StepError::new(Code::ConfigUnreadable, message));
             }
-            states.push(state);
+            // An isolation has left it masked or disabled, which is not the state to restore.
+            let original = inhibited.iter().find(|original| original.name == state.name);
+            states.push(original.cloned().unwrap_or(state));
         }
         ctx.capture(&UNITS, &states)?;
     }
@@ -459,6 +471,11 @@ async fn are_units_masked(ctx: &Context) -> Result<bool, StepError> {
         }
     }
     Ok(true)
+}
+
+/// Whether this lock stops a node of its host.
+fn is_affected(ctx: &Context, node: &NodeSpec) -> bool {
+    !ctx.plan().kind().is_isolation() || ctx.plan().isolated.contains(&node.alias)
 }
 
 /// All but the controllers go down in this step.

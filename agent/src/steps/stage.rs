@@ -94,6 +94,9 @@ impl HostStep for StageStep {
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        if ctx.plan().kind().is_isolation() {
+            return Ok(StepSummary::default());
+        }
         if ctx.plan().kind().is_restart() {
             return Ok(check_disk_space(host, ctx, None).await?.into());
         }

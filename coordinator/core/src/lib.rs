@@ -67,7 +67,7 @@ pub use view::View;
 /// a rollback target belongs to controllers, not to a name; alarms, muted hosts and the clocks of
 /// waits. 17: caveats, flowing feeds, and the losses that a resume accepts; the history of
 /// changes. 18: a repair keeps the canary's table; the nodes that fail their probes, or refused
-/// writes before; exits on a full volume. 19: the consent to a loss of rows in memory; accepted
+/// writes before; exits on a full volume. 19: isolations; the consent to a loss of rows in memory; accepted
 /// losses are caveats; batch jobs that are expected back by name.
 pub const FORMAT_VERSION: u8 = 19;
 

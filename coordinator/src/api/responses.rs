@@ -176,6 +176,7 @@ pub(super) fn rollout(status: RolloutStatus) -> v1::Rollout {
         RolloutKind::Restart => v1::RolloutKind::Restart,
         RolloutKind::Rollback => v1::RolloutKind::Rollback,
         RolloutKind::Turn => v1::RolloutKind::Turn,
+        RolloutKind::Isolation => v1::RolloutKind::Isolation,
     };
     let mut canary = canary(&status.canary);
     canary.lost_rows = canary.lost_rows.max(status.data_loss.as_ref().map_or(0, |it| it.rows));

@@ -283,8 +283,10 @@ fn start_prompt(plan: &Plan) -> String {
     let start_time = start_time.filter(|it| it.at_ms > grayfin_proto::clock::wall_ms());
 
     match (plan.kind(), start_time.map(|it| &it.text)) {
-        (RolloutKind::Restart, None) => format!("Restart {cluster} now, {hosts}, one at a time?"),
-        (RolloutKind::Restart, Some(time)) => {
+        (RolloutKind::Restart | RolloutKind::Isolation, None) => {
+            format!("Restart {cluster} now, {hosts}, one at a time?")
+        }
+        (RolloutKind::Restart | RolloutKind::Isolation, Some(time)) => {
             format!("Restart {cluster} from {time} on, {hosts}, one at a time?")
         }
         (RolloutKind::Rollback, None) => {
@@ -405,7 +407,7 @@ pub(crate) fn not_started_error(request: &PlanRequest, findings: &[CheckReport])
 
     let message = match (&request.turn, request.kind()) {
         (Some(turn), _) => format!("the {turn} has not come"),
-        (None, RolloutKind::Restart) => {
+        (None, RolloutKind::Restart | RolloutKind::Isolation) => {
             format!("the restart of {} was not started", request.cluster)
         }
         (None, RolloutKind::Rollback) => {

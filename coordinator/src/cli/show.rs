@@ -330,7 +330,7 @@ fn describe_state_and_progress(status: &RolloutStatus) -> String {
     } else {
         status.state.to_string()
     };
-    if done_count < status.hosts.len() {
+    if done_count < status.hosts.len() && !status.kind().is_isolation() {
         state = format!("{state} ({done_count} of {})", status.hosts.len());
     }
     state
@@ -340,7 +340,9 @@ fn describe_state_and_progress(status: &RolloutStatus) -> String {
 fn describe_versions(status: &RolloutStatus) -> String {
     match (&status.turn, status.kind()) {
         (Some(turn), _) => format!("turn of {}", turn.host),
-        (None, kind @ (RolloutKind::Restart | RolloutKind::Turn)) => kind.noun().to_owned(),
+        (None, kind @ (RolloutKind::Restart | RolloutKind::Turn | RolloutKind::Isolation)) => {
+            kind.noun().to_owned()
+        }
         (None, RolloutKind::Rollback) => format!("rollback to {version}", version = status.target),
         (None, RolloutKind::Upgrade) => match status.from.first() {
             Some(from) => format!("{from} to {}", status.target),

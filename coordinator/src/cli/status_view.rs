@@ -148,7 +148,10 @@ fn rollout_subtitle(status: &RolloutStatus, now_ms: u64, remaining_ms: Option<u6
     let by = &status.by;
     match status.kind() {
         RolloutKind::Rollback => format!("rollback {id} by {by}: {elapsed}{remaining}"),
-        RolloutKind::Upgrade | RolloutKind::Restart | RolloutKind::Turn => {
+        RolloutKind::Upgrade
+        | RolloutKind::Restart
+        | RolloutKind::Turn
+        | RolloutKind::Isolation => {
             format!("rollout {id} by {by}: {elapsed}{remaining}")
         }
     }

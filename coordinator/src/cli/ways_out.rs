@@ -6,6 +6,10 @@ use crate::cli::text::{Text, Tone};
 
 /// Draws the four goals, and the other ways below them. `draw_way` adds the lines under a title.
 fn draw_goals(out: &mut Text, ways: &WaysOut, width: usize, draw_way: impl Fn(&mut Text, &WayOut)) {
+    if let Some(way) = ways.leading_way() {
+        out.paragraph(Tone::Title, "To relieve clients: ", &way.title, width);
+        draw_way(out, way);
+    }
     for item in ways.menu() {
         let tone = match item.way {
             Ok(_) if item.is_recommended => Tone::Title,

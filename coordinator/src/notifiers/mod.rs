@@ -336,6 +336,7 @@ impl Message {
     fn ways_out_lines(&self, ways: &WaysOut) -> Vec<String> {
         let translate = |text: &str| self.language.translate(text).into_owned();
         let mut lines = vec![translate(&ways.progress), translate(&ways.heading())];
+        lines.extend(ways.leading_line().map(|line| translate(&line)));
         for item in ways.menu() {
             let text = item.text(|way| way.title.clone());
             lines.push(format!("{}. {}", item.number, translate(&text)));

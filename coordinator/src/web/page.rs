@@ -291,6 +291,7 @@ pub(super) fn render_ways_out(ways_out: &WaysOut, others: &Markup) -> Markup {
     html! {
         p.command { code { (repair_command(&ways_out.cluster)) } }
         @if !ways_out.progress.is_empty() { p { (LocalizedText(&ways_out.progress)) } }
+        @if let Some(line) = ways_out.leading_line() { p { b { (LocalizedText(&line)) } } }
         ol {
             @for item in ways_out.menu() {
                 @let text = item.text(|way| way.title.clone());

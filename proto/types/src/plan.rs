@@ -321,6 +321,9 @@ pub struct Plan {
     /// version that the restarted hosts run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restart: bool,
+    /// In an isolation, the only nodes that are stopped. They stay down.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub isolated: Vec<NodeAlias>,
     /// Set if `target` is the version from before the last upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback: Option<RollbackConsent>,
@@ -423,6 +426,7 @@ impl Plan {
             point_of_no_return: "start".to_owned(),
             turn: None,
             restart: false,
+            isolated: Vec::new(),
             rollback: None,
             repair: Vec::new(),
             requested: None,
@@ -499,7 +503,12 @@ impl Plan {
     }
 
     pub const fn kind(&self) -> RolloutKind {
-        RolloutKind::from_flags(self.turn.is_some(), self.restart, self.rollback.is_some())
+        RolloutKind::from_flags(
+            self.turn.is_some(),
+            self.restart,
+            self.rollback.is_some(),
+            !self.isolated.is_empty(),
+        )
     }
 
     /// The hosts that a restart, a rollback or a repair does not stop.
@@ -515,6 +524,7 @@ impl Plan {
         match self.kind() {
             _ if self.hosts_without_undo().next().is_some() => NO_UNDO_FALLBACK,
             RolloutKind::Restart => RESTART_FALLBACK,
+            RolloutKind::Isolation => "A repair starts the nodes again",
             RolloutKind::Rollback => ROLLBACK_FALLBACK,
             RolloutKind::Upgrade | RolloutKind::Turn => UPGRADE_FALLBACK,
         }
@@ -648,6 +658,10 @@ pub struct PlanRequest {
     /// `grayfin rollout restart`, with the hosts of `--host`; empty for all. It has no `target`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<Vec<HostId>>,
+    /// With `restart` of one failed host: its data and compute nodes that are to be stopped and left
+    /// down.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub isolate: Vec<NodeAlias>,
     /// A rollback. It has no `target` either.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback: Option<RollbackConsent>,
@@ -666,7 +680,10 @@ const fn min_schema(kind: RolloutKind, has_newer_fields: bool) -> u32 {
     match kind {
         RolloutKind::Rollback => SCHEMA_ROLLBACK,
         RolloutKind::Upgrade | RolloutKind::Turn if !has_newer_fields => SCHEMA,
-        RolloutKind::Restart | RolloutKind::Upgrade | RolloutKind::Turn => SCHEMA_RESTART,
+        RolloutKind::Restart
+        | RolloutKind::Upgrade
+        | RolloutKind::Turn
+        | RolloutKind::Isolation => SCHEMA_RESTART,
     }
 }
 
@@ -676,6 +693,7 @@ impl PlanRequest {
             self.turn.is_some(),
             self.restart.is_some(),
             self.rollback.is_some(),
+            !self.isolate.is_empty(),
         )
     }
 
@@ -712,6 +730,7 @@ impl PlanRequest {
             turn: None,
             for_fleet: false,
             restart: None,
+            isolate: Vec::new(),
             rollback: None,
             repair: Vec::new(),
             site_check: false,

@@ -286,6 +286,9 @@ pub struct RolloutStatus {
     /// This is a rolling restart, not an upgrade.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restart: bool,
+    /// The nodes that an isolation stops, and leaves down.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub isolated: Vec<NodeAlias>,
     /// `target` is the version from before the last upgrade.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rollback: bool,
@@ -327,7 +330,12 @@ pub struct RolloutStatus {
 
 impl RolloutStatus {
     pub const fn kind(&self) -> RolloutKind {
-        RolloutKind::from_flags(self.turn.is_some(), self.restart, self.rollback)
+        RolloutKind::from_flags(
+            self.turn.is_some(),
+            self.restart,
+            self.rollback,
+            !self.isolated.is_empty(),
+        )
     }
 
     pub fn unacknowledged_loss(&self) -> Option<&DataLoss> {

@@ -1,4 +1,4 @@
-//! The kind of a rollout. Plans, requests and statuses store it as three fields; everything else
+//! The kind of a rollout. Plans, requests and statuses store it as four fields; everything else
 //! asks here.
 
 use serde::Serialize;
@@ -13,16 +13,26 @@ pub enum RolloutKind {
     Rollback,
     /// Another tool has one host.
     Turn,
+    /// Stops the failing nodes of a failed host, and leaves them down.
+    Isolation,
 }
 
 impl RolloutKind {
-    pub const ALL: [Self; 4] = [Self::Upgrade, Self::Restart, Self::Rollback, Self::Turn];
+    pub const ALL: [Self; 5] =
+        [Self::Upgrade, Self::Restart, Self::Rollback, Self::Turn, Self::Isolation];
 
-    /// Only an invalid request has more than one of them.
-    pub(crate) const fn from_flags(turn: bool, restart: bool, rollback: bool) -> Self {
+    /// Only an invalid request has more than one of the first three. An isolation is stored as a
+    /// restart with the nodes that stay down.
+    pub(crate) const fn from_flags(
+        turn: bool,
+        restart: bool,
+        rollback: bool,
+        isolation: bool,
+    ) -> Self {
         match (rollback, turn, restart) {
             (true, _, _) => Self::Rollback,
             (false, true, _) => Self::Turn,
+            (false, false, true) if isolation => Self::Isolation,
             (false, false, true) => Self::Restart,
             (false, false, false) => Self::Upgrade,
         }
@@ -35,6 +45,7 @@ impl RolloutKind {
             Self::Restart => "restart",
             Self::Rollback => "rollback",
             Self::Turn => "turn",
+            Self::Isolation => "isolation",
         }
     }
 
@@ -42,14 +53,14 @@ impl RolloutKind {
     pub const fn replaces_software(self) -> bool {
         match self {
             Self::Upgrade | Self::Rollback => true,
-            Self::Restart | Self::Turn => false,
+            Self::Restart | Self::Turn | Self::Isolation => false,
         }
     }
 
     /// Whether Grayfin itself stops, starts and judges the nodes.
     pub const fn controls_nodes(self) -> bool {
         match self {
-            Self::Upgrade | Self::Restart | Self::Rollback => true,
+            Self::Upgrade | Self::Restart | Self::Rollback | Self::Isolation => true,
             Self::Turn => false,
         }
     }
@@ -58,7 +69,7 @@ impl RolloutKind {
     /// stop are not judged.
     pub const fn starts_known_version(self) -> bool {
         match self {
-            Self::Restart | Self::Rollback => true,
+            Self::Restart | Self::Rollback | Self::Isolation => true,
             Self::Upgrade | Self::Turn => false,
         }
     }
@@ -68,13 +79,14 @@ impl RolloutKind {
     pub const fn is_upgrade(self) -> bool {
         match self {
             Self::Upgrade => true,
-            Self::Restart | Self::Rollback | Self::Turn => false,
+            Self::Restart | Self::Rollback | Self::Turn | Self::Isolation => false,
         }
     }
 
+    /// An isolation counts too: it is the first half of a restart, and a repair does the second.
     pub const fn is_restart(self) -> bool {
         match self {
-            Self::Restart => true,
+            Self::Restart | Self::Isolation => true,
             Self::Upgrade | Self::Rollback | Self::Turn => false,
         }
     }
@@ -82,14 +94,21 @@ impl RolloutKind {
     pub const fn is_rollback(self) -> bool {
         match self {
             Self::Rollback => true,
-            Self::Upgrade | Self::Restart | Self::Turn => false,
+            Self::Upgrade | Self::Restart | Self::Turn | Self::Isolation => false,
         }
     }
 
     pub const fn is_turn(self) -> bool {
         match self {
             Self::Turn => true,
-            Self::Upgrade | Self::Restart | Self::Rollback => false,
+            Self::Upgrade | Self::Restart | Self::Rollback | Self::Isolation => false,
+        }
+    }
+
+    pub const fn is_isolation(self) -> bool {
+        match self {
+            Self::Isolation => true,
+            Self::Upgrade | Self::Restart | Self::Rollback | Self::Turn => false,
         }
     }
 }

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    CheckName, HostId, RolloutId, RolloutKind,
+    CheckName, ClusterId, HostId, RolloutId, RolloutKind,
     edited_files::EditChoice,
     memory::{is_job_name, row_loss_digest},
     plan::{
@@ -34,10 +34,16 @@ pub fn split_override(name: &str) -> (CheckName, Option<&str>) {
     }
 }
 
+pub fn isolate_command(cluster: &ClusterId) -> String {
+    format!("grayfin rollout repair {cluster} --way isolate")
+}
+
 impl PlanRequest {
     /// The command that starts this rollout.
     pub fn start_command(&self) -> String {
         let verb = match self.kind() {
+            // Only the repair knows which nodes fail, and it asks for each consent.
+            RolloutKind::Isolation => return isolate_command(&self.cluster),
             RolloutKind::Restart => "restart",
             RolloutKind::Rollback => "rollback",
             RolloutKind::Upgrade | RolloutKind::Turn => "start",
@@ -49,7 +55,7 @@ impl PlanRequest {
     pub fn dry_run_command(&self, verb: &str) -> String {
         let mut arguments = vec![verb, self.cluster.as_str()];
         arguments.extend(match self.kind() {
-            RolloutKind::Restart => Some("--restart"),
+            RolloutKind::Restart | RolloutKind::Isolation => Some("--restart"),
             RolloutKind::Rollback => Some("--rollback"),
             RolloutKind::Upgrade | RolloutKind::Turn => None,
         });
@@ -95,6 +101,7 @@ impl PlanRequest {
         Self {
             target: FIXED_VERSION.to_owned(),
             restart: None,
+            isolate: Vec::new(),
             rollback: None,
             accept_compat_risk: None,
             accept_proof: false,
@@ -153,6 +160,7 @@ impl PlanRequest {
             turn: _,
             for_fleet: _,
             restart,
+            isolate: _,
             rollback,
             repair,
             site_check: _,
@@ -243,6 +251,7 @@ impl Plan {
             allow_kill,
             pause_after: self.pause_after,
             restart: self.restart_of(hosts),
+            isolate: self.isolated.clone(),
             repair: self.repair.clone(),
             rollback: self
                 .rollback

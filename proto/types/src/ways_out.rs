@@ -63,6 +63,8 @@ pub enum WayKind {
     Undo,
     /// End the rollout, and start no other.
     Stop,
+    /// Stop the failing nodes of a failed host, and leave them down.
+    Isolate,
     /// Not known to this reader.
     #[serde(other)]
     Other,
@@ -70,7 +72,7 @@ pub enum WayKind {
 
 impl WayKind {
     /// Those that `rollout repair` takes.
-    pub const REPAIRS: [Self; 9] = [
+    pub const REPAIRS: [Self; 10] = [
         Self::Retry,
         Self::Restart,
         Self::Finish,
@@ -79,6 +81,7 @@ impl WayKind {
         Self::Forward,
         Self::Fix,
         Self::Stop,
+        Self::Isolate,
         Self::Acknowledge,
     ];
 
@@ -88,7 +91,7 @@ impl WayKind {
             Self::Undo | Self::Rollback => Some(Goal::GoBack),
             Self::Forward | Self::Fix => Some(Goal::OtherVersion),
             Self::Stop => Some(Goal::Stop),
-            Self::Acknowledge | Self::Other => None,
+            Self::Isolate | Self::Acknowledge | Self::Other => None,
         }
     }
 
@@ -104,6 +107,7 @@ impl WayKind {
             Self::Finish => "finish",
             Self::Undo => "undo",
             Self::Stop => "stop",
+            Self::Isolate => "isolate",
             Self::Other => "other",
         }
     }
@@ -184,6 +188,7 @@ impl WayStep {
                 let version_flag = flag(clears_version, " --clear-version");
                 format!("grayfin host acknowledge {target}{version_flag} --reason REASON")
             }
+            Self::Start(request) if request.kind().is_isolation() => request.start_command(),
             Self::Start(request) => request.start_command() + " --watch",
         }
     }
@@ -309,9 +314,22 @@ impl WaysOut {
         })
     }
 
-    /// The ways that have no number.
+    /// The way that screens name above the goals: an isolation, while clients suffer and nothing
+    /// better is at hand.
+    pub fn leading_way(&self) -> Option<&WayOut> {
+        self.ways.first().filter(|way| way.kind == WayKind::Isolate)
+    }
+
+    /// That way in a line, for screens that have no room for commands.
+    pub fn leading_line(&self) -> Option<String> {
+        let title = &self.leading_way()?.title;
+        Some(format!("To relieve clients, `--way isolate`: {title}"))
+    }
+
+    /// The ways that screens name below the goals.
     pub fn other_ways(&self) -> impl Iterator<Item = &WayOut> {
-        self.ways.iter().filter(|way| self.menu().all(|item| item.way != Ok(way)))
+        let ways = self.ways.iter().filter(|way| self.leading_way() != Some(way));
+        ways.filter(|way| self.menu().all(|item| item.way != Ok(way)))
     }
 
     pub fn way(&self, kind: WayKind) -> Option<&WayOut> {

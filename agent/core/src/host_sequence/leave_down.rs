@@ -1,13 +1,16 @@
-//! Closes a failed lock without bringing its host up, so that another rollout can repair the host
-//! (S3).
+//! Closes a lock without bringing its host up, so that another rollout can repair the host (S3):
+//! a failed one on an operator's order, and that of an isolation when its nodes are down.
 
 use grayfin_types::{
+    Code, NodeAlias,
     host_sequence::{LeftDown, SequenceState},
     step::Step,
-    text::truncate_foreign,
+    text::{join_names, truncate_foreign},
 };
 
-use super::{ActionOutcome, NextAction, Phase, SequenceRun, StepProgress, failed_state};
+use super::{
+    ActionOutcome, NextAction, Phase, SequenceRun, StepFailure, StepProgress, failed_state,
+};
 use crate::entries::Event;
 
 impl SequenceRun {
@@ -36,6 +39,27 @@ impl SequenceRun {
     pub(crate) fn leave_down(&mut self) {
         if self.leave_down_obstacle().is_none() {
             self.phase = Phase::LeavingDown;
+        }
+    }
+
+    /// Leaves the host down if this is an isolation whose steps are done.
+    pub(super) fn finish_isolation(&mut self) {
+        if self.plan.kind().is_isolation() && self.current_step().is_none() {
+            let nodes = join_names(&self.plan.isolated);
+            let message = format!("isolated until a repair: `{nodes}`");
+            self.failure =
+                Some(StepFailure { step: Step::Quiesce, code: Code::HostLeftDown, message });
+            self.phase = Phase::LeavingDown;
+        }
+    }
+
+    /// An isolation stops no node that its plan does not name.
+    pub(super) fn require_isolated(&self, nodes: &[NodeAlias]) -> Result<(), String> {
+        let is_planned = nodes.iter().all(|node| self.plan.isolated.contains(node));
+        if is_planned || !self.plan.kind().is_isolation() {
+            Ok(())
+        } else {
+            Err("an isolation stops a node that its plan does not name".to_owned())
         }
     }
 
@@ -70,7 +94,8 @@ pub(super) fn next_action(lock: &SequenceRun, outcome: Option<&ActionOutcome>) -
         rollout: lock.rollout.clone(),
         target: lock.plan.target.clone(),
         is_upgrade: lock.plan.kind().is_upgrade(),
-        nodes: lock.nodes.clone(),
+        nodes: if lock.plan.kind().is_isolation() { &lock.plan.isolated } else { &lock.nodes }
+            .clone(),
         failure,
     });
     NextAction::Write(Event::LeftDown { left_down: mark })

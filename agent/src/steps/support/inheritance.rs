@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     files::{PathExt, create_dirs_durably, remove_tree, write_durably},
+    process::units::UnitState,
     step_context::{Context, Key, StepError},
     steps::support::{common::file_error, host::HostSteps},
 };
@@ -33,6 +34,9 @@ pub(in crate::steps) struct UnfinishedJoin {
     pub(in crate::steps) units: BTreeSet<String>,
     /// What the startup scripts create (S13).
     pub(in crate::steps) memory: Vec<MemoryObject>,
+    /// The original states of the nodes' units that an isolation keeps from starting.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(in crate::steps) inhibited_units: Vec<UnitState>,
 }
 
 pub(in crate::steps) fn unfinished_join(ctx: &Context) -> Result<UnfinishedJoin, StepError> {

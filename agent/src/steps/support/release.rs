@@ -15,6 +15,7 @@ use crate::{
             inheritance,
             interlock::{InterlockState, installation_interlock},
             memory::expected_objects,
+            records::captured_units,
             running_software::{ensure_unchanged, ensure_undo_exists},
             software::compare_with_backup,
             systemd::{DEPENDENT_UNITS, unmask_units},
@@ -23,7 +24,7 @@ use crate::{
 };
 
 /// Prepares the host to be left down: saves what a later `join` must bring back, and unmasks the
-/// systemd units, so that the nodes can be started.
+/// systemd units, so that the nodes can be started. An isolation leaves that to the repair.
 pub(in crate::steps) async fn release_host(
     host: &HostSteps,
     ctx: &Context,
@@ -35,7 +36,16 @@ pub(in crate::steps) async fn release_host(
     unfinished.units.extend(ctx.captured(&DEPENDENT_UNITS)?.unwrap_or_default());
     unfinished.memory =
         expected_objects(ctx)?.into_iter().filter(|it| it.survives_restart).collect();
+    let is_isolation = ctx.plan().kind().is_isolation();
+    if is_isolation {
+        let units = captured_units(ctx)?;
+        unfinished.inhibited_units.retain(|it| units.iter().all(|unit| unit.name != it.name));
+        unfinished.inhibited_units.extend(units);
+    }
     inheritance::save(host, ctx, &inheritance::UNFINISHED_JOIN, &unfinished)?;
+    if is_isolation {
+        return Ok(());
+    }
 
     let owned_host = host.clone();
     let installed = ctx.run_blocking(move |ctx| Ok(identify_executable(&owned_host, ctx))).await?;

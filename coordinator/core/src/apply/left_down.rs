@@ -256,6 +256,16 @@ impl Applier<'_> {
             return;
         }
 
+        // An isolation is no further failure.
+        let hosts = self.state.failures.get_mut(&mark.cluster).map(|it| &mut it.hosts);
+        if let Some(record) =
+            hosts.and_then(|it| it.get_mut(host)).filter(|_| *code == Code::HostLeftDown)
+        {
+            record.nodes.extend(mark.nodes.iter().cloned());
+            record.left_down = Some(mark.token);
+            return;
+        }
+
         let failure = Failure {
             rollout: mark.rollout.clone(),
             host: host.clone(),

@@ -290,6 +290,8 @@ impl<'a> Applier<'a> {
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
         rollout.state = new_state;
         rollout.wait_clocks = None;
+        // Nobody has aborted it, and its success follows.
+        let is_silent = new_state == RolloutState::Aborting && rollout.has_isolated();
         if ends_feed_wait {
             rollout.pending_losses.clear();
         }
@@ -305,7 +307,9 @@ impl<'a> Applier<'a> {
             self.clean_up(id);
             self.record_unverified_rows(id);
         }
-        self.emit(id, "coordinator", EventBody::State { state: new_state });
+        if !is_silent {
+            self.emit(id, "coordinator", EventBody::State { state: new_state });
+        }
         // Only after the last event: the log of a rollout with an end time takes no more.
         if new_state.is_final()
             && let Some(entry) = self.state.rollouts.get_mut(id)

@@ -269,6 +269,7 @@ fn notification_subject(rollout: &Rollout) -> String {
     let subject = match (&rollout.plan.turn, rollout.plan.kind()) {
         (Some(turn), _) => format!("In {}, the {turn}", rollout.cluster),
         (None, RolloutKind::Restart) => format!("The restart of {}", rollout.cluster),
+        (None, RolloutKind::Isolation) => format!("The isolation in {}", rollout.cluster),
         (None, RolloutKind::Rollback) => format!(
             "The rollback of {cluster} to {version}",
             cluster = rollout.cluster,
@@ -328,6 +329,9 @@ fn success_text(rollout: &Rollout, subject: &str, suffix: &str) -> String {
     let kind = rollout.plan.kind();
     if kind.is_turn() {
         format!("{subject} is over: every node is up")
+    } else if kind.is_isolation() {
+        let nodes = grayfin_types::text::join_names(&rollout.plan.isolated);
+        format!("{subject} is done; down until a repair: `{nodes}` (GF0610){suffix}")
     } else if kind.is_restart()
         && let Some(host) = unrepaired_host(rollout)
     {

@@ -6,12 +6,13 @@ use grayfin_types::{ClusterId, HostId};
 
 use crate::state::{HostRun, Rollout, State};
 
-/// The cluster's rollouts, without turns.
+/// The cluster's rollouts, without turns and ended isolations: they change nothing that was requested.
 pub(crate) fn rollouts_of<'a>(
     state: &'a State,
     cluster: &ClusterId,
 ) -> impl Iterator<Item = &'a Rollout> {
     let rollouts = state.rollouts.values();
+    let rollouts = rollouts.filter(|it| !it.plan.kind().is_isolation() || !it.state.is_final());
     rollouts.filter(move |it| it.cluster == *cluster && it.plan.kind().controls_nodes())
 }
 

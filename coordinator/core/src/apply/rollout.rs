@@ -470,7 +470,11 @@ impl Applier<'_> {
         if !is_aborting || self.state.lock_of(id).is_some() {
             return Response::ignored("the rollout is not aborting, or a host is still held");
         }
-        self.set_state(id, RolloutState::Aborted);
+        let has_isolated = self.state.rollouts.get(id).is_some_and(Rollout::has_isolated);
+        self.set_state(
+            id,
+            if has_isolated { RolloutState::Succeeded } else { RolloutState::Aborted },
+        );
         Response::Done
     }
 }

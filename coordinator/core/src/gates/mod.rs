@@ -116,6 +116,11 @@ impl Gate {
     }
 
     fn applies(self, input: &GateInput<'_>) -> bool {
+        // An isolation starts nothing, and no host follows it. But the others may have to take copies.
+        let is_about_a_start = ["S5", "S7", "S12", "S14"].contains(&self.spec().rule);
+        if input.kind.is_isolation() && is_about_a_start && !matches!(self, Self::RecoveryWait) {
+            return false;
+        }
         match self.spec().scope {
             GateScope::All => true,
             GateScope::Rollouts => input.kind.controls_nodes(),

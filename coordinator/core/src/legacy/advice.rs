@@ -24,7 +24,7 @@ impl Applier<'_> {
         let rollout = &entry.id;
         let sequence = entry.host(host).and_then(HostRun::sequence);
         let remedy = match entry.plan.kind() {
-            RolloutKind::Restart => next_restart_action(rollout, sequence),
+            RolloutKind::Restart | RolloutKind::Isolation => next_restart_action(rollout, sequence),
             RolloutKind::Rollback => next_rollback_action(rollout, sequence),
             RolloutKind::Upgrade | RolloutKind::Turn => next_action(rollout, sequence),
         };

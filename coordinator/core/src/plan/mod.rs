@@ -1,6 +1,7 @@
 //! Building a plan: what blocks it, the order of the hosts, and what stays up meanwhile.
 
 pub mod assess;
+pub(crate) mod isolation;
 mod next_step;
 mod notes;
 pub(crate) mod overrides;
@@ -240,6 +241,7 @@ pub fn resolve_target(
     request: &PlanRequest,
 ) -> Result<DdbVersion, Reason> {
     check_named_hosts(state, request)?;
+    isolation::check_request(state, view, request)?;
     if request.kind().is_rollback() {
         let is_only_rollback = matches!((&request.turn, &request.restart), (None, None));
         if !is_only_rollback || !request.target.is_empty() {
@@ -531,6 +533,7 @@ fn assemble_plan(
         point_of_no_return: if input.kind.is_restart() { "" } else { POINT_OF_NO_RETURN }
             .to_owned(),
         restart: input.kind.is_restart(),
+        isolated: isolation::isolated_nodes(input.state, input.view, request),
         rollback: request.rollback.clone(),
         repair: request.repair.clone(),
         changed_settings: notes::changed_settings(input),

@@ -286,6 +286,19 @@ impl Rollout {
         self.state == RolloutState::Halted && self.halted.as_ref().is_some_and(is_probe)
     }
 
+    /// Whether it is an isolation whose nodes are down. It then ends as an abort does, which needs no
+    /// node to be up, but has succeeded.
+    pub(crate) fn has_isolated(&self) -> bool {
+        let is_isolated = |run: &HostRun| {
+            run.is_left_down()
+                && matches!(
+                    run.sequence(),
+                    Some(SequenceState::Failed { code: Code::HostLeftDown, .. })
+                )
+        };
+        self.plan.kind().is_isolation() && self.hosts.iter().any(is_isolated)
+    }
+
     /// The host that counts as failed if a reason names none: the last on which the target was
     /// started.
     pub(crate) fn last_started_host(&self) -> Option<&HostId> {

@@ -118,7 +118,7 @@ pub(super) fn describe_halted(run: &HostStatus, status: &RolloutStatus) -> Strin
             if is_rolling_back(run.phase, run.sequence.as_ref(), RolloutState::Halted) =>
         {
             match status.kind() {
-                RolloutKind::Restart | RolloutKind::Rollback => {
+                RolloutKind::Restart | RolloutKind::Rollback | RolloutKind::Isolation => {
                     format!("undoing the stop of {host}")
                 }
                 RolloutKind::Upgrade | RolloutKind::Turn => {
@@ -139,8 +139,14 @@ pub(super) fn describe_halted(run: &HostStatus, status: &RolloutStatus) -> Strin
     }
 }
 
+pub(super) fn is_isolated(run: &HostStatus, status: &RolloutStatus) -> bool {
+    status.kind().is_isolation()
+        && matches!(run.sequence, Some(SequenceState::Failed { code: Code::HostLeftDown, .. }))
+}
+
 fn describe_failure(run: &HostStatus, status: &RolloutStatus) -> String {
     match &run.sequence {
+        _ if is_isolated(run, status) => "isolated".to_owned(),
         Some(SequenceState::Failed { step, .. }) => format!("failed while {}", step.spec().wording),
         Some(SequenceState::Refused { .. }) => "failed a check, nothing was changed".to_owned(),
         Some(SequenceState::Undone { step, .. }) => {
@@ -506,6 +512,7 @@ fn describe_current_host(rollout: &Rollout, run: &HostRun) -> String {
             let is_undoing = is_rolling_back(run.phase(), run.sequence(), rollout.state);
             let activity = match (rollout.plan.kind(), is_undoing) {
                 (RolloutKind::Restart, _) => "it is being restarted",
+                (RolloutKind::Isolation, _) => "its failing nodes are being isolated",
                 (RolloutKind::Rollback, true) => "its rollback is being undone",
                 (RolloutKind::Rollback, false) => "it is being rolled back",
                 (RolloutKind::Upgrade | RolloutKind::Turn, true) => "its upgrade is being undone",
@@ -582,6 +589,9 @@ fn current_findings(
 fn describe_rollback(state: &State, rollout: &Rollout, current_host: Option<&HostRun>) -> String {
     if rollout.plan.kind().is_turn() {
         return "not needed: Grayfin changes nothing in a turn".to_owned();
+    }
+    if rollout.plan.kind().is_isolation() {
+        return "not needed: an isolation replaces no software".to_owned();
     }
     if rollout.plan.kind().is_restart() {
         return "not needed: a restart replaces no software".to_owned();

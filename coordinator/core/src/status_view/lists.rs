@@ -163,6 +163,7 @@ fn build_status(
         by: rollout.by.clone(),
         turn: rollout.plan.turn.clone(),
         restart: rollout.plan.kind().is_restart(),
+        isolated: rollout.plan.isolated.clone(),
         rollback: rollout.plan.kind().is_rollback(),
         repair: rollout.plan.repair.clone(),
         unapplied_settings: rollout.unapplied_settings.clone(),

@@ -245,6 +245,11 @@ fn headline(status: &RolloutStatus) -> String {
             }
             None => "halted".to_owned(),
         },
+        RolloutState::Aborting
+            if status.hosts.iter().any(|run| hosts::is_isolated(run, status)) =>
+        {
+            "finishing".to_owned()
+        }
         RolloutState::Aborting => {
             current.filter(|(_, run)| run.leave_down != Some(LeaveDownStatus::Ordered)).map_or_else(
                 || "aborting".to_owned(),
@@ -253,6 +258,9 @@ fn headline(status: &RolloutStatus) -> String {
         }
         RolloutState::Verifying if is_restart || is_repair => "checking every node".to_owned(),
         RolloutState::Verifying => format!("checking that every node runs {target}"),
+        RolloutState::Succeeded if status.kind().is_isolation() => {
+            format!("done; down until a repair: `{}`", join_names(&status.isolated))
+        }
         RolloutState::Succeeded if is_repair => {
             let hosts = join_names(&status.repair);
             format!("done, `{hosts}` on {target}; the other hosts keep their version")
@@ -322,13 +330,16 @@ fn staging_headline(ready: usize, total: usize) -> String {
 fn activity_phrase(run: &HostStatus, status: &RolloutStatus) -> &'static str {
     if is_rolling_back(run.phase, run.sequence.as_ref(), status.state) {
         return match status.kind() {
-            RolloutKind::Restart | RolloutKind::Rollback => "undoing the stop of",
+            RolloutKind::Restart | RolloutKind::Rollback | RolloutKind::Isolation => {
+                "undoing the stop of"
+            }
             RolloutKind::Upgrade | RolloutKind::Turn => "undoing the upgrade of",
         };
     }
     match run.phase {
         HostPhase::Granting => match status.kind() {
             RolloutKind::Restart => "about to restart",
+            RolloutKind::Isolation => "about to isolate nodes of",
             RolloutKind::Rollback => "about to roll back",
             RolloutKind::Upgrade | RolloutKind::Turn => "about to upgrade",
         },
@@ -341,6 +352,7 @@ fn activity_phrase(run: &HostStatus, status: &RolloutStatus) -> &'static str {
         | HostPhase::Skipped
         | HostPhase::Failed => match status.kind() {
             RolloutKind::Restart => "restarting",
+            RolloutKind::Isolation => "isolating nodes of",
             RolloutKind::Rollback => "rolling back",
             RolloutKind::Upgrade | RolloutKind::Turn => "upgrading",
         },

@@ -7,12 +7,11 @@ use std::collections::BTreeSet;
 
 use grayfin_types::{
     Code, HostId, NodeAlias, host::NodeSpec, ids::NodeRole, plan::HostPlan, reason::Reason,
+    start_command::isolate_command,
 };
 
 use crate::{
-    gates::{
-        self, Gate, GateInput, GatePhase, new_version::serving, workload::memory::is_expected,
-    },
+    gates::{self, Gate, GateInput, GatePhase, new_version::serving},
     state::{Rollout, State},
     view::View,
 };
@@ -52,7 +51,9 @@ pub(super) fn for_halt(
 
     let input = GateInput { hosts: std::slice::from_ref(host), overrides: &[], ..input };
     let remedy = match ensure_dispensable(&input, host, &refusing) {
-        Ok(()) => describe_stop(&input, host, &failing),
+        Ok(()) => {
+            format!("`{}` stops it, so that they fail over", isolate_command(&rollout.cluster))
+        }
         Err(why) => format!("point them at other nodes. This one must stay up: {why}"),
     };
 
@@ -84,38 +85,4 @@ fn ensure_dispensable(
         return Ok(());
     }
     Err("no data node of another host is known to work".to_owned())
-}
-
-/// Tells the operator how to stop `nodes` by hand, and what the consequences are.
-fn describe_stop(input: &GateInput<'_>, host: &HostId, nodes: &[&NodeSpec]) -> String {
-    let sites: Vec<String> =
-        nodes.iter().map(|it| format!("\"{}:{}\"", it.address, it.port)).collect();
-    let call = format!("stopDataNode([{}])", sites.join(","));
-    let mut parts =
-        vec![format!("`{call}` on the leading DolphinDB controller makes them fail over")];
-
-    let stopped = [nodes.iter().map(|node| node.alias.clone()).collect::<BTreeSet<_>>()];
-    let alive = input.live_nodes().unwrap_or_default();
-    let copies = input.chunks().ok().and_then(|chunks| {
-        chunks.min_surviving_replicas(|node| alive.contains(node), &stopped).pop()?
-    });
-    if let Some(copies) = copies.filter(|_| nodes.iter().any(|it| it.role == NodeRole::DataNode)) {
-        parts.push(format!(
-            "some chunks then have only {copies} of their copies, and DolphinDB may copy them to \
-             other hosts"
-        ));
-    }
-
-    let memory = input.host_facts(host).into_iter().flat_map(|facts| facts.known_memory());
-    let consent = input.rollout.and_then(|it| it.plan.expected_back.as_ref());
-    let lost = memory
-        .filter(|it| !is_expected(it, consent) || it.has_unpersisted_rows())
-        .filter(|it| nodes.iter().any(|node| node.alias == it.node));
-    let lost: Vec<String> = lost.map(|object| object.loss_name()).collect();
-    if !lost.is_empty() {
-        parts.push(format!("the stop loses `{}`", lost.join(", ")));
-    }
-
-    parts.push("`datanodeRestartInterval` or systemd may start the node again".to_owned());
-    parts.join("; ")
 }

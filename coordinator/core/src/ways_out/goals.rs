@@ -302,7 +302,7 @@ impl Situation<'_> {
         format!("retry, and give up {count} on {host}: {names}")
     }
 
-    fn restart_request(&self, hosts: Vec<HostId>) -> PlanRequest {
+    pub(super) fn restart_request(&self, hosts: Vec<HostId>) -> PlanRequest {
         PlanRequest {
             restart: Some(hosts),
             repair: Vec::new(),

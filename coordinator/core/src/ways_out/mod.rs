@@ -7,6 +7,7 @@
 mod abort;
 mod acknowledge;
 mod goals;
+mod isolate;
 mod judge;
 mod progress;
 mod screens;
@@ -17,6 +18,7 @@ use std::collections::BTreeMap;
 
 use grayfin_types::{
     ClusterId,
+    memory::row_loss_digest,
     plan::{NODES_UP, PlanRequest},
     rollout::RolloutState,
     ways_out::{Consent, Goal, Outcome, WayKind, WayOut, WaysOut, WaysRequest},
@@ -91,6 +93,9 @@ pub fn find(state: &State, view: &View, request: &WaysRequest, now_ms: u64) -> O
 
     if request.is_preview || matches!(outcome, Outcome::Open | Outcome::Undone) {
         answer_goals(&situation, &mut ways_out);
+        if can_abort {
+            situation.add_isolation(&mut ways_out);
+        }
         ways_out.ways.extend(situation.acknowledge().filter(|_| can_abort));
         ways_out.notes = situation.clearing_notes(&ways_out);
         ways_out.notes.extend(situation.limits_note());
@@ -126,8 +131,10 @@ fn is_recommendable(situation: &Situation<'_>, ways_out: &WaysOut, best: Goal) -
     // A rollback gets no recommendation: continuing risks more hosts, and the operator has not
     // asked for an upgrade.
     let is_rolling_back = best == Goal::Continue && situation.is_rolling_back();
-    let is_safe =
-        ways_out.ways.first().is_some_and(|way| way.goal == Some(best) && !risks_data(way));
+    let is_safe = ways_out
+        .ways
+        .first()
+        .is_some_and(|way| way.goal == Some(best) && !risks_data(situation, way));
     let gives_up_objects = best == Goal::Continue
         && situation.active.is_some_and(|it| {
             it.host_lacking_objects().is_some()
@@ -150,13 +157,37 @@ fn refuse_invalid_overrides(request: &WaysRequest, ways: &mut [WayOut]) {
     }
 }
 
-fn risks_data(way: &WayOut) -> bool {
-    way.risks.iter().any(|risk| match &risk.consent {
+fn risks_data(situation: &Situation<'_>, way: &WayOut) -> bool {
+    // A fix meets the same risks as the upgrade that it continues. They are no reason against it.
+    let is_accepted = |consent: &Consent| {
+        let mut failed =
+            situation.host_failures().filter_map(|it| situation.state.rollouts.get(&it.rollout));
+        way.kind == WayKind::Fix && failed.any(|it| had_consent(&it.plan.to_request(), consent))
+    };
+    way.risks.iter().filter(|risk| !is_accepted(&risk.consent)).any(|risk| match &risk.consent {
         Consent::RollbackRisk | Consent::Vendor | Consent::CompatRisk | Consent::Loss(_) => true,
         // The host may have the only copy of a chunk.
         Consent::Override(check) => check == NODES_UP,
         Consent::DiskRisk | Consent::LostRows | Consent::Proof => false,
     })
+}
+
+/// Whether a request has accepted a risk of this kind to compatibility or to what is in memory.
+fn had_consent(request: &PlanRequest, consent: &Consent) -> bool {
+    let is_about_rows = |name: &str| row_loss_digest(name).is_some();
+    match consent {
+        Consent::CompatRisk => request.accept_compat_risk.is_some(),
+        Consent::Loss(name) => request
+            .accept_losses
+            .iter()
+            .any(|it| it == name || is_about_rows(it) && is_about_rows(name)),
+        Consent::DiskRisk
+        | Consent::LostRows
+        | Consent::RollbackRisk
+        | Consent::Vendor
+        | Consent::Proof
+        | Consent::Override(_) => false,
+    }
 }
 
 fn last_rollout<'a>(state: &'a State, cluster: &ClusterId) -> Option<&'a Rollout> {

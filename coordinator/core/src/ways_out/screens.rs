@@ -59,7 +59,8 @@ fn for_rollout(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -> Op
     let is_last = last_rollout(state, &rollout.cluster).is_some_and(|it| it.id == rollout.id);
     let has_failed =
         rollout.plan.kind().controls_nodes() && rollout.state != RolloutState::Succeeded;
-    (is_last || has_failed).then(|| for_cluster(state, view, &rollout.cluster, now_ms))?
+    (is_last || has_failed || rollout.has_isolated())
+        .then(|| for_cluster(state, view, &rollout.cluster, now_ms))?
 }
 
 pub fn add_to_status(state: &State, view: &View, status: &mut RolloutStatus, now_ms: u64) {

@@ -205,7 +205,7 @@ fn draw_order_title(
         .map_or_else(String::new, |time| format!(", about {}", format_estimate(time.ms)));
     let hosts = pluralize(host_count, "host");
     let title = match plan.kind() {
-        RolloutKind::Restart => {
+        RolloutKind::Restart | RolloutKind::Isolation => {
             format!("restart of {}: {hosts}, one at a time{time}", plan.cluster)
         }
         RolloutKind::Rollback => {

@@ -111,8 +111,9 @@ fn is_result_of(status: &RolloutStatus, way: WayKind, fix: Option<&DdbVersion>) 
     let stops_hosts = !status.from.is_empty();
     match way {
         WayKind::Retry => true,
-        WayKind::Restart => kind.is_restart(),
-        WayKind::Finish => !is_repair && !kind.is_rollback(),
+        WayKind::Restart => kind.is_restart() && !kind.is_isolation(),
+        WayKind::Isolate => kind.is_isolation(),
+        WayKind::Finish => !is_repair && !kind.is_rollback() && !kind.is_isolation(),
         WayKind::Undo => is_repair && !stops_hosts,
         WayKind::Rollback => kind.is_rollback(),
         WayKind::Fix | WayKind::Forward => {

@@ -131,6 +131,7 @@ pub(crate) fn status() -> RolloutStatus {
         stale: false,
         turn: None,
         restart: false,
+        isolated: Vec::new(),
         rollback: false,
         repair: Vec::new(),
         ways_out: None,

@@ -89,6 +89,8 @@ pub struct Host {
     pub units_on: bool,
     /// What they were set to before Grayfin came.
     pub units_before: bool,
+    /// What an isolation has kept of them for the next lock.
+    pub inherited_units: Option<bool>,
     /// The package is here, verified and unpacked.
     pub staged: bool,
     /// The last complete backup.
@@ -483,6 +485,7 @@ fn machine(number: usize, units_on: bool) -> Host {
         interlock: false,
         units_on,
         units_before: units_on,
+        inherited_units: None,
         staged: false,
         backup: None,
         ran_ms: 0,

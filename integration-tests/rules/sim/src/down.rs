@@ -34,7 +34,8 @@ impl World {
     /// Records the value before anything is touched; the first one counts (S10).
     fn capture(&mut self, h: usize) -> Option<Flow> {
         let token = self.lock(h)?.token;
-        let value = json!(self.cluster.hosts[h].units_on);
+        let host = &self.cluster.hosts[h];
+        let value = json!(host.inherited_units.unwrap_or(host.units_on));
         let event = Event::Captured { key: "units".to_owned(), value };
         match self.append(h, EntryBody::Sequence { token, event }) {
             WriteOutcome::Yes => None,
@@ -53,6 +54,10 @@ impl World {
             return Flow::Wait(5);
         }
         self.cluster.hosts[h].units_on = false;
+        if self.is_isolating(h) {
+            let running = self.nodes_with_role(h, |_| true);
+            return if running.is_empty() { FINE } else { self.take_down(h, call, running) };
+        }
         let together = self.vendor_order && self.restarts_are_off();
         for role in [NodeRole::DdbAgent, NodeRole::DataNode] {
             let wave =
@@ -72,10 +77,11 @@ impl World {
         role == NodeRole::DataNode || (role == NodeRole::DdbAgent && self.agent_first)
     }
 
-    fn nodes_with_role(&self, h: usize, role: impl Fn(NodeRole) -> bool) -> Vec<usize> {
+    /// The running ones that the lock may stop.
+    pub(crate) fn nodes_with_role(&self, h: usize, role: impl Fn(NodeRole) -> bool) -> Vec<usize> {
         let up = |n: &usize| {
             let node = &self.cluster.nodes[*n];
-            node.up && role(node.spec.role)
+            node.up && role(node.spec.role) && self.is_affected(h, *n)
         };
         self.cluster.nodes_of(h).filter(up).collect()
     }

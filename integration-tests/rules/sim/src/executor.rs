@@ -131,7 +131,9 @@ impl World {
                 host.units_on == host.units_before && self.cluster.all_up(h)
             }
             (Effect::ReadOnly, _) | (Effect::BacksUp, true) => true,
-            (Effect::StopsDataNodes, false) => !self.is_running(h, |role| self.stops_early(role)),
+            (Effect::StopsDataNodes, false) => {
+                self.nodes_with_role(h, |role| self.stops_early(role)).is_empty()
+            }
             (Effect::StopsControllers, false) => !self.cluster.any_running(h),
             (Effect::BacksUp, false) => host.interlock && self.has_backup(h),
             (Effect::ReplacesSoftware, false) => host.tree == InstalledSoftware::New,
@@ -202,7 +204,7 @@ impl World {
             Effect::StopsDataNodes => {
                 self.captured_units(h).is_some()
                     && !host.units_on
-                    && !self.is_running(h, |role| self.stops_early(role))
+                    && self.nodes_with_role(h, |role| self.stops_early(role)).is_empty()
             }
             Effect::StopsControllers => !self.cluster.any_running(h),
             Effect::BacksUp => host.interlock && !self.cluster.any_running(h) && self.has_backup(h),

@@ -8,7 +8,7 @@ use grayfin_coordinator_core::{
     apply::operator_actions::{RolloutAction, possible_actions},
     state::commands::ControlAction,
 };
-use grayfin_types::{Token, ids::NodeRole, rollout::HostPhase};
+use grayfin_types::{Token, ids::NodeRole, plan::PlanRequest, rollout::HostPhase};
 
 use crate::{cluster::InstalledSoftware, restarts::RESTARTS, world::World};
 
@@ -20,13 +20,17 @@ pub const REPAIRS: Range<u64> = 8_000_000_000_000..RESTARTS.start;
 pub(crate) struct BadStarts {
     count: usize,
     locks: Vec<Token>,
+    /// The operator isolates failed hosts.
+    isolates: bool,
 }
 
 impl BadStarts {
     pub(crate) fn from_seed(seed: u64) -> Option<Self> {
-        REPAIRS
-            .contains(&seed)
-            .then(|| Self { count: if seed.is_multiple_of(2) { 1 } else { 2 }, locks: Vec::new() })
+        REPAIRS.contains(&seed).then(|| Self {
+            count: if seed.is_multiple_of(2) { 1 } else { 2 },
+            locks: Vec::new(),
+            isolates: seed.is_multiple_of(3),
+        })
     }
 }
 
@@ -50,12 +54,29 @@ impl World {
         }
     }
 
+    /// Somebody starts the dead data node of a host that was left down: it runs, and the host has
+    /// still failed.
+    fn revive_failed_node(&mut self) {
+        let is_idle = self.groups[0].state.active_rollout(&self.cluster.id).is_none();
+        let left_down = (0..self.agents.len()).find(|h| {
+            let host = &self.cluster.hosts[*h];
+            self.truth.hosts[*h].left_down.is_some() && host.on && host.inherited_units.is_none()
+        });
+        let isolates = self.bad_starts.as_ref().is_some_and(|it| it.isolates);
+        if let Some(h) = left_down.filter(|_| is_idle && isolates) {
+            for node in self.cluster.nodes_of(h).collect::<Vec<_>>() {
+                self.cluster.start(node, self.now_ms + 20);
+            }
+        }
+    }
+
     /// Leaves a host down where that is offered. Now and then the operator acknowledges one, or skips its repair.
     pub(crate) fn operate_repairs(&mut self) {
         if self.bad_starts.is_none() {
             return;
         }
         self.skip_repair();
+        self.revive_failed_node();
         let state = &self.groups[0].state;
         let offered = state
             .rollouts
@@ -75,6 +96,35 @@ impl World {
         }
     }
 
+    /// In every third of these seeds, the operator now and then isolates a running data node of a
+    /// failed host before it is repaired.
+    pub(crate) fn isolation_request(&mut self) -> Option<PlanRequest> {
+        self.bad_starts.as_ref().filter(|it| it.isolates && !self.chaos.over)?;
+        let state = &self.groups[0].state;
+        let host = state.failed_hosts(&self.cluster.id).next()?.failure.host.clone();
+        let nodes = self.cluster.nodes_of(self.host_index(&host)?).map(|n| &self.cluster.nodes[n]);
+        let running = nodes.filter(|node| node.up && node.spec.role == NodeRole::DataNode);
+        let isolate = Vec::from_iter(running.map(|node| node.spec.alias.clone()));
+        let request = PlanRequest::new(self.cluster.id.clone(), "");
+        (!isolate.is_empty() && self.dice.percent(90)).then_some(PlanRequest {
+            restart: Some(vec![host]),
+            isolate,
+            ..request
+        })
+    }
+
+    /// Whether the host's lock may stop this node.
+    pub(crate) fn is_affected(&self, h: usize, node: usize) -> bool {
+        self.lock(h).is_none_or(|lock| {
+            !lock.plan.kind().is_isolation()
+                || lock.plan.isolated.contains(&self.cluster.nodes[node].spec.alias)
+        })
+    }
+
+    pub(crate) fn is_isolating(&self, h: usize) -> bool {
+        self.lock(h).is_some_and(|lock| lock.plan.kind().is_isolation())
+    }
+
     fn skip_repair(&mut self) {
         let state = &self.groups[0].state;
         let host = state
@@ -89,9 +139,13 @@ impl World {
 
     pub(crate) fn release_host(&mut self, h: usize) {
         let units = self.captured_units(h);
+        let is_isolation = self.is_isolating(h);
         let host = &mut self.cluster.hosts[h];
         let result = if host.interlock {
             Err("its executable is held".to_owned())
+        } else if is_isolation {
+            host.inherited_units = units;
+            Ok(())
         } else {
             host.units_on = units.unwrap_or(host.units_on);
             Ok(())
@@ -105,6 +159,9 @@ impl World {
         self.truth.expect("S3", is_complete, || {
             format!("token {token} is closed and the host is half-way")
         });
+        if self.cluster.hosts[h].inherited_units.is_some() && !self.cluster.hosts[h].units_on {
+            self.tally.record("failing node isolated");
+        }
         let truth = &mut self.truth.hosts[h];
         truth.closed.insert(token);
         truth.disturbed = None;

@@ -181,7 +181,7 @@ impl World {
             pause_after: self.operator.pause_after,
             recovery: self.requested_recovery(),
             by: "ann".to_owned(),
-            ..self.plain_request()
+            ..self.isolation_request().unwrap_or_else(|| self.plain_request())
         };
         let group = &mut self.groups[0];
         group.replicas[r].view.request_probes(&self.cluster.id, target, until_ms);

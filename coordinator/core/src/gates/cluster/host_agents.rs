@@ -48,7 +48,7 @@ pub(in crate::gates) fn cluster_free(input: &GateInput<'_>) -> GateResult {
         }
     } else {
         let evidence = match active.plan.kind() {
-            RolloutKind::Restart => {
+            RolloutKind::Restart | RolloutKind::Isolation => {
                 format!("restart `{}`, started by {}, is {}", active.id, active.by, active.state)
             }
             RolloutKind::Upgrade | RolloutKind::Rollback | RolloutKind::Turn => {

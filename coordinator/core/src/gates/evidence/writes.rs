@@ -282,7 +282,7 @@ fn judge_node(
     };
 
     let evidence = match input.kind {
-        RolloutKind::Restart | RolloutKind::Rollback => {
+        RolloutKind::Restart | RolloutKind::Rollback | RolloutKind::Isolation => {
             format!("writes through this restarted data node fail: {}", streak.error)
         }
         RolloutKind::Upgrade | RolloutKind::Turn => {

@@ -162,7 +162,7 @@ pub(crate) fn hosts_to_soak(input: &GateInput<'_>, staying: &[HostId]) -> Vec<Ho
         }
         // While a host has failed, no soak delays the restart that repairs it.
         RolloutKind::Restart => is_cut_short(host) && !input.state.has_failed_hosts(input.cluster),
-        RolloutKind::Turn => false,
+        RolloutKind::Turn | RolloutKind::Isolation => false,
     };
     staying.iter().filter(must_soak).cloned().collect()
 }

@@ -173,7 +173,7 @@ pub(in crate::gates) fn has_lasted(input: &GateInput<'_>, streak: &FailureStreak
 
 pub(in crate::gates) fn failure_remedy(input: &GateInput<'_>, gate: Gate) -> String {
     match input.kind {
-        RolloutKind::Restart => format!(
+        RolloutKind::Restart | RolloutKind::Isolation => format!(
             "see its log. If a changed setting is at fault, undo it, abort, and restart that host \
              again. To continue in spite of it: {}",
             input.override_commands(gate)

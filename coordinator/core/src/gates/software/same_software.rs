@@ -77,7 +77,7 @@ fn drift_reason(input: &GateInput<'_>, host: &HostId, facts: &HostFacts) -> Opti
             .state
             .upgrade_record(input.cluster)
             .is_some_and(|it| version_problem(&it, newest).is_none()),
-        RolloutKind::Restart | RolloutKind::Turn => false,
+        RolloutKind::Restart | RolloutKind::Turn | RolloutKind::Isolation => false,
     };
     let commands = if is_allowed(facts.newest_version().unwrap_or(input.target)) {
         let request = accept_lost_undos(input.state, input.view, input.repeat_request());

@@ -76,9 +76,7 @@ fn a_halt_says_how_to_stop_a_node_that_fails_queries_or_writes_until_it_is_stopp
         let probes = decide(&world.state, &world.view, world.now_ms).requests.probes;
         assert!(probes.iter().any(|probe| probe.chunks), "the scan would go stale");
         let advice = stop_advice(&world).unwrap();
-        let node = world.model.nodes.iter().find(|it| it.spec.alias == alias("node2")).unwrap();
-        let call = format!("`stopDataNode([\"{}:{}\"])`", node.spec.address, node.spec.port);
-        assert!(advice.starts_with(&call) && advice.contains("only 1 of their copies"), "{advice}");
+        assert!(advice.starts_with("`grayfin rollout repair trade --way isolate`"), "{advice}");
         world.model.set_up(&alias("node2"), false, world.now_ms);
         world.steps(10);
         assert_eq!(stop_advice(&world), None);
@@ -100,6 +98,6 @@ fn a_node_that_the_cluster_may_need_must_stay_up() {
         world.steps(30);
         world.now_ms += if cause == "the last probe is" { 60_000 } else { 0 };
         let advice = stop_advice(&world).unwrap();
-        assert!(advice.contains(cause) && !advice.contains("stopDataNode"), "{advice}");
+        assert!(advice.contains(cause) && !advice.contains("isolate"), "{advice}");
     }
 }

@@ -6,6 +6,7 @@ mod evidence;
 pub(crate) mod failed_first;
 pub(crate) mod failures;
 pub(crate) mod halts;
+pub(crate) mod isolation;
 pub(crate) mod other_clusters;
 pub(crate) mod override_scope;
 pub(crate) mod repair;

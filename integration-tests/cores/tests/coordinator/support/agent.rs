@@ -497,6 +497,10 @@ impl FakeHostAgent {
         let lock = self.lock.as_ref()?;
         let (token, target) = (lock.token, lock.plan.target.clone());
         let nodes = match step.effect() {
+            Effect::StopsDataNodes if lock.plan.kind().is_isolation() => {
+                let running = self.nodes(model, true, |_| true).into_iter();
+                running.filter(|node| lock.plan.isolated.contains(node)).collect()
+            }
             Effect::StopsDataNodes => self.nodes(model, true, is_worker),
             Effect::StopsControllers => self.nodes(model, true, |role| !is_worker(role)),
             Effect::StartsNodes => {

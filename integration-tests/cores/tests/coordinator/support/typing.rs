@@ -7,10 +7,12 @@ use grayfin_types::{
     plan::{CanarySpec, PlanRequest},
     reason::Reason,
     rollback::RollbackConsent,
+    ways_out::{WayKind, WayStep},
 };
 
 use crate::{
     new_version::serving::CANARY,
+    preflight::expected_back::ways,
     support::{
         model::{OLD, cluster},
         world::{World, request},
@@ -44,6 +46,13 @@ pub(crate) fn type_command(world: &mut World, command: &str, fix: &str) -> Vec<R
                 VERSIONS.into_iter().find(|it| *it == version).unwrap_or(world.model.target);
             let response = world.start_next(&request);
             return if response.ready { Vec::new() } else { failures(&response.findings) };
+        }
+        ["rollout", "repair", "trade", "--way", "isolate"] => {
+            let ways = ways(world);
+            let way = ways.way(WayKind::Isolate).unwrap();
+            let [WayStep::Start(request)] = &way.steps[..] else { panic!("{way:?}") };
+            let response = world.start_next(request);
+            return [way.blockers.clone(), failures(&response.findings)].concat();
         }
         ["rollout", "abort", _] => ControlAction::Abort,
         ["rollout", "abort", _, "--leave-down", "--reason", _, ref rest @ ..] => {

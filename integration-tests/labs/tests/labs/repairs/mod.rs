@@ -4,6 +4,7 @@ pub(crate) mod aborted_rows;
 pub(crate) mod alarms;
 pub(crate) mod bad_versions;
 pub(crate) mod goals;
+pub(crate) mod isolation;
 pub(crate) mod repair;
 pub(crate) mod rollback;
 pub(crate) mod site_check;

@@ -1,0 +1,127 @@
+//! The way `isolate` takes a failing node out until a repair. The order of hosts is db2, db3, db1.
+
+use grayfin_coordinator_core::gates::failures;
+use grayfin_types::{
+    Code,
+    plan::PlanRequest,
+    reason::Observed,
+    rollout::RolloutState,
+    ways_out::{Goal, WayKind, WayStep},
+};
+
+use crate::{
+    new_version::serving::{CANARY, behave, new_fails, started},
+    preflight::expected_back::ways,
+    repairs::{
+        failures::{FIX, records},
+        ways_out::way,
+    },
+    support::{
+        model::{alias, host},
+        probes::{FAST, WriteProber},
+        typing::type_command,
+        world::{World, request},
+    },
+};
+
+fn halted_by_queries() -> World {
+    let mut world = started(&request(CANARY), new_fails);
+    world.until_halted();
+    world
+}
+
+fn halted_by_writes() -> World {
+    let mut world = started(&request(CANARY), |_| FAST);
+    world.writes.insert(WriteProber::default()).refusing = vec![alias("node2")];
+    world.until_halted();
+    world
+}
+
+/// Types the printed commands of a way, and waits for the end of each.
+fn take(world: &mut World, kind: WayKind) {
+    for command in way(world, kind).unwrap().commands {
+        assert_eq!(type_command(world, &command, FIX), [], "{command}");
+        world.until("its end", |it| it.rollout_state().is_some_and(RolloutState::is_final));
+    }
+}
+
+fn down_nodes(world: &World) -> Vec<&str> {
+    world.model.nodes.iter().filter(|it| !it.up).map(|it| it.spec.alias.as_str()).collect()
+}
+
+#[test]
+fn only_the_failing_node_is_stopped_and_a_fix_starts_it_again() {
+    for mut world in [halted_by_queries(), halted_by_writes()] {
+        world.model.restart_interval_s = Observed::Known(0);
+        world.model.nodes.iter_mut().for_each(|node| node.interval_s = None);
+        world.steps(10);
+        let menu = ways(&world);
+        let first = menu.leading_way().unwrap();
+        assert!(first.title.contains("`node2`") && first.title.contains("one copy fewer"));
+        assert_eq!(menu.recommended, Some(Goal::OtherVersion));
+
+        take(&mut world, WayKind::Isolate);
+        assert_eq!(world.rollout_state(), Some(RolloutState::Succeeded));
+        assert_eq!(world.screen().headline, "done; down until a repair: `node2`");
+        world.steps(600);
+        assert_eq!((down_nodes(&world), records(&world)), (vec!["node2"], (vec![host(2)], true)));
+        assert!(world.state.is_left_down(&menu.cluster, &host(2)) && !world.impact().urgent);
+        assert!(way(&world, WayKind::Isolate).is_none());
+
+        let other =
+            PlanRequest { target: String::new(), restart: Some(vec![host(3)]), ..request(CANARY) };
+        let refusals = failures(&world.start_next(&other).findings);
+        assert!(refusals.iter().any(|why| why.code == Code::HostLeftDown), "{refusals:?}");
+
+        behave(&mut world, |_| FAST);
+        world.writes.iter_mut().for_each(|it| it.refusing.clear());
+        take(&mut world, WayKind::Fix);
+        take(&mut world, WayKind::Finish);
+        assert_eq!((down_nodes(&world), records(&world).0), (vec![], vec![]));
+    }
+}
+
+#[test]
+fn the_dolphindb_agent_goes_too_where_controllers_restart_nodes() {
+    let mut world = halted_by_queries();
+    world.model.restart_interval_s = Observed::Known(30);
+    world.model.nodes.iter_mut().for_each(|node| node.interval_s = None);
+    world.steps(10);
+    assert!(way(&world, WayKind::Isolate).unwrap().notes[0].contains("`agent2` is stopped too"));
+    take(&mut world, WayKind::Isolate);
+    let mut down = down_nodes(&world);
+    down.sort_unstable();
+    assert_eq!(down, ["agent2", "node2"]);
+}
+
+#[test]
+fn a_node_that_the_cluster_needs_is_not_isolated() {
+    let mut last_copy = halted_by_queries();
+    last_copy.model.set_up(&alias("node3"), false, last_copy.now_ms);
+    let mut last_serving = halted_by_queries();
+    behave(&mut last_serving, |_| None);
+
+    for mut world in [last_copy, last_serving] {
+        world.steps(300);
+        let menu = ways(&world);
+        assert!(menu.leading_way().is_none());
+        assert_ne!(menu.way(WayKind::Isolate).unwrap().blockers, []);
+    }
+}
+
+#[test]
+fn a_request_for_a_controller_or_a_healthy_host_is_refused() {
+    let mut world = halted_by_queries();
+    world.abort();
+    let steps = ways(&world).way(WayKind::Isolate).unwrap().steps.clone();
+    let [WayStep::Start(valid)] = &steps[..] else { panic!("{steps:?}") };
+    for (number, node) in [(2, "ctl2"), (3, "node3"), (2, "node3")] {
+        let (restart, isolate) = (Some(vec![host(number)]), vec![alias(node)]);
+        let request = PlanRequest { restart, isolate, ..(**valid).clone() };
+        assert_eq!(
+            failures(&world.start_next(&request).findings)[0].code,
+            Code::BadRequest,
+            "{node}"
+        );
+    }
+}
