@@ -231,9 +231,13 @@ impl FaultyDisk {
         }
         match state.fault {
             Fault::At(at, kind) if at == number => Err(kind.into()),
-            Fault::At(..) | Fault::None | Fault::Crash(_) | Fault::Full(_) | Fault::Read(_) => {
-                Ok(state)
-            }
+            Fault::At(..)
+            | Fault::None
+            | Fault::Crash(_)
+            | Fault::Full(_)
+            | Fault::OutOfInodes
+            | Fault::ReadOnly
+            | Fault::Read(_) => Ok(state),
         }
     }
 

@@ -200,6 +200,10 @@ fn describe_start(operator: &str, plan: &Plan) -> String {
     if let Some(turn) = &plan.turn {
         return format!("started by {operator}: {}, {turn}", plan.cluster);
     }
+    if plan.kind().is_isolation() {
+        let nodes = grayfin_types::text::join_names(&plan.isolated);
+        return format!("started by {operator}: isolation of `{nodes}`");
+    }
     if plan.kind().is_restart() {
         let hosts = pluralize(plan.hosts.iter().filter(|it| !it.already_done).count(), "host");
         return format!("started by {operator}: restart of {}, {hosts}", plan.cluster);

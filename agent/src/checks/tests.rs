@@ -1,6 +1,6 @@
 //! Nodes that could not start again, one reason at a time.
 
-use std::process::Command;
+use std::{fs::File, process::Command};
 
 use super::*;
 use crate::{

@@ -47,30 +47,17 @@ pub struct Preview {
     server_dir: PathBuf,
     /// The unpacked package's `server`.
     pub package_dir: PathBuf,
-    /// The file that the nodes will run.
-    pub executable: PathBuf,
     pub changes: FileChanges,
 }
 
 impl Preview {
-    /// `executable` is the installed one.
-    pub fn create(
-        server_dir: &Path,
-        executable: &Path,
-        package_dir: &Path,
-        changes: FileChanges,
-    ) -> io::Result<Self> {
+    pub fn create(server_dir: &Path, package_dir: &Path, changes: FileChanges) -> io::Result<Self> {
         // Not `TMPDIR`, which may be private.
         let root = tempfile::Builder::new().prefix("grayfin-preview-").tempdir_in("/tmp")?;
-        let (executable, link_target) = if changes.installed.contains(Path::new(BINARY)) {
-            (package_dir.join(BINARY), through_cwd(Path::new(BINARY)))
-        } else {
-            (executable.to_owned(), executable.to_owned())
-        };
-        symlink(link_target, root.path().join(EXECUTABLE))?;
+        symlink(through_cwd(Path::new(BINARY)), root.path().join(EXECUTABLE))?;
 
         let (server_dir, package_dir) = (server_dir.realpath()?, package_dir.to_owned());
-        let preview = Self { root, server_dir, package_dir, executable, changes };
+        let preview = Self { root, server_dir, package_dir, changes };
         preview.link_files()?;
         Ok(preview)
     }

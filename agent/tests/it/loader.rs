@@ -4,6 +4,7 @@ use std::{fs, os::unix::fs::symlink, process::Command};
 
 use grayfin_agent::step_context::StepError;
 use grayfin_types::{Code, plan::UpgradeMode, step::Step};
+use serde_json::json;
 use tempfile::TempDir;
 
 use crate::{
@@ -170,17 +171,32 @@ async fn a_plugin_in_use_may_need_the_server_and_its_neighbours_but_nothing_abse
     assert_refused(stage(&mut host, &files).await, Code::PluginMismatch, &words);
 }
 
-/// A startup script may load that library through another plugin.
 #[tokio::test]
-async fn a_library_that_the_running_plugin_needs_too_is_not_missed() {
+async fn a_plugin_may_need_what_another_one_in_use_brings() {
     let (mut host, shop) = (host().await, Workshop::new());
-    load_zip_plugin(&mut host);
     let (engine, server) = (shop.engine("ENGINE_1"), shop.server(""));
-    shop.library("libElsewhere.so", "int elsewhere;", "");
-    let plugin = shop.library("libPluginZip.so", "int plugin;", "-lElsewhere");
-    fs::write(host.installation.server_dir.join(PLUGIN), &plugin).unwrap();
+    let shared = shop.library("libShared.so", "int shared;", "");
+    let other = shop.library("libOther.so", "int other;", "-lShared -Wl,-rpath,$ORIGIN");
+    let plugin = shop.library("libPluginZip.so", "int plugin;", "-lShared");
+    let files = [
+        ("dolphindb", &server[..]),
+        ("libEngine.so", &engine),
+        (PLUGIN, &plugin),
+        ("plugins/other/Other.txt", b"other,libOther.so\n"),
+        ("plugins/other/libOther.so", &other),
+        ("plugins/other/libShared.so", &shared),
+    ];
+    load_zip_plugin(&mut host);
+    assert_refused(stage(&mut host, &files).await, Code::PluginMismatch, "needs `libShared.so`");
 
-    let files = [("dolphindb", &server[..]), ("libEngine.so", &engine), (PLUGIN, &plugin)];
+    host.adjust_plan = |plan| {
+        let plugin = |name| {
+            let object =
+                json!({"node": "node43", "kind": "plugin", "name": name, "provided_for": true});
+            serde_json::from_value(object).unwrap()
+        };
+        plan.hosts[0].memory = vec![plugin("zip"), plugin("other")];
+    };
     stage(&mut host, &files).await.unwrap();
 }
 

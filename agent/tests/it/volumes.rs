@@ -61,7 +61,7 @@ async fn a_node_starts_without_its_chunks_when_an_operator_says_that_they_are_lo
 #[tokio::test]
 async fn a_volume_that_fails_during_the_stop_is_found_before_the_software_is_replaced() {
     for (fault, words) in [(Fault::ReadOnly, "is read-only"), (Fault::OutOfInodes, "`df -i`")] {
-        let host = Host::up().await;
+        let mut host = Host::up().await;
         host.run_to(Step::Backup).await;
         let error = host.run_with(fault, Step::Upgrade).await.0.unwrap_err();
         assert!(error.code == Code::DiskTooSmall && error.message.contains(words), "{error}");
@@ -99,7 +99,7 @@ async fn a_node_on_the_wrong_directory_is_cleared_only_by_a_new_start() {
             .unwrap()
             .success()
     );
-    wait_for("the node to end", || host.count() == 2).await;
+    wait_for("the node to end", || (host.count() == 2).then_some(())).await;
     host.run(Step::Start).await.unwrap();
     host.run(Step::Join).await.unwrap();
 }

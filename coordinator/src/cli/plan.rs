@@ -407,7 +407,8 @@ pub(crate) fn not_started_error(request: &PlanRequest, findings: &[CheckReport])
 
     let message = match (&request.turn, request.kind()) {
         (Some(turn), _) => format!("the {turn} has not come"),
-        (None, RolloutKind::Restart | RolloutKind::Isolation) => {
+        (None, RolloutKind::Isolation) => "no node was isolated".to_owned(),
+        (None, RolloutKind::Restart) => {
             format!("the restart of {} was not started", request.cluster)
         }
         (None, RolloutKind::Rollback) => {

@@ -4,11 +4,12 @@
 //! `..fakes::host(…)`. So a new fact needs a value in this file only.
 
 mod agent_core;
-mod elf;
+// The stand-in does not depend on this crate, so that a change of our types does not rebuild it.
+#[path = "../../standin/server/src/package/library.rs"]
+mod library;
 mod ports;
 
 pub use agent_core::{AgentCore, StepCall};
-pub use elf::executable;
 use grayfin_types::{
     ClusterId, Generation, HostId, LedgerId, Token,
     cluster::ClusterFacts,
@@ -17,7 +18,13 @@ use grayfin_types::{
     proofs::FeaturesInUse,
     reason::Observed,
 };
+pub use library::shared_library;
 pub use ports::{ensure_free, free_port};
+
+/// A whole executable for a package, with `payload` at its end. It cannot run.
+pub fn executable(payload: &[u8]) -> Vec<u8> {
+    shared_library(&[], payload)
+}
 
 /// A fact that every test has to supply itself.
 fn not_faked<T>() -> Observed<T> {

@@ -579,6 +579,7 @@ impl RolloutOptions {
             by: by.to_owned(),
             turn: None,
             restart: None,
+            isolate: Vec::new(),
             rollback: None,
             site_check: false,
             repair: Vec::new(),

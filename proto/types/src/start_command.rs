@@ -43,7 +43,12 @@ impl PlanRequest {
     pub fn start_command(&self) -> String {
         let verb = match self.kind() {
             // Only the repair knows which nodes fail, and it asks for each consent.
-            RolloutKind::Isolation => return isolate_command(&self.cluster),
+            RolloutKind::Isolation => {
+                let mut command = CommandLine(isolate_command(&self.cluster));
+                let checks = self.overrides.iter().map(|(name, _)| split_override(name).0);
+                command.option("--override", checks.map(|check| format!("{check}=REASON")));
+                return command.0;
+            }
             RolloutKind::Restart => "restart",
             RolloutKind::Rollback => "rollback",
             RolloutKind::Upgrade | RolloutKind::Turn => "start",

@@ -30,6 +30,7 @@ pub(super) async fn stop_isolated_nodes(
     ctx: &Context,
 ) -> Result<StepSummary, StepError> {
     capture_all(host, ctx).await?;
+    running_isolated_nodes(host, ctx).await?;
     let mut summaries =
         vec![take_out_of_service(host, ctx).await?, close_connections(host, ctx).await?];
     wait_for_jobs(host, ctx).await?;
@@ -37,17 +38,19 @@ pub(super) async fn stop_isolated_nodes(
     mask_units(ctx).await?;
 
     for _ in 0..ROUNDS_MAX {
-        let running = host.running_nodes(ctx, |_| true).await?.into_iter();
-        let (isolated, others): (Vec<_>, Vec<_>) =
-            running.partition(|node| is_affected(ctx, &node.spec));
+        let isolated = running_isolated_nodes(host, ctx).await?;
         if isolated.is_empty() {
             break;
         }
-        ensure_others_survive(ctx, &isolated, &others).await?;
 
         // The workers go first: the end of their DolphinDB agent's unit could kill them.
         let (workers, agents): (Vec<_>, Vec<_>) =
             isolated.into_iter().partition(|node| is_worker_role(node.spec.role));
+        if !workers.is_empty() {
+            // The repair finds them down, and starts another version on their files.
+            let specs = Vec::from_iter(workers.iter().map(|node| node.spec.clone()));
+            summaries.push(ctx.with_deadline(host.nodes(ctx).flush(ctx, &specs)).await??.0);
+        }
         let nodes = if workers.is_empty() { agents } else { workers };
         record_stop_intent(host, ctx, &nodes).await?;
         signal_to_stop(ctx, &nodes)?;
@@ -67,12 +70,14 @@ pub(super) async fn stop_isolated_nodes(
     Ok(join_summaries(summaries))
 }
 
-/// Fails if systemd would end a node that is to keep running together with an isolated one.
-async fn ensure_others_survive(
+/// The isolated nodes that still run. Fails if systemd would end another node together with one.
+async fn running_isolated_nodes(
+    host: &HostSteps,
     ctx: &Context,
-    isolated: &[LocalNode],
-    others: &[LocalNode],
-) -> Result<(), StepError> {
+) -> Result<Vec<LocalNode>, StepError> {
+    let running = host.running_nodes(ctx, |_| true).await?.into_iter();
+    let (isolated, others): (Vec<_>, Vec<_>) =
+        running.partition(|node| is_affected(ctx, &node.spec));
     let survivors = Vec::from_iter(others.iter().filter_map(|node| node.process.clone()));
     let systemctl = installation_systemctl(ctx);
     for launch in launch_specs(ctx)?.iter().filter(|it| !it.unit.is_empty()) {
@@ -88,5 +93,5 @@ async fn ensure_others_survive(
             return Err(StepError::new(Code::GuardRefused, message));
         }
     }
-    Ok(())
+    Ok(isolated)
 }

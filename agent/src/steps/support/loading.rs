@@ -71,10 +71,9 @@ async fn check(
     changes: FileChanges,
     nodes: Vec<(LocalNode, PluginsInUse)>,
 ) -> Result<(), Interruption> {
-    let is_host_up = nodes.iter().all(|(node, _)| node.process.is_some());
-    let future = create_preview(ctx, package_dir, changes).await?;
-    let preview = Arc::clone(&future);
-    let launches = ctx.run_blocking(move |_| Ok(group_by_launch(&nodes, &preview))).await?;
+    let preview = create_preview(ctx, package_dir, changes).await?;
+    let shared = Arc::clone(&preview);
+    let launches = ctx.run_blocking(move |_| Ok(group_by_launch(&nodes, &shared))).await?;
     if launches.is_empty() {
         return Err(Interruption::NotChecked(
             "no node runs, so its library path is unknown".to_owned(),
@@ -85,39 +84,15 @@ async fn check(
         Scope::new(&ctx.input().state_dir, &format!("{} loader", ctx.installation().cluster));
     let helper = Helper::new(host.launcher.clone(), scope);
     for (launch, plugins) in &launches {
-        let loader = Loader { helper: &helper, ctx, launch, preview: Arc::clone(&future) };
+        let loader = Loader { helper: &helper, ctx, launch, preview: Arc::clone(&preview) };
         let server = loader.trace_server().await?;
-
-        // What runs today does load. If the loader has the same complaint about that, the node
-        // finds the library in a way that a trace cannot see.
-        let running = async || {
-            let preview = create_preview(ctx, package_dir, FileChanges::default()).await?;
-            Ok::<_, Interruption>(Loader { preview, ..loader })
-        };
-
-        let mut errors = server.errors.clone();
-        if is_host_up && !errors.is_empty() {
-            let known = running().await?.trace_server().await?.errors;
-            errors.retain(|error| !known.contains(error));
-        }
-        if let Some(refusal) = Refusal::new(BINARY.to_owned(), errors) {
-            refuse_server(ctx, &refusal, &future.changes)?;
+        if let Some(refusal) = Refusal::new(BINARY.to_owned(), server.errors.clone()) {
+            refuse_server(ctx, &refusal, &preview.changes)?;
         }
 
-        if ctx.plan().is_overridden(CheckName::Plugins) {
-            continue;
-        }
-        for plugin in plugins {
-            for (library, mut errors) in loader.trace_plugin(plugin, &server).await? {
-                if is_host_up && !errors.is_empty() {
-                    let running = running().await?;
-                    let traces =
-                        running.trace_plugin(plugin, &running.trace_server().await?).await?;
-                    errors.retain(|error| !traces.iter().any(|(_, known)| known.contains(error)));
-                }
-                if let Some(refusal) = Refusal::new(library, errors) {
-                    return Err(plugin_error(plugin, &refusal).into());
-                }
+        for plugin in plugins.iter().filter(|_| !ctx.plan().is_overridden(CheckName::Plugins)) {
+            if let Some(refusal) = loader.judge_plugin(plugin, plugins, &server).await? {
+                return Err(plugin_error(plugin, &refusal).into());
             }
         }
     }
@@ -148,7 +123,8 @@ fn refuse_server(ctx: &Context, refusal: &Refusal, changes: &FileChanges) -> Res
 fn plugin_error(name: &str, refusal: &Refusal) -> StepError {
     let message = format!(
         "the plugin `{name}` is in use, and would not load: {refusal}. Install what is missing and \
-         retry. Or abort, and add an archive of it that fits this system"
+         retry. Or abort, and add an archive of it that fits this system, or start with \
+         `--override plugins=REASON`"
     );
     StepError::new(Code::PluginMismatch, message)
 }
@@ -160,9 +136,7 @@ async fn create_preview(
 ) -> Result<Arc<Preview>, Interruption> {
     let package_dir = package_dir.to_owned();
     let preview = ctx.run_blocking(move |ctx| {
-        let installation = ctx.installation();
-        let executable = installation.executable_path();
-        Ok(Preview::create(&installation.server_dir, &executable, &package_dir, changes))
+        Ok(Preview::create(&ctx.installation().server_dir, &package_dir, changes))
     });
     let not_checked =
         |error| Interruption::NotChecked(format!("no links can be made in `/tmp`: {error}"));
@@ -309,28 +283,49 @@ impl Loader<'_> {
         .await
     }
 
-    /// Traces each library of a plugin behind those of the server, whose symbols it may use.
-    async fn trace_plugin(
+    /// Judges one of the plugins `in_use`. It passes if a library that its descriptions name would
+    /// load behind the server's, if need be with those of the other plugins.
+    async fn judge_plugin(
         &self,
         plugin: &str,
+        in_use: &BTreeSet<String>,
         server: &Trace,
-    ) -> Result<Vec<(String, Vec<LoadError>)>, Interruption> {
-        let Some(interpreter) = &server.interpreter else { return Ok(Vec::new()) };
-        let plugin = plugin.to_owned();
-        let libraries = self.with_preview(move |preview| preview.plugin_libraries(&plugin)).await?;
+    ) -> Result<Option<Refusal>, Interruption> {
+        let Some(interpreter) = &server.interpreter else { return Ok(None) };
+        let mut loaded = server.libraries.clone();
+        loaded.retain(|it| it != Path::new(interpreter));
+        let trace_behind = async |loaded: &[PathBuf], library: &Path| {
+            let preloads = [loaded, &[self.preview.path(library)]].concat();
+            self.trace(interpreter, server.library_path.clone(), &preloads, Some(library)).await
+        };
 
-        let mut traces = Vec::new();
-        for library in libraries {
-            let mut preloads = server.libraries.clone();
-            preloads.retain(|it| it != Path::new(interpreter));
-            preloads.push(self.preview.path(&library));
-            let library_path = server.library_path.clone();
-            let mut trace =
-                self.trace(interpreter, library_path, &preloads, Some(&library)).await?;
-            trace.errors.retain(|error| !server.errors.contains(error));
-            traces.push((library.display().to_string(), trace.errors));
+        let mut first_refusal = None;
+        for library in self.plugin_libraries(plugin).await? {
+            let mut errors = trace_behind(&loaded, &library).await?.errors;
+            errors.retain(|error| !server.errors.contains(error));
+            for other in in_use.iter().filter(|other| *other != plugin) {
+                for other_library in self.plugin_libraries(other).await? {
+                    if errors.is_empty() {
+                        break;
+                    }
+                    let mut with_other = trace_behind(&loaded, &other_library).await?.libraries;
+                    with_other.retain(|it| it != Path::new(interpreter));
+                    let remaining = trace_behind(&with_other, &library).await?.errors;
+                    errors.retain(|error| remaining.contains(error));
+                }
+            }
+
+            let Some(refusal) = Refusal::new(library.display().to_string(), errors) else {
+                return Ok(None);
+            };
+            first_refusal.get_or_insert(refusal);
         }
-        Ok(traces)
+        Ok(first_refusal)
+    }
+
+    async fn plugin_libraries(&self, plugin: &str) -> Result<BTreeSet<PathBuf>, StepError> {
+        let plugin = plugin.to_owned();
+        self.with_preview(move |preview| preview.plugin_libraries(&plugin)).await
     }
 
     async fn trace(
@@ -408,7 +403,7 @@ fn find_interpreter(
     preview: &Preview,
     owner: &Owner,
 ) -> Result<Option<(String, bool)>, Interruption> {
-    let executable = open_file(&preview.executable).ok();
+    let executable = open_file(&preview.source(Path::new(BINARY))).ok();
     let Some(interpreter) = executable.and_then(elf::read_interpreter) else { return Ok(None) };
 
     let dir = display_path(&preview.package_dir);

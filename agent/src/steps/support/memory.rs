@@ -14,6 +14,7 @@ use grayfin_types::{
     memory::{describe_row_loss, is_row_loss_accepted},
     step::Step,
     vouch::VouchedFact,
+    ways_out::WayKind,
 };
 
 use crate::{
@@ -107,9 +108,10 @@ fn ensure_row_loss_accepted(ctx: &Context, objects: &[MemoryObject]) -> Result<(
     // The digest is of all hosts, so only the coordinator can print the new start.
     let loss = describe_row_loss(&at_risk);
     let cluster = &plan.cluster;
+    let way = if plan.kind().is_isolation() { WayKind::Isolate } else { WayKind::Finish }.name();
     let text = format!(
         "the stop was refused, because {loss}. Persist them, or accept the loss with `grayfin \
-         rollout repair {cluster} --way finish`"
+         rollout repair {cluster} --way {way}`"
     );
     Err(StepError::new(Code::RowsInMemory, text))
 }

@@ -2,9 +2,9 @@
 //!
 //! Such a process has an empty state in memory. If the volume is mounted under it, everything looks
 //! right, and it may write that state over the real one. So once its directories have changed
-//! again, only a start by the host agent clears the node.
+//! again, only a process that was started after the host agent has seen that clears the node.
 
-use grayfin_types::{Code, NodeAlias, step::Step};
+use grayfin_types::{Code, NodeAlias, host::ProcessIdentity, step::Step};
 use serde::{Deserialize, Serialize};
 
 use crate::step_context::{Context, Key, StepError};
@@ -18,8 +18,18 @@ struct Sighting {
     alias: NodeAlias,
     /// Orders the entries of the two steps.
     number: usize,
-    /// Its directories when it ran on the wrong one; `None` if the host agent starts it anew.
-    misplaced: Option<DirStamps>,
+    placement: Placement,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Placement {
+    /// It ran on the wrong directory, while its own were like this.
+    Wrong(DirStamps),
+    /// Its directories are right again, under the process with this pid and start time.
+    CorrectedUnder(u32, u64),
+    /// Nothing speaks against its process.
+    Right,
 }
 
 const SIGHTINGS: Key<Sighting> = Key::new("misplaced");
@@ -29,18 +39,18 @@ fn sightings(ctx: &Context) -> Result<Vec<Sighting>, StepError> {
         .concat())
 }
 
-fn last_misplacement(ctx: &Context, alias: &NodeAlias) -> Result<Option<DirStamps>, StepError> {
+fn last_placement(ctx: &Context, alias: &NodeAlias) -> Result<Placement, StepError> {
     let last =
         sightings(ctx)?.into_iter().filter(|it| it.alias == *alias).max_by_key(|it| it.number);
-    Ok(last.and_then(|it| it.misplaced))
+    Ok(last.map_or(Placement::Right, |it| it.placement))
 }
 
-fn record(ctx: &Context, alias: &NodeAlias, misplaced: Option<DirStamps>) -> Result<(), StepError> {
-    if last_misplacement(ctx, alias)? == misplaced {
+fn record(ctx: &Context, alias: &NodeAlias, placement: Placement) -> Result<(), StepError> {
+    if last_placement(ctx, alias)? == placement {
         return Ok(());
     }
     let number = sightings(ctx)?.len();
-    ctx.append_journal(&SIGHTINGS, &Sighting { alias: alias.clone(), number, misplaced })
+    ctx.append_journal(&SIGHTINGS, &Sighting { alias: alias.clone(), number, placement })
 }
 
 /// Records that a node runs on the wrong directory, and returns the error that says so.
@@ -50,7 +60,7 @@ pub(in crate::steps) fn report_misplaced(
     stamps: DirStamps,
     finding: &str,
 ) -> StepError {
-    if let Err(error) = record(ctx, alias, Some(stamps)) {
+    if let Err(error) = record(ctx, alias, Placement::Wrong(stamps)) {
         tracing::warn!(%alias, %error, "cannot record that the node runs on the wrong directory");
     }
     let host = &ctx.input().host;
@@ -63,7 +73,7 @@ pub(in crate::steps) fn report_misplaced(
 
 /// Call when the host agent starts a node that has no process.
 pub(in crate::steps) fn record_new_start(ctx: &Context, alias: &NodeAlias) {
-    if let Err(error) = record(ctx, alias, None) {
+    if let Err(error) = record(ctx, alias, Placement::Right) {
         tracing::warn!(%alias, %error, "the node may have to be started once more");
     }
 }
@@ -71,13 +81,21 @@ pub(in crate::steps) fn record_new_start(ctx: &Context, alias: &NodeAlias) {
 /// Fails if a node's directories were put right under a process that may have had the wrong ones.
 pub(in crate::steps) fn ensure_started_anew(
     ctx: &Context,
-    (alias, pid): (&NodeAlias, u32),
+    (alias, process): (&NodeAlias, &ProcessIdentity),
     stamps: &DirStamps,
 ) -> Result<(), StepError> {
-    if last_misplacement(ctx, alias)?.is_none_or(|earlier| earlier == *stamps) {
+    let corrected = Placement::CorrectedUnder(process.pid, process.start_ticks);
+    let is_suspect = match last_placement(ctx, alias)? {
+        // With the same directories as then, an operator has accepted them.
+        Placement::Wrong(earlier) => earlier != *stamps,
+        other @ (Placement::CorrectedUnder(..) | Placement::Right) => other == corrected,
+    };
+    if !is_suspect {
         return Ok(());
     }
-    let host = &ctx.input().host;
+
+    record(ctx, alias, corrected)?;
+    let (host, pid) = (&ctx.input().host, process.pid);
     let message = format!(
         "`{alias}` was started on the wrong directory, and Grayfin has not started it since. End it \
          before it writes over its real data, with `kill -9 {pid}` on {host}, and retry"

@@ -327,7 +327,7 @@ fn ensure_same_dirs(
     let own_parts = Vec::from_iter(parts.0.iter().filter(|it| it.node == alias.as_str()).cloned());
     changes.extend(moved_metadata(&own_parts, parts.1, token));
     if check_rule("same-node-again", changes.is_empty()) {
-        return ensure_started_anew(ctx, (alias, process.pid), &dir_stamps(old));
+        return ensure_started_anew(ctx, (alias, process), &dir_stamps(old));
     }
 
     let mut error =

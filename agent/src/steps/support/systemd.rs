@@ -19,6 +19,7 @@ use crate::{
     step_context::{Context, Key, StepError, process_error},
     steps::support::{
         common::installation_systemctl,
+        failed_nodes::skipped_by_undo,
         host::HostSteps,
         inheritance::unfinished_join,
         records::{captured_units, is_signalled, launch_specs},
@@ -27,11 +28,25 @@ use crate::{
 
 /// Lets units be started again, as they could be before.
 pub(in crate::steps) async fn unmask_units(ctx: &Context) -> Result<(), StepError> {
-    for original in captured_units(ctx)? {
-        let result = ctx.with_deadline(installation_systemctl(ctx).unmask(&original)).await?;
+    let isolated_units = isolated_units(ctx)?;
+    for original in captured_units(ctx)?.iter().filter(|it| !isolated_units.contains(it)) {
+        let result = ctx.with_deadline(installation_systemctl(ctx).unmask(original)).await?;
         result.map_err(|e| process_error(&e, "release a systemd unit"))?;
     }
     Ok(())
+}
+
+/// In the undo of a repair: the units that an isolation has inhibited, and whose nodes stay down.
+fn isolated_units(ctx: &Context) -> Result<Vec<UnitState>, StepError> {
+    let down = skipped_by_undo(ctx)?;
+    if down.is_empty() || captured_units(ctx)?.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut started = launch_specs(ctx)?;
+    started.retain(|launch| !down.contains(&launch.spec.alias));
+    let mut units = unfinished_join(ctx)?.inhibited_units;
+    units.retain(|unit| !started.iter().any(|launch| is_same_unit(&launch.unit, &unit.name)));
+    Ok(units)
 }
 
 /// Whether a unit that could not be masked would start its nodes again once they have exited.

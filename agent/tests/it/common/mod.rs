@@ -113,6 +113,7 @@ fn package(version: &str, runs: bool) -> Vec<(String, Vec<u8>, u32)> {
         file("libSame.so", "the same in all".to_owned(), 0o644),
         file(&own, "only in this version".to_owned(), 0o644),
         file("plugins/zip/PluginZip.txt", format!("zip,libPluginZip.so,{version}\n"), 0o644),
+        ("server/plugins/zip/libPluginZip.so".to_owned(), fakes::shared_library(&[], b""), 0o644),
         file("web/index.html", format!("page of {version}"), 0o644),
         file("dolphindb.dos", "def f(){}\n".to_owned(), 0o644),
         file("dolphindb.cfg", "sample".to_owned(), 0o644),

@@ -470,10 +470,14 @@ impl Applier<'_> {
         if !is_aborting || self.state.lock_of(id).is_some() {
             return Response::ignored("the rollout is not aborting, or a host is still held");
         }
-        let has_isolated = self.state.rollouts.get(id).is_some_and(Rollout::has_isolated);
+        let has_succeeded = self
+            .state
+            .rollouts
+            .get(id)
+            .is_some_and(|it| it.has_isolated() && it.data_loss().is_none());
         self.set_state(
             id,
-            if has_isolated { RolloutState::Succeeded } else { RolloutState::Aborted },
+            if has_succeeded { RolloutState::Succeeded } else { RolloutState::Aborted },
         );
         Response::Done
     }

@@ -172,7 +172,11 @@ impl RolloutDecider<'_> {
             .failed_hosts(input.cluster)
             .any(|it| gates::failures::clearing_checks(it).any(Gate::scans_chunks));
         let is_soak_owed = self.unfinished_soaks().next().is_some();
-        input.has_failed_replicas() || is_second_attempt || has_lost_chunks || is_soak_owed
+        input.kind.is_isolation()
+            || input.has_failed_replicas()
+            || is_second_attempt
+            || has_lost_chunks
+            || is_soak_owed
     }
 
     /// Proposes the chunks with fewer than `factor` replicas as the baseline, or records a wait.

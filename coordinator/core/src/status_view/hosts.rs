@@ -3,6 +3,7 @@
 use grayfin_types::{
     Code, HostId, NodeAlias, RolloutId, RolloutKind,
     host::ProcessState,
+    host_sequence::LeaveDownStatus,
     host_sequence::{ReportKind, SequenceState},
     reason::{CheckReport, HasReasons, Reason},
     rollout::{Explanation, HostPhase, HostStatus, RolloutState, RolloutStatus},
@@ -141,6 +142,7 @@ pub(super) fn describe_halted(run: &HostStatus, status: &RolloutStatus) -> Strin
 
 pub(super) fn is_isolated(run: &HostStatus, status: &RolloutStatus) -> bool {
     status.kind().is_isolation()
+        && run.leave_down == Some(LeaveDownStatus::Done)
         && matches!(run.sequence, Some(SequenceState::Failed { code: Code::HostLeftDown, .. }))
 }
 

@@ -165,6 +165,9 @@ impl Judge<'_> {
     /// The hung nodes that hold `request` back, and the stalled checks that it does not override.
     fn hangs_and_stalls(&self, request: &PlanRequest) -> Vec<Reason> {
         let mut obstacles = self.hung_nodes(request);
+        if request.kind().is_isolation() {
+            return obstacles;
+        }
         let is_overridden = |check: &Gate| {
             let mut overrides = request.overrides.iter().map(|(name, _)| split_override(name));
             overrides.any(|(overridden, _)| overridden == *check)

@@ -100,6 +100,7 @@ pub(crate) fn sample_plan() -> Plan {
         canary: CanarySpec::New { rows_per_second: 100 },
         turn: None,
         restart: false,
+        isolated: Vec::new(),
         rollback: None,
         changed_settings: Vec::new(),
         agent_job_wait_ms: None,

@@ -149,13 +149,6 @@ impl World {
         host.backup.is_some_and(|b| Some(b.token) == token && b.at_ms >= host.ran_ms)
     }
 
-    fn is_running(&self, h: usize, role: impl Fn(NodeRole) -> bool) -> bool {
-        self.cluster.nodes_of(h).any(|n| {
-            let node = &self.cluster.nodes[n];
-            node.up && role(node.spec.role)
-        })
-    }
-
     fn run_piece(&mut self, h: usize, call: &mut Call) -> Flow {
         call.at += 1;
         let is_turn = self.lock(h).is_some_and(SequenceRun::is_turn);

@@ -48,7 +48,10 @@ pub(in crate::gates) fn cluster_free(input: &GateInput<'_>) -> GateResult {
         }
     } else {
         let evidence = match active.plan.kind() {
-            RolloutKind::Restart | RolloutKind::Isolation => {
+            RolloutKind::Isolation => {
+                format!("isolation `{}`, started by {}, is {}", active.id, active.by, active.state)
+            }
+            RolloutKind::Restart => {
                 format!("restart `{}`, started by {}, is {}", active.id, active.by, active.state)
             }
             RolloutKind::Upgrade | RolloutKind::Rollback | RolloutKind::Turn => {

@@ -62,7 +62,7 @@ fn only_the_failing_node_is_stopped_and_a_fix_starts_it_again() {
 
         take(&mut world, WayKind::Isolate);
         assert_eq!(world.rollout_state(), Some(RolloutState::Succeeded));
-        assert_eq!(world.screen().headline, "done; down until a repair: `node2`");
+        assert_eq!(world.screen().now, "done; down until a repair: `node2`");
         world.steps(600);
         assert_eq!((down_nodes(&world), records(&world)), (vec!["node2"], (vec![host(2)], true)));
         assert!(world.state.is_left_down(&menu.cluster, &host(2)) && !world.impact().urgent);

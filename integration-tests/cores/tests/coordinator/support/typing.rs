@@ -47,7 +47,7 @@ pub(crate) fn type_command(world: &mut World, command: &str, fix: &str) -> Vec<R
             let response = world.start_next(&request);
             return if response.ready { Vec::new() } else { failures(&response.findings) };
         }
-        ["rollout", "repair", "trade", "--way", "isolate"] => {
+        ["rollout", "repair", "trade", "--way", "isolate", ..] => {
             let ways = ways(world);
             let way = ways.way(WayKind::Isolate).unwrap();
             let [WayStep::Start(request)] = &way.steps[..] else { panic!("{way:?}") };

@@ -46,9 +46,9 @@ const DOWN_AT: &str = "act.execute.upgrade.before";
 /// They write more than the 512 KiB after which a ledger is compacted.
 const TURNS_TO_COMPACT: usize = 100;
 
-/// The option of `rollout start` that came with this build's ledger format. No program prints its format.
-const LEDGER_FORMAT_OPTION: &str = "--expect-back";
-const _: () = assert!(LEDGER_FORMAT == 11, "name the option that came with the new ledger format");
+/// The way of `rollout repair` that came with this build's ledger format. No program prints its format.
+const LEDGER_FORMAT_OPTION: &str = "isolate";
+const _: () = assert!(LEDGER_FORMAT == 12, "name the option that came with the new ledger format");
 
 const AGENTS: [Target; 3] = [Target::Agent(1), Target::Agent(2), Target::Agent(3)];
 const COORDINATOR: Target = Target::Coordinator(1);
@@ -330,7 +330,7 @@ async fn an_older_part_leaves_alone_what_it_cannot_read() {
         let ledger = Ledger::open(&lab.paths().agent(host).join("state"), &host.parse()?)?;
         (0..TURNS_TO_COMPACT).try_for_each(|_| take_turn(&ledger, &plan))?;
         drop(ledger);
-        let is_same_format = has_option(older, "start", LEDGER_FORMAT_OPTION).await?;
+        let is_same_format = has_option(older, "repair", LEDGER_FORMAT_OPTION).await?;
         let is_refused = older_refuses(lab, &agent, older).await?;
         ensure!(is_refused != is_same_format, "it refuses a compacted ledger: {is_refused}");
         Ok(())
