@@ -60,14 +60,14 @@ impl LoadError {
 
 /// What the loader refuses of one executable or plugin library.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
+pub struct LoadRefusal {
     /// Relative to the installation.
     pub file: String,
     /// All of one kind.
     pub errors: Vec<LoadError>,
 }
 
-impl Refusal {
+impl LoadRefusal {
     /// Keeps the errors of the most basic kind, and of each library only the newest missing version.
     pub fn new(file: String, mut errors: Vec<LoadError>) -> Option<Self> {
         errors.sort();
@@ -107,7 +107,7 @@ impl Refusal {
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for LoadRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&Vec::from_iter(self.errors.iter().map(|it| self.describe(it))).join("; "))
     }
@@ -166,7 +166,7 @@ mod tests {
 
     fn describe(output: &str) -> Option<String> {
         let errors = parse_errors(output, Some("plugins/p/libP.so"));
-        Refusal::new("server".to_owned(), errors).map(|it| it.to_string())
+        LoadRefusal::new("server".to_owned(), errors).map(|it| it.to_string())
     }
 
     #[test]

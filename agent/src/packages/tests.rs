@@ -199,7 +199,7 @@ fn a_good_package_is_read_through_and_unpacked() {
     assert!(error.to_string().contains("index.html"), "{error}");
     assert_eq!(
         list_names(&RealDisk, &scratch.package).unwrap().len(),
-        5,
+        6,
         "directories are not files"
     );
     let read = |name, max| read_file(&RealDisk, &scratch.package, name, max).unwrap();
@@ -400,7 +400,7 @@ fn another_release_inside_is_refused() {
     assert!(error.to_string().contains("2.00.9.4"), "{error}");
 
     let mut items = good();
-    items[0].2 = b"binary of 2.00.8.10 2022.12.28".to_vec();
+    items[0].2 = fakes::executable(b" binary of 2.00.8.10 2022.12.28");
     items[2].2 = b"zip,libPluginZip.so,2.00.8.10\n".to_vec();
     assert_eq!(Scratch::new(&items).inspect().unwrap_err().code(), Code::PackageWrongVersion);
 }

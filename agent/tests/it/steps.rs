@@ -483,7 +483,7 @@ async fn a_start_that_fails_on_a_full_volume_blames_the_host() {
 
     let error = host.run_with(Fault::Full(4_096), Step::Start).await.0.unwrap_err();
     assert_eq!(error.code, Code::StartObstructed, "{error}");
-    assert!(error.message.contains("is full"), "{error}");
+    assert!(error.message.contains("free some room"), "{error}");
 }
 
 #[tokio::test]
@@ -595,7 +595,7 @@ async fn join_detects_a_wrong_version_a_changed_home_and_a_lost_table() {
         inner.other_home = Some("/elsewhere/node43".into());
     });
     let error = host.run(Step::Join).await.unwrap_err();
-    assert_eq!(error.code, Code::JoinFailed, "{error}");
+    assert_eq!(error.code, Code::WrongDirectory, "{error}");
     assert!(error.message.contains("/elsewhere/node43/storage/CHUNK_METADATA"), "{error}");
     host.fake.set(|inner| {
         inner.other_home = None;

@@ -11,7 +11,6 @@ use grayfin_types::{
     plan::{MaintenanceTurn, PlanResponse},
     rollout::{Explanation, RolloutStatus},
     status_view::{OperatorAction, Preflight, StatusView},
-    ways_out::WaysRequest,
 };
 use tonic::Status;
 
@@ -107,15 +106,4 @@ fn too_old_status() -> Status {
     let why = "nothing was changed: the coordinators are too old for this. Upgrade them: `grayfin \
                help migration`";
     auth::status_with(Code::BadRequest, tonic::Code::InvalidArgument, why)
-}
-
-/// An older coordinator refuses a request with a key that it does not know.
-///
-/// Needed up to format 14.
-pub(crate) fn request_without_goals(
-    request: &WaysRequest,
-    refusal: Option<Code>,
-) -> Option<WaysRequest> {
-    (refusal == Some(Code::BadRequest))
-        .then(|| WaysRequest { knows_goals: false, ..request.clone() })
 }

@@ -415,9 +415,6 @@ pub struct WaysRequest {
     /// `--edited-files`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edited_files: Option<EditChoice>,
-    /// The client knows `undo` and `stop`, and wants every [`Outcome`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub knows_goals: bool,
     /// Answer the goals in a pause and after a success too. The client only prints them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_preview: bool,
@@ -431,7 +428,6 @@ impl WaysRequest {
             fix: None,
             overrides: Vec::new(),
             edited_files: None,
-            knows_goals: true,
             is_preview: false,
         }
     }

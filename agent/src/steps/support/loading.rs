@@ -21,7 +21,7 @@ use crate::{
     files::{PathExt, display_path, open_file},
     packages::{
         BINARY, StagedPackage, TOP,
-        loader::{LoadError, Refusal, parse_errors, parse_libraries},
+        loader::{LoadError, LoadRefusal, parse_errors, parse_libraries},
         obstacles::PluginsInUse,
         preview::{FileChanges, Preview},
     },
@@ -86,7 +86,7 @@ async fn check(
     for (launch, plugins) in &launches {
         let loader = Loader { helper: &helper, ctx, launch, preview: Arc::clone(&preview) };
         let server = loader.trace_server().await?;
-        if let Some(refusal) = Refusal::new(BINARY.to_owned(), server.errors.clone()) {
+        if let Some(refusal) = LoadRefusal::new(BINARY.to_owned(), server.errors.clone()) {
             refuse_server(ctx, &refusal, &preview.changes)?;
         }
 
@@ -100,7 +100,11 @@ async fn check(
 }
 
 /// Fails unless an operator has accepted this finding. Nobody can accept a damaged package.
-fn refuse_server(ctx: &Context, refusal: &Refusal, changes: &FileChanges) -> Result<(), StepError> {
+fn refuse_server(
+    ctx: &Context,
+    refusal: &LoadRefusal,
+    changes: &FileChanges,
+) -> Result<(), StepError> {
     let mut damaged_files = refusal.errors.iter().filter_map(LoadError::damaged_file);
     if damaged_files.any(|file| changes.installed.contains(Path::new(file))) {
         let message =
@@ -120,7 +124,7 @@ fn refuse_server(ctx: &Context, refusal: &Refusal, changes: &FileChanges) -> Res
     Err(StepError::new(Code::MayNotRestart, message))
 }
 
-fn plugin_error(name: &str, refusal: &Refusal) -> StepError {
+fn plugin_error(name: &str, refusal: &LoadRefusal) -> StepError {
     let message = format!(
         "the plugin `{name}` is in use, and would not load: {refusal}. Install what is missing and \
          retry. Or abort, and add an archive of it that fits this system, or start with \
@@ -290,7 +294,7 @@ impl Loader<'_> {
         plugin: &str,
         in_use: &BTreeSet<String>,
         server: &Trace,
-    ) -> Result<Option<Refusal>, Interruption> {
+    ) -> Result<Option<LoadRefusal>, Interruption> {
         let Some(interpreter) = &server.interpreter else { return Ok(None) };
         let mut loaded = server.libraries.clone();
         loaded.retain(|it| it != Path::new(interpreter));
@@ -315,7 +319,7 @@ impl Loader<'_> {
                 }
             }
 
-            let Some(refusal) = Refusal::new(library.display().to_string(), errors) else {
+            let Some(refusal) = LoadRefusal::new(library.display().to_string(), errors) else {
                 return Ok(None);
             };
             first_refusal.get_or_insert(refusal);
@@ -417,7 +421,9 @@ fn find_interpreter(
         preview.changes.installed.iter().filter(|it| it.to_string_lossy().contains(".so"));
     let is_hidden = |path: &Path| {
         let metadata = preview.package_dir.join(path).stat();
-        metadata.is_ok_and(|it| !user.can_access_by_mode(&it, if it.is_dir() { 0o1 } else { 0o4 }))
+        metadata.is_ok_and(|metadata| {
+            !user.can_access_by_mode(&metadata, if metadata.is_dir() { 0o1 } else { 0o4 })
+        })
     };
     if libraries.flat_map(|it| it.ancestors()).any(is_hidden) {
         let account = user.name();

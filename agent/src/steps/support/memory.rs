@@ -12,9 +12,9 @@ use grayfin_types::{
     host::{MemoryInventory, MemoryObject, ProcessIdentity},
     ids::NodeRole,
     memory::{describe_row_loss, is_row_loss_accepted},
+    start_command::isolate_command,
     step::Step,
     vouch::VouchedFact,
-    ways_out::WayKind,
 };
 
 use crate::{
@@ -108,10 +108,13 @@ fn ensure_row_loss_accepted(ctx: &Context, objects: &[MemoryObject]) -> Result<(
     // The digest is of all hosts, so only the coordinator can print the new start.
     let loss = describe_row_loss(&at_risk);
     let cluster = &plan.cluster;
-    let way = if plan.kind().is_isolation() { WayKind::Isolate } else { WayKind::Finish }.name();
+    let command = if plan.kind().is_isolation() {
+        isolate_command(cluster)
+    } else {
+        format!("grayfin rollout repair {cluster} --way finish")
+    };
     let text = format!(
-        "the stop was refused, because {loss}. Persist them, or accept the loss with `grayfin \
-         rollout repair {cluster} --way {way}`"
+        "the stop was refused, because {loss}. Persist them, or accept the loss with `{command}`"
     );
     Err(StepError::new(Code::RowsInMemory, text))
 }

@@ -26,6 +26,7 @@ use grayfin_agent::{
     },
     process::{
         self,
+        environment::Environment,
         installation::server_processes,
         launch::{Launcher, Program},
     },
@@ -623,8 +624,15 @@ impl FakeNodes {
         }
         let executable = format!("./../{}", installation.executable);
         let words = [executable, "run-node.sh".into(), "datanode".into(), "node43".into()];
-        let program =
+        let mut program =
             Program::new(&words, &installation.work_dir).with_env("PATH", "/usr/bin:/bin");
+        // A data node inherits that from its DolphinDB agent.
+        if let Some((_, agent)) = found(installation).iter().find(|(alias, _)| alias == "agent43")
+            && let Ok(environment) = Environment::of_process(agent.pid)
+            && let Some(path) = environment.get("LD_LIBRARY_PATH")
+        {
+            program.environment.set("LD_LIBRARY_PATH", path.clone());
+        }
         let output = installation.work_dir.join("data.nohup");
         launcher().start(&program, &output).await.unwrap();
         // Whoever does not see it soon orders it again.

@@ -4,7 +4,6 @@ use grayfin_types::{
     Code, HostId,
     host_sequence::{Report, ReportKind, SequenceState},
     reason::Reason,
-    ways_out::{Outcome, WayKind, WaysOut},
 };
 
 use crate::{
@@ -92,17 +91,4 @@ impl Applier<'_> {
         let remedy = "upgrade Grayfin on this host, then type the command with `--override` again";
         self.halt_by_decision(id, &Reason::new(Code::BadRequest, host.as_str(), evidence, remedy));
     }
-}
-
-/// An older command line would take `undo` and `stop` for one way, and reads any answer as work
-/// that is left.
-///
-/// Needed up to format 14.
-pub(crate) fn ways_without_goals(mut ways_out: WaysOut) -> Option<WaysOut> {
-    ways_out.ways.retain(|way| !matches!(way.kind, WayKind::Undo | WayKind::Stop));
-    if ways_out.failed_hosts.is_empty() && ways_out.rollout.is_some() {
-        // It would end after the abort.
-        ways_out.ways.retain(|way| way.kind == WayKind::Retry);
-    }
-    (ways_out.outcome == Outcome::Open && !ways_out.ways.is_empty()).then_some(ways_out)
 }

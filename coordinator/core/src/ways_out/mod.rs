@@ -31,7 +31,7 @@ pub use self::screens::{
 use self::{abort::Ending, judge::Judge, situation::Situation};
 use crate::{
     apply::remaining::rollouts_of,
-    legacy, plan,
+    plan,
     state::{Rollout, State},
     status_view::impact,
     view::View,
@@ -101,7 +101,7 @@ pub fn find(state: &State, view: &View, request: &WaysRequest, now_ms: u64) -> O
         ways_out.notes.extend(situation.limits_note());
         refuse_invalid_overrides(request, &mut ways_out.ways);
     }
-    if request.knows_goals { Some(ways_out) } else { legacy::peers::ways_without_goals(ways_out) }
+    Some(ways_out)
 }
 
 /// Adds the ways to each goal, best goal first, and recommends that goal if it is safe.

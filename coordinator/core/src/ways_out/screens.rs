@@ -130,7 +130,8 @@ fn align_advice(rollout: &Rollout, ways_out: &WaysOut, situation: &mut StatusVie
 
 /// The last command of each way out but a retry, with the way's title as its effect.
 fn start_actions(ways_out: &WaysOut) -> impl Iterator<Item = OperatorAction> {
-    let starts = ways_out.ways.iter().filter(|way| way.kind != WayKind::Retry);
+    let starts =
+        ways_out.ways.iter().filter(|way| !matches!(way.kind, WayKind::Retry | WayKind::Isolate));
     starts.filter_map(|way| {
         Some(OperatorAction { command: way.commands.last()?.clone(), effect: way.title.clone() })
     })

@@ -34,7 +34,7 @@ use crate::cli::{
     text::{Text, Tone},
     watch, ways_out,
 };
-use crate::legacy::coordinators::{explain_missing_call, request_without_goals};
+use crate::legacy::coordinators::explain_missing_call;
 
 /// How long a package may take to arrive, and a check that waits to pass.
 const WAIT_MAX: Duration = Duration::from_mins(5);
@@ -529,11 +529,7 @@ impl Repair<'_> {
     }
 
     async fn fetch_ways(&self) -> Result<Option<WaysOut>, Error> {
-        let response = self.request_ways(&self.request).await;
-        match response.as_ref().err().and_then(|it| request_without_goals(&self.request, it.code)) {
-            Some(request) => self.request_ways(&request).await,
-            None => response,
-        }
+        self.request_ways(&self.request).await
     }
 
     async fn request_ways(&self, request: &WaysRequest) -> Result<Option<WaysOut>, Error> {

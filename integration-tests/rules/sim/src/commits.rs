@@ -237,6 +237,15 @@ impl World {
         if run.is_some_and(|r| r.plan.turn.is_some()) {
             return;
         }
+        if let Some(isolation) = run.filter(|r| r.plan.kind().is_isolation()) {
+            let locked = Vec::from_iter(isolation.hosts.iter().filter(|it| it.token.is_some()));
+            let is_left_down = matches!(locked[..], [run] if run.is_left_down());
+            self.truth.expect("S3", is_left_down, || {
+                "an isolation has succeeded, and its host is not left down".to_owned()
+            });
+            self.tally.record("isolation succeeded");
+            return;
+        }
         if let Some(restart) = run.filter(|r| r.plan.restart).cloned() {
             self.check_restarted(&restart);
         }

@@ -10,7 +10,6 @@ use super::{Cause, FIRST, Goal, Symptom, site::NightSite};
 use crate::{
     new_version::serving::CANARY,
     repairs::failures::{FIX, records, refusals},
-    storage::released::ways_for_format_14,
     support::{
         model::{NEW, OLD, cluster, version},
         world::{World, request},
@@ -110,7 +109,6 @@ impl NightSite {
     /// Called whenever the operator looks, from the first halt on.
     pub(super) fn check(&self) -> Result<(), Violation> {
         self.check_blame()?;
-        ways_for_format_14(&self.world);
         let Some(found) = self.ways_out() else { return Ok(()) };
         let is_true = match found.outcome {
             Outcome::Done => self.runs(self.requested_version()) || self.runs(FIX),

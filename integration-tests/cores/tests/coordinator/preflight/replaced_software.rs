@@ -17,11 +17,11 @@ use grayfin_types::{
 use crate::{
     new_version::serving::CANARY,
     operators::printed_commands::overriding,
+    preflight::expected_back::ways,
     repairs::{
         dead_ends::availability,
         failures::{FIX, crash, restart},
     },
-    storage::released::ways_for_format_14,
     support::{
         agent::Fault,
         bench::{GateFixture, unknown},
@@ -151,7 +151,7 @@ fn the_commands_of_hosts_and_repair_work_with_two_versions_on_the_last_host() {
         }
         world.look_around(NEW);
         let remedy = if is_repair {
-            ways_for_format_14(&world).unwrap().ways[0].commands.join("`")
+            ways(&world).ways[0].commands.join("`")
         } else {
             lists::hosts(&world.state, &world.view, world.now_ms)[0].problems[0].detail.clone()
         };
@@ -191,7 +191,7 @@ fn a_repair_asks_for_the_consent() {
     world.abort();
     world.tamper = replace_files::<2, 2>;
     world.look_around(FIX);
-    let ways = ways_for_format_14(&world).unwrap().ways;
+    let ways = ways(&world).ways;
     let way = |kind| ways.iter().find(|it| it.kind == kind).unwrap();
     let consent = Consent::Loss("db2/undo".to_owned());
     for kind in [WayKind::Fix, WayKind::Rollback] {

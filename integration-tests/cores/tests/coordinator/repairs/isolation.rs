@@ -56,7 +56,7 @@ fn only_the_failing_node_is_stopped_and_a_fix_starts_it_again() {
         world.model.nodes.iter_mut().for_each(|node| node.interval_s = None);
         world.steps(10);
         let menu = ways(&world);
-        let first = menu.leading_way().unwrap();
+        let first = menu.leading_way().unwrap_or_else(|| panic!("{menu:#?}"));
         assert!(first.title.contains("`node2`") && first.title.contains("one copy fewer"));
         assert_eq!(menu.recommended, Some(Goal::OtherVersion));
 

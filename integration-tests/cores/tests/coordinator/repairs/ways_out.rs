@@ -28,7 +28,6 @@ use crate::{
         repair::{halt, leave_down, succeed},
         rollback::{rollback, versions},
     },
-    storage::released::ways_for_format_14,
     support::{
         model::{NEW, OLD, alias, cluster, host, version},
         probes::FAST,
@@ -63,7 +62,7 @@ fn a_retry_comes_first_unless_the_version_has_failed_and_the_list_outlasts_the_a
     assert_eq!(kinds(&leave_down(World::new(3))), [Fix, Rollback, Restart, Finish, Acknowledge]);
     assert_eq!(
         kinds(&aborted_after(Code::NotServing)),
-        [Fix, Rollback, Restart, Finish, Acknowledge]
+        [WayKind::Isolate, Fix, Rollback, Restart, Finish, Acknowledge]
     );
     assert_eq!(kinds(&World::started(3, CANARY)), []);
 }
@@ -248,12 +247,6 @@ fn the_last_soak_is_owed_after_an_abort_and_takes_no_stop() {
     world.abort();
     take(&mut world, WayKind::Finish);
     assert_eq!((world.granted(), kinds(&world)), (vec![], vec![]));
-}
-
-#[test]
-fn the_released_command_line_gets_no_way_that_it_would_leave_half_done() {
-    let found = ways_for_format_14(&halted_in_join(Code::HookFailed)).unwrap();
-    assert_eq!(Vec::from_iter(found.ways.iter().map(|it| it.kind)), [WayKind::Retry]);
 }
 
 #[test]

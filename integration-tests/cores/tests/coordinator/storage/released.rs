@@ -1,4 +1,4 @@
-//! What a release has stored, and what its command line reads, keep working.
+//! What a release has stored keeps working.
 //!
 //! `tests/released/format-N` has logs that the release of that format wrote. The first line of each is the digest of its
 //! replay then. Never write them anew: if a test here fails, keep the old effect in `legacy`.
@@ -9,14 +9,9 @@ use std::{
 };
 
 use grayfin_coordinator_core::{
-    FORMAT_VERSION, StampedCmd, State, apply, state::commands::ControlAction, ways_out,
+    FORMAT_VERSION, StampedCmd, State, apply, state::commands::ControlAction,
 };
-use grayfin_types::{
-    Code,
-    rollout::RolloutState,
-    step::Step,
-    ways_out::{WayKind, WaysOut, WaysRequest},
-};
+use grayfin_types::{Code, rollout::RolloutState, step::Step, ways_out::WayKind};
 
 use crate::{
     new_version::serving::CANARY,
@@ -156,104 +151,4 @@ fn a_halt_of_format_14_shows_the_repair_instead_of_its_stored_advice() {
     world.id = halted.id.clone();
     let wait = world.screen().waits.into_iter().find(|it| it.code == Code::StartFailed);
     assert_eq!(wait.unwrap().remedy, REPAIR);
-}
-
-/// What the command line of format 14 requires. It would mistake one unknown kind for another.
-#[expect(dead_code, reason = "reading them is the test")]
-mod format_14 {
-    use serde::Deserialize;
-
-    #[derive(Deserialize)]
-    pub(crate) struct WaysOut {
-        cluster: String,
-        rollout: Option<String>,
-        abort: Option<String>,
-        failed_hosts: Vec<String>,
-        failures: Vec<String>,
-        serves: String,
-        urgency: String,
-        ways: Vec<WayOut>,
-    }
-
-    #[derive(Deserialize)]
-    struct WayOut {
-        kind: WayKind,
-        title: String,
-        commands: Vec<String>,
-        #[serde(default)]
-        risks: Vec<Risk>,
-        #[serde(default)]
-        steps: Vec<WayStep>,
-    }
-
-    #[derive(Deserialize)]
-    #[serde(rename_all = "snake_case")]
-    enum WayKind {
-        Retry,
-        Fix,
-        Forward,
-        Rollback,
-        Restart,
-        Acknowledge,
-        Finish,
-    }
-
-    #[derive(Deserialize)]
-    struct Risk {
-        #[serde(flatten)]
-        consent: Consent,
-        text: String,
-    }
-
-    #[derive(Deserialize)]
-    #[serde(rename_all = "snake_case", tag = "consent", content = "name")]
-    enum Consent {
-        DiskRisk,
-        LostRows,
-        RollbackRisk,
-        Vendor,
-        CompatRisk,
-        Proof,
-        Loss(String),
-        Override(String),
-    }
-
-    /// It would drop a new field, and so send another command.
-    #[derive(Deserialize)]
-    #[serde(rename_all = "snake_case", deny_unknown_fields)]
-    enum WayStep {
-        AddPackage,
-        Continue { rollout: String, is_retry: bool },
-        Abort { rollout: String, leave_down: bool, accept_disk_risk: bool },
-        AcknowledgeLoss { rollout: String },
-        AcknowledgeHost { host: String, cluster: Option<String>, clears_version: bool },
-        Start(PlanRequest),
-    }
-
-    #[derive(Deserialize)]
-    struct PlanRequest {
-        cluster: String,
-        target: String,
-    }
-}
-
-/// Asks for the ways out as the command line of format 14 does, and reads them as it does.
-pub(crate) fn ways_for_format_14(world: &World) -> Option<WaysOut> {
-    let request =
-        serde_json::json!({ "cluster": cluster(), "probe": null, "fix": null, "overrides": [] });
-    let request: WaysRequest = serde_json::from_value(request).unwrap();
-    let ways = ways_out::find(&world.state, &world.view, &request, world.now_ms)?;
-    serde_json::from_value::<format_14::WaysOut>(serde_json::to_value(&ways).unwrap()).unwrap();
-    Some(ways)
-}
-
-#[test]
-fn the_released_command_line_reads_the_ways_out() {
-    let worlds = scenarios().into_iter().map(|(_, world)| world);
-    let worlds = worlds.chain([aborted_after(Code::WritesRefused)]);
-    let ways =
-        Vec::from_iter(worlds.filter_map(|it| ways_for_format_14(&it)).flat_map(|it| it.ways));
-    for name in ["retry", "fix", "rollback", "restart", "acknowledge", "finish"] {
-        assert!(ways.iter().any(|way| way.kind.name() == name && !way.steps.is_empty()), "{name}");
-    }
 }
