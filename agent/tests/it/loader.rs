@@ -208,3 +208,34 @@ async fn a_loader_that_cannot_trace_leaves_the_libraries_unchecked() {
     let summary = host.run(Step::Stage).await.unwrap().0;
     assert!(summary.contains("libraries not checked: `/bin/false --verify`"), "{summary}");
 }
+
+/// Unmounts a directory when it is dropped.
+struct Mount(std::path::PathBuf);
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        drop(Command::new("umount").arg("-l").arg(&self.0).status());
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root, and the right to mount: `cargo lab suite --part root` runs it"]
+async fn a_state_directory_with_noexec_changes_no_verdict() {
+    let (mut host, shop) = (host().await, Workshop::new());
+    let state_dir = Mount(host.path("state"));
+    let mut mount = Command::new("mount");
+    assert!(
+        mount
+            .args(["-t", "tmpfs", "-o", "noexec", "state"])
+            .arg(&state_dir.0)
+            .status()
+            .unwrap()
+            .success()
+    );
+    fs::create_dir(host.path("state/work")).unwrap();
+
+    let (engine, server) = (shop.engine("ENGINE_1"), shop.server(""));
+    let result = stage(&mut host, &[("dolphindb", &server)]).await;
+    assert_refused(result, Code::MayNotRestart, "needs `libEngine.so`");
+    stage(&mut host, &[("dolphindb", &server), ("libEngine.so", &engine)]).await.unwrap();
+}

@@ -26,7 +26,6 @@ use grayfin_agent::{
     },
     process::{
         self,
-        environment::Environment,
         installation::server_processes,
         launch::{Launcher, Program},
     },
@@ -627,11 +626,10 @@ impl FakeNodes {
         let mut program =
             Program::new(&words, &installation.work_dir).with_env("PATH", "/usr/bin:/bin");
         // A data node inherits that from its DolphinDB agent.
-        if let Some((_, agent)) = found(installation).iter().find(|(alias, _)| alias == "agent43")
-            && let Ok(environment) = Environment::of_process(agent.pid)
-            && let Some(path) = environment.get("LD_LIBRARY_PATH")
-        {
-            program.environment.set("LD_LIBRARY_PATH", path.clone());
+        let agent_script = fs::read_to_string(installation.work_dir.join("startAgent.sh"));
+        if agent_script.is_ok_and(|it| it.contains("LD_LIBRARY_PATH=$PWD/..")) {
+            program =
+                program.with_env("LD_LIBRARY_PATH", installation.server_dir.to_str().unwrap());
         }
         let output = installation.work_dir.join("data.nohup");
         launcher().start(&program, &output).await.unwrap();

@@ -5,7 +5,7 @@ use grayfin_types::{
     Code,
     plan::PlanRequest,
     reason::Observed,
-    rollout::RolloutState,
+    rollout::{HostPhase, RolloutState},
     ways_out::{Goal, WayKind, WayStep},
 };
 
@@ -32,7 +32,9 @@ fn halted_by_queries() -> World {
 
 fn halted_by_writes() -> World {
     let mut world = started(&request(CANARY), |_| FAST);
-    world.writes.insert(WriteProber::default()).refusing = vec![alias("node2")];
+    world.writes = Some(WriteProber::default());
+    world.until_phase(2, HostPhase::Recovering);
+    world.writes.as_mut().unwrap().refusing = vec![alias("node2")];
     world.until_halted();
     world
 }

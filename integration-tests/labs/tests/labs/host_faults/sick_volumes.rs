@@ -54,7 +54,7 @@ async fn a_read_only_or_vanished_volume_is_named_and_its_remedy_finishes_the_upg
         lab.restart_agent(host).await?;
         wait_blameless_halt(lab, &id, &["GF0517", "is read-only"]).await?;
         lab.set_writable(host, &home).await?;
-        lab.retry(&id).await?;
+        lab.steer("retry", &id).await?;
 
         // An empty directory hides the node's own, just after the last check.
         let (host, home) = (hosts[1], data_node_home(lab, hosts[1])?);
@@ -76,12 +76,12 @@ async fn a_read_only_or_vanished_volume_is_named_and_its_remedy_finishes_the_upg
 
         // The operator mounts first, against the advice.
         lab.shell(host, &format!("umount -l {path}")).await?;
-        lab.retry(&id).await?;
+        lab.steer("retry", &id).await?;
         lab.wait_status(&id, "to refuse the process", |it| suite::summary(it).contains("kill -9"))
             .await?;
         let screen = wait_blameless_halt(lab, &id, &["GF0520", "kill -9"]).await?;
         type_kill(lab, host, &screen).await?;
-        lab.retry(&id).await?;
+        lab.steer("retry", &id).await?;
 
         // In time for the undo, which needs the volume too.
         let (host, home) = (hosts[2], data_node_home(lab, hosts[2])?);

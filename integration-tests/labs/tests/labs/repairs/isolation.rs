@@ -10,7 +10,7 @@ use lab_harness::{
     lab::lived_in::{TO as OLD, append},
     suite::{self, CANARY},
 };
-use standin::{config::Role, faults::Kind};
+use standin::{config::Role, faults::Kind, package::Release};
 
 use crate::{
     clients::official_client::{Client, python},
@@ -30,8 +30,9 @@ const RESTART_WAIT: Duration = Duration::from_secs(20);
 
 /// Upgrades until the first host has failed, and returns that host.
 async fn fail_first_host(lab: &Lab) -> anyhow::Result<u8> {
-    for version in [OLD, BAD] {
-        put_package(lab, version).await?;
+    let fix = Release::find(FIX).context("the fix is modelled")?.zip_name();
+    for host in &lab.topology().hosts {
+        std::fs::remove_file(lab.paths().packages(&host.name).join(&fix))?;
     }
     for node in &lab.cluster().nodes {
         lab.inject_fault(node.alias(), Kind::RefuseInserts, BAD)?;
