@@ -45,7 +45,7 @@ case $verb in
             echo "Failed to execute operation: Invalid argument" >&2
             exit 1
         fi
-        set_to WasFileState "$(get UnitFileState)"
+        [ "$(get UnitFileState)" = masked ] || set_to WasFileState "$(get UnitFileState)"
         set_to UnitFileState masked
         set_to LoadState masked
         ;;

@@ -50,6 +50,8 @@
 //! - the installation is read-only: once it can be written, `rollback-host` and `retry` succeed
 //! - nothing of the new version can start, for example without its executable bit: `retry` and `rollback-host` succeed
 //! - a data node of the new version does not start, or answers with the old version: `retry` or `abort` go forward
+//! - a data node's volume turns read-only or vanishes while its host is down: the version is not suspected
+//! - a release refuses writes, and no fix exists: its node is isolated, and a later fix starts it
 //! - a watchdog of root starts a node before Grayfin does
 //! - acknowledged rows of the canary are missing
 //! - a node of the new version dies after its start, even if it is started again at once; or it fails queries or writes
@@ -59,6 +61,7 @@
 //!
 //! - a volume has no room or no inodes, or cannot be written
 //! - a metadata directory was replaced by an empty one, files belong to another user, a start script has another home
+//! - the loader refuses the new executable, or a plugin in use
 //! - controllers of this version do not end on SIGTERM, and `--override controllers-end` is missing
 //!
 //! **No host is stopped before an operator has acted**

@@ -91,6 +91,7 @@ async fn a_read_only_or_vanished_volume_is_named_and_its_remedy_finishes_the_upg
         lab.wait_halted(&id, &["GF0307", "is read-only", "first_start: false"]).await?;
         run(lab, &["explain"], 0).await?;
         lab.set_writable(host, &home).await?;
+        lab.steer("retry", &id).await?;
         lab.finish_with_retries(&id).await?;
         ensure_healthy(lab, TO).await
     })
