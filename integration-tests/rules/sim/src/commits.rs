@@ -238,12 +238,11 @@ impl World {
             return;
         }
         if let Some(isolation) = run.filter(|r| r.plan.kind().is_isolation()) {
-            let locked = Vec::from_iter(isolation.hosts.iter().filter(|it| it.token.is_some()));
-            let is_left_down = matches!(locked[..], [run] if run.is_left_down());
-            self.truth.expect("S3", is_left_down, || {
+            // It comes this way only if an operator has left its host out.
+            let is_incomplete = isolation.state == RolloutState::Incomplete;
+            self.truth.expect("S3", is_incomplete, || {
                 "an isolation has succeeded, and its host is not left down".to_owned()
             });
-            self.tally.record("isolation succeeded");
             return;
         }
         if let Some(restart) = run.filter(|r| r.plan.restart).cloned() {
