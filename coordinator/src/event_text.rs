@@ -326,7 +326,7 @@ pub(crate) fn rollout_title(status: &RolloutStatus) -> String {
 /// Formats a timestamp in a time zone.
 pub(crate) fn format_timestamp(ms: u64, zone: &TimeZone, format: &str) -> Option<String> {
     let timestamp = Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok()?;
-    Some(timestamp.to_zoned(zone.clone()).strftime(format).to_string())
+    Some(timestamp.to_zoned_datetime(zone.clone()).strftime(format).to_string())
 }
 
 /// Returns a short label for a wave's state.

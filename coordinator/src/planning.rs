@@ -230,7 +230,10 @@ fn unknown_sections(ctx: &CoordinatorContext) -> Option<CheckReport> {
 pub(crate) fn format_start_time(at_ms: u64) -> Result<String, Status> {
     let at = i64::try_from(at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     let at = at.ok_or_else(|| auth::bad_request("`not_before` is too far in the future"))?;
-    Ok(at.to_zoned(jiff::tz::TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string())
+    Ok(at
+        .to_zoned_datetime(jiff::tz::TimeZone::system())
+        .strftime("%Y-%m-%dT%H:%M:%S%:z")
+        .to_string())
 }
 
 /// Starts a rollout.

@@ -90,7 +90,7 @@ fn window_spans(
 ) -> Vec<Span> {
     // A window in an unknown time zone never opens.
     let Ok(tz) = TimeZone::get(&window.zone) else { return Vec::new() };
-    let today = now.to_zoned(tz.clone()).date();
+    let today = now.to_zoned_datetime(tz.clone()).date();
     // A window that began days ago may still be open.
     let days_back =
         i32::try_from(window.duration_ms / DAY_MS).unwrap_or(DAYS_AHEAD).min(DAYS_AHEAD) + 1;
@@ -101,7 +101,7 @@ fn window_spans(
         let start = day.at(i8::try_from(hour).ok()?, i8::try_from(minute).ok()?, 0, 0);
         // A time that daylight saving skips moves an hour later; for an ambiguous time the first
         // occurrence counts.
-        Some(to_epoch_ms(start.to_zoned(tz.clone()).ok()?.timestamp()))
+        Some(to_epoch_ms(start.to_zoned_datetime(tz.clone()).ok()?.timestamp()))
     });
     start_times
         .map(|from_ms| Span { from_ms, until_ms: from_ms.saturating_add(window.duration_ms) })
@@ -150,7 +150,7 @@ fn subtract_span(spans: Vec<Span>, from_ms: u64, until_ms: u64) -> Vec<Span> {
 fn format_time(at_ms: u64, tz: &TimeZone, zone: &str) -> String {
     let at = i64::try_from(at_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     at.map_or_else(String::new, |at| {
-        format!("{} ({zone})", at.to_zoned(tz.clone()).strftime("%a %Y-%m-%d %H:%M"))
+        format!("{} ({zone})", at.to_zoned_datetime(tz.clone()).strftime("%a %Y-%m-%d %H:%M"))
     })
 }
 
@@ -337,7 +337,7 @@ window = { zone = "UTC", start = "10:00", duration = "6h" }
         assert!(before[&a].is_empty() && !before[&b].is_empty());
         assert!(windows.refresh_if_stale(&state).is_none(), "nothing has changed");
 
-        let today = Timestamp::now().to_zoned(TimeZone::UTC).date();
+        let today = Timestamp::now().to_zoned_datetime(TimeZone::UTC).date();
         let days = (-1..40).map(|day: i32| today.checked_add(day.days()).unwrap().to_string());
         let (market, trading_days) = ("XSHG".to_owned(), days.collect());
         let calendar = MarketCalendar { market, requested_at_ms: 5, problem: None, trading_days };

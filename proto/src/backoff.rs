@@ -28,7 +28,7 @@ impl Backoff {
 pub fn jitter(max: Duration) -> Duration {
     let mut random = [0; 2];
     // Without randomness there is no jitter, which is harmless.
-    rustls::crypto::ring::default_provider().secure_random.fill(&mut random).ok();
+    ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut random).ok();
     max * u32::from(u16::from_ne_bytes(random)) / (1 << 16)
 }
 

@@ -89,10 +89,19 @@ pub enum Error {
     Setup(String),
 }
 
+/// The cryptography of every TLS connection.
+#[expect(
+    deprecated,
+    reason = "ring is the one provider, though it lacks post-quantum key exchange"
+)]
+pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 /// Installs ring as the process's only cryptography provider. Call it first in every `main`.
 pub fn install_provider() {
     // A second call in the same process, as in tests, finds the provider installed already.
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(crypto_provider().install_default());
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, Error> {
@@ -298,7 +307,7 @@ impl TlsFiles {
 
 /// Whether one of these CAs issued the certificate. Any other defect is ignored.
 fn is_issued_by(chain: &[CertificateDer<'static>], roots: rustls::RootCertStore) -> bool {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(crypto_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
     let (Ok(verifier), Some((leaf, intermediates))) = (verifier, chain.split_first()) else {
         return false;
@@ -660,7 +669,7 @@ mod tests {
         make_ca(dir.path(), (-600, -10));
         let files = issue(dir.path(), &[], (-300, 60));
         files.renew_with_ca(dir.path()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         let roots = Arc::new(files.root_store().unwrap());
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
         let (chain, now) = (files.read_chain().unwrap(), Duration::from_millis(system_ms()));

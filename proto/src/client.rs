@@ -136,7 +136,7 @@ impl TlsFiles {
 
     pub(crate) fn client_config(&self) -> Result<rustls::ClientConfig, Error> {
         let setup_error = |e: rustls::Error| Error::Setup(e.to_string());
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(certificate_files::crypto_provider());
         let mut config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(setup_error)?

@@ -222,7 +222,7 @@ mod tests {
             first = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
             let free = SourcePorts {
                 range: first..=first.saturating_add(1),
-                excluded: vec![first..=first],
+                excluded: std::iter::once(first..=first).collect(),
             };
             let Ok(stream) = free.connect(to).await else { continue };
             assert_eq!(stream.local_addr().unwrap().port(), first + 1);
@@ -232,7 +232,10 @@ mod tests {
             }
         }
         assert_eq!(made, 20);
-        let none = SourcePorts { range: first..=first, excluded: vec![first..=first] };
+        let none = SourcePorts {
+            range: first..=first,
+            excluded: std::iter::once(first..=first).collect(),
+        };
         let error = none.connect(to).await.unwrap_err();
         assert!(error.to_string().contains("DolphinDB's nodes"), "{error}");
         assert!(connect(to).await.is_ok());

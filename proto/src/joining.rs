@@ -45,7 +45,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) fn server_config(
     resolver: &Arc<Reloadable>,
 ) -> Result<rustls::ServerConfig, certificate_files::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(certificate_files::crypto_provider());
     let chain_resolver = ChainResolver {
         certificate: Arc::clone(resolver),
         authorities: resolver.files.ca_certificates()?,
@@ -153,7 +153,7 @@ pub async fn connect_pinned(ca: &Fingerprint, address: &str) -> Result<Channel, 
         why: why.to_string(),
     };
 
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(certificate_files::crypto_provider());
     let verifier = Arc::new(PinnedCaVerifier { ca: ca.clone(), provider: Arc::clone(&provider) });
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -329,7 +329,7 @@ impl JoinToken {
     /// Generates a token with a new id and secret; `None` if the system has no randomness.
     pub fn generate(ca: Fingerprint, addresses: Vec<String>, host: Option<HostId>) -> Option<Self> {
         let mut random = [0_u8; ID + SECRET];
-        rustls::crypto::ring::default_provider().secure_random.fill(&mut random).ok()?;
+        certificate_files::crypto_provider().secure_random.fill(&mut random).ok()?;
         let (id, secret) = random.split_at(ID);
         Some(Self { id: encode_id(id), secret: secret.to_vec(), ca, addresses, host })
     }

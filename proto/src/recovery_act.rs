@@ -96,7 +96,7 @@ fn verify_at(
     signed: &SignedRecoveryAct,
     now: UnixTime,
 ) -> Result<(RecoveryAct, String), Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(certificate_files::crypto_provider());
     let roots = read_roots(ca)?;
     let verifier =
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))

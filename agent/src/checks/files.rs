@@ -115,7 +115,8 @@ pub(super) fn first_inaccessible(
 
     let entries = WalkDir::new(&root).into_iter().filter_entry(|entry| is_included(entry.path()));
     entries.flatten().take(NAMES_MAX).find_map(|entry| {
-        let metadata = entry.metadata().ok().filter(|it| it.is_dir() || it.is_file())?;
+        let metadata = fs::symlink_metadata(entry.path()).ok();
+        let metadata = metadata.filter(|it| it.is_dir() || it.is_file())?;
         let access = user.required_access(part, &metadata);
         let is_denied = !user.can_access(entry.path(), &metadata, access);
         (is_denied && !is_older(&metadata)).then(|| entry.into_path())

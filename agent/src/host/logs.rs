@@ -625,7 +625,7 @@ fn parse_timestamp_ms(line: &str) -> Option<i64> {
     let end = time.find(|c: char| !c.is_ascii_digit() && !matches!(c, ':' | '.'));
     let time = time.get(..end.unwrap_or(time.len()))?;
     let moment: DateTime = format!("{date}T{time}").parse().ok()?;
-    Some(moment.to_zoned(TimeZone::system()).ok()?.timestamp().as_millisecond())
+    Some(moment.to_zoned_datetime(TimeZone::system()).ok()?.timestamp().as_millisecond())
 }
 
 /// How far a log's timestamps are behind ours, if its node has its own time zone. `written_ms` is

@@ -37,8 +37,9 @@ impl Prober {
             let result = self.0.pool.query(spec, &GET_MARKET_CALENDAR, &arguments, &options).await;
             let error = match result {
                 Ok(response) => {
-                    let days =
-                        response.vector().map(|days| nearby_days(days, jiff::Zoned::now().date()));
+                    let days = response
+                        .vector()
+                        .map(|days| nearby_days(days, jiff::ZonedDateTime::now().date()));
                     return days.filter(|days| !days.is_empty()).map_or_else(
                         || Observed::Unknown("it knows no trading day of this year".to_owned()),
                         Observed::Known,

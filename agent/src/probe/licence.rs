@@ -337,7 +337,9 @@ fn parse_licence(licence: &Dictionary) -> LicenceFacts {
     match expires {
         Ok(date) => LicenceFacts {
             expires: Observed::Known(date.strftime("%Y.%m.%d").to_string()),
-            days_left: Observed::Known((date - jiff::Zoned::now().date()).get_days().into()),
+            days_left: Observed::Known(
+                (date - jiff::ZonedDateTime::now().date()).get_days().into(),
+            ),
             version_cap,
             product,
         },

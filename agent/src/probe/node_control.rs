@@ -801,7 +801,7 @@ mod tests {
             log: Some(log.clone()),
         };
         let marks = mark_all(std::slice::from_ref(&controller)).unwrap();
-        let now = jiff::Zoned::now().strftime("%Y-%m-%d %H:%M:%S%.6f").to_string();
+        let now = jiff::ZonedDateTime::now().strftime("%Y-%m-%d %H:%M:%S%.6f").to_string();
         let line = format!("begin\n{now} <INFO> :Job scheduler initialization completed.\n");
         std::fs::write(&log, line).unwrap();
         std::fs::rename(&log, dir.path().join("20260202000controller.log")).unwrap();

@@ -37,13 +37,12 @@ impl PosixAcl {
     }
 
     fn parse(bytes: &[u8]) -> Option<Self> {
-        let entries = bytes.strip_prefix(&VERSION)?.chunks_exact(8);
-        let entry = |entry: &[u8]| {
-            let [a, b, c, d, e, f, g, h] = *entry else { return None };
+        let (entries, _) = bytes.strip_prefix(&VERSION)?.as_chunks();
+        let entry = |&[a, b, c, d, e, f, g, h]: &[u8; 8]| {
             let rights = u32::from(u16::from_le_bytes([c, d]));
-            Some((u16::from_le_bytes([a, b]), rights, u32::from_le_bytes([e, f, g, h])))
+            (u16::from_le_bytes([a, b]), rights, u32::from_le_bytes([e, f, g, h]))
         };
-        entries.map(entry).collect::<Option<Vec<_>>>().map(Self)
+        Some(Self(entries.iter().map(entry).collect()))
     }
 
     /// Evaluates as the kernel does: the owner first, then a named user, then all groups together,

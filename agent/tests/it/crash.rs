@@ -238,7 +238,7 @@ async fn keep(site: Arc<AgentDir>, blows: Blows) {
 
 /// Cuts the link whenever the host agent stands still, and lets it continue.
 async fn cut(site: Arc<AgentDir>, coordinator: Arc<Coordinator>, cuts: Arc<Mutex<Vec<String>>>) {
-    for number in 1.. {
+    for number in 1..=usize::MAX {
         let (pid, place) = loop {
             if let Some(pid) = standing(&site)
                 && let Some(place) = stopped_at(&log_of(&site), number)

@@ -203,7 +203,7 @@ fn glossary_entry(
     let (head, entries) = rows.split_at_checked(2)?;
     let row =
         entries.iter().find(|row| terms(row, language).any(|it| it.eq_ignore_ascii_case(topic)))?;
-    Some([head, &[row, ""]].concat().join("\n")).filter(|_| !topic.is_empty())
+    (!topic.is_empty()).then(|| [head, &[row, ""]].concat().join("\n"))
 }
 
 /// Prints a page.

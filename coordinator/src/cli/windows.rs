@@ -306,10 +306,10 @@ impl TimeArg {
 
     /// The same, but a bare time of day means its next occurrence.
     pub(crate) fn parse_next(text: &str) -> Result<Self, String> {
-        Self::parse_next_after(text, &jiff::Zoned::now())
+        Self::parse_next_after(text, &jiff::ZonedDateTime::now())
     }
 
-    fn parse_next_after(text: &str, now: &jiff::Zoned) -> Result<Self, String> {
+    fn parse_next_after(text: &str, now: &jiff::ZonedDateTime) -> Result<Self, String> {
         let zone = now.time_zone();
         let Some(time) = input::parse_clock_time(text) else {
             return Self::parse_in_zone(text, BareDate::StartOfDay, zone);
@@ -330,16 +330,17 @@ impl TimeArg {
     }
 
     fn parse_in_zone(text: &str, bare_date: BareDate, zone: &TimeZone) -> Result<Self, String> {
-        let timestamp = match input::parse_moment(text, &Timestamp::now().to_zoned(zone.clone()))? {
-            Moment::At(at) => Ok(at),
-            Moment::Day(day) => {
-                let day = match bare_date {
-                    BareDate::StartOfDay => Ok(day),
-                    BareDate::EndOfDay => day.tomorrow(),
-                };
-                day.and_then(|day| day.to_zoned(zone.clone())).map(|at| at.timestamp())
-            }
-        };
+        let timestamp =
+            match input::parse_moment(text, &Timestamp::now().to_zoned_datetime(zone.clone()))? {
+                Moment::At(at) => Ok(at),
+                Moment::Day(day) => {
+                    let day = match bare_date {
+                        BareDate::StartOfDay => Ok(day),
+                        BareDate::EndOfDay => day.tomorrow(),
+                    };
+                    day.and_then(|day| day.to_zoned_datetime(zone.clone())).map(|at| at.timestamp())
+                }
+            };
         let ms = timestamp.ok().and_then(|at| u64::try_from(at.as_millisecond()).ok());
         ms.map(|ms| Self { ms })
             .ok_or_else(|| format!("`{text}` is too far in the past or the future"))
@@ -655,7 +656,7 @@ trading_days = [2026-12-21]
         use rand::{RngExt, SeedableRng, rngs::StdRng};
 
         let mut dice = StdRng::seed_from_u64(67);
-        let now: jiff::Zoned = "2026-12-21T10:00[Asia/Shanghai]".parse().unwrap();
+        let now: jiff::ZonedDateTime = "2026-12-21T10:00[Asia/Shanghai]".parse().unwrap();
         for _ in 0..300 {
             let ms = dice.random_range(0..1_u64 << 34) >> dice.random_range(0..34);
             for print in [format_duration, format_estimate] {
@@ -682,7 +683,7 @@ trading_days = [2026-12-21]
 
     #[test]
     fn a_time_of_day_is_its_next_occurrence() {
-        let now: jiff::Zoned = "2026-12-24T15:00+08:00[+08:00]".parse().unwrap();
+        let now: jiff::ZonedDateTime = "2026-12-24T15:00+08:00[+08:00]".parse().unwrap();
         for (typed, meant) in [
             ("22:00", "2026-12-24T22:00"),
             ("2:30", "2026-12-25T02:30"),

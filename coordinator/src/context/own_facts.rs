@@ -24,7 +24,7 @@ impl CoordinatorContext {
             config_file: config_file.as_ref().unwrap_or(&config.file).display().to_string(),
             has_peers: self.store.members().len() > 1,
             boot_id: grayfin_proto::boot::boot_id().ok(),
-            utc_offset_ms: i64::from(jiff::Zoned::now().offset().seconds()) * 1_000,
+            utc_offset_ms: i64::from(jiff::ZonedDateTime::now().offset().seconds()) * 1_000,
             free_bytes: own_space.into_iter().collect(),
             free_floor_bytes: config.policy.free_floor_bytes,
             join_address: config.join_address().map(str::to_owned),

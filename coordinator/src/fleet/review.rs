@@ -326,7 +326,7 @@ fn long_closures(name: &str, calendar: &Calendar) -> Vec<String> {
         years.iter().filter(|it| !years.contains(&(*it + 1))).map(|it| Date::new(*it, 12, 31));
     days.extend(period_starts.chain(period_ends).flatten());
 
-    let this_year = jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).year();
+    let this_year = jiff::Timestamp::now().to_zoned_datetime(jiff::tz::TimeZone::UTC).year();
     let since_year = days.last().map_or(this_year, |last| last.year().min(this_year)) - 1;
     let gaps = days.iter().zip(days.iter().skip(1)).filter(|(from, to)| {
         let is_covered = years.is_empty() || (from.year()..to.year()).all(|it| years.contains(&it));

@@ -225,7 +225,9 @@ fn smtp_error(error: smtp::Error) -> DeliveryError {
         Some(535) => format!("it refused the login (535): {LOGIN_HINT}"),
         Some(code) => format!("it refused with {code}"),
         // The SMTP library discards a reply that is not UTF-8, including its status code.
-        None if reply.contains("valid UTF-8") => {
+        None if std::error::Error::source(&error)
+            .is_some_and(|it| it.is::<std::str::Utf8Error>()) =>
+        {
             format!("its answer is not in UTF-8, which is mostly a refused login: {LOGIN_HINT}")
         }
         None => match tls_hint(&reply) {
@@ -323,7 +325,10 @@ mod tests {
         let certificate = params.self_signed(&key).unwrap();
         std::fs::write(dir.path().join("ca"), certificate.pem()).unwrap();
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-        let config = ServerConfig::builder().with_no_client_auth();
+        let config = ServerConfig::builder_with_provider(
+            grayfin_proto::certificate_files::crypto_provider().into(),
+        );
+        let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
         let config = config.with_single_cert(vec![certificate.der().clone()], key).unwrap();
         let acceptor = TlsAcceptor::from(std::sync::Arc::new(config));
         let in_gbk = &b"535 \xc7\xeb\xca\xb9\xd3\xc3\r\n"[..];
@@ -361,7 +366,10 @@ mod tests {
         std::fs::write(dir.path().join("password"), "s3cret\n").unwrap();
         grayfin_proto::certificate_files::install_provider();
         let key = PrivateKeyDer::try_from(ours.signing_key.serialize_der()).unwrap();
-        let config = ServerConfig::builder().with_no_client_auth();
+        let config = ServerConfig::builder_with_provider(
+            grayfin_proto::certificate_files::crypto_provider().into(),
+        );
+        let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
         let config = config.with_single_cert(vec![ours.cert.der().clone()], key).unwrap();
         let acceptor = TlsAcceptor::from(std::sync::Arc::new(config));
         for (security, ca) in

@@ -239,7 +239,7 @@ pub(super) fn status_hint(status: StatusCode) -> &'static str {
 async fn tls_config(ca: Option<&Path>) -> Result<ClientConfig, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(load_root_certificates(ca).await?);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(grayfin_proto::certificate_files::crypto_provider());
     let config = ClientConfig::builder_with_provider(provider);
     let config = config.with_safe_default_protocol_versions().map_err(|e| e.to_string())?;
     let mut config = config.with_root_certificates(roots).with_no_client_auth();
@@ -287,7 +287,7 @@ mod tests {
         certificates::issue(ca, &Identity::Coordinator(1), &ca.join("server")).unwrap();
         let certificate = CertificateDer::from_pem_file(ca.join("server.pem")).unwrap();
         let key = PrivateKeyDer::from_pem_file(ca.join("server.key")).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(grayfin_proto::certificate_files::crypto_provider());
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()

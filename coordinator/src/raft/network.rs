@@ -207,6 +207,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
+#[expect(clippy::result_large_err, reason = "openraft defines the error")]
 impl Route {
     async fn append(
         self,

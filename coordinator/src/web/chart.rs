@@ -8,8 +8,8 @@ use grayfin_types::{
     fleet::WindowStatus,
     status_view::{HostGroup, HostSummary},
 };
-use jiff::{Timestamp, ToSpan, Zoned, tz::TimeZone};
-use maud::{Markup, html};
+use jiff::{Timestamp, ToSpan, ZonedDateTime, tz::TimeZone};
+use maud::{Html, html};
 
 use crate::{
     event_text::format_timestamp,
@@ -61,7 +61,7 @@ impl Axis {
         format!("{:.2}%", self.percent(ms))
     }
 
-    fn bar(self, class: &str, span: Span, y: usize, height: usize) -> Markup {
+    fn bar(self, class: &str, span: Span, y: usize, height: usize) -> Html {
         let left = self.percent(span.from_ms).min(100.0 - WIDTH_MIN);
         let width = (self.percent(span.until_ms.unwrap_or(self.until_ms)) - left).max(WIDTH_MIN);
         html! { rect class=(class) x=(format!("{left:.2}%")) width=(format!("{width:.2}%")) y=(y) height=(height) {} }
@@ -92,8 +92,8 @@ impl Axis {
     }
 }
 
-fn zoned(ms: u64, zone: &TimeZone) -> Option<Zoned> {
-    Some(Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok()?.to_zoned(zone.clone()))
+fn zoned(ms: u64, zone: &TimeZone) -> Option<ZonedDateTime> {
+    Some(Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok()?.to_zoned_datetime(zone.clone()))
 }
 
 /// `Asia/Shanghai, UTC+08:00`.
@@ -109,7 +109,7 @@ pub(super) fn rollout_chart(
     timeline: &Timeline,
     (started_ms, end_ms): (u64, u64),
     zone: &TimeZone,
-) -> Markup {
+) -> Html {
     // A rollout may wait for its window for days, so the axis begins with the first host.
     let halts = || timeline.halts.iter().map(|it| it.span);
     let first_ms =
@@ -152,7 +152,7 @@ pub(super) fn rollout_chart(
     }
 }
 
-fn legend(timeline: &Timeline) -> Markup {
+fn legend(timeline: &Timeline) -> Html {
     let swatch = |class: &str, name: &str| {
         html! { span.item { svg height="12" aria-hidden="true" { rect class=(class) width="100%" height="12" {} } (translate(name)) } " " }
     };
@@ -172,7 +172,7 @@ fn legend(timeline: &Timeline) -> Markup {
 const WEEKDAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
 
 /// A vertical line with a label for each tick. A dense chart repeats the labels at the bottom.
-fn time_grid(axis: Axis, zone: &TimeZone, bottom: usize, is_dense: bool) -> Markup {
+fn time_grid(axis: Axis, zone: &TimeZone, bottom: usize, is_dense: bool) -> Html {
     let label_ys = if is_dense { vec![12, bottom + 13] } else { vec![12] };
     html! {
         @for (number, (ms, label)) in axis.ticks(zone).into_iter().enumerate() {
@@ -188,12 +188,7 @@ fn time_grid(axis: Axis, zone: &TimeZone, bottom: usize, is_dense: bool) -> Mark
 }
 
 /// A horizontal line for each host, with bars for its lock and its outages.
-fn host_lanes(
-    axis: Axis,
-    hosts: &[HostSummary],
-    timeline: &Timeline,
-    lane_height: usize,
-) -> Markup {
+fn host_lanes(axis: Axis, hosts: &[HostSummary], timeline: &Timeline, lane_height: usize) -> Html {
     let bar_height = lane_height / 2;
     html! {
         @for (number, host) in hosts.iter().enumerate() {
@@ -210,7 +205,7 @@ fn host_lanes(
 }
 
 /// How long a host was down, or a dash.
-fn downtime_figure(host: &HostSummary, timeline: &Timeline, end_ms: u64) -> Markup {
+fn downtime_figure(host: &HostSummary, timeline: &Timeline, end_ms: u64) -> Html {
     if let Some(lane) = timeline.lanes.get(&host.host)
         && let Some(ms) = lane.downtime_ms(end_ms)
     {
@@ -221,12 +216,12 @@ fn downtime_figure(host: &HostSummary, timeline: &Timeline, end_ms: u64) -> Mark
 }
 
 /// The windows of today and the next six days. Nothing for a cluster that is always open.
-pub(super) fn week_chart(window: &WindowStatus, now_ms: u64, zone: &TimeZone) -> Markup {
+pub(super) fn week_chart(window: &WindowStatus, now_ms: u64, zone: &TimeZone) -> Html {
     let midnight = |day: i64| {
         let start = zoned(now_ms, zone)?.checked_add(day.days()).ok()?.start_of_day().ok()?;
         Some((u64::try_from(start.timestamp().as_millisecond()).ok()?, start))
     };
-    let days: Vec<(u64, Zoned)> = (0..=7).filter_map(midnight).collect();
+    let days: Vec<(u64, ZonedDateTime)> = (0..=7).filter_map(midnight).collect();
     let is_always_open = window.open && window.next.is_empty();
     if is_always_open {
         return html! {};
@@ -300,7 +295,8 @@ mod tests {
             let row = serde_json::json!({ "host": host, "group": "done", "step": "", "started_ms": from_ms, "ended_ms": from_ms + 170_000 });
             hosts.push(serde_json::from_value(row).unwrap());
         }
-        let chart = rollout_chart(&hosts, &timeline, (0, NOW_MS + 300 * MINUTE_MS), &shanghai()).0;
+        let chart = rollout_chart(&hosts, &timeline, (0, NOW_MS + 300 * MINUTE_MS), &shanghai())
+            .into_string();
         assert_eq!(chart.matches(r#"<rect class="downtime works" x="#).count(), 100);
         assert_eq!(chart.matches("≤ 41 s").count(), 100);
         assert_eq!(chart.matches(">22:00<").count(), 2, "the axis is above and below");
@@ -310,14 +306,15 @@ mod tests {
     fn a_week_has_its_days_and_a_cluster_without_windows_has_no_week() {
         let next = vec![windows::Span { from_ms: NOW_MS, until_ms: NOW_MS + DAY_MS }];
         let window = WindowStatus { open: true, text: String::new(), next };
-        let week = week_chart(&window, NOW_MS, &shanghai()).0;
+        let week = week_chart(&window, NOW_MS, &shanghai()).into_string();
         assert!(
             week.contains(">Tue 29<") && week.contains(">Mon 4<") && !week.contains(">Tue 5<"),
             "{week}"
         );
         assert!(week.contains(r#"class="window" x="11.91%" width="14.29%""#), "{week}");
         assert_eq!(
-            week_chart(&WindowStatus { next: Vec::new(), ..window }, NOW_MS, &shanghai()).0,
+            week_chart(&WindowStatus { next: Vec::new(), ..window }, NOW_MS, &shanghai())
+                .into_string(),
             ""
         );
         assert_eq!(describe_zone(&shanghai(), NOW_MS), "UTC+08:00");

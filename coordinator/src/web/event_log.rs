@@ -8,7 +8,7 @@ use grayfin_types::{
     rollout::RolloutState,
     step::Step,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     event_text::describe_event,
@@ -103,11 +103,7 @@ fn notable_events<'a>(events: &[&'a Event]) -> Vec<&'a Event> {
 
 /// Renders events in collapsible groups, each followed by its notable events. `is_whole` says that
 /// `events` begins with the rollout's first event.
-pub(super) fn folded_events(
-    page_ctx: &PageContext<'_>,
-    events: &[&Event],
-    is_whole: bool,
-) -> Markup {
+pub(super) fn folded_events(page_ctx: &PageContext<'_>, events: &[&Event], is_whole: bool) -> Html {
     let rows = |events: &[&Event]| html! { @for it in events { (event_row(page_ctx, it)) } };
     html! {
         @for (subject, events) in split(events, Subject::Preparation, subject_of) {
@@ -142,8 +138,8 @@ fn fold(
     level: &str,
     title: &str,
     events: &[&Event],
-    content: &Markup,
-) -> Markup {
+    content: &Html,
+) -> Html {
     let Some(first) = events.first() else { return html! {} };
     html! {
         details.fold id={ (level) "-" (first.seq) } {
@@ -153,7 +149,7 @@ fn fold(
     }
 }
 
-pub(super) fn event_row(page_ctx: &PageContext<'_>, event: &Event) -> Markup {
+pub(super) fn event_row(page_ctx: &PageContext<'_>, event: &Event) -> Html {
     let name = html! { (page_ctx.format_time(event.at_ms, "%m-%d %H:%M:%S")) };
     // An operator's name stays as it is.
     let is_system = event.by == "coordinator" || matches!(event.body, EventBody::Reported { .. });

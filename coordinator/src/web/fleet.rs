@@ -11,7 +11,7 @@ use grayfin_types::{
     },
     reason::Responsible,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     event_text::{cluster_label, display_rank, wave_label},
@@ -60,11 +60,11 @@ pub(super) fn fleet_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     Page { find: Some(query.find.clone()), ..page }
 }
 
-fn remedy_note(remedy: Option<Markup>) -> Markup {
+fn remedy_note(remedy: Option<Html>) -> Html {
     html! { @if let Some(remedy) = remedy { p.note.wait { (remedy) } } }
 }
 
-fn fleet_rollout_section(page_ctx: &PageContext<'_>, status: &FleetRolloutStatus) -> Markup {
+fn fleet_rollout_section(page_ctx: &PageContext<'_>, status: &FleetRolloutStatus) -> Html {
     let (tone, label) = match status.state {
         FleetRolloutState::Halted => (Tone::Bad, "halted"),
         FleetRolloutState::Paused => (Tone::Wait, "paused"),
@@ -90,14 +90,14 @@ fn fleet_rollout_section(page_ctx: &PageContext<'_>, status: &FleetRolloutStatus
         p.lead { (badge(tone, label)) " " (LocalizedText(&status.text)) }
         (remedy_note(render_remedy(status.responsible, &status.remedy)))
         @if let Some(health) = status.health.as_ref().filter(|it| it.is_notable()) { (super::page::render_health(health)) }
-        @for ways_out in &status.ways_out { (super::page::render_ways_out(ways_out, &Markup::default())) }
+        @for ways_out in &status.ways_out { (super::page::render_ways_out(ways_out, &Html::default())) }
         p.faint { (translate(&format!("Started by {} on {}{end}.", status.by, page_ctx.format_date(status.started_ms)))) }
         @for wave in &status.waves { (wave_row(wave)) }
     }
 }
 
 /// Renders a wave with a bar that shows how many of its clusters are done.
-fn wave_row(wave: &WaveStatus) -> Markup {
+fn wave_row(wave: &WaveStatus) -> Html {
     let is_done =
         |it: &&ClusterStatus| matches!(it.state, ClusterState::Succeeded | ClusterState::Soaking);
     let done = wave.clusters.iter().filter(is_done).count();
@@ -126,7 +126,7 @@ fn cluster_row(
     page_ctx: &PageContext<'_>,
     line: &ClusterInfo,
     member: Option<&(&str, &ClusterStatus)>,
-) -> Markup {
+) -> Html {
     let middle = html! {
         @if let Some((wave, it)) = member {
             div {

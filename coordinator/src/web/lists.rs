@@ -20,7 +20,7 @@ use grayfin_types::{
     status_view::{HostGroup, StatusView},
     text::{format_duration, pluralize},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     event_text::rollout_title,
@@ -134,7 +134,7 @@ pub(super) fn format_labels(line: &ClusterInfo) -> String {
     line.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" ")
 }
 
-pub(super) fn cluster_link(cluster: &ClusterId) -> Markup {
+pub(super) fn cluster_link(cluster: &ClusterId) -> Html {
     html! { a href={ "/cluster/" (cluster) } { b { (cluster) } } }
 }
 
@@ -163,7 +163,7 @@ struct OverviewRow<'a> {
 }
 
 impl OverviewRow<'_> {
-    fn to_markup(&self) -> Markup {
+    fn to_markup(&self) -> Html {
         let Self { line, nodes, rollout, tone, label } = self;
         let middle = html! {
             @if let Some((status, situation)) = rollout {
@@ -226,7 +226,7 @@ pub(super) fn overview_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
 }
 
 /// Unacknowledged data losses, shown at the top of each list.
-fn loss_alerts(page_ctx: &PageContext<'_>, rollouts: &[ClusterSummary]) -> Markup {
+fn loss_alerts(page_ctx: &PageContext<'_>, rollouts: &[ClusterSummary]) -> Html {
     let losses =
         rollouts.iter().filter_map(|(status, _)| Some((status, status.unacknowledged_loss()?)));
     html! {
@@ -240,7 +240,7 @@ fn loss_alerts(page_ctx: &PageContext<'_>, rollouts: &[ClusterSummary]) -> Marku
     }
 }
 
-pub(super) fn host_progress_bar(view: &StatusView) -> Markup {
+pub(super) fn host_progress_bar(view: &StatusView) -> Html {
     let is_over = |group| matches!(group, HostGroup::Done | HostGroup::Skipped);
     let finished = view.hosts.iter().filter(|host| is_over(host.group)).count();
     html! { progress value=(finished) max=(view.hosts.len()) aria-label=(translate("hosts that are done")) {} }
@@ -269,7 +269,7 @@ pub(super) fn cluster_page(page_ctx: &PageContext<'_>, name: &str, query: &Query
         @if let Some(why) = &nodes.mixed_versions {
             .note.wait { p { (LocalizedText(&why.evidence)) " (" (why.code) ")" } p { (LocalizedText(&why.remedy)) } }
         }
-        @if let Some(ways_out) = &ways_out { (super::page::render_ways_out(ways_out, &Markup::default())) }
+        @if let Some(ways_out) = &ways_out { (super::page::render_ways_out(ways_out, &Html::default())) }
         @if let Some(line) = &line { p.faint { (LocalizedText(&format!("Maintenance window: {}. ", line.window.text))) (format_labels(line)) } }
     };
 
@@ -313,7 +313,7 @@ fn host_row(
     cluster: &ClusterId,
     line: &HostInfo,
     majority_version: Option<&DdbVersion>,
-) -> Markup {
+) -> Html {
     let facts = page_ctx.view.facts(&line.host, cluster);
     let middle = html! {
         @for node in facts.iter().flat_map(|facts| &facts.value.nodes) {
@@ -337,7 +337,7 @@ fn host_row(
 }
 
 /// Renders a node's state, version, address and role. An unusual version is highlighted.
-fn node_line(node: &NodeFacts, majority_version: Option<&DdbVersion>) -> Markup {
+fn node_line(node: &NodeFacts, majority_version: Option<&DdbVersion>) -> Html {
     let (tone, word) = match lists::is_running(node) {
         Some(true) => (Tone::Good, "up"),
         Some(false) => (Tone::Bad, "down"),
@@ -370,7 +370,7 @@ pub(super) fn rollouts_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     }
 }
 
-fn rollout_row(page_ctx: &PageContext<'_>, (status, view): &ClusterSummary) -> Markup {
+fn rollout_row(page_ctx: &PageContext<'_>, (status, view): &ClusterSummary) -> Html {
     let middle = html! {
         a href={ "/rollout/" (status.id) } { (translate(&rollout_title(status))) } ": " (LocalizedText(&view.now))
         .faint {

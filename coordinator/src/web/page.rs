@@ -12,7 +12,7 @@ use grayfin_types::{
     ways_out::{WayOut, WaysOut, repair_command},
 };
 use jiff::tz::TimeZone;
-use maud::{DOCTYPE, Markup, PreEscaped, Render, html};
+use maud::{DOCTYPE, Html, Output, ToHtml, html, html_lazy};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -59,11 +59,7 @@ impl PageContext<'_> {
     }
 
     /// Builds a page from parts, each of which is resent when it changes.
-    pub(super) fn build_page<const N: usize>(
-        &self,
-        title: &str,
-        parts: [(&str, Markup); N],
-    ) -> Page {
+    pub(super) fn build_page<const N: usize>(&self, title: &str, parts: [(&str, Html); N]) -> Page {
         let timestamp =
             format!("as of {}", self.format_time(self.wall_ms, "%Y-%m-%d %H:%M:%S %:z"));
         let head = html! { h1 { (title) } p.faint { (LocalizedText(&timestamp)) } };
@@ -98,14 +94,14 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    fn body(&self) -> Markup {
+    fn body(&self) -> Html {
         html! {
             main {
                 @for (id, part) in &self.parts {
                     @if let Some(find) = self.find.as_ref().filter(|_| id == "list") {
                         form.find { input type="search" name="find" value=(find) placeholder=(translate("Name or label")) aria-label=(translate("Name or label")); button { (translate("Find")) } }
                     }
-                    section id=(id) { (PreEscaped(part)) }
+                    section id=(id) { (Html::from_already_escaped(part.clone())) }
                 }
             }
         }
@@ -137,13 +133,13 @@ impl Page {
     pub(crate) fn to_standalone_html(&self) -> String {
         let head = html! {
             meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'; img-src data:";
-            style { (PreEscaped(STYLE)) }
+            style { (Html::from_already_escaped_const(STYLE)) }
         };
         self.language.with_language(|| html_document(&self.title, &head, &self.body()))
     }
 }
 
-fn html_document(title: &str, head: &Markup, body: &Markup) -> String {
+fn html_document(title: &str, head: &Html, body: &Html) -> String {
     let document = html! {
         (DOCTYPE)
         html lang=(Language::current_language().code()) {
@@ -161,7 +157,7 @@ fn html_document(title: &str, head: &Markup, body: &Markup) -> String {
 }
 
 /// A page for somebody who is not logged in.
-pub(super) fn anonymous_page(title: &str, text: &Markup) -> String {
+pub(super) fn anonymous_page(title: &str, text: &Html) -> String {
     let title = &translate(title);
     let body = html! { nav { p { b { "Grayfin" } } } main { section { h2 { (title) } (text) } } };
     html_document(title, &html! { link rel="stylesheet" href="/style.css"; }, &body)
@@ -200,13 +196,13 @@ pub(super) fn error_page(last: Option<Page>, why: &str) -> Page {
 /// A text to render in the reader's language. Backticks mark names and commands.
 pub(super) struct LocalizedText<'a>(pub(super) &'a str);
 
-impl Render for LocalizedText<'_> {
-    fn render(&self) -> Markup {
-        html! {
+impl ToHtml for LocalizedText<'_> {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(html_lazy! {
             @for (at, part) in translate(self.0).split('`').enumerate() {
                 @if at % 2 == 1 { code { (part) } } @else { (part) }
             }
-        }
+        });
     }
 }
 
@@ -220,9 +216,9 @@ pub(super) enum Tone {
     Plain,
 }
 
-impl Render for Tone {
-    fn render_to(&self, out: &mut String) {
-        out.push_str(match self {
+impl ToHtml for Tone {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(match self {
             Self::Bad => "bad",
             Self::Wait => "wait",
             Self::Works => "works",
@@ -232,7 +228,7 @@ impl Render for Tone {
     }
 }
 
-pub(super) fn badge(tone: Tone, word: &str) -> Markup {
+pub(super) fn badge(tone: Tone, word: &str) -> Html {
     html! { span class={ "badge " (tone) } { (translate(word)) } }
 }
 
@@ -270,7 +266,7 @@ pub(super) const fn health_tone(health: &ClusterHealth) -> Tone {
     }
 }
 
-pub(super) fn render_health(health: &ClusterHealth) -> Markup {
+pub(super) fn render_health(health: &ClusterHealth) -> Html {
     html! {
         div class={ "note " (health_tone(health)) } {
             p { b { (health.cluster) } " " (LocalizedText(&health.text)) }
@@ -280,14 +276,14 @@ pub(super) fn render_health(health: &ClusterHealth) -> Markup {
 }
 
 /// What somebody has to do, and who.
-pub(super) fn render_remedy(who: Option<Responsible>, remedy: &str) -> Option<Markup> {
+pub(super) fn render_remedy(who: Option<Responsible>, remedy: &str) -> Option<Html> {
     let who = who.filter(|who| *who != Responsible::Automatic && !remedy.is_empty())?;
     Some(html! { b { (translate(&format!("{}: ", who.describe()))) } (LocalizedText(remedy)) })
 }
 
 /// Renders the repair command and the menu of its goals. A collapsed section holds the manual
 /// steps and the caller's markup `others`.
-pub(super) fn render_ways_out(ways_out: &WaysOut, others: &Markup) -> Markup {
+pub(super) fn render_ways_out(ways_out: &WaysOut, others: &Html) -> Html {
     html! {
         p.command { code { (repair_command(&ways_out.cluster)) } }
         @if !ways_out.progress.is_empty() { p { (LocalizedText(&ways_out.progress)) } }
@@ -312,17 +308,17 @@ pub(super) fn render_ways_out(ways_out: &WaysOut, others: &Markup) -> Markup {
 }
 
 /// A row of a list. On a phone the middle cell goes below the other two.
-pub(super) fn row(name: impl Render, middle: impl Render, end: impl Render) -> Markup {
+pub(super) fn row(name: impl ToHtml, middle: impl ToHtml, end: impl ToHtml) -> Html {
     html! { .row { div { (name) } div { (middle) } div { (end) } } }
 }
 
 /// A number with its label. Zero is shown without colour.
-pub(super) fn tile(tone: Tone, number: usize, label: &str) -> Markup {
+pub(super) fn tile(tone: Tone, number: usize, label: &str) -> Html {
     html! { div class=(if number == 0 { Tone::Plain } else { tone }) { b { (format_count(number as u64)) } (translate(label)) } }
 }
 
 /// A bar on a track that stands for `whole`.
-pub(super) fn gauge(tone: Tone, value: u64, whole: u64) -> Markup {
+pub(super) fn gauge(tone: Tone, value: u64, whole: u64) -> Html {
     let percent = (value.min(whole) as f64 * 100.0 / whole.max(1) as f64).max(0.4);
     html! {
         svg class=(tone) height="10" aria-hidden="true" {
@@ -355,8 +351,8 @@ impl Query {
         &self,
         items: &[T],
         none: &str,
-        render_item: impl Fn(&T) -> Markup,
-    ) -> Markup {
+        render_item: impl Fn(&T) -> Html,
+    ) -> Html {
         let last = items.len().saturating_sub(1) / LINES_MAX;
         let page = self.page.min(last);
         let link = |page| {
@@ -389,7 +385,9 @@ mod tests {
         let all: Vec<usize> = (0..120).collect();
         let find = "a&\"b".to_owned();
         let on = |page| {
-            Query { find: find.clone(), page }.render_list(&all, "", |n| html! { i { (n) } }).0
+            Query { find: find.clone(), page }
+                .render_list(&all, "", |n| html! { i { (n) } })
+                .into_string()
         };
         assert_eq!([0, 1, 2, 9].map(|page| on(page).matches("<i>").count()), [50, 50, 20, 20]);
         assert!(

@@ -17,7 +17,7 @@ use grayfin_types::{
     },
     text::{format_bytes, format_count, format_duration, format_estimate, pluralize},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     event_text::rollout_title,
@@ -110,7 +110,7 @@ fn render_rollout(page_ctx: &PageContext<'_>, id: &str, is_report: bool) -> Opti
     Some(Page { summary, ..page_ctx.build_page(&translate(&rollout_title(&status)), parts) })
 }
 
-fn events_section(page_ctx: &PageContext<'_>, events: &[Event], is_report: bool) -> Markup {
+fn events_section(page_ctx: &PageContext<'_>, events: &[Event], is_report: bool) -> Html {
     // The canary reports every few seconds, and has a section of its own.
     let is_shown = |it: &&Event| is_report || !matches!(it.body, EventBody::Canary { .. });
     let mut visible_events: Vec<&Event> = events.iter().filter(is_shown).collect();
@@ -128,7 +128,7 @@ fn headline(
     rollout: &Rollout,
     status: &RolloutStatus,
     situation: &StatusView,
-) -> Markup {
+) -> Html {
     let (tone, label) = health_label(status, situation);
     // The impact is shown only for a stalled rollout. A working one stops nodes on purpose.
     let is_stalled =
@@ -191,7 +191,7 @@ fn timing_summary(status: &RolloutStatus, situation: &StatusView) -> String {
     )
 }
 
-fn progress_bar(amount: Option<&Progress>) -> Markup {
+fn progress_bar(amount: Option<&Progress>) -> Html {
     html! { @if let Some(amount) = amount.filter(|it| it.total > 0) { progress value=(amount.done) max=(amount.total) {} } }
 }
 
@@ -199,7 +199,7 @@ fn waits_section(
     page_ctx: &PageContext<'_>,
     status: &RolloutStatus,
     situation: &StatusView,
-) -> Markup {
+) -> Html {
     let unsent = page_ctx.ctx.unsent.describe(&status.id, page_ctx.for_operator);
     let has_problem = situation.waits.iter().any(|wait| wait.responsible != Responsible::Automatic)
         || !unsent.is_empty();
@@ -219,7 +219,7 @@ fn waits_section(
     }
 }
 
-fn actions_section(status: &RolloutStatus, situation: &StatusView) -> Markup {
+fn actions_section(status: &RolloutStatus, situation: &StatusView) -> Html {
     let ways_out = status.ways_out.as_ref();
     let has_actions = !situation.actions.is_empty()
         && !matches!(situation.rollout_health, RolloutHealth::Working | RolloutHealth::Waiting);
@@ -240,7 +240,7 @@ fn hosts_section(
     status: &RolloutStatus,
     situation: &StatusView,
     timeline: Option<&Timeline>,
-) -> Markup {
+) -> Html {
     let end_ms = status.ended_ms.unwrap_or(page_ctx.wall_ms);
     let (notable, others): (Vec<&HostSummary>, Vec<&HostSummary>) = situation
         .hosts
@@ -260,7 +260,7 @@ fn hosts_section(
     }
 }
 
-fn host_row(host: &HostSummary, status: &RolloutStatus, end_ms: u64) -> Markup {
+fn host_row(host: &HostSummary, status: &RolloutStatus, end_ms: u64) -> Html {
     let tone = match host.group {
         HostGroup::Failed => Tone::Bad,
         HostGroup::InProgress => Tone::Works,
@@ -283,7 +283,7 @@ fn host_row(host: &HostSummary, status: &RolloutStatus, end_ms: u64) -> Markup {
     )
 }
 
-fn comparison_section(situation: &StatusView) -> Markup {
+fn comparison_section(situation: &StatusView) -> Html {
     html! {
         @if let Some(comparison) = &situation.comparison {
             h2 { (translate("Restarted nodes, before and now")) }
@@ -307,7 +307,7 @@ fn comparison_section(situation: &StatusView) -> Markup {
 }
 
 /// The canary's rows, and the longest gap of each engine.
-fn canary_section(status: &RolloutStatus, situation: &StatusView) -> Markup {
+fn canary_section(status: &RolloutStatus, situation: &StatusView) -> Html {
     let canary = &status.canary;
     let scale_ms = canary.longest_gap_ms.max(1_000);
     let gap_gauge = |tone, ms| gauge(tone, ms, scale_ms);
@@ -359,7 +359,7 @@ fn checks_section(
     rollout: &Rollout,
     events: &[Event],
     is_report: bool,
-) -> Markup {
+) -> Html {
     let current =
         explain(page_ctx.state, page_ctx.view, &rollout.id, page_ctx.now_ms).map(|it| it.gates);
     let current = current
@@ -406,7 +406,7 @@ fn checks_section(
     }
 }
 
-fn check_row(check: &Check) -> Markup {
+fn check_row(check: &Check) -> Html {
     let (tone, label) = match check.result {
         CheckResult::Block => (Tone::Bad, "blocks"),
         CheckResult::Wait => (Tone::Wait, "waits"),
@@ -423,7 +423,7 @@ fn check_row(check: &Check) -> Markup {
     row(&check.name, details, badge(tone, label))
 }
 
-fn plan_section(page_ctx: &PageContext<'_>, rollout: &Rollout, is_report: bool) -> Markup {
+fn plan_section(page_ctx: &PageContext<'_>, rollout: &Rollout, is_report: bool) -> Html {
     let plan = &rollout.plan;
     html! {
         h2 { (translate("For the record")) }

@@ -11,12 +11,12 @@ use axum::{
         header::{self, CONTENT_TYPE, COOKIE, SET_COOKIE},
     },
     middleware::map_response,
-    response::{Html, IntoResponse, Redirect, Response},
+    response::{self, IntoResponse, Redirect, Response},
     routing::{get, post},
 };
 use grayfin_language::Language;
 use grayfin_proto::{clock::system_ms, server::ConcurrencyLimits, v1::PageWish};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::sync::mpsc;
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 
@@ -170,8 +170,8 @@ fn requested_language(uri: &Uri) -> Option<Language> {
     uri.query()?.split('&').find_map(|it| it.strip_prefix("lang=")?.parse().ok())
 }
 
-fn anonymous_response(status: StatusCode, title: &str, body: &Markup) -> Response {
-    (status, Html(page::anonymous_page(title, body))).into_response()
+fn anonymous_response(status: StatusCode, title: &str, body: &Html) -> Response {
+    (status, response::Html(page::anonymous_page(title, body))).into_response()
 }
 
 fn login_required(title: &str) -> Response {
@@ -249,7 +249,8 @@ async fn show_page(
     let status = if rendering.page.is_missing { StatusCode::NOT_FOUND } else { StatusCode::OK };
     let language_cookie =
         requested_language(&uri).map(|it| site.set_cookie(LANGUAGE, it.code(), LANGUAGE_MS));
-    (status, language_cookie, Html(rendering.page.to_live_html(&principal.name))).into_response()
+    (status, language_cookie, response::Html(rendering.page.to_live_html(&principal.name)))
+        .into_response()
 }
 
 /// Streams the changed parts of a page to the browser, as server-sent events.

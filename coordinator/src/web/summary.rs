@@ -21,7 +21,7 @@ use grayfin_types::{
     status_view::StatusView,
     text::{format_bytes, format_count, format_duration, pluralize},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use crate::web::{
@@ -267,7 +267,7 @@ fn summarize_halt(Halt { span, reason }: &Halt) -> HaltSummary {
 }
 
 /// Renders when, for how long and why the rollout halted.
-fn halt_note(page_ctx: &PageContext<'_>, halt: &HaltSummary) -> Markup {
+fn halt_note(page_ctx: &PageContext<'_>, halt: &HaltSummary) -> Html {
     let [day, time] = ["%m-%d", "%H:%M:%S"].map(|form| page_ctx.format_time(halt.at_ms, form));
     let title = match halt.ended_ms {
         Some(ms) => {
@@ -358,7 +358,7 @@ impl Summary {
         status: &RolloutStatus,
         situation: &StatusView,
         is_report: bool,
-    ) -> Markup {
+    ) -> Html {
         let (tone, word) = health_label(status, situation);
         let date = |ms| page_ctx.format_time(ms, "%Y-%m-%d %H:%M:%S %:z");
         let none = || translate("none");
@@ -393,7 +393,7 @@ impl Summary {
     }
 
     /// Renders a note for each problem and each consent, the most serious first.
-    fn render_bad_news(&self, page_ctx: &PageContext<'_>) -> Markup {
+    fn render_bad_news(&self, page_ctx: &PageContext<'_>) -> Html {
         let hosts_where = |predicate: fn(&HostSummary) -> bool| {
             let names: Vec<&str> =
                 self.hosts.iter().filter(|it| predicate(it)).map(|it| it.host.as_str()).collect();
@@ -426,7 +426,7 @@ impl Summary {
         }
     }
 
-    fn render_settings(&self) -> Markup {
+    fn render_settings(&self) -> Html {
         let mut nodes: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for setting in &self.changed_settings {
             nodes.entry(setting.describe()).or_default().push(setting.node.as_str());
@@ -434,7 +434,7 @@ impl Summary {
         html! { @for (change, nodes) in &nodes { div { (nodes.join(", ")) ": " (LocalizedText(change)) } } }
     }
 
-    fn render_versions(&self) -> Markup {
+    fn render_versions(&self) -> Html {
         let from: Vec<String> = self.from.iter().map(ToString::to_string).collect();
         html! {
             @if self.kind.replaces_software() { (from.join(", ")) " → " b { (self.to) } }
@@ -443,7 +443,7 @@ impl Summary {
         }
     }
 
-    fn render_host_versions(&self) -> Markup {
+    fn render_host_versions(&self) -> Html {
         let mut hosts: BTreeMap<Option<&DdbVersion>, Vec<&str>> = BTreeMap::new();
         for host in &self.hosts {
             hosts.entry(host.version.as_ref()).or_default().push(host.host.as_str());
@@ -459,7 +459,7 @@ impl Summary {
         }
     }
 
-    fn render_downtimes(&self) -> Markup {
+    fn render_downtimes(&self) -> Html {
         let mut stopped: Vec<(&HostSummary, u64)> =
             self.hosts.iter().filter_map(|it| Some((it, it.downtime_ms?))).collect();
         let count = stopped.len();
@@ -476,7 +476,7 @@ impl Summary {
         }
     }
 
-    fn render_backups(&self) -> Markup {
+    fn render_backups(&self) -> Html {
         let backups: Vec<(&HostId, &Backup)> =
             self.hosts.iter().filter_map(|it| Some((&it.host, it.backup.as_ref()?))).collect();
         let bytes = backups.iter().map(|(_, it)| it.bytes).fold(0, u64::saturating_add);
@@ -500,7 +500,7 @@ pub(super) fn format_downtime(ms: u64, is_upper_bound: bool, is_down: bool) -> S
 }
 
 /// A report is a file without a server, so it names the command that writes the other one.
-fn render_links(ids: &[RolloutId], is_report: bool) -> Markup {
+fn render_links(ids: &[RolloutId], is_report: bool) -> Html {
     html! {
         @for id in ids {
             div {
@@ -511,10 +511,10 @@ fn render_links(ids: &[RolloutId], is_report: bool) -> Markup {
     }
 }
 
-fn fact(name: &str, value: impl maud::Render) -> Markup {
+fn fact(name: &str, value: impl maud::ToHtml) -> Html {
     html! { dt { (translate(name)) } dd { (value) } }
 }
 
-fn label(text: &str) -> Markup {
+fn label(text: &str) -> Html {
     html! { b { (translate(&format!("{text}: "))) } }
 }

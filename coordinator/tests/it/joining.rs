@@ -322,8 +322,13 @@ fn without_a_certificate_joining_is_all_that_can_be_reached() {
         // Through the other one nobody comes without a certificate, whatever he would call.
         let mut roots = rustls::RootCertStore::empty();
         roots.add(files.issuer().unwrap()).unwrap();
-        let mut config =
-            rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let mut config = rustls::ClientConfig::builder_with_provider(
+            grayfin_proto::certificate_files::crypto_provider().into(),
+        )
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
         config.alpn_protocols = vec![b"h2".to_vec()];
         let name = grayfin_proto::COORDINATOR_NAME.try_into().unwrap();
         let stream = TcpStream::connect(site.address()).await.unwrap();

@@ -71,7 +71,7 @@ impl Binaries {
         }
         let binaries = Self { folder: profile_dir()? };
         // The lab of a tarball has its programs beside it.
-        if std::env::var_os(NO_BUILD).is_none() && binaries.folder.join("deps").is_dir() {
+        if std::env::var_os(NO_BUILD).is_none() && binaries.folder.join("build").is_dir() {
             build(&binaries.folder, targets)?;
         }
         *found = Some(binaries.clone());
@@ -99,14 +99,13 @@ impl Binaries {
     }
 }
 
-/// The profile's directory: that of this binary, or its parent for a test in `deps`.
+/// The profile's directory: that of this binary, or the one above `build/PACKAGE/HASH/out` for a test.
 pub(crate) fn profile_dir() -> anyhow::Result<PathBuf> {
     let program = std::env::current_exe().context("find this program")?;
     let folder = program.parent().context("this program has no directory")?;
-    let folder = match folder.file_name().and_then(|name| name.to_str()) {
-        Some("deps" | "examples") => folder.parent().context("no profile directory")?,
-        _ => folder,
-    };
+    let build_dir =
+        folder.ancestors().nth(3).filter(|it| it.ends_with("build") && folder.ends_with("out"));
+    let folder = build_dir.and_then(Path::parent).unwrap_or(folder);
     Ok(folder.to_path_buf())
 }
 
@@ -175,6 +174,6 @@ mod tests {
         assert_eq!(of("/t/debug"), "build --workspace --profile=test --target-dir /t");
         assert_eq!(of("/t/release"), "build --workspace --release --target-dir /t");
         assert_eq!(of("/t/fast"), "build --workspace --profile fast --target-dir /t");
-        assert!(!profile_dir().unwrap().ends_with("deps"));
+        assert!(profile_dir().unwrap().join("build").is_dir());
     }
 }

@@ -7,7 +7,7 @@ use grayfin_types::{
     windows::{Day, TimeOfDay},
 };
 use jiff::{
-    Span, SpanRelativeTo, Timestamp, Zoned,
+    Span, SpanRelativeTo, Timestamp, ZonedDateTime,
     civil::{Date, DateTime, Time},
 };
 
@@ -206,8 +206,8 @@ pub enum Moment {
 }
 
 /// Parses an ISO date and time. Without a zone or an offset, the zone of `now` applies.
-fn parse_with_default_zone(text: &str, now: &Zoned) -> Option<Timestamp> {
-    if let Ok(zoned) = text.parse::<Zoned>() {
+fn parse_with_default_zone(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
+    if let Ok(zoned) = text.parse::<ZonedDateTime>() {
         return Some(zoned.timestamp());
     }
     if let Ok(timestamp) = text.parse::<Timestamp>() {
@@ -217,13 +217,13 @@ fn parse_with_default_zone(text: &str, now: &Zoned) -> Option<Timestamp> {
     if text.contains('[') {
         return None;
     }
-    let local = text.parse::<DateTime>().ok()?.to_zoned(now.time_zone().clone()).ok()?;
+    let local = text.parse::<DateTime>().ok()?.to_zoned_datetime(now.time_zone().clone()).ok()?;
     Some(local.timestamp())
 }
 
 /// Reads `now`, a date, or a date with a time and perhaps an offset or a zone. Without those, the
 /// zone is that of `now`.
-pub fn parse_moment(text: &str, now: &Zoned) -> Result<Moment, String> {
+pub fn parse_moment(text: &str, now: &ZonedDateTime) -> Result<Moment, String> {
     let refuse = |why: &str| format!("`{}` is not a time: {why}", truncate_foreign(text));
     let clean = normalize(text);
     if ["now", "现在"].contains(&clean.to_lowercase().as_str()) {
@@ -277,7 +277,7 @@ fn split_printed_date(text: &str, today: Date) -> Option<(Date, &str)> {
 mod tests {
     use super::*;
 
-    fn now() -> Zoned {
+    fn now() -> ZonedDateTime {
         "2026-12-21T10:00[Asia/Shanghai]".parse().unwrap()
     }
 

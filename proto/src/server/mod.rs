@@ -62,7 +62,7 @@ impl TlsFiles {
 
     /// Like `server`, with the given connection limits.
     fn server_with_limits(&self, connections: Connections) -> Result<TlsServer, Error> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crate::certificate_files::crypto_provider());
         let connections = Arc::new(connections);
         let verifier = connections.client_verifier(self.root_store()?, &provider)?;
         self.server_with_verifier(connections, verifier)
@@ -73,7 +73,7 @@ impl TlsFiles {
         connections: Arc<Connections>,
         verifier: Arc<dyn ClientCertVerifier>,
     ) -> Result<TlsServer, Error> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crate::certificate_files::crypto_provider());
         let resolver = Arc::new(Reloadable {
             files: self.clone(),
             current: ArcSwap::from_pointee(self.certified_key()?),

@@ -69,7 +69,7 @@ impl ScheduledJob {
     pub fn format_time(&self, at_ms: u64) -> String {
         let offset =
             Offset::from_seconds(i32::from(self.utc_offset_minutes) * 60).unwrap_or(Offset::UTC);
-        let time = timestamp(at_ms).unwrap_or_default().to_zoned(offset.to_time_zone());
+        let time = timestamp(at_ms).unwrap_or_default().to_zoned_datetime(offset.to_time_zone());
         time.strftime("%Y-%m-%dT%H:%M%:z").to_string()
     }
 }

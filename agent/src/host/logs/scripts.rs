@@ -202,7 +202,8 @@ impl ScriptPeriods {
     /// is `postStart.dos`. Such a value has no time zone, like the log's times.
     pub fn script_at(&self, timestamp_ms: i64) -> Option<usize> {
         let local_time = TimeZone::UTC.to_datetime(Timestamp::from_millisecond(timestamp_ms).ok()?);
-        let time_ms = local_time.to_zoned(TimeZone::system()).ok()?.timestamp().as_millisecond();
+        let time_ms =
+            local_time.to_zoned_datetime(TimeZone::system()).ok()?.timestamp().as_millisecond();
         self.completed.iter().position(|it| it.as_ref().is_some_and(|it| it.contains(&time_ms)))
     }
 }

@@ -161,7 +161,7 @@ fn stamp(ms: i64) -> String {
 
 fn stamp_as(form: &str, ms: i64) -> String {
     let at = jiff::Timestamp::from_millisecond(ms).unwrap();
-    at.to_zoned(TimeZone::system()).strftime(form).to_string()
+    at.to_zoned_datetime(TimeZone::system()).strftime(form).to_string()
 }
 
 struct Log {
@@ -350,7 +350,7 @@ fn a_process_has_only_the_files_open_that_it_has_not_closed() {
 fn times_of_old_and_new_servers_are_read() {
     let local = |text: &str| {
         let moment: DateTime = text.parse().unwrap();
-        Some(moment.to_zoned(TimeZone::system()).unwrap().timestamp().as_millisecond())
+        Some(moment.to_zoned_datetime(TimeZone::system()).unwrap().timestamp().as_millisecond())
     };
     for (line, time) in [
         ("2023-11-02 21:14:07.310221 <INFO> :Controller", local("2023-11-02T21:14:07.310")),

@@ -138,7 +138,7 @@ fn days_are_taken_from_the_last_december_to_the_end_of_the_next_year() {
 #[tokio::test]
 async fn a_data_node_tells_the_calendar_and_nothing_that_it_refuses_is_a_problem() {
     let cluster = Cluster::start(PASSWORD).await;
-    let today = jiff::Zoned::now().date();
+    let today = jiff::ZonedDateTime::now().date();
     let since_1970 = i64::from((today - date(1970, 1, 1)).get_days());
     let act = |act: FakeBehaviour| {
         cluster.data.iter().for_each(|node| node.set_behaviour("getMarketCalendar", act.clone()));

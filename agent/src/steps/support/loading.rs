@@ -152,7 +152,7 @@ async fn create_preview(
 struct Launch {
     owner: Owner,
     /// `LD_LIBRARY_PATH`.
-    library_path: Vec<PathBuf>,
+    search_path: Vec<PathBuf>,
     /// `LD_PRELOAD`.
     preloads: Vec<PathBuf>,
 }
@@ -174,7 +174,7 @@ impl Launch {
         };
         Some(Self {
             owner: Owner { uid: status.ruid, gid: status.rgid, groups: status.groups },
-            library_path: dirs.map(|dir| work_dir.join(dir)).collect(),
+            search_path: dirs.map(|dir| work_dir.join(dir)).collect(),
             preloads: preloads.map(resolve).collect(),
         })
     }
@@ -209,7 +209,7 @@ fn group_by_launch(
 struct Trace {
     /// `None` if the executable needs no loader, or names one that is missing.
     interpreter: Option<String>,
-    library_path: Vec<PathBuf>,
+    search_path: Vec<PathBuf>,
     libraries: Vec<PathBuf>,
     errors: Vec<LoadError>,
 }
@@ -258,9 +258,9 @@ impl Loader<'_> {
             return Err(Interruption::NotChecked(why));
         }
 
-        let mut library_path = self.translate(&self.launch.library_path).await?;
+        let mut search_path = self.translate(&self.launch.search_path).await?;
         let preloads = self.translate(&self.launch.preloads).await?;
-        let trace = self.trace(&interpreter, library_path.clone(), &preloads, None).await?;
+        let trace = self.trace(&interpreter, search_path.clone(), &preloads, None).await?;
 
         // `ld.so.conf` or an absolute run path may lead to the installation itself.
         let outdated = self.find_outdated(&trace).await?;
@@ -268,8 +268,8 @@ impl Loader<'_> {
             return Ok(trace);
         }
         let dirs = outdated.iter().filter_map(|file| file.parent());
-        library_path.splice(..0, dirs.map(|dir| self.preview.path(dir)));
-        let mut trace = self.trace(&interpreter, library_path, &preloads, None).await?;
+        search_path.splice(..0, dirs.map(|dir| self.preview.path(dir)));
+        let mut trace = self.trace(&interpreter, search_path, &preloads, None).await?;
 
         let mut retired = self.find_outdated(&trace).await?;
         retired.retain(|file| self.preview.changes.retired.contains(file));
@@ -300,7 +300,7 @@ impl Loader<'_> {
         loaded.retain(|it| it != Path::new(interpreter));
         let trace_behind = async |loaded: &[PathBuf], library: &Path| {
             let preloads = [loaded, &[self.preview.path(library)]].concat();
-            self.trace(interpreter, server.library_path.clone(), &preloads, Some(library)).await
+            self.trace(interpreter, server.search_path.clone(), &preloads, Some(library)).await
         };
 
         let mut first_refusal = None;
@@ -335,7 +335,7 @@ impl Loader<'_> {
     async fn trace(
         &self,
         interpreter: &str,
-        library_path: Vec<PathBuf>,
+        search_path: Vec<PathBuf>,
         preloads: &[PathBuf],
         plugin: Option<&Path>,
     ) -> Result<Trace, Interruption> {
@@ -348,7 +348,7 @@ impl Loader<'_> {
         environment.set("LD_TRACE_LOADED_OBJECTS", "1".into());
         // Reports the undefined symbols that are bound at once. One that is bound lazily may never be used.
         environment.set("LD_WARN", "1".into());
-        environment.set("LD_LIBRARY_PATH", join(&library_path, b":"));
+        environment.set("LD_LIBRARY_PATH", join(&search_path, b":"));
         environment.set("LD_PRELOAD", join(preloads, b": "));
         let outcome = self.run(interpreter, &[], environment).await?;
 
@@ -376,7 +376,7 @@ impl Loader<'_> {
             )
         });
         errors.extend(truncated.await?);
-        Ok(Trace { interpreter: Some(interpreter.to_owned()), library_path, libraries, errors })
+        Ok(Trace { interpreter: Some(interpreter.to_owned()), search_path, libraries, errors })
     }
 
     async fn run(

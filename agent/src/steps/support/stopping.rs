@@ -375,7 +375,7 @@ pub(in crate::steps) async fn wait_for_signalled(
             scope == UndoWait::All || ctx.captured(&process_key(&TIMED_OUT, &identity))?.is_none();
         if should_wait {
             ctx.report_node(&node.spec.alias, "watched: it was told to end");
-            targets.push(StopTarget { node: node.spec.alias.clone(), identity });
+            targets.push(StopTarget { node: node.spec.alias, identity });
         }
     }
     if targets.is_empty() {

@@ -256,7 +256,7 @@ async fn a_hung_notification_delays_no_other() {
 /// An SMTP server that refuses `gone@` for good, and `full@` the first time. Returns each mail with
 /// its recipients.
 async fn serve_mail(listener: TcpListener, mails: Arc<Mutex<Vec<(String, String)>>>) {
-    for connection in 0.. {
+    for connection in 0..=u64::MAX {
         let mut stream = BufReader::new(listener.accept().await.unwrap().0);
         let (mut answer, mut recipients) = ("220 ready", String::new());
         while stream.write_all(format!("{answer}\r\n").as_bytes()).await.is_ok() {

@@ -75,11 +75,11 @@ waves = [
 fn is_open(number: usize, at_ms: u64) -> bool {
     let (zone, hour) = window_of(number);
     let at = Timestamp::from_millisecond(i64::try_from(at_ms).unwrap()).unwrap();
-    let there = at.to_zoned(TimeZone::get(zone).unwrap());
+    let there = at.to_zoned_datetime(TimeZone::get(zone).unwrap());
     // Windows of today and of yesterday; six hours are six hours, whatever the clocks do meanwhile.
     [0, 1].into_iter().any(|back| {
         let day = there.date().checked_sub(back.days()).unwrap();
-        let begins = day.at(hour, 0, 0, 0).to_zoned(there.time_zone().clone()).unwrap();
+        let begins = day.at(hour, 0, 0, 0).to_zoned_datetime(there.time_zone().clone()).unwrap();
         let passed = at.as_millisecond() - begins.timestamp().as_millisecond();
         (0..i64::try_from(6 * HOUR).unwrap()).contains(&passed)
     })

@@ -71,7 +71,7 @@ pub(super) async fn fill_tables(lab: &Lab) -> anyhow::Result<()> {
 
 /// Each cluster gets a daily job. It is due in half a day, so that no rollout waits for it.
 pub(super) async fn schedule_jobs(lab: &Lab) -> anyhow::Result<()> {
-    let hour = (jiff::Zoned::now().hour() + 12) % 24;
+    let hour = (jiff::ZonedDateTime::now().hour() + 12) % 24;
     let script = format!(
         r#"scheduleJob("endOfDay", "end of day", version, {hour:02}:00m, 2023.01.01, 2099.01.01, 'D')"#
     );

@@ -178,7 +178,7 @@ impl<'lab> Client<'lab> {
     /// Begins one run of the script.
     async fn begin(&mut self, arguments: &[&str]) -> anyhow::Result<()> {
         let sites = sites(self.lab);
-        let arguments = [arguments, &["--sites", &sites]].concat();
+        let arguments = [&["--sites", &sites], arguments].concat();
         let line = format!("{}\n", serde_json::to_string(&arguments)?);
         self.orders.write_all(line.as_bytes()).await.context("order something of the client")?;
         Ok(self.orders.flush().await?)
@@ -206,7 +206,7 @@ impl<'lab> Client<'lab> {
     /// Makes the document's database, with partitions from yesterday to the day after tomorrow: the
     /// client writes its local time, and a test may run over midnight.
     pub(crate) async fn create_for_today(&mut self) -> anyhow::Result<()> {
-        let today = jiff::Zoned::now().date();
+        let today = jiff::ZonedDateTime::now().date();
         let day = |offset: i64| -> anyhow::Result<String> {
             let day = today.checked_add(jiff::ToSpan::days(offset))?;
             Ok(day.strftime("%Y.%m.%d").to_string())
@@ -224,6 +224,20 @@ impl<'lab> Client<'lab> {
     pub(crate) async fn write_every(&mut self, pause: &str) -> anyhow::Result<()> {
         let stop = self.stop().display().to_string();
         self.begin(&["write", "--pause", pause, "--stop", &stop]).await
+    }
+
+    /// Begins to write through a host whose node refuses rows, and waits for a refusal. Refused rows
+    /// are sent again, where the document's script would end.
+    pub(crate) async fn write_until_refused(&mut self, host: u8) -> anyhow::Result<()> {
+        let mut nodes = data_nodes(self.lab);
+        nodes.sort_by_key(|node| node.host != host);
+        let addresses: Vec<String> = nodes.iter().map(|node| node.site.address()).collect();
+        let (sites, stop) = (addresses.join(","), self.stop().display().to_string());
+        self.begin(&["write", "--retry", "--pause", "0.1", "--stop", &stop, "--sites", &sites])
+            .await?;
+        let line = self.line().await?.context("it wrote nothing")?;
+        ensure!(line.ends_with(&format!("refused by {}", addresses[0])), "{line}");
+        Ok(())
     }
 
     fn stop(&self) -> PathBuf {

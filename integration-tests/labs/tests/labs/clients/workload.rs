@@ -83,7 +83,7 @@ async fn a_failing_subscription_holds_the_next_host_back_and_an_idle_one_does_no
 }
 
 async fn schedule(lab: &Lab, host: u8, name: &str, in_seconds: i64) -> anyhow::Result<()> {
-    let time = jiff::Zoned::now()
+    let time = jiff::ZonedDateTime::now()
         .checked_add(jiff::SignedDuration::from_secs(in_seconds))?
         .strftime("%H:%Mm")
         .to_string();

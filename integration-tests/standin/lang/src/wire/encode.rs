@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use super::Error;
 use crate::value::{
-    Cell, Decimal, Dictionary, Function, Matrix, Storage, Table, Type, Value, Vector, format,
+    Cell, Dictionary, Function, Matrix, Storage, Table, Type, Value, Vector, format,
 };
 
 /// Form bytes of the protocol.
@@ -313,7 +313,7 @@ impl Encoder {
 /// Returns the scale that a scalar or vector of decimals is sent with: that of its first value.
 fn scale_of(cells: &[Cell]) -> i32 {
     let scale = |cell: &Cell| {
-        if let Cell::Decimal(number) = cell { Some(Decimal::clone(number).scale) } else { None }
+        if let Cell::Decimal(number) = cell { Some(number.scale) } else { None }
     };
     cells.iter().find_map(scale).unwrap_or(0)
 }

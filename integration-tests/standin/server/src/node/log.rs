@@ -84,7 +84,7 @@ impl Log {
             return;
         }
         let text = text.replace('\n', " ");
-        let line = line(&jiff::Zoned::now(), self.names_threads, level.as_str(), &text);
+        let line = line(&jiff::ZonedDateTime::now(), self.names_threads, level.as_str(), &text);
         // A full disk must not take the node down, nor an output that nobody reads.
         if self.to_output {
             drop(io::stdout().write_all(line.as_bytes()));
@@ -99,7 +99,7 @@ impl Log {
     }
 }
 
-fn line(now: &jiff::Zoned, names_threads: bool, level: &str, text: &str) -> String {
+fn line(now: &jiff::ZonedDateTime, names_threads: bool, level: &str, text: &str) -> String {
     if names_threads {
         let thread = rustix::thread::gettid().as_raw_nonzero();
         format!("{},{thread:x} <{level}> :{text}\n", now.strftime("%Y-%m-%d %H:%M:%S%.9f"))
@@ -110,13 +110,13 @@ fn line(now: &jiff::Zoned, names_threads: bool, level: &str, text: &str) -> Stri
 
 /// The local time in milliseconds since 1970, as the server's `now()` counts it.
 pub(crate) fn local_ms() -> i64 {
-    let now = jiff::Zoned::now();
+    let now = jiff::ZonedDateTime::now();
     now.timestamp().as_millisecond() + i64::from(now.offset().seconds()) * 1_000
 }
 
 /// Today as `yyyy.mm.dd`.
 pub(crate) fn today() -> String {
-    jiff::Zoned::now().strftime("%Y.%m.%d").to_string()
+    jiff::ZonedDateTime::now().strftime("%Y.%m.%d").to_string()
 }
 
 #[cfg(test)]
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn lines_begin_as_the_servers_do() {
-        let now: jiff::Zoned = "2023-11-02T21:14:07.310221[UTC]".parse().unwrap();
+        let now: jiff::ZonedDateTime = "2023-11-02T21:14:07.310221[UTC]".parse().unwrap();
         let old = line(&now, false, "INFO", "Controller ctlA is starting.");
         assert_eq!(old, "2023-11-02 21:14:07.310221 <INFO> :Controller ctlA is starting.\n");
         let new = line(&now, true, "ERROR", "x");
