@@ -59,7 +59,14 @@ def write(session, options):
         now = datetime.datetime.now()
         name = random.sample(NAMES, 1)
         data = pd.DataFrame({"time": now, "name": name, "id": row})
-        appender.append(data)
+        try:
+            appender.append(data)
+        except RuntimeError:
+            if not options.retry:
+                raise
+            print(f"refused by {session.host}:{session.port}", flush=True)
+            time.sleep(options.pause)
+            continue
         print(f"row {row} {session.host}:{session.port}", flush=True)
         row += 1
         time.sleep(options.pause)
@@ -79,6 +86,7 @@ def main():
     parser.add_argument("--rows", type=int, default=10_000_000)
     parser.add_argument("--pause", type=float, default=1.0, help="seconds between two rows")
     parser.add_argument("--stop", default="", help="write no more once this file exists")
+    parser.add_argument("--retry", action="store_true", help="send a refused row again")
     options = parser.parse_args()
     session = connect(options.sites)
     {"create": create, "write": write, "read": read}[options.verb](session, options)

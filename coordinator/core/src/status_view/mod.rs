@@ -269,6 +269,9 @@ fn headline(status: &RolloutStatus) -> String {
             format!("done, {} restarted", pluralize(finished, "host"))
         }
         RolloutState::Succeeded => format!("done, every node runs {target}"),
+        RolloutState::Incomplete if status.kind().is_isolation() => {
+            "no node was isolated".to_owned()
+        }
         RolloutState::Incomplete if is_repair => "done, but a failed host was left out".to_owned(),
         RolloutState::Incomplete if is_restart => {
             format!("done, {} restarted; others were left out", pluralize(finished, "host"))

@@ -1,7 +1,7 @@
 //! A release refuses writes on the first host, and no fix exists yet. By the printed commands alone the
 //! node is taken out, stays down, and comes back with the fix.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use anyhow::{Context, ensure};
 use grayfin_types::Code;
@@ -25,8 +25,8 @@ use crate::{
 const BAD: &str = "3.00.5";
 const FIX: &str = "3.00.5.1";
 
-/// Longer than the controllers and the service manager take to restart a node.
-const RESTART_WAIT: Duration = Duration::from_secs(20);
+/// Rounds of the service manager, 0.5 s each: more than it and the controllers take to restart a node.
+const RESTART_ROUNDS: usize = 30;
 
 /// Upgrades until the first host has failed, and returns that host.
 async fn fail_first_host(lab: &Lab) -> anyhow::Result<u8> {
@@ -52,8 +52,13 @@ fn down_nodes(lab: &Lab) -> BTreeSet<String> {
         .collect()
 }
 
-/// Takes the way that the menu names first, and checks that just these nodes go down and stay down.
-async fn isolate(lab: &Lab, host: u8, roles: &[Role]) -> anyhow::Result<()> {
+/// Takes the way that the menu names first, and checks that just these nodes are down after `settle`.
+async fn isolate(
+    lab: &Lab,
+    host: u8,
+    roles: &[Role],
+    settle: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
     run(lab, &["explain", "--lang", "zh"], 0).await?;
     let screen = run(lab, &["explain"], 0).await?;
     let (above, _) = screen.split_once("1. continue").context("no menu")?;
@@ -61,7 +66,7 @@ async fn isolate(lab: &Lab, host: u8, roles: &[Role]) -> anyhow::Result<()> {
 
     let mut running = lab.node_processes();
     choose(lab, "isolate", &["down until a repair"]).await?;
-    tokio::time::sleep(RESTART_WAIT).await;
+    settle.await?;
 
     let isolated = roles.iter().map(|role| lab.alias(host, *role));
     let isolated = isolated.collect::<anyhow::Result<BTreeSet<String>>>()?;
@@ -97,11 +102,13 @@ async fn the_official_client_writes_through_another_node_and_a_fix_finishes_the_
         let mut client = Client::start(lab, &python)?;
         client.create_for_today().await?;
         let host = fail_first_host(lab).await?;
-        isolate(lab, host, &[Role::DataNode]).await?;
+        client.write_until_refused(host).await?;
+        let writes_again = async {
+            ensure!(client.rows(20).await?.host != host);
+            Ok(())
+        };
+        isolate(lab, host, &[Role::DataNode], writes_again).await?;
 
-        // The first refused row would have ended the vendor's script, so it begins here.
-        client.write_every("0.1").await?;
-        ensure!(client.rows(20).await?.host != host);
         finish_with_fix(lab).await?;
         client.rows(5).await?;
         let rows = client.finish().await?;
@@ -123,7 +130,8 @@ async fn neither_the_controllers_nor_systemd_start_an_isolated_node() {
             append(&unit_file(host.number)?, "KillMode=process\n")?;
         }
         let host = fail_first_host(lab).await?;
-        isolate(lab, host, &[Role::DataNode, Role::DdbAgent]).await?;
+        let rounds = units::rounds(lab, host, RESTART_ROUNDS);
+        isolate(lab, host, &[Role::DataNode, Role::DdbAgent], rounds).await?;
 
         finish_with_fix(lab).await?;
         let unit = std::fs::read_to_string(unit_file(host)?)?;

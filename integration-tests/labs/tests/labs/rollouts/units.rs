@@ -151,12 +151,12 @@ async fn begin(lab: &Lab, host: u8, how: &str) -> anyhow::Result<()> {
 }
 
 /// Waits until the service manager of a host has looked at its units so many times more.
-async fn rounds(lab: &Lab, host: u8) -> anyhow::Result<()> {
+pub(crate) async fn rounds(lab: &Lab, host: u8, rounds: usize) -> anyhow::Result<()> {
     let file = home(lab, host)?.join("rounds");
     let count = || fs::read_to_string(&file).unwrap_or_default().lines().count();
     let before = count();
     wait::until_true("the service manager to look at its units", NOTICE_LIMIT, || async {
-        count() >= before + ROUNDS
+        count() >= before + rounds
     })
     .await
 }
@@ -214,7 +214,7 @@ async fn a_service_manager_starts_nothing_while_a_host_is_worked_on_not_even_aft
         let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
 
         lab.wait_agent_stopped(hosts[0]).await?;
-        rounds(lab, hosts[0]).await?;
+        rounds(lab, hosts[0], ROUNDS).await?;
         ensure_down(lab, hosts[0])?;
         lab.resume_agent(hosts[0]).await?;
 
@@ -224,12 +224,12 @@ async fn a_service_manager_starts_nothing_while_a_host_is_worked_on_not_even_aft
         lab.kill(&Target::Host(hosts[1])).await?;
         lab.switch_on(&name).await?;
         begin(lab, hosts[1], "boot").await?;
-        rounds(lab, hosts[1]).await?;
+        rounds(lab, hosts[1], ROUNDS).await?;
         ensure_down(lab, hosts[1])?;
         lab.restart_agent(hosts[1]).await?;
 
         lab.wait_agent_stopped(hosts[2]).await?;
-        rounds(lab, hosts[2]).await?;
+        rounds(lab, hosts[2], ROUNDS).await?;
         ensure_down(lab, hosts[2])?;
         lab.resume_agent(hosts[2]).await?;
         lab.ensure_eventual_success(&id, TO, observer).await?;
