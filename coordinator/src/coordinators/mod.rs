@@ -394,7 +394,6 @@ async fn transfer_leadership(
     if let Some(id) = diverged_members(&ctx.store.state(), &voters, &probes).first() {
         return Err(StoreRefusal::Group(auth::describe_divergence(*id)));
     }
-    // The others elect a leader while this one stays silent, though it still votes.
     let quorum = voters.len() / 2 + 1;
     let has_successor = voters.len() >= 2 && reachable >= 2;
     if !has_successor || reachable < quorum {
@@ -406,7 +405,7 @@ async fn transfer_leadership(
 
     request.id = local_id;
     record_change(ctx, request, GroupAction::TransferLead, operator).await?;
-    ctx.store.change_membership(MembershipChange::StepAside).await
+    ctx.store.change_membership(MembershipChange::TransferLeader).await
 }
 
 /// Whether another coordinator has already transferred the leadership for this request. A transfer

@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    io::Cursor,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -15,8 +14,8 @@ use grayfin_proto::{
 };
 use grayfin_types::{Code, Incarnation};
 use openraft::{
-    Snapshot, SnapshotMeta, Vote,
-    raft::{AppendEntriesRequest, VoteRequest},
+    raft::{AppendEntriesRequest, StreamAppendResult, TransferLeaderRequest, VoteRequest},
+    rt::WatchReceiver,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::watch, task::JoinSet};
@@ -27,7 +26,10 @@ use crate::{
     context::free_bytes,
     coordinators::{probe_members, query_removal, revoked_certificates},
     legacy::coordinators::is_restored_group,
-    raft::{Member, NodeInfo, Raft, ReplicatedStore, Store, TypeConfig, is_restored, network},
+    raft::{
+        Member, NodeInfo, Raft, ReplicatedStore, Snapshot, SnapshotMeta, Store, TypeConfig, Vote,
+        is_restored, network,
+    },
 };
 
 /// The largest snapshot accepted; it is held in memory while it is installed.
@@ -174,7 +176,7 @@ impl GroupService {
             )));
         }
 
-        let metrics = self.raft.metrics().borrow().clone();
+        let metrics = self.raft.metrics().borrow_watched().clone();
         let node = metrics.membership_config.membership().get_node(&caller).cloned();
         match node {
             Some(NodeInfo { instance, .. }) if instance != message.from_instance => {
@@ -218,7 +220,7 @@ impl GroupService {
 }
 
 /// The sender named in a message's vote must be the caller.
-fn check_sender(caller: u64, vote: &Vote<u64>) -> Result<(), Status> {
+fn check_sender(caller: u64, vote: &Vote) -> Result<(), Status> {
     let sender = vote.leader_id().node_id;
     if sender == caller {
         return Ok(());
@@ -226,6 +228,10 @@ fn check_sender(caller: u64, vote: &Vote<u64>) -> Result<(), Status> {
     Err(Status::permission_denied(format!(
         "GF0708: coordinator {caller} sent a message in the name of coordinator {sender}"
     )))
+}
+
+fn engine_stopped(error: impl fmt::Display) -> Status {
+    Status::unavailable(error.to_string())
 }
 
 async fn read_snapshot_header(stream: &mut Streaming<Sealed>) -> Result<Sealed, Status> {
@@ -253,7 +259,8 @@ impl Group for GroupService {
         let rpc: AppendEntriesRequest<TypeConfig> = network::decode_message(&message)?;
         check_sender(caller, &rpc.vote)?;
         self.check_incarnation(caller, &message).await?;
-        let outcome = self.raft.append_entries(rpc).await;
+        let outcome: StreamAppendResult<TypeConfig> =
+            self.raft.append_entries(rpc).await.map_err(engine_stopped)?.map_err(Into::into);
         network::encode_message(&outcome, &self.instance, &message.from_instance).map(Response::new)
     }
 
@@ -261,7 +268,7 @@ impl Group for GroupService {
         let caller = self.check_caller(&request)?;
         let message = request.into_inner();
         self.check_instances(caller, &message)?;
-        let rpc: VoteRequest<u64> = network::decode_message(&message)?;
+        let rpc: VoteRequest<TypeConfig> = network::decode_message(&message)?;
         check_sender(caller, &rpc.vote)?;
         self.check_incarnation(caller, &message).await?;
         if rpc.last_log_id < self.store.missing_entry() {
@@ -269,7 +276,22 @@ impl Group for GroupService {
                 "coordinator {caller} lacks log entries that this one has acknowledged"
             )));
         }
-        let outcome = self.raft.vote(rpc).await;
+        let outcome = self.raft.vote(rpc).await.map_err(engine_stopped)?;
+        network::encode_message(&outcome, &self.instance, &message.from_instance).map(Response::new)
+    }
+
+    async fn transfer_leader(&self, request: Request<Sealed>) -> Result<Response<Sealed>, Status> {
+        let caller = self.check_caller(&request)?;
+        let message = request.into_inner();
+        self.check_instances(caller, &message)?;
+        let rpc: TransferLeaderRequest<TypeConfig> = network::decode_message(&message)?;
+        check_sender(caller, rpc.from_leader())?;
+        self.check_incarnation(caller, &message).await?;
+        // The engine would campaign although its elections are disabled.
+        if *rpc.to_node_id() == self.store.id() && !self.store.may_lead() {
+            return Err(Status::failed_precondition("this coordinator's state is incomplete"));
+        }
+        let outcome = self.raft.handle_transfer_leader(rpc).await.map_err(engine_stopped)?;
         network::encode_message(&outcome, &self.instance, &message.from_instance).map(Response::new)
     }
 
@@ -281,15 +303,14 @@ impl Group for GroupService {
         let mut stream = request.into_inner();
         let header = read_snapshot_header(&mut stream).await?;
         self.check_instances(caller, &header)?;
-        let (vote, meta): (Vote<u64>, SnapshotMeta<u64, NodeInfo>) =
-            network::decode_message(&header)?;
+        let (vote, meta): (Vote, SnapshotMeta) = network::decode_message(&header)?;
         check_sender(caller, &vote)?;
         self.check_incarnation(caller, &header).await?;
 
         let _receiving = self.store.suspend_elections();
-        let snapshot =
-            Snapshot { meta, snapshot: Box::new(Cursor::new(read_snapshot_body(stream).await?)) };
-        let outcome = self.raft.install_full_snapshot(vote, snapshot).await;
+        let snapshot = Snapshot { meta, snapshot: read_snapshot_body(stream).await? };
+        let outcome =
+            self.raft.install_full_snapshot(vote, snapshot).await.map_err(engine_stopped)?;
         // The install may have outlasted the election timeout, so reset the timer. A failure shows
         // in the next call.
         drop(self.raft.append_entries(network::heartbeat(vote)).await);

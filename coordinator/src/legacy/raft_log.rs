@@ -1,7 +1,7 @@
 //! Finds the damage that older builds left behind, when the log is opened.
 
 use grayfin_coordinator_core::Cmd;
-use openraft::{EntryPayload, LogState, Vote};
+use openraft::{EntryPayload, LogState};
 
 use super::{COMMITTED, LogStore, PURGED};
 use crate::raft::{Error, StateMachine, is_restored};
@@ -28,24 +28,6 @@ pub(super) fn detect_divergence(log: &LogStore, machine: &StateMachine) -> Resul
     // restore.
     let first = commands.find(|cmd| matches!(cmd, Cmd::Bootstrap { .. } | Cmd::Lease { .. }));
     if matches!(first, Some(Cmd::Lease { .. })) { machine.mark_diverged() } else { Ok(()) }
-}
-
-/// Keeps a diverged coordinator from resuming the leadership that it had when it exited: openraft
-/// would do so without an election.
-///
-/// Needed up to format 10.
-pub(crate) fn resign_if_diverged(
-    log: &LogStore,
-    machine: &StateMachine,
-    id: u64,
-) -> Result<(), Error> {
-    let diverged = machine.health().borrow().diverged;
-    match log.vote()? {
-        Some(vote) if diverged && vote.committed && vote.leader_id.node_id == id => {
-            log.store_vote(&Vote { committed: false, ..vote })
-        }
-        Some(_) | None => Ok(()),
-    }
 }
 
 impl LogStore {

@@ -6,14 +6,14 @@
 
 use std::sync::Arc;
 
-use openraft::{EntryPayload, SnapshotMeta};
+use openraft::EntryPayload;
 use rusqlite::Connection;
 
 use super::{
     ACKNOWLEDGED, DIVERGED, LiveState, SNAPSHOT_DATA, SNAPSHOT_META, StateMachine, apply_batch,
     decode_snapshot, encode_snapshot, snapshot_meta,
 };
-use crate::raft::{Error, LogId, LogStore, NodeInfo, database::Durability, is_restored};
+use crate::raft::{Error, LogId, LogStore, SnapshotMeta, database::Durability, is_restored};
 
 impl StateMachine {
     /// Saves a copy of the whole store before its state is overwritten.
@@ -56,7 +56,7 @@ impl StateMachine {
     pub(crate) fn repair(
         &self,
         log: &LogStore,
-        meta: &SnapshotMeta<u64, NodeInfo>,
+        meta: &SnapshotMeta,
         data: &[u8],
     ) -> Result<(), Error> {
         let (mut state, events) = decode_snapshot(data)

@@ -1,7 +1,7 @@
 //! The store on the Raft engine.
 
 mod proposer;
-mod step_down;
+mod transfer;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,8 +15,9 @@ use grayfin_coordinator_core::{Response, StampedCmd, State, apply::Violation};
 use grayfin_proto::client::{ConnectError, error_chain};
 use grayfin_types::{Code, RolloutId, Seq, Term, events::Event};
 use openraft::{
-    ChangeMembers, Config, Membership, RaftMetrics, ServerState, SnapshotMeta, SnapshotPolicy,
-    error::{CheckIsLeaderError, RaftError},
+    ChangeMembers, Config, Membership, RaftMetrics, ReadPolicy, ServerState, SnapshotPolicy,
+    errors::{LinearizableReadError, RaftError},
+    rt::WatchReceiver,
 };
 use tokio::{
     sync::{Mutex, watch},
@@ -24,9 +25,10 @@ use tokio::{
 };
 
 pub(crate) use self::proposer::Proposer;
-use self::proposer::{WriteResponse, not_leader_refusal, write_refusal};
+use self::proposer::{WriteResponse, not_leader_refusal, write_refusal, write_when_ready};
 use crate::raft::{
-    Error, Leadership, LogId, Member, MembershipChange, NodeInfo, Raft, Store, StoreRefusal,
+    Error, Leadership, LogId, Member, MembershipChange, NodeInfo, Raft, SnapshotMeta, Store,
+    StoreRefusal, TypeConfig,
     database::SqliteFile,
     log::LogStore,
     network::Network,
@@ -49,9 +51,6 @@ const CONFIRM_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// How long a group of one may take to elect itself at the start; it needs 3 to 95 ms.
 const SELF_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How long an election may take beyond its timers, when this coordinator steps down.
-const STEP_DOWN_MARGIN: Duration = Duration::from_secs(1);
 
 /// The timeout for the state machine to apply a committed entry.
 const APPLY_MAX: Duration = Duration::from_secs(5);
@@ -84,7 +83,7 @@ pub struct ReplicatedStore {
     network: Network,
     proposer: Proposer,
     leadership: watch::Receiver<Leadership>,
-    step_down: step_down::StepDown,
+    transfer: transfer::LeaderTransfer,
     /// How many snapshots are being received.
     incoming_snapshots: watch::Sender<usize>,
     /// A learner has caught up when it lags by at most this.
@@ -131,7 +130,6 @@ impl ReplicatedStore {
             let (log, machine, instance) = Self::open_files(&dir)?;
             let local_node = NodeInfo { address, instance };
             startup::purge_first_entry(&log, &machine, (id, local_node.clone()))?;
-            super::log::legacy::resign_if_diverged(&log, &machine, id)?;
             Ok((log, machine, local_node))
         })
         .await?;
@@ -150,30 +148,26 @@ impl ReplicatedStore {
             tracing::info!(coordinator = id, "formed a group of one");
         }
 
-        let stepping_down = watch::channel(false).0;
+        let transfer =
+            transfer::LeaderTransfer { raft: raft.clone(), resigned_term: watch::channel(None).0 };
         let incoming_snapshots = watch::channel(0).0;
         let leadership = track_leadership(
             id,
             &raft,
-            stepping_down.subscribe(),
+            transfer.resigned_term.subscribe(),
             incoming_snapshots.subscribe(),
             machine.health(),
         );
-        let step_down = step_down::StepDown {
-            raft: raft.clone(),
-            is_active: stepping_down,
-            limit: STEP_DOWN_MARGIN + Duration::from_millis(options.timing.election_max_ms) * 4,
-        };
         let store = Self {
             id,
             instance,
-            proposer: Proposer::start(raft.clone(), step_down.clone()),
+            proposer: Proposer::start(raft.clone(), transfer.clone()),
+            transfer,
             raft,
             log,
             machine,
             network,
             leadership,
-            step_down,
             incoming_snapshots,
             lag_max: Duration::from_millis(options.timing.election_min_ms),
             repair_lock: Arc::default(),
@@ -235,11 +229,16 @@ impl ReplicatedStore {
         run_blocking(move || machine.flush()).await
     }
 
-    /// Call this while a snapshot is being received. The leader sends no heartbeats meanwhile, and
+    /// Call this while a snapshot is being received. On a slow link heartbeats queue behind it, and
     /// an election would restart the transfer.
     pub(crate) fn suspend_elections(&self) -> ElectionGuard {
         self.incoming_snapshots.send_modify(|count| *count += 1);
         ElectionGuard(self.incoming_snapshots.clone())
+    }
+
+    /// Whether this coordinator's state is complete enough to lead a group.
+    pub(crate) fn may_lead(&self) -> bool {
+        can_start_election(*self.machine.health().borrow(), false)
     }
 
     /// Returns the entry that a candidate's log must reach for this coordinator's vote, if its own
@@ -260,7 +259,7 @@ impl ReplicatedStore {
     /// Replaces this coordinator's diverged state with the snapshot of an intact member.
     pub(crate) async fn accept_repair(
         &self,
-        meta: SnapshotMeta<u64, NodeInfo>,
+        meta: SnapshotMeta,
         data: Vec<u8>,
     ) -> Result<(), Error> {
         let log = self.log.clone();
@@ -275,7 +274,8 @@ impl ReplicatedStore {
 
     async fn purge_first_entry(&self) -> Result<(), String> {
         let wait = || self.raft.wait(Some(CATCH_UP_TIMEOUT));
-        if self.raft.metrics().borrow().purged.is_some() || self.machine.applied().is_none() {
+        if self.raft.metrics().borrow_watched().purged.is_some() || self.machine.applied().is_none()
+        {
             return Ok(());
         }
         self.raft.trigger().snapshot().await.map_err(|e| e.to_string())?;
@@ -296,13 +296,13 @@ impl Store for ReplicatedStore {
     }
 
     async fn ensure_linearizable(&self) -> Result<(), StoreRefusal> {
-        // A leader that steps down must not contact followers: that resets their election timers.
+        // A diverged leader must not contact followers: that resets their election timers.
         self.ensure_active()?;
         let confirmation = async {
             loop {
-                match self.raft.ensure_linearizable().await {
+                match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
                     // On a busy machine a response can be late: retry.
-                    Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => {
+                    Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
                         tokio::time::sleep(CONFIRM_RETRY_DELAY).await;
                     }
                     other => return other,
@@ -312,10 +312,10 @@ impl Store for ReplicatedStore {
 
         match tokio::time::timeout(CONFIRM_TIMEOUT, confirmation).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward)))) => {
+            Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
                 Err(not_leader_refusal(forward))
             }
-            Ok(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) | Err(_) => {
+            Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) | Err(_) => {
                 Err(StoreRefusal::NoQuorum)
             }
             Ok(Err(RaftError::Fatal(fatal))) => Err(StoreRefusal::Stopped(fatal.to_string())),
@@ -351,7 +351,7 @@ impl Store for ReplicatedStore {
     }
 
     fn members(&self) -> Vec<Member> {
-        let metrics = self.raft.metrics().borrow().clone();
+        let metrics = self.raft.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.membership();
         let voters: Vec<u64> = membership.voter_ids().collect();
         let last_index = metrics.last_log_index.unwrap_or(0);
@@ -396,6 +396,8 @@ fn engine_config(timing: crate::config::RaftConfig) -> Result<Config, Error> {
         purge_batch_size: 256,
         // Disabled until `track_leadership` has seen that the state is healthy enough to lead.
         enable_elect: false,
+        // A restarted leader would campaign at once, whatever its state.
+        enable_leader_restore: Some(false),
         ..Config::default()
     }
     .validate()
@@ -413,7 +415,7 @@ const fn can_start_election(health: Health, alone: bool) -> bool {
 fn track_leadership(
     id: u64,
     raft: &Raft,
-    mut stepping_down: watch::Receiver<bool>,
+    mut resigned_term: watch::Receiver<Option<u64>>,
     mut incoming_snapshots: watch::Receiver<usize>,
     mut health: watch::Receiver<Health>,
 ) -> watch::Receiver<Leadership> {
@@ -430,16 +432,21 @@ fn track_leadership(
                     tracing::error!(code = %Code::StateDiverged, "this coordinator lacks the state that was restored before it was added, and does not lead: `grayfin coordinator status` names the repair");
                 }
 
-                let is_passive = *stepping_down.borrow_and_update() || health.diverged;
                 let is_receiving = *incoming_snapshots.borrow_and_update() > 0;
                 let latest = metrics.borrow_and_update();
                 let is_alone = latest.membership_config.membership().voter_ids().eq([id]);
-                raft.runtime_config().heartbeat(!is_passive);
-                let may_elect =
-                    !is_passive && !is_receiving && can_start_election(health, is_alone);
-                raft.runtime_config().elect(may_elect);
+                let may_elect = !is_receiving && can_start_election(health, is_alone);
+                // Each setter makes the engine publish its metrics, which would wake this loop again.
+                let config = raft.runtime_config();
+                if config.is_heartbeat_enabled() == health.diverged {
+                    config.heartbeat(!health.diverged);
+                }
+                if config.is_elect_enabled() != may_elect {
+                    config.elect(may_elect);
+                }
 
-                leadership_from_metrics(id, &latest, is_passive)
+                let has_resigned = *resigned_term.borrow_and_update() == Some(latest.current_term);
+                leadership_from_metrics(id, &latest, health.diverged || has_resigned)
             };
 
             sender.send_if_modified(|last| {
@@ -451,7 +458,7 @@ fn track_leadership(
             let changed = tokio::select! {
                 changed = metrics.changed() => changed,
                 // These senders live as long as the store; once they are gone, only the engine's end is awaited.
-                Ok(()) = stepping_down.changed() => Ok(()),
+                Ok(()) = resigned_term.changed() => Ok(()),
                 Ok(()) = incoming_snapshots.changed() => Ok(()),
                 Ok(()) = health.changed() => Ok(()),
                 () = sender.closed() => return,
@@ -465,10 +472,10 @@ fn track_leadership(
     receiver
 }
 
-/// The leadership as coordinator `id` sees it. It is passive if it steps down or has diverged.
+/// The leadership as coordinator `id` sees it. It is passive if it has resigned or diverged.
 fn leadership_from_metrics(
     id: u64,
-    metrics: &RaftMetrics<u64, NodeInfo>,
+    metrics: &RaftMetrics<TypeConfig>,
     is_passive: bool,
 ) -> Leadership {
     let address_of = |leader: u64| {
@@ -505,19 +512,18 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(1);
 /// Quorums of both the old and the new membership must agree within this time.
 const CHANGE_MAX: Duration = Duration::from_secs(10);
 
+/// The engine logs each refused attempt as an error.
+const CHANGE_RETRY_DELAY: Duration = Duration::from_millis(500);
+
 impl ReplicatedStore {
-    /// Refuses everything while this coordinator steps down, or is diverged and not yet repaired.
+    /// Refuses everything while this coordinator is diverged and not yet repaired.
     fn ensure_active(&self) -> Result<(), StoreRefusal> {
         if self.is_diverged() {
             return Err(StoreRefusal::NotLeader {
                 leader: self.leadership.borrow().leader.clone(),
             });
         }
-        if *self.step_down.is_active.borrow() {
-            Err(StoreRefusal::NotLeader { leader: None })
-        } else {
-            Ok(())
-        }
+        Ok(())
     }
 
     async fn run_change(&self, change: MembershipChange) -> Result<(), StoreRefusal> {
@@ -525,7 +531,7 @@ impl ReplicatedStore {
         match change {
             MembershipChange::Learn { id, address, instance } => {
                 let node = NodeInfo { address, instance };
-                write_with_timeout(CHANGE_MAX, self.raft.add_learner(id, node, false)).await
+                write_membership(|| self.raft.add_learner(id, node.clone(), false)).await
             }
             MembershipChange::Vote(id) => {
                 self.await_caught_up(id).await?;
@@ -546,7 +552,7 @@ impl ReplicatedStore {
                 })
                 .await
             }
-            MembershipChange::StepAside => self.step_down.run().await,
+            MembershipChange::TransferLeader => self.transfer.run().await,
             MembershipChange::Repair(id) => {
                 let store = self.clone();
                 // The repair has its own task, because on a slow link it outlasts the caller.
@@ -565,16 +571,17 @@ impl ReplicatedStore {
         let rounds = async {
             loop {
                 let started_at = Instant::now();
-                let committed = self.raft.with_raft_state(|state| state.committed).await;
+                let committed =
+                    self.raft.with_raft_state(|state| state.local_committed().copied()).await;
                 let committed =
                     committed.map_err(|fatal| StoreRefusal::Stopped(fatal.to_string()))?;
-                let is_wait_over = |latest: &RaftMetrics<u64, NodeInfo>| {
+                let is_wait_over = |latest: &RaftMetrics<TypeConfig>| {
                     // Only a leader has replication metrics.
                     let Some(progress) = &latest.replication else { return true };
                     let last_replicated = progress.get(&id).copied().flatten();
                     last_replicated >= committed
                 };
-                let result = metrics.wait_for(is_wait_over).await;
+                let result = metrics.wait_until(is_wait_over).await;
                 let is_still_leader = result.is_ok_and(|latest| latest.replication.is_some());
                 if !is_still_leader {
                     return Err(StoreRefusal::NotLeader { leader: None });
@@ -631,15 +638,16 @@ impl ReplicatedStore {
         &self,
         members: ChangeMembers<u64, NodeInfo>,
     ) -> Result<(), StoreRefusal> {
-        write_with_timeout(CHANGE_MAX, self.raft.change_membership(members, false)).await
+        write_membership(|| self.raft.change_membership(members.clone(), false)).await
     }
 }
 
-async fn write_with_timeout(
-    limit: Duration,
-    work: impl Future<Output = WriteResponse>,
+async fn write_membership<F: Future<Output = WriteResponse>>(
+    write: impl Fn() -> F,
 ) -> Result<(), StoreRefusal> {
-    let result = tokio::time::timeout(limit, work).await.map_err(|_| StoreRefusal::NoQuorum)?;
+    let result =
+        tokio::time::timeout(CHANGE_MAX, write_when_ready(CHANGE_RETRY_DELAY, write)).await;
+    let result = result.map_err(|_| StoreRefusal::NoQuorum)?;
     result.map(drop).map_err(write_refusal)
 }
 

@@ -1,26 +1,27 @@
 //! The Raft log and vote. Nothing is acknowledged before it is on disk.
 
 #[path = "../legacy/raft_log.rs"]
-pub(super) mod legacy;
+mod legacy;
 mod open_marker;
 
 use std::{
     fmt::Debug,
+    io,
     ops::{Bound, RangeBounds},
     path::Path,
     sync::Arc,
 };
 
 use openraft::{
-    LogState, OptionalSend, RaftLogReader, StorageIOError, Vote,
-    storage::{LogFlushed, RaftLogStorage},
+    LogState, OptionalSend, RaftLogReader,
+    storage::{IOFlushed, RaftLogStorage},
 };
 use rusqlite::{Connection, OptionalExtension, params};
 
 pub use self::open_marker::MARK_NAME;
 pub(crate) use self::open_marker::{OpenMarker, remove_mark};
 use crate::raft::{
-    EngineError, Entry, Error, LogId, TypeConfig,
+    Entry, Error, LogId, TypeConfig, Vote,
     database::{Durability, SqliteFile, seal},
     run_blocking,
     state_machine::StateMachine,
@@ -31,7 +32,7 @@ const PURGED: &str = "purged";
 const COMMITTED: &str = "committed";
 
 /// The maximum bytes of entries in one append to a peer, exceeded by at most one entry. At 10
-/// Mbit/s they take a third of the default heartbeat, after which openraft logs a timeout.
+/// Mbit/s they delay a heartbeat by a third of its default interval.
 const SENT_BYTES: usize = 64 << 10;
 
 /// Handle to log and vote.
@@ -66,17 +67,6 @@ impl LogStore {
         Ok(LogState { last_purged_log_id: purged, last_log_id: last.or(purged) })
     }
 
-    pub(super) fn vote(&self) -> Result<Option<Vote<u64>>, Error> {
-        self.file.read(|c| self.file.get_meta(c, VOTE))
-    }
-
-    /// Stores the vote durably.
-    pub(super) fn store_vote(&self, vote: &Vote<u64>) -> Result<(), Error> {
-        self.file.write(Durability::Full, |c| self.file.put_meta(c, VOTE, vote))?;
-        self.open_marker.record_vote(vote.leader_id.term);
-        Ok(())
-    }
-
     pub(super) fn append_durably(&self, entries: Vec<Entry>) -> Result<(), Error> {
         let last = self.file.write(Durability::Full, |c| self.store_entries(c, entries))?;
         self.open_marker.record_append(last.map_or(0, |last| last + 1));
@@ -98,9 +88,9 @@ impl LogStore {
     async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> Result<T, Error> + Send + 'static,
-    ) -> Result<T, Error> {
+    ) -> io::Result<T> {
         let log = self.clone();
-        run_blocking(move || work(&log)).await
+        Ok(run_blocking(move || work(&log)).await?)
     }
 
     /// Reads every entry after the log id `applied`.
@@ -187,7 +177,7 @@ impl LogStore {
 /// Checks the whole log; returns the term of the vote and the index after the last entry.
 fn verify(file: &SqliteFile) -> Result<(u64, u64), Error> {
     file.read(|connection| {
-        let vote = file.get_meta::<Vote<u64>>(connection, VOTE)?;
+        let vote = file.get_meta::<Vote>(connection, VOTE)?;
         file.get_meta::<Option<LogId>>(connection, COMMITTED)?;
         let mut expected = file.get_meta::<LogId>(connection, PURGED)?.map_or(0, |id| id.index + 1);
 
@@ -243,107 +233,91 @@ fn sql_bounds(range: &impl RangeBounds<u64>) -> (i64, i64) {
     (i64::try_from(from).unwrap_or(i64::MAX), i64::try_from(end).unwrap_or(i64::MAX))
 }
 
-fn log_write_error(error: &Error) -> EngineError {
-    StorageIOError::write_logs(error).into()
-}
-
-fn log_read_error(error: &Error) -> EngineError {
-    StorageIOError::read_logs(error).into()
-}
-
 impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, EngineError> {
+    ) -> io::Result<Vec<Entry>> {
         let range = (range.start_bound().cloned(), range.end_bound().cloned());
-        self.run_blocking(move |log| log.entries(&range, usize::MAX))
-            .await
-            .map_err(|e| log_read_error(&e))
+        self.run_blocking(move |log| log.entries(&range, usize::MAX)).await
     }
 
-    async fn limited_get_log_entries(
-        &mut self,
-        start: u64,
-        end: u64,
-    ) -> Result<Vec<Entry>, EngineError> {
-        let read = self.run_blocking(move |log| log.entries(&(start..end), SENT_BYTES));
-        read.await.map_err(|e| log_read_error(&e))
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        self.run_blocking(move |log| log.entries(&(start..end), SENT_BYTES)).await
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        self.run_blocking(|log| log.file.read(|c| log.file.get_meta(c, VOTE))).await
     }
 }
 
 impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, EngineError> {
-        self.run_blocking(Self::log_state).await.map_err(|e| log_read_error(&e))
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
+        self.run_blocking(Self::log_state).await
     }
 
     async fn get_log_reader(&mut self) -> Self {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), EngineError> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let vote = *vote;
-        let task = self.run_blocking(move |log| log.store_vote(&vote));
-        task.await.map_err(|e| StorageIOError::write_vote(&e).into())
+        self.run_blocking(move |log| {
+            log.file.write(Durability::Full, |c| log.file.put_meta(c, VOTE, &vote))?;
+            log.open_marker.record_vote(vote.leader_id.term);
+            Ok(())
+        })
+        .await
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, EngineError> {
-        self.run_blocking(Self::vote).await.map_err(|e| StorageIOError::read_vote(&e).into())
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), EngineError> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         // Writes to the file are ordered, so the commit index never gets ahead of its entries.
-        let task = self.run_blocking(move |log| {
+        self.run_blocking(move |log| {
             log.file.write(Durability::Deferred, |c| log.file.put_meta(c, COMMITTED, &committed))
-        });
-        task.await.map_err(|e| log_write_error(&e))
+        })
+        .await
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, EngineError> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         // At startup openraft first replays the log from the stored state up to this log id, so
         // that a restarted coordinator immediately has its previous state.
-        self.run_blocking(Self::committed).await.map_err(|e| log_read_error(&e))
+        self.run_blocking(Self::committed).await
     }
 
-    async fn append<I>(
-        &mut self,
-        entries: I,
-        callback: LogFlushed<TypeConfig>,
-    ) -> Result<(), EngineError>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().collect();
-        self.run_blocking(|log| log.append_durably(entries))
-            .await
-            .map_err(|e| log_write_error(&e))?;
+        self.run_blocking(|log| log.append_durably(entries)).await?;
         // Acknowledge only once the entries are on disk.
-        callback.log_io_completed(Ok(()));
+        callback.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, from: LogId) -> Result<(), EngineError> {
-        let task = self.run_blocking(move |log| {
-            log.open_marker.record_truncation(from.index)?;
+    async fn truncate_after(&mut self, last_kept: Option<LogId>) -> io::Result<()> {
+        let from = last_kept.map_or(0, |id| id.index + 1);
+        self.run_blocking(move |log| {
+            log.open_marker.record_truncation(from)?;
             log.file.write(Durability::Full, |connection| {
                 connection
-                    .execute("DELETE FROM log WHERE idx >= ?1", [sql_index(from.index)?])
+                    .execute("DELETE FROM log WHERE idx >= ?1", [sql_index(from)?])
                     .map(drop)
                     .map_err(|e| log.file.sql_error(e))
             })
-        });
-        task.await.map_err(|e| log_write_error(&e))
+        })
+        .await
     }
 
-    async fn purge(&mut self, upto: LogId) -> Result<(), EngineError> {
-        // The engine hands a received snapshot to another task, and purges without waiting for it.
-        // A crash in between would leave neither the entries nor the state that replaces
-        // them.
-        self.machine.wait_applied(Some(upto)).await.map_err(|e| log_write_error(&e))?;
-        self.run_blocking(move |log| log.purge_up_to(upto)).await.map_err(|e| log_write_error(&e))
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
+        // A crash would leave neither the entries nor the state that replaces them.
+        if self.machine.applied() < Some(upto) {
+            return Err(Error::Unusable("the state could not be written").into());
+        }
+        self.run_blocking(move |log| log.purge_up_to(upto)).await
     }
 }
 
@@ -351,13 +325,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 mod tests {
     use grayfin_coordinator_core::{Cmd, StampedCmd};
     use grayfin_types::Incarnation;
-    use openraft::{CommittedLeaderId, EntryPayload};
+    use openraft::EntryPayload;
 
     use super::{
         open_marker::{DurableLogState, LENGTH, decode_mark, encode_mark},
         *,
     };
-    use crate::raft::Batch;
+    use crate::raft::{Batch, log_id};
 
     #[tokio::test]
     async fn a_peer_is_sent_a_bounded_number_of_bytes_and_one_entry_at_least() {
@@ -368,7 +342,7 @@ mod tests {
         let entry = |(index, bytes): (u64, usize)| {
             let cmd = Cmd::Bootstrap { group: "x".repeat(bytes), incarnation: Incarnation(1) };
             Entry {
-                log_id: LogId::new(CommittedLeaderId::new(1, 1), index),
+                log_id: log_id(1, 1, index),
                 payload: EntryPayload::Normal(Batch { commands: vec![StampedCmd::new(0, cmd)] }),
             }
         };

@@ -12,7 +12,7 @@ mod startup;
 pub mod state_machine;
 
 use std::{
-    fmt,
+    fmt, io,
     path::PathBuf,
     sync::{Arc, OnceLock},
     time::Instant,
@@ -24,6 +24,7 @@ use grayfin_coordinator_core::{
 };
 use grayfin_proto::{clock::wall_ms, failpoint::hit_fail_point};
 use grayfin_types::{Code, Incarnation, RolloutId, Seq, Term, events::Event, text::millis};
+use openraft::type_config::alias;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -40,7 +41,7 @@ pub enum Error {
         /// The state directory.
         folder: PathBuf,
         #[source]
-        source: std::io::Error,
+        source: io::Error,
     },
     #[error("the state directory `{}` is in use by another coordinator: stop it first", folder.display())]
     Busy {
@@ -101,6 +102,13 @@ pub enum Error {
     /// A snapshot cannot replace the state of this coordinator.
     #[error("{0}")]
     Unusable(&'static str),
+}
+
+/// The engine takes storage errors in this form, and shows only their text.
+impl From<Error> for io::Error {
+    fn from(error: Error) -> Self {
+        Self::other(grayfin_proto::client::error_chain(&error))
+    }
 }
 
 /// Runs disk I/O off the runtime's worker threads, which also serve every session.
@@ -202,8 +210,8 @@ pub enum MembershipChange {
     },
     /// Removes a member.
     Drop(u64),
-    /// This coordinator steps down as leader, if another one can be elected.
-    StepAside,
+    /// This coordinator hands the leadership to another voter.
+    TransferLeader,
     /// A diverged member gets the state of this coordinator, which need not be the leader.
     Repair(u64),
 }
@@ -299,12 +307,18 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
 
 /// Commands that were proposed close together and share one log entry and one fsync.
 ///
-/// The engine waits for each entry's fsync before it takes the next one, so commands that arrive
-/// meanwhile are merged. Otherwise a disk with 4 ms per fsync could take 200 a second at most.
+/// One entry is written at a time, so commands that arrive during its fsync are
+/// merged. Otherwise a disk with 4 ms per fsync could take 200 a second at most.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Batch {
     /// In the order in which they are applied.
     pub commands: Vec<StampedCmd>,
+}
+
+impl fmt::Display for Batch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.commands.iter().map(|it| it.cmd.kind())).finish()
+    }
 }
 
 /// One response per command of a batch; none for openraft's own entries.
@@ -337,25 +351,33 @@ openraft::declare_raft_types!(
         R = BatchResponse,
         NodeId = u64,
         Node = NodeInfo,
-        Entry = openraft::Entry<TypeConfig>,
-        SnapshotData = std::io::Cursor<Vec<u8>>,
-        AsyncRuntime = openraft::TokioRuntime,
 );
 
 /// The engine with our parameters.
-pub type Raft = openraft::Raft<TypeConfig>;
+pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 /// A position in the log.
-pub type LogId = openraft::LogId<u64>;
+pub type LogId = alias::LogIdOf<TypeConfig>;
 
 /// A log entry.
-pub type Entry = openraft::Entry<TypeConfig>;
+pub type Entry = alias::EntryOf<TypeConfig>;
+
+/// A term and the candidate that was voted for.
+pub type Vote = alias::VoteOf<TypeConfig>;
 
 /// The membership with the log id at which it was decided.
-pub type Membership = openraft::StoredMembership<u64, NodeInfo>;
+pub type Membership = alias::StoredMembershipOf<TypeConfig>;
 
-/// The engine's storage error.
-pub type EngineError = openraft::StorageError<u64>;
+/// The log id and the membership that a snapshot ends with.
+pub type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
+
+/// A snapshot with its encoded state.
+pub type Snapshot = alias::SnapshotOf<TypeConfig, Vec<u8>>;
+
+/// Returns the id of the entry at `index` that `leader` wrote in `term`.
+pub fn log_id(term: u64, leader: u64, index: u64) -> LogId {
+    LogId::new(openraft::vote::leader_id_adv::LeaderId { term, node_id: leader }, index)
+}
 
 /// The monotonic clock starts at one day, so that observations from before this process started (a
 /// scan that is minutes old when it arrives) have a time too.

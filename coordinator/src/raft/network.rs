@@ -13,22 +13,19 @@ use grayfin_proto::{
     v1::{Sealed, group_client::GroupClient},
 };
 use openraft::{
-    OptionalSend, Snapshot, SnapshotMeta, Vote,
-    error::{
-        Fatal, NetworkError, RPCError, RaftError, RemoteError, ReplicationClosed, StreamingError,
-        Unreachable,
-    },
-    network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory},
+    OptionalSend,
+    errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
+    network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendResult,
+        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
-use tokio::task::JoinSet;
 use tonic::{Code, Status, transport::Channel};
 
-use crate::raft::{LogId, NodeInfo, StateMachine, TypeConfig};
+use crate::raft::{NodeInfo, Snapshot, SnapshotMeta, StateMachine, TypeConfig, Vote};
 
 /// The size of a snapshot chunk; it keeps gRPC frames and the receiver's memory small.
 const PIECE: usize = 1 << 20;
@@ -50,11 +47,10 @@ fn transfer_time(bytes: usize) -> Duration {
     Duration::from_secs((bytes / SLOWEST_LINK) as u64)
 }
 
-/// Backoff after a peer was unreachable. It bounds both the load caused by a dead peer (five
-/// attempts a second) and the delay when it returns.
+/// Backoff before entries or a snapshot are sent again to a peer that was unreachable.
 const UNREACHABLE_PAUSE: Duration = Duration::from_millis(200);
 
-type CallError = RPCError<u64, NodeInfo, RaftError<u64>>;
+type CallError = RPCError<TypeConfig>;
 
 /// The maximum age of a connection. The next call then reconnects: it presents the certificate that
 /// is in the file by then, and refuses a peer whose certificate was revoked. A failed connection is
@@ -63,7 +59,7 @@ const CHANNEL_AGE_MAX: Duration = Duration::from_mins(10);
 
 /// Creates clients for the group's members.
 ///
-/// openraft requests a new client for every vote and every leadership confirmation. They share one
+/// openraft has separate clients for votes, heartbeats, entries and snapshots. They share one
 /// connection per member, because a TLS handshake costs each side about two milliseconds of CPU
 /// time.
 #[derive(Debug, Clone)]
@@ -151,7 +147,7 @@ impl Network {
     pub(crate) async fn send_repair(
         &self,
         member: &NodeInfo,
-        meta: &SnapshotMeta<u64, NodeInfo>,
+        meta: &SnapshotMeta,
         data: &[u8],
     ) -> Result<(), Status> {
         let request = self.snapshot_request(meta, data, &member.instance)?;
@@ -171,53 +167,21 @@ impl Network {
 /// A client for one member.
 #[derive(Debug)]
 pub struct Peer {
-    route: Route,
-    in_flight: Option<InFlight>,
-}
-
-/// How one member is reached.
-#[derive(Debug, Clone)]
-struct Route {
     network: Network,
-    target: u64,
     address: String,
     instance: String,
-}
-
-/// An append that is in flight to a member.
-///
-/// openraft gives an append one heartbeat interval, then drops the call and retries. An append that
-/// takes longer, on a slow link or disk, would never arrive. So the call runs in a task, and the
-/// retries wait for that task.
-#[derive(Debug)]
-struct InFlight {
-    vote: Vote<u64>,
-    previous: Option<LogId>,
-    last: LogId,
-    /// The one task; it is aborted on drop.
-    call: JoinSet<Result<AppendEntriesResponse<u64>, CallError>>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
-    async fn new_client(&mut self, target: u64, node: &NodeInfo) -> Peer {
+    async fn new_client(&mut self, _target: u64, node: &NodeInfo) -> Peer {
         let NodeInfo { address, instance } = node.clone();
-        Peer { route: Route { network: self.clone(), target, address, instance }, in_flight: None }
+        Peer { network: self.clone(), address, instance }
     }
 }
 
-#[expect(clippy::result_large_err, reason = "openraft defines the error")]
-impl Route {
-    async fn append(
-        self,
-        rpc: AppendEntriesRequest<TypeConfig>,
-        deadline: Duration,
-    ) -> Result<AppendEntriesResponse<u64>, CallError> {
-        self.call(&rpc, deadline, |mut client, request| async move { client.append(request).await })
-            .await
-    }
-
+impl Peer {
     /// Calls the member and decodes its response. The request's transfer time is added to the
     /// deadline.
     async fn call<Q, A, F>(
@@ -243,15 +207,14 @@ impl Route {
             self.network.evict_connection(&self.address, cached.number);
         }
 
-        let outcome: Result<A, RaftError<u64>> = result
+        result
             .and_then(|response| decode_message(response.get_ref()))
-            .map_err(|status| to_call_error(&status))?;
-        outcome.map_err(|e| RPCError::RemoteError(RemoteError::new(self.target, e)))
+            .map_err(|status| to_call_error(&status))
     }
 }
 
 /// An empty append that only asserts leadership.
-pub(crate) const fn heartbeat(vote: Vote<u64>) -> AppendEntriesRequest<TypeConfig> {
+pub(crate) const fn heartbeat(vote: Vote) -> AppendEntriesRequest<TypeConfig> {
     AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None }
 }
 
@@ -270,88 +233,66 @@ fn is_timeout(status: &Status) -> bool {
     matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled)
 }
 
-impl RaftNetwork<TypeConfig> for Peer {
+impl RaftNetworkV2<TypeConfig> for Peer {
+    type SnapshotData = Vec<u8>;
+
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, CallError> {
-        let route = self.route.clone();
-        let Some(last) = rpc.entries.last().map(|entry| entry.log_id) else {
-            return route.append(rpc, option.hard_ttl()).await;
-        };
-
-        let vote = rpc.vote;
-        let previous = rpc.prev_log_id;
-        // openraft cancels and retries a slow call. The transfer therefore runs in its own task,
-        // and a retry from the same log position waits for that task instead of sending again.
-        let in_flight = match self.in_flight.take() {
-            Some(pending) if (pending.vote, pending.previous) == (vote, previous) => {
-                // openraft sends no heartbeat meanwhile, and the member would start an election.
-                tokio::spawn(route.append(heartbeat(vote), HEARTBEAT_DEADLINE));
-                pending
-            }
-            Some(_) | None => {
-                let mut call = JoinSet::new();
-                call.spawn(route.append(rpc, APPEND_DEADLINE));
-                InFlight { vote, previous, last, call }
-            }
-        };
-
-        let last_sent = in_flight.last;
-        let result = self.in_flight.insert(in_flight).call.join_next().await;
-        self.in_flight = None;
-        match result {
-            // The retry may contain more entries than the first call carried.
-            Some(Ok(Ok(AppendEntriesResponse::Success))) if last_sent < last => {
-                Ok(AppendEntriesResponse::PartialSuccess(Some(last_sent)))
-            }
-            Some(Ok(outcome)) => outcome,
-            Some(Err(_)) | None => Err(to_call_error(&Status::aborted(""))),
-        }
+        _option: RPCOption,
+    ) -> Result<AppendResult<TypeConfig>, CallError> {
+        // The engine suggests one heartbeat interval, too little for a slow link or disk.
+        let deadline = if rpc.entries.is_empty() { HEARTBEAT_DEADLINE } else { APPEND_DEADLINE };
+        let send = async |mut client: GroupClient<Channel>, request| client.append(request).await;
+        let result: StreamAppendResult<TypeConfig> = self.call(&rpc, deadline, send).await?;
+        Ok(result.map_err(Into::into))
     }
 
     async fn vote(
         &mut self,
-        rpc: VoteRequest<u64>,
+        rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<u64>, CallError> {
+    ) -> Result<VoteResponse<TypeConfig>, CallError> {
         let send = async |mut client: GroupClient<Channel>, request| client.vote(request).await;
-        self.route.call(&rpc, option.hard_ttl(), send).await
+        self.call(&rpc, option.hard_ttl(), send).await
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        rpc: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, CallError> {
+        let send =
+            async |mut client: GroupClient<Channel>, request| client.transfer_leader(request).await;
+        self.call(&rpc, option.hard_ttl(), send).await
     }
 
     async fn full_snapshot(
         &mut self,
-        vote: Vote<u64>,
-        snapshot: Snapshot<TypeConfig>,
+        vote: Vote,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
-    ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
-        let unreachable = |s: &Status| StreamingError::Unreachable(Unreachable::new(s));
-        let Route { network, target, address, instance } = &self.route;
-        let data = snapshot.snapshot.into_inner();
-        let request = network.snapshot_request(&(vote, &snapshot.meta), &data, instance);
-        let request = request.map_err(|s| unreachable(&s))?;
-        drop(data);
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let unreachable = |s: Status| StreamingError::Unreachable(Unreachable::new(&s));
+        let Self { network, address, instance } = self;
+        let request =
+            network.snapshot_request(&(vote, &snapshot.meta), &snapshot.snapshot, instance);
+        let request = request.map_err(unreachable)?;
+        drop(snapshot);
 
-        let mut cached = network.connection(address).map_err(|s| unreachable(&s))?;
+        let mut cached = network.connection(address).map_err(unreachable)?;
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            called = cached.client.snapshot(request) => {
-                // `Unreachable` makes openraft back off. After a `Network` error, it would build
-                // and send the next snapshot immediately.
-                let answer = called.map_err(|s| unreachable(&s))?;
-                let outcome: Result<SnapshotResponse<u64>, Fatal<u64>> =
-                    decode_message(answer.get_ref()).map_err(|s| unreachable(&s))?;
-                outcome.map_err(|e| {
-                    StreamingError::RemoteError(RemoteError::new(*target, e))
-                })
+            // `Unreachable` makes openraft back off.
+            result = cached.client.snapshot(request) => {
+                result.and_then(|response| decode_message(response.get_ref())).map_err(unreachable)
             }
         }
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(UNREACHABLE_PAUSE))
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(UNREACHABLE_PAUSE)))
     }
 }
 

@@ -1,10 +1,10 @@
 //! Prepares the store before the engine starts, and so before any peer is contacted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use openraft::{EntryPayload, Membership};
 
-use crate::raft::{Entry, Error, LogId, LogStore, NodeInfo, StateMachine, is_restored};
+use crate::raft::{Entry, Error, LogStore, NodeInfo, StateMachine, is_restored, log_id};
 
 /// Ensures that new members get a restored state. openraft sends a snapshot only in place of purged
 /// entries, so the first entry is purged. A state without a log becomes a group of one here.
@@ -20,11 +20,9 @@ pub(super) fn purge_first_entry(
         return Ok(());
     }
 
-    // The entry that openraft writes when it initializes a group.
-    let first = LogId::default();
+    let first = log_id(0, 0, 0);
     if log_state.last_log_id.is_none() {
-        let members =
-            Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, local_node)]));
+        let members = Membership::from(BTreeMap::from([(id, local_node)]));
         log.append_durably(vec![Entry {
             log_id: first,
             payload: EntryPayload::Membership(members),

@@ -9,21 +9,22 @@
 #[path = "../legacy/raft_state.rs"]
 mod legacy;
 
-use std::{io::Cursor, sync::Arc};
+use std::{io, sync::Arc};
 
 use grayfin_coordinator_core::{Applied, State, apply, apply::Violation};
 use grayfin_types::{RolloutId, Seq, events::Event};
 use openraft::{
-    EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageIOError,
-    storage::RaftStateMachine,
+    EntryPayload, OptionalSend, RaftSnapshotBuilder,
+    storage::{EntryResponder, RaftStateMachine},
 };
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+use tokio_stream::{Stream, StreamExt};
 
 use crate::raft::{
-    Batch, BatchResponse, EngineError, Entry, Error, LogId, Membership, NodeInfo, TypeConfig,
+    Batch, BatchResponse, Entry, Error, LogId, Membership, Snapshot, SnapshotMeta, TypeConfig,
     database::{Durability, SqliteFile, open_seal, seal, seal_bytes, sha256_hex},
     is_restored, run_blocking,
 };
@@ -198,7 +199,7 @@ impl StateMachine {
     }
 
     /// Applies log entries while the engine is not running.
-    pub(crate) fn replay(&self, entries: Vec<Entry>) -> Result<(), Error> {
+    pub fn replay(&self, entries: Vec<Entry>) -> Result<(), Error> {
         self.apply_entries(entries).map(drop)
     }
 
@@ -305,7 +306,7 @@ impl StateMachine {
             if let Some(data) = self.file.get_meta_bytes(connection, SNAPSHOT_DATA)? {
                 open_snapshot(&data)
                     .map_err(|detail| self.file.damaged_error("the snapshot", detail))?;
-                self.file.get_meta::<SnapshotMeta<u64, NodeInfo>>(connection, SNAPSHOT_META)?;
+                self.file.get_meta::<SnapshotMeta>(connection, SNAPSHOT_META)?;
             }
 
             self.verify_event_chains(connection)
@@ -432,7 +433,7 @@ impl StateMachine {
     fn store_snapshot(
         &self,
         connection: &Connection,
-        meta: &SnapshotMeta<u64, NodeInfo>,
+        meta: &SnapshotMeta,
         data: &[u8],
     ) -> Result<(), Error> {
         self.file.put_meta(connection, SNAPSHOT_META, meta)?;
@@ -507,7 +508,7 @@ impl StateMachine {
 
     /// Replaces the state and the events with a received snapshot. A snapshot from before a restore
     /// is refused. If the snapshot brings a newer restore, the old state is saved first.
-    fn install(&self, meta: &SnapshotMeta<u64, NodeInfo>, data: &[u8]) -> Result<(), Error> {
+    fn install(&self, meta: &SnapshotMeta, data: &[u8]) -> Result<(), Error> {
         let (state, events) = decode_snapshot(data)
             .map_err(|detail| self.file.damaged_error("a received snapshot", detail))?;
 
@@ -551,49 +552,41 @@ fn apply_batch(state: &mut State, batch: &Batch, effects: &mut Vec<Applied>) -> 
     BatchResponse { responses }
 }
 
-fn state_write_error(error: &Error) -> EngineError {
-    StorageIOError::write_state_machine(error).into()
-}
-
 impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = Vec<u8>;
     type SnapshotBuilder = SnapshotBuilder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), EngineError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
         let published = self.read_published();
         Ok((published.applied, published.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<BatchResponse>, EngineError>
+    async fn apply<S>(&mut self, stream: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let entries = entries.into_iter().collect();
-        self.run_blocking(|machine| machine.apply_entries(entries))
-            .await
-            .map_err(|e| state_write_error(&e))
+        let items = stream.collect::<io::Result<Vec<_>>>().await?;
+        let (entries, responders): (_, Vec<_>) = items.into_iter().unzip();
+        let responses = self.run_blocking(|machine| machine.apply_entries(entries)).await?;
+        // Only now can a reader see what the responses report.
+        for (responder, response) in responders.into_iter().zip(responses) {
+            if let Some(responder) = responder {
+                responder.send(response);
+            }
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         self.snapshot_builder()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, EngineError> {
-        Ok(Box::default())
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: Vec<u8>) -> io::Result<()> {
+        let meta = meta.clone();
+        Ok(self.run_blocking(move |machine| machine.install(&meta, &data)).await?)
     }
 
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta<u64, NodeInfo>,
-        snapshot: Box<Cursor<Vec<u8>>>,
-    ) -> Result<(), EngineError> {
-        let task_meta = meta.clone();
-        self.run_blocking(move |machine| machine.install(&task_meta, &snapshot.into_inner()))
-            .await
-            .map_err(|e| StorageIOError::write_snapshot(Some(meta.signature()), &e).into())
-    }
-
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, EngineError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let file = Arc::clone(&self.file);
         let read = run_blocking(move || {
             file.read(|connection| {
@@ -605,50 +598,45 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     .zip(file.get_meta_bytes(&transaction, SNAPSHOT_DATA)?))
             })
         });
-        let stored = read.await.map_err(|e| StorageIOError::read_snapshot(None, &e))?;
-        Ok(stored.map(|(meta, data)| Snapshot { meta, snapshot: Box::new(Cursor::new(data)) }))
+        Ok(read.await?.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
     }
 }
 
 impl SnapshotBuilder {
     /// Encodes the snapshot without storing it.
-    pub(crate) fn encode(&self) -> Result<(SnapshotMeta<u64, NodeInfo>, Vec<u8>), Error> {
+    pub(crate) fn encode(&self) -> Result<(SnapshotMeta, Vec<u8>), Error> {
         // Events that were stored since may be among them: applying the log on top of the
         // snapshot stores the same ones again.
         let events = self.machine.file.read(|c| self.machine.all_events(c))?;
         Ok((snapshot_meta(self.applied, &self.membership), encode_snapshot(&self.state, &events)?))
     }
 
-    fn build(&self) -> Result<Snapshot<TypeConfig>, Error> {
+    fn build(&self) -> Result<Snapshot, Error> {
         let file = &self.machine.file;
         let (meta, data) = self.encode()?;
         file.write(Durability::Full, |connection| {
             // Another snapshot may have come from the leader, or with a repair, while this one was
             // built.
-            let stored: Option<SnapshotMeta<u64, NodeInfo>> =
-                file.get_meta(connection, SNAPSHOT_META)?;
+            let stored: Option<SnapshotMeta> = file.get_meta(connection, SNAPSHOT_META)?;
             if stored.is_some_and(|stored| stored.last_log_id >= meta.last_log_id) {
                 return Ok(());
             }
             self.machine.store_snapshot(connection, &meta, &data)
         })?;
-        Ok(Snapshot { meta, snapshot: Box::new(Cursor::new(data)) })
+        Ok(Snapshot { meta, snapshot: data })
     }
 }
 
-fn snapshot_meta(applied: Option<LogId>, membership: &Membership) -> SnapshotMeta<u64, NodeInfo> {
-    SnapshotMeta {
-        last_log_id: applied,
-        last_membership: membership.clone(),
-        snapshot_id: uuid::Uuid::now_v7().to_string(),
-    }
+fn snapshot_meta(applied: Option<LogId>, membership: &Membership) -> SnapshotMeta {
+    SnapshotMeta { last_log_id: applied, last_membership: membership.clone() }
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, EngineError> {
+    type SnapshotData = Vec<u8>;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let builder = self.clone();
-        let result = run_blocking(move || builder.build()).await;
-        result.map_err(|e| StorageIOError::write_snapshot(None, &e).into())
+        Ok(run_blocking(move || builder.build()).await?)
     }
 }
 
@@ -696,6 +684,6 @@ mod tests {
             assert_eq!(said.recv_timeout(Duration::from_secs(60)), Ok(0));
             Ok(())
         };
-        machine.with_durable_state(LogId::default(), writes).unwrap();
+        machine.with_durable_state(crate::raft::log_id(0, 0, 0), writes).unwrap();
     }
 }

@@ -8,7 +8,7 @@ use std::{
 
 use grayfin_coordinator::{
     config,
-    raft::{NodeInfo, Raft, ReplicatedStore, engine},
+    raft::{Raft, ReplicatedStore, TypeConfig, engine},
 };
 use grayfin_coordinator_core::{
     Cmd,
@@ -25,7 +25,7 @@ use grayfin_types::{
     Generation, HostId, LedgerId, RolloutId,
     plan::{HostPlan, Plan},
 };
-use openraft::RaftMetrics;
+use openraft::{RaftMetrics, rt::WatchReceiver};
 
 /// No condition that a test waits for takes longer, unless it never comes.
 pub const DEADLINE: Duration = Duration::from_secs(60);
@@ -197,11 +197,11 @@ pub const fn pause() -> ControlAction {
 /// Makes a snapshot and drops the log that it replaces.
 pub async fn purge_everything(raft: &Raft) {
     raft.trigger().snapshot().await.unwrap();
-    let upto = raft.metrics().borrow().last_applied.unwrap().index;
+    let upto = raft.metrics().borrow_watched().last_applied.unwrap().index;
     let wait = || raft.wait(Some(DEADLINE));
-    let made = |m: &RaftMetrics<u64, NodeInfo>| m.snapshot.is_some_and(|id| id.index >= upto);
+    let made = |m: &RaftMetrics<TypeConfig>| m.snapshot.is_some_and(|id| id.index >= upto);
     wait().metrics(made, "snapshot").await.unwrap();
     raft.trigger().purge_log(upto).await.unwrap();
-    let purged = |m: &RaftMetrics<u64, NodeInfo>| m.purged.is_some_and(|id| id.index >= upto);
+    let purged = |m: &RaftMetrics<TypeConfig>| m.purged.is_some_and(|id| id.index >= upto);
     wait().metrics(purged, "purge").await.unwrap();
 }

@@ -5,7 +5,9 @@ use std::{collections::BTreeSet, path::Path, time::Duration};
 use grayfin_coordinator::{
     config,
     coordinators::service::GroupService,
-    raft::{MembershipChange, NodeInfo, ReplicatedStore, Store, StoreRefusal, TypeConfig, engine},
+    raft::{
+        MembershipChange, NodeInfo, ReplicatedStore, Store, StoreRefusal, TypeConfig, Vote, engine,
+    },
 };
 use grayfin_coordinator_core::{Cmd, FORMAT_VERSION, Response};
 use grayfin_proto::{
@@ -14,8 +16,8 @@ use grayfin_proto::{
 };
 use grayfin_types::{Incarnation, Seq};
 use openraft::{
-    Vote,
     raft::VoteRequest,
+    rt::WatchReceiver,
     storage::{RaftLogStorage, RaftLogStorageExt},
     testing::blank_ent,
 };
@@ -166,7 +168,7 @@ fn a_wiped_folder_under_an_old_id_is_not_taken_for_the_old_member() {
         one.store.propose(common::register("db4")).await.unwrap();
         let mut metrics = one.store.raft().metrics();
         let tried =
-            metrics.wait_for(|m| m.replication.as_ref().is_some_and(|r| r.contains_key(&2)));
+            metrics.wait_until(|m| m.replication.as_ref().is_some_and(|r| r.contains_key(&2)));
         tokio::time::timeout(DEADLINE, tried).await.unwrap().unwrap();
         // Several heartbeats later it has still been told nothing.
         let mut beats = tokio::time::interval(Duration::from_millis(100));
@@ -174,7 +176,7 @@ fn a_wiped_folder_under_an_old_id_is_not_taken_for_the_old_member() {
             beats.tick().await;
         }
         assert!(wiped.store.state().hosts.is_empty());
-        assert!(wiped.store.raft().metrics().borrow().last_log_index.is_none());
+        assert!(wiped.store.raft().metrics().borrow_watched().last_log_index.is_none());
     });
 }
 
@@ -261,7 +263,7 @@ fn a_newcomer_on_a_slow_link_catches_up_and_votes_only_then() {
     });
 }
 
-/// The engine never answers a write whose entry a snapshot has replaced.
+/// The snapshot replaces the entry of a write that is still waiting.
 #[test]
 fn a_leader_that_returns_through_a_snapshot_records_commands_again() {
     let (pki, dir, timing) =
@@ -277,13 +279,13 @@ fn a_leader_that_returns_through_a_snapshot_records_commands_again() {
         raft.change_membership(BTreeSet::from([1, 2]), false).await.unwrap();
         two.store.close().await.unwrap();
 
-        let last_index = raft.metrics().borrow().last_log_index;
+        let last_index = raft.metrics().borrow_watched().last_log_index;
         let replace_log = async {
             let is_appended =
-                || (raft.metrics().borrow().last_log_index > last_index).then_some(());
+                || (raft.metrics().borrow_watched().last_log_index > last_index).then_some(());
             common::until("the entry", is_appended).await;
             // Another leader has gone on, and has left the group since.
-            let term = raft.metrics().borrow().current_term + 1;
+            let term = raft.metrics().borrow_watched().current_term + 1;
             let last = blank_ent::<TypeConfig>(term, 2, 1_000).log_id;
             let alone = snapshot.meta.last_membership.membership().clone();
             snapshot.meta.last_log_id = Some(last);
@@ -347,7 +349,7 @@ fn a_folder_whose_log_was_purged_without_the_snapshot_starts_and_catches_up() {
         let one = Member::open(&pki, dir.path(), 1, true).await;
         fill(&one.store).await;
         common::purge_everything(one.store.raft()).await;
-        let purged = one.store.raft().metrics().borrow().purged.unwrap();
+        let purged = one.store.raft().metrics().borrow_watched().purged.unwrap();
         // What a crash left with older builds, once the next leader had sent one more entry.
         let (mut log, ..) = ReplicatedStore::open_files(&dir.path().join("2")).unwrap();
         let next = blank_ent::<TypeConfig>(1, 1, purged.index + 1);
@@ -361,8 +363,11 @@ fn a_folder_whose_log_was_purged_without_the_snapshot_starts_and_catches_up() {
         let two = Member::open(&pki, dir.path(), 2, false).await;
         // It has acknowledged those entries: a candidate without them must not get its vote.
         let mut data = vec![FORMAT_VERSION];
-        serde_json::to_writer(&mut data, &VoteRequest::new(Vote::new(9, 3_u64), Some(purged)))
-            .unwrap();
+        serde_json::to_writer(
+            &mut data,
+            &VoteRequest::<TypeConfig>::new(Vote::new(9, 3_u64), Some(purged)),
+        )
+        .unwrap();
         let asked = Sealed { data, to_instance: two.node().instance, ..Sealed::default() };
         let channel = pki.files(&Identity::Coordinator(3)).channel(&two.address).unwrap();
         let refused = GroupClient::new(channel).vote(asked).await.unwrap_err();
@@ -372,7 +377,57 @@ fn a_folder_whose_log_was_purged_without_the_snapshot_starts_and_catches_up() {
         one.store.change_membership(MembershipChange::Vote(2)).await.unwrap();
         common::until("the same state", || (two.store.state() == one.store.state()).then_some(()))
             .await;
-        one.store.change_membership(MembershipChange::StepAside).await.expect("it may lead again");
+        one.store
+            .change_membership(MembershipChange::TransferLeader)
+            .await
+            .expect("it may lead again");
+    });
+}
+
+#[test]
+fn an_idle_group_of_one_lets_its_engine_sleep() {
+    let (pki, dir) = (Pki::new(), tempfile::tempdir().unwrap());
+    common::process(async {
+        let one = Member::open(&pki, dir.path(), 1, true).await;
+        let mut metrics = one.store.raft().metrics();
+        common::until_told("a pause in the metrics", async || {
+            tokio::time::timeout(Duration::from_millis(50), async {
+                for _ in 0..3 {
+                    metrics.changed().await.unwrap();
+                }
+            })
+            .await
+            .err()
+        })
+        .await;
+    });
+}
+
+#[test]
+fn a_transfer_needs_no_election_timeout_and_passes_over_a_dead_voter() {
+    let (pki, dir) = (Pki::new(), tempfile::tempdir().unwrap());
+    let timing = config::RaftConfig {
+        heartbeat_ms: 100,
+        election_min_ms: 600_000,
+        election_max_ms: 700_000,
+    };
+    common::process(async {
+        let one = Member::open_with(&pki, dir.path(), 1, true, timing).await;
+        fill(&one.store).await;
+        let two = Member::open_with(&pki, dir.path(), 2, false, timing).await;
+        let three = Member::open_with(&pki, dir.path(), 3, false, timing).await;
+        for member in [&two, &three] {
+            one.store.change_membership(member.as_learner(&member.address)).await.unwrap();
+            one.store.change_membership(MembershipChange::Vote(member.store.id())).await.unwrap();
+        }
+        three.store.close().await.unwrap();
+        one.store.propose(common::register("db4")).await.unwrap();
+        common::until("the entry", || (two.store.state().hosts.len() == 4).then_some(())).await;
+
+        let transfer = one.store.change_membership(MembershipChange::TransferLeader);
+        tokio::time::timeout(DEADLINE, transfer).await.unwrap().unwrap();
+        surely(&[&two], common::register("db5")).await;
+        assert!(!one.store.leadership().borrow().leads);
     });
 }
 

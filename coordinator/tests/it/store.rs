@@ -1,17 +1,21 @@
 //! The durable store: the engine's own storage suite, restarts, damage.
 
-use std::{fmt::Debug, fs, ops::RangeBounds, path::Path};
+use std::{fmt::Debug, fs, io, ops::RangeBounds, path::Path};
 
 use grayfin_coordinator::raft::{
-    EngineError, Entry, Error, FILE_NAME, LogId, LogStore, ReplicatedStore, StateMachine, Store,
-    TypeConfig, recover,
+    Entry, Error, FILE_NAME, LogId, LogStore, ReplicatedStore, Snapshot, StateMachine, Store,
+    TypeConfig, Vote, recover,
 };
 use grayfin_coordinator_core::{Cmd, Response, state::commands::ControlAction};
 use grayfin_types::{Incarnation, RolloutId, Seq, Token, events::EventBody};
 use openraft::{
-    LogState, OptionalSend, RaftLogReader, RaftSnapshotBuilder, StorageIOError, Vote,
-    storage::{LogFlushed, RaftLogStorage, RaftLogStorageExt, RaftStateMachine},
-    testing::{StoreBuilder, Suite, blank_ent},
+    LogState, OptionalSend, RaftLogReader, RaftSnapshotBuilder, StorageError,
+    rt::WatchReceiver,
+    storage::{IOFlushed, RaftLogStorage, RaftLogStorageExt, RaftStateMachine},
+    testing::{
+        blank_ent,
+        log::{StoreBuilder, Suite},
+    },
 };
 use rusqlite::Connection;
 
@@ -20,7 +24,7 @@ use crate::common::{self, CLUSTER, Pki, control, register, start};
 /// The log as the engine's suite needs it. The suite appends entries with holes between and before
 /// them, and one that is purged already, which no engine ever does and our store refuses: here the
 /// holes are filled with blanks, and the purged one is left out. It also purges entries that were never
-/// applied, for which our store would wait.
+/// applied, which our store refuses too.
 #[derive(Clone)]
 struct WithoutHoles(LogStore);
 
@@ -28,15 +32,19 @@ impl RaftLogReader<TypeConfig> for WithoutHoles {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, EngineError> {
+    ) -> io::Result<Vec<Entry>> {
         self.0.try_get_log_entries(range).await
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        self.0.read_vote().await
     }
 }
 
 impl RaftLogStorage<TypeConfig> for WithoutHoles {
     type LogReader = LogStore;
 
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, EngineError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         self.0.get_log_state().await
     }
 
@@ -44,27 +52,19 @@ impl RaftLogStorage<TypeConfig> for WithoutHoles {
         self.0.get_log_reader().await
     }
 
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), EngineError> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         self.0.save_vote(vote).await
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, EngineError> {
-        self.0.read_vote().await
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), EngineError> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         self.0.save_committed(committed).await
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, EngineError> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         self.0.read_committed().await
     }
 
-    async fn append<I>(
-        &mut self,
-        entries: I,
-        done: LogFlushed<TypeConfig>,
-    ) -> Result<(), EngineError>
+    async fn append<I>(&mut self, entries: I, done: IOFlushed<TypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -78,29 +78,30 @@ impl RaftLogStorage<TypeConfig> for WithoutHoles {
         self.0.append(holes.into_iter().chain(entries), done).await
     }
 
-    async fn truncate(&mut self, from: LogId) -> Result<(), EngineError> {
-        self.0.truncate(from).await
+    async fn truncate_after(&mut self, last_kept: Option<LogId>) -> io::Result<()> {
+        self.0.truncate_after(last_kept).await
     }
 
-    async fn purge(&mut self, upto: LogId) -> Result<(), EngineError> {
-        self.0.purge_up_to(upto).map_err(|e| StorageIOError::write(&e).into())
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
+        Ok(self.0.purge_up_to(upto)?)
     }
 }
 
 struct Builder;
 
 impl StoreBuilder<TypeConfig, WithoutHoles, StateMachine, tempfile::TempDir> for Builder {
-    async fn build(&self) -> Result<(tempfile::TempDir, WithoutHoles, StateMachine), EngineError> {
-        let dir = tempfile::tempdir().map_err(|e| StorageIOError::write(&e))?;
-        let (log, machine, _) =
-            ReplicatedStore::open_files(dir.path()).map_err(|e| StorageIOError::write(&e))?;
+    async fn build(
+        &self,
+    ) -> Result<(tempfile::TempDir, WithoutHoles, StateMachine), StorageError<TypeConfig>> {
+        let dir = tempfile::tempdir().unwrap();
+        let (log, machine, _) = ReplicatedStore::open_files(dir.path()).unwrap();
         Ok((dir, WithoutHoles(log), machine))
     }
 }
 
 #[test]
 fn the_storage_passes_the_engines_own_suite() {
-    Suite::test_all(Builder).unwrap();
+    common::process(Suite::test_all(Builder)).unwrap();
 }
 
 #[test]
@@ -216,9 +217,9 @@ fn an_older_snapshot_never_takes_the_place_of_a_newer_one() {
     let dir = tempfile::tempdir().unwrap();
     let (_log, mut machine, _) = ReplicatedStore::open_files(dir.path()).unwrap();
     common::process(async {
-        machine.apply([blank_ent::<TypeConfig>(1, 1, 0)]).await.unwrap();
+        machine.replay(vec![blank_ent::<TypeConfig>(1, 1, 0)]).unwrap();
         let mut slow = machine.get_snapshot_builder().await;
-        machine.apply([blank_ent::<TypeConfig>(1, 1, 1)]).await.unwrap();
+        machine.replay(vec![blank_ent::<TypeConfig>(1, 1, 1)]).unwrap();
         let newer = machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
         let older = slow.build_snapshot().await.unwrap();
         assert!(older.meta.last_log_id < newer.meta.last_log_id);
@@ -228,45 +229,34 @@ fn an_older_snapshot_never_takes_the_place_of_a_newer_one() {
 }
 
 /// Returns a snapshot of entries 0 to 9.
-async fn a_snapshot() -> openraft::Snapshot<TypeConfig> {
+async fn a_snapshot() -> Snapshot {
     let dir = tempfile::tempdir().unwrap();
     let (_log, mut machine, _) = ReplicatedStore::open_files(dir.path()).unwrap();
-    machine.apply((0..10).map(|index| blank_ent::<TypeConfig>(1, 1, index))).await.unwrap();
+    machine.replay((0..10).map(|index| blank_ent::<TypeConfig>(1, 1, index)).collect()).unwrap();
     machine.get_snapshot_builder().await.build_snapshot().await.unwrap()
 }
 
 #[test]
 fn the_log_is_not_purged_before_the_snapshot_that_replaces_it_is_installed() {
-    for is_intact in [true, false] {
-        let dir = tempfile::tempdir().unwrap();
-        let (mut log, mut machine, _) = ReplicatedStore::open_files(dir.path()).unwrap();
-        common::process(async {
-            let mut snapshot = a_snapshot().await;
-            let (upto, mut reader) = (snapshot.meta.last_log_id, log.clone());
-            log.blocking_append([blank_ent::<TypeConfig>(1, 1, 0)]).await.unwrap();
-            if !is_intact {
-                snapshot.snapshot.get_mut().pop();
-            }
-            // As the engine does it: the purge does not wait for the task that installs.
-            let installing = async {
-                reader.save_vote(&Vote::new(1, 1)).await.unwrap();
-                let crashed = copied(dir.path());
-                let (mut after, ..) = ReplicatedStore::open_files(crashed.path()).unwrap();
-                assert_eq!(after.try_get_log_entries(..).await.unwrap().len(), 1);
-                machine.install_snapshot(&snapshot.meta, snapshot.snapshot).await
-            };
-            let (purged, installed) = tokio::join!(biased; log.purge(upto.unwrap()), installing);
-            assert_eq!((purged.is_ok(), installed.is_ok()), (is_intact, is_intact));
-            let wanted = upto.filter(|_| is_intact);
-            assert_eq!(log.get_log_state().await.unwrap().last_purged_log_id, wanted);
-        });
-    }
+    let dir = tempfile::tempdir().unwrap();
+    let (mut log, mut machine, _) = ReplicatedStore::open_files(dir.path()).unwrap();
+    common::process(async {
+        let snapshot = a_snapshot().await;
+        let upto = snapshot.meta.last_log_id.unwrap();
+        log.blocking_append([blank_ent::<TypeConfig>(1, 1, 0)]).await.unwrap();
+        log.purge(upto).await.unwrap_err();
+        assert_eq!(log.try_get_log_entries(..).await.unwrap().len(), 1);
+
+        machine.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
+        log.purge(upto).await.unwrap();
+        assert_eq!(log.get_log_state().await.unwrap().last_purged_log_id, Some(upto));
+    });
 }
 
 /// Runs a write while somebody else has the file locked. Only the runtime's one thread can release that lock.
-async fn beside_a_slow_disk<T>(
+async fn beside_a_slow_disk<T, E: Debug>(
     dir: &Path,
-    write: impl Future<Output = Result<T, EngineError>>,
+    write: impl Future<Output = Result<T, E>>,
 ) -> T {
     let raw = Connection::open(dir.join(FILE_NAME)).unwrap();
     raw.execute_batch("BEGIN IMMEDIATE").unwrap();
@@ -280,12 +270,13 @@ async fn no_write_holds_up_a_worker_of_the_runtime() {
     let (dir, snapshot) = (dir.path(), a_snapshot().await);
     let (mut log, mut machine, _) = ReplicatedStore::open_files(dir).unwrap();
     let entries = [0, 1].map(|index| blank_ent::<TypeConfig>(1, 1, index));
-    let [first, second] = [entries[0].log_id, entries[1].log_id];
+    let first = entries[0].log_id;
     beside_a_slow_disk(dir, log.save_vote(&Vote::new(1, 1))).await;
     beside_a_slow_disk(dir, log.blocking_append(entries.clone())).await;
-    beside_a_slow_disk(dir, log.truncate(second)).await;
+    beside_a_slow_disk(dir, log.truncate_after(Some(first))).await;
     beside_a_slow_disk(dir, log.save_committed(Some(first))).await;
-    beside_a_slow_disk(dir, machine.apply(entries.into_iter().take(1))).await;
+    beside_a_slow_disk(dir, machine.apply(tokio_stream::once(Ok((entries[0].clone(), None)))))
+        .await;
     let mut builder = machine.get_snapshot_builder().await;
     beside_a_slow_disk(dir, builder.build_snapshot()).await;
     beside_a_slow_disk(dir, log.purge(first)).await;
@@ -418,7 +409,7 @@ async fn propose_concurrently(pki: &Pki, dir: &Path) {
     }
     assert_eq!(store.state().hosts.len(), 200);
     // Merged, or each would have cost an entry and an fsync of its own.
-    let entries = store.raft().metrics().borrow().last_applied.unwrap().index;
+    let entries = store.raft().metrics().borrow_watched().last_applied.unwrap().index;
     assert!(entries < 150, "{entries} entries for 200 commands");
     assert_eq!(store.state().last_token, Token(0));
     assert!(store.state().newest_rollout(Some(&CLUSTER.parse().unwrap())).is_none());

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use grayfin_coordinator_core::{Response, StampedCmd};
 use openraft::{
-    RaftMetrics,
-    error::{ClientWriteError, ForwardToLeader, RaftError},
+    Instant, RaftMetrics,
+    errors::{ChangeMembershipError, ClientWriteError, ForwardReason, ForwardToLeader, RaftError},
+    rt::WatchReceiver,
 };
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 
-use super::step_down::StepDown;
-use crate::raft::{self, Batch, NodeInfo, Raft, StoreRefusal, TypeConfig};
+use super::transfer::LeaderTransfer;
+use crate::raft::{self, Batch, Raft, StoreRefusal, TypeConfig};
 
 /// The maximum number of commands in one entry, unless a single proposal has more. 256 reports of 1
 /// KiB stay far below what one append carries.
@@ -27,7 +28,10 @@ const PROPOSE_MAX: Duration = Duration::from_secs(5);
 const WRITE_MAX: Duration = Duration::from_secs(20);
 
 /// A majority that has answered within this time could elect another leader.
-const QUORUM_AGE_MAX_MS: u64 = 5_000;
+const QUORUM_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// The delay between attempts while the leader accepts no entry.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 pub(crate) type ProposalResult = Result<Vec<Response>, StoreRefusal>;
 type QueuedProposal = (Vec<StampedCmd>, oneshot::Sender<ProposalResult>);
@@ -43,7 +47,7 @@ pub(crate) struct Proposer {
 
 impl Proposer {
     /// Starts the task that writes queued proposals to the Raft log in batches.
-    pub(super) fn start(raft: Raft, step_down: StepDown) -> Self {
+    pub(super) fn start(raft: Raft, transfer: LeaderTransfer) -> Self {
         let (queue, mut receiver) = mpsc::channel::<QueuedProposal>(QUEUE);
         tokio::spawn(async move {
             let mut proposals = Vec::with_capacity(BATCH_MAX);
@@ -51,7 +55,7 @@ impl Proposer {
                 while !proposals.is_empty() {
                     let (commands, responders) = take_batch(&mut proposals);
                     if !responders.is_empty() {
-                        send_responses(write(&raft, &step_down, commands).await, responders);
+                        send_responses(write(&raft, &transfer, commands).await, responders);
                     }
                 }
             }
@@ -100,57 +104,62 @@ pub(super) fn take_batch(proposals: &mut Vec<QueuedProposal>) -> (Vec<StampedCmd
 }
 
 /// Writes one entry. Fail points let a test kill the process before and after the write.
-async fn write(raft: &Raft, step_down: &StepDown, commands: Vec<StampedCmd>) -> ProposalResult {
-    let kinds: Vec<&str> = commands.iter().map(|it| it.cmd.kind()).collect();
+async fn write(
+    raft: &Raft,
+    transfer: &LeaderTransfer,
+    commands: Vec<StampedCmd>,
+) -> ProposalResult {
+    let batch = Batch { commands };
+    let kinds: Vec<&str> = batch.commands.iter().map(|it| it.cmd.kind()).collect();
     raft::hit_commit_points(&kinds, "before");
-    match await_write(raft.client_write(Batch { commands }), raft.metrics()).await {
-        Ok(result) => {
-            let response = result.map_err(write_refusal)?;
-            raft::hit_commit_points(&kinds, "after");
-            Ok(response.data.responses)
-        }
-        Err(Unanswered::NoQuorum) => Err(StoreRefusal::NoQuorum),
-        Err(Unanswered::Stuck) => {
+    let write = write_when_ready(RETRY_DELAY, || raft.client_write(batch.clone()));
+    let Ok(result) = tokio::time::timeout(WRITE_MAX, write).await else {
+        let could_be_replaced = has_live_peers(&raft.metrics().borrow_watched());
+        if could_be_replaced {
             tracing::error!("this coordinator cannot record commands, and gives up the lead");
-            step_down.run().await.ok();
-            Err(StoreRefusal::NoQuorum)
+            transfer.run().await.ok();
         }
+        return Err(StoreRefusal::NoQuorum);
+    };
+    let response = result.map_err(write_refusal)?;
+    raft::hit_commit_points(&kinds, "after");
+    Ok(response.data.responses)
+}
+
+/// Repeats a write that the leader has turned away before appending it: its quorum is late, or it
+/// has only just been elected.
+pub(super) async fn write_when_ready<F: Future<Output = WriteResponse>>(
+    retry_delay: Duration,
+    write: impl Fn() -> F,
+) -> WriteResponse {
+    let deadline = tokio::time::Instant::now() + PROPOSE_MAX;
+    loop {
+        match write().await {
+            Err(RaftError::APIError(
+                ClientWriteError::ForwardToLeader(ForwardToLeader {
+                    reason: ForwardReason::LeaseExpired,
+                    ..
+                })
+                | ClientWriteError::ChangeMembershipError(
+                    ChangeMembershipError::UncommittedLeaderLog(_),
+                ),
+            )) if tokio::time::Instant::now() < deadline => {}
+            result => return result,
+        }
+        tokio::time::sleep(retry_delay).await;
     }
 }
 
-/// Why the outcome of a write is unknown.
-#[derive(Debug, PartialEq, Eq)]
-enum Unanswered {
-    /// The term has ended, or nobody else could lead either.
-    NoQuorum,
-    /// This coordinator leads, and a majority answers it.
-    Stuck,
-}
-
-/// Bounds the wait for a write: openraft never answers one whose entry a snapshot has replaced.
-async fn await_write<T>(
-    write: impl Future<Output = T>,
-    mut metrics: watch::Receiver<RaftMetrics<u64, NodeInfo>>,
-) -> Result<T, Unanswered> {
-    let term = metrics.borrow().current_term;
-    let has_term_ended = async { metrics.wait_for(|it| it.current_term != term).await.is_ok() };
-    tokio::select! {
-        biased;
-        result = write => return Ok(result),
-        true = has_term_ended => return Err(Unanswered::NoQuorum),
-        () = tokio::time::sleep(WRITE_MAX) => {}
-    }
-
-    let latest = metrics.borrow();
-    let has_peers = latest.membership_config.membership().voter_ids().count() > 1;
-    let has_quorum = latest.millis_since_quorum_ack.is_some_and(|it| it <= QUORUM_AGE_MAX_MS);
-    Err(if has_peers && has_quorum { Unanswered::Stuck } else { Unanswered::NoQuorum })
+/// Whether this coordinator leads other voters, and a majority answers it.
+fn has_live_peers(metrics: &RaftMetrics<TypeConfig>) -> bool {
+    metrics.membership_config.membership().voter_ids().count() > 1
+        && metrics.last_quorum_acked.is_some_and(|at| at.elapsed() <= QUORUM_AGE_MAX)
 }
 
 /// openraft's result for an entry that was applied or refused.
 pub(super) type WriteResponse = Result<
     openraft::raft::ClientWriteResponse<TypeConfig>,
-    RaftError<u64, ClientWriteError<u64, NodeInfo>>,
+    RaftError<TypeConfig, ClientWriteError<TypeConfig>>,
 >;
 
 fn send_responses(result: ProposalResult, responders: Vec<Responder>) {
@@ -164,47 +173,54 @@ fn send_responses(result: ProposalResult, responders: Vec<Responder>) {
 
 /// Converts openraft's write error into a refusal.
 pub(super) fn write_refusal(
-    error: RaftError<u64, ClientWriteError<u64, NodeInfo>>,
+    error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>,
 ) -> StoreRefusal {
     match error {
+        // Another leader may still commit a discarded entry.
+        RaftError::APIError(
+            ClientWriteError::LogEntryDiscarded(_)
+            | ClientWriteError::ForwardToLeader(ForwardToLeader {
+                reason: ForwardReason::LeaseExpired,
+                ..
+            }),
+        ) => StoreRefusal::NoQuorum,
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
             not_leader_refusal(forward)
         }
-        RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
-            StoreRefusal::Group(error.to_string())
-        }
+        RaftError::APIError(
+            error @ (ClientWriteError::ChangeMembershipError(_)
+            | ClientWriteError::PreconditionFailed(_)),
+        ) => StoreRefusal::Group(error.to_string()),
         RaftError::Fatal(fatal) => StoreRefusal::Stopped(fatal.to_string()),
     }
 }
 
 /// The refusal that names the current leader, if known.
-pub(super) fn not_leader_refusal(forward: ForwardToLeader<u64, NodeInfo>) -> StoreRefusal {
-    let address = forward.leader_node.map(|node| node.address);
+pub(super) fn not_leader_refusal(forward: ForwardToLeader<TypeConfig>) -> StoreRefusal {
+    // The successor that a transfer names may never lead.
+    let node = forward.leader_node.filter(|_| forward.reason != ForwardReason::LeadershipTransfer);
+    let address = node.map(|node| node.address);
     StoreRefusal::NotLeader { leader: forward.leader_id.zip(address) }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeSet, future::pending, sync::Arc};
+    use std::sync::Arc;
 
-    use openraft::{Membership, StoredMembership};
+    use openraft::{Membership, StoredMembership, type_config::TypeConfigExt};
 
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn an_unanswered_write_costs_the_lead_only_if_another_coordinator_could_take_it() {
-        for (voters, quorum_age_ms, expected) in [
-            (3, 100, Unanswered::Stuck),
-            (3, 19_000, Unanswered::NoQuorum),
-            (1, 0, Unanswered::NoQuorum),
-        ] {
-            let membership = Membership::new(vec![BTreeSet::from_iter(1..=voters)], None);
-            let (_sender, metrics) = watch::channel(RaftMetrics {
-                membership_config: Arc::new(StoredMembership::new(None, membership)),
-                millis_since_quorum_ack: Some(quorum_age_ms),
-                ..RaftMetrics::new_initial(1)
-            });
-            assert_eq!(await_write(pending::<()>(), metrics).await, Err(expected));
+    #[test]
+    fn an_unanswered_write_costs_the_lead_only_if_another_coordinator_could_take_it() {
+        for (voters, quorum_age_ms, expected) in [(3, 100, true), (3, 19_000, false), (1, 0, false)]
+        {
+            let membership = Membership::new_with_defaults(vec![(1..=voters).collect()], []);
+            let acknowledged_at = TypeConfig::now() - Duration::from_millis(quorum_age_ms);
+            let mut metrics = RaftMetrics::new_initial(1);
+            metrics.membership_config = Arc::new(StoredMembership::new(None, membership));
+            metrics.last_quorum_acked = Some(acknowledged_at.into());
+            assert_eq!(has_live_peers(&metrics), expected);
         }
     }
 }

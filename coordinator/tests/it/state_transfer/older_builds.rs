@@ -1,13 +1,9 @@
 //! Groups as older builds left them: after a restore they began a log at entry 0, and sent newcomers nothing but that log.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs,
-    path::PathBuf,
-};
+use std::{collections::BTreeMap, fs, path::PathBuf};
 
 use grayfin_coordinator::raft::{
-    Batch, Entry, FILE_NAME, LogId, NodeInfo, ReplicatedStore, recover,
+    Batch, Entry, FILE_NAME, LogId, NodeInfo, ReplicatedStore, Vote, recover,
 };
 use grayfin_coordinator_core::{
     Cmd, StampedCmd,
@@ -16,7 +12,7 @@ use grayfin_coordinator_core::{
 use grayfin_proto::v1::RolloutName;
 use grayfin_types::{Incarnation, Term};
 use openraft::{
-    CommittedLeaderId, EntryPayload, Membership, RaftSnapshotBuilder, Vote,
+    EntryPayload, Membership, RaftSnapshotBuilder,
     storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine},
 };
 use serde_json::Value;
@@ -40,7 +36,7 @@ enum History {
 }
 
 fn log_id((term, leader): (u64, u64), index: u64) -> LogId {
-    LogId::new(CommittedLeaderId::new(term, leader), index)
+    grayfin_coordinator::raft::log_id(term, leader, index)
 }
 
 fn commands(leader: (u64, u64), index: u64, commands: Vec<Cmd>) -> Entry {
@@ -84,8 +80,7 @@ fn left_behind(history: History) -> ProcessGroup {
                 (*id, NodeInfo { address: site.address(*id), instance: store.2.clone() })
             })
             .collect();
-        let membership =
-            Membership::new(vec![nodes.keys().copied().collect::<BTreeSet<_>>()], nodes);
+        let membership = Membership::from(nodes);
         Entry { log_id: log_id(leader, index), payload: EntryPayload::Membership(membership) }
     };
     let lease = |coordinator, term| Cmd::Lease { coordinator, term: Term(term) };
@@ -113,7 +108,7 @@ fn left_behind(history: History) -> ProcessGroup {
                 // This build would ignore the founding where the log has it.
                 entries[1] = commands((1, 1), 1, vec![found(), lease(1, 1)]);
             }
-            machine.apply(entries).await.unwrap();
+            machine.replay(entries).unwrap();
             if has_led && history == History::Purged {
                 machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
                 log.purge(whole[1].log_id).await.unwrap();
