@@ -87,8 +87,15 @@ def main():
     parser.add_argument("--pause", type=float, default=1.0, help="seconds between two rows")
     parser.add_argument("--stop", default="", help="write no more once this file exists")
     parser.add_argument("--retry", action="store_true", help="send a refused row again")
+    parser.add_argument("--through", help="the address of the node to begin with")
     options = parser.parse_args()
     session = connect(options.sites)
+    # The client takes the node with the fewest connections, so idle ones steer it.
+    idle_sessions = []
+    while options.through not in (None, f"{session.host}:{session.port}"):
+        idle_sessions.append(session)
+        time.sleep(0.2)
+        session = connect(options.sites)
     {"create": create, "write": write, "read": read}[options.verb](session, options)
     session.close()
 

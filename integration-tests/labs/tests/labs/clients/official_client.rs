@@ -178,7 +178,7 @@ impl<'lab> Client<'lab> {
     /// Begins one run of the script.
     async fn begin(&mut self, arguments: &[&str]) -> anyhow::Result<()> {
         let sites = sites(self.lab);
-        let arguments = [&["--sites", &sites], arguments].concat();
+        let arguments = [arguments, &["--sites", &sites]].concat();
         let line = format!("{}\n", serde_json::to_string(&arguments)?);
         self.orders.write_all(line.as_bytes()).await.context("order something of the client")?;
         Ok(self.orders.flush().await?)
@@ -229,14 +229,13 @@ impl<'lab> Client<'lab> {
     /// Begins to write through a host whose node refuses rows, and waits for a refusal. Refused rows
     /// are sent again, where the document's script would end.
     pub(crate) async fn write_until_refused(&mut self, host: u8) -> anyhow::Result<()> {
-        let mut nodes = data_nodes(self.lab);
-        nodes.sort_by_key(|node| node.host != host);
-        let addresses: Vec<String> = nodes.iter().map(|node| node.site.address()).collect();
-        let (sites, stop) = (addresses.join(","), self.stop().display().to_string());
-        self.begin(&["write", "--retry", "--pause", "0.1", "--stop", &stop, "--sites", &sites])
+        let node = data_nodes(self.lab).into_iter().find(|node| node.host == host);
+        let address = node.context("the host has a data node")?.site.address();
+        let stop = self.stop().display().to_string();
+        self.begin(&["write", "--retry", "--pause", "0.1", "--stop", &stop, "--through", &address])
             .await?;
         let line = self.line().await?.context("it wrote nothing")?;
-        ensure!(line.ends_with(&format!("refused by {}", addresses[0])), "{line}");
+        ensure!(line.ends_with(&format!("refused by {address}")), "{line}");
         Ok(())
     }
 
