@@ -8,10 +8,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use grayfin_types::{
-    host_sequence::SequenceState,
-    rollout::{HostPhase, RolloutState, RolloutStatus},
-};
+use grayfin_types::rollout::{HostPhase, RolloutState, RolloutStatus};
 use lab_harness::relay::Mode;
 use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO, options};
 use lab_harness::{Lab, Options, Target, wait};
@@ -64,14 +61,8 @@ async fn cut_off_with_a_host_down_its_agent_brings_it_up_alone() {
             "a controller was stopped without a permit"
         );
         relay.set(Mode::Open);
-        let halted = lab.wait_state(&id, RolloutState::Halted).await?;
-        let undone = halted
-            .hosts
-            .iter()
-            .any(|host| matches!(&host.sequence, Some(SequenceState::Undone { .. })));
-        ensure!(undone, "{}", suite::summary(&halted));
 
-        lab.retry(&id).await?;
+        // Only the permit was missing, so the host is tried once more without an operator.
         lab.wait_agent_stopped(hosts[1]).await?;
         let status = lab.rollout_status(&id).await?;
         ensure!(is_done(&status, &lab.host(hosts[0])?.name), "{}", suite::summary(&status));
