@@ -16,10 +16,10 @@ use lab_harness::lab::lived_in::{FROM, TO};
 use lab_harness::suite::{self, print_line};
 use lab_harness::{Lab, Options, Target};
 use standin::config::Role;
-use standin::package::BESIDE_SERVER;
+use standin::package::{BESIDE_SERVER, Release};
 
 use crate::clients::official_client::{Client, python};
-use crate::installation::first_hour::{download_zips, nodes, token, works, zips};
+use crate::installation::first_hour::{nodes, put, token, works};
 use crate::installation::package::packed;
 
 const README: &str = include_str!("../../../../../README.md");
@@ -106,11 +106,13 @@ async fn follow_the_readme(lab: &Lab, tarball: &Path) -> anyhow::Result<()> {
         lab.run_interactive(lab.host(number)?, join, &answers, LINE_LIMIT).await?;
     }
 
-    for zip in zips(lab)? {
+    for version in [FROM, TO] {
+        let name = Release::find(version).context("the version is modelled")?.zip_name();
+        let zip = lab.paths().packages(&desk.name).join(&name);
+        put(lab, 1, &name, &fs::read(&zip)?)?;
         let archive = zip::ZipArchive::new(fs::File::open(zip)?)?;
         ensure!(BESIDE_SERVER.iter().all(|name| archive.index_for_name(name).is_some()));
     }
-    download_zips(lab)?;
     lab.run_interactive(desk, add, &[], LINE_LIMIT).await?;
 
     // Preflight misses the waiver, and ends with the command that gives it.
