@@ -314,16 +314,16 @@ fn host_row(
     line: &HostInfo,
     majority_version: Option<&DdbVersion>,
 ) -> Html {
+    let age_max_ms = page_ctx.ctx.config.policy(cluster).fact_age_max_ms;
+    let is_stale = line.facts_age_ms.is_none_or(|age_ms| age_ms > age_max_ms);
     let facts = page_ctx.view.facts(&line.host, cluster);
     let middle = html! {
         @for node in facts.iter().flat_map(|facts| &facts.value.nodes) {
-            (node_line(node, majority_version))
+            (node_line(node, is_stale, majority_version))
         }
         @for problem in &line.problems { p.note.wait { (problem.subject) ": " (LocalizedText(&problem.detail)) " (" (problem.code) ")" } }
     };
 
-    let age_max_ms = page_ctx.ctx.config.policy(cluster).fact_age_max_ms;
-    let is_stale = line.facts_age_ms.is_none_or(|age_ms| age_ms > age_max_ms);
     let status = if !line.connected {
         badge(Tone::Wait, "not connected")
     } else if is_stale {
@@ -337,16 +337,16 @@ fn host_row(
 }
 
 /// Renders a node's state, version, address and role. An unusual version is highlighted.
-fn node_line(node: &NodeFacts, majority_version: Option<&DdbVersion>) -> Html {
-    let (tone, word) = match lists::is_running(node) {
+fn node_line(node: &NodeFacts, is_stale: bool, majority_version: Option<&DdbVersion>) -> Html {
+    let (tone, word) = match lists::is_running(node).filter(|_| !is_stale) {
         Some(true) => (Tone::Good, "up"),
         Some(false) => (Tone::Bad, "down"),
         None => (Tone::Wait, "not known"),
     };
     html! {
-        div {
+        div id={ "node-" (node.spec.alias) } {
             (node.spec.alias) " " span class={ "word " (tone) } { (translate(word)) } " "
-            @if is_leader(node) { (badge(Tone::Plain, "leads")) " " }
+            @if is_leader(node) && !is_stale { (badge(Tone::Plain, "leads")) " " }
             @if let Some(version) = node.version.known() {
                 @let is_usual = majority_version.is_none_or(|it| it.has_same_numbers(version));
                 @if is_usual { (version) } @else { span.badge.wait { (version) } } " "

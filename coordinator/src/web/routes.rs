@@ -262,13 +262,13 @@ async fn stream_events(
 ) -> Response {
     let page = page_path(&uri).strip_prefix("/events").unwrap_or_default();
     let language = site.language(&headers, &uri);
-    let mut feed = match site.subscribe(&headers, &connect_info, page, language) {
+    // The stream begins with the next rendering: the last one may be old, and would pass for news.
+    let feed = match site.subscribe(&headers, &connect_info, page, language) {
         Ok((_, feed)) => feed,
         Err(status) => return status.into_response(),
     };
 
     let (sender, receiver) = mpsc::channel::<Bytes>(4);
-    feed.mark_changed();
     tokio::spawn(send_changed_parts(site, headers, feed, sender));
 
     let body = Body::from_stream(ReceiverStream::new(receiver).map(Ok::<_, Infallible>));
