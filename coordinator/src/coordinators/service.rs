@@ -147,6 +147,20 @@ impl GroupService {
         Ok(())
     }
 
+    /// Decodes a Raft message, if its caller may send it. `vote_of` finds the sender's vote in it.
+    async fn admit<T: serde::de::DeserializeOwned>(
+        &self,
+        caller: u64,
+        message: &Sealed,
+        vote_of: fn(&T) -> &Vote,
+    ) -> Result<T, Status> {
+        self.check_instances(caller, message)?;
+        let rpc = network::decode_message(message)?;
+        check_sender(caller, vote_of(&rpc))?;
+        self.check_incarnation(caller, message).await?;
+        Ok(rpc)
+    }
+
     /// Admits coordinators that were not removed, and returns the caller's id.
     fn check_caller<T>(&self, request: &Request<T>) -> Result<u64, Status> {
         let id = auth::require_coordinator(request)?;
@@ -255,10 +269,8 @@ impl Group for GroupService {
     async fn append(&self, request: Request<Sealed>) -> Result<Response<Sealed>, Status> {
         let caller = self.check_caller(&request)?;
         let message = request.into_inner();
-        self.check_instances(caller, &message)?;
-        let rpc: AppendEntriesRequest<TypeConfig> = network::decode_message(&message)?;
-        check_sender(caller, &rpc.vote)?;
-        self.check_incarnation(caller, &message).await?;
+        let rpc =
+            self.admit::<AppendEntriesRequest<TypeConfig>>(caller, &message, |it| &it.vote).await?;
         let outcome: StreamAppendResult<TypeConfig> =
             self.raft.append_entries(rpc).await.map_err(engine_stopped)?.map_err(Into::into);
         network::encode_message(&outcome, &self.instance, &message.from_instance).map(Response::new)
@@ -267,10 +279,7 @@ impl Group for GroupService {
     async fn vote(&self, request: Request<Sealed>) -> Result<Response<Sealed>, Status> {
         let caller = self.check_caller(&request)?;
         let message = request.into_inner();
-        self.check_instances(caller, &message)?;
-        let rpc: VoteRequest<TypeConfig> = network::decode_message(&message)?;
-        check_sender(caller, &rpc.vote)?;
-        self.check_incarnation(caller, &message).await?;
+        let rpc = self.admit::<VoteRequest<TypeConfig>>(caller, &message, |it| &it.vote).await?;
         if rpc.last_log_id < self.store.missing_entry() {
             return Err(Status::unavailable(format!(
                 "coordinator {caller} lacks log entries that this one has acknowledged"
@@ -283,10 +292,13 @@ impl Group for GroupService {
     async fn transfer_leader(&self, request: Request<Sealed>) -> Result<Response<Sealed>, Status> {
         let caller = self.check_caller(&request)?;
         let message = request.into_inner();
-        self.check_instances(caller, &message)?;
-        let rpc: TransferLeaderRequest<TypeConfig> = network::decode_message(&message)?;
-        check_sender(caller, rpc.from_leader())?;
-        self.check_incarnation(caller, &message).await?;
+        let rpc = self
+            .admit::<TransferLeaderRequest<TypeConfig>>(
+                caller,
+                &message,
+                TransferLeaderRequest::from_leader,
+            )
+            .await?;
         // The engine would campaign although its elections are disabled.
         if *rpc.to_node_id() == self.store.id() && !self.store.may_lead() {
             return Err(Status::failed_precondition("this coordinator's state is incomplete"));
@@ -302,10 +314,7 @@ impl Group for GroupService {
         let caller = self.check_caller(&request)?;
         let mut stream = request.into_inner();
         let header = read_snapshot_header(&mut stream).await?;
-        self.check_instances(caller, &header)?;
-        let (vote, meta): (Vote, SnapshotMeta) = network::decode_message(&header)?;
-        check_sender(caller, &vote)?;
-        self.check_incarnation(caller, &header).await?;
+        let (vote, meta) = self.admit::<(Vote, SnapshotMeta)>(caller, &header, |it| &it.0).await?;
 
         let _receiving = self.store.suspend_elections();
         let snapshot = Snapshot { meta, snapshot: read_snapshot_body(stream).await? };
