@@ -298,6 +298,39 @@ fn a_leader_that_returns_through_a_snapshot_records_commands_again() {
     });
 }
 
+/// Its heartbeats go on, so no follower would ever call an election.
+#[test]
+fn a_leader_whose_writes_are_never_answered_gives_up_the_lead() {
+    let (pki, dir) = (Pki::new(), tempfile::tempdir().unwrap());
+    let timing = config::RaftConfig {
+        heartbeat_ms: 100,
+        election_min_ms: 600_000,
+        election_max_ms: 700_000,
+    };
+    common::process(async {
+        let one = Member::open_with(&pki, dir.path(), 1, true, timing).await;
+        fill(&one.store).await;
+        let two = Member::open_with(&pki, dir.path(), 2, false, timing).await;
+        let three = Member::open_with(&pki, dir.path(), 3, false, timing).await;
+        for member in [&two, &three] {
+            one.store.change_membership(member.as_learner(&member.address)).await.unwrap();
+            one.store.change_membership(MembershipChange::Vote(member.store.id())).await.unwrap();
+        }
+
+        let (release, released) = tokio::sync::oneshot::channel::<()>();
+        let stall = one.store.raft().external_state_machine_request(|_| {
+            Box::pin(async { released.await.unwrap_or_default() })
+        });
+        stall.await.unwrap();
+        one.store.propose(common::register("db4")).await.unwrap_err();
+        surely(&[&two, &three], common::register("db5")).await;
+        assert!(!one.store.leadership().borrow().leads);
+
+        drop(release);
+        common::until("both entries", || (one.store.state().hosts.len() == 5).then_some(())).await;
+    });
+}
+
 /// Proposes a command to whoever leads.
 async fn surely(members: &[&Member], command: Cmd) {
     common::until_told("a leader", async || {
