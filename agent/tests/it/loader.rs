@@ -15,6 +15,9 @@ use crate::{
 
 const PLUGIN: &str = "plugins/zip/libPluginZip.so";
 
+/// The loader of glibc 2.17 notices that itself.
+const CUT_SHORT: &str = "`libEngine.so` is cut short|`libEngine.so` (ELF load command past end";
+
 /// Builds programs and libraries that find each other by name.
 struct Workshop(TempDir);
 
@@ -75,9 +78,11 @@ async fn stage(host: &mut Host, files: &[(&str, &[u8])]) -> Result<String, StepE
     summary
 }
 
+/// `words` may have alternatives, separated by `|`.
 fn assert_refused(result: Result<String, StepError>, code: Code, words: &str) {
     let error = result.expect_err(words);
-    assert!(error.code == code && error.message.contains(words), "{error}");
+    let has_words = words.split('|').any(|it| error.message.contains(it));
+    assert!(error.code == code && has_words, "{error}");
 }
 
 #[tokio::test]
@@ -100,8 +105,8 @@ async fn an_executable_that_would_not_load_is_refused_and_never_run() {
         (&server, Some(&emptied), Code::MayNotRestart, "needs the symbol `engine`"),
         (&other_loader, Some(&engine), Code::MayNotRestart, "needs `/lib/ld-absent.so.2`"),
         (&server, Some(b"libEngine.so.1"), Code::PackageCorrupt, "refuses `libEngine.so`"),
-        (&server, Some(&engine[..4096]), Code::PackageCorrupt, "`libEngine.so` is cut short"),
-        (&server, Some(&engine[..60_000]), Code::PackageCorrupt, "`libEngine.so` is cut short"),
+        (&server, Some(&engine[..4096]), Code::PackageCorrupt, CUT_SHORT),
+        (&server, Some(&engine[..60_000]), Code::PackageCorrupt, CUT_SHORT),
     ] {
         let mut files = vec![("dolphindb", &executable[..])];
         files.extend(library.map(|content| ("libEngine.so", content)));
