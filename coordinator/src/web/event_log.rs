@@ -12,7 +12,10 @@ use maud::{Html, html};
 
 use crate::{
     event_text::describe_event,
-    web::page::{LocalizedText, PageContext, row},
+    web::{
+        page::{PageContext, row},
+        text::LocalizedText,
+    },
 };
 
 /// What a run of events is about.
@@ -152,7 +155,8 @@ fn fold(
 pub(super) fn event_row(page_ctx: &PageContext<'_>, event: &Event) -> Html {
     let name = html! { (page_ctx.format_time(event.at_ms, "%m-%d %H:%M:%S")) };
     // An operator's name stays as it is.
-    let is_system = event.by == "coordinator" || matches!(event.body, EventBody::Reported { .. });
+    let is_system = event.by == "coordinator"
+        || matches!(event.body, EventBody::Reported { .. } | EventBody::Promised { .. });
     let actor = if is_system { translate(&event.by).into_owned() } else { event.by.clone() };
     row(name, LocalizedText(&describe_event(event)), &actor)
 }

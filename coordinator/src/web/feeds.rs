@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::body::Bytes;
 use grayfin_language::Language;
-use grayfin_proto::{server::CallSlot, v1::PageWish};
+use grayfin_proto::{command_line::sanitize, server::CallSlot, v1::PageWish};
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,
@@ -36,7 +36,7 @@ pub(super) struct RenderedPage {
 impl RenderedPage {
     fn from_page(page: Page) -> Self {
         let event = |(id, html): &(String, String)| {
-            let data = serde_json::json!({ "id": id, "html": html });
+            let data = serde_json::json!({ "id": id, "html": sanitize(html) });
             (id.clone(), format!("data: {data}\n\n").into())
         };
         Self { events: page.parts.iter().map(event).collect(), page }

@@ -18,7 +18,8 @@ use crate::{
     web::{
         chart::{describe_zone, week_chart},
         lists::{cluster_link, format_labels},
-        page::{LocalizedText, Page, PageContext, Query, Tone, badge, render_remedy, row},
+        page::{Page, PageContext, Query, Tone, badge, render_remedy, row},
+        text::LocalizedText,
     },
 };
 

@@ -9,7 +9,7 @@ use grayfin_coordinator_core::{
     status_view::{self, lists},
     ways_out,
 };
-use grayfin_language::translate;
+use grayfin_language::{Language, translate};
 use grayfin_types::{
     ClusterId, DdbVersion,
     fleet::ClusterInfo,
@@ -18,15 +18,18 @@ use grayfin_types::{
     reason::{Observed, Reason},
     rollout::{HostInfo, RolloutStatus},
     status_view::{HostGroup, StatusView},
-    text::{format_duration, pluralize},
+    text::pluralize,
 };
 use maud::{Html, html};
 
 use crate::{
     event_text::rollout_title,
-    web::page::{
-        LocalizedText, Page, PageContext, Query, Tone, badge, health_label, health_tone,
-        render_health, row, tile,
+    web::{
+        page::{
+            Page, PageContext, Query, Tone, badge, health_label, health_tone, localized_duration,
+            render_headline, render_health, row, tile,
+        },
+        text::LocalizedText,
     },
 };
 
@@ -358,7 +361,11 @@ fn node_line(node: &NodeFacts, is_stale: bool, majority_version: Option<&DdbVers
 
 pub(super) fn rollouts_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     let summaries = rollout_summaries(page_ctx, |status| {
-        query.matches_search(&rollout_title(status)) || query.matches_search(status.id.as_str())
+        let title = rollout_title(status);
+        query.matches_search(&title)
+            || query.matches_search(status.id.as_str())
+            || (!query.find.is_ascii()
+                && query.matches_search(&Language::Chinese.translate(&title)))
     });
     let list = query.render_list(&summaries, "There was no rollout yet.", |summary| {
         rollout_row(page_ctx, summary)
@@ -372,12 +379,10 @@ pub(super) fn rollouts_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
 
 fn rollout_row(page_ctx: &PageContext<'_>, (status, view): &ClusterSummary) -> Html {
     let middle = html! {
-        a href={ "/rollout/" (status.id) } { (translate(&rollout_title(status))) } ": " (LocalizedText(&view.now))
-        .faint {
-            (translate(&format!("{} by {}", status.id, status.by)))
-            @if let Some(ended_ms) = status.ended_ms { (translate(&format!(", took {}", format_duration(ended_ms.saturating_sub(status.started_ms))))) }
-        }
+        a href={ "/rollout/" (status.id) } { (translate(&rollout_title(status))) }
+        div { (render_headline(status, view)) }
+        .faint { (translate(&format!("{} by {}", status.id, status.by))) }
     };
-    let (tone, label) = health_label(status, view);
-    row(page_ctx.format_date(status.started_ms), middle, badge(tone, &label))
+    let took = status.ended_ms.map(|ms| localized_duration(ms.saturating_sub(status.started_ms)));
+    row(page_ctx.format_date(status.started_ms), middle, took.unwrap_or_default())
 }

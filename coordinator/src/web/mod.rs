@@ -13,7 +13,9 @@ mod page;
 mod repairs;
 mod rollout;
 mod routes;
+mod sessions;
 mod summary;
+mod text;
 mod timeline;
 
 use std::{sync::Arc, time::Duration};
@@ -36,8 +38,9 @@ use tokio_stream::StreamExt;
 use tonic::{Request, Response, Status, transport::Channel};
 
 use self::{
-    login::{LINK_MS, Logins, Principal},
+    login::{LINK_MS, Logins},
     page::PageContext,
+    sessions::Principal,
     timeline::TimelineCache,
 };
 use crate::{
@@ -69,7 +72,7 @@ pub struct WebListener {
 }
 
 impl WebListener {
-    /// `None` without `[web]`. Cookies are signed with the current key of the gRPC server `calls`.
+    /// `None` without `[web]`. Sessions are bound to the current key of the gRPC server `calls`.
     pub(crate) fn new(
         config: &Config,
         calls: &server::TlsServer,
@@ -82,7 +85,8 @@ impl WebListener {
             Ok((files.clone(), files.server_for_browsers(connections_max)?))
         };
         let tls = web.tls.as_ref().map(build_server).transpose()?;
-        Ok(Some(Self { tls, connections_max, logins: Arc::new(Logins::new(calls.key_material())) }))
+        let logins = Arc::new(Logins::load(calls.key_material(), &config.state_dir));
+        Ok(Some(Self { tls, connections_max, logins }))
     }
 
     /// Serves until the coordinator stops.

@@ -3,6 +3,7 @@
 
 use grayfin_coordinator_core::{State, View};
 use grayfin_language::{Language, translate};
+use grayfin_proto::command_line::sanitize;
 use grayfin_types::{
     health::{ClusterHealth, HealthLevel},
     reason::Responsible,
@@ -12,11 +13,16 @@ use grayfin_types::{
     ways_out::{WayOut, WaysOut, repair_command},
 };
 use jiff::tz::TimeZone;
-use maud::{DOCTYPE, Html, Output, ToHtml, html, html_lazy};
+use maud::{DOCTYPE, Html, Output, ToHtml, html};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    context::CoordinatorContext, event_text::format_timestamp, web::timeline::TimelineCache,
+    context::CoordinatorContext,
+    event_text::format_timestamp,
+    web::{
+        text::{LocalizedText, code},
+        timeline::TimelineCache,
+    },
 };
 
 pub(super) const STYLE: &str = include_str!("style.css");
@@ -107,7 +113,8 @@ impl Page {
         }
     }
 
-    pub(super) fn to_live_html(&self, principal: &str) -> String {
+    /// `query` is that of the page's URL. The link to the other language keeps it.
+    pub(super) fn to_live_html(&self, principal: &str, query: &str) -> String {
         let head =
             html! { link rel="stylesheet" href="/style.css"; script defer src="/live.js" {} };
         let (other_language, other_name) = match self.language {
@@ -115,11 +122,14 @@ impl Page {
             Language::Chinese => (Language::English, "English"),
         };
 
+        let kept = query.split('&').filter(|it| !it.is_empty() && !it.starts_with("lang="));
+        let kept = Vec::from_iter(kept);
+
         let body = || {
             html! {
                 nav {
                     b { "Grayfin" } a href="/" { (translate("Clusters")) } a href="/rollouts" { (translate("Rollouts")) } a href="/fleet" { (translate("Fleet")) }
-                    a #language href={ "?lang=" (other_language.code()) } { (other_name) }
+                    a #language href={ "?lang=" (other_language.code()) @for pair in &kept { "&" (pair) } } { (other_name) }
                     form method="post" action="/logout" { button { (translate("Log out")) span.name { " " (principal) } } }
                 }
                 p #old role="alert" { (translate("No news from the coordinator: this page is old. If that lasts, load it again.")) }
@@ -153,7 +163,7 @@ fn html_document(title: &str, head: &Html, body: &Html) -> String {
             body { (body) }
         }
     };
-    document.into_string()
+    sanitize(&document.into_string()).into_owned()
 }
 
 /// A page for somebody who is not logged in.
@@ -191,19 +201,6 @@ pub(super) fn error_page(last: Option<Page>, why: &str) -> Page {
         }
     }
     page
-}
-
-/// A text to render in the reader's language. Backticks mark names and commands.
-pub(super) struct LocalizedText<'a>(pub(super) &'a str);
-
-impl ToHtml for LocalizedText<'_> {
-    fn append_html_to(&self, output: &mut Output) {
-        output.push(html_lazy! {
-            @for (at, part) in translate(self.0).split('`').enumerate() {
-                @if at % 2 == 1 { code { (part) } } @else { (part) }
-            }
-        });
-    }
 }
 
 /// A status, as a CSS class. The most urgent comes first.
@@ -257,6 +254,25 @@ pub(super) fn health_label(status: &RolloutStatus, situation: &StatusView) -> (T
     }
 }
 
+/// A rollout's headline after its badge; or in the badge's colour, if it begins with the same words.
+pub(super) fn render_headline(status: &RolloutStatus, situation: &StatusView) -> Html {
+    let (tone, label) = health_label(status, situation);
+    let names_state = label == status.state.to_string()
+        && matches!(
+            status.state,
+            RolloutState::Halted
+                | RolloutState::Paused
+                | RolloutState::Aborting
+                | RolloutState::Aborted
+                | RolloutState::Failed
+        );
+
+    html! {
+        @if names_state || status.unacknowledged_loss().is_some() { b class={ "word " (tone) } { (LocalizedText(&situation.now)) } }
+        @else { (badge(tone, &label)) " " (LocalizedText(&situation.now)) }
+    }
+}
+
 pub(super) const fn health_tone(health: &ClusterHealth) -> Tone {
     match health.level {
         _ if health.alarm => Tone::Bad,
@@ -285,7 +301,7 @@ pub(super) fn render_remedy(who: Option<Responsible>, remedy: &str) -> Option<Ht
 /// steps and the caller's markup `others`.
 pub(super) fn render_ways_out(ways_out: &WaysOut, others: &Html) -> Html {
     html! {
-        p.command { code { (repair_command(&ways_out.cluster)) } }
+        p.command { (code(&repair_command(&ways_out.cluster))) }
         @if !ways_out.progress.is_empty() { p { (LocalizedText(&ways_out.progress)) } }
         @if let Some(line) = ways_out.leading_line() { p { b { (LocalizedText(&line)) } } }
         ol {
@@ -312,9 +328,9 @@ pub(super) fn row(name: impl ToHtml, middle: impl ToHtml, end: impl ToHtml) -> H
     html! { .row { div { (name) } div { (middle) } div { (end) } } }
 }
 
-/// A number with its label. Zero is shown without colour.
+/// A heading with its number. Zero is shown without colour.
 pub(super) fn tile(tone: Tone, number: usize, label: &str) -> Html {
-    html! { div class=(if number == 0 { Tone::Plain } else { tone }) { b { (format_count(number as u64)) } (translate(label)) } }
+    html! { div class=(if number == 0 { Tone::Plain } else { tone }) { (translate(label)) b { (format_count(number as u64)) } } }
 }
 
 /// A bar on a track that stands for `whole`.

@@ -26,10 +26,11 @@ use crate::{
         event_log::{event_row, folded_events, is_notable},
         lists::{cluster_link, host_progress_bar},
         page::{
-            LocalizedText, Page, PageContext, Tone, badge, gauge, health_label, localized_duration,
+            Page, PageContext, Tone, badge, gauge, localized_duration, render_headline,
             render_remedy, row,
         },
         summary::Summary,
+        text::{LocalizedText, code},
         timeline::Timeline,
     },
 };
@@ -129,22 +130,15 @@ fn headline(
     status: &RolloutStatus,
     situation: &StatusView,
 ) -> Html {
-    let (tone, label) = health_label(status, situation);
     // The impact is shown only for a stalled rollout. A working one stops nodes on purpose.
     let is_stalled =
         matches!(situation.rollout_health, RolloutHealth::Halted | RolloutHealth::NeedsOperator)
             || status.unacknowledged_loss().is_some();
     let outlook = is_stalled
         .then(|| impact::for_rollout(page_ctx.state, page_ctx.view, rollout, page_ctx.now_ms));
-    // The headline of a halt or a pause already names the state, so it needs no badge.
-    let names_state = label == status.state.to_string()
-        && matches!(status.state, RolloutState::Halted | RolloutState::Paused);
 
     html! {
-        p.lead {
-            @if names_state { b class={ "word " (tone) } { (LocalizedText(&situation.now)) } }
-            @else { (badge(tone, &label)) " " (LocalizedText(&situation.now)) }
-        }
+        p.lead { (render_headline(status, situation)) }
         @if let Some(outlook) = outlook {
             div class={ "note " (if outlook.urgent { Tone::Bad } else if outlook.health == Some(HealthLevel::Serves) { Tone::Good } else { Tone::Wait }) } {
                 p { (LocalizedText(&outlook.serves)) } p { b { (LocalizedText(&outlook.urgency)) } }
@@ -224,7 +218,7 @@ fn actions_section(status: &RolloutStatus, situation: &StatusView) -> Html {
     let has_actions = !situation.actions.is_empty()
         && !matches!(situation.rollout_health, RolloutHealth::Working | RolloutHealth::Waiting);
     let others = html! {
-        @for action in situation.actions.iter().filter(|it| ways_out.is_none_or(|ways_out| !ways_out.has_command(&it.command))) { p { code { (action.command) } " " span.faint { (LocalizedText(&action.effect)) } } }
+        @for action in situation.actions.iter().filter(|it| ways_out.is_none_or(|ways_out| !ways_out.has_command(&it.command))) { p { (code(&action.command)) " " span.faint { (LocalizedText(&action.effect)) } } }
     };
     html! {
         @if has_actions || ways_out.is_some() {

@@ -1,23 +1,25 @@
-//! The HTTP routes for browsers. None of them changes anything but the browser's own cookies.
+//! The HTTP routes for browsers. None of them changes anything but the browser's own session.
 
 use std::{convert::Infallible, sync::Arc};
 
 use axum::{
     Extension, Router,
     body::{Body, Bytes},
-    extract::{Path, State},
+    extract::{DefaultBodyLimit, Path, State},
     http::{
         HeaderMap, HeaderName, HeaderValue, StatusCode, Uri,
         header::{self, CONTENT_TYPE, COOKIE, SET_COOKIE},
+        uri::PathAndQuery,
     },
     middleware::map_response,
-    response::{self, IntoResponse, Redirect, Response},
+    response::{self, AppendHeaders, IntoResponse, Redirect, Response},
     routing::{get, post},
 };
+use data_encoding::BASE64URL_NOPAD;
 use grayfin_language::Language;
 use grayfin_proto::{clock::system_ms, server::ConcurrencyLimits, v1::PageWish};
 use maud::{Html, html};
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, task::spawn_blocking};
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 
 use crate::{
@@ -25,8 +27,10 @@ use crate::{
     web::{
         WebService,
         feeds::{Feed, Feeds, RenderedPage},
-        login::{COOKIE_MS, Logins, Principal},
-        page::{self, LocalizedText, SCRIPT, STYLE},
+        login::{Logins, new_secret},
+        page::{self, SCRIPT, STYLE},
+        sessions::{Principal, SESSION_MS},
+        text::LocalizedText,
     },
 };
 
@@ -43,6 +47,13 @@ const PAGES_MAX: usize = 64;
 /// The cookie with the language that a reader has chosen, and its lifetime.
 const LANGUAGE: &str = "grayfin_language";
 const LANGUAGE_MS: u64 = 365 * 24 * 3_600_000;
+
+/// The cookie with the page that a browser has asked for before its login, and its lifetime.
+const LANDING: &str = "grayfin_landing";
+const LANDING_MS: u64 = 15 * 60_000;
+
+/// The maximum size of a submitted form.
+const FORM_MAX: usize = 1_024;
 
 const HEADERS: [(HeaderName, &str); 5] = [
     (
@@ -79,6 +90,7 @@ pub(super) fn build_router(pages: WebService, logins: Arc<Logins>) -> Router {
         .route("/events/", get(stream_events))
         .route("/events/{*page}", get(stream_events))
         .fallback(get(show_page))
+        .layer(DefaultBodyLimit::max(FORM_MAX))
         .layer(map_response(async |mut response: Response| {
             response
                 .headers_mut()
@@ -101,15 +113,13 @@ impl RouterState {
     }
 
     /// Not `Strict`: the link in a notification is opened from another site.
-    fn set_cookie(&self, name: &str, value: &str, lifetime_ms: u64) -> [(HeaderName, String); 1] {
+    fn set_cookie(&self, name: &str, value: &str, lifetime_ms: u64) -> (HeaderName, String) {
         let web = self.pages.0.ctx.config.web.as_ref();
         let secure =
             if web.is_some_and(|web| web.url.starts_with("https:")) { "; Secure" } else { "" };
         let age = lifetime_ms / 1_000;
-        [(
-            SET_COOKIE,
-            format!("{name}={value}; Max-Age={age}; Path=/; HttpOnly; SameSite=Lax{secure}"),
-        )]
+        let line = format!("{name}={value}; Max-Age={age}; Path=/; HttpOnly; SameSite=Lax{secure}");
+        (SET_COOKIE, line)
     }
 
     fn is_authorized(&self, principal: &Principal) -> bool {
@@ -122,14 +132,20 @@ impl RouterState {
     fn authenticate(&self, headers: &HeaderMap) -> Option<Principal> {
         let name = self.cookie_name();
         let mut principals =
-            cookie_values(headers, &name).filter_map(|cookie| self.logins.verify_cookie(cookie));
+            cookie_values(headers, &name).filter_map(|cookie| self.logins.find_user(cookie));
         principals.find(|it| self.is_authorized(it))
     }
 
-    /// The language in the URL, or else the reader's earlier choice, or else the site's default.
+    /// The language in the URL, or else the reader's earlier choice. Otherwise a Chinese browser
+    /// gets Chinese, as a Chinese terminal does, and any other the site's default.
     fn language(&self, headers: &HeaderMap, uri: &Uri) -> Language {
         let from_cookie = || cookie_values(headers, LANGUAGE).find_map(|it| it.parse().ok());
-        requested_language(uri).or_else(from_cookie).unwrap_or(self.pages.0.ctx.config.language)
+        let of_browser = || {
+            let accepted = headers.get(header::ACCEPT_LANGUAGE)?.to_str().ok()?;
+            accepted.split([',', ';']).next()?.parse().ok().filter(|it| *it == Language::Chinese)
+        };
+        let chosen = requested_language(uri).or_else(from_cookie).or_else(of_browser);
+        chosen.unwrap_or(self.pages.0.ctx.config.language)
     }
 
     /// Authenticates the request and subscribes its user to the page.
@@ -189,14 +205,43 @@ fn too_many_pages() -> Response {
     )
 }
 
+/// The page that a browser has asked for before its login, if that is one of this site.
+fn landing_page(headers: &HeaderMap) -> Redirect {
+    let remembered = cookie_values(headers, LANDING).find_map(|value| {
+        let path = PathAndQuery::try_from(BASE64URL_NOPAD.decode(value.as_bytes()).ok()?).ok()?;
+        // `//` and `/\` begin the address of another site.
+        let is_local = matches!(path.as_str().as_bytes(), [b'/', b'a'..=b'z', ..]);
+        is_local.then_some(path)
+    });
+    Redirect::to(remembered.as_ref().map_or("/", PathAndQuery::as_str))
+}
+
+/// A browser that is logged in has no use for the link anyway.
+fn refuse_link(site: &RouterState, headers: &HeaderMap, uri: &Uri) -> Response {
+    if site.authenticate(headers).is_some() {
+        return landing_page(headers).into_response();
+    }
+    let language = site.language(headers, uri);
+    language.with_language(|| login_required("This link was used, or is too old"))
+}
+
 /// Chat clients open links to show a preview: that must not consume the link.
 async fn show_login_form(
     State(site): State<RouterState>,
+    Path(secret): Path<String>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
+    if !site.logins.is_unused(&secret, system_ms()) {
+        return refuse_link(&site, &headers, &uri);
+    }
     site.language(&headers, &uri).with_language(|| {
-        let form = html! { form method="post" { button { (LocalizedText("Open the page")) } } };
+        let form = html! {
+            form method="post" {
+                input type="hidden" name="nonce" value=(new_secret());
+                button { (LocalizedText("Open the page")) }
+            }
+        };
         anonymous_response(StatusCode::OK, "This link works once", &form)
     })
 }
@@ -206,22 +251,53 @@ async fn log_in(
     Path(secret): Path<String>,
     uri: Uri,
     headers: HeaderMap,
+    form: Bytes,
 ) -> Response {
-    let Some(principal) =
-        site.logins.redeem(&secret, system_ms()).filter(|it| site.is_authorized(it))
-    else {
-        let language = site.language(&headers, &uri);
-        return language.with_language(|| login_required("This link was used, or is too old"));
+    let logins = Arc::clone(&site.logins);
+    let cookie = spawn_blocking(move || logins.redeem(&secret, &form, system_ms())).await;
+    let session = cookie.ok().flatten().and_then(|it| Some((site.logins.find_user(&it)?, it)));
+    let Some((principal, cookie)) = session.filter(|(user, _)| site.is_authorized(user)) else {
+        return refuse_link(&site, &headers, &uri);
     };
 
     tracing::info!(by = principal.name, certificate = principal.serial, "a browser has logged in");
-    let cookie =
-        site.set_cookie(&site.cookie_name(), &site.logins.issue_cookie(&principal), COOKIE_MS);
-    (cookie, Redirect::to("/")).into_response()
+    let cookies = [
+        site.set_cookie(&site.cookie_name(), &cookie, SESSION_MS),
+        site.set_cookie(LANDING, "", 0),
+    ];
+    (AppendHeaders(cookies), landing_page(&headers)).into_response()
 }
 
-async fn log_out(State(site): State<RouterState>) -> Response {
-    (site.set_cookie(&site.cookie_name(), "", 0), Redirect::to("/")).into_response()
+async fn log_out(State(site): State<RouterState>, uri: Uri, headers: HeaderMap) -> Response {
+    let name = site.cookie_name();
+    let cookies = Vec::from_iter(cookie_values(&headers, &name).map(str::to_owned));
+    let logins = Arc::clone(&site.logins);
+    let ended = spawn_blocking(move || cookies.iter().try_for_each(|it| logins.log_out(it))).await;
+
+    let cleared = [site.set_cookie(&name, "", 0)];
+    let Err(error) = ended.unwrap_or_else(|error| Err(error.into())) else {
+        return (cleared, Redirect::to("/")).into_response();
+    };
+    tracing::error!(%error, "a browser's session has ended only until this coordinator restarts");
+    let refusal = site.language(&headers, &uri).with_language(|| {
+        let advice = "The coordinator cannot delete it from its disk. Its log says why.";
+        anonymous_response(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "Your session has ended only until the coordinator restarts",
+            &html! { p { (LocalizedText(advice)) } },
+        )
+    });
+    (cleared, refusal).into_response()
+}
+
+/// Remembers the page for after the login. Browsers also ask for icons, which are no pages.
+fn ask_for_login(site: &RouterState, headers: &HeaderMap, uri: &Uri) -> Response {
+    let accepted = headers.get(header::ACCEPT).and_then(|it| it.to_str().ok());
+    let path = page_path(uri);
+    let is_page = accepted.is_some_and(|it| it.contains("text/html")) && path.len() <= ADDRESS_MAX;
+    let landing = is_page
+        .then(|| [site.set_cookie(LANDING, &BASE64URL_NOPAD.encode(path.as_bytes()), LANDING_MS)]);
+    (landing, login_required("You are not logged in")).into_response()
 }
 
 fn page_path(uri: &Uri) -> &str {
@@ -239,7 +315,7 @@ async fn show_page(
         match site.subscribe(&headers, &connect_info, page_path(&uri), language) {
             Ok(subscription) => subscription,
             Err(StatusCode::TOO_MANY_REQUESTS) => return language.with_language(too_many_pages),
-            Err(_) => return language.with_language(|| login_required("You are not logged in")),
+            Err(_) => return language.with_language(|| ask_for_login(&site, &headers, &uri)),
         };
     let Some(rendering) = feed.wait_for(Option::is_some).await.ok().and_then(|it| it.clone())
     else {
@@ -248,9 +324,9 @@ async fn show_page(
 
     let status = if rendering.page.is_missing { StatusCode::NOT_FOUND } else { StatusCode::OK };
     let language_cookie =
-        requested_language(&uri).map(|it| site.set_cookie(LANGUAGE, it.code(), LANGUAGE_MS));
-    (status, language_cookie, response::Html(rendering.page.to_live_html(&principal.name)))
-        .into_response()
+        requested_language(&uri).map(|it| [site.set_cookie(LANGUAGE, it.code(), LANGUAGE_MS)]);
+    let html = rendering.page.to_live_html(&principal.name, uri.query().unwrap_or_default());
+    (status, language_cookie, response::Html(html)).into_response()
 }
 
 /// Streams the changed parts of a page to the browser, as server-sent events.
@@ -290,8 +366,8 @@ async fn send_changed_parts(
             () = sender.closed() => return,
         }
         let Some(rendering) = feed.borrow_and_update().clone() else { continue };
-        // The cookie may have become invalid: it expired, its certificate was revoked, or the
-        // coordinator's key changed.
+        // The session may have ended: by a logout, by time, with its certificate, or with the
+        // coordinator's key.
         if site.authenticate(&headers).is_none() {
             return;
         }

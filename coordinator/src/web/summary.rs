@@ -25,8 +25,9 @@ use maud::{Html, html};
 use serde::Serialize;
 
 use crate::web::{
-    page::{LocalizedText, PageContext, badge, health_label, localized_duration},
+    page::{PageContext, localized_duration, render_headline},
     repairs::Repairs,
+    text::{LocalizedText, code},
     timeline::{Halt, Timeline},
 };
 
@@ -359,14 +360,13 @@ impl Summary {
         situation: &StatusView,
         is_report: bool,
     ) -> Html {
-        let (tone, word) = health_label(status, situation);
         let date = |ms| page_ctx.format_time(ms, "%Y-%m-%d %H:%M:%S %:z");
         let none = || translate("none");
 
         html! {
             (self.render_bad_news(page_ctx))
             dl.facts {
-                (fact("Result", html! { (badge(tone, &word)) " " (LocalizedText(&situation.now)) }))
+                (fact("Result", render_headline(status, situation)))
                 (fact("Version", self.render_versions()))
                 @if self.kind.replaces_software() { (fact("Version of each host", self.render_host_versions())) }
                 @if !self.changed_settings.is_empty() { (fact("Settings, as planned at the start", self.render_settings())) }
@@ -504,7 +504,7 @@ fn render_links(ids: &[RolloutId], is_report: bool) -> Html {
     html! {
         @for id in ids {
             div {
-                @if is_report { code { "grayfin rollout report " (id) " --output " (id) ".html" } }
+                @if is_report { (code(&format!("grayfin rollout report {id} --output {id}.html"))) }
                 @else { a href={ "/rollout/" (id) } { (id) } }
             }
         }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use http_body_util::BodyExt;
@@ -100,6 +101,37 @@ impl Browser {
     /// Runs the body of a function in the page.
     pub async fn run(&self, script: &str) -> anyhow::Result<Value> {
         self.send_command("/execute/sync", json!({ "script": script, "args": [] })).await
+    }
+
+    /// Presses the mouse button on an element, holds it, and lets go.
+    pub async fn click(&self, selector: &str, hold: Duration) -> anyhow::Result<()> {
+        let query = json!({ "using": "css selector", "value": selector });
+        let element = self.send_command("/element", query).await?;
+        self.run(&format!("document.querySelector({selector:?}).scrollIntoView()")).await?;
+        let steps = json!([
+            { "type": "pointerMove", "origin": element, "x": 0, "y": 0 },
+            { "type": "pointerDown", "button": 0 },
+            { "type": "pause", "duration": hold.as_millis() },
+            { "type": "pointerUp", "button": 0 },
+        ]);
+        let mouse = json!({ "type": "pointer", "id": "mouse", "actions": steps });
+        self.send_command("/actions", json!({ "actions": [mouse] })).await.map(drop)
+    }
+
+    /// Delays every response.
+    pub async fn set_latency(&self, latency: Duration) -> anyhow::Result<()> {
+        let conditions = json!({ "latency": latency.as_millis(), "throughput": -1 });
+        let request = json!({ "network_conditions": conditions });
+        self.send_command("/chromium/network_conditions", request).await.map(drop)
+    }
+
+    /// Opens a tab, and returns its handle. Commands stay with the present one.
+    pub async fn new_tab(&self) -> anyhow::Result<Value> {
+        Ok(self.send_command("/window/new", json!({ "type": "tab" })).await?["handle"].take())
+    }
+
+    pub async fn switch_to(&self, tab: &Value) -> anyhow::Result<()> {
+        self.send_command("/window", json!({ "handle": tab })).await.map(drop)
     }
 
     /// Waits until all of these texts are visible.

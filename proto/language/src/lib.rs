@@ -15,6 +15,8 @@ use std::{borrow::Cow, cell::Cell, collections::BTreeMap, str::FromStr, sync::On
 
 use serde::{Deserialize, Serialize};
 
+pub use self::quotes::find_quote;
+
 /// A supported language.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Language {

@@ -22,7 +22,7 @@ pub(crate) fn is_quote(part: &str) -> bool {
 }
 
 /// Finds the first marked quote. One that is not closed, as after truncation, runs to the end.
-fn find_marked(line: &str) -> Option<Range<usize>> {
+pub fn find_quote(line: &str) -> Option<Range<usize>> {
     let begin = line.find('«')?;
     let mut chars = line.char_indices().skip_while(|(at, _)| *at < begin).peekable();
     while let Some((offset, ch)) = chars.next() {
@@ -38,7 +38,7 @@ impl MaskedLine {
     pub(crate) fn from_line(line: &str) -> Option<Self> {
         let mut masked = Self { line: line.to_owned(), quotes: Vec::new() };
         let mut masks = COVERS;
-        for find in [find_marked, |line: &str| find_unmarked(line, &COVERS)] {
+        for find in [find_quote, |line: &str| find_unmarked(line, &COVERS)] {
             while let Some(range) = find(&masked.line) {
                 let mask = masks.next()?.to_string().repeat(range.len());
                 masked.quotes.push((mask.clone(), masked.line.get(range.clone())?.to_owned()));

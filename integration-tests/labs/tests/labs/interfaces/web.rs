@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::RolloutState;
@@ -26,14 +27,25 @@ async fn types(lab: &Lab, command: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Logs in at one coordinator, and returns the address of its page.
+async fn use_tls(lab: &Lab) -> anyhow::Result<()> {
+    let config = lab.paths().machine(&lab.coordinator(1)?.name).join("coordinator.toml");
+    fs::write(&config, fs::read_to_string(&config)?.replace("plain = true", ""))?;
+    lab.restart(&Target::Coordinator(1)).await?;
+    lab.wait_hosts_connected().await.map(drop)
+}
+
+/// Logs in at one coordinator with a double tap on a slow link, and returns the address of its page.
 async fn log_in(lab: &Lab, browser: &Browser, coordinator: u8) -> anyhow::Result<String> {
     let address = &lab.coordinator(coordinator)?.address;
     let link: Value = lab.cli_json(&["web", "login", "--json", "--coordinators", address]).await?;
     let link = link["url"].as_str().context("a link")?;
     browser.open(link).await?;
-    browser.run("document.querySelector('button').click()").await?;
+    browser.set_latency(Duration::from_millis(500)).await?;
+    let double_tap = "const tap = () => document.querySelector('button').click();
+        setTimeout(tap); setTimeout(tap, 200)";
+    browser.run(double_tap).await?;
     browser.wait_for_text(&["Clusters", "Log out"]).await?;
+    browser.set_latency(Duration::ZERO).await?;
     Ok(link.split_once("/login/").context("a secret")?.0.to_owned())
 }
 
@@ -161,10 +173,7 @@ async fn a_browser_follows_a_rollout_over_tls_and_in_chinese() {
         return;
     }
     suite::in_lab(&options(), async |lab| {
-        let config = lab.paths().machine(&lab.coordinator(1)?.name).join("coordinator.toml");
-        fs::write(&config, fs::read_to_string(&config)?.replace("plain = true", ""))?;
-        lab.restart(&Target::Coordinator(1)).await?;
-        lab.wait_hosts_connected().await?;
+        use_tls(lab).await?;
         let browser = Browser::start().await?;
         let page = log_in(lab, &browser, 1).await?;
         ensure!(page.starts_with("https://"), "{page}");
@@ -184,6 +193,89 @@ async fn a_browser_follows_a_rollout_over_tls_and_in_chinese() {
         browser.check_layout("halted-zh").await?;
         browser.open(&format!("{page}/fleet")).await?;
         browser.check_layout("fleet-zh").await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_selection_a_click_and_the_focus_survive_updates_and_hold_none_back() {
+    if !browser::are_installed(&["chromedriver"]) {
+        return;
+    }
+    suite::in_lab(&options(), async |lab| {
+        let browser = Browser::start().await?;
+        let page = log_in(lab, &browser, 1).await?;
+        browser.wait_for_text(&["9 of 9 nodes up", FROM]).await?;
+        let select_version = format!(
+            "const text = document.evaluate('//*[@id=\"list\"]//text()[contains(., \"{FROM}\")]',
+                document, null, XPathResult.ANY_UNORDERED_NODE_TYPE).singleNodeValue;
+            const start = text.data.indexOf('{FROM}');
+            getSelection().setBaseAndExtent(text, start, text, start + '{FROM}'.length)"
+        );
+        let selection = async || browser.run("return getSelection().toString()").await;
+        browser.run(&select_version).await?;
+        let first_host = lab.host_order().await?[0];
+        let alias = lab.alias(first_host, Role::DataNode)?;
+        let node = Target::Node(alias.clone());
+        lab.kill(&node).await?;
+        browser.wait_for_text(&["8 of 9 nodes up", "nodes down"]).await?;
+        ensure!(selection().await? == FROM, "the selection is lost");
+        lab.restart(&node).await?;
+
+        lab.wait_ready(TO, &CANARY).await?;
+        let options = [&CANARY[..], &["--pause-after", "first"]].concat();
+        let id = lab.start_rollout(TO, &options).await?;
+        browser.open(&format!("{page}/rollout/{id}")).await?;
+        browser.wait_for_text(&["paused, 1 of 3"]).await?;
+        // The chart changes every second.
+        browser.click("#other-hosts summary", Duration::from_millis(2_500)).await?;
+        let is_open = "return document.querySelector('#other-hosts').open";
+        ensure!(browser.run(is_open).await? == true, "the click is lost");
+
+        lab.kill(&node).await?;
+        browser.wait_for_text(&["halted", "≥"]).await?;
+        let has_focus = "return document.activeElement.matches('#other-hosts[open] summary')";
+        ensure!(browser.run(has_focus).await? == true, "the focus is lost");
+        browser.check_layout("crashed").await?;
+
+        browser.open(&format!("{page}/cluster/trade")).await?;
+        browser.click(".command code", Duration::ZERO).await?;
+        lab.restart(&node).await?;
+        browser.wait_for_text(&["9 of 9 nodes up"]).await?;
+        ensure!(selection().await? == "grayfin rollout repair trade", "the command is lost");
+        ensure!(browser.errors().await? == json!([]), "the browser has complained");
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn logging_out_over_tls_ends_the_session_in_every_tab() {
+    if !browser::are_installed(&["chromedriver"]) {
+        return;
+    }
+    suite::in_lab(&options(), async |lab| {
+        use_tls(lab).await?;
+        let browser = Browser::start().await?;
+        let page = log_in(lab, &browser, 1).await?;
+        let (first_tab, second_tab) = (browser.new_tab().await?, browser.new_tab().await?);
+        for tab in [&second_tab, &first_tab] {
+            browser.switch_to(tab).await?;
+            browser.open(&format!("{page}/cluster/trade")).await?;
+            browser.wait_for_text(&["9 of 9 nodes up"]).await?;
+        }
+
+        browser.click("nav button", Duration::ZERO).await?;
+        browser.wait_for_text(&["You are not logged in"]).await?;
+        browser.switch_to(&second_tab).await?;
+        browser.wait_for_text(&["You are not logged in"]).await?;
+
+        log_in(lab, &browser, 1).await?;
+        let path = browser.run("return location.pathname").await?;
+        ensure!(path == "/cluster/trade", "the login has led to {path}");
+        Ok(())
     })
     .await;
 }
