@@ -28,5 +28,6 @@ pub mod raft;
 pub mod serve;
 mod site_check;
 mod site_command;
+mod timeline;
 pub mod web;
 pub mod windows;

@@ -260,6 +260,11 @@ fn gather_rollout(
     let unsent = ctx.has_delivery_failure(&status.id);
     out.set(Metric::RolloutNotificationUnsent, &labels, unsent)?;
 
+    // Events that cannot be read leave the downtime unknown.
+    for (host, downtime) in ctx.downtimes(state, rollout, wall_ms()).unwrap_or_default() {
+        let labels = [cluster, ("host", host.as_str()), ("accuracy", downtime.accuracy.name())];
+        out.set(Metric::RolloutHostDowntime, &labels, seconds(downtime.ms))?;
+    }
     gather_canary(out, status)
 }
 
@@ -291,9 +296,11 @@ fn gather_canary(out: &mut Samples, status: &RolloutStatus) -> WriteResult {
     let canary = &status.canary;
     if canary.acknowledged > 0 {
         out.set(Metric::CanaryAcknowledgedRows, &labels, canary.acknowledged as f64)?;
-        out.set(Metric::CanaryLostRows, &labels, canary.lost as f64)?;
         let gap = seconds(canary.longest_gap_ms);
         out.set(Metric::CanaryLongestGap, &labels, gap)?;
+    }
+    if let Some(rows) = status.lost_rows() {
+        out.set(Metric::CanaryLostRows, &labels, rows as f64)?;
     }
     Ok(())
 }

@@ -68,7 +68,8 @@ pub use view::View;
 /// waits. 17: caveats, flowing feeds, and the losses that a resume accepts; the history of
 /// changes. 18: a repair keeps the canary's table; the nodes that fail their probes, or refused
 /// writes before; exits on a full volume. 19: isolations; the consent to a loss of rows in memory; accepted
-/// losses are caveats; batch jobs that are expected back by name.
+/// losses are caveats; batch jobs that are expected back by name; the outages of nodes; a plan's
+/// known risks; the hosts that have failed in a rollout.
 pub const FORMAT_VERSION: u8 = 19;
 
 /// Computes SHA-256 in hex. The caller supplies it, so that the core needs no cryptography.

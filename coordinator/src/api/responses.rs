@@ -24,6 +24,7 @@ use crate::{
     api::v1::{self, event::Detail},
     event_text::describe_event,
     raft::monotonic_ms,
+    timeline::downtime::{Accuracy, Downtime, Downtimes},
 };
 
 fn duration(ms: u64) -> Option<prost_types::Duration> {
@@ -169,7 +170,7 @@ fn reasons(reasons: &[Reason]) -> Vec<v1::Reason> {
     reasons.iter().map(to_message).collect()
 }
 
-pub(super) fn rollout(status: RolloutStatus) -> v1::Rollout {
+pub(super) fn rollout(status: RolloutStatus, downtimes: &Downtimes) -> v1::Rollout {
     let traffic_notes = status.situation.iter().flat_map(|it| it.traffic.clone()).collect();
     let kind = match status.kind() {
         RolloutKind::Upgrade => v1::RolloutKind::Upgrade,
@@ -179,7 +180,7 @@ pub(super) fn rollout(status: RolloutStatus) -> v1::Rollout {
         RolloutKind::Isolation => v1::RolloutKind::Isolation,
     };
     let mut canary = canary(&status.canary);
-    canary.lost_rows = canary.lost_rows.max(status.data_loss.as_ref().map_or(0, |it| it.rows));
+    canary.lost_rows = status.lost_rows().unwrap_or(0);
 
     v1::Rollout {
         id: status.id.to_string(),
@@ -189,7 +190,7 @@ pub(super) fn rollout(status: RolloutStatus) -> v1::Rollout {
         target_version: status.target.to_string(),
         state: state(status.state).into(),
         ended: status.state.is_final(),
-        hosts: status.hosts.iter().map(rollout_host).collect(),
+        hosts: status.hosts.iter().map(|it| rollout_host(it, downtimes.get(&it.host))).collect(),
         waits: waits(&status),
         health: status.situation.as_ref().and_then(|it| it.health.clone()).map(cluster_health),
         canary: Some(canary),
@@ -241,7 +242,21 @@ const fn step(step: Step) -> v1::Step {
     }
 }
 
-fn rollout_host(status: &HostStatus) -> v1::RolloutHost {
+fn host_downtime(downtime: &Downtime) -> v1::Downtime {
+    let accuracy = match downtime.accuracy {
+        Accuracy::Exact => v1::Accuracy::Exact,
+        Accuracy::AtMost => v1::Accuracy::AtMost,
+        Accuracy::AtLeast => v1::Accuracy::AtLeast,
+        Accuracy::Approximate => v1::Accuracy::Approximate,
+    };
+    v1::Downtime {
+        duration: duration(downtime.ms),
+        accuracy: accuracy.into(),
+        ongoing: downtime.is_down(),
+    }
+}
+
+fn rollout_host(status: &HostStatus, downtime: Option<&Downtime>) -> v1::RolloutHost {
     let mut current_step = v1::Step::Unspecified;
     let phase = match status.phase {
         HostPhase::Waiting => v1::HostPhase::Waiting,
@@ -265,6 +280,7 @@ fn rollout_host(status: &HostStatus) -> v1::RolloutHost {
         start_time: status.started_ms.and_then(timestamp),
         end_time: status.ended_ms.and_then(timestamp),
         backup: status.backup.clone().map(|(name, _)| name).unwrap_or_default(),
+        downtime: downtime.map(host_downtime),
     }
 }
 
@@ -273,6 +289,7 @@ fn canary(status: &CanaryStatus) -> v1::Canary {
         acknowledged_rows: status.acknowledged,
         verified_rows: status.verified,
         lost_rows: status.lost,
+        unread_rows: status.unread_rows(),
         duplicate_rows: status.duplicates,
         longest_gap: duration(status.longest_gap_ms),
         problem: status.problem.clone().unwrap_or_default(),

@@ -5,6 +5,7 @@ use std::{pin::Pin, sync::Arc};
 
 use grayfin_coordinator_core::fleet;
 use grayfin_proto::{
+    clock::wall_ms,
     documents,
     v1::{
         ControlAction, ControlRequest, Document, Empty, RolloutName, StartRequest, WatchRequest,
@@ -33,6 +34,7 @@ use crate::{
     context::CoordinatorContext,
     coordinators::require_leader,
     operators::OperatorService,
+    timeline::downtime::Downtimes,
 };
 
 type Reply<T> = Result<Response<T>, Status>;
@@ -67,15 +69,28 @@ impl ApiService {
         Ok(Some(cluster))
     }
 
+    async fn downtimes(&self, id: RolloutId) -> Result<Downtimes, Status> {
+        let ctx = Arc::clone(&self.ctx);
+        let measure = move || {
+            let state = ctx.store.state();
+            let downtimes = state.rollouts.get(&id).map(|it| ctx.downtimes(&state, it, wall_ms()));
+            downtimes.transpose().map(Option::unwrap_or_default).map_err(internal_error)
+        };
+        tokio::task::spawn_blocking(measure).await.map_err(internal_error)?
+    }
+
     async fn control<T: Default>(&self, request: Request<ControlRequest>) -> Reply<T> {
         ensure_accepted(Operator::control(&self.operators, request).await?.get_ref())?;
         Ok(Response::new(T::default()))
     }
 }
 
+fn internal_error(error: impl ToString) -> Status {
+    auth::status_with(Code::Internal, tonic::Code::Internal, &error.to_string())
+}
+
 fn read<T: DeserializeOwned>(document: Option<&Document>) -> Result<T, Status> {
-    documents::read("response", document)
-        .map_err(|e| auth::status_with(Code::Internal, tonic::Code::Internal, &e.to_string()))
+    documents::read("response", document).map_err(internal_error)
 }
 
 /// Refuses a document of a coordinator that lost its leadership during the call.
@@ -164,8 +179,11 @@ impl RolloutService for ApiService {
         // To the handler, an empty ID means the newest rollout.
         parse::<RolloutId>("rollout_id", &request.get_ref().rollout_id)?;
         let request = request.map(|it| RolloutName { id: it.rollout_id, cluster: String::new() });
-        let status = read_fresh(&self.ctx, &Operator::status(&self.operators, request).await?)?;
-        Ok(Response::new(v1::GetRolloutResponse { rollout: Some(responses::rollout(status)) }))
+        let response = Operator::status(&self.operators, request).await?;
+        let status: RolloutStatus = read_fresh(&self.ctx, &response)?;
+        let downtimes = self.downtimes(status.id.clone()).await?;
+        let rollout = Some(responses::rollout(status, &downtimes));
+        Ok(Response::new(v1::GetRolloutResponse { rollout }))
     }
 
     async fn list_rollouts(
@@ -178,7 +196,10 @@ impl RolloutService for ApiService {
         let cluster = self.cluster_filter(&name)?;
         statuses.retain(|status| cluster.as_ref().is_none_or(|it| &status.cluster == it));
         Ok(Response::new(v1::ListRolloutsResponse {
-            rollouts: statuses.into_iter().map(responses::rollout).collect(),
+            rollouts: statuses
+                .into_iter()
+                .map(|it| responses::rollout(it, &Downtimes::new()))
+                .collect(),
         }))
     }
 

@@ -29,7 +29,9 @@ use crate::{
     auth,
     config::Config,
     raft::{Leadership, Store, StoreRefusal, monotonic_ms},
+    timeline::{TimelineCache, downtime::Downtimes},
 };
+use grayfin_coordinator_core::{State, state::Rollout};
 
 /// A host agent that has lost its session finds the new leader within this time, after its
 /// reconnect delay.
@@ -61,6 +63,7 @@ pub struct CoordinatorContext {
     /// Held while a page or the metrics are rendered, so that any number of viewers use at most
     /// one processor.
     pub(crate) drawing: tokio::sync::Mutex<()>,
+    pub(crate) timelines: TimelineCache,
     /// The packages that were added.
     pub package_store: Arc<PackageStore>,
     /// The term in which this coordinator drives: its leadership is confirmed and recorded.
@@ -83,9 +86,20 @@ impl CoordinatorContext {
             unsent: DeliveryFailures::default(),
             channel_test: Arc::default(),
             drawing: tokio::sync::Mutex::default(),
+            timelines: TimelineCache::default(),
             driving: watch::channel(None).0,
             stopping: watch::channel(false).0,
         })
+    }
+
+    /// How long a rollout's hosts were down. Blocking.
+    pub(crate) fn downtimes(
+        &self,
+        state: &State,
+        rollout: &Rollout,
+        now_ms: u64,
+    ) -> Result<Downtimes, crate::raft::Error> {
+        self.timelines.downtimes(self.store.as_ref(), state, rollout, now_ms)
     }
 
     /// Returns the current leadership, as far as is known.

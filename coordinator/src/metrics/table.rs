@@ -55,6 +55,8 @@ metrics! {
         => "1 for the state of the newest rollout, 0 for the other states.",
     RolloutHosts: "grayfin_rollout_hosts" ["cluster", "group"]
         => "The newest rollout's hosts in a group: to_come, in_turn, done, left_out or failed.",
+    RolloutHostDowntime: "grayfin_rollout_host_downtime_seconds" ["cluster", "host", "accuracy"]
+        => "A host's downtime in the newest rollout, as in its report: exact, at_most, at_least or approximate.",
     RolloutNeedsPerson: "grayfin_rollout_needs_person" ["cluster"]
         => "1 if the newest rollout does not continue without a person.",
     RolloutStart: "grayfin_rollout_start_timestamp_seconds" ["cluster"]
@@ -68,7 +70,7 @@ metrics! {
     CanaryAcknowledgedRows: "grayfin_canary_acknowledged_rows" ["cluster"]
         => "Test rows that were acknowledged.",
     CanaryLostRows: "grayfin_canary_lost_rows" ["cluster"]
-        => "Acknowledged test rows that are missing.",
+        => "Acknowledged test rows that are missing. It is 0 only when all were read back.",
     CanaryLongestGap: "grayfin_canary_longest_gap_seconds" ["cluster"]
         => "The longest time without an acknowledged test row.",
     WindowOpen: "grayfin_window_open" ["cluster"]

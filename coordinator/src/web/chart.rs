@@ -13,11 +13,8 @@ use maud::{Html, html};
 
 use crate::{
     event_text::format_timestamp,
-    web::{
-        page::Tone,
-        summary::format_downtime,
-        timeline::{Span, Timeline},
-    },
+    timeline::{Span, Timeline, downtime::Downtimes},
+    web::{page::Tone, summary::format_downtime},
 };
 
 const SECOND_MS: u64 = 1_000;
@@ -107,6 +104,7 @@ pub(super) fn describe_zone(zone: &TimeZone, now_ms: u64) -> String {
 pub(super) fn rollout_chart(
     hosts: &[HostSummary],
     timeline: &Timeline,
+    downtimes: &Downtimes,
     (started_ms, end_ms): (u64, u64),
     zone: &TimeZone,
 ) -> Html {
@@ -136,7 +134,7 @@ pub(super) fn rollout_chart(
                     (axis.bar(class, span, AXIS_HEIGHT - 8, bottom - AXIS_HEIGHT + 8))
                     (axis.bar(&class.replace("band", "cap"), span, AXIS_HEIGHT - 8, 4))
                 }
-                (host_lanes(axis, hosts, timeline, lane_height))
+                (host_lanes(axis, hosts, downtimes, lane_height))
                 @for (ms, leader) in timeline.elections.iter().filter(|(ms, _)| *ms >= axis.from_ms) {
                     line.election x1=(axis.x(*ms)) x2=(axis.x(*ms)) y1=(AXIS_HEIGHT - 6) y2=(bottom) {}
                     circle cx=(axis.x(*ms)) cy=(AXIS_HEIGHT - 6) r="4" { title { (format_time(*ms)) " " (leader) } }
@@ -144,7 +142,9 @@ pub(super) fn rollout_chart(
             }
             .figures {
                 div { (translate("Downtime")) }
-                @for host in hosts { div { (downtime_figure(host, timeline, end_ms)) } }
+                @for host in hosts {
+                    div { @if let Some(it) = downtimes.get(&host.host) { (format_downtime(it.ms, it.accuracy)) } @else { span.faint { "–" } } }
+                }
             }
         }
         (legend(timeline))
@@ -158,7 +158,7 @@ fn legend(timeline: &Timeline) -> Html {
     };
     html! {
         p.legend {
-            (swatch("downtime works", "nodes stopped"))
+            (swatch("downtime works", "nodes down"))
             (swatch("locked works", "host locked: checks and soak"))
             @if !timeline.pauses.is_empty() { (swatch("band wait", "paused")) }
             @if !timeline.halts.is_empty() { (swatch("band bad", "halted")) }
@@ -188,7 +188,12 @@ fn time_grid(axis: Axis, zone: &TimeZone, bottom: usize, is_dense: bool) -> Html
 }
 
 /// A horizontal line for each host, with bars for its lock and its outages.
-fn host_lanes(axis: Axis, hosts: &[HostSummary], timeline: &Timeline, lane_height: usize) -> Html {
+fn host_lanes(
+    axis: Axis,
+    hosts: &[HostSummary],
+    downtimes: &Downtimes,
+    lane_height: usize,
+) -> Html {
     let bar_height = lane_height / 2;
     html! {
         @for (number, host) in hosts.iter().enumerate() {
@@ -197,21 +202,10 @@ fn host_lanes(axis: Axis, hosts: &[HostSummary], timeline: &Timeline, lane_heigh
             @if let Some(from_ms) = host.started_ms {
                 (axis.bar("locked works", Span { from_ms, until_ms: host.ended_ms }, y, bar_height))
             }
-            @for span in timeline.lanes.get(&host.host).into_iter().flat_map(|it| it.outages()) {
-                (axis.bar("downtime works", span, y, bar_height))
+            @for span in downtimes.get(&host.host).into_iter().flat_map(|it| &it.spans) {
+                (axis.bar("downtime works", *span, y, bar_height))
             }
         }
-    }
-}
-
-/// How long a host was down, or a dash.
-fn downtime_figure(host: &HostSummary, timeline: &Timeline, end_ms: u64) -> Html {
-    if let Some(lane) = timeline.lanes.get(&host.host)
-        && let Some(ms) = lane.downtime_ms(end_ms)
-    {
-        html! { (format_downtime(ms, lane.is_upper_bound, lane.is_down())) }
-    } else {
-        html! { span.faint { "–" } }
     }
 }
 
@@ -252,9 +246,10 @@ pub(super) fn week_chart(window: &WindowStatus, now_ms: u64, zone: &TimeZone) ->
 
 #[cfg(test)]
 mod tests {
-    use grayfin_types::{host_sequence::SequenceState, plan::HostPlan, windows};
+    use grayfin_types::{HostId, windows};
 
     use super::*;
+    use crate::timeline::downtime::{Accuracy, Downtime};
 
     /// Tuesday, 2026-12-29 20:00:10 in Shanghai.
     const NOW_MS: u64 = 1_798_545_610_000;
@@ -278,25 +273,25 @@ mod tests {
 
     #[test]
     fn each_of_a_hundred_hosts_has_a_lane_with_its_downtime() {
-        let names = (0..100).map(|n| format!("dolphin-sh-prod-{n:03}").parse().unwrap());
-        let plans: Vec<HostPlan> = names.map(HostPlan::minimal).collect();
-        let (mut timeline, mut hosts) = (Timeline::new(&plans), Vec::new());
-        for (number, plan) in (0..).zip(&plans) {
-            let (host, from_ms) = (plan.host.clone(), NOW_MS + number * 3 * MINUTE_MS);
-            for (at_ms, state) in
-                [(from_ms + 9_000, SequenceState::Lent), (from_ms + 50_000, SequenceState::Up)]
-            {
-                let happened = serde_json::json!({ "what": "state", "state": state });
-                let report = serde_json::json!({ "host": host, "token": 1, "step": "join", "happened": happened, "position": 1, "at_ms": at_ms });
-                let body = serde_json::json!({ "type": "reported", "report": report });
-                let event = serde_json::json!({ "rollout": "r", "seq": 1, "at_ms": at_ms, "by": "", "body": body, "previous": "", "hash": "" });
-                timeline.apply(&serde_json::from_value(event).unwrap());
-            }
+        let mut downtimes = Downtimes::new();
+        let mut hosts = Vec::new();
+        for number in 0..100 {
+            let host: HostId = format!("dolphin-sh-prod-{number:03}").parse().unwrap();
+            let from_ms = NOW_MS + number * 3 * MINUTE_MS;
+            let spans = vec![Span { from_ms: from_ms + 9_000, until_ms: Some(from_ms + 50_000) }];
+            downtimes
+                .insert(host.clone(), Downtime { spans, ms: 41_000, accuracy: Accuracy::AtMost });
             let row = serde_json::json!({ "host": host, "group": "done", "step": "", "started_ms": from_ms, "ended_ms": from_ms + 170_000 });
             hosts.push(serde_json::from_value(row).unwrap());
         }
-        let chart = rollout_chart(&hosts, &timeline, (0, NOW_MS + 300 * MINUTE_MS), &shanghai())
-            .into_string();
+        let chart = rollout_chart(
+            &hosts,
+            &Timeline::default(),
+            &downtimes,
+            (0, NOW_MS + 300 * MINUTE_MS),
+            &shanghai(),
+        )
+        .into_string();
         assert_eq!(chart.matches(r#"<rect class="downtime works" x="#).count(), 100);
         assert_eq!(chart.matches("≤ 41 s").count(), 100);
         assert_eq!(chart.matches(">22:00<").count(), 2, "the axis is above and below");

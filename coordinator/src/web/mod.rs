@@ -16,7 +16,6 @@ mod routes;
 mod sessions;
 mod summary;
 mod text;
-mod timeline;
 
 use std::{sync::Arc, time::Duration};
 
@@ -41,7 +40,6 @@ use self::{
     login::{LINK_MS, Logins},
     page::PageContext,
     sessions::Principal,
-    timeline::TimelineCache,
 };
 use crate::{
     auth,
@@ -162,19 +160,13 @@ struct WebContext {
     logins: Option<Arc<Logins>>,
     /// The channel to the last known leader.
     leader: Mutex<Option<(String, Channel)>>,
-    timelines: TimelineCache,
 }
 
 impl WebService {
     /// Serves users and follower coordinators.
     pub fn new(ctx: &Arc<CoordinatorContext>, listener: Option<&WebListener>) -> Self {
         let logins = listener.map(|it| Arc::clone(&it.logins));
-        Self(Arc::new(WebContext {
-            ctx: Arc::clone(ctx),
-            logins,
-            leader: Mutex::default(),
-            timelines: TimelineCache::default(),
-        }))
+        Self(Arc::new(WebContext { ctx: Arc::clone(ctx), logins, leader: Mutex::default() }))
     }
 
     /// Has the leader render a page.
@@ -222,7 +214,6 @@ impl WebService {
         let _guard = ctx.drawing.lock().await;
 
         let ctx = Arc::clone(ctx);
-        let web = Arc::clone(&self.0);
         let render = move || {
             // Copy the view, so that rendering never blocks a decision.
             let (state, view) = (ctx.store.state(), ctx.view.read(View::clone));
@@ -230,7 +221,6 @@ impl WebService {
                 ctx: &ctx,
                 state: &state,
                 view: &view,
-                timelines: &web.timelines,
                 now_ms: monotonic_ms(),
                 wall_ms: wall_ms(),
                 zone: TimeZone::system(),

@@ -19,10 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     context::CoordinatorContext,
     event_text::format_timestamp,
-    web::{
-        text::{LocalizedText, code},
-        timeline::TimelineCache,
-    },
+    web::text::{LocalizedText, code},
 };
 
 pub(super) const STYLE: &str = include_str!("style.css");
@@ -42,7 +39,6 @@ pub(super) struct PageContext<'a> {
     pub(super) ctx: &'a CoordinatorContext,
     pub(super) state: &'a State,
     pub(super) view: &'a View,
-    pub(super) timelines: &'a TimelineCache,
     /// By the view's clock.
     pub(super) now_ms: u64,
     pub(super) wall_ms: u64,

@@ -21,6 +21,7 @@ use maud::{Html, html};
 
 use crate::{
     event_text::rollout_title,
+    timeline::{Timeline, downtime::Downtimes},
     web::{
         chart::rollout_chart,
         event_log::{event_row, folded_events, is_notable},
@@ -29,9 +30,9 @@ use crate::{
             Page, PageContext, Tone, badge, gauge, localized_duration, render_headline,
             render_remedy, row,
         },
+        repairs::Repairs,
         summary::Summary,
         text::{LocalizedText, code},
-        timeline::Timeline,
     },
 };
 
@@ -70,7 +71,9 @@ fn render_rollout(page_ctx: &PageContext<'_>, id: &str, is_report: bool) -> Opti
         if is_report { 1 } else { rollout.last_seq.0.saturating_sub(EVENTS_READ).max(1) };
     let read_result = page_ctx.ctx.store.events_from(&rollout.id, Seq(first_seq), usize::MAX);
     let events = read_result.as_deref().unwrap_or_default();
-    let timeline = page_ctx.timelines.get(page_ctx.ctx.store.as_ref(), page_ctx.state, rollout);
+    let PageContext { ctx, state, wall_ms, .. } = *page_ctx;
+    let timeline = ctx.timelines.get(ctx.store.as_ref(), state, rollout);
+    let timeline = timeline.and_then(|it| Ok((it, ctx.downtimes(state, rollout, wall_ms)?)));
     let read_error = read_result.as_ref().err().or_else(|| timeline.as_ref().err());
     let log = html! {
         h2 { @if is_report { (translate("Events")) } @else { (translate("Last events")) } }
@@ -79,14 +82,10 @@ fn render_rollout(page_ctx: &PageContext<'_>, id: &str, is_report: bool) -> Opti
     };
 
     // A summary needs a readable timeline, or it would claim that nothing has happened.
-    let timeline = timeline.as_ref().ok();
+    let timeline = timeline.as_ref().ok().map(|(timeline, downtimes)| (&**timeline, downtimes));
     let wants_summary = is_report || status.state.is_final();
-    let timeline_of = |other: &Rollout| {
-        page_ctx.timelines.get(page_ctx.ctx.store.as_ref(), page_ctx.state, other).ok()
-    };
-    let summary = timeline.filter(|_| wants_summary).map(|timeline| {
-        let repairs = super::repairs::Repairs::find(page_ctx.state, rollout, timeline_of);
-        Summary::new(rollout, &status, timeline, repairs, page_ctx.wall_ms)
+    let summary = timeline.filter(|_| wants_summary).map(|(timeline, downtimes)| {
+        Summary::new(rollout, &status, timeline, downtimes, Repairs::find(state, rollout))
     });
     let summary_replaces_headline =
         summary.is_some() && status.state.is_final() && status.unacknowledged_loss().is_none();
@@ -233,7 +232,7 @@ fn hosts_section(
     page_ctx: &PageContext<'_>,
     status: &RolloutStatus,
     situation: &StatusView,
-    timeline: Option<&Timeline>,
+    timeline: Option<(&Timeline, &Downtimes)>,
 ) -> Html {
     let end_ms = status.ended_ms.unwrap_or(page_ctx.wall_ms);
     let (notable, others): (Vec<&HostSummary>, Vec<&HostSummary>) = situation
@@ -243,7 +242,7 @@ fn hosts_section(
 
     html! {
         h2 { (translate("Hosts")) }
-        @if let Some(timeline) = timeline { (rollout_chart(&situation.hosts, timeline, (status.started_ms, end_ms), &page_ctx.zone)) }
+        @if let Some((timeline, downtimes)) = timeline { (rollout_chart(&situation.hosts, timeline, downtimes, (status.started_ms, end_ms), &page_ctx.zone)) }
         @for host in &notable { (host_row(host, status, end_ms)) }
         @if !others.is_empty() {
             details #other-hosts {

@@ -12,7 +12,9 @@ use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutId, RolloutKind,
     caveats::Caveats,
     host::PendingSetting,
+    known_problems::KnownRisk,
     legacy::text::split_name_and_reason,
+    memory::{ObjectList, describe_objects},
     pipelines::describe_unjudged,
     plan::{CanarySpec, FAILED_VERSION},
     proofs::EvidenceKind,
@@ -24,11 +26,14 @@ use grayfin_types::{
 use maud::{Html, html};
 use serde::Serialize;
 
+use crate::timeline::{
+    Halt, Timeline,
+    downtime::{Accuracy, Downtime, Downtimes},
+};
 use crate::web::{
     page::{PageContext, localized_duration, render_headline},
     repairs::Repairs,
     text::{LocalizedText, code},
-    timeline::{Halt, Timeline},
 };
 
 /// With more hosts than this, the page names only the longest downtimes.
@@ -37,6 +42,8 @@ const LONGEST_SHOWN: usize = 3;
 
 /// The page names this many halts; the events have all.
 const HALTS_SHOWN: usize = 5;
+
+const UNMEASURED: &str = "not measured: no test row was written";
 
 #[derive(Debug, Serialize)]
 pub(super) struct Summary {
@@ -52,12 +59,14 @@ pub(super) struct Summary {
     hosts: Vec<HostSummary>,
     /// `None` if the canary wrote nothing.
     longest_write_gap_ms: Option<u64>,
-    /// `None` if the canary wrote nothing.
+    /// `None` unless rows are missing, or all were read back.
     lost_rows: Option<u64>,
+    unread_rows: u64,
     data_loss: Option<DataLoss>,
     unverified_rows: Option<UnverifiedRows>,
     halts: Vec<HaltSummary>,
     waivers: Vec<Waiver>,
+    known_risks: Vec<KnownRisk>,
     /// What a restart was to change on the hosts that it has finished.
     changed_settings: Vec<PendingSetting>,
     missed_jobs: Vec<MissedRuns>,
@@ -76,8 +85,9 @@ struct HostSummary {
     host: HostId,
     /// The version that the rollout has left there; `None` if that is not known.
     version: Option<DdbVersion>,
-    /// `None` if it was not stopped.
+    /// `None` if it was not down.
     downtime_ms: Option<u64>,
+    downtime_accuracy: Option<Accuracy>,
     downtime_is_upper_bound: bool,
     /// It was not seen to come up again.
     down: bool,
@@ -111,6 +121,9 @@ struct Waiver {
     subject: String,
     by: String,
     reason: String,
+    /// What the digest in `subject` stands for.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    objects: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize)]
@@ -157,7 +170,40 @@ impl WaiverKind {
 
 impl Waiver {
     fn new(kind: WaiverKind, subject: &str, by: &str, reason: &str) -> Self {
-        Self { kind, subject: subject.to_owned(), by: by.to_owned(), reason: reason.to_owned() }
+        let [subject, by, reason] = [subject, by, reason].map(str::to_owned);
+        Self { kind, subject, by, reason, objects: BTreeSet::new() }
+    }
+
+    fn for_objects(kind: WaiverKind, subject: &str, by: &str, objects: &ObjectList) -> Self {
+        Self { objects: objects.names.clone(), ..Self::new(kind, subject, by, "") }
+    }
+
+    fn render(&self) -> Html {
+        let author = html! { " " span.faint { "(" (self.by) ")" } };
+        if self.objects.is_empty() {
+            let has_both = !self.subject.is_empty() && !self.reason.is_empty();
+            return html! {
+                p.note.wait { (label(self.kind.label())) (self.subject) @if has_both { ": " } (self.reason) (author) }
+            };
+        }
+
+        let objects = pluralize(self.objects.len(), "object");
+        let meaning = if matches!(self.kind, WaiverKind::ExpectedBack) {
+            format!("a restart loses {objects} in memory, which startup scripts must create again")
+        } else {
+            format!(
+                "the rows or messages of {objects} are only in memory, and a restart loses them"
+            )
+        };
+        html! {
+            .note.wait {
+                p { (label(self.kind.label())) (translate(&meaning)) (author) }
+                details id={ "objects-" (self.subject) } {
+                    summary { (translate(&format!("Those of the digest {digest}", digest = self.subject))) }
+                    p { (LocalizedText(&describe_objects(&self.objects))) }
+                }
+            }
+        }
     }
 }
 
@@ -248,11 +294,23 @@ fn edit_and_loss_waivers(rollout: &Rollout) -> Vec<Waiver> {
             waivers.push(Waiver::new(kind, &files, &rollout.by, ""));
         }
     }
-    for value in plan.expected_back.iter().map(|it| &it.digest).chain(&plan.expected_jobs) {
-        waivers.push(Waiver::new(WaiverKind::ExpectedBack, value, &rollout.by, ""));
+    if let Some(list) = &plan.expected_back {
+        waivers.push(Waiver::for_objects(
+            WaiverKind::ExpectedBack,
+            &list.digest,
+            &rollout.by,
+            list,
+        ));
     }
-    for loss in &plan.loss_consents() {
+    for job in &plan.expected_jobs {
+        waivers.push(Waiver::new(WaiverKind::ExpectedBack, job, &rollout.by, ""));
+    }
+    for loss in &plan.accepted_losses {
         waivers.push(Waiver::new(WaiverKind::AcceptedLoss, loss, &rollout.by, ""));
+    }
+    if let Some(list) = &plan.accepted_row_loss {
+        let name = list.row_loss_name();
+        waivers.push(Waiver::for_objects(WaiverKind::AcceptedLoss, &name, &rollout.by, list));
     }
     waivers
 }
@@ -291,27 +349,19 @@ impl Summary {
         rollout: &Rollout,
         status: &RolloutStatus,
         timeline: &Timeline,
+        downtimes: &Downtimes,
         repairs: Repairs,
-        now_ms: u64,
     ) -> Self {
         let skipped = rollout.skipped_hosts();
         let summarize_host = |host: &HostStatus| {
-            let lane = timeline.lanes.get(&host.host);
-            let lane_ms = lane.and_then(|it| it.downtime_ms(status.ended_ms.unwrap_or(now_ms)));
-            // Somebody may have started a left-down host by hand, so this is an upper bound.
-            let full_outage = repairs.outages.get(&host.host);
-            let full_outage_ms =
-                full_outage.map(|it| it.duration_ms(status.ended_ms.unwrap_or(now_ms)));
+            let downtime = downtimes.get(&host.host);
             HostSummary {
                 host: host.host.clone(),
                 version: rollout.installed_version(&host.host).cloned(),
-                downtime_ms: lane_ms.max(full_outage_ms),
-                downtime_is_upper_bound: full_outage.is_some_and(|it| it.until_ms.is_some())
-                    || lane.is_some_and(|it| it.is_upper_bound),
-                down: full_outage.map_or_else(
-                    || lane.is_some_and(|it| it.is_down()),
-                    |it| it.until_ms.is_none(),
-                ),
+                downtime_ms: downtime.map(|it| it.ms),
+                downtime_accuracy: downtime.map(|it| it.accuracy),
+                downtime_is_upper_bound: downtime.is_some_and(|it| it.accuracy == Accuracy::AtMost),
+                down: downtime.is_some_and(Downtime::is_down),
                 skipped: skipped.contains(&host.host),
                 units_down: host.units_down.clone(),
                 missing_objects: host.missing_objects.clone(),
@@ -320,7 +370,6 @@ impl Summary {
         };
 
         let has_writes = rollout.plan.canary != CanarySpec::Off && status.canary.acknowledged > 0;
-        let lost_rows = status.data_loss.as_ref().map(|it| it.rows);
         Self {
             cluster: status.cluster.clone(),
             kind: status.kind(),
@@ -333,11 +382,13 @@ impl Summary {
             ended_ms: status.ended_ms,
             hosts: status.hosts.iter().map(summarize_host).collect(),
             longest_write_gap_ms: has_writes.then_some(status.canary.longest_gap_ms),
-            lost_rows: lost_rows.or_else(|| has_writes.then_some(status.canary.lost)),
+            lost_rows: status.lost_rows(),
+            unread_rows: status.canary.unread_rows(),
             data_loss: status.data_loss.clone(),
             unverified_rows: status.unverified_rows.clone(),
             halts: timeline.halts.iter().map(summarize_halt).collect(),
             waivers: waivers(rollout, timeline),
+            known_risks: rollout.plan.known_risks.clone(),
             missed_jobs: status.missed_jobs.clone(),
             caveats: status.caveats.clone(),
             unjudged_checks: status.unjudged_checks.clone(),
@@ -380,14 +431,15 @@ impl Summary {
                 }
                 (fact("Downtime", self.render_downtimes()))
                 @if self.kind.controls_nodes() {
-                    @let unmeasured = || translate("not measured: no test row was written").into_owned();
-                    (fact("Longest write gap", self.longest_write_gap_ms.map_or_else(unmeasured, localized_duration)))
-                    @if self.unverified_rows.is_some() && self.data_loss.is_none() { (fact("Lost test rows", translate("not known"))) }
-                    @else { (fact("Lost test rows", self.lost_rows.map_or_else(unmeasured, format_count))) }
+                    (fact("Longest write gap", self.longest_write_gap_ms.map_or_else(|| translate(UNMEASURED).into_owned(), localized_duration)))
+                    (fact("Lost test rows", self.describe_lost_rows()))
                     (fact("Verified backups", self.render_backups()))
                 }
                 @if self.halts.is_empty() { (fact("Halts", none())) }
                 @if self.waivers.is_empty() { (fact("Waivers and overrides", none())) }
+                @if !self.known_risks.is_empty() {
+                    (fact("Known risks, as shown at the start", html! { @for risk in &self.known_risks { div { (LocalizedText(&risk.describe())) } } }))
+                }
             }
         }
     }
@@ -417,13 +469,20 @@ impl Summary {
             @if let Some(names) = hosts_where(|it| it.skipped) { p.note.bad { (label("Skipped hosts")) (names) } }
             @for halt in self.halts.iter().take(HALTS_SHOWN) { (halt_note(page_ctx, halt)) }
             @if self.halts.len() > HALTS_SHOWN { p.note.bad { (translate(&format!("It halted {} times; the events have all.", self.halts.len()))) } }
-            @for it in &self.waivers {
-                p.note.wait {
-                    (label(it.kind.label())) (it.subject)
-                    @if !it.subject.is_empty() && !it.reason.is_empty() { ": " } (it.reason) " " span.faint { "(" (it.by) ")" }
-                }
-            }
+            @for waiver in &self.waivers { (waiver.render()) }
         }
+    }
+
+    fn describe_lost_rows(&self) -> String {
+        let text = match self.lost_rows {
+            Some(rows) => format_count(rows),
+            None if self.longest_write_gap_ms.is_none() && self.unverified_rows.is_none() => {
+                UNMEASURED.to_owned()
+            }
+            None if self.unread_rows == 0 => "not known".to_owned(),
+            None => format!("not known; rows not read back: {}", format_count(self.unread_rows)),
+        };
+        translate(&text).into_owned()
     }
 
     fn render_settings(&self) -> Html {
@@ -460,18 +519,19 @@ impl Summary {
     }
 
     fn render_downtimes(&self) -> Html {
-        let mut stopped: Vec<(&HostSummary, u64)> =
-            self.hosts.iter().filter_map(|it| Some((it, it.downtime_ms?))).collect();
+        let figures =
+            self.hosts.iter().map(|it| Some((it, it.downtime_ms?, it.downtime_accuracy?)));
+        let mut stopped = Vec::from_iter(figures.flatten());
         let count = stopped.len();
         if count > HOSTS_SHOWN {
-            stopped.sort_by_key(|(_, ms)| Reverse(*ms));
+            stopped.sort_by_key(|(_, ms, _)| Reverse(*ms));
             stopped.truncate(LONGEST_SHOWN);
         }
         html! {
             @if count == 0 { (translate("no host was stopped")) }
             @if count > HOSTS_SHOWN { span.item { (translate(&format!("the longest of {}", pluralize(count, "host")))) ":" } }
-            @for (it, ms) in stopped {
-                span.item { (it.host) " " b { (format_downtime(ms, it.downtime_is_upper_bound, it.down)) } } " "
+            @for (it, ms, accuracy) in stopped {
+                span.item { (it.host) " " b { (format_downtime(ms, accuracy)) } } " "
             }
         }
     }
@@ -488,13 +548,12 @@ impl Summary {
     }
 }
 
-/// `≤` marks an upper bound, `≥` a host that is still down.
-pub(super) fn format_downtime(ms: u64, is_upper_bound: bool, is_down: bool) -> String {
-    let sign = match (is_upper_bound, is_down) {
-        (true, true) => "≈ ",
-        (true, false) => "≤ ",
-        (false, true) => "≥ ",
-        (false, false) => "",
+pub(super) fn format_downtime(ms: u64, accuracy: Accuracy) -> String {
+    let sign = match accuracy {
+        Accuracy::Exact => "",
+        Accuracy::AtMost => "≤ ",
+        Accuracy::AtLeast => "≥ ",
+        Accuracy::Approximate => "≈ ",
     };
     format!("{sign}{}", localized_duration(ms))
 }

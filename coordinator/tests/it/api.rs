@@ -76,7 +76,7 @@ async fn watch(lab: &Lab, id: &str, start_sequence: u64, until: Option<Detail>) 
     events
 }
 
-async fn get(lab: &Lab, id: &str) -> v1::Rollout {
+pub(crate) async fn get(lab: &Lab, id: &str) -> v1::Rollout {
     let request = v1::GetRolloutRequest { rollout_id: id.to_owned() };
     RolloutServiceClient::new(viewer(lab))
         .get_rollout(request)

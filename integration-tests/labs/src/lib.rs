@@ -26,6 +26,7 @@ pub mod operator;
 pub mod packages;
 pub mod processes;
 pub mod relay;
+pub mod reports;
 pub mod rollout;
 pub mod runner;
 pub mod suite;

@@ -488,6 +488,35 @@ pub struct Assessment {
     pub last_read: Option<DdbVersion>,
 }
 
+impl Assessment {
+    /// The risks that a plan shows: all but the notes.
+    pub fn serious_risks(&self) -> impl Iterator<Item = &Risk> {
+        self.risks.iter().filter(|risk| risk.severity != Severity::Note)
+    }
+}
+
+/// What a plan keeps of a [`Risk`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownRisk {
+    pub id: String,
+    pub what: String,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unconfirmed: bool,
+}
+
+impl From<&Risk> for KnownRisk {
+    fn from(risk: &Risk) -> Self {
+        Self { id: risk.id.clone(), what: risk.what.clone(), unconfirmed: risk.unconfirmed }
+    }
+}
+
+impl KnownRisk {
+    pub fn describe(&self) -> String {
+        let caveat = if self.unconfirmed { " (unconfirmed)" } else { "" };
+        [self.what.as_str(), caveat].concat()
+    }
+}
+
 /// One thing that can go wrong.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Risk {

@@ -17,6 +17,7 @@ use crate::{
     SCHEMA_REPAIR, SCHEMA_RESTART, SCHEMA_ROLLBACK, SCHEMA_SITE_STATE,
     edited_files::{EditChoice, EditPlan},
     host::{BackupPart, MemoryObject, NodeSpec, PendingSetting},
+    known_problems::KnownRisk,
     memory::{ObjectList, SHORT_JOBS},
     proofs::Compatibility,
     reason::{CheckReport, HasReasons, Reason},
@@ -364,6 +365,9 @@ pub struct Plan {
     /// In a turn, the boot of its host at planning time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_boot_id: Option<String>,
+    /// The risks of its assessment, as the operator was shown them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub known_risks: Vec<KnownRisk>,
     /// Carries [`Policy::job_wait_ms`] to host agents: older ones ignore it here, and would refuse
     /// it there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -438,6 +442,7 @@ impl Plan {
             overridden_nodes: BTreeMap::new(),
             changed_settings: Vec::new(),
             host_boot_id: None,
+            known_risks: Vec::new(),
             agent_job_wait_ms: None,
             site_check: false,
             schedule: Schedule::default(),

@@ -203,6 +203,11 @@ pub struct CanaryStatus {
 }
 
 impl CanaryStatus {
+    /// The acknowledged rows that were not read back. Nobody knows whether they are lost.
+    pub const fn unread_rows(&self) -> u64 {
+        self.acknowledged.saturating_sub(self.verified).saturating_sub(self.lost)
+    }
+
     /// Why no row is acknowledged now. An insert that hangs has no error yet.
     pub fn write_problem(&self) -> Option<&str> {
         let timeout = (self.state == CanaryState::Failed).then_some("an insert gets no answer");
@@ -329,6 +334,15 @@ pub struct RolloutStatus {
 }
 
 impl RolloutStatus {
+    /// How many of the canary's rows were found missing. It is 0 only if all were read back.
+    pub fn lost_rows(&self) -> Option<u64> {
+        let lost = self.canary.lost.max(self.data_loss.as_ref().map_or(0, |it| it.rows));
+        let is_read_back = self.canary.acknowledged > 0
+            && self.canary.unread_rows() == 0
+            && self.unverified_rows.is_none();
+        (lost > 0 || is_read_back).then_some(lost)
+    }
+
     pub const fn kind(&self) -> RolloutKind {
         RolloutKind::from_flags(
             self.turn.is_some(),

@@ -25,6 +25,7 @@ pub mod locks;
 pub mod lost_state;
 pub mod notifications;
 pub mod operator_actions;
+mod outages;
 pub(crate) mod remaining;
 pub mod requests;
 pub(crate) mod rollback;
@@ -164,6 +165,7 @@ impl<'a> Applier<'a> {
             Cmd::WatchProcesses { rollout, host, watched, exits, clean_exits, on_full_volume } => {
                 self.watch_processes(rollout, host, watched, exits, clean_exits, on_full_volume)
             }
+            Cmd::RecordOutages { rollout, down, up } => self.record_outages(rollout, down, up),
             Cmd::RecordProbes { rollout, before, after, refusing_before } => {
                 self.record_probes(rollout, before, after.as_ref(), refusing_before.as_ref())
             }

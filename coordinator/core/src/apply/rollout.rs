@@ -138,6 +138,7 @@ impl Applier<'_> {
             probes_before: self.inherited_probes(&start.plan),
             refused_writes_before: BTreeSet::new(),
             exits_on_full_volume: BTreeSet::new(),
+            outages: Vec::new(),
             probes_after: None,
             healthy_pipelines: BTreeSet::new(),
             unjudged_checks: BTreeSet::new(),

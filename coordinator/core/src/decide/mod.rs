@@ -46,6 +46,7 @@ mod halted;
 mod late_soak;
 mod new_version;
 pub mod next_host;
+mod outages;
 pub mod permit;
 pub(crate) mod proof_records;
 mod proofs;
@@ -224,6 +225,7 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> Actions {
     decision.commands.extend(temporary_settings::drive(state, view, now_ms));
     decision.commands.extend(alarms::drive(state, view, now_ms));
     decision.commands.extend(proofs::drive(state, view, now_ms));
+    decision.commands.extend(outages::drive(state, view, now_ms));
     decision.commands.extend(crate::apply::cluster_names::returned_clusters(state, view));
 
     decision.requests = desired_requests(state, view);

@@ -36,7 +36,7 @@ impl NodeState {
         matches!(self, Self::Exited | Self::Unresponsive)
     }
 
-    fn on_host(node: &NodeFacts, host: &HostFacts) -> Self {
+    pub(crate) fn on_host(node: &NodeFacts, host: &HostFacts) -> Self {
         match (&node.process, &node.ready) {
             (ProcessState::Absent, _) => Self::Exited,
             (_, Observed::Known(true)) => Self::Up,

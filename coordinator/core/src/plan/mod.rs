@@ -15,6 +15,7 @@ use grayfin_types::{
     cluster::PlannedStop,
     host::{BackupClass, HostFacts, MemoryObject},
     ids::NodeRole,
+    known_problems::{Assessment, KnownRisk},
     memory::row_loss_digest,
     plan::{
         AcceptedFinding, HostPlan, MaintenanceTurn, Override, Package, Plan, PlanRequest,
@@ -175,7 +176,10 @@ pub(crate) fn build_for(
         };
     }
 
-    let plan = assemble_plan(&input, request, &overrides, &finished_hosts, hasher);
+    let assessment = input.kind.is_upgrade().then(|| assess::assess(&input));
+    let risks =
+        assessment.iter().flat_map(Assessment::serious_risks).map(KnownRisk::from).collect();
+    let plan = assemble_plan(&input, request, &overrides, &finished_hosts, risks, hasher);
     if let Some(plan) = &plan {
         findings.extend(plugins_in_script_mode(plan));
         for why in overrides::widened(&input, request, plan) {
@@ -183,22 +187,22 @@ pub(crate) fn build_for(
         }
         findings.extend(coverage_finding(plan));
     }
-    let mut response = response_with_preflight(&input, plan, findings, expect_back);
+    let mut response = response_with_preflight(&input, plan, findings, assessment, expect_back);
     for finding in unattended::findings(&input) {
         add_finding(&mut response, finding);
     }
     response
 }
 
-/// Completes a plan and its findings with the assessment and the preflight.
+/// Completes a plan and its findings with the preflight.
 fn response_with_preflight(
     input: &GateInput<'_>,
     plan: Option<Plan>,
     findings: Vec<CheckReport>,
+    assessment: Option<Assessment>,
     expect_back: Option<String>,
 ) -> PlanResponse {
     let ready = plan.is_some() && findings.iter().all(gates::allows_start);
-    let assessment = input.kind.is_upgrade().then(|| assess::assess(input));
     let response = PlanResponse { plan, findings, ready, assessment, preflight: None };
     let mut preflight = Preflight {
         notes: notes::describe(input, response.plan.as_ref()),
@@ -491,6 +495,7 @@ fn assemble_plan(
     request: &PlanRequest,
     overrides: &[Override],
     finished_hosts: &[HostId],
+    known_risks: Vec<KnownRisk>,
     hasher: Hasher<'_>,
 ) -> Option<Plan> {
     let mut hosts = ordered_host_plans(input, request, finished_hosts)?;
@@ -537,6 +542,7 @@ fn assemble_plan(
         rollback: request.rollback.clone(),
         repair: request.repair.clone(),
         changed_settings: notes::changed_settings(input),
+        known_risks,
         agent_job_wait_ms: None,
         host_boot_id: input.turn.and_then(|it| input.view.boot_id(&it.host)).map(str::to_owned),
         schedule: request.schedule.clone(),

@@ -161,6 +161,8 @@ pub enum Cmd {
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
         on_full_volume: BTreeSet<NodeAlias>,
     },
+    /// Nodes are seen down, or up again. The rollout may have ended.
+    RecordOutages { rollout: RolloutId, down: BTreeSet<NodeAlias>, up: BTreeSet<NodeAlias> },
     /// Results of the read probe are kept for comparison (S7).
     RecordProbes {
         rollout: RolloutId,
@@ -378,6 +380,7 @@ kinds! {
     Stage => "stage",
     StagingDisturbed => "staging_disturbed",
     WatchProcesses => "watch_processes",
+    RecordOutages => "record_outages",
     RecordProbes => "record_probes",
     RecordWorkload => "record_workload",
     RecordCaveats => "record_caveats",

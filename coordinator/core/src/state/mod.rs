@@ -13,6 +13,7 @@ pub mod history;
 mod host_agents;
 mod host_run;
 pub mod joining;
+pub mod outages;
 pub mod proofs;
 pub mod read_back;
 pub mod rollout;

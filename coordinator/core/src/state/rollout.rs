@@ -25,6 +25,7 @@ use crate::{
         OrderBody,
         deadlines::{Milestone, WaitClass, WaitClocks},
         host_run::{HostRun, StagingProgress},
+        outages::NodeOutage,
         verdicts::verdict,
         workload::{HostWorkload, PendingLosses},
     },
@@ -94,6 +95,9 @@ pub struct Rollout {
     /// The nodes whose last exit a full volume explains.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub exits_on_full_volume: BTreeSet<NodeAlias>,
+    /// Oldest first. Grayfin's own stops are in the events.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outages: Vec<NodeOutage>,
     /// The causes of a halt of format 14.
     #[serde(default, rename = "slow_at_halt", skip_serializing_if = "Vec::is_empty")]
     pub waits_at_halt: Vec<Reason>,

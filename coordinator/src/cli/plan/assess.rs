@@ -107,7 +107,7 @@ pub(super) fn draw_assessment(assessment: &Assessment, notes: Notes, width: usiz
 /// Draws the summary of an assessment, shown below a plan or preflight.
 pub(super) fn draw_assessment_summary(assessment: &Assessment, width: usize) -> Text {
     let notes = assessment.risks.iter().filter(|risk| risk.severity == Severity::Note).count();
-    let serious = assessment.risks.iter().filter(|risk| risk.severity != Severity::Note);
+    let serious = assessment.serious_risks();
     let path = upgrade_path(&assessment.from, &assessment.to);
     let heading = Line::Plain(format!("{path}: {}", conclusion(assessment)));
     let mut out = draw_lines([heading].into_iter().chain(serious.flat_map(screen::summary)), width);

@@ -103,6 +103,7 @@ pub(crate) fn sample_plan() -> Plan {
         isolated: Vec::new(),
         rollback: None,
         changed_settings: Vec::new(),
+        known_risks: Vec::new(),
         agent_job_wait_ms: None,
         edits: None,
         expected_back: None,

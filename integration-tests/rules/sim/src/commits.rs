@@ -107,6 +107,7 @@ impl World {
             | Cmd::Stage { .. }
             | Cmd::StagingDisturbed { .. }
             | Cmd::WatchProcesses { .. }
+            | Cmd::RecordOutages { .. }
             | Cmd::RecordProbes { .. }
             | Cmd::RecordWorkload { .. }
             | Cmd::RecordCaveats { .. }

@@ -49,6 +49,7 @@ impl World {
             Cmd::Stage { rollout, .. }
             | Cmd::StagingDisturbed { rollout, .. }
             | Cmd::WatchProcesses { rollout, .. }
+            | Cmd::RecordOutages { rollout, .. }
             | Cmd::RecordProbes { rollout, .. }
             | Cmd::RecordWorkload { rollout, .. }
             | Cmd::RecordCaveats { rollout, .. }

@@ -3,7 +3,7 @@
 use crate::{
     Code, DdbVersion,
     assessment::compatibility::describe_compatibility,
-    known_problems::{Evidence, Risk, Severity},
+    known_problems::{Evidence, KnownRisk, Risk, Severity},
     proofs::Compatibility,
     text::pluralize,
 };
@@ -91,10 +91,9 @@ pub fn summary(risk: &Risk) -> Vec<Line> {
 }
 
 fn headline(risk: &Risk) -> Line {
-    let caveat = if risk.unconfirmed { " (unconfirmed)" } else { "" };
     let may_block = risk.severity == Severity::Blocks && !risk.is_blocking();
     let label = if may_block { "MAY BLOCK" } else { severity_label(risk.severity) };
-    Line::Labelled(label, [risk.what.as_str(), caveat].concat())
+    Line::Labelled(label, KnownRisk::from(risk).describe())
 }
 
 /// Says "no known problem" only if all facts were known, and the target's notes were read.

@@ -321,8 +321,15 @@ async fn prometheus_reads_what_the_shipped_rules_and_board_ask_for() {
         let panels = board["panels"].as_array().context("panels")?;
         let of_board = panels.iter().filter_map(|panel| panel["targets"][0]["expr"].as_str());
         let down = format!("grayfin_node_up{{node='{failing}'}} == 0");
-        let ours = ["ALERTS{alertname='GrayfinRolloutHalted',alertstate='firing'}", &down];
-        for query in ours.into_iter().chain(of_board) {
+        let halted = "ALERTS{alertname='GrayfinRolloutHalted',alertstate='firing'}";
+        let downtime = "grayfin_rollout_host_downtime_seconds{accuracy='at_least'} > 0";
+        let rows_unread = "absent(grayfin_canary_lost_rows)";
+        let summary = lab.report_summary(&id).await?;
+        ensure!(summary["lost_rows"].is_null() && summary["unread_rows"] != 0, "{summary}");
+        ensure!(summary["known_risks"][0]["what"].is_string(), "{summary}");
+        let (of_read_back, of_board): (Vec<&str>, Vec<&str>) =
+            of_board.partition(|it| it.contains("grayfin_canary_lost_rows"));
+        let wait_for_samples = async |query: &str| {
             let form: String =
                 query.replace("$cluster", ".*").bytes().map(|it| format!("%{it:02x}")).collect();
             wait::until(&format!("samples of {query}"), NOTICE_LIMIT, || async {
@@ -331,9 +338,17 @@ async fn prometheus_reads_what_the_shipped_rules_and_board_ask_for() {
                 let answer = browser::send_json(request).await.map_err(|e| format!("{e:#}"))?;
                 answer["data"]["result"].get(0).map(drop).ok_or_else(|| answer.to_string())
             })
-            .await?;
+            .await
+        };
+        for query in [halted, &down, downtime, rows_unread].into_iter().chain(of_board) {
+            wait_for_samples(query).await?;
         }
-        Ok(())
+
+        lab.clear_fault(&failing, Kind::RefuseStartVersion)?;
+        lab.steer("retry", &id).await?;
+        lab.wait_state(&id, RolloutState::Succeeded).await?;
+        ensure!(lab.report_summary(&id).await?["lost_rows"] == 0);
+        wait_for_samples(of_read_back.first().context("a panel of lost rows")?).await
     })
     .await;
 }

@@ -48,13 +48,18 @@ async fn a_node_that_crashes_halts_the_rollout_however_quickly_it_is_back() {
         lab.steer("resume", &id).await?;
 
         lab.wait_state(&id, RolloutState::Paused).await?;
+        let before_ms = lab.reported_downtime_ms(&id, hosts[0]).await?;
         lab.kill(&node).await?;
         let status = lab.wait_halted(&id, &["GF0423", &data]).await?;
         let said = suite::summary(&status);
         ensure!(!said.contains("says:"), "a killed process logs nothing: {said}");
         suite::print_line(&lab.cli(&["rollout", "status", &id]).await?.out);
         ensure_one_host_upgraded(lab, &hosts).await?;
+        // Longer than the report may err.
+        tokio::time::sleep(Duration::from_secs(2)).await;
         lab.restart(&node).await?;
+        let after_ms = lab.reported_downtime_ms(&id, hosts[0]).await?;
+        lab.ensure_outage_agrees(after_ms - before_ms, &observer, &data)?;
         ensure_verdict_outlives_abort(lab, &id, &data).await?;
         ensure_one_host_upgraded(lab, &hosts).await?;
 
@@ -64,6 +69,39 @@ async fn a_node_that_crashes_halts_the_rollout_however_quickly_it_is_back() {
         ensure!(events.contains("has passed its soak"), "{events}");
         let output = lab.cli(&["hosts"]).await?.out;
         ensure!(!output.contains("GF0"), "{output}");
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_crash_in_the_soak_is_downtime_in_the_reports_of_the_failure_and_of_its_repair() {
+    let options = Options { policy_cfg: vec!["soak_ms=6000".to_owned()], ..options() };
+    suite::in_lab(&options, async |lab| {
+        lab.wait_ready(TO, &CANARY).await?;
+        let hosts = lab.host_order().await?;
+        let (data, observer) = (lab.alias(hosts[0], Role::DataNode)?, lab.observer()?);
+        let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
+        let is_soaking =
+            |it: &RolloutStatus| it.waiting.iter().any(|why| why.code == Code::Soaking);
+        lab.wait_status(&id, "to soak", is_soaking).await?;
+        let before_ms = lab.reported_downtime_ms(&id, hosts[0]).await?;
+        lab.kill(&Target::Node(data.clone())).await?;
+        lab.wait_halted(&id, &["GF0423", &data]).await?;
+
+        let repair = ["rollout", "repair", "--way", "restart", "--reason", "a test", "--yes"];
+        suite::print_line(&suite::combined_output(&lab.cli(&repair).await?));
+        let after_ms = lab.reported_downtime_ms(&id, hosts[0]).await?;
+        lab.ensure_outage_agrees(after_ms - before_ms, &observer, &data)?;
+
+        let failure = lab.report_summary(&id).await?;
+        let repair_id = failure["repaired_by"][0].as_str().unwrap_or_default();
+        let repair_ms = lab.reported_downtime_ms(repair_id, hosts[0]).await?;
+        lab.ensure_outage_agrees(repair_ms, &observer, &data)?;
+        for command in [&["rollout", "list"][..], &["hosts"]] {
+            suite::print_line(&lab.cli(command).await?.out);
+        }
         Ok(())
     })
     .await;

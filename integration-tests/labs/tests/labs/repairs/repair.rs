@@ -435,14 +435,9 @@ async fn repair_last_host_at_terminal(language: &str, reason: &str, texts: [&str
 
 /// The reports of the failure and of its repair name each other, and have the same outage.
 async fn ensure_reports_agree(lab: &Lab, failed: &str, reason: &str) -> anyhow::Result<()> {
-    let file = lab.paths().root().join("report.html").display().to_string();
-    let summary = async |id: &str| {
-        let report: Value =
-            lab.cli_json(&["rollout", "report", id, "--output", &file, "--json"]).await?;
-        anyhow::Ok(report["summary"].clone())
-    };
-    let failure = summary(failed).await?;
-    let repair = summary(failure["repaired_by"][0].as_str().context("its repair")?).await?;
+    let failure = lab.report_summary(failed).await?;
+    let repair_id = failure["repaired_by"][0].as_str().context("its repair")?;
+    let repair = lab.report_summary(repair_id).await?;
     let last = |summary: &Value| {
         summary["hosts"].as_array().and_then(|it| it.last().cloned()).unwrap_or_default()
     };

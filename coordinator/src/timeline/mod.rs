@@ -1,7 +1,12 @@
-//! What a rollout's events say about time: each host's downtime, and the halts, pauses and
+//! What a rollout's events say about time: each host's stops, and the halts, pauses and
 //! elections.
 
-use std::collections::{BTreeMap, BTreeSet};
+pub(crate) mod downtime;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use grayfin_coordinator_core::{
     State,
@@ -26,9 +31,9 @@ const READ_MAX: usize = 1_000;
 
 /// A time span in Unix milliseconds. It has no end while it lasts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Span {
-    pub(super) from_ms: u64,
-    pub(super) until_ms: Option<u64>,
+pub(crate) struct Span {
+    pub(crate) from_ms: u64,
+    pub(crate) until_ms: Option<u64>,
 }
 
 impl Span {
@@ -36,18 +41,18 @@ impl Span {
         Self { from_ms, until_ms: None }
     }
 
-    pub(super) fn duration_ms(self, now_ms: u64) -> u64 {
+    pub(crate) fn duration_ms(self, now_ms: u64) -> u64 {
         self.until_ms.unwrap_or(now_ms).saturating_sub(self.from_ms)
     }
 }
 
-/// One host's downtime: from the stop of its first node until its last one is ready. DolphinDB
+/// Grayfin's stops of one host: each from the stop of its first node until its last one is ready. DolphinDB
 /// agents do not count, because they serve no client.
 ///
 /// Reports about single nodes are lost while a host agent is disconnected. The start and end of
 /// steps then stand in for them, which gives an upper bound.
 #[derive(Debug, Clone)]
-pub(super) struct Lane {
+struct Lane {
     nodes: BTreeSet<NodeAlias>,
     /// After this step, some of them are down for sure.
     first_stop: Step,
@@ -60,7 +65,9 @@ pub(super) struct Lane {
     outages: Vec<Span>,
     /// The coordinator's clock minus the host's, from the report that arrived soonest.
     offset_ms: Option<i64>,
-    pub(super) is_upper_bound: bool,
+    is_upper_bound: bool,
+    /// When its last step began, by the coordinator's clock.
+    last_step_ms: u64,
 }
 
 impl Lane {
@@ -76,23 +83,19 @@ impl Lane {
             outages: Vec::new(),
             offset_ms: None,
             is_upper_bound: false,
+            last_step_ms: 0,
         }
     }
 
     /// The times in which it was down, by the coordinator's clock.
-    pub(super) fn outages(&self) -> impl Iterator<Item = Span> {
+    fn outages(&self) -> impl Iterator<Item = Span> {
         let shift = |ms: u64| ms.saturating_add_signed(self.offset_ms.unwrap_or(0));
         let shift_span =
             move |it: &Span| Span { from_ms: shift(it.from_ms), until_ms: it.until_ms.map(shift) };
         self.outages.iter().map(shift_span)
     }
 
-    /// `None` if it was not stopped.
-    pub(super) fn downtime_ms(&self, now_ms: u64) -> Option<u64> {
-        self.outages().map(|it| it.duration_ms(now_ms)).reduce(u64::saturating_add)
-    }
-
-    pub(super) fn is_down(&self) -> bool {
+    fn is_down(&self) -> bool {
         self.outages.last().is_some_and(|it| it.until_ms.is_none())
     }
 
@@ -101,6 +104,12 @@ impl Lane {
         let at_ms = report.at_ms;
         let offset_ms = received_ms.cast_signed().saturating_sub(at_ms.cast_signed());
         self.offset_ms = Some(self.offset_ms.map_or(offset_ms, |previous| previous.min(offset_ms)));
+        if matches!(
+            report.kind,
+            ReportKind::Started | ReportKind::State { state: SequenceState::Lent }
+        ) {
+            self.last_step_ms = received_ms;
+        }
 
         let is_step = |step| report.step == step && !report.undo;
         match &report.kind {
@@ -189,33 +198,33 @@ fn close(span: Option<&mut Span>, at_ms: u64) {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Halt {
-    pub(super) span: Span,
-    pub(super) reason: Option<Reason>,
+pub(crate) struct Halt {
+    pub(crate) span: Span,
+    pub(crate) reason: Option<Reason>,
 }
 
 /// The fold of a rollout's events.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Timeline {
-    pub(super) lanes: BTreeMap<HostId, Lane>,
-    pub(super) halts: Vec<Halt>,
-    pub(super) pauses: Vec<Span>,
+pub(crate) struct Timeline {
+    lanes: BTreeMap<HostId, Lane>,
+    pub(crate) halts: Vec<Halt>,
+    pub(crate) pauses: Vec<Span>,
     /// When which DolphinDB controller became the leader.
-    pub(super) elections: Vec<(u64, String)>,
+    pub(crate) elections: Vec<(u64, String)>,
     /// Who has let it continue with a version that has failed elsewhere, and why.
-    pub(super) accepted_failures: Vec<(String, String)>,
+    pub(crate) accepted_failures: Vec<(String, String)>,
     /// The first reason of the last wait: a halt's reason comes just before it.
     wait_reason: Option<Reason>,
     last_seq: Seq,
 }
 
 impl Timeline {
-    pub(super) fn new(hosts: &[HostPlan]) -> Self {
+    fn new(hosts: &[HostPlan]) -> Self {
         let lanes = hosts.iter().map(|it| (it.host.clone(), Lane::new(it))).collect();
         Self { lanes, ..Self::default() }
     }
 
-    pub(super) fn apply(&mut self, event: &Event) {
+    fn apply(&mut self, event: &Event) {
         self.last_seq = event.seq;
         let at_ms = event.at_ms;
         match &event.body {
@@ -264,28 +273,33 @@ impl Timeline {
 /// The timelines of the rollouts that were looked at, so that a live page reads each event only
 /// once.
 #[derive(Debug, Default)]
-pub(super) struct TimelineCache(Mutex<BTreeMap<RolloutId, Timeline>>);
+pub(crate) struct TimelineCache(Mutex<BTreeMap<RolloutId, Arc<Timeline>>>);
 
 impl TimelineCache {
-    pub(super) fn get(
+    /// Blocking.
+    pub(crate) fn get(
         &self,
         store: &dyn Store,
         state: &State,
         rollout: &Rollout,
-    ) -> Result<Timeline, Error> {
+    ) -> Result<Arc<Timeline>, Error> {
         let mut timelines = self.0.lock();
-        timelines.retain(|id, _| state.rollouts.contains_key(id));
+        if !timelines.contains_key(&rollout.id) {
+            timelines.retain(|id, _| state.rollouts.contains_key(id));
+        }
         let timeline = timelines
             .entry(rollout.id.clone())
-            .or_insert_with(|| Timeline::new(&rollout.plan.hosts));
+            .or_insert_with(|| Arc::new(Timeline::new(&rollout.plan.hosts)));
 
-        loop {
+        while timeline.last_seq < rollout.last_seq {
             let events = store.events_from(&rollout.id, timeline.last_seq.next(), READ_MAX)?;
             if events.is_empty() {
-                return Ok(timeline.clone());
+                break;
             }
+            let timeline = Arc::make_mut(timeline);
             events.iter().for_each(|event| timeline.apply(event));
         }
+        Ok(Arc::clone(timeline))
     }
 }
 
@@ -356,7 +370,8 @@ mod tests {
     }
 
     fn measure(lane: &Lane) -> (Option<u64>, bool, bool) {
-        (lane.downtime_ms(SKEW_MS + 100_000), lane.is_upper_bound, lane.is_down())
+        let durations = lane.outages().map(|it| it.duration_ms(SKEW_MS + 100_000));
+        (durations.reduce(u64::saturating_add), lane.is_upper_bound, lane.is_down())
     }
 
     #[test]
