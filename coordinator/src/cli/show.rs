@@ -275,7 +275,16 @@ pub(crate) fn draw_list(
 ) -> Text {
     let head = ["ID", "CLUSTER", "VERSIONS", "STATE", "STARTED", "TIME", "BY"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];
-    rows.extend(rollouts.iter().map(|status| rollout_row(status, now_ms, zone)));
+    for status in rollouts {
+        rows.push(rollout_row(status, now_ms, zone));
+        // Below the state: a terminal of 80 columns has no room beside it.
+        for host in &status.failed_hosts {
+            rows.push(TableRow::new(
+                Tone::Bad,
+                ["", "", "", &format!("{host} failed"), "", "", ""],
+            ));
+        }
+    }
 
     let mut out = Text::default();
     for text in rollouts.iter().filter_map(data_loss_warning) {
@@ -304,7 +313,10 @@ fn rollout_row(status: &RolloutStatus, now_ms: u64, zone: &TimeZone) -> TableRow
     let cells: [&str; 7] = [
         status.id.as_str(),
         status.cluster.as_str(),
-        &grayfin_types::plan::with_change(describe_versions(status), status.change.as_deref()),
+        &grayfin_types::plan::with_change(
+            with_scope(describe_versions(status), status),
+            status.change.as_deref(),
+        ),
         &state,
         &started,
         &format_duration(elapsed_ms),
@@ -321,7 +333,8 @@ fn describe_state_and_progress(status: &RolloutStatus) -> String {
     let is_done = |host: &&HostStatus| {
         host.phase == HostPhase::Done || (has_succeeded && host.phase == HostPhase::Skipped)
     };
-    let done_count = status.hosts.iter().filter(is_done).count();
+    let done_count = status.touched_hosts().filter(is_done).count();
+    let total = status.touched_hosts().count();
 
     let mut state = if status.data_loss.is_some() {
         format!("{}, rows lost", status.state)
@@ -330,10 +343,21 @@ fn describe_state_and_progress(status: &RolloutStatus) -> String {
     } else {
         status.state.to_string()
     };
-    if done_count < status.hosts.len() && !status.kind().is_isolation() {
-        state = format!("{state} ({done_count} of {})", status.hosts.len());
+    if done_count < total && !status.kind().is_isolation() {
+        state = format!("{state} ({done_count} of {total})");
     }
     state
+}
+
+/// Tells a repair, or a restart of some hosts, from a rollout of the whole cluster.
+fn with_scope(versions: String, status: &RolloutStatus) -> String {
+    let hosts = Vec::from_iter(status.touched_hosts().map(|it| &it.host));
+    let scope = match hosts[..] {
+        _ if hosts.len() == status.hosts.len() => return versions,
+        [host] => host.to_string(),
+        _ => pluralize(hosts.len(), "host"),
+    };
+    format!("{versions}, only {scope}")
 }
 
 /// From which version to which a rollout goes. Of several old ones, the oldest.

@@ -407,6 +407,7 @@ pub(super) fn draw_health(
     let tone = match health.level {
         HealthLevel::Serves => Tone::Plain,
         HealthLevel::Degraded if !health.alarm => Tone::Wait,
+        HealthLevel::Outage if health.restarting.is_some() => Tone::Wait,
         HealthLevel::Degraded | HealthLevel::Outage | HealthLevel::Unknown => Tone::Bad,
     };
 

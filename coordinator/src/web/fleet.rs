@@ -4,12 +4,8 @@ use std::collections::BTreeMap;
 
 use grayfin_coordinator_core::fleet;
 use grayfin_language::translate;
-use grayfin_types::{
-    fleet::{
-        ClusterInfo, ClusterState, ClusterStatus, FleetRolloutState, FleetRolloutStatus, WaveState,
-        WaveStatus,
-    },
-    reason::Responsible,
+use grayfin_types::fleet::{
+    ClusterInfo, ClusterState, ClusterStatus, FleetRolloutStatus, WaveState, WaveStatus,
 };
 use maud::{Html, html};
 
@@ -18,7 +14,7 @@ use crate::{
     web::{
         chart::{describe_zone, week_chart},
         lists::{cluster_link, format_labels},
-        page::{Page, PageContext, Query, Tone, badge, render_remedy, row},
+        page::{Page, PageContext, Query, Tone, badge, fleet_label, render_remedy, row},
         text::LocalizedText,
     },
 };
@@ -66,22 +62,7 @@ fn remedy_note(remedy: Option<Html>) -> Html {
 }
 
 fn fleet_rollout_section(page_ctx: &PageContext<'_>, status: &FleetRolloutStatus) -> Html {
-    let (tone, label) = match status.state {
-        FleetRolloutState::Halted => (Tone::Bad, "halted"),
-        FleetRolloutState::Paused => (Tone::Wait, "paused"),
-        FleetRolloutState::Checking | FleetRolloutState::Running
-            if status.responsible.is_some_and(|who| who != Responsible::Automatic) =>
-        {
-            (Tone::Wait, "needs you")
-        }
-        FleetRolloutState::Checking => (Tone::Works, "checking"),
-        FleetRolloutState::Running => (Tone::Works, "running"),
-        FleetRolloutState::Succeeded => (Tone::Good, "succeeded"),
-        FleetRolloutState::Incomplete => (Tone::Wait, "incomplete"),
-        FleetRolloutState::Stopped => (Tone::Wait, "stopped"),
-        FleetRolloutState::Other => (Tone::Plain, "?"),
-    };
-
+    let (tone, label) = fleet_label(status);
     let actual_end = status.ended_ms.map(|ms| format!(", ended on {}", page_ctx.format_date(ms)));
     let expected_end =
         status.ends_ms.map(|ms| format!(", done by about {}", page_ctx.format_date(ms)));

@@ -12,7 +12,7 @@ use grayfin_coordinator_core::{
 use grayfin_language::{Language, translate};
 use grayfin_types::{
     ClusterId, DdbVersion,
-    fleet::ClusterInfo,
+    fleet::{ClusterInfo, ClusterState, FleetRolloutStatus},
     health::{ClusterHealth, HealthLevel},
     host::{NodeFacts, NodeSpec},
     reason::{Observed, Reason},
@@ -26,8 +26,8 @@ use crate::{
     event_text::rollout_title,
     web::{
         page::{
-            Page, PageContext, Query, Tone, badge, health_label, health_tone, localized_duration,
-            render_headline, render_health, row, tile,
+            Page, PageContext, Query, Tone, badge, fleet_label, health_label, health_tone,
+            localized_duration, render_headline, render_health, row, tile,
         },
         text::LocalizedText,
     },
@@ -58,7 +58,6 @@ fn rollout_summaries(
 /// A cluster's health, and counts of its processes.
 struct ClusterOverview {
     health: ClusterHealth,
-    up: usize,
     down: usize,
     /// Host agents that are disconnected, or do not know whether a node is running.
     unknown: usize,
@@ -74,7 +73,6 @@ impl ClusterOverview {
             failed_hosts: page_ctx.state.failed_hosts(cluster).count(),
             mixed_versions: failures::mixed_versions(page_ctx.state, page_ctx.view, cluster),
             health: health::summarize(page_ctx.state, page_ctx.view, cluster, page_ctx.now_ms),
-            up: 0,
             down: 0,
             unknown: 0,
             problems: 0,
@@ -95,7 +93,6 @@ impl ClusterOverview {
             let count_nodes = |is_running| {
                 nodes.iter().filter(|node| lists::is_running(node) == is_running).count()
             };
-            overview.up += count_nodes(Some(true));
             overview.down += count_nodes(Some(false));
             // `unknown` counts hosts, not nodes.
             overview.unknown += count_nodes(None).min(1);
@@ -110,7 +107,10 @@ impl ClusterOverview {
 
     fn tone_and_label(&self) -> (Tone, &'static str) {
         match self.health.level {
-            _ if self.up + self.down + self.unknown == 0 => (Tone::Plain, "no hosts"),
+            _ if self.health.nodes + self.unknown == 0 => (Tone::Plain, "no hosts"),
+            _ if self.health.restarting.is_some() && self.failed_hosts == 0 => {
+                (Tone::Works, "restarting a host")
+            }
             HealthLevel::Outage => (Tone::Bad, "outage"),
             _ if self.down > 0 => (Tone::Bad, "nodes down"),
             _ if self.failed_hosts > 0 => (Tone::Bad, "failed host"),
@@ -123,8 +123,9 @@ impl ClusterOverview {
     }
 
     fn describe(&self) -> String {
-        let mut parts =
-            vec![format!("{} of {} up", self.up, pluralize(self.up + self.down, "node"))];
+        let ClusterHealth { nodes, nodes_up, .. } = self.health;
+        let total = (nodes > 0).then(|| format!("{nodes_up} of {} up", pluralize(nodes, "node")));
+        let mut parts = Vec::from_iter(total);
         if self.unknown > 0 {
             parts.push(format!("no news of {}", pluralize(self.unknown, "host")));
         }
@@ -146,7 +147,9 @@ fn overview_label(nodes: &ClusterOverview, rollout: Option<&ClusterSummary>) -> 
     if let Some((status, view)) = rollout {
         let (tone, label) = health_label(status, view);
         let needs_attention = tone <= Tone::Wait;
-        let hides_outage = nodes.health.level.may_not_serve() && tone != Tone::Bad;
+        let hides_outage = nodes.health.level.may_not_serve()
+            && nodes.health.restarting.is_none()
+            && tone != Tone::Bad;
         let hides_failed_host = nodes.failed_hosts > 0 && !needs_attention;
         if !hides_outage && !hides_failed_host {
             return (tone, label);
@@ -199,19 +202,25 @@ pub(super) fn overview_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
         .map(assess)
         .collect();
 
-    let hosts = &page_ctx.state.hosts;
+    let PageContext { state, view, now_ms, .. } = *page_ctx;
+    let fleet_status =
+        state.fleet.active().map(|it| fleet::fleet_rollout_status(state, view, it, now_ms));
+    let attention_count = rows.iter().filter(|row| row.tone <= Tone::Wait).count()
+        + usize::from(fleet_status.as_ref().is_some_and(awaits_decision));
+
+    let hosts = &state.hosts;
     let summary = html! {
         (loss_alerts(page_ctx, &with_loss))
         .tiles {
-            (tile(Tone::Bad, rows.iter().filter(|row| row.tone <= Tone::Wait).count(), "need attention"))
+            (tile(Tone::Bad, attention_count, "need attention"))
             (tile(Tone::Works, running.len(), "under way"))
             (tile(Tone::Plain, rows.len(), "clusters"))
             (tile(Tone::Plain, hosts.len(), "hosts"))
             (tile(Tone::Wait, hosts.keys().filter(|host| !page_ctx.view.is_connected(host)).count(), "not connected"))
         }
-        @if let Some(fleet_rollout) = page_ctx.state.fleet.active() {
-            @let status = fleet::fleet_rollout_status(page_ctx.state, page_ctx.view, fleet_rollout, page_ctx.now_ms);
-            p { a href="/fleet" { (translate(&format!("Fleet rollout to {}", status.target))) } ": " (LocalizedText(&status.text)) }
+        @if let Some(status) = &fleet_status {
+            @let (tone, label) = fleet_label(status);
+            p { (badge(tone, label)) " " a href="/fleet" { (translate(&format!("Fleet rollout to {}", status.target))) } ": " (LocalizedText(&status.text)) }
         }
     };
 
@@ -226,6 +235,13 @@ pub(super) fn overview_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
         find: Some(query.find.clone()),
         ..page_ctx.build_page(&translate("Clusters"), [("sums", summary), ("list", list)])
     }
+}
+
+/// Whether a fleet rollout needs a person for itself, as for an approval. A cluster that has halted it
+/// is counted as a cluster.
+fn awaits_decision(status: &FleetRolloutStatus) -> bool {
+    let mut clusters = status.waves.iter().flat_map(|wave| &wave.clusters);
+    fleet_label(status).0 <= Tone::Wait && clusters.all(|it| it.state != ClusterState::Halted)
 }
 
 /// Unacknowledged data losses, shown at the top of each list.
@@ -270,7 +286,7 @@ pub(super) fn cluster_page(page_ctx: &PageContext<'_>, name: &str, query: &Query
         p.lead { (badge(tone, label)) " " (nodes.describe()) }
         (render_health(&nodes.health))
         @if let Some(why) = &nodes.mixed_versions {
-            .note.wait { p { (LocalizedText(&why.evidence)) " (" (why.code) ")" } p { (LocalizedText(&why.remedy)) } }
+            .note.wait { p { (LocalizedText(&why.evidence)) " (" (why.code) ")" } @if ways_out.is_none() { p { (LocalizedText(&why.remedy)) } } }
         }
         @if let Some(ways_out) = &ways_out { (super::page::render_ways_out(ways_out, &Html::default())) }
         @if let Some(line) = &line { p.faint { (LocalizedText(&format!("Maintenance window: {}. ", line.window.text))) (format_labels(line)) } }
@@ -280,7 +296,7 @@ pub(super) fn cluster_page(page_ctx: &PageContext<'_>, name: &str, query: &Query
     page_ctx.ctx.refusals.annotate_hosts(&mut hosts, page_ctx.state, &page_ctx.ctx.config);
     hosts.retain(|line| line.clusters.contains(&cluster));
     let majority_version = usual_version(page_ctx, &cluster);
-    let hosts = html! { h2 { (translate("Hosts")) } (query.render_list(&hosts, "None has joined.", |line| host_row(page_ctx, &cluster, line, majority_version))) };
+    let hosts = html! { h2 { (translate("Hosts")) } (query.render_list(&hosts, "None has joined.", |line| host_row(page_ctx, &nodes.health, line, majority_version))) };
     let rollouts = html! {
         @if !rollouts.is_empty() { h2 { (translate("Rollouts")) } @for rollout in &rollouts { (rollout_row(page_ctx, rollout)) } }
     };
@@ -313,16 +329,19 @@ fn usual_version<'a>(page_ctx: &PageContext<'a>, cluster: &ClusterId) -> Option<
 
 fn host_row(
     page_ctx: &PageContext<'_>,
-    cluster: &ClusterId,
+    health: &ClusterHealth,
     line: &HostInfo,
     majority_version: Option<&DdbVersion>,
 ) -> Html {
+    let cluster = &health.cluster;
+    let down_tone =
+        if health.restarting.as_ref() == Some(&line.host) { Tone::Works } else { Tone::Bad };
     let age_max_ms = page_ctx.ctx.config.policy(cluster).fact_age_max_ms;
     let is_stale = line.facts_age_ms.is_none_or(|age_ms| age_ms > age_max_ms);
     let facts = page_ctx.view.facts(&line.host, cluster);
     let middle = html! {
         @for node in facts.iter().flat_map(|facts| &facts.value.nodes) {
-            (node_line(node, is_stale, majority_version))
+            (node_line(node, is_stale, down_tone, majority_version))
         }
         @for problem in &line.problems { p.note.wait { (problem.subject) ": " (LocalizedText(&problem.detail)) " (" (problem.code) ")" } }
     };
@@ -340,10 +359,15 @@ fn host_row(
 }
 
 /// Renders a node's state, version, address and role. An unusual version is highlighted.
-fn node_line(node: &NodeFacts, is_stale: bool, majority_version: Option<&DdbVersion>) -> Html {
+fn node_line(
+    node: &NodeFacts,
+    is_stale: bool,
+    down_tone: Tone,
+    majority_version: Option<&DdbVersion>,
+) -> Html {
     let (tone, word) = match lists::is_running(node).filter(|_| !is_stale) {
         Some(true) => (Tone::Good, "up"),
-        Some(false) => (Tone::Bad, "down"),
+        Some(false) => (down_tone, "down"),
         None => (Tone::Wait, "not known"),
     };
     html! {

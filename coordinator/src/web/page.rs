@@ -5,6 +5,7 @@ use grayfin_coordinator_core::{State, View};
 use grayfin_language::{Language, translate};
 use grayfin_proto::command_line::sanitize;
 use grayfin_types::{
+    fleet::{FleetRolloutState, FleetRolloutStatus},
     health::{ClusterHealth, HealthLevel},
     reason::Responsible,
     rollout::{RolloutState, RolloutStatus},
@@ -269,9 +270,28 @@ pub(super) fn render_headline(status: &RolloutStatus, situation: &StatusView) ->
     }
 }
 
+pub(super) fn fleet_label(status: &FleetRolloutStatus) -> (Tone, &'static str) {
+    match status.state {
+        FleetRolloutState::Halted => (Tone::Bad, "halted"),
+        FleetRolloutState::Paused => (Tone::Wait, "paused"),
+        FleetRolloutState::Checking | FleetRolloutState::Running
+            if status.responsible.is_some_and(|who| who != Responsible::Automatic) =>
+        {
+            (Tone::Wait, "needs you")
+        }
+        FleetRolloutState::Checking => (Tone::Works, "checking"),
+        FleetRolloutState::Running => (Tone::Works, "running"),
+        FleetRolloutState::Succeeded => (Tone::Good, "succeeded"),
+        FleetRolloutState::Incomplete => (Tone::Wait, "incomplete"),
+        FleetRolloutState::Stopped => (Tone::Wait, "stopped"),
+        FleetRolloutState::Other => (Tone::Plain, "?"),
+    }
+}
+
 pub(super) const fn health_tone(health: &ClusterHealth) -> Tone {
     match health.level {
         _ if health.alarm => Tone::Bad,
+        _ if health.restarting.is_some() => Tone::Works,
         HealthLevel::Outage => Tone::Bad,
         HealthLevel::Degraded | HealthLevel::Unknown => Tone::Wait,
         HealthLevel::Serves => Tone::Good,

@@ -1,7 +1,7 @@
 //! The page and the metrics: who may read them, and that they say what is so. `cargo lab suite --part web` has a real
 //! browser and a real Prometheus.
 
-use std::{fs, net::SocketAddr};
+use std::{fs, net::SocketAddr, sync::Arc};
 
 use grayfin_coordinator::{
     api::v1::{ListClustersRequest, cluster_service_client::ClusterServiceClient},
@@ -52,6 +52,18 @@ fn channel(lab: &Lab, who: &Identity, to: SocketAddr) -> Channel {
 async fn send(to: &Channel, method: &str, path: &str, cookie: &str) -> Response<Body> {
     let request = Request::builder().method(method).uri(path).header(header::COOKIE, cookie);
     to.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap()
+}
+
+/// Submits a login form, as a browser does that has loaded it.
+async fn submit(to: &Channel, link: &str, form: &str, cookie: &str) -> Response<Body> {
+    let nonce = form.split("value=\"").nth(1).and_then(|it| it.split('"').next());
+    let body = Body::new(format!("nonce={}", nonce.unwrap_or_default()));
+    let request = Request::post(link).header(header::COOKIE, cookie).body(body);
+    to.clone().oneshot(request.unwrap()).await.unwrap()
+}
+
+fn first_cookie(answer: &Response<Body>) -> String {
+    answer.headers()[header::SET_COOKIE].to_str().unwrap().split(';').next().unwrap().to_owned()
 }
 
 async fn text(answer: Response<Body>) -> String {
@@ -117,6 +129,108 @@ fn the_page_is_for_whoever_had_a_link_until_his_certificate_is_revoked() {
         // The stream has an end.
         text(events).await;
         assert_eq!(send(&browser, "GET", "/", &cookie).await.status(), StatusCode::FORBIDDEN);
+        running.stop().await.unwrap();
+    });
+}
+
+#[test]
+fn logging_out_ends_that_session_alone_and_for_good() {
+    let lab = Lab::new();
+    common::process(async {
+        let (running, _fakes) = lab.up_with(with_page(&lab)).await;
+        let (browser, first) = link(&lab, &running).await;
+        let ended = cookie(&browser, &first).await;
+        let kept = cookie(&browser, &link(&lab, &running).await.1).await;
+        let second_tab = send(&browser, "GET", "/events/", &ended).await;
+
+        send(&browser, "POST", "/logout", &ended).await;
+        assert_eq!(send(&browser, "GET", "/", &ended).await.status(), StatusCode::FORBIDDEN);
+        // The stream has an end.
+        text(second_tab).await;
+        running.stop().await.unwrap();
+
+        let (running, _fakes) = lab.up_with(with_page(&lab)).await;
+        let (browser, _) = link(&lab, &running).await;
+        assert_eq!(send(&browser, "GET", "/", &ended).await.status(), StatusCode::FORBIDDEN);
+        assert_eq!(send(&browser, "GET", "/", &kept).await.status(), StatusCode::OK);
+        running.stop().await.unwrap();
+    });
+}
+
+#[test]
+fn a_double_tap_logs_in_and_leads_to_the_page_that_was_asked_for() {
+    let lab = Lab::new();
+    common::process(async {
+        let (running, _fakes) = lab.up_with(with_page(&lab)).await;
+        let (browser, link) = link(&lab, &running).await;
+        let form = text(send(&browser, "GET", &link, "").await).await;
+        let other_form = text(send(&browser, "GET", &link, "").await).await;
+
+        // The browser drops the first answer.
+        submit(&browser, &link, &form, "").await;
+        let answer = submit(&browser, &link, &form, "").await;
+        assert_eq!(answer.status(), StatusCode::SEE_OTHER);
+        let cookie = first_cookie(&answer);
+        assert_eq!(send(&browser, "GET", "/", &cookie).await.status(), StatusCode::OK);
+        assert_eq!(submit(&browser, &link, &other_form, "").await.status(), StatusCode::FORBIDDEN);
+        assert!(text(send(&browser, "GET", &link, "").await).await.contains("was used"));
+
+        for (wanted, landing) in [("/fleet?find=a%20b", "/fleet?find=a%20b"), ("//a.test/", "/")] {
+            let request = Request::get(format!("https://db1{wanted}"));
+            let request = request.header(header::ACCEPT, "text/html").body(Body::empty());
+            let refusal = browser.clone().oneshot(request.unwrap()).await.unwrap();
+            let answer = submit(&browser, &link, &form, &first_cookie(&refusal)).await;
+            assert_eq!(answer.headers()[header::LOCATION], landing);
+        }
+
+        send(&browser, "POST", "/logout", &cookie).await;
+        assert_eq!(submit(&browser, &link, &form, "").await.status(), StatusCode::FORBIDDEN);
+        running.stop().await.unwrap();
+    });
+}
+
+#[test]
+fn a_chinese_browser_logs_in_and_searches_in_chinese() {
+    let lab = Lab::new();
+    common::process(async {
+        let (running, _fakes) = lab.up_with(with_page(&lab)).await;
+        let (browser, link) = link(&lab, &running).await;
+        for path in ["/", &link] {
+            let request = Request::get(path).header(header::ACCEPT_LANGUAGE, "zh-CN,en;q=0.8");
+            let answer = browser.clone().oneshot(request.body(Body::empty()).unwrap()).await;
+            assert!(text(answer.unwrap()).await.contains("lang=\"zh\""), "{path}");
+        }
+
+        let cookie = cookie(&browser, &link).await;
+        let id = lab.begin("wish").await;
+        follow(&lab, &id, |_| false).await;
+        let search = "find=%E5%8D%87%E7%BA%A7";
+        let path = format!("/rollouts?{search}&lang=zh");
+        let page = text(send(&browser, "GET", &path, &cookie).await).await;
+        assert!(page.contains(&id) && page.contains(&format!("?lang=en&amp;{search}")), "{page}");
+        let path = format!("/rollout/{id}?lang=zh");
+        let page = text(send(&browser, "GET", &path, &cookie).await).await;
+        assert!(!page.contains(">host db"), "{page}");
+        running.stop().await.unwrap();
+    });
+}
+
+#[test]
+fn the_overview_counts_the_nodes_of_a_host_that_is_off() {
+    let lab = Lab::new();
+    common::process(async {
+        let (running, mut fakes) = lab.up_with(with_page(&lab)).await;
+        let (browser, link) = link(&lab, &running).await;
+        let cookie = cookie(&browser, &link).await;
+        let shows = async |words: &str| {
+            let page = text(send(&browser, "GET", "/", &cookie).await).await;
+            page.contains(words).then_some(())
+        };
+        common::until_told("all nodes", async || shows("9 of 9 nodes up").await).await;
+
+        fakes.shutdown().await;
+        lab.fakes.iter().take(2).for_each(|fake| drop(fakes.spawn(Arc::clone(fake).run())));
+        common::until_told("two hosts", async || shows("6 of 9 nodes up").await).await;
         running.stop().await.unwrap();
     });
 }
@@ -329,6 +443,11 @@ fn metrics_are_for_viewers_and_have_what_the_rules_and_the_board_name() {
             assert!(all.lines().any(|it| it == line), "no {line} in {all}");
         }
         assert!(!all.contains("grayfin_canary"), "nobody has looked for lost rows");
+        let (summary, _) = report(&lab, &id, "en").await;
+        let seconds = summary["hosts"][0]["downtime_ms"].as_f64().unwrap() / 1_000.0;
+        let sample = |it: &&str| it.starts_with("grayfin_rollout_host_downtime_seconds{");
+        let downtime = all.lines().find(sample).unwrap();
+        assert!(downtime.ends_with(&format!(r#"host="db1"}} {seconds}"#)), "{downtime}: {summary}");
         let source = include_str!("../../src/metrics/table.rs");
         let shipped = [
             include_str!("../../../deploy/monitoring/alerts.yml"),
@@ -400,6 +519,9 @@ fn a_failed_host_shows_everywhere_until_it_is_acknowledged_and_mixed_versions_st
         let (summary, text) = report(&lab, &id, "en").await;
         assert_eq!([0, 1, 2].map(|at| &summary["hosts"][at]["version"]), [NEW, OLD, OLD]);
         assert!(text.contains(&format!("{NEW} {failed}")) && text.contains("checked"), "{text}");
+        assert!(text.contains("Result aborted, 0 of 3"), "{text}");
+        let list = grayfin(&lab, &["rollout", "list"]).await.expect(0).out;
+        assert!(list.contains(&format!("{failed} failed")), "{list}");
         running.stop().await.unwrap();
     });
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ClusterId;
+use crate::{ClusterId, HostId};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -44,6 +44,13 @@ pub struct ClusterHealth {
     pub alarm: bool,
     /// Advice, and the hosts that are muted.
     pub notes: Vec<String>,
+    /// The configured nodes, also those of silent hosts.
+    pub nodes: usize,
+    /// Those of them that are seen up.
+    pub nodes_up: usize,
+    /// Set if Grayfin's restart of this host explains all that is missing, so nobody is needed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restarting: Option<HostId>,
 }
 
 impl ClusterHealth {

@@ -301,6 +301,10 @@ pub struct RolloutStatus {
     /// cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repair: Vec<HostId>,
+    /// The hosts that have failed in it, and did not recover in it. A later repair changes nothing
+    /// here.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_hosts: Vec<HostId>,
     /// What differed from the configuration at the end.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unapplied_settings: Vec<PendingSetting>,
@@ -334,6 +338,11 @@ pub struct RolloutStatus {
 }
 
 impl RolloutStatus {
+    /// The hosts that it is for.
+    pub fn touched_hosts(&self) -> impl Iterator<Item = &HostStatus> {
+        self.hosts.iter().filter(|run| !self.untouched_hosts.contains(&run.host))
+    }
+
     /// How many of the canary's rows were found missing. It is 0 only if all were read back.
     pub fn lost_rows(&self) -> Option<u64> {
         let lost = self.canary.lost.max(self.data_loss.as_ref().map_or(0, |it| it.rows));

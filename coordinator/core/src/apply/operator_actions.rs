@@ -330,7 +330,7 @@ pub(crate) fn fix_remedy(state: &State, rollout: &Rollout) -> Option<String> {
 }
 
 /// Advises a fix in place of a request whose target has failed.
-pub(crate) fn describe_fix(request: PlanRequest) -> String {
+fn describe_fix(request: PlanRequest) -> String {
     let target = request.target.clone();
     let fix = request.for_fixed_version().start_command();
     format!("{target} has failed, so upgrade to a version with the fix: `{fix}`")

@@ -360,6 +360,7 @@ impl<'a> RolloutDecider<'a> {
     fn finish(mut self, decision: &mut Actions) {
         self.report_login_failures();
         self.report_rewind();
+        self.view.excuse_restart(self.rollout, &mut self.waiting, self.now_ms);
         if self.waiting.iter().any(|why| why.code == Code::WritesFail) {
             // The check `canary` reports the same, and promises an automatic end.
             self.waiting.retain(|why| why.code != Code::CanaryDown);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ChunkState, NodeAlias,
+    ChunkState, Code, HostId, NodeAlias,
     health::HealthLevel,
     ids::NodeRole,
     reason::{Observed, Reason},
@@ -24,6 +24,8 @@ pub(crate) struct Symptom {
     pub(crate) evidence: String,
     /// It follows from the nodes that are down: no election or reconnect ends it.
     pub(crate) is_lasting: bool,
+    /// A healthy restart of a host may cause it for some seconds.
+    is_write_pause: bool,
     pub(crate) remedy: &'static str,
 }
 
@@ -31,11 +33,15 @@ impl Symptom {
     fn lasting(subject: &'static str, evidence: impl Into<String>) -> Self {
         let remedy = "call whoever is responsible for DolphinDB now; `grayfin hosts` shows which \
                       nodes are down";
-        Self { subject, evidence: evidence.into(), is_lasting: true, remedy }
+        Self { subject, evidence: evidence.into(), is_lasting: true, is_write_pause: false, remedy }
     }
 
     fn maybe_transient(subject: &'static str, evidence: impl Into<String>) -> Self {
         Self { is_lasting: false, ..Self::lasting(subject, evidence) }
+    }
+
+    fn write_pause(subject: &'static str, evidence: impl Into<String>) -> Self {
+        Self { is_write_pause: true, ..Self::maybe_transient(subject, evidence) }
     }
 }
 
@@ -55,7 +61,32 @@ pub(crate) struct Health<'a> {
 /// The subject of what only the canary shows.
 const CANARY: &str = "canary";
 
-impl Health<'_> {
+impl<'a> Health<'a> {
+    /// The host whose restart makes writes pause, until that has lasted long enough for an alarm.
+    pub(crate) fn planned_write_pause(&self) -> Option<&'a HostId> {
+        let is_pause = self.symptom.as_ref().is_some_and(|it| it.is_write_pause);
+        self.facts.restarting_host.filter(|_| is_pause && !self.facts.has_alarm)
+    }
+
+    /// Whether a node is down, and neither Grayfin's restart nor its election explains that.
+    pub(crate) fn is_unplanned_down(&self, node: &ObservedNode<'_>) -> bool {
+        let is_restarting = node.host.is_some() && node.host == self.facts.restarting_host;
+        let may_await_leader =
+            node.state == NodeState::Unresponsive && self.planned_write_pause().is_some();
+        node.state.is_down() && !is_restarting && !may_await_leader
+    }
+
+    /// The host whose restart explains all that is missing.
+    pub(super) fn planned_restart(&self) -> Option<&'a HostId> {
+        let is_explained = (self.symptom.is_none() || self.planned_write_pause().is_some())
+            && !self.facts.has_alarm
+            && self.workload_failure.is_none()
+            && self.clients.urgent_faults().next().is_none()
+            && self.facts.hosts.values().all(Option::is_some)
+            && !self.facts.nodes.values().any(|node| self.is_unplanned_down(node));
+        self.facts.restarting_host.filter(|_| is_explained && self.level != HealthLevel::Serves)
+    }
+
     /// Whether an alarm's reason seems to be gone only because no test rows are written.
     pub(crate) fn lacks_probes_for(&self, reason: &Reason) -> bool {
         let canary = Reason::new(reason.code, CANARY, "", "");
@@ -69,7 +100,7 @@ pub(super) fn assess<'a>(facts: HealthFacts<'a>, clients: ClientTable<'a>) -> He
     let leader = leadership(&facts);
     let missing_leader = || {
         (leader == Leadership::Missing).then(|| {
-            Symptom::maybe_transient(
+            Symptom::write_pause(
                 "quorum",
                 "the DolphinDB controllers have no leader, as during an election",
             )
@@ -209,7 +240,8 @@ fn lost_chunk(facts: &HealthFacts<'_>) -> Option<Symptom> {
 /// The canary tries every data node in turn.
 fn failing_everywhere(facts: &HealthFacts<'_>, clients: &ClientTable<'_>) -> Option<Symptom> {
     if let Some(why) = facts.writes.as_ref().and_then(EvidenceState::failure) {
-        return Some(Symptom::maybe_transient(CANARY, &why.evidence));
+        let is_write_pause = why.code == Code::CanaryDown;
+        return Some(Symptom { is_write_pause, ..Symptom::maybe_transient(CANARY, &why.evidence) });
     }
     if do_all_fail(clients.up_nodes().map(|row| row.queries)) {
         return Some(Symptom::maybe_transient("queries", "queries fail through every node"));

@@ -93,6 +93,9 @@ pub(crate) struct HealthFacts<'a> {
     pub(super) failures: Vec<StandingFailure>,
     /// Grayfin is on duty, so people may believe that it probes the nodes.
     pub(super) is_probed: bool,
+    /// The host that Grayfin is restarting.
+    pub(super) restarting_host: Option<&'a HostId>,
+    pub(super) has_alarm: bool,
 }
 
 impl<'a> HealthFacts<'a> {
@@ -146,6 +149,8 @@ impl<'a> HealthFacts<'a> {
             writes: writes.map(|it| it.evidence),
             failures: input.as_ref().map(urgent_failures).unwrap_or_default(),
             is_probed: view.duties.contains_key(cluster),
+            restarting_host: active.and_then(|it| view.restarting_host(it, now_ms)),
+            has_alarm: !state.alarm_reasons(cluster).is_empty(),
         };
         facts.add_local_nodes();
         facts.add_observed_nodes();

@@ -4,10 +4,7 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    ClusterId, Code, HostId, NodeAlias,
-    host::NodeSpec,
-    reason::Reason,
-    rollout::{HostPhase, RolloutState},
+    ClusterId, Code, HostId, NodeAlias, host::NodeSpec, reason::Reason, rollout::RolloutState,
 };
 
 use crate::{
@@ -125,7 +122,8 @@ impl<'a> LossReview<'a> {
         }
         if rollout.state != RolloutState::Halted || is_busy(run) {
             // After the join an exit halts the rollout, but a node that only falls silent does not.
-            let is_silent = node.state == NodeState::Unresponsive && self.has_joined(rollout);
+            let is_silent =
+                node.state == NodeState::Unresponsive && self.view.has_joined(rollout, self.now_ms);
             return has_fresh_facts && !is_silent;
         }
 
@@ -134,15 +132,6 @@ impl<'a> LossReview<'a> {
             self.now_ms.saturating_sub(stage.at_ms) <= rollout.plan.policy.fact_age_max_ms
         });
         is_reported || (has_fresh_facts && (is_recent || run.may_be_down()))
-    }
-
-    /// Whether the locked host has been up for so long that all facts are from after its start.
-    fn has_joined(&self, rollout: &Rollout) -> bool {
-        let Some(active) = self.view.turns.get(&rollout.id) else { return false };
-        let is_recent =
-            |at_ms| self.now_ms.saturating_sub(at_ms) <= rollout.plan.policy.fact_age_max_ms;
-        matches!(active.phase, Some((_, HostPhase::Recovering)))
-            && !active.since_ms.is_some_and(is_recent)
     }
 
     /// A crash before the announced shutdown is no part of it.

@@ -46,6 +46,9 @@ pub fn summarize(state: &State, view: &View, cluster: &ClusterId, now_ms: u64) -
         text: health.describe(),
         alarm,
         notes,
+        nodes: health.facts.nodes.len(),
+        nodes_up: health.facts.nodes.values().filter(|it| it.state == NodeState::Up).count(),
+        restarting: health.planned_restart().cloned(),
     }
 }
 
@@ -163,6 +166,9 @@ impl Health<'_> {
         match symptom.or_else(|| self.describe_faults(false)) {
             Some(why) if self.level == HealthLevel::Unknown => {
                 format!("Whether the database serves is not known: {why}.")
+            }
+            Some(why) if let Some(host) = self.planned_write_pause() => {
+                format!("Writes may pause while {host} restarts: {why}.")
             }
             Some(why) => format!("The database may not serve: {why}."),
             None if let Some(why) = &self.workload_failure => {

@@ -50,7 +50,7 @@ impl<'a> LossReview<'a> {
 
     /// Whether a screen or a notification is urgent now. An open alarm keeps it so.
     pub(crate) fn is_urgent(&self, with_losses: bool) -> bool {
-        self.health.level.may_not_serve()
+        (self.health.level.may_not_serve() && self.health.planned_write_pause().is_none())
             || !self.concerns(with_losses).is_empty()
             || !self.state.alarm_reasons(self.cluster).is_empty()
     }

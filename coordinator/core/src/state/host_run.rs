@@ -166,6 +166,9 @@ pub struct HostRun {
     /// The rollout halted over a check after its upgrade, which has not passed since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     check_failed: bool,
+    /// It was recorded as failed in this rollout, and has not recovered in it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed: bool,
     /// In a rollback: the older version has failed to start, even if that was undone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rollback_start_failed: bool,
@@ -242,6 +245,7 @@ impl HostRun {
             missing_objects: BTreeSet::new(),
             vouches: Vec::new(),
             check_failed: false,
+            has_failed: false,
             rollback_start_failed: false,
             soaked: false,
             acknowledged: None,

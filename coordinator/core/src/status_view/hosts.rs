@@ -162,7 +162,10 @@ fn describe_failure(run: &HostStatus, status: &RolloutStatus) -> String {
         {
             "has started, but a node has gone down".to_owned()
         }
-        Some(SequenceState::Up) => "is up, but not every check passes".to_owned(),
+        Some(SequenceState::Up) if status.data_loss.is_some() => {
+            "is up, but test rows are missing".to_owned()
+        }
+        Some(SequenceState::Up) => "is up, but a check has failed".to_owned(),
         Some(SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Closed)
         | None => "failed".to_owned(),
     }
@@ -219,20 +222,23 @@ pub(super) fn annotate_failed_checks(rollout: &Rollout, lines: &mut [HostSummary
     }
 }
 
-/// Amends the step text of each host that has a node down, or whose host agent is silent.
+/// Amends the step text of each host that has a node down, or whose host agent is silent. After the
+/// rollout's end, only that of a failed host.
 pub(super) fn annotate_down_hosts(
     state: &State,
     rollout: &Rollout,
     health: &Health<'_>,
     lines: &mut [HostSummary],
 ) {
-    let down_nodes = health.facts.nodes.values().filter(|node| node.state.is_down());
-    let down_hosts = std::collections::BTreeSet::from_iter(down_nodes.filter_map(|node| node.host));
-
     if !rollout.plan.kind().controls_nodes() {
         return;
     }
-    for line in lines {
+    let down_nodes = health.facts.nodes.values().filter(|node| health.is_unplanned_down(node));
+    let down_hosts = std::collections::BTreeSet::from_iter(down_nodes.filter_map(|node| node.host));
+
+    let is_current =
+        |it: &&mut HostSummary| !rollout.state.is_final() || it.group == HostGroup::Failed;
+    for line in lines.iter_mut().filter(is_current) {
         let step = &line.step;
         if line.group == HostGroup::Pending && state.is_left_down(&rollout.cluster, &line.host) {
             let is_up = !down_hosts.contains(&line.host) && !health.facts.is_silent(&line.host);
@@ -245,10 +251,18 @@ pub(super) fn annotate_down_hosts(
             line.step = match line.group {
                 HostGroup::Pending => "a node is down; waits for its turn".to_owned(),
                 HostGroup::Done | HostGroup::Skipped => format!("{step}, but a node is down"),
+                _ if rollout.host(&line.host).is_some_and(is_called_up) => {
+                    line.progress = None;
+                    "started, but a node is down".to_owned()
+                }
                 HostGroup::InProgress | HostGroup::Failed | HostGroup::Other => continue,
             };
         }
     }
+}
+
+const fn is_called_up(run: &HostRun) -> bool {
+    matches!(run.phase(), HostPhase::Recovering | HostPhase::Closing | HostPhase::Done)
 }
 
 /// Adds how often nodes of a host have exited since its upgrade.
@@ -552,7 +566,9 @@ fn unmet_preconditions(
     let phase = GatePhase::After;
     let host = Some(&run.host);
     let input = GateInput::for_rollout(state, view, rollout, phase, host, now_ms);
-    gates::failures(&gates::evaluate_gates(required_gates, &input))
+    let mut reasons = gates::failures(&gates::evaluate_gates(required_gates, &input));
+    view.excuse_restart(rollout, &mut reasons, now_ms);
+    reasons
 }
 
 fn current_findings(
@@ -580,6 +596,7 @@ fn current_findings(
         Some(host),
         now_ms,
     ));
+    view.excuse_restart(rollout, findings.reasons_mut(), now_ms);
     if rollout.state == RolloutState::Halted {
         // The checks' remedies are for a waiting rollout. After a halt, the ways out replace them.
         findings.reasons_mut().into_iter().for_each(|why| why.remedy.clear());

@@ -8,7 +8,8 @@ use grayfin_types::{
     plan::{HostPlan, PlanResponse},
     reason::{CheckReport, Observed, Reason, Responsible},
     rollout::{
-        Explanation, FailureInfo, HostInfo, HostPhase, HostStatus, LockStatus, RolloutStatus,
+        Explanation, FailureInfo, HostInfo, HostPhase, HostStatus, LockStatus, RolloutState,
+        RolloutStatus,
     },
     status_view::{Check, CheckResult, HostTime, Preflight, PreflightOutcome},
     text::pluralize,
@@ -166,6 +167,7 @@ fn build_status(
         isolated: rollout.plan.isolated.clone(),
         rollback: rollout.plan.kind().is_rollback(),
         repair: rollout.plan.repair.clone(),
+        failed_hosts: failed_hosts(rollout),
         unapplied_settings: rollout.unapplied_settings.clone(),
         missed_jobs: rollout.missed_jobs(),
         caveats: rollout.caveats.clone(),
@@ -186,6 +188,15 @@ fn build_status(
         situation: None,
         ways_out: None,
     }
+}
+
+fn failed_hosts(rollout: &Rollout) -> Vec<HostId> {
+    let has_failed = |run: &&HostRun| {
+        run.has_failed
+            || (rollout.state.is_final() && display_phase(rollout, run) == HostPhase::Failed)
+    };
+    let runs = rollout.hosts.iter().filter(|_| rollout.state != RolloutState::Succeeded);
+    runs.filter(has_failed).map(|run| run.host.clone()).collect()
 }
 
 /// An abort closes the lock of a host that is up, whatever the results of its checks.

@@ -5,6 +5,7 @@
 //! older one.
 
 mod comparison;
+mod headline;
 pub mod hosts;
 pub mod impact;
 pub mod lists;
@@ -12,24 +13,24 @@ mod rollback;
 mod stop_advice;
 
 use grayfin_types::{
-    CanaryState, Code, RolloutKind,
-    host_sequence::{LeaveDownStatus, SequenceState},
+    CanaryState, Code,
+    host_sequence::SequenceState,
     plan::HostPlan,
     reason::{Reason, Responsible},
     rollout::{CanaryStatus, EngineRows, HostPhase, HostStatus, RolloutState, RolloutStatus},
     status_view::{HostGroup, OperatorAction, Progress, RolloutHealth, StatusView, Wait},
     step::Direction,
-    text::{format_count, format_duration, format_time_progress, join_names, pluralize},
+    text::{format_count, format_duration, format_time_progress},
     vouch::VouchedFact,
 };
 
+use self::headline::{current_host, staging_headline};
 use crate::{
     apply::{
         data_loss,
         failures::spares_version,
-        locks, notifications,
+        locks,
         operator_actions::{self, RolloutAction},
-        turns,
         windows::is_postponement,
     },
     decide::vouching,
@@ -87,19 +88,25 @@ pub fn build(
     );
     leaders_view.postpone_decision(&mut situation.waits);
     situation.rollout_health = rollout_health(status, &situation.waits);
+    if rollout.state == RolloutState::Halted {
+        // A node may have exited since the halt.
+        situation.now = headline::describe(&RolloutStatus { waiting: reasons, ..status.clone() });
+    }
 
     let traffic =
         gates::workload::traffic::Traffic { state, view, cluster: &rollout.cluster, now_ms };
     situation.traffic = traffic.notes();
+    if !rollout.state.is_final() {
+        hosts::enrich(&leaders_view, &mut situation.hosts);
+    }
+    if let Some(health) = &cluster_health {
+        hosts::annotate_down_hosts(state, rollout, health, &mut situation.hosts);
+    }
     if rollout.state.is_final() {
         return situation;
     }
 
     situation.actions.splice(..0, vouch_actions(state, view, rollout, now_ms));
-    hosts::enrich(&leaders_view, &mut situation.hosts);
-    if let Some(health) = &cluster_health {
-        hosts::annotate_down_hosts(state, rollout, health, &mut situation.hosts);
-    }
     if let Some(writes) = leaders_view.describe_writes(&status.canary) {
         situation.canary = format!("{writes}; {}", situation.canary);
     }
@@ -144,18 +151,7 @@ pub fn from_status(status: &RolloutStatus, wall_ms: u64) -> StatusView {
         at_ms: wall_ms,
         rollout_health,
         health: None,
-        now: loss_prefix(status)
-            + &headline(status)
-            + data_loss::unverified_suffix(status.unverified_rows.as_ref())
-            + &units_down_suffix(status)
-            + &notifications::missing_objects_suffix(
-                status.hosts.iter().map(|it| it.missing_objects.len()),
-            )
-            + &vouched_suffix(status)
-            + &notifications::unapplied_suffix(&status.unapplied_settings)
-            + &notifications::missed_suffix(&status.missed_jobs)
-            + &notifications::unjudged_suffix(&status.unjudged_checks)
-            + &final_caveats_suffix(status),
+        now: headline::describe(status),
         since_ms: status.waiting_since_ms.filter(|_| is_idle),
         limit_ms: None,
         left: None,
@@ -199,166 +195,6 @@ fn rollout_health(status: &RolloutStatus, waits: &[Wait]) -> RolloutHealth {
         RolloutHealth::Working
     } else {
         RolloutHealth::Waiting
-    }
-}
-
-fn touched_hosts(status: &RolloutStatus) -> impl Iterator<Item = &HostStatus> {
-    status.hosts.iter().filter(|run| !status.untouched_hosts.contains(&run.host))
-}
-
-/// The current host, and its position in the order.
-fn current_host(status: &RolloutStatus) -> Option<(usize, &HostStatus)> {
-    let is_failing = |run: &HostStatus| run.phase == HostPhase::Failed && run.ended_ms.is_none();
-    let run = status
-        .hosts
-        .iter()
-        .find(|run| hosts::host_group(run) == HostGroup::InProgress || is_failing(run))?;
-    let has_ended = |run: &&HostStatus| matches!(run.phase, HostPhase::Done | HostPhase::Skipped);
-    Some((touched_hosts(status).filter(has_ended).count().saturating_add(1), run))
-}
-
-/// Describes what is happening now.
-fn headline(status: &RolloutStatus) -> String {
-    if let Some(run) = status.hosts.first().filter(|_| status.kind().is_turn()) {
-        return turns::headline(status.state, run.phase, run.sequence.as_ref());
-    }
-
-    let total = touched_hosts(status).count();
-    let target = &status.target;
-    let is_done =
-        |run: &&HostStatus| run.phase == HostPhase::Done || status.already_done.contains(&run.host);
-    let finished = touched_hosts(status).filter(is_done).count();
-    let current = current_host(status);
-    let is_restart = status.kind().is_restart();
-    let is_repair = !status.repair.is_empty();
-
-    match status.state {
-        RolloutState::Staging => {
-            let is_ready = |run: &&HostStatus| run.phase != HostPhase::Waiting;
-            staging_headline(touched_hosts(status).filter(is_ready).count(), total)
-        }
-        RolloutState::Running | RolloutState::Paused => running_headline(status, finished, total),
-        RolloutState::Halted => match current {
-            Some((_, run)) => format!("halted, {}", hosts::describe_halted(run, status)),
-            None if status.hosts.iter().any(|run| run.phase == HostPhase::Waiting) => {
-                "halted while preparing the hosts".to_owned()
-            }
-            None => "halted".to_owned(),
-        },
-        RolloutState::Aborting
-            if status.hosts.iter().any(|run| hosts::is_isolated(run, status)) =>
-        {
-            "finishing".to_owned()
-        }
-        RolloutState::Aborting => {
-            current.filter(|(_, run)| run.leave_down != Some(LeaveDownStatus::Ordered)).map_or_else(
-                || "aborting".to_owned(),
-                |(_, run)| format!("aborting, bringing {} up first", run.host),
-            )
-        }
-        RolloutState::Verifying if is_restart || is_repair => "checking every node".to_owned(),
-        RolloutState::Verifying => format!("checking that every node runs {target}"),
-        RolloutState::Succeeded if status.kind().is_isolation() => {
-            format!("done; down until a repair: `{}`", join_names(&status.isolated))
-        }
-        RolloutState::Succeeded if is_repair => {
-            let hosts = join_names(&status.repair);
-            format!("done, `{hosts}` on {target}; the other hosts keep their version")
-        }
-        RolloutState::Succeeded if is_restart => {
-            format!("done, {} restarted", pluralize(finished, "host"))
-        }
-        RolloutState::Succeeded => format!("done, every node runs {target}"),
-        RolloutState::Incomplete if status.kind().is_isolation() => {
-            "no node was isolated".to_owned()
-        }
-        RolloutState::Incomplete if is_repair => "done, but a failed host was left out".to_owned(),
-        RolloutState::Incomplete if is_restart => {
-            format!("done, {} restarted; others were left out", pluralize(finished, "host"))
-        }
-        RolloutState::Incomplete => {
-            format!("done, every node runs {target} except on hosts that were left out")
-        }
-        RolloutState::Aborted => {
-            format!("aborted, {finished} of {} done", pluralize(total, "host"))
-        }
-        RolloutState::Failed => "failed".to_owned(),
-    }
-}
-
-/// The headline of a running or paused rollout that has `finished` of `total` hosts.
-fn running_headline(status: &RolloutStatus, finished: usize, total: usize) -> String {
-    let is_paused = status.state == RolloutState::Paused;
-    if let Some((position, run)) = current_host(status) {
-        let suffix = if is_paused { "; then it pauses" } else { "" };
-        let activity = activity_phrase(run, status);
-        format!("{activity} {}, host {position} of {total}{suffix}", run.host)
-    } else if is_paused {
-        format!("paused, {finished} of {} done", pluralize(total, "host"))
-    } else if status.waiting.is_empty() {
-        "choosing the next host".to_owned()
-    } else {
-        format!("waiting before the next host, {finished} of {} done", pluralize(total, "host"))
-    }
-}
-
-/// Lost rows come before everything else.
-fn loss_prefix(status: &RolloutStatus) -> String {
-    status.data_loss.iter().map(|loss| format!("{}; ", data_loss::summary(loss))).collect()
-}
-
-fn vouched_suffix(status: &RolloutStatus) -> String {
-    let hosts = status.hosts.iter().filter(|run| !run.vouches.is_empty());
-    notifications::vouched_suffix(hosts.map(|run| &run.host).filter(|_| status.state.is_final()))
-}
-
-fn final_caveats_suffix(status: &RolloutStatus) -> String {
-    if status.state.is_final() {
-        notifications::caveats_suffix(&status.caveats)
-    } else {
-        String::new()
-    }
-}
-
-fn units_down_suffix(status: &RolloutStatus) -> String {
-    notifications::units_down_suffix(
-        status.hosts.iter().map(|run| (&run.host, run.units_down.as_slice())),
-    )
-}
-
-fn staging_headline(ready: usize, total: usize) -> String {
-    format!("preparing the hosts, {ready} of {total} ready")
-}
-
-fn activity_phrase(run: &HostStatus, status: &RolloutStatus) -> &'static str {
-    if is_rolling_back(run.phase, run.sequence.as_ref(), status.state) {
-        return match status.kind() {
-            RolloutKind::Restart | RolloutKind::Rollback | RolloutKind::Isolation => {
-                "undoing the stop of"
-            }
-            RolloutKind::Upgrade | RolloutKind::Turn => "undoing the upgrade of",
-        };
-    }
-    match run.phase {
-        HostPhase::Granting => match status.kind() {
-            RolloutKind::Restart => "about to restart",
-            RolloutKind::Isolation => "about to isolate nodes of",
-            RolloutKind::Rollback => "about to roll back",
-            RolloutKind::Upgrade | RolloutKind::Turn => "about to upgrade",
-        },
-        HostPhase::Recovering => "checking the cluster after",
-        HostPhase::Closing => "finishing",
-        HostPhase::Working { .. }
-        | HostPhase::Waiting
-        | HostPhase::Staged
-        | HostPhase::Done
-        | HostPhase::Skipped
-        | HostPhase::Failed => match status.kind() {
-            RolloutKind::Restart => "restarting",
-            RolloutKind::Isolation => "isolating nodes of",
-            RolloutKind::Rollback => "rolling back",
-            RolloutKind::Upgrade | RolloutKind::Turn => "upgrading",
-        },
     }
 }
 

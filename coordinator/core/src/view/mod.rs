@@ -9,6 +9,7 @@
 
 pub mod cluster;
 mod probes;
+mod restarts;
 pub mod timers;
 
 use std::{

@@ -144,6 +144,18 @@ fn rollouts_in_a_list() {
 }
 
 #[test]
+fn a_list_names_a_failed_host_and_the_host_of_its_repair() {
+    let failed_hosts = vec![super::status().hosts[1].host.clone()];
+    let failure = RolloutStatus { state: RolloutState::Aborted, failed_hosts, ..super::status() };
+    let mut repair = RolloutStatus { state: RolloutState::Succeeded, ..super::status() };
+    repair.hosts[1].phase = HostPhase::Done;
+    repair.untouched_hosts = [0, 2].map(|at| repair.hosts[at].host.clone()).into();
+
+    let list = show::draw_list(&[repair, failure], START_MS + 540_000, &TimeZone::UTC, 80);
+    assert_screen("events-a_failure_and_its_repair_in_a_list", &list.render(false));
+}
+
+#[test]
 fn locks_and_explanations() {
     let locks = [LockStatus {
         cluster: "trade".parse().unwrap(),

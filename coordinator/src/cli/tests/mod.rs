@@ -132,6 +132,7 @@ pub(crate) fn status() -> RolloutStatus {
         turn: None,
         restart: false,
         isolated: Vec::new(),
+        failed_hosts: Vec::new(),
         rollback: false,
         repair: Vec::new(),
         ways_out: None,

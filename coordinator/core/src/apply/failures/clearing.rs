@@ -30,6 +30,9 @@ impl Applier<'_> {
 
         if only_codes.is_empty() {
             self.remove_failed_host(&cluster, host);
+            if let Some(run) = self.run_mut(id, host) {
+                run.has_failed = false;
+            }
         } else {
             self.remove_entries(&cluster, host, only_codes);
         }

@@ -15,15 +15,12 @@ use grayfin_types::{
     plan::{PlanRequest, undo_loss_name},
     reason::Reason,
     rollout::RolloutState,
-    ways_out::repair_command,
+    ways_out::{halt_remedy, repair_command},
 };
 
 pub(crate) use self::recording::{is_failed_start, spares_version};
 use crate::{
-    apply::{
-        operator_actions::{describe_fix, upgrade_request},
-        rollback,
-    },
+    apply::{operator_actions::upgrade_request, rollback},
     state::{FailedHost, Failure, HostRun, Rollout, State},
     view::View,
 };
@@ -148,10 +145,11 @@ pub(crate) fn finish_upgrade_remedy(
         return format!("finish the rollback first: `{command}`");
     }
 
-    let request = upgrade_request(state, cluster, newest);
+    // Only the ways out know whether the version is still suspect.
     if state.failed_version(cluster, newest).is_some() {
-        return describe_fix(request);
+        return format!("{newest} has failed in this cluster, so {}", halt_remedy(cluster));
     }
+    let request = upgrade_request(state, cluster, newest);
     format!(
         "finish the upgrade first: `{}`",
         accept_lost_undos(state, view, request).start_command()

@@ -277,6 +277,12 @@ impl Applier<'_> {
         record.nodes.extend(nodes);
         memory.retain(|it| !record.memory.contains(it));
         record.memory.extend(memory);
+
+        if self.is_after_format_18()
+            && let Some(run) = self.run_mut(id, host)
+        {
+            run.has_failed = true;
+        }
     }
 
     /// Whether a failure is recorded against the version that the rollout starts.

@@ -1,5 +1,6 @@
 //! What operators type and read.
 
+pub(crate) mod node_states;
 pub(crate) mod notification_queue;
 pub(crate) mod notifications;
 pub(crate) mod operator_actions;

@@ -188,7 +188,7 @@ fn a_halted_status_quotes_its_reason_and_needs_an_operator() {
         "{now:?}"
     );
     assert_eq!(now.waits[0].text, "ctl2: the cluster has not become healthy in 1h 00m");
-    assert_eq!(now.now, "halted, db2 is up, but not every check passes");
+    assert_eq!(now.now, "halted, db2 is up, but a check has failed");
 }
 
 #[test]

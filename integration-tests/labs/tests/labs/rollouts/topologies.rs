@@ -20,7 +20,7 @@ async fn whole_rollout(lab: &Lab, more: &[&str]) -> anyhow::Result<RolloutStatus
     lab.wait_ready(TO, &more).await?;
     let observer = lab.observer()?;
     let id = lab.start_rollout(TO, &more).await?;
-    lab.wait_rollout(&id, ROLLOUT_LIMIT).await?;
+    lab.wait_unattended(&id).await?;
     let seen = observer.stop();
     let status = lab.ensure_succeeded(&id, TO, &seen).await?;
     lab.ensure_restarts(&seen, &[])?;
