@@ -18,7 +18,6 @@ pub mod host_sequence;
 pub mod io_tracker;
 pub mod joining;
 pub mod ledger;
-mod legacy;
 pub mod packages;
 pub mod probe;
 pub mod process;

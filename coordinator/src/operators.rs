@@ -108,7 +108,7 @@ impl OperatorService {
         request: Request<RolloutName>,
         is_renewal: bool,
     ) -> Result<PossiblyStale, Status> {
-        let caller = auth::require_viewer(&request)?;
+        auth::require_viewer(&request)?;
         let is_operator = auth::is_operator(&request);
         let stale = self.is_stale().await?;
 
@@ -121,13 +121,7 @@ impl OperatorService {
             result => result?,
         };
 
-        // An older client never calls `RenewTurn` (`turn.renews` is false). It polls its own turn
-        // by ID instead, and that poll counts as a renewal.
-        let is_owner =
-            is_operator && caller == rollout.by && request.get_ref().id == rollout.id.as_str();
-        let turn = rollout.plan.turn.as_ref();
-        let should_renew = turn.is_some_and(|turn| is_renewal || (is_owner && !turn.renews));
-        if !stale && should_renew {
+        if is_renewal && !stale && rollout.plan.kind().is_turn() {
             self.ctx.view.update(|view| view.renew_turn(&rollout.id, monotonic_ms()));
         }
 

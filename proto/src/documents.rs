@@ -3,10 +3,7 @@
 mod encoding;
 mod file;
 
-use grayfin_types::{
-    plan::{Plan, PlanRequest},
-    reason::HasReasons,
-};
+use grayfin_types::reason::HasReasons;
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::{
@@ -59,16 +56,6 @@ pub fn to_document<T: Serialize>(value: &T) -> Document {
     }
 }
 
-/// Serializes a request so that a coordinator too old for it refuses it.
-pub fn request_document(request: &PlanRequest) -> Document {
-    Document { schema: request.schema(), ..to_document(request) }
-}
-
-/// Serializes a plan so that a host agent too old for it refuses it.
-pub fn plan_document(plan: &Plan) -> Document {
-    Document { schema: plan.schema(), ..to_document(plan) }
-}
-
 /// Serializes a value, and adds to each of its reasons the placeholder values of the reason's
 /// texts.
 pub fn to_document_with_facts<T: Serialize + HasReasons>(mut value: T) -> Document {
@@ -88,7 +75,7 @@ pub fn read<T: DeserializeOwned>(
     document: Option<&Document>,
 ) -> Result<T, Error> {
     let document = document.ok_or(Error::Missing(type_name))?;
-    let known = grayfin_types::SCHEMA_MAX;
+    let known = grayfin_types::SCHEMA;
     if document.schema > known {
         return Err(Error::Newer { what: type_name, found: document.schema, known });
     }

@@ -7,30 +7,24 @@ use grayfin_types::{ClusterId, host::HostFacts};
 
 use crate::{
     documents,
-    v1::{LookedAgain, Welcome, from_host::Message},
+    v1::{LookedAgain, from_host::Message},
 };
 
 /// The facts last sent in one session, as the base of the next delta.
 #[derive(Debug, Default)]
 pub struct SentFacts {
-    takes_looked_again: bool,
     /// Per cluster, the facts of the probe that started last, as the coordinators store them.
     newest: BTreeMap<ClusterId, HostFacts>,
 }
 
 impl SentFacts {
-    pub fn for_session(welcome: &Welcome) -> Self {
-        Self { takes_looked_again: welcome.takes_looked_again, newest: BTreeMap::new() }
-    }
-
     /// Encodes a probe's facts, in full or as a delta. Every message must be sent, in this order.
     pub fn encode(&mut self, facts: HostFacts) -> Message {
         let previous = self.newest.get_mut(&facts.cluster);
-        let peer_accepts_deltas = self.takes_looked_again;
         // `look` is the number of a probe.
         let is_out_of_order =
             previous.as_ref().is_some_and(|previous| previous.probe_seq > facts.probe_seq);
-        if !peer_accepts_deltas || is_out_of_order {
+        if is_out_of_order {
             return Message::HostFacts(documents::to_document(&facts));
         }
 

@@ -4,8 +4,7 @@
 //! fields have defaults, new variants raise the version.
 
 use grayfin_types::{
-    ClusterId, Code, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber, RolloutId, SCHEMA,
-    SCHEMA_SITE_STATE, Term, Token,
+    ClusterId, Code, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber, RolloutId, Term, Token,
     host::Processes,
     host_sequence::{LeftDown, Report, ReportKind, SequenceState, VerifiedBackup},
     legacy::LegacySettingOrder,
@@ -39,8 +38,7 @@ pub const FAILED_SCRIPTS: &str = "failed-scripts";
 /// The journal key under which `join` records its doubts about startup scripts, as sentences.
 pub const SCRIPT_WARNINGS: &str = "script-warnings";
 
-/// The newest entry format version; this build reads it and older ones. Each entry is written in
-/// the oldest version that can represent it ([`EntryBody::version`]).
+/// The format version of the entries that this build writes. It reads older ones too.
 ///
 /// 6: undo of a start that changed nothing. 7: another tool takes the host's turn. 8: an operator
 /// vouches for a fact. 9: a rolling restart, or plugin archives. 10: a host is left down, or a
@@ -134,69 +132,6 @@ pub enum EntryBody {
         token: Token,
         event: Event,
     },
-}
-
-impl EntryBody {
-    /// Returns the oldest format version that can represent this entry.
-    pub fn version(&self) -> u8 {
-        if let Self::Ordered { order, .. } = self
-            && let Some(version) = Self::version_required_by(&order.task)
-        {
-            return version;
-        }
-
-        match self {
-            Self::Sequence { event: Event::LeftDown { .. }, .. } => 10,
-            // The first entry of a start's undo.
-            Self::Sequence { event: Event::UndoStarted { step: Step::Start, .. }, .. } => 6,
-            Self::Temporary { .. } => 5,
-            Self::Sequence { event: Event::UndoStarted { again: true, .. }, .. } => 4,
-            Self::Effect { .. } => 3,
-            Self::Readmitted { .. } => 2,
-            // A step's name first appears in one of these entries, so they need the step's version.
-            Self::Sequence {
-                event: Event::Started { step, .. } | Event::Failed { step, .. },
-                ..
-            }
-            | Self::Ordered {
-                answer: OrderResponse { state: Some(SequenceState::Running { step }), .. },
-                ..
-            } => step.spec().since.ledger,
-            Self::Created { .. }
-            | Self::EpochAdvanced { .. }
-            | Self::Welcomed { .. }
-            | Self::Promised { .. }
-            | Self::Ordered { .. }
-            | Self::Staging { .. }
-            | Self::CanaryAnswered { .. }
-            | Self::Sequence { .. } => 1,
-        }
-    }
-
-    /// Returns the format version that an order with this task needs, if it needs a special one.
-    fn version_required_by(task: &Task) -> Option<u8> {
-        match task {
-            Task::Stage { plan } | Task::Run { plan } if plan.kind().is_isolation() => Some(12),
-            Task::Stage { plan } | Task::Run { plan } if plan.schema() >= SCHEMA_SITE_STATE => {
-                Some(11)
-            }
-            Task::Run { plan } if plan.kind().is_turn() => Some(7),
-            Task::Vouch { .. } => Some(8),
-            Task::Stage { plan } | Task::Run { plan } if plan.kind().is_rollback() => Some(10),
-            Task::Stage { plan } | Task::Run { plan } if plan.schema() > SCHEMA => Some(9),
-            Task::LeaveDown | Task::Acknowledge => Some(10),
-            Task::Stage { .. }
-            | Task::Run { .. }
-            | Task::Retry
-            | Task::Undo
-            | Task::Abort
-            | Task::Close
-            | Task::CanaryStart { .. }
-            | Task::CanaryStop { .. }
-            | Task::CanaryCheck { .. }
-            | Task::Debt { .. } => None,
-        }
-    }
 }
 
 /// A coordinator's authority. Terms compare only within one incarnation, incarnations only within

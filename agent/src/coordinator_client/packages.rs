@@ -27,7 +27,6 @@ use tonic::Status;
 use crate::{
     coordinator_client::{ActiveSession, CoordinatorClient},
     files::PathExt,
-    legacy,
     packages::{FetchError, FetchedPackages, PackageToFetch, PartialDownload, local_platform},
 };
 
@@ -93,7 +92,7 @@ pub(super) async fn follow_offers(link: Arc<CoordinatorClient>) {
             }
         };
         tracing::debug!(why = status.message(), "packages are not followed");
-        tokio::time::sleep(legacy::packages_backoff(&status).unwrap_or(REPORT_INTERVAL)).await;
+        tokio::time::sleep(REPORT_INTERVAL).await;
     }
 }
 
@@ -295,7 +294,7 @@ async fn fetch_piece(
         response.map_err(|_| FetchError::transient("the coordinator does not answer in time"))?;
     let piece = match response {
         Ok(piece) => piece.into_inner(),
-        Err(status) => return Err(FetchError::transient(legacy::explain_failed_fetch(&status))),
+        Err(status) => return Err(FetchError::transient(status.message())),
     };
 
     if piece.data.is_empty() {

@@ -285,7 +285,6 @@ impl<L: FactSource> ProbeScheduler<L> {
             .borrow()
             .get(&facts.cluster)
             .map(|(_, status)| status.clone());
-        facts.problems.extend(self.link.admission_problem(&facts.cluster));
         facts.traffic = self.link.traffic_facts(&facts.cluster);
         ProbeResult::Host(Box::new(facts))
     }

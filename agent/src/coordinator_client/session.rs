@@ -246,7 +246,6 @@ impl<'a, L: FactSource> Session<'a, L> {
             Ok(is_new_leader) => is_new_leader,
             Err(refusal) => return Err(send_refusal(&sender, &mut incoming, refusal).await),
         };
-        self.link.traffic.set_leader_requests_admit(welcome.requests_admit);
         let interval_ms = match welcome.look_interval_ms {
             0 => millis(self.link.settings.look_interval),
             requested_ms => u64::from(requested_ms),
@@ -311,7 +310,6 @@ impl<'a, L: FactSource> Session<'a, L> {
             ledger_lost: stale_reason,
             left_down: state.left_down().map(documents::to_document).collect(),
             history: link.history.newest().as_ref().map(documents::to_document),
-            keeps_history: true,
         })
     }
 
@@ -354,7 +352,7 @@ impl<'a, L: FactSource> Session<'a, L> {
         }
         self.was_welcomed = true;
         self.reported_position = welcome.committed_position;
-        self.sent_facts = SentFacts::for_session(welcome);
+        self.sent_facts = SentFacts::default();
         self.come_back_within = Duration::from_millis(welcome.come_back_within_ms.into());
         Ok(entry.is_some())
     }

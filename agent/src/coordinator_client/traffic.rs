@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use grayfin_agent_core::fence;
 use grayfin_proto::{documents, v1};
-use grayfin_types::{ClusterId, hooks::TrafficRequest, host::Problem, traffic::TrafficFacts};
+use grayfin_types::{ClusterId, hooks::TrafficRequest, traffic::TrafficFacts};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
@@ -31,10 +31,6 @@ impl CoordinatorClient {
 
     pub(super) fn traffic_facts(&self, cluster: &ClusterId) -> Option<TrafficFacts> {
         self.traffic.facts(self.hook_site(cluster)?)
-    }
-
-    pub(super) fn admission_problem(&self, cluster: &ClusterId) -> Option<Problem> {
-        self.traffic.admission_problem(self.hook_site(cluster)?)
     }
 
     /// Queues a request in place of an earlier one.

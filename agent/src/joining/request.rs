@@ -41,7 +41,6 @@ use crate::{
         machine_id, refusal_error, restart_after_failure, store_registration,
     },
     ledger::{self, Locks},
-    legacy,
     process::installation::HELD,
     terminal::{AgentDirs, CliError, Prompter, load_config, print},
 };
@@ -428,8 +427,7 @@ impl<'a> AgentClient<'a> {
         let mut client = self.client(address)?;
         match timeout(GREETING_MAX, client.greet(Empty {})).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => legacy::implied_greeting(&status)
-                .ok_or_else(|| GreetingError::from_status(address, &status)),
+            Ok(Err(status)) => Err(GreetingError::from_status(address, &status)),
             Err(_) => Err(GreetingError::transient(format!("`{address}` does not answer"))),
         }
     }

@@ -41,7 +41,7 @@ const MAGIC: &[u8; 8] = b"GFLEDGER";
 /// Format of the file around the entries.
 const FORMAT: u32 = 1;
 
-/// The format with a checkpoint. Older builds can read a ledger until it is first compacted.
+/// The format with a checkpoint.
 const FORMAT_COMPACTED: u32 = 2;
 
 /// A compaction is due when the entries have grown by so many bytes: some thirty turns, or one
@@ -208,9 +208,8 @@ impl Log {
         }
 
         let position = self.position().saturating_add(1);
-        let (record, hash) =
-            encode_record(entry.body.version(), entry, position, self.chain.0.last())
-                .ok_or_else(|| Error::TooLong { file: self.file.clone(), max: PAYLOAD_MAX })?;
+        let (record, hash) = encode_record(entries::VERSION, entry, position, self.chain.0.last())
+            .ok_or_else(|| Error::TooLong { file: self.file.clone(), max: PAYLOAD_MAX })?;
         let length = record.len() as u64;
         if self.end.saturating_add(length) > self.allocated {
             self.reserve(length.max(AHEAD))?;
@@ -231,7 +230,7 @@ impl Log {
     /// Writes half of a record and does not sync it, as a power loss may: for fail points.
     pub(super) fn append_torn(&mut self, entry: &LedgerEntry) {
         let position = self.position().saturating_add(1);
-        if let Some((record, _)) = encode_record(entry.body.version(), entry, position, None) {
+        if let Some((record, _)) = encode_record(entries::VERSION, entry, position, None) {
             let half = record.get(..record.len() / 2).unwrap_or_default();
             // Whether the write reaches the disk is deliberately left open.
             drop(self.storage.write_at(self.end, half));

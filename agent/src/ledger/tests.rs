@@ -375,16 +375,10 @@ fn the_running_hash_tells_an_old_copy_that_grew_again_and_is_found_again() {
 }
 
 #[test]
-fn entries_are_written_in_the_oldest_form_that_has_them() {
+fn a_readmission_raises_the_floor_for_good() {
     let file = LossyFile::default();
     let ledger = open(&file).unwrap();
-    let version = |file: &LossyFile| {
-        let bytes = file.durable_bytes();
-        let last = (0..bytes.len()).rev().find(|at| bytes[*at] == b'{' && bytes[*at - 1] < 9);
-        bytes[last.unwrap() - 1]
-    };
     ledger.append(promised(1)).unwrap();
-    assert_eq!(version(&file), 1, "an older host agent reads it");
     let EntryBody::Promised { authority, .. } = promised(1) else { unreachable!() };
     let readmit = grayfin_types::lost_state::Readmit {
         act_id: "a".to_owned(),
@@ -394,7 +388,7 @@ fn entries_are_written_in_the_oldest_form_that_has_them() {
         forget: true,
     };
     ledger.append(EntryBody::Readmitted { readmit, authority }).unwrap();
-    assert_eq!((version(&file), floor(&open(&file).unwrap())), (2, 9));
+    assert_eq!(floor(&open(&file).unwrap()), 9);
 }
 
 #[test]

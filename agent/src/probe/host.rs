@@ -231,7 +231,7 @@ impl Prober {
             agent_status: status,
             server_dir: self.0.installation.server_dir.display().to_string(),
             installed: file_facts.installed,
-            replaced_files: Some(file_facts.replaced_files),
+            replaced_files: file_facts.replaced_files,
             edited_files: self.0.host_cache.edits.latest(),
             upgrade_mode: match self.0.installation.upgrade_mode {
                 UpgradeMode::Native => "native".to_owned(),
@@ -257,7 +257,6 @@ impl Prober {
             uncompared_nodes: config.uncompared,
             preloaded_plugins: config.preloaded.into_iter().collect(),
             orca_settings: config.orca,
-            schema_max: Some(grayfin_types::SCHEMA_MAX),
             problems,
             notes: file_facts.notes,
             other_tools: file_facts.other_tools,

@@ -226,15 +226,3 @@ async fn only_a_failed_host_that_was_out_already_serves_nobody() {
         assert!(error.message.contains(&format!("serving={expected}")), "{error}");
     }
 }
-
-#[tokio::test]
-async fn no_host_is_taken_out_under_a_coordinator_that_would_never_admit_it() {
-    let mut host = host().await;
-    host.installation.hooks.admit = host.installation.hooks.before_stop.clone();
-    host.run_to(Step::Guard).await;
-    host.steps.traffic_hooks().set_leader_requests_admit(false);
-    let error = host.run(Step::Quiesce).await.unwrap_err();
-    assert!(error.message.contains("upgrade the coordinators") && ran(&host).is_empty(), "{error}");
-    host.installation.hooks.admit.clear();
-    host.run(Step::Quiesce).await.unwrap();
-}

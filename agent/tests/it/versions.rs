@@ -1,4 +1,4 @@
-//! A host agent between two builds: coordinators that are newer or older than it, and a ledger that a
+//! A host agent between two builds: a coordinator that is newer than it, and a ledger that a
 //! newer host agent wrote.
 
 use crate::double::{NEW, OLD, RunningAgent, canary, connected, coordinator::Go, plan};
@@ -43,8 +43,7 @@ async fn orders_of_a_newer_coordinator_are_followed_as_far_as_they_are_understoo
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unsupported_plan_is_refused_with_a_reason_before_any_change() {
     let (site, coordinator, agent) = connected().await;
-    let beyond =
-        Document { schema: grayfin_types::SCHEMA_MAX + 1, ..documents::to_document(&plan()) };
+    let beyond = Document { schema: grayfin_types::SCHEMA + 1, ..documents::to_document(&plan()) };
     // A limit that is not known must not be passed over.
     let limit = changed(&plan(), |plan| plan["policy"]["mercury_max_ms"] = json!(1));
     let mode = changed(&plan(), |plan| plan["mode"] = json!("by_magic"));
@@ -90,25 +89,6 @@ async fn a_newer_coordinators_reasons_against_a_go_are_told_in_its_words() {
     assert_eq!(code, Code::NoPermit);
     assert!(message.contains("the tide is high") && message.contains("the ebb"), "{message}");
     assert!(site.host().all_run(OLD));
-    agent.kill().await;
-}
-
-/// An older one writes less: what was added to documents since has a value without it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_older_coordinators_plan_is_carried_out() {
-    let (site, coordinator, agent) = connected().await;
-    let older = changed(&plan(), |plan| {
-        plan.as_object_mut().unwrap().remove("windows").unwrap();
-        // Limits have defaults, each of them.
-        plan["policy"] = json!({ "start_attempts": 1 });
-        for node in plan["hosts"][0]["nodes"].as_array_mut().unwrap() {
-            node.as_object_mut().unwrap().remove("compute_group").unwrap();
-        }
-    });
-    let run = coordinator.order_as_written(OrderKind::Run.into(), 5, older);
-    assert!(coordinator.answer(run).await.accepted);
-    assert_eq!(coordinator.ended(5).await, SequenceState::Up);
-    assert!(site.host().all_run(NEW));
     agent.kill().await;
 }
 

@@ -228,7 +228,7 @@ impl RolloutService for ApiService {
         request: Request<v1::PlanRolloutRequest>,
     ) -> Reply<v1::PlanRolloutResponse> {
         let plan_request = requests::plan_request(request.get_ref().spec.clone())?;
-        let request = request.map(|_| documents::request_document(&plan_request));
+        let request = request.map(|_| documents::to_document(&plan_request));
         let response = read(Some(Operator::plan(&self.operators, request).await?.get_ref()))?;
         Ok(Response::new(responses::plan(&response)))
     }
@@ -240,7 +240,7 @@ impl RolloutService for ApiService {
         let plan_request = requests::plan_request(request.get_ref().spec.clone())?;
         let request = request.map(|body| StartRequest {
             request_id: requests::request_id(body.request_id),
-            request: Some(documents::request_document(&plan_request)),
+            request: Some(documents::to_document(&plan_request)),
             plan_hash: body.plan_hash,
         });
 

@@ -7,14 +7,11 @@ use grayfin_proto::v1::{ControlAction, ControlRequest};
 use grayfin_types::{HostId, memory::describe_objects};
 use serde_json::json;
 
-use crate::{
-    cli::{
-        abort,
-        client::{CONTROL_MAX, Client, operator_client},
-        output::{Error, Exit, Output, ensure_accepted},
-        show,
-    },
-    legacy::coordinators::explain_unknown_action,
+use crate::cli::{
+    abort,
+    client::{CONTROL_MAX, Client, operator_client},
+    output::{Error, Exit, Output, ensure_accepted},
+    show,
 };
 
 pub(super) fn control_request(action: ControlAction, host: Option<&HostId>) -> ControlRequest {
@@ -30,9 +27,7 @@ pub(super) async fn request_control(
     let id = &request.rollout;
     let (command, _) = action_names(request.action());
     let answer = client
-        .call(CONTROL_MAX, async |channel| {
-            operator_client(channel).control(request.clone()).await.map_err(explain_unknown_action)
-        })
+        .call(CONTROL_MAX, async |channel| operator_client(channel).control(request.clone()).await)
         .await?;
 
     let (subject, hint) = if id.is_empty() {

@@ -739,11 +739,7 @@ fn describe_transfer(host: &HostCopy, total: u64) -> Option<String> {
             Some("its host agent is not connected".to_owned())
         }
         TransferState::InTransit { bytes: received } => Some(format_progress(*received, total)),
-        TransferState::Unknown => Some(
-            "its host agent has not asked for it; if this stays, upgrade the host agent, or copy \
-             the file there"
-                .to_owned(),
-        ),
+        TransferState::Unknown => Some("its host agent has not asked for it".to_owned()),
     }
 }
 

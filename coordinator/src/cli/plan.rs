@@ -36,7 +36,6 @@ use crate::cli::{
     text::{Text, Tone},
     watch,
 };
-use crate::legacy::coordinators::explain_old_coordinator;
 
 /// The coordinator takes up to 45 s to reply (it hashes and scans a package).
 pub(super) const PLAN_MAX: Duration = Duration::from_secs(75);
@@ -316,11 +315,10 @@ pub(crate) async fn send_start(
     plan_hash: String,
 ) -> Result<StartAnswer, Error> {
     let request =
-        StartRequest { request_id, request: Some(documents::request_document(request)), plan_hash };
+        StartRequest { request_id, request: Some(documents::to_document(request)), plan_hash };
     client
         .call(PLAN_MAX, async |channel| operator_client(channel).start(request.clone()).await)
         .await
-        .map_err(explain_old_coordinator)
 }
 
 /// Has the coordinator inspect the cluster and evaluate the request.
@@ -330,14 +328,13 @@ async fn fetch_plan(
     output: Output,
 ) -> Result<PlanResponse, Error> {
     output.print_note("Checking the cluster and its packages. This can take a minute.");
-    let request = documents::request_document(request);
+    let request = documents::to_document(request);
     loop {
         let response = client
             .fetch_document("PlanAnswer", PLAN_MAX, async |channel| {
                 operator_client(channel).plan(request.clone()).await
             })
-            .await
-            .map_err(explain_old_coordinator)?;
+            .await?;
         if !report_running_scan(&response, output) {
             return Ok(response);
         }

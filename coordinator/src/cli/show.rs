@@ -28,7 +28,6 @@ use crate::cli::{
     ways_out,
 };
 use crate::event_text::format_timestamp;
-use crate::legacy::coordinators::fallback_explanation;
 
 /// A read is confirmed by a quorum, which takes 2 s at most.
 pub(crate) const READ_MAX: Duration = Duration::from_secs(6);
@@ -376,8 +375,7 @@ fn describe_versions(status: &RolloutStatus) -> String {
 }
 
 pub(crate) fn draw_explanation(explanation: &Explanation, width: usize) -> Text {
-    let fallback = explanation.situation.is_none().then(|| fallback_explanation(explanation));
-    let Some(view) = explanation.situation.as_ref().or(fallback.as_ref()) else {
+    let Some(view) = &explanation.situation else {
         return Text::default();
     };
 

@@ -24,7 +24,6 @@ use crate::cli::{
     ways_out,
 };
 use crate::event_text::rollout_title;
-use crate::legacy::coordinators::{fallback_note, fallback_preflight, fallback_status};
 use crate::legacy::text::is_watch;
 
 pub(super) const STALE: &str = "This may be old: the leading coordinator does not answer.";
@@ -55,10 +54,15 @@ impl StatusLayout {
     }
 }
 
-/// Returns the coordinator's status view, or a fallback derived from an older coordinator's
-/// response.
+/// Returns the coordinator's status view, or as much of one as the status itself holds.
 pub(crate) fn from_status(status: &RolloutStatus) -> StatusView {
-    status.situation.clone().unwrap_or_else(|| fallback_status(status))
+    let derive = || {
+        grayfin_coordinator_core::status_view::from_status(
+            status,
+            grayfin_proto::clock::system_ms(),
+        )
+    };
+    status.situation.clone().unwrap_or_else(derive)
 }
 
 pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text {
@@ -98,10 +102,6 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
     }
 
     draw_condition_and_advice(&mut out, status, view, now_ms, layout);
-    if status.situation.is_none() {
-        out.blank_line();
-        out.paragraph(Tone::Faint, "", &fallback_note(&status.id), layout.width);
-    }
     out
 }
 
@@ -501,10 +501,9 @@ pub(crate) fn draw_findings(out: &mut Text, findings: &[CheckReport], width: usi
     draw_blockers(out, &lists::describe_checks(findings), width);
 }
 
-/// Returns the coordinator's preflight result, or a fallback derived from an older coordinator's
-/// response.
+/// Returns the coordinator's preflight result, or as much of one as the findings hold.
 pub(crate) fn preflight_result(answer: &PlanResponse) -> Preflight {
-    answer.preflight.clone().unwrap_or_else(|| fallback_preflight(answer))
+    answer.preflight.clone().unwrap_or_else(|| lists::preflight_summary(answer))
 }
 
 pub(crate) const fn outcome_tone(outcome: PreflightOutcome) -> Tone {

@@ -36,7 +36,6 @@ use crate::cli::{
     plan,
     show::{self, READ_MAX},
 };
-use crate::legacy::coordinators::can_keep_turn;
 
 /// The poll interval while waiting for the host to be lent. Each poll renews the request.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -241,7 +240,7 @@ impl TurnContext<'_> {
                         super::names::read_document("PlanAnswer", started.answer.as_ref())?;
                     if let Ok(id) = started.rollout.parse() {
                         print_memory(&response, &self.turn.host, self.output);
-                        return self.check_support(id, &response).await.map(Some);
+                        return Ok(Some(id));
                     }
                     request_id = new_request_id();
                     self.handle_refusal(request, &response)?
@@ -276,23 +275,6 @@ impl TurnContext<'_> {
         }
         self.print_wait_reason(&failures);
         Ok(error)
-    }
-
-    /// Gives the turn back if the coordinators cannot keep it.
-    async fn check_support(
-        &self,
-        id: RolloutId,
-        response: &PlanResponse,
-    ) -> Result<RolloutId, Error> {
-        if can_keep_turn(response, self.turn) {
-            return Ok(id);
-        }
-        let message = "the command was not run: the coordinators are too old to keep its turn";
-        let error = Error::refused(Code::BadRequest, message).hint("upgrade them");
-        Err(match release_turn(self.client, &id).await {
-            Ok(()) => error,
-            Err(_) => error.hint(end_turn_hint(&self.turn.host)),
-        })
     }
 
     /// Waits until the host is lent and the cluster can still spare it: its agent's report may have
@@ -583,7 +565,6 @@ async fn is_renewed(
         sleep(POLL_INTERVAL).await;
         // Before the request, so that a slow response is not taken for a renewal.
         waited = started_at.elapsed();
-        // List all rollouts: fetching this one's status would count as an older client's renewal.
         let rollouts = show::fetch_rollouts(client).await?;
         silent_ms = rollouts.iter().find(|it| it.id == *id).and_then(|it| it.silent_ms);
     }

@@ -17,7 +17,6 @@ use crate::{
         output::{Error, Exit, Output},
         show::{self, READ_MAX},
     },
-    legacy::coordinators::explain_missing_pages,
     web::{DRAW_MAX, Page},
 };
 
@@ -28,9 +27,7 @@ pub(crate) enum WebCommand {
 }
 
 pub(crate) async fn login(client: &Client, output: Output) -> Result<Exit, Error> {
-    let call = async |channel| {
-        WebClient::new(channel).login(Empty {}).await.map_err(explain_missing_pages)
-    };
+    let call = async |channel| WebClient::new(channel).login(Empty {}).await;
     let link = client.call(READ_MAX, call).await?;
     let minutes = link.valid_ms / 60_000;
     output.print_note(&format!(
@@ -54,7 +51,7 @@ pub(crate) async fn report(
     let request = PageWish { path: format!("/report/{id}"), for_operator: false, language };
     let call = async |channel| {
         let mut pages = WebClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
-        pages.draw(request.clone()).await.map_err(explain_missing_pages)
+        pages.draw(request.clone()).await
     };
     let page: Page = client.fetch_document("Page", DRAW_MAX, call).await?;
     if page.is_missing {

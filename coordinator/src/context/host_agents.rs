@@ -689,8 +689,8 @@ fn build_order(pending: &PendingOrder, state: &State, authority: &Authority) -> 
     let order = &pending.order;
     let document = match &order.body {
         OrderBody::Nothing => None,
-        OrderBody::Plan => Some(documents::plan_document(
-            &state.rollouts.get(&order.rollout)?.plan.for_host(&pending.host).for_agent(),
+        OrderBody::Plan => Some(documents::to_document(
+            &state.rollouts.get(&order.rollout)?.plan.for_host(&pending.host),
         )),
         OrderBody::Canary(canary) => Some(documents::to_document(canary)),
         OrderBody::Vouch(vouch) => Some(documents::to_document(vouch)),

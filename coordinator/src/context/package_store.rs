@@ -340,14 +340,6 @@ impl PackageStore {
         lock(&self.fetch_errors).get(&package.file).cloned().unwrap_or_default()
     }
 
-    /// Returns the path of a package for callers that do not know its size; `None` if name or
-    /// digest is invalid. The file may be missing.
-    pub(crate) fn path_by_digest(&self, file: &str, sha256: &str) -> Option<PathBuf> {
-        let bytes = 1;
-        let package = PackageFile { file: file.to_owned(), sha256: sha256.to_owned(), bytes };
-        validate_metadata(&package).is_ok().then(|| self.complete_path(&package))
-    }
-
     fn complete_path(&self, package: &PackageFile) -> PathBuf {
         self.folder.join(stored_name(&package.file, &package.sha256))
     }

@@ -25,7 +25,6 @@ use crate::{
     auth,
     context::free_bytes,
     coordinators::{probe_members, query_removal, revoked_certificates},
-    legacy::coordinators::is_restored_group,
     raft::{
         Member, NodeInfo, Raft, ReplicatedStore, Snapshot, SnapshotMeta, Store, TypeConfig, Vote,
         is_restored, network,
@@ -111,11 +110,10 @@ impl GroupService {
         }
 
         let probes = probe_members(&self.tls, &self.store, &self.store.members()).await;
-        let mut peers = probes.into_iter().filter_map(|probe| probe.introduction);
-        let has_restored_peer = peers.any(|peer| match peer.incarnation {
-            Some(incarnation) => is_restored(Incarnation(incarnation)),
-            None => is_restored_group(&peer.group, &state.group),
-        });
+        let has_restored_peer = probes
+            .into_iter()
+            .filter_map(|probe| probe.introduction?.incarnation)
+            .any(|it| is_restored(Incarnation(it)));
         if has_restored_peer && let Err(error) = self.store.record_restored_peer().await {
             tracing::error!(error = error_chain(&error), "record that the state is diverged");
         }

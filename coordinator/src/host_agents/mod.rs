@@ -11,8 +11,8 @@ use grayfin_proto::{
     certificates::{self, Identity},
     dial, documents,
     v1::{
-        self, CalendarsWanted, Certificate, Document, Empty, FetchPackageRequest, FromHost, Hello,
-        PackageChunk, ToHost, Welcome, from_host, host_agent_link_server::HostAgentLink, to_host,
+        self, CalendarsWanted, Certificate, Document, Empty, FromHost, Hello, ToHost, Welcome,
+        from_host, host_agent_link_server::HostAgentLink, to_host,
     },
 };
 use grayfin_types::{
@@ -36,7 +36,6 @@ use crate::{
         CoordinatorContext,
         host_agents::{Outgoing, ping_after, reconnect_window, to_host},
     },
-    legacy,
     raft::monotonic_ms,
     windows,
 };
@@ -77,19 +76,6 @@ impl HostAgentLink for HostAgentLinkService {
             drop(slot);
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(stream).map(|next| next.map(|it| *it)))))
-    }
-
-    type FetchPackageStream = ReceiverStream<Result<PackageChunk, Status>>;
-
-    async fn fetch_package(
-        &self,
-        request: Request<FetchPackageRequest>,
-    ) -> Result<Response<Self::FetchPackageStream>, Status> {
-        let (host, _) = auth::require_current_agent(&request, &self.ctx.store.state())?;
-        let slot = slot_of(&request);
-        legacy::package_stream::send_to_host(&host, &self.ctx, request.get_ref(), slot)
-            .await
-            .map(Response::new)
     }
 
     async fn renew_certificate(
@@ -148,8 +134,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_mins(3);
 /// agent.
 const COMMIT_QUEUE: usize = 256;
 
-/// Larger facts are parsed on a blocking thread: a chunk scan from an older host agent can have
-/// tens of megabytes.
+/// Larger facts are parsed on a blocking thread: those of a large cluster have megabytes.
 const SMALL_FACTS: usize = 256 << 10;
 
 /// The timeout for telling a host agent why its session ends.
@@ -350,8 +335,6 @@ fn build_welcome(ctx: &CoordinatorContext, registered: Option<&Registered>) -> B
         readmit: registered.and_then(|e| e.readmit.as_ref()).map(documents::to_document),
         revoked: ctx.store.state().coordinators.revoked.iter().cloned().collect(),
         come_back_within_ms: to_ms(reconnect_window(hosts)),
-        takes_looked_again: true,
-        requests_admit: true,
         ping_after_ms: to_ms(ping_after(hosts)),
     }))
 }
@@ -385,7 +368,7 @@ async fn open_session(
     // A host agent that knows more than this state keeps its evidence. It is needed again if the
     // same copy is put back once more.
     let state = ctx.store.state();
-    if hello.keeps_history && !peer.clusters.iter().any(|cluster| state.is_rewound(cluster)) {
+    if !peer.clusters.iter().any(|cluster| state.is_rewound(cluster)) {
         ctx.agent_sessions.subscribe_to_history(&peer.host, session_entry.serial);
     }
 

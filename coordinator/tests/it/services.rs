@@ -16,7 +16,7 @@ use grayfin_proto::{
     documents,
     facts_delta::SentFacts,
     v1::{
-        self, ControlRequest, Empty, FetchPackageRequest, HostName, RolloutName, WatchRequest,
+        self, ControlRequest, Empty, HostName, RolloutName, WatchRequest,
         admission_client::AdmissionClient, from_host::Message,
         host_agent_link_client::HostAgentLinkClient, operator_client::OperatorClient,
     },
@@ -149,13 +149,13 @@ fn an_unchanged_probe_result_is_sent_abridged_and_kept_in_full() {
     common::process(async {
         let running = setup.up().await;
         let fake = setup.fake("db1");
-        let (out, mut stream, welcome) = fake.connect(fake.hello()).await.unwrap();
+        let (out, mut stream, _) = fake.connect(fake.hello()).await.unwrap();
         let first = HostFacts { probe_seq: 1, ..setup.world.host_facts(&host("db1")) };
         let mut written = HostFacts { probe_seq: 3, requested_at_ms: Some(7), ..first.clone() };
         written.volumes[0].free_bytes -= 1;
         let other =
             |probe_seq| HostFacts { probe_seq, boot_id: "another".to_owned(), ..written.clone() };
-        let (mut told, mut told_older) = (SentFacts::for_session(&welcome), SentFacts::default());
+        let mut told = SentFacts::default();
         // The look that began second ends third.
         for (facts, is_short, kept) in [
             (first.clone(), false, first.clone()),
@@ -164,7 +164,6 @@ fn an_unchanged_probe_result_is_sent_abridged_and_kept_in_full() {
             (other(4), false, other(4)),
             (other(5), true, other(5)),
         ] {
-            assert!(matches!(told_older.encode(facts.clone()), Message::HostFacts(_)));
             let message = told.encode(facts);
             assert_eq!(matches!(message, Message::LookedAgain(_)), is_short, "{message:?}");
             for message in [
@@ -455,50 +454,6 @@ fn operator_actions_are_recorded_with_the_certificates_serial_number() {
             signed.push((by, cert_serial));
         }
         assert!(signed.contains(&("ann".to_owned(), serial)), "{signed:?}");
-    });
-}
-
-#[test]
-fn a_host_agent_fetches_a_package_and_only_that() {
-    const PACKAGE: &str = "DolphinDB_Linux64_V2.00.16.2.zip";
-    let setup = Setup::new();
-    let packages = tempfile::tempdir().unwrap();
-    let content: Vec<u8> = (0..3_000_000_u32).flat_map(u32::to_le_bytes).collect();
-    std::fs::write(packages.path().join(PACKAGE), &content).unwrap();
-    std::fs::write(packages.path().join("secret"), "x").unwrap();
-    common::process(async {
-        let mut config = configuration(&setup.pki, setup.dir.path(), setup.port);
-        config.package_dir = Some(packages.path().join("."));
-        let _running = CoordinatorHandle::start(config).await.unwrap();
-        let identity = Identity::HostAgent { host: host("db1"), generation: Generation(1) };
-        let channel = setup.pki.files(&identity).channel(&format!("127.0.0.1:{}", setup.port));
-        let mut client = HostAgentLinkClient::new(channel.unwrap());
-        let request = |file: &str, sha256: &str| FetchPackageRequest {
-            cluster: CLUSTER.to_owned(),
-            file: file.to_owned(),
-            sha256: sha256.to_owned(),
-        };
-        let digest = grayfin_coordinator::raft::sha256_hex(&content);
-        let mut stream =
-            client.fetch_package(request(PACKAGE, &digest)).await.unwrap().into_inner();
-        let mut got = Vec::new();
-        while let Some(piece) = stream.message().await.unwrap() {
-            assert!(piece.data.len() <= 1 << 20);
-            got.extend(piece.data);
-        }
-        assert!(got == content);
-
-        let mut stream = client.fetch_package(request(PACKAGE, "00")).await.unwrap().into_inner();
-        assert_eq!(code_of(&end_of(&mut stream).await), "GF0306");
-        for bad in ["../p.zip", "/etc/passwd", "", ".", "a/b", "secret"] {
-            let refused = client.fetch_package(request(bad, &digest)).await.unwrap_err();
-            assert_eq!(code_of(&refused), "GF0703", "{bad}");
-        }
-        let refused = client
-            .fetch_package(request("DolphinDB_Linux64_V2.00.16.3.zip", &digest))
-            .await
-            .unwrap_err();
-        assert_eq!(code_of(&refused), "GF0303");
     });
 }
 

@@ -263,12 +263,12 @@ fn a_client_outwaits_coordinators_that_are_away_before_and_after_its_command() {
 }
 
 /// Asks for the turn of `db1` as a client that does not renew yet.
-async fn request(lab: &Lab, renews: bool) -> RolloutName {
+async fn request(lab: &Lab) -> RolloutName {
     let turn = MaintenanceTurn {
         host: host("db1"),
         tool: "sh".to_owned(),
         boot_id: None,
-        renews,
+        renews: true,
         reboots: false,
     };
     let cluster = lab.world.cluster.clone();
@@ -286,7 +286,7 @@ async fn request(lab: &Lab, renews: bool) -> RolloutName {
 #[test]
 fn a_turn_that_nobody_renews_is_never_lent_and_then_withdrawn() {
     in_lab(async |lab| {
-        let name = request(lab, true).await;
+        let name = request(lab).await;
         let mut viewer = client(&lab.pki, &Identity::Viewer("bob".to_owned()), lab.port);
         let refused = viewer.renew_turn(name.clone()).await.unwrap_err();
         assert_eq!(refused.code(), tonic::Code::PermissionDenied);
@@ -296,18 +296,6 @@ fn a_turn_that_nobody_renews_is_never_lent_and_then_withdrawn() {
             let turn: RolloutStatus = read(owner.status(name.clone()).await.ok()?.get_ref());
             assert_eq!(turn.hosts[0].started_ms, None, "the host is lent to nobody");
             (turn.state == RolloutState::Aborted).then_some(())
-        })
-        .await;
-    });
-}
-
-#[test]
-fn an_older_client_gets_its_turn_by_polling() {
-    in_lab(async |lab| {
-        let name = request(lab, false).await;
-        let mut owner = operator(&lab.pki, lab.port);
-        until_told("the host to be lent", async || {
-            is_lent(&read(owner.status(name.clone()).await.ok()?.get_ref())).then_some(())
         })
         .await;
     });

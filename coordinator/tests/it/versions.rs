@@ -76,13 +76,13 @@ async fn ends_well(lab: &Lab, id: &str) {
 }
 
 #[test]
-fn an_older_and_a_newer_host_agent_are_rolled_out_beside_one_of_this_build() {
-    let lab = lab([Dialect::Older, Dialect::Newer, Dialect::Same]);
+fn a_newer_host_agent_is_rolled_out_beside_those_of_this_build() {
+    let lab = lab([Dialect::Same, Dialect::Newer, Dialect::Same]);
     common::process(async {
         let (_running, _fakes) = lab.up().await;
         let lines = host_lines(&lab).await;
         let versions: Vec<&str> = lines.iter().map(|line| line.agent_version.as_str()).collect();
-        assert_eq!(versions, ["0.0.9", "7.3.0-beta.1", "0.1.0"]);
+        assert_eq!(versions, ["0.1.0", "7.3.0-beta.1", "0.1.0"]);
         let id = lab.begin("wish").await;
         ends_well(&lab, &id).await;
     });
@@ -98,7 +98,6 @@ fn host_agents_are_replaced_between_two_hosts_and_under_an_open_lock() {
         let between = |event: &Event| released(event, "db1");
         follow(&lab, &id, between).await;
         fake(&lab, "db1").replace_build(Dialect::Newer);
-        fake(&lab, "db3").replace_build(Dialect::Older);
         follow(&lab, &id, |event| granted(event, "db2")).await;
         // Its disk, and what is open on it, stay: the newer one can read it.
         fake(&lab, "db2").replace_build(Dialect::Newer);

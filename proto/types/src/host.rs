@@ -463,10 +463,9 @@ pub struct HostFacts {
     pub server_dir: String,
     /// The version that the executable on disk claims (its package's name or its own answer).
     pub installed: Observed<DdbVersion>,
-    /// The executable and libraries whose content is not what a node runs. `None` from older host
-    /// agents.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replaced_files: Option<BTreeSet<String>>,
+    /// The executable and libraries whose content is not what a node runs.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub replaced_files: BTreeSet<String>,
     /// As of the last full probe for a package that is on the host. `None` from older host agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edited_files: Option<Observed<EditedFiles>>,
@@ -511,17 +510,12 @@ pub struct HostFacts {
     /// What this host's nodes are configured with, as far as upgrades depend on it.
     #[serde(default = "SettingsFacts::not_reported")]
     pub settings: Observed<SettingsFacts>,
-    /// What the next start of this host's nodes would change, as of the last full probe. `None`
-    /// from a host agent that is too old for a restart.
+    /// What the next start of this host's nodes would change, as of the last full probe.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_settings: Option<Observed<Vec<PendingSetting>>>,
     /// The running nodes that `pending_settings` says nothing about.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub uncompared_nodes: Vec<UncomparedNode>,
-    /// The newest schema of plans that the host agent reads. `None` from one that is too old for a
-    /// rollback.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub schema_max: Option<u32>,
     /// The plugins that its nodes would preload, as of the last full probe.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub preloaded_plugins: Vec<String>,
@@ -728,9 +722,7 @@ impl HostFacts {
 
     /// Whether a node runs an executable or a library that has been replaced since.
     pub fn has_replaced_software(&self) -> bool {
-        self.replaced_files
-            .as_ref()
-            .map_or_else(|| self.has_deleted_executable(), |it| !it.is_empty())
+        !self.replaced_files.is_empty()
     }
 
     pub fn running_versions(&self) -> BTreeSet<&DdbVersion> {

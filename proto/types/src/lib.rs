@@ -56,24 +56,8 @@ pub use reason::Code;
 pub use rollout_kind::RolloutKind;
 pub use version::DdbVersion;
 
-/// The schema version of the JSON documents.
+/// The schema version of the JSON documents. A reader refuses a higher one.
 pub const SCHEMA: u32 = 1;
-
-/// That of a request or plan for a restart, a schedule or plugin archives, which older builds must
-/// not ignore.
-pub const SCHEMA_RESTART: u32 = 2;
-
-/// The same for a rollback.
-pub const SCHEMA_ROLLBACK: u32 = 3;
-
-/// That of a request that upgrades or rolls back only some failed hosts.
-pub const SCHEMA_REPAIR: u32 = 4;
-
-/// That of a request or plan that expects objects back, or keeps edited files.
-pub const SCHEMA_SITE_STATE: u32 = 5;
-
-/// A reader refuses a higher one.
-pub const SCHEMA_MAX: u32 = SCHEMA_SITE_STATE;
 
 /// The maximum bytes of foreign text in an error: enough to find the place, but an input of
 /// megabytes cannot flood terminal, ledger and event log.

@@ -13,8 +13,7 @@ pub use self::{
     policy::{JOB_WAITS_MAX, Policy, RecoveryPolicy, step_timeout_ms},
 };
 use crate::{
-    CheckName, ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId, RolloutKind, SCHEMA,
-    SCHEMA_REPAIR, SCHEMA_RESTART, SCHEMA_ROLLBACK, SCHEMA_SITE_STATE,
+    CheckName, ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId, RolloutKind,
     edited_files::{EditChoice, EditPlan},
     host::{BackupPart, MemoryObject, NodeSpec, PendingSetting},
     known_problems::KnownRisk,
@@ -197,8 +196,8 @@ pub struct MaintenanceTurn {
     /// `host`: then a reboot proves that the tool has exited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_id: Option<String>,
-    /// The client calls `RenewTurn` for as long as it waits or runs the tool. An older one only
-    /// polls the status.
+    /// The client calls `RenewTurn` for as long as it waits or runs the tool. False only in
+    /// stored plans of older builds.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub renews: bool,
     /// The tool reboots the host, perhaps after its own exit: the turn lasts until then.
@@ -368,8 +367,7 @@ pub struct Plan {
     /// The risks of its assessment, as the operator was shown them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub known_risks: Vec<KnownRisk>,
-    /// Carries [`Policy::job_wait_ms`] to host agents: older ones ignore it here, and would refuse
-    /// it there.
+    /// Only in the ledgers of older builds, in place of [`Policy::job_wait_ms`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent_job_wait_ms: Option<u64>,
 }
@@ -449,18 +447,8 @@ impl Plan {
         }
     }
 
-    /// The oldest schema whose readers carry this plan out as it is meant.
-    pub fn schema(&self) -> u32 {
-        if self.expected_back.as_ref().is_some_and(|it| !it.names.is_empty())
-            || self.edits.as_ref().is_some_and(EditPlan::keeps_files)
-        {
-            return SCHEMA_SITE_STATE;
-        }
-        min_schema(self.kind(), !self.plugins.is_empty())
-    }
-
     /// The plan as a host's agent gets it: with that host's target, and its failed nodes accepted
-    /// as down. So older host agents carry it out too.
+    /// as down.
     #[must_use]
     pub fn for_host(&self, host: &HostId) -> Self {
         let mut plan = Self { target: self.target_of(host).clone(), ..self.clone() };
@@ -680,18 +668,6 @@ pub struct PlanRequest {
     pub schedule: Schedule,
 }
 
-/// `has_newer_fields` is whether the document uses something else that came with restarts.
-const fn min_schema(kind: RolloutKind, has_newer_fields: bool) -> u32 {
-    match kind {
-        RolloutKind::Rollback => SCHEMA_ROLLBACK,
-        RolloutKind::Upgrade | RolloutKind::Turn if !has_newer_fields => SCHEMA,
-        RolloutKind::Restart
-        | RolloutKind::Upgrade
-        | RolloutKind::Turn
-        | RolloutKind::Isolation => SCHEMA_RESTART,
-    }
-}
-
 impl PlanRequest {
     pub const fn kind(&self) -> RolloutKind {
         RolloutKind::from_flags(
@@ -700,17 +676,6 @@ impl PlanRequest {
             self.rollback.is_some(),
             !self.isolate.is_empty(),
         )
-    }
-
-    /// The oldest schema whose readers understand all of this request.
-    pub const fn schema(&self) -> u32 {
-        if !self.expect_back.is_empty() || self.edited_files.is_some() {
-            SCHEMA_SITE_STATE
-        } else if self.repair.is_empty() {
-            min_schema(self.kind(), !self.schedule.is_empty())
-        } else {
-            SCHEMA_REPAIR
-        }
     }
 
     /// A minimal request: native mode, no canary, no overrides.

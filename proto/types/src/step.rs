@@ -58,7 +58,6 @@ steps! {
         timeout: &[Backup, Upgrade],
         rollback: Rollback::None,
         needs: &[],
-        since: FIRST_RELEASE,
     },
     /// Checks from this host that the cluster can do without it (S4).
     Guard => StepSpec {
@@ -69,7 +68,6 @@ steps! {
         timeout: &[Fixed { ms: 600_000 }],
         rollback: Rollback::None,
         needs: &[Leader],
-        since: FIRST_RELEASE,
     },
     /// Disables automatic restarts, flushes caches, and stops data nodes, compute nodes and the DolphinDB agent.
     Quiesce => StepSpec {
@@ -80,7 +78,6 @@ steps! {
         timeout: &[Backup, Fixed { ms: 75_000 }, Stop, Stop],
         rollback: Rollback::Undo(&[Start, Join]),
         needs: &[Leader],
-        since: FIRST_RELEASE,
     },
     /// Stops the remaining processes of the installation.
     Stop => StepSpec {
@@ -90,7 +87,6 @@ steps! {
         timeout: &[Stop],
         rollback: Rollback::Undo(&[Start]),
         needs: &[],
-        since: FIRST_RELEASE,
     },
     /// Turns the interlock on, then copies and verifies metadata and software.
     Backup => StepSpec {
@@ -100,7 +96,6 @@ steps! {
         timeout: &[Backup],
         rollback: Rollback::Undo(&[Backup]),
         needs: &[],
-        since: FIRST_RELEASE,
     },
     /// Replaces the software.
     Upgrade => StepSpec {
@@ -110,7 +105,6 @@ steps! {
         timeout: &[Upgrade],
         rollback: Rollback::Undo(&[Upgrade]),
         needs: &[],
-        since: FIRST_RELEASE,
     },
     /// Turns the interlock off and starts the nodes in order. The point of no return (S12).
     Start => StepSpec {
@@ -121,7 +115,6 @@ steps! {
         // The proof reads every file of the metadata once more.
         rollback: Rollback::IfUnchanged(&[Backup]),
         needs: &[Leader],
-        since: FIRST_RELEASE,
     },
     /// Verifies process, version, role and readiness of every node of the host.
     Join => StepSpec {
@@ -131,7 +124,6 @@ steps! {
         timeout: &[Join],
         rollback: Rollback::None,
         needs: &[Leader, NodesUp],
-        since: FIRST_RELEASE,
     },
 }
 
@@ -150,7 +142,6 @@ pub struct StepSpec {
     pub rollback: Rollback,
     /// The cluster checks that it waits for. Status names those that fail.
     pub needs: &'static [Precondition],
-    pub since: FormatVersions,
 }
 
 /// What a step does to its host. Test doubles simulate a step by this.
@@ -198,16 +189,6 @@ pub enum Precondition {
     Leader,
     NodesUp,
 }
-
-/// The oldest storage formats that can hold a step. A new step takes the next version of both, so
-/// that an older binary reports a newer format and not corruption.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FormatVersions {
-    pub ledger: u8,
-    pub coordinator_state: u8,
-}
-
-pub const FIRST_RELEASE: FormatVersions = FormatVersions { ledger: 1, coordinator_state: 1 };
 
 impl Step {
     pub const fn name(self) -> &'static str {

@@ -62,9 +62,6 @@ pub(in crate::steps) async fn take_out_of_service(
     for (name, arguments) in hooks.configured() {
         command(ctx, name, arguments, &subject).program(script_account(ctx, arguments)?)?;
     }
-    if let Some(problem) = host.traffic.admission_problem(site(ctx)) {
-        return Err(StepError::new(problem.code, problem.detail));
-    }
 
     ctx.append_journal(&HOOK, &HookRecord { ended: false })?;
     if !hooks.admit.is_empty() {

@@ -7,17 +7,13 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
 };
 
 use grayfin_proto::client::error_chain;
 use grayfin_types::{
     ClusterId, Code, HostId, Token,
     hooks::{HookSubject, TrafficRequest},
-    host::Problem,
     traffic::{TrafficFacts, TrafficHook, TrafficState},
 };
 use parking_lot::Mutex;
@@ -133,8 +129,6 @@ pub struct TrafficHooks {
     launcher: Launcher,
     slots: Mutex<BTreeMap<ClusterId, Arc<Slot>>>,
     changes: watch::Sender<()>,
-    /// The last leader may never request `admit`.
-    is_leader_too_old: AtomicBool,
 }
 
 impl TrafficHooks {
@@ -171,21 +165,6 @@ impl TrafficHooks {
             error,
             warning,
             has_withdraw_hook: !site.installation.hooks.withdraw.is_empty(),
-        })
-    }
-
-    pub fn set_leader_requests_admit(&self, requests_admit: bool) {
-        self.is_leader_too_old.store(!requests_admit, Ordering::Relaxed);
-    }
-
-    /// Why the host could stay out of the load balancer, if it were taken out now.
-    pub(crate) fn admission_problem(&self, site: HookSite<'_>) -> Option<Problem> {
-        (site.has_hooks() && self.is_leader_too_old.load(Ordering::Relaxed)).then(|| Problem {
-            code: Code::HookFailed,
-            subject: TrafficHook::Admit.name().to_owned(),
-            detail: "an older coordinator may never request the hook `admit`, so this host could \
-                     stay out of the load balancer: upgrade the coordinators first"
-                .to_owned(),
         })
     }
 

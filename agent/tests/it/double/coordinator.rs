@@ -382,7 +382,6 @@ impl CoordinatorState {
 
     fn welcome(&self) -> v1::Welcome {
         v1::Welcome {
-            requests_admit: true,
             authority: Some(self.authority()),
             coordinator: 1,
             leads: self.leads,
@@ -396,7 +395,6 @@ impl CoordinatorState {
             readmit: self.readmit.clone(),
             revoked: self.revoked.clone(),
             come_back_within_ms: self.come_back_within_ms,
-            takes_looked_again: true,
             ping_after_ms: self.ping_after_ms,
         }
     }
@@ -508,7 +506,6 @@ type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 #[tonic::async_trait]
 impl HostAgentLink for Service {
     type SessionStream = Answers<v1::ToHost>;
-    type FetchPackageStream = Answers<v1::PackageChunk>;
 
     async fn renew_certificate(
         &self,
@@ -574,12 +571,5 @@ impl HostAgentLink for Service {
             }
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(outgoing))))
-    }
-
-    async fn fetch_package(
-        &self,
-        _: Request<v1::FetchPackageRequest>,
-    ) -> Result<Response<Self::FetchPackageStream>, Status> {
-        Err(Status::unimplemented("only older host agents ask for a package as a whole"))
     }
 }

@@ -19,10 +19,7 @@ pub(super) fn is_probe_due(view: &View, rollout: &Rollout, host: &HostId) -> boo
         && rollout.plan.kind().controls_nodes()
         && is_restarted()
         && view.stages.get(&rollout.id).zip(view.facts(host, &rollout.cluster)).is_some_and(
-            |(stage, facts)| {
-                facts.value.has_reliable_settings()
-                    && facts.value.requested_at_ms.is_some_and(|at_ms| at_ms < stage.at_ms)
-            },
+            |(stage, facts)| facts.value.requested_at_ms.is_some_and(|at_ms| at_ms < stage.at_ms),
         )
 }
 
@@ -43,10 +40,7 @@ impl RolloutDecider<'_> {
         }
 
         let input = self.gate_input(GatePhase::End, None);
-        let reliable_hosts = probed_hosts
-            .into_iter()
-            .filter(|host| input.host_facts(host).is_ok_and(|it| it.has_reliable_settings()));
-        let pending = reliable_hosts.flat_map(|host| input.pending_settings(host));
+        let pending = probed_hosts.into_iter().flat_map(|host| input.pending_settings(host));
         Some(pending.filter(|it| it.is_unapplied()).take(SETTINGS_MAX).cloned().collect())
     }
 }

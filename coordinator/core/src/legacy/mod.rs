@@ -1,4 +1,4 @@
-//! What exists only for older states, logs and peers. `docs/develop/adding.md` explains the marks.
+//! What exists only for older states and logs. `docs/develop/adding.md` explains the marks.
 
 mod advice;
 mod evidence;
@@ -8,5 +8,4 @@ mod log;
 mod notifications;
 pub(crate) mod peers;
 pub(crate) mod state;
-pub mod status_view;
 pub(crate) mod text;

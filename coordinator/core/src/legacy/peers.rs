@@ -1,7 +1,7 @@
-//! Serves older host agents and clients.
+//! What `apply` does for older host agents and clients. Stored logs replay by it.
 
 use grayfin_types::{
-    Code, HostId,
+    Code,
     host_sequence::{Report, ReportKind, SequenceState},
     reason::Reason,
 };
@@ -20,32 +20,6 @@ pub(crate) fn too_old_for_chunk_list(chunk: &str, count: u64, factor: u32, max: 
          cannot keep a list of more than {max}"
     );
     Reason::new(Code::BaselineTooLarge, chunk, evidence, UPGRADE_AGENTS)
-}
-
-/// Needed up to schema 1.
-pub(crate) fn too_old_for_restart(host: &HostId) -> Reason {
-    let evidence = "its host agent is too old for a restart";
-    Reason::new(Code::BadRequest, host.as_str(), evidence, UPGRADE_AGENTS)
-}
-
-/// Needed up to schema 2.
-pub(crate) fn too_old_for_rollback(host: &HostId) -> Reason {
-    let evidence = "its host agent is too old for a rollback";
-    Reason::new(Code::RollbackRefused, host.as_str(), evidence, UPGRADE_AGENTS)
-}
-
-/// Its undo would start the replaced files, whatever an operator has accepted.
-///
-/// Needed up to format 14.
-pub(crate) fn too_old_for_replaced_software(host: &HostId, finding: String) -> Reason {
-    let evidence = finding + "; " + "its host agent is too old to compare the files";
-    Reason::new(Code::ExecutableReplaced, host.as_str(), evidence, UPGRADE_AGENTS)
-}
-
-/// Needed up to schema 4.
-pub(crate) fn too_old_for_option(host: &HostId, option: &str) -> Reason {
-    let evidence = format!("its host agent is too old for `{option}`");
-    Reason::new(Code::BadRequest, host.as_str(), evidence, UPGRADE_AGENTS)
 }
 
 /// The report without what older clients would drop or refuse. They would find its event's hash

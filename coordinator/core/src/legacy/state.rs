@@ -76,10 +76,15 @@ impl DesiredTemporarySettings {
 pub(crate) fn is_other_start(state: &State, id: &str, request: &PlanRequest) -> bool {
     let Some(Response::Started { rollout }) = state.cached_response(id) else { return false };
     let target = request.target.parse().ok();
+    let has_later_options = !(request.kind().is_upgrade() || request.kind().is_turn())
+        || request.edited_files.is_some()
+        || !(request.expect_back.is_empty()
+            && request.repair.is_empty()
+            && request.schedule.is_empty());
     state.rollouts.get(rollout).is_none_or(|existing| {
         existing.cluster != request.cluster
             || existing.plan.turn != request.turn
-            || request.schema() > grayfin_types::SCHEMA
+            || has_later_options
             || existing.plan.kind().controls_nodes()
                 && target.as_ref() != Some(&existing.plan.target)
     })

@@ -97,8 +97,5 @@ pub(super) fn outlook(input: &GateInput<'_>, plan: &Plan) -> Vec<String> {
             "a rollback needs the package of {previous}, so add it now: `grayfin package add FILE`"
         ));
     }
-    if hosts().any(|facts| facts.schema_max < Some(grayfin_types::SCHEMA_ROLLBACK)) {
-        notes.push("a rollback needs newer host agents, so upgrade them now".to_owned());
-    }
     notes
 }

@@ -1,8 +1,7 @@
 //! Builds the status view of a rollout: the one model that all screens and pages render.
 //!
 //! [`build`] builds it from the state, the view and the time. [`from_status`] builds as much of it
-//! as a [`RolloutStatus`] holds: for a coordinator that is not the leader, and for clients of an
-//! older one.
+//! as a [`RolloutStatus`] holds: for a coordinator that is not the leader.
 
 mod comparison;
 mod headline;

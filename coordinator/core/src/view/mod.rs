@@ -711,8 +711,7 @@ impl PackageTransfers {
         }
     }
 
-    /// Returns a package's transfer state at a host. `None` if its agent has no stream, as with an
-    /// older agent.
+    /// Returns a package's transfer state at a host. `None` if its agent has no stream.
     pub fn transfer_state(
         &self,
         host: &HostId,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    CheckName, Code, DdbVersion, HostId, SCHEMA_SITE_STATE,
+    CheckName, Code, DdbVersion, HostId,
     assessment::compatibility::is_same_release,
     host::{MemoryObject, ProcessState},
     host_sequence::SequenceState,
@@ -284,13 +284,6 @@ impl Situation<'_> {
             self.judge.now_ms,
         );
         let facts = view.facts(host, self.cluster);
-        if facts.is_some_and(|it| it.value.schema_max < Some(SCHEMA_SITE_STATE)) {
-            return format!(
-                "retry, once the missing objects are back. To give them up, upgrade the host \
-                 agent of {host} first"
-            );
-        }
-
         let missing =
             facts.map(|it| memory::missing_objects(&input, &it.value)).unwrap_or_default();
         if missing.is_empty() {

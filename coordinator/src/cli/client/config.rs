@@ -264,7 +264,7 @@ pub(super) async fn refresh_revocations(client: &Client, revoked: &RevocationFil
     else {
         return;
     };
-    // Errors are ignored, because an older coordinator does not support this call.
+    // Errors are ignored: the next command asks again.
     if let Ok(Ok(answer)) = timeout(REVOCATIONS_TIMEOUT, operator.revoked(Empty {})).await {
         drop(store_revocations(revoked, &answer.into_inner().revoked));
     }

@@ -69,14 +69,6 @@ pub(crate) async fn run(client: &Client, args: &AssessArgs, output: Output) -> R
     let Some(assessment) = answer.assessment else {
         let reasons: Vec<_> =
             answer.findings.iter().flat_map(|it| it.decision.reasons().to_vec()).collect();
-        let is_planning_refused = answer.plan.is_none() && !reasons.is_empty();
-        if !is_planning_refused {
-            return Err(Error::refused(
-                Code::BadRequest,
-                "these coordinators are too old for `assess`",
-            )
-            .hint("upgrade the coordinators to the version of this program"));
-        }
         return Err(Error::from_reasons("cannot assess this upgrade", &reasons));
     };
 

@@ -15,12 +15,9 @@ use grayfin_types::{
 };
 
 use super::assess::draw_assessment_summary;
-use crate::{
-    cli::{
-        status_view,
-        text::{TableRow, Text, Tone},
-    },
-    legacy::coordinators::NO_TIMES,
+use crate::cli::{
+    status_view,
+    text::{TableRow, Text, Tone},
 };
 
 /// People read no more. A longer plan is drawn in brief.
@@ -112,9 +109,6 @@ fn draw_with_detail(response: &PlanResponse, detail: PlanDetail, width: usize) -
         // A plan that can start must say where it has no way back.
         if !is_brief || response.ready {
             out.paragraph(Tone::Title, "fallback        ", plan.fallback(), width);
-        }
-        if response.preflight.is_none() {
-            out.paragraph(Tone::Faint, "", NO_TIMES, width);
         }
         if !is_brief {
             out.blank_line();

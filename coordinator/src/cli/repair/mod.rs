@@ -34,7 +34,6 @@ use crate::cli::{
     text::{Text, Tone},
     watch, ways_out,
 };
-use crate::legacy::coordinators::explain_missing_call;
 
 /// How long a package may take to arrive, and a check that waits to pass.
 const WAIT_MAX: Duration = Duration::from_mins(5);
@@ -232,7 +231,7 @@ impl Repair<'_> {
         Ok(status.id)
     }
 
-    /// The commands that go back, or why there are none. An older coordinator does not tell.
+    /// The commands that go back, or why there are none.
     async fn describe_way_back(&self) -> Option<String> {
         let request =
             WaysRequest { is_preview: true, ..WaysRequest::new(self.request.cluster.clone()) };
@@ -536,10 +535,7 @@ impl Repair<'_> {
         let request = documents::to_document(request);
         self.client
             .fetch_document("WaysOut", plan::PLAN_MAX, async |channel| {
-                operator_client(channel)
-                    .ways_out(request.clone())
-                    .await
-                    .map_err(explain_missing_call)
+                operator_client(channel).ways_out(request.clone()).await
             })
             .await
     }

@@ -88,7 +88,7 @@ fn host_status(host: &str, phase: HostPhase, started_ms: Option<u64>) -> HostSta
     }
 }
 
-/// A rollout as an older coordinator tells it: halted, without a word of what is going on.
+/// A halted rollout, without its status view.
 pub(crate) fn status() -> RolloutStatus {
     let mut failed = host_status("db3", HostPhase::Failed, Some(START_MS + 330_000));
     failed.sequence = Some(SequenceState::Failed {

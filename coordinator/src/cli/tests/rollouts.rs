@@ -96,18 +96,6 @@ fn colours_only_repeat_what_the_words_say() {
 }
 
 #[test]
-fn an_older_coordinators_answer_is_drawn_and_says_what_is_missing() {
-    // Such a coordinator does not send its time, so durations run up to the real clock.
-    let is_duration = |word: &str| word.starts_with(char::is_numeric) && word.ends_with(['h', 'm']);
-    let mask = |line: &str| {
-        let words = line.split(' ').map(|word| if is_duration(word) { "_" } else { word });
-        words.collect::<Vec<_>>().join(" ") + "\n"
-    };
-    let screen: String = drawn(&status(), 80).lines().map(mask).collect();
-    assert_screen("rollouts-older_coordinator", &screen);
-}
-
-#[test]
 fn chinese_letters_take_two_columns_and_a_name_is_never_translated() {
     let named = super::changed(running(), |now| now.hosts[0].host = "backup".parse().unwrap());
     for width in [60, 80, 200] {

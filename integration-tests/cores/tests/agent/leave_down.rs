@@ -41,7 +41,6 @@ fn the_mark_outlives_a_crash_a_reboot_and_a_checkpoint() {
     driver.crash();
     driver.boot += 1;
     assert_eq!(driver.finish_well(), None);
-    assert_eq!(driver.entries.last().unwrap().body.version(), 10);
     driver.crash();
     driver.state = serde_json::from_value(serde_json::to_value(&driver.state).unwrap()).unwrap();
     assert!(!driver.order(5, Task::Run { plan: plan() }));

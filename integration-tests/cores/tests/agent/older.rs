@@ -1,10 +1,7 @@
-//! Ledgers of builds that knew fewer steps, and what such builds are told by a ledger of today.
+//! Ledgers of builds that knew fewer steps.
 
 use crate::common::{Driver, kind, refuses};
-use grayfin_agent_core::{
-    EntryBody,
-    entries::{Event, VERSION},
-};
+use grayfin_agent_core::{EntryBody, entries::Event};
 use grayfin_types::{Token, host_sequence::SequenceState, step::Step};
 
 /// Reads a ledger as if the build that wrote it had not known a step.
@@ -49,19 +46,4 @@ fn no_step_is_left_out_of_what_is_written() {
     ] {
         assert!(!driver.try_write(EntryBody::Sequence { token, event }));
     }
-}
-
-#[test]
-fn a_step_that_was_added_has_a_form_that_older_builds_refuse() {
-    let form = |step: Step| {
-        let event = Event::Started { step, attempt: 1 };
-        EntryBody::Sequence { token: Token(5), event }.version()
-    };
-    let first = Step::ALL.into_iter().filter(|step| form(*step) == 1).map(Step::name);
-    assert_eq!(
-        first.collect::<Vec<_>>(),
-        ["stage", "guard", "quiesce", "stop", "backup", "upgrade", "start", "join"],
-        "builds of form 1 know no other steps: a new row takes the next version"
-    );
-    assert!(Step::ALL.into_iter().all(|step| form(step) <= VERSION), "raise `VERSION`");
 }

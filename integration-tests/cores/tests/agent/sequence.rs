@@ -89,7 +89,6 @@ fn a_failed_step_is_undone_in_reverse_before_the_first_start_and_never_after() {
                 EntryBody::Sequence { event: Event::Undone { step, .. }, .. } => Some(*step),
                 _ => None,
             })
-            .filter(|step| step.spec().since == grayfin_types::step::FIRST_RELEASE)
             .collect();
         assert_eq!(seen, undone, "{step}");
     }
@@ -513,14 +512,7 @@ fn a_host_that_cannot_be_brought_back_again_is_never_called_undone() {
 }
 
 #[test]
-fn only_an_undo_that_older_builds_cannot_follow_has_the_newest_form() {
-    let (mut driver, from) = retried_after_an_undo_and_a_reboot();
-    driver.finish(fails(Step::Guard));
-    let newest = |entries: &[grayfin_agent_core::LedgerEntry]| {
-        entries.iter().filter(|entry| entry.body.version() == 4).count()
-    };
-    // Once for the restart, once for the retry that was refused.
-    assert_eq!((newest(&driver.entries[..from]), newest(&driver.entries[from..])), (1, 1));
+fn a_stored_undo_without_the_field_again_is_read() {
     let older = r#"{"event":"undo_started","step":"quiesce","attempt":1}"#;
     let read: Event = serde_json::from_str(older).unwrap();
     assert_eq!(serde_json::to_string(&read).unwrap(), older);

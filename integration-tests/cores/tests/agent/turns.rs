@@ -23,7 +23,6 @@ fn lent() -> Driver {
 fn a_host_that_is_lent_stays_so_whatever_happens_but_the_end_of_its_tool() {
     let mut driver = lent();
     assert_eq!(driver.trace(2), ["started guard 1", "finished guard", "ended lent"]);
-    assert_eq!(driver.entries[1].body.version(), 7, "an older host agent would upgrade it");
     driver.crash();
     assert!(driver.order(5, Task::Abort) && driver.order(5, Task::Undo));
     assert!(!driver.order(5, Task::LeaveDown));

@@ -17,7 +17,6 @@ fn a_vouch_outlasts_a_crash_and_ends_with_its_lock() {
     let mut driver = Driver::at(Step::Join);
     assert!(!driver.order(4, task()) && driver.lock().captured(&fact.key()).is_none());
     assert!(driver.order(5, task()));
-    assert_eq!(driver.entries.last().unwrap().body.version(), 8);
     driver.crash();
     assert!(driver.lock().captured(&fact.key()).is_some());
     assert_eq!(driver.finish_well(), Some(SequenceState::Up));

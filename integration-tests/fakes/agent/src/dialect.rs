@@ -1,5 +1,4 @@
-//! Wire formats of host agents of other versions: what an older one omits, and what a newer one sends that this build
-//! does not know.
+//! What the host agent of a later patch release may send that this build does not know.
 
 use grayfin_proto::v1::{Document, FromHost, ToHost};
 use prost::Message;
@@ -9,9 +8,6 @@ use tonic::{
     codec::{Codec, EncodeBuf, Encoder},
 };
 use tonic_prost::ProstCodec;
-
-/// What documents did not have from the beginning.
-const OLDER_LACKS: [&str; 6] = ["compute_group", "unit", "undo", "seen", "chain", "asked_ms"];
 
 /// What a newer one might add.
 const ADDED: &str = "moon_phase";
@@ -23,8 +19,6 @@ const UNKNOWN: [u8; 8] = [0xc2, 0x3e, 2, b'h', b'i', 0xc8, 0x3e, 7];
 pub enum Dialect {
     /// This build's.
     Same,
-    /// An older build's: the same wire version, fewer fields.
-    Older,
     /// A newer build's: the same wire version, more fields, codes and kinds of messages.
     Newer,
     /// A build's whose documents this one cannot read.
@@ -36,7 +30,6 @@ impl Dialect {
     pub fn version(self) -> &'static str {
         match self {
             Self::Same => "0.1.0",
-            Self::Older => "0.0.9",
             Self::Newer | Self::Beyond => "7.3.0-beta.1",
         }
     }
@@ -54,9 +47,6 @@ impl Dialect {
         let mut value = serde_json::to_value(value).unwrap();
         match self {
             Self::Same | Self::Beyond => {}
-            Self::Older => for_each_object(&mut value, &|object| {
-                object.retain(|key, _| !OLDER_LACKS.contains(&key.as_str()));
-            }),
             Self::Newer => {
                 // Not into every object: some are one choice of several.
                 for_each_object(&mut value, &|object| {
@@ -71,7 +61,7 @@ impl Dialect {
             }
         }
         let is_beyond = self == Self::Beyond;
-        let schema = if is_beyond { grayfin_types::SCHEMA_MAX + 1 } else { grayfin_types::SCHEMA };
+        let schema = if is_beyond { grayfin_types::SCHEMA + 1 } else { grayfin_types::SCHEMA };
         Document { schema, json: serde_json::to_vec(&value).unwrap() }
     }
 

@@ -289,7 +289,7 @@ impl<W: World> Agent<W> {
             // A message of a kind that nobody knows here.
             drop(out.send(FromHost { message: None }).await);
         }
-        *self.told.lock().await = SentFacts::for_session(&welcome);
+        *self.told.lock().await = SentFacts::default();
         self.resend(&out, welcome.committed_position).await;
         let goes: Arc<PermitReplies> = Arc::default();
         let ordered = Arc::new(Notify::new());

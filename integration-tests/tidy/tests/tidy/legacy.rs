@@ -19,7 +19,7 @@ fn is_mark(line: &str) -> bool {
         .strip_prefix("/// Needed up to ")
         .and_then(|it| it.strip_suffix('.')?.rsplit_once(' '));
     mark.is_some_and(|(kind, number)| {
-        ["format", "ledger format", "schema"].contains(&kind) && number.parse::<u8>().is_ok()
+        ["format", "ledger format"].contains(&kind) && number.parse::<u8>().is_ok()
     })
 }
 

@@ -1,4 +1,4 @@
-//! What exists only for older documents and peers. `docs/develop/adding.md` explains the marks.
+//! What exists only for stored documents of older builds. `docs/develop/adding.md` explains the marks.
 
 pub mod text;
 
@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    CheckName, SCHEMA_ROLLBACK,
-    host::{HostFacts, LIVE_CONFIG, PendingSetting, ProcessState},
+    CheckName,
+    host::{LIVE_CONFIG, PendingSetting},
     known_problems::SettingsFacts,
     plan::{Plan, Policy, RecoveryPolicy, RequestedOptions, UpgradeMode},
     proofs::{EvidenceKind, FeaturesInUse},
@@ -89,37 +89,6 @@ impl Plan {
             edits: None,
             ..self.clone()
         }
-    }
-
-    /// The plan as sent to host agents. An older agent rejects an unknown policy limit.
-    ///
-    /// Needed up to format 13.
-    #[must_use]
-    pub fn for_agent(mut self) -> Self {
-        self.policy.stage_watch_ms = Policy::default().stage_watch_ms;
-        self.policy.slow_factor = Policy::default().slow_factor;
-        let default_ms = Policy::default().job_wait_ms;
-        let job_wait_ms = std::mem::replace(&mut self.policy.job_wait_ms, default_ms);
-        self.agent_job_wait_ms = (job_wait_ms != default_ms).then_some(job_wait_ms);
-        self
-    }
-}
-
-impl HostFacts {
-    /// An older host agent compares no content.
-    ///
-    /// Needed up to format 14.
-    pub(crate) fn has_deleted_executable(&self) -> bool {
-        self.nodes
-            .iter()
-            .any(|node| matches!(&node.process, ProcessState::Running(it) if it.executable_deleted))
-    }
-
-    /// The comparison of an older host agent takes defaults for changes.
-    ///
-    /// Needed up to schema 2.
-    pub fn has_reliable_settings(&self) -> bool {
-        self.schema_max >= Some(SCHEMA_ROLLBACK)
     }
 }
 

@@ -35,8 +35,7 @@ fn configured_recovery<'de, D: serde::Deserializer<'de>>(
 /// Node supervisors poll every few seconds; a hand-written one, once a minute.
 const STAGE_WATCH_MS: u64 = 60_000;
 
-/// The default is not serialized, so that older plans keep their hash. Older host agents would
-/// refuse an unknown field.
+/// The default is not serialized, so that older plans keep their hash.
 const fn is_default_watch(stage_watch_ms: &u64) -> bool {
     *stage_watch_ms == STAGE_WATCH_MS
 }

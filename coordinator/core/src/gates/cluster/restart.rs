@@ -12,7 +12,6 @@ use grayfin_types::{
 use crate::{
     apply::{absent_agents::agent_remedy, failures::finish_upgrade_remedy},
     gates::{GateInput, GateResult, GateVerdict, check_each_host, host_version, is_target},
-    legacy,
     state::State,
     view::View,
 };
@@ -76,8 +75,11 @@ pub(in crate::gates) fn same_nodes(input: &GateInput<'_>) -> GateResult {
     let mut uncompared = Vec::new();
     let mut verdict = check_each_host(input, |host, facts, verdict| {
         let Some(pending) = &facts.pending_settings else {
-            verdict.block(legacy::peers::too_old_for_restart(host));
-            return Ok(());
+            return Err(GateInput::unknown_host_fact(
+                host,
+                "what a restart would change",
+                "not reported",
+            ));
         };
 
         let version = input.target_of(host);
@@ -125,7 +127,7 @@ fn same_nodes_if_known(input: &GateInput<'_>) -> GateVerdict {
     let mut verdict = GateVerdict::default();
     let mut uncompared = Vec::new();
     for host in input.hosts {
-        let facts = input.host_facts(host).ok().filter(|it| it.has_reliable_settings());
+        let facts = input.host_facts(host).ok();
         match facts.and_then(|it| it.pending_settings.as_ref()?.known()) {
             Some(pending) => block_identity_changes(input, pending, &mut verdict),
             None => uncompared.push(host.as_str()),
@@ -137,15 +139,13 @@ fn same_nodes_if_known(input: &GateInput<'_>) -> GateVerdict {
     let is_nothing_compared =
         !uncompared.is_empty() && input.hosts.iter().all(|it| uncompared.contains(&it.as_str()));
     if is_nothing_compared && verdict.blocks.is_empty() {
-        return GateVerdict::unjudged("the host agents are too old, or cannot read the settings");
+        return GateVerdict::unjudged("the host agents cannot read the settings");
     }
     if !uncompared.is_empty() {
         let hosts = uncompared.join(", ");
         let has_all_facts = input.hosts.iter().all(|it| input.host_facts(it).is_ok());
         verdict.set_note(if has_all_facts {
-            format!(
-                "not compared on `{hosts}`: the host agent is too old, or cannot read the settings"
-            )
+            format!("not compared on `{hosts}`: the host agent cannot read the settings")
         } else {
             format!("not compared on `{hosts}`: not every host agent reports now")
         });

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    Code, HostId, SCHEMA_SITE_STATE, VolumePurpose,
+    Code, HostId, VolumePurpose,
     caveats::ReplacedEdits,
     edited_files::{CPP_RUNTIME, EditChoice, EditKind, EditPlan, EditedFiles},
     host::HostFacts,
@@ -19,15 +19,11 @@ use crate::{
         new_version::serving::not_judged,
         software::{added_packages, transfer_state},
     },
-    legacy,
 };
 
 pub(in crate::gates) fn edited_files(input: &GateInput<'_>) -> GateResult {
     let plan = plan_edits(input);
-    let mut verdict = check_each_host(input, |host, facts, verdict| {
-        if is_too_old(facts) && plan.choice == Some(EditChoice::Keep) {
-            verdict.block(legacy::peers::too_old_for_option(host, "--edited-files keep"));
-        }
+    let mut verdict = check_each_host(input, |host, facts, _| {
         if let Some(Observed::Unknown(why)) = &facts.edited_files {
             return Err(GateInput::unknown_host_fact(host, "which files were edited", why));
         }
@@ -48,10 +44,6 @@ pub(in crate::gates) fn edited_files(input: &GateInput<'_>) -> GateResult {
     );
     verdict.note = (!notes.is_empty()).then(|| notes.join("; "));
     Ok(verdict)
-}
-
-fn is_too_old(facts: &HostFacts) -> bool {
-    facts.schema_max < Some(SCHEMA_SITE_STATE)
 }
 
 fn reported_edits<'a>(input: &GateInput<'_>, facts: &'a HostFacts) -> Option<&'a EditedFiles> {
@@ -251,10 +243,6 @@ fn describe_unchecked(input: &GateInput<'_>, plan: &EditPlan) -> Vec<String> {
             Some(_) => {
                 "only calendars were checked for edits. To check dolphindb.dos and all other \
                  files, add the package of the installed version"
-            }
-            None if is_too_old(facts) => {
-                "the host agent is too old to look for edited files, and replaces them, calendars \
-                 too"
             }
             None => "no file was compared with the new package yet",
         };

@@ -663,9 +663,8 @@ fn report_transfer(
             verdict.wait(Reason::new(
                 Code::AgentMissing,
                 subject,
-                "its host agent has not asked for packages: it is not connected, or too old for \
-                 that",
-                "upgrade the host agent, or put the file into the host's package directory",
+                "its host agent has not asked for packages",
+                "if this stays, see whether it is connected: `grayfin hosts`",
             ));
         }
         TransferState::Unknown => verdict.wait(in_transit(

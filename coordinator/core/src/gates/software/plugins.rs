@@ -97,7 +97,7 @@ fn check_arrival(input: &GateInput<'_>, verdict: &mut GateVerdict) {
                     Code::AgentMissing,
                     subject,
                     "its host agent has not asked for it",
-                    "if this stays, the host agent is too old for plugin archives: upgrade it",
+                    "if this stays, see whether it is connected: `grayfin hosts`",
                 )),
             }
         }

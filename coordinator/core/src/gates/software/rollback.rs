@@ -1,13 +1,12 @@
 //! When a rollback may be attempted (S12).
 
 use grayfin_types::{
-    ClusterId, Code, DdbVersion, HostId, SCHEMA_ROLLBACK,
-    assessment::compatibility::is_same_release, reason::Reason, text::join_names,
+    ClusterId, Code, DdbVersion, HostId, assessment::compatibility::is_same_release,
+    reason::Reason, text::join_names,
 };
 
 use crate::{
     gates::{Gate, GateInput, GateResult, check_each_host, host_version},
-    legacy,
     state::{FleetRollout, State, UpgradeRecord},
 };
 
@@ -33,8 +32,6 @@ pub(in crate::gates) fn rollback(input: &GateInput<'_>) -> GateResult {
                 evidence,
                 UPGRADE_INSTEAD,
             ));
-        } else if facts.schema_max < Some(SCHEMA_ROLLBACK) {
-            verdict.block(legacy::peers::too_old_for_rollback(host));
         }
         Ok(())
     });

@@ -15,7 +15,6 @@ use crate::{
         GateInput, GatePhase, GateResult, check_each_host, input::unidentified_executable,
         is_target, software::rollback::version_problem,
     },
-    legacy,
 };
 
 #[expect(clippy::unnecessary_wraps, reason = "the signature of all checks")]
@@ -30,8 +29,6 @@ pub(in crate::gates) fn same_software(input: &GateInput<'_>) -> GateResult {
             verdict.block_at_start(input, reason);
         } else if facts.has_software_drift() {
             verdict.set_note("replaced files are accepted, without an undo".to_owned());
-        } else if facts.replaced_files.is_none() {
-            verdict.set_note("an older host agent compares no libraries".to_owned());
         }
         Ok(())
     }))
@@ -49,12 +46,9 @@ pub(crate) fn describe_drift(facts: &HostFacts) -> Option<String> {
         return Some(format!("its nodes run different versions: {versions}"));
     }
 
-    facts.has_replaced_software().then(|| match &facts.replaced_files {
-        Some(files) => {
-            let files = quoted(&join_names(files));
-            format!("files were replaced under its running nodes: {files}")
-        }
-        None => Code::ExecutableReplaced.title().to_owned(),
+    facts.has_replaced_software().then(|| {
+        let files = quoted(&join_names(&facts.replaced_files));
+        format!("files were replaced under its running nodes: {files}")
     })
 }
 
@@ -62,11 +56,6 @@ pub(crate) fn describe_drift(facts: &HostFacts) -> Option<String> {
 /// differ, or if the operator has accepted an installation without an undo.
 fn drift_reason(input: &GateInput<'_>, host: &HostId, facts: &HostFacts) -> Option<Reason> {
     let finding = describe_drift(facts)?;
-    // This comes before the consent: an older host agent would still undo, and so start the
-    // replaced files.
-    if facts.replaced_files.is_none() {
-        return Some(legacy::peers::too_old_for_replaced_software(host, finding));
-    }
     if input.kind.replaces_software() && input.accepted_losses.contains(&undo_loss_name(host)) {
         return None;
     }

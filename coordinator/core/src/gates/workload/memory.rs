@@ -6,7 +6,7 @@
 use std::{borrow::Cow, collections::BTreeSet};
 
 use grayfin_types::{
-    Code, HostId, NodeAlias, ObjectKind, SCHEMA_SITE_STATE,
+    Code, HostId, NodeAlias, ObjectKind,
     host::{HostFacts, MemoryObject},
     memory::{
         ObjectList, SHORT_JOBS, UNGROUPED_MAX, describe_objects, is_job_name, is_shared_kind,
@@ -19,17 +19,14 @@ use grayfin_types::{
     vouch::VouchedFact,
 };
 
-use crate::{
-    gates::{
-        Gate, GateInput, GatePhase, GateResult, GateVerdict, check_each_host, evidence,
-        new_version::serving::not_judged,
-        remedies::accept_loss_remedy,
-        workload::{
-            object_lists::{self, Field, objects},
-            pipelines, row_loss,
-        },
+use crate::gates::{
+    Gate, GateInput, GatePhase, GateResult, GateVerdict, check_each_host, evidence,
+    new_version::serving::not_judged,
+    remedies::accept_loss_remedy,
+    workload::{
+        object_lists::{self, Field, objects},
+        pipelines, row_loss,
     },
-    legacy,
 };
 
 pub(in crate::gates) fn memory_loss(input: &GateInput<'_>) -> GateResult {
@@ -143,17 +140,6 @@ fn check_at_risk(
     for object in objects.filter(|it| !is_expected(it)) {
         if !check_rule("loss-accepted", input.accepted_losses.contains(&object.loss_name())) {
             verdict.block_at_start(input, at_risk_reason(input, object));
-        }
-    }
-
-    let is_agent_too_old = facts.schema_max < Some(SCHEMA_SITE_STATE);
-    if is_agent_too_old && let Some(consent) = consent {
-        let nodes = Vec::from_iter(facts.nodes.iter().map(|it| it.spec.clone()));
-        if !consent.for_nodes(&nodes, input.accepted_losses).names.is_empty() {
-            verdict.block_at_start(
-                input,
-                legacy::peers::too_old_for_option(&facts.host, "--expect-back"),
-            );
         }
     }
 }

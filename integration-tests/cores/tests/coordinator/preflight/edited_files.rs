@@ -2,7 +2,7 @@
 
 use grayfin_coordinator_core::packages::offers_for;
 use grayfin_types::{
-    Code, SCHEMA_REPAIR,
+    Code,
     edited_files::{EditChoice, EditKind, EditedFiles},
     host::HostFacts,
     plan::PlanRequest,
@@ -85,15 +85,6 @@ fn other_edits_are_named_and_no_choice_keeps_what_belongs_to_one_version() {
         assert!(response.ready);
         assert!(response.plan.unwrap().edits.unwrap().kept_files(&host(1)).eq(kept));
     }
-}
-
-#[test]
-fn an_older_host_agent_is_not_judged_and_cannot_promise_to_keep_a_file() {
-    let world = site(|facts| (facts.schema_max, facts.edited_files) = (Some(SCHEMA_REPAIR), None));
-    let unjudged = check(&world, &request(CANARY));
-    assert!(unjudged.result == CheckResult::NotJudged && unjudged.detail.contains("too old"));
-    assert!(world.plan(&request(CANARY)).ready);
-    assert!(!world.plan(&choosing(EditChoice::Keep)).ready);
 }
 
 #[test]

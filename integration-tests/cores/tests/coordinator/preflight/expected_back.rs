@@ -4,7 +4,7 @@ use grayfin_coordinator_core::{
     Cmd, Response, fleet, gates::failures, state::commands::ControlAction, ways_out,
 };
 use grayfin_types::{
-    Code, SCHEMA_REPAIR,
+    Code,
     caveats::Caveats,
     fleet::RolloutOptions,
     host::{HostFacts, MemoryObject},
@@ -261,23 +261,6 @@ fn a_repair_inherits_the_names_and_still_owes_what_the_abort_went_on_without() {
     world.tamper = with_feed;
     world.finish(RolloutState::Succeeded);
     assert_eq!(records(&world).0, []);
-}
-
-#[test]
-fn an_older_host_agent_refuses_only_this_consent() {
-    let mut world = site(|facts| {
-        add_object(facts, "engine", "bars");
-        if facts.host == host(3) {
-            facts.schema_max = Some(SCHEMA_REPAIR);
-        }
-    });
-    let mut request = with_consent(&world, request(CANARY));
-    assert_eq!(only_refusal(&world, &request).subject, "db3");
-
-    request.accept_losses.push("node3/engine/bars".to_owned());
-    let plan = world.start(&request).plan.unwrap();
-    assert_eq!([2, 3].map(|it| plan.for_host(&host(it)).schema() > SCHEMA_REPAIR), [true, false]);
-    world.finish(RolloutState::Succeeded);
 }
 
 #[test]

@@ -54,7 +54,7 @@ fn a_host_without_the_package_waits_while_it_travels() {
     bench.host(2).packages.clear();
     bench.stops(Gate::Package, Code::PackageMissing, "db2");
     assert_eq!(add(&mut bench.world, FILE, "ab"), Response::Done);
-    // Its agent is too old to ask.
+    // Its agent has not asked yet.
     bench.holds(Gate::Package, Code::AgentMissing, "db2");
     says(&mut bench, 2, FILE, TransferState::InTransit { bytes: 100 << 20 });
     bench.holds(Gate::Package, Code::PackageTravels, FILE);
@@ -186,7 +186,7 @@ fn a_plugin_without_an_archive_is_named_until_one_has_arrived() {
             .iter()
             .any(|it| it.file == ODBC && it.needed)
     );
-    // An older host agent never asks for it.
+    // No host agent has asked for it yet.
     bench.holds(Gate::Package, Code::AgentMissing, ODBC);
     (1..=3).for_each(|number| says(&mut bench, number, ODBC, TransferState::Present));
     bench.goes(Gate::Package);
@@ -207,7 +207,6 @@ fn a_plan_pins_the_newest_archive_and_none_that_would_downgrade_a_plugin() {
 
     let plan = bench.world.plan(&native).plan.unwrap();
     assert_eq!(plan.plugins.iter().map(|it| it.file.as_str()).collect::<Vec<_>>(), [newest]);
-    assert!(plan.schema() > grayfin_types::SCHEMA, "older host agents would drop it");
     bench.world.apply(wish("zip", "zip-Linux-X86-2.00.8-2.00.8.1.zip", PackageAction::Remove));
     assert!(bench.world.start(&native).ready);
     let removed = bench.world.apply(wish("remove", newest, PackageAction::Remove));

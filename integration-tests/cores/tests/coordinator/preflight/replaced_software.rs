@@ -39,7 +39,7 @@ pub(crate) fn replace_files<const HOST: usize, const START: u64>(facts: &mut Hos
         {
             process.executable_deleted = true;
             facts.installed = unknown();
-            facts.replaced_files = Some(["dolphindb".to_owned()].into());
+            facts.replaced_files = ["dolphindb".to_owned()].into();
         }
     }
 }
@@ -86,21 +86,10 @@ fn an_identical_file_is_no_finding() {
     let mut world = World::new(3);
     world.tamper = |facts| {
         replace_files::<2, 2>(facts);
-        facts.replaced_files = Some([].into());
+        facts.replaced_files.clear();
     };
     assert!(world.start(&request(CANARY)).ready);
     world.finish(RolloutState::Succeeded);
-}
-
-#[test]
-fn an_older_host_agent_would_ignore_the_consent() {
-    let mut world = World::new(3);
-    world.tamper = |facts| {
-        replace_files::<2, 1>(facts);
-        facts.replaced_files = None;
-    };
-    let why = refusal(&mut world, &consenting(request(CANARY)));
-    assert!(why.remedy.contains("upgrade Grayfin's host agents"), "{why:?}");
 }
 
 #[test]

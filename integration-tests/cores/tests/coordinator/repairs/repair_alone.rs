@@ -2,7 +2,7 @@
 
 use grayfin_coordinator_core::{gates::failures, state::commands::ControlAction};
 use grayfin_types::{
-    Code, SCHEMA_ROLLBACK,
+    Code,
     plan::{PauseAfter, PlanRequest, REPAIR_WINDOW},
     rollout::RolloutState,
 };
@@ -67,11 +67,10 @@ fn any_one_host_goes_back_without_the_vendor_and_the_next_one_needs_it() {
 }
 
 #[test]
-fn only_a_failed_host_can_be_named_and_older_coordinators_refuse_it() {
+fn only_a_failed_host_can_be_named() {
     let mut world = left_down(3);
     for request in [only(2, rollback(None)), only(1, upgrade(FIX)), only(9, upgrade(FIX))] {
         assert_eq!(refusals(&world.start_next(&request)), [Code::BadRequest]);
-        assert!(request.schema() > SCHEMA_ROLLBACK);
     }
 }
 

@@ -9,7 +9,7 @@ use grayfin_coordinator_core::{
     status_view::hosts::explain,
 };
 use grayfin_types::{
-    Code, SCHEMA_RESTART,
+    Code,
     known_problems::release_notes,
     plan::{PlanRequest, UpgradeMode},
     reason::Observed,
@@ -228,12 +228,11 @@ fn a_possible_last_copy_is_refused_even_if_nothing_runs() {
 }
 
 #[test]
-fn a_rollback_needs_its_package_a_current_host_agent_and_no_lost_rows() {
+fn a_rollback_needs_its_package_and_no_lost_rows() {
     type Change = fn(&mut World);
-    let cases: [(Change, Code); 4] = [
+    let cases: [(Change, Code); 3] = [
         (|world| facts(world).packages.clear(), Code::PackageMissing),
         (|world| facts(world).packages[0].intact = Observed::Known(false), Code::PackageCorrupt),
-        (|world| facts(world).schema_max = None, Code::RollbackRefused),
         (
             |world| {
                 world.state.rollouts.get_mut(&world.id).unwrap().loss =
@@ -273,10 +272,6 @@ fn no_request_bypasses_the_consent_or_the_checks_of_a_rollback() {
         };
         let request = PlanRequest { rollback: Some(consent), ..rollback(None) };
         let plan = world.plan(&request).plan.unwrap();
-        assert!(
-            request.schema().min(plan.schema()) > SCHEMA_RESTART,
-            "older programs must refuse it"
-        );
         let start = RolloutStart {
             request_id: confirm.to_owned(),
             rollout: "r9".parse().unwrap(),

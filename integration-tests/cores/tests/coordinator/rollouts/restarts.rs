@@ -5,7 +5,7 @@ use grayfin_coordinator_core::{
     state::commands::{ControlAction, Response},
 };
 use grayfin_types::{
-    Code, SCHEMA,
+    Code,
     events::EventBody,
     host::{HostFacts, PendingSetting, UncomparedNode},
     ids::NodeRole,
@@ -116,7 +116,7 @@ fn a_changed_setting_is_listed_and_only_a_changed_identity_is_refused() {
         (known(pending("node2", "maxMemSize", false)), vec![]),
         (known(pending("node2", "volumes", true)), vec![Code::NodeWouldChange]),
         (Some(Observed::Unknown("why".to_owned())), vec![Code::FactUnknown]),
-        (None, vec![Code::BadRequest]),
+        (None, vec![Code::FactUnknown]),
     ] {
         let mut world = World::new(3);
         world.look_around(NEW);
@@ -124,8 +124,6 @@ fn a_changed_setting_is_listed_and_only_a_changed_identity_is_refused() {
         let (restart, upgrade) = (world.plan(&restart(&[])), world.plan(&request(CANARY)));
         assert_eq!((codes(&restart), restart.ready), (expected.clone(), expected.is_empty()));
         assert_eq!(upgrade.ready, expected != [Code::NodeWouldChange]);
-        facts(&mut world).schema_max = None;
-        assert!(world.plan(&request(CANARY)).ready, "an older host agent blocks nothing");
         if expected.is_empty() {
             let notes = [restart, upgrade].map(|it| it.preflight.unwrap().notes);
             let change = "node2: `maxMemSize` changes from «a» to «b» (f)";
@@ -175,16 +173,6 @@ fn a_downgrade_is_refused_with_the_fallback() {
     let answer = world.plan(&PlanRequest { target: "2.00.8.1".to_owned(), ..request(CANARY) });
     let why = failures(&answer.findings).into_iter().find(|it| it.code == Code::Downgrade).unwrap();
     assert!(why.remedy.ends_with(UPGRADE_FALLBACK));
-}
-
-#[test]
-fn only_a_restart_has_a_schema_that_older_builds_refuse() {
-    let mut world = World::new(3);
-    world.look_around(NEW);
-    for (request, is_newer) in [(restart(&[]), true), (request(CANARY), false)] {
-        let plan = world.plan(&request).plan.unwrap();
-        assert_eq!([request.schema() > SCHEMA, plan.schema() > SCHEMA], [is_newer; 2]);
-    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use grayfin_coordinator_core::{gates::failures, state::commands::ControlAction};
 use grayfin_types::{
-    Code, SCHEMA,
+    Code,
     plan::{PlanRequest, Schedule, StartTime},
     rollout::RolloutState,
 };
@@ -85,11 +85,4 @@ fn a_ticket_is_one_short_line_and_the_time_cannot_be_overridden() {
         assert!(!world.plan(&request).ready, "{request:?}");
     }
     assert!(world.plan(&change("变更 7")).ready);
-}
-
-#[test]
-fn older_coordinators_refuse_each_option() {
-    for request in [first(2), with(later()), change("7")] {
-        assert!(request.schema() > SCHEMA, "{request:?}");
-    }
 }

@@ -74,18 +74,12 @@ fn stored_commands_make_what_they_always_made_in_this_form() {
     );
 }
 
-/// Reports are stored as they came.
+/// Reports are stored as they came. An older build must see a newer format there, and no corruption.
 #[test]
 fn a_new_step_takes_a_new_form() {
-    let since = |step: Step| step.spec().since.coordinator_state;
-    assert!(
-        Step::ALL.into_iter().all(|step| since(step) <= FORMAT_VERSION),
-        "raise `FORMAT_VERSION`"
-    );
-    let first = Step::ALL.into_iter().filter(|step| since(*step) == 1).map(Step::name);
     assert_eq!(
-        first.collect::<Vec<_>>().join(" "),
+        Step::ALL.map(Step::name).join(" "),
         "stage guard quiesce stop backup upgrade start join",
-        "older coordinators cannot read reports of another step: a new row takes the next `FORMAT_VERSION`"
+        "a new step takes the next `FORMAT_VERSION`, and the ledger's next `VERSION`"
     );
 }
