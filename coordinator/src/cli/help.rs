@@ -70,7 +70,7 @@ const DEVELOPER_PAGES: &[(&str, &str)] = &[
     ("testing", include_str!("../../../docs/develop/testing.md")),
 ];
 
-/// Other names of pages: what operators search for, and former names.
+/// Other names of pages: what operators search for.
 const ALIASES: &[(&str, &str)] = &[
     ("downtime", "clients"),
     ("failover", "clients"),
@@ -81,7 +81,6 @@ const ALIASES: &[(&str, &str)] = &[
     ("nginx", "load-balancers"),
     ("notifications", "notify"),
     ("troubleshooting", "when-it-waits"),
-    ("when-it-holds", "when-it-waits"),
 ];
 
 /// The pages as they are typed. Without `.md`, some would be commands.
@@ -244,7 +243,7 @@ mod tests {
         assert_eq!(asked("grayfin --lang zh help GF0303").as_deref(), Some("GF0303"));
         assert_eq!(asked("grayfin help GF0303").as_deref(), Some("GF0303"));
         assert_eq!(asked("grayfin --json help gf0303").as_deref(), Some("gf0303"));
-        for page in ["when-it-waits", "when-it-holds"] {
+        for page in ["when-it-waits", "troubleshooting"] {
             assert_eq!(asked(&format!("grayfin help {page}")).as_deref(), Some(page));
         }
         assert_eq!(asked("grayfin help assess.md").as_deref(), Some("assess.md"));

@@ -34,9 +34,6 @@ pub(crate) enum LockCommand {
         #[command(flatten)]
         confirmation: ConfirmationArgs,
     },
-    /// `host declare-dead`, as it was called at first
-    #[command(hide = true)]
-    Attest(DeclareDeadArgs),
 }
 
 #[derive(Debug, Args)]

@@ -325,8 +325,7 @@ async fn run_remote(client: &Client, cli: &Cli, output: Output) -> Result<Exit, 
         Command::Lock(LockCommand::Break { cluster, token, confirmation }) => {
             lost_state::break_lock(client, cluster, *token, confirmation, output).await
         }
-        Command::Lock(LockCommand::Attest(dead))
-        | Command::Host(HostCommand::DeclareDead(dead)) => {
+        Command::Host(HostCommand::DeclareDead(dead)) => {
             lost_state::declare_dead(client, dead, output).await
         }
         Command::Host(HostCommand::Readmit { place, confirmation }) => {
@@ -438,7 +437,7 @@ enum Command {
     #[command(subcommand)]
     Host(HostCommand),
     /// Show which host is locked, or break the lock
-    #[command(subcommand, alias = "hold")]
+    #[command(subcommand)]
     Lock(LockCommand),
     /// Say why a rollout waits, which host is next, and whether you can roll back
     Explain {

@@ -13,14 +13,13 @@ use std::{
 use serde::Deserialize;
 
 /// The catalogue's files, by name.
-pub const FILES: [(&str, &str); 11] = [
+pub const FILES: [(&str, &str); 10] = [
     ("amounts", include_str!("../zh/amounts.toml")),
     ("checks", include_str!("../zh/checks.toml")),
     ("commands", include_str!("../zh/commands.toml")),
     ("coordinator", include_str!("../zh/coordinator.toml")),
     ("database", include_str!("../zh/database.toml")),
     ("demo", include_str!("../zh/demo.toml")),
-    ("former", include_str!("../zh/former.toml")),
     ("hosts", include_str!("../zh/hosts.toml")),
     ("releases", include_str!("../zh/releases.toml")),
     ("rollouts", include_str!("../zh/rollouts.toml")),

@@ -3,11 +3,9 @@
 //! Everything that is decided, stored, logged or sent is in English. Only for display,
 //! [`translate`] finds the catalogue templates (`zh/*.toml`) that a text was formatted from,
 //! extracts the placeholder values by name, and fills them into the other language's templates. So
-//! it also works for texts stored long ago, and for those of older builds. Unknown text is left
-//! unchanged.
+//! it also works for stored texts. Unknown text is left unchanged.
 
 pub mod catalogue;
-mod legacy;
 mod parser;
 mod quotes;
 

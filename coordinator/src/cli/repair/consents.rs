@@ -163,23 +163,27 @@ impl<'a> Consents<'a> {
         self.accepted = None;
     }
 
-    fn warn_of_unused_flags(&self, way: &WayOut) {
+    /// A retry that ignored a consent would halt again, so it is refused.
+    fn check_unused_flags(&self, way: &WayOut) -> Result<(), Error> {
+        let plan_flags = self.args.plan_flags();
+        if way.kind == WayKind::Retry && !plan_flags.is_empty() {
+            let flags = join_names(plan_flags);
+            let message = format!("a retry keeps its rollout's options, so it takes no `{flags}`");
+            return Err(Error::usage(message).hint("`--way finish` takes new ones"));
+        }
+
         let flags = join_names(self.args.unused_flags(way));
-        if way.kind == WayKind::Retry && !self.args.plan_flags().is_empty() {
-            self.output.print_warning(&format!(
-                "a retry keeps its rollout's options, so it ignores `{flags}`. `--way finish` \
-                 takes new ones"
-            ));
-        } else if !flags.is_empty() {
+        if !flags.is_empty() {
             self.output.print_warning(&format!("this way does not need `{flags}`"));
         }
+        Ok(())
     }
 
     /// Obtains consent to every risk of the way, by prompt or from flags. A later call asks again
     /// only if the way has a new risk or note. Returns whether the operator was prompted.
     pub(super) fn obtain(&mut self, cluster: &ClusterId, way: &WayOut) -> Result<bool, Error> {
         if self.accepted.is_none() {
-            self.warn_of_unused_flags(way);
+            self.check_unused_flags(way)?;
         }
         let has_new_note = way.notes.iter().any(|it| !self.printed_notes.contains(it));
         if has_new_note {

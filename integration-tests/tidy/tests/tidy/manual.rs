@@ -140,10 +140,9 @@ fn every_verb_of_a_command_is_in_the_table_of_documents() {
         }
     }
     assert!(verbs.len() > 40, "{verbs:?}");
-    // Commands themselves, for whom a certificate is, and an old name.
-    let others =
-        |group: &str, verb: &str| ["", "cert_subject"].contains(&group) || verb == "attest";
-    for (group, verb) in verbs.iter().filter(|(group, verb)| !others(group, verb)) {
+    // Commands themselves, and for whom a certificate is.
+    let is_other = |group: &str| ["", "cert_subject"].contains(&group);
+    for (group, verb) in verbs.iter().filter(|(group, _)| !is_other(group)) {
         let is_named = |cell: &&str| {
             let beside =
                 cell.contains(&format!("`{group} ")) && cell.contains(&format!("`{verb}`"));

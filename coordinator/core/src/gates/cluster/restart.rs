@@ -78,7 +78,7 @@ pub(in crate::gates) fn same_nodes(input: &GateInput<'_>) -> GateResult {
             return Err(GateInput::unknown_host_fact(
                 host,
                 "what a restart would change",
-                "not reported",
+                "its host agent has not reported it",
             ));
         };
 

@@ -110,8 +110,8 @@ async fn continuing_takes_a_new_consent() {
 
         let screen = run(lab, &["explain"], 0).await?;
         let name = screen.split([' ', '`']).find(|it| it.ends_with("/late")).context("its name")?;
-        let output = repair(lab, &format!("retry --accept-loss {name}"), 5).await?;
-        ensure!(output.contains("it ignores `--accept-loss`. `--way finish`"));
+        let output = repair(lab, &format!("retry --accept-loss {name}"), 2).await?;
+        ensure!(output.contains("takes no `--accept-loss`") && output.contains("`--way finish`"));
         repair(lab, &format!("finish --accept-loss {name}"), 0).await?;
         ensure_healthy(lab, TO).await
     })
