@@ -49,7 +49,9 @@ def main(cluster: str, version: str, ticket: str) -> int:
     # It returns when the rollout has ended. One that halts waits for an operator.
     on_leader(follow)
     rollout = on_leader(lambda stub: stub.GetRollout(api.GetRolloutRequest(rollout_id=rollout_id), timeout=10)).rollout
-    print(f"{rollout_id}: {api.RolloutState.Name(rollout.state)}, {rollout.canary.lost_rows} rows lost")
+    canary = rollout.canary
+    unread = f" so far, {canary.unread_rows} not read back" if canary.unread_rows else ""
+    print(f"{rollout_id}: {api.RolloutState.Name(rollout.state)}, {canary.lost_rows} rows lost{unread}")
     return 0 if rollout.state == api.ROLLOUT_STATE_SUCCEEDED else 1
 
 

@@ -84,7 +84,11 @@ impl TimelineCache {
                 merge(incident.iter().flat_map(|it| observed_outages(it, host)).collect());
             let lanes = Vec::from_iter(timelines.iter().filter_map(|it| it.lanes.get(host)));
             let mut outages = merge([stops(&lanes, &observed), observed.clone()].concat());
-            outages.retain(|it| is_during(it.span, rollout));
+            // A jump of the host's clock may have moved the rollout's own stops out of its time.
+            let timeline = self.get(store, state, rollout)?;
+            let own = Vec::from_iter(timeline.lanes.get(host).into_iter().flat_map(Lane::outages));
+            let is_own = |span: Span| own.iter().any(|it| span.contains(it.from_ms));
+            outages.retain(|it| is_during(it.span, rollout) || is_own(it.span));
 
             // After the last rollout, only a failed host is sure to be watched.
             let is_seen_down = observed.last().is_some_and(|it| it.span.until_ms.is_none())
@@ -164,14 +168,34 @@ fn stops(lanes: &[&Lane], observed: &[Outage]) -> Vec<Outage> {
         for span in lane.outages() {
             let later = returns_ms.iter().filter(|ms| **ms > lane.last_step_ms.max(span.from_ms));
             let seen_up_ms = later.min().copied().filter(|_| span.until_ms.is_none());
-            outages.push(Outage {
-                span: Span { until_ms: span.until_ms.or(seen_up_ms), ..span },
-                may_be_high: lane.is_upper_bound || seen_up_ms.is_some(),
+            let span = Span { until_ms: span.until_ms.or(seen_up_ms), ..span };
+            let parts = split_at_returns(span, &lane.idle, observed);
+            let may_be_high = lane.is_upper_bound || seen_up_ms.is_some() || parts.len() > 1;
+            outages.extend(parts.into_iter().map(|span| Outage {
+                span,
+                may_be_high,
                 may_be_low: false,
-            });
+            }));
         }
     }
     outages
+}
+
+/// Leaves out the times in which a failed host was seen up, before a retry or an undo took it on
+/// again.
+fn split_at_returns(stop: Span, idle: &[Span], observed: &[Outage]) -> Vec<Span> {
+    let mut parts = Vec::new();
+    let mut rest = stop;
+    for wait in idle {
+        let Some(resumed_ms) = wait.until_ms.filter(|ms| rest.contains(*ms)) else { continue };
+        let mut returns_ms = observed.iter().filter_map(|it| it.span.until_ms);
+        if let Some(up_ms) = returns_ms.find(|ms| (wait.from_ms..resumed_ms).contains(ms)) {
+            parts.push(Span { until_ms: Some(up_ms), ..rest });
+            rest.from_ms = resumed_ms;
+        }
+    }
+    parts.push(rest);
+    parts
 }
 
 /// Joins the outages that overlap.
@@ -260,5 +284,23 @@ mod tests {
         // Started by hand, and restarted by a repair later.
         let stops = [(0, None), (60, Some(70))];
         assert_eq!(measure(&stops, &[(20, Some(30))]), (40, Accuracy::AtMost));
+    }
+
+    #[test]
+    fn a_late_retry_does_not_count_the_time_in_which_the_host_was_up() {
+        let lane = Lane {
+            outages: vec![span((0, Some(90)))],
+            idle: vec![span((10, Some(85)))],
+            last_step_ms: 88,
+            ..Lane::new(&HostPlan::minimal("db1".parse().unwrap()))
+        };
+        let measure = |until_ms| {
+            let span = span((11, Some(until_ms)));
+            let observed = [Outage { span, may_be_high: true, may_be_low: true }];
+            let outages = merge([&stops(&[&lane], &observed)[..], &observed].concat());
+            add_up(&outages, 100, false).map(|it| (it.ms, it.accuracy))
+        };
+        assert_eq!(measure(30), Some((35, Accuracy::AtMost)));
+        assert_eq!(measure(89), Some((90, Accuracy::AtMost)));
     }
 }

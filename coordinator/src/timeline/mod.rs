@@ -41,6 +41,10 @@ impl Span {
         Self { from_ms, until_ms: None }
     }
 
+    fn contains(self, ms: u64) -> bool {
+        self.from_ms <= ms && self.until_ms.is_none_or(|until_ms| ms <= until_ms)
+    }
+
     pub(crate) fn duration_ms(self, now_ms: u64) -> u64 {
         self.until_ms.unwrap_or(now_ms).saturating_sub(self.from_ms)
     }
@@ -68,6 +72,8 @@ struct Lane {
     is_upper_bound: bool,
     /// When its last step began, by the coordinator's clock.
     last_step_ms: u64,
+    /// From each failure of its sequence until the next step, by the coordinator's clock.
+    idle: Vec<Span>,
 }
 
 impl Lane {
@@ -84,6 +90,7 @@ impl Lane {
             offset_ms: None,
             is_upper_bound: false,
             last_step_ms: 0,
+            idle: Vec::new(),
         }
     }
 
@@ -109,6 +116,7 @@ impl Lane {
             ReportKind::Started | ReportKind::State { state: SequenceState::Lent }
         ) {
             self.last_step_ms = received_ms;
+            close(self.idle.last_mut(), received_ms);
         }
 
         let is_step = |step| report.step == step && !report.undo;
@@ -140,6 +148,9 @@ impl Lane {
             } => {
                 self.is_upper_bound |= self.is_down();
                 self.end_outage(at_ms);
+            }
+            ReportKind::State { state: SequenceState::Failed { .. } } => {
+                self.idle.push(Span::open(received_ms));
             }
             ReportKind::Started
             | ReportKind::Progress { .. }

@@ -260,6 +260,11 @@ async fn log_in(
         return refuse_link(&site, &headers, &uri);
     };
 
+    // The new cookie overwrites an earlier one, whose session no logout could end any more.
+    if let Err(error) = end_sessions(&site, &headers, Some(&cookie)).await {
+        tracing::error!(%error, "a browser's session has ended only until this coordinator restarts");
+    }
+
     tracing::info!(by = principal.name, certificate = principal.serial, "a browser has logged in");
     let cookies = [
         site.set_cookie(&site.cookie_name(), &cookie, SESSION_MS),
@@ -268,14 +273,22 @@ async fn log_in(
     (AppendHeaders(cookies), landing_page(&headers)).into_response()
 }
 
-async fn log_out(State(site): State<RouterState>, uri: Uri, headers: HeaderMap) -> Response {
+/// Ends the sessions of a request's cookies, except `kept`.
+async fn end_sessions(
+    site: &RouterState,
+    headers: &HeaderMap,
+    kept: Option<&str>,
+) -> std::io::Result<()> {
     let name = site.cookie_name();
-    let cookies = Vec::from_iter(cookie_values(&headers, &name).map(str::to_owned));
+    let cookies = cookie_values(headers, &name).filter(|it| Some(*it) != kept);
+    let cookies = Vec::from_iter(cookies.map(str::to_owned));
     let logins = Arc::clone(&site.logins);
-    let ended = spawn_blocking(move || cookies.iter().try_for_each(|it| logins.log_out(it))).await;
+    spawn_blocking(move || cookies.iter().try_for_each(|it| logins.log_out(it))).await?
+}
 
-    let cleared = [site.set_cookie(&name, "", 0)];
-    let Err(error) = ended.unwrap_or_else(|error| Err(error.into())) else {
+async fn log_out(State(site): State<RouterState>, uri: Uri, headers: HeaderMap) -> Response {
+    let cleared = [site.set_cookie(&site.cookie_name(), "", 0)];
+    let Err(error) = end_sessions(&site, &headers, None).await else {
         return (cleared, Redirect::to("/")).into_response();
     };
     tracing::error!(%error, "a browser's session has ended only until this coordinator restarts");

@@ -153,6 +153,13 @@ fn logging_out_ends_that_session_alone_and_for_good() {
         let (browser, _) = link(&lab, &running).await;
         assert_eq!(send(&browser, "GET", "/", &ended).await.status(), StatusCode::FORBIDDEN);
         assert_eq!(send(&browser, "GET", "/", &kept).await.status(), StatusCode::OK);
+
+        // A new login in the same browser takes the place of the earlier one.
+        let (_, again) = link(&lab, &running).await;
+        let form = text(send(&browser, "GET", &again, &kept).await).await;
+        let replacement = first_cookie(&submit(&browser, &again, &form, &kept).await);
+        assert_eq!(send(&browser, "GET", "/", &kept).await.status(), StatusCode::FORBIDDEN);
+        assert_eq!(send(&browser, "GET", "/", &replacement).await.status(), StatusCode::OK);
         running.stop().await.unwrap();
     });
 }

@@ -9,7 +9,7 @@ use grayfin_types::{
 
 use crate::{
     apply::Applier,
-    state::{State, commands::Response},
+    state::{State, commands::Response, outages::NodeOutage},
     view::View,
 };
 
@@ -132,6 +132,15 @@ impl Applier<'_> {
                 run.unmeasured |= jump_ms.is_none() && is_in_progress;
                 run.started_ms.iter_mut().chain(&mut run.ended_ms).for_each(shift);
             }
+        }
+
+        // An outage may outlast its rollout.
+        let with_open_outages =
+            self.state.rollouts.values().filter(|it| it.outages.iter().any(NodeOutage::is_open));
+        for id in Vec::from_iter(with_open_outages.map(|it| it.id.clone())) {
+            let outages =
+                self.state.rollouts.get_mut(&id).into_iter().flat_map(|it| &mut it.outages);
+            outages.filter(|it| it.is_open()).for_each(|it| shift(&mut it.from_ms));
         }
 
         let active_id = self.state.fleet.active().map(|it| it.id.clone());

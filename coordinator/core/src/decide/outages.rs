@@ -9,7 +9,7 @@ use grayfin_types::{
 use crate::{
     gates::{GateInput, GatePhase},
     health::NodeState,
-    state::{Rollout, State, commands::Cmd},
+    state::{HostRun, Rollout, State, commands::Cmd},
     view::View,
 };
 
@@ -25,14 +25,15 @@ fn changes(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -> Option
     }
 
     let input = GateInput::for_rollout(state, view, rollout, GatePhase::Grant, None, now_ms);
-    let returned = open.iter().filter(|it| observe(&input, &it.host, &it.node) == NodeState::Up);
+    let returned =
+        open.iter().filter(|it| observe(&input, rollout, &it.host, &it.node) == NodeState::Up);
     let up = BTreeSet::from_iter(returned.map(|it| it.node.clone()));
 
     let mut down = BTreeSet::new();
     for host in rollout.plan.hosts.iter().filter(|_| is_watched) {
         let has_gone_down = |node: &&NodeSpec| {
             node.role != NodeRole::DdbAgent
-                && observe(&input, &host.host, &node.alias).is_down()
+                && observe(&input, rollout, &host.host, &node.alias).is_down()
                 && open.iter().all(|it| it.node != node.alias)
                 && is_unplanned(state, rollout, &host.host, &node.alias)
         };
@@ -56,13 +57,20 @@ fn is_watched(state: &State, rollout: &Rollout) -> bool {
 fn is_unplanned(state: &State, rollout: &Rollout, host: &HostId, node: &NodeAlias) -> bool {
     let is_failed = state.failed_host(&rollout.cluster, host).is_some();
     let is_accepted = rollout.plan.down.iter().flatten().any(|it| it == node);
-    rollout.host(host).is_some_and(|run| !matches!(run.phase(), HostPhase::Working { .. }))
+    let is_stopping =
+        |run: &HostRun| matches!(run.phase(), HostPhase::Working { .. }) && run.may_be_down();
+    rollout.host(host).is_some_and(|run| !is_stopping(run))
         && (is_failed || !(is_accepted || rollout.state.is_final()))
 }
 
-/// A node is down if its process is gone: an election silences nodes too. If its machine is lost,
-/// only the other hosts can tell.
-fn observe(input: &GateInput<'_>, host: &HostId, alias: &NodeAlias) -> NodeState {
+/// A node is down if its process is gone, or is not ready yet after a start that has failed. Silence
+/// alone may be an election. If its machine is lost, only the other hosts can tell.
+fn observe(
+    input: &GateInput<'_>,
+    rollout: &Rollout,
+    host: &HostId,
+    alias: &NodeAlias,
+) -> NodeState {
     let Ok(facts) = input.host_facts(host) else {
         let node = input.nodes().unwrap_or_default().iter().find(|it| it.spec.alias == *alias);
         return match node.map(|it| (it.up, it.answers == Observed::Known(true))) {
@@ -75,10 +83,13 @@ fn observe(input: &GateInput<'_>, host: &HostId, alias: &NodeAlias) -> NodeState
     // Facts from before the host's last report may still show Grayfin's own stop.
     let committed = input.state.hosts.get(host).map_or(0, |it| it.committed_position);
     let is_current = facts.agent_status.ledger_position >= committed;
+    let has_failed_start =
+        rollout.host(host).is_some_and(|run| run.phase() == HostPhase::Failed && run.may_be_down());
     let node = facts.nodes.iter().find(|it| it.spec.alias == *alias);
     match node.map(|it| NodeState::on_host(it, facts)) {
         Some(NodeState::Up) => NodeState::Up,
         Some(NodeState::Exited) if is_current => NodeState::Exited,
+        Some(NodeState::Unresponsive) if is_current && has_failed_start => NodeState::Unresponsive,
         Some(_) | None => NodeState::Unseen,
     }
 }

@@ -62,17 +62,29 @@ pub(crate) struct Health<'a> {
 const CANARY: &str = "canary";
 
 impl<'a> Health<'a> {
-    /// The host whose restart makes writes pause, until that has lasted long enough for an alarm.
-    pub(crate) fn planned_write_pause(&self) -> Option<&'a HostId> {
+    /// Whether writes pause during Grayfin's restart of a host, and not yet long enough for an alarm.
+    fn is_pause_in_restart(&self) -> bool {
         let is_pause = self.symptom.as_ref().is_some_and(|it| it.is_write_pause);
-        self.facts.restarting_host.filter(|_| is_pause && !self.facts.has_alarm)
+        is_pause && self.facts.restarting_host.is_some() && !self.facts.has_alarm
+    }
+
+    /// The host whose restart makes writes pause, unless another loss may be the cause.
+    pub(crate) fn planned_write_pause(&self) -> Option<&'a HostId> {
+        let is_only_loss = !self.facts.nodes.values().any(|node| self.is_unplanned_down(node));
+        let is_reporting =
+            |host: &&HostId| self.facts.hosts.get(*host).is_some_and(Option::is_some);
+        self.facts
+            .restarting_host
+            .filter(|_| self.is_pause_in_restart() && is_only_loss)
+            .filter(is_reporting)
     }
 
     /// Whether a node is down, and neither Grayfin's restart nor its election explains that.
     pub(crate) fn is_unplanned_down(&self, node: &ObservedNode<'_>) -> bool {
         let is_restarting = node.host.is_some() && node.host == self.facts.restarting_host;
-        let may_await_leader =
-            node.state == NodeState::Unresponsive && self.planned_write_pause().is_some();
+        let may_await_leader = node.state == NodeState::Unresponsive
+            && self.is_pause_in_restart()
+            && leadership(&self.facts) == Leadership::Missing;
         node.state.is_down() && !is_restarting && !may_await_leader
     }
 

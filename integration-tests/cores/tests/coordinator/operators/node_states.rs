@@ -7,13 +7,14 @@ use grayfin_coordinator_core::{
 use grayfin_types::{
     Code,
     plan::{CanarySpec, PauseAfter, PlanRequest},
-    reason::Responsible,
+    reason::{Observed, Responsible},
     rollout::{HostPhase, RolloutState},
     status_view::{CheckResult, RolloutHealth},
     step::Step,
 };
 
 use crate::support::{
+    agent::Fault,
     model::{NEW, alias, cluster, host},
     world::{World, request},
 };
@@ -123,4 +124,37 @@ fn mixed_versions_leave_the_advice_on_a_failed_version_to_the_ways_out() {
     let lines = lists::hosts(&world.state, &world.view, world.now_ms);
     let mixed = lines[0].problems.iter().find(|it| it.code == Code::UpgradeUnfinished).unwrap();
     assert!(mixed.detail.ends_with(crate::support::world::REPAIR), "{mixed:?}");
+}
+
+fn open_outages(world: &World) -> Vec<&str> {
+    let outages = &world.state.rollouts[&world.id].outages;
+    outages.iter().filter(|it| it.is_open()).map(|it| it.node.as_str()).collect()
+}
+
+#[test]
+fn a_node_that_is_still_starting_after_a_failed_start_is_down_until_it_is_ready() {
+    let mut world = World::started(3, CanarySpec::Off);
+    world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Fail(Step::Join));
+    world.until_halted();
+    let healthy = std::mem::replace(&mut world.tamper, |facts| {
+        for node in facts.nodes.iter_mut().filter(|it| it.spec.alias == alias("node2")) {
+            node.ready = Observed::Known(false);
+        }
+    });
+    world.steps(20);
+    assert_eq!(open_outages(&world), ["node2"]);
+
+    world.tamper = healthy;
+    world.steps(20);
+    assert!(open_outages(&world).is_empty());
+}
+
+#[test]
+fn a_node_that_dies_before_the_first_stop_of_its_host_is_an_outage() {
+    let mut world = World::started(3, CanarySpec::Off);
+    world.until_phase(3, HostPhase::Working { step: Step::Guard });
+    world.agents.get_mut(&host(3)).unwrap().stalls = true;
+    set_up(&mut world, "node3", false);
+    world.steps(10);
+    assert_eq!(open_outages(&world), ["node3"]);
 }
