@@ -252,7 +252,7 @@ fn lost_chunk(facts: &HealthFacts<'_>) -> Option<Symptom> {
 /// The canary tries every data node in turn.
 fn failing_everywhere(facts: &HealthFacts<'_>, clients: &ClientTable<'_>) -> Option<Symptom> {
     if let Some(why) = facts.writes.as_ref().and_then(EvidenceState::failure) {
-        let is_write_pause = why.code == Code::CanaryDown;
+        let is_write_pause = why.code == Code::CanaryDown && !facts.have_writes_timed_out;
         return Some(Symptom { is_write_pause, ..Symptom::maybe_transient(CANARY, &why.evidence) });
     }
     if do_all_fail(clients.up_nodes().map(|row| row.queries)) {

@@ -16,6 +16,7 @@ use crate::{
         evidence::{
             self, Aspect, EvidenceState,
             standing::{StandingFailure, urgent_failures},
+            writes::have_writes_timed_out,
         },
     },
     state::{Rollout, State},
@@ -90,6 +91,7 @@ pub(crate) struct HealthFacts<'a> {
     pub(super) baseline_chunks: Option<u64>,
     /// What the canary shows. `None` if the cluster has had no rollout.
     pub(super) writes: Option<EvidenceState>,
+    pub(super) have_writes_timed_out: bool,
     pub(super) failures: Vec<StandingFailure>,
     /// Grayfin is on duty, so people may believe that it probes the nodes.
     pub(super) is_probed: bool,
@@ -147,6 +149,7 @@ impl<'a> HealthFacts<'a> {
             chunks: scan.map(|it| &*it.facts),
             baseline_chunks: latest.and_then(count_baseline),
             writes: writes.map(|it| it.evidence),
+            have_writes_timed_out: input.as_ref().is_some_and(have_writes_timed_out),
             failures: input.as_ref().map(urgent_failures).unwrap_or_default(),
             is_probed: view.duties.contains_key(cluster),
             restarting_host: active.and_then(|it| view.restarting_host(it, now_ms)),

@@ -92,6 +92,11 @@ pub(super) fn assess_cluster(input: &GateInput<'_>) -> EvidenceState {
     }
 }
 
+/// Whether no row has been acknowledged for [`ACK_TIMEOUT_MS`].
+pub(crate) fn have_writes_timed_out(input: &GateInput<'_>) -> bool {
+    fresh_report(input).is_some_and(|it| it.status.state == CanaryState::Failed)
+}
+
 /// Whether a writer's problem is that of the database.
 fn shows_failure(input: &GateInput<'_>, writer: &LiveCanary) -> bool {
     // At its first error, the writer has not tried the other nodes yet.

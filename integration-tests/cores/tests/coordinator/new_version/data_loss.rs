@@ -51,7 +51,7 @@ fn is_blocked(world: &mut World) -> bool {
 fn assert_stands_first(world: &World) {
     let status = status(world);
     let now = status.situation.unwrap();
-    assert_eq!(now.now, "ROWS LOST: 3; aborted, 0 of 3 hosts done");
+    assert_eq!(now.now, "ROWS LOST: 3; aborted, 0 of 3 hosts done; failed: `db2`");
     assert_eq!(now.waits[0].code, Code::LossUnacknowledged);
     let commands: Vec<&str> = now.actions.iter().map(|it| it.command.as_str()).collect();
     assert_eq!(commands, ["grayfin rollout acknowledge-loss r1 --reason REASON"]);
@@ -146,7 +146,7 @@ fn a_host_that_never_became_healthy_is_not_done_after_an_abort() {
     world.until_state(RolloutState::Halted);
     abort(&mut world);
     let status = status(&world);
-    assert_eq!(status.situation.unwrap().now, "aborted, 0 of 3 hosts done");
+    assert_eq!(status.situation.unwrap().now, "aborted, 0 of 3 hosts done; failed: `db2`");
     assert_eq!(status.hosts.iter().find(|it| it.host == host(2)).unwrap().phase, HostPhase::Failed);
 }
 

@@ -46,8 +46,9 @@ fn assert_needs_nobody(world: &World) {
 #[test]
 fn a_healthy_upgrade_never_asks_for_a_person() {
     for look_ms in [300, 700, 1_100, 1_500] {
-        let mut world = World::started(3, CANARY);
+        let mut world = World::new(3);
         world.look_ms = look_ms;
+        assert!(world.start(&request(CANARY)).ready);
         world.until("the end", |world| {
             assert_needs_nobody(world);
             world.rollout_state() == Some(RolloutState::Succeeded)
@@ -56,7 +57,7 @@ fn a_healthy_upgrade_never_asks_for_a_person() {
 }
 
 #[test]
-fn writes_that_fail_during_a_stop_need_a_person_once_they_raise_the_alarm() {
+fn writes_that_fail_during_a_stop_need_a_person_once_they_time_out() {
     let mut world = World::started(3, CANARY);
     world.until_phase(2, HostPhase::Working { step: Step::Backup });
     world.agents.get_mut(&host(2)).unwrap().stalls = true;
@@ -64,8 +65,9 @@ fn writes_that_fail_during_a_stop_need_a_person_once_they_raise_the_alarm() {
     world.steps(20);
     assert_needs_nobody(&world);
 
-    world.until("the alarm", |world| !world.state.alarm_reasons(&cluster()).is_empty());
-    assert!(world.screen().health.unwrap().text.contains("may not serve") && world.impact().urgent);
+    world.until("it is urgent", |world| world.impact().urgent);
+    assert!(world.screen().health.unwrap().text.contains("may not serve"));
+    assert!(world.state.alarm_reasons(&cluster()).is_empty(), "the screen is ahead of the alarm");
 }
 
 #[test]

@@ -477,7 +477,7 @@ fn explain_names_what_a_host_agent_at_work_cannot_do_without() {
     let data = nodes.iter_mut().find(|node| node.spec.alias.as_str() == "node2").unwrap();
     data.answers = Observed::Known(false);
     let explained = explain(&world.state, &view, &world.id, world.now_ms).unwrap();
-    let down = explained.waiting.iter().any(|r| r.code == Code::NodeDown && r.subject == "node2");
+    let down = explained.waiting.iter().any(|r| r.code == Code::NodeProbed && r.subject == "node2");
     assert!(down, "{:?}", explained.waiting);
     world.finish(RolloutState::Succeeded);
 }
