@@ -280,7 +280,7 @@ pub(crate) fn draw_list(
         for host in &status.failed_hosts {
             rows.push(TableRow::new(
                 Tone::Bad,
-                ["", "", "", &format!("{host} failed"), "", "", ""],
+                ["", "", "", &format!("failed: `{host}`"), "", "", ""],
             ));
         }
     }

@@ -266,10 +266,6 @@ impl TurnContext<'_> {
     ) -> Result<Error, Error> {
         let failures = gates::failures(&response.findings);
         let error = plan::not_started_error(request, &response.findings);
-        if failures.iter().any(|why| why.code == Code::UnknownVersion) {
-            return Err(Error::refused(Code::BadRequest, "the coordinators know no turns")
-                .hint("upgrade them"));
-        }
         if failures.iter().any(|why| why.code == Code::BadRequest) {
             return Err(error);
         }

@@ -173,9 +173,13 @@ fn an_upgrade_is_planned_started_steered_and_watched() {
         assert_eq!(ended.remaining_hosts.len(), 1);
         assert!(ended.unavailable["stop"].contains("no rollout runs"));
         assert_eq!(ended.health.as_ref().unwrap().level(), v1::HealthLevel::Serves);
+        let without_downtime =
+            |host: &v1::RolloutHost| v1::RolloutHost { downtime: None, ..host.clone() };
+        assert!(ended.hosts[0].downtime.is_some());
         assert_eq!(
             listed,
             [v1::Rollout {
+                hosts: ended.hosts.iter().map(without_downtime).collect(),
                 ways_out: Vec::new(),
                 unavailable: [].into(),
                 remaining_hosts: Vec::new(),

@@ -24,7 +24,8 @@ use crate::{
 };
 
 /// Kinds that nothing here commits, each with the reason.
-const ELSEWHERE: [(&str, &str); 18] = [
+const ELSEWHERE: [(&str, &str); 19] = [
+    ("record_outages", "a node goes down or comes back by itself; the next leader sees that again"),
     (
         "record_losses",
         "a feed has stopped; this comes before the lock closes, so the next leader judges it again",

@@ -184,7 +184,9 @@ fn what_people_typed_is_in_the_report_as_typed_but_for_control_characters() {
             report(&lab, &id, language).await;
             let html = fs::read_to_string(lab.pki.dir().join("report.html")).unwrap();
             assert!(html.contains(query) && !html.contains(['\u{1b}', '\u{202e}']), "{html}");
-            assert_eq!(html.matches("CHG").count(), html.matches("CHG`7").count(), "{html}");
+            // A printed command has it quoted for the shell.
+            let intact = html.matches("CHG`7").count() + html.matches(r"$'CHG\x607'").count();
+            assert_eq!(html.matches("CHG").count(), intact, "{html}");
         }
         running.stop().await.unwrap();
     });

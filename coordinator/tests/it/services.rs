@@ -17,8 +17,7 @@ use grayfin_proto::{
     facts_delta::SentFacts,
     v1::{
         self, ControlRequest, Empty, HostName, RolloutName, WatchRequest,
-        admission_client::AdmissionClient, from_host::Message,
-        host_agent_link_client::HostAgentLinkClient, operator_client::OperatorClient,
+        admission_client::AdmissionClient, from_host::Message, operator_client::OperatorClient,
     },
 };
 use grayfin_types::{

@@ -209,9 +209,12 @@ fn a_chinese_browser_logs_in_and_searches_in_chinese() {
         }
 
         let cookie = cookie(&browser, &link).await;
-        let id = lab.begin("wish").await;
+        let start = ["rollout", "start", "--to", NEW, "--yes", "--canary", "off", "--change", "7"];
+        grayfin(&lab, &start).await.expect(0);
+        let id = running.context().store.state().newest_rollout(None).unwrap().id.to_string();
         follow(&lab, &id, |_| false).await;
-        let search = "find=%E5%8D%87%E7%BA%A7";
+        // 变更单, which only the Chinese title has.
+        let search = "find=%E5%8F%98%E6%9B%B4%E5%8D%95";
         let path = format!("/rollouts?{search}&lang=zh");
         let page = text(send(&browser, "GET", &path, &cookie).await).await;
         assert!(page.contains(&id) && page.contains(&format!("?lang=en&amp;{search}")), "{page}");
@@ -528,7 +531,7 @@ fn a_failed_host_shows_everywhere_until_it_is_acknowledged_and_mixed_versions_st
         assert!(text.contains(&format!("{NEW} {failed}")) && text.contains("checked"), "{text}");
         assert!(text.contains("Result aborted, 0 of 3"), "{text}");
         let list = grayfin(&lab, &["rollout", "list"]).await.expect(0).out;
-        assert!(list.contains(&format!("{failed} failed")), "{list}");
+        assert!(list.contains(&format!("failed: `{failed}`")), "{list}");
         running.stop().await.unwrap();
     });
 }

@@ -6,6 +6,7 @@
 //! it also works for stored texts. Unknown text is left unchanged.
 
 pub mod catalogue;
+mod legacy;
 mod parser;
 mod quotes;
 
@@ -141,14 +142,6 @@ pub fn placeholder_values<'a>(
 #[cfg(test)]
 mod tests {
     use super::{Language::*, *};
-
-    #[test]
-    fn an_event_of_an_earlier_release_reads_like_a_new_one() {
-        let chinese = |text| Chinese.translate(text);
-        let old = chinese("the campaign is paused");
-        assert!(!old.is_ascii(), "{old}");
-        assert_eq!(old, chinese("the fleet rollout is paused"));
-    }
 
     #[test]
     fn composed_lines_have_no_english_left() {

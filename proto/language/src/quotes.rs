@@ -5,6 +5,8 @@
 
 use std::ops::Range;
 
+use crate::legacy::find_unmarked;
+
 /// The mask characters, one per quote of a line: control characters that no text contains.
 const COVERS: Range<char> = '\u{e}'..'\u{18}';
 
@@ -36,10 +38,12 @@ impl MaskedLine {
     pub(crate) fn from_line(line: &str) -> Option<Self> {
         let mut masked = Self { line: line.to_owned(), quotes: Vec::new() };
         let mut masks = COVERS;
-        while let Some(range) = find_quote(&masked.line) {
-            let mask = masks.next()?.to_string().repeat(range.len());
-            masked.quotes.push((mask.clone(), masked.line.get(range.clone())?.to_owned()));
-            masked.line.replace_range(range, &mask);
+        for find in [find_quote, |line: &str| find_unmarked(line, &COVERS)] {
+            while let Some(range) = find(&masked.line) {
+                let mask = masks.next()?.to_string().repeat(range.len());
+                masked.quotes.push((mask.clone(), masked.line.get(range.clone())?.to_owned()));
+                masked.line.replace_range(range, &mask);
+            }
         }
         Some(masked)
     }

@@ -104,6 +104,9 @@ fn headline(status: &RolloutStatus) -> String {
             format!("done, every node runs {target} except on hosts that were left out")
         }
         RolloutState::Aborted => {
+            // A host may fail after it was done.
+            let has_not_failed = |run: &&HostStatus| !status.failed_hosts.contains(&run.host);
+            let finished = status.touched_hosts().filter(is_done).filter(has_not_failed).count();
             format!("aborted, {finished} of {} done", pluralize(total, "host"))
         }
         RolloutState::Failed => "failed".to_owned(),

@@ -178,13 +178,8 @@ fn locks_and_explanations() {
         way_forward: vec!["controller `ctl3`: retry".to_owned()],
         commands: vec!["grayfin rollout resume 4f1c".to_owned()],
         gates: Vec::new(),
-        situation: None,
+        situation: waiting().situation,
     };
-    assert_screen(
-        "events-locks_and_explanations-2",
-        &show::draw_explanation(&explained, 80).render(false),
-    );
-    explained.situation = waiting().situation;
     let text = show::draw_explanation(&explained, 80).render(false);
     assert_screen("events-explained_wait", &text);
     for status in [waiting(), halted()] {

@@ -9,7 +9,7 @@ use unicode_width::UnicodeWidthStr;
 
 use super::{
     START_MS, assert_screen, ensure_colours_say_nothing, ensure_fits, halted, hundred, running,
-    status, waiting,
+    waiting,
 };
 use crate::cli::status_view::{StatusLayout, draw_rollout};
 

@@ -2,7 +2,7 @@
 
 use crate::common::{Driver, kind, refuses};
 use grayfin_agent_core::{EntryBody, entries::Event};
-use grayfin_types::{Token, host_sequence::SequenceState, step::Step};
+use grayfin_types::{host_sequence::SequenceState, step::Step};
 
 /// Reads a ledger as if the build that wrote it had not known a step.
 fn read_without(driver: &mut Driver, step: Step) {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_types::{
     Code, HostId, VolumePurpose,
     caveats::ReplacedEdits,
-    edited_files::{CPP_RUNTIME, EditChoice, EditKind, EditPlan, EditedFiles},
+    edited_files::{CPP_RUNTIME, EditKind, EditPlan, EditedFiles},
     host::HostFacts,
     packages::TransferState,
     reason::{Observed, Reason},

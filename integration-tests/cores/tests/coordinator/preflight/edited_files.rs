@@ -8,7 +8,7 @@ use grayfin_types::{
     plan::PlanRequest,
     reason::Observed,
     rollout::RolloutState,
-    status_view::{Check, CheckResult},
+    status_view::Check,
 };
 
 use crate::{
