@@ -250,7 +250,10 @@ pub(super) fn annotate_down_hosts(
         } else if down_hosts.contains(&line.host) {
             line.step = match line.group {
                 HostGroup::Pending => "a node is down; waits for its turn".to_owned(),
-                HostGroup::Done | HostGroup::Skipped => format!("{step}, but a node is down"),
+                HostGroup::Done | HostGroup::Skipped => {
+                    line.group = HostGroup::Failed;
+                    format!("{step}, but a node is down")
+                }
                 _ if rollout.host(&line.host).is_some_and(is_called_up) => {
                     line.progress = None;
                     "started, but a node is down".to_owned()

@@ -9,7 +9,7 @@ use grayfin_types::{
     plan::{CanarySpec, PauseAfter, PlanRequest},
     reason::{Observed, Responsible},
     rollout::{HostPhase, RolloutState},
-    status_view::{CheckResult, RolloutHealth},
+    status_view::{CheckResult, HostGroup, RolloutHealth},
     step::Step,
 };
 
@@ -118,6 +118,7 @@ fn mixed_versions_leave_the_advice_on_a_failed_version_to_the_ways_out() {
     world.until_state(RolloutState::Paused);
     set_up(&mut world, "node2", false);
     world.until_halted();
+    assert_eq!(world.screen().hosts[0].group, HostGroup::Failed, "its row is not green");
     set_up(&mut world, "node2", true);
     world.abort();
     world.control(ControlAction::acknowledge(host(2)));

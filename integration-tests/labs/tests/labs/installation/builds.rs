@@ -13,7 +13,7 @@
 //!
 //! By hand: `cargo lab up --dir /tmp/lab --other-build DIR --other agent:2,coordinator:1`, and
 //! `cargo lab restart --dir /tmp/lab --build DIR agent:2` to replace a part. Without a lab, the tests `versions` of both
-//! programs play an older and a newer other side.
+//! programs play a newer other side.
 
 use std::fs;
 use std::path::{Path, PathBuf};
