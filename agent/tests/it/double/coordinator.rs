@@ -11,7 +11,9 @@ use std::{
 use grayfin_proto::{
     documents,
     v1::{
-        self, from_host,
+        self,
+        admission_server::{Admission, AdmissionServer},
+        from_host,
         host_agent_link_server::{HostAgentLink, HostAgentLinkServer},
         packages_server::PackagesServer,
         to_host,
@@ -161,10 +163,12 @@ impl Coordinator {
         let service = HostAgentLinkServer::new(Service(Arc::clone(&self.shared)))
             .max_decoding_message_size(grayfin_proto::MESSAGE_MAX);
         let packages = PackagesServer::new(package_store::Service(Arc::clone(&self.shared)));
+        let admission = AdmissionServer::new(Service(Arc::clone(&self.shared)));
         self.server = Some(tokio::spawn(async move {
             tonic::transport::Server::builder()
                 .add_service(service)
                 .add_service(packages)
+                .add_service(admission)
                 .serve_with_incoming(incoming)
                 .await
                 .unwrap();
@@ -571,5 +575,43 @@ impl HostAgentLink for Service {
             }
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(outgoing))))
+    }
+}
+
+/// It only greets.
+#[tonic::async_trait]
+impl Admission for Service {
+    async fn greet(&self, _: Request<v1::Empty>) -> Result<Response<v1::Greeting>, Status> {
+        let version = grayfin_proto::wire::VERSION.to_owned();
+        Ok(Response::new(v1::Greeting { version, ..v1::Greeting::default() }))
+    }
+
+    async fn create_token(
+        &self,
+        _: Request<v1::TokenRequest>,
+    ) -> Result<Response<v1::TokenAnswer>, Status> {
+        Err(Status::unimplemented("create_token"))
+    }
+
+    async fn list_tokens(&self, _: Request<v1::Empty>) -> Result<Response<v1::Document>, Status> {
+        Err(Status::unimplemented("list_tokens"))
+    }
+
+    async fn revoke_token(
+        &self,
+        _: Request<v1::TokenName>,
+    ) -> Result<Response<v1::ControlAnswer>, Status> {
+        Err(Status::unimplemented("revoke_token"))
+    }
+
+    async fn remove_host(
+        &self,
+        _: Request<v1::HostName>,
+    ) -> Result<Response<v1::ControlAnswer>, Status> {
+        Err(Status::unimplemented("remove_host"))
+    }
+
+    async fn leave(&self, _: Request<v1::Empty>) -> Result<Response<v1::ControlAnswer>, Status> {
+        Err(Status::unimplemented("leave"))
     }
 }
