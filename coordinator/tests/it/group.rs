@@ -32,6 +32,10 @@ use crate::{
     coordinator::free_port,
 };
 
+/// No election and no end of a leader's lease comes by itself, however busy the machine is.
+const NO_TIMEOUTS: config::RaftConfig =
+    config::RaftConfig { heartbeat_ms: 100, election_min_ms: 600_000, election_max_ms: 700_000 };
+
 struct Member {
     store: ReplicatedStore,
     address: String,
@@ -104,6 +108,19 @@ async fn fill(store: &dyn Store) -> usize {
     let started = store.propose(common::start("wish")).await.unwrap();
     assert!(matches!(started, Response::Started { .. }), "{started:?}");
     store.events_from(&common::rollout_id("wish"), Seq(1), usize::MAX).unwrap().len()
+}
+
+/// Opens three voters, of which the first one leads.
+async fn group_of_three(pki: &Pki, dir: &Path) -> [Member; 3] {
+    let one = Member::open_with(pki, dir, 1, true, NO_TIMEOUTS).await;
+    fill(&one.store).await;
+    let two = Member::open_with(pki, dir, 2, false, NO_TIMEOUTS).await;
+    let three = Member::open_with(pki, dir, 3, false, NO_TIMEOUTS).await;
+    for member in [&two, &three] {
+        one.store.change_membership(member.as_learner(&member.address)).await.unwrap();
+        one.store.change_membership(MembershipChange::Vote(member.store.id())).await.unwrap();
+    }
+    [one, two, three]
 }
 
 #[test]
@@ -266,8 +283,7 @@ fn a_newcomer_on_a_slow_link_catches_up_and_votes_only_then() {
 /// The snapshot replaces the entry of a write that is still waiting.
 #[test]
 fn a_leader_that_returns_through_a_snapshot_records_commands_again() {
-    let (pki, dir, timing) =
-        (Pki::new(), tempfile::tempdir().unwrap(), config::RaftConfig::default());
+    let (pki, dir, timing) = (Pki::new(), tempfile::tempdir().unwrap(), NO_TIMEOUTS);
     common::process(async {
         let one = Member::open_with(&pki, dir.path(), 1, true, timing).await;
         fill(&one.store).await;
@@ -294,6 +310,7 @@ fn a_leader_that_returns_through_a_snapshot_records_commands_again() {
         };
         let (lost, ()) = tokio::join!(one.store.propose(common::register("db4")), replace_log);
         lost.unwrap_err();
+        raft.trigger().elect(false).await.unwrap();
         surely(&[&one], common::register("db5")).await;
     });
 }
@@ -302,20 +319,8 @@ fn a_leader_that_returns_through_a_snapshot_records_commands_again() {
 #[test]
 fn a_leader_whose_writes_are_never_answered_gives_up_the_lead() {
     let (pki, dir) = (Pki::new(), tempfile::tempdir().unwrap());
-    let timing = config::RaftConfig {
-        heartbeat_ms: 100,
-        election_min_ms: 600_000,
-        election_max_ms: 700_000,
-    };
     common::process(async {
-        let one = Member::open_with(&pki, dir.path(), 1, true, timing).await;
-        fill(&one.store).await;
-        let two = Member::open_with(&pki, dir.path(), 2, false, timing).await;
-        let three = Member::open_with(&pki, dir.path(), 3, false, timing).await;
-        for member in [&two, &three] {
-            one.store.change_membership(member.as_learner(&member.address)).await.unwrap();
-            one.store.change_membership(MembershipChange::Vote(member.store.id())).await.unwrap();
-        }
+        let [one, two, three] = group_of_three(&pki, dir.path()).await;
 
         let (release, released) = tokio::sync::oneshot::channel::<()>();
         let stall = one.store.raft().external_state_machine_request(|_| {
@@ -439,20 +444,8 @@ fn an_idle_group_of_one_lets_its_engine_sleep() {
 #[test]
 fn a_transfer_needs_no_election_timeout_and_passes_over_a_dead_voter() {
     let (pki, dir) = (Pki::new(), tempfile::tempdir().unwrap());
-    let timing = config::RaftConfig {
-        heartbeat_ms: 100,
-        election_min_ms: 600_000,
-        election_max_ms: 700_000,
-    };
     common::process(async {
-        let one = Member::open_with(&pki, dir.path(), 1, true, timing).await;
-        fill(&one.store).await;
-        let two = Member::open_with(&pki, dir.path(), 2, false, timing).await;
-        let three = Member::open_with(&pki, dir.path(), 3, false, timing).await;
-        for member in [&two, &three] {
-            one.store.change_membership(member.as_learner(&member.address)).await.unwrap();
-            one.store.change_membership(MembershipChange::Vote(member.store.id())).await.unwrap();
-        }
+        let [one, two, three] = group_of_three(&pki, dir.path()).await;
         three.store.close().await.unwrap();
         one.store.propose(common::register("db4")).await.unwrap();
         common::until("the entry", || (two.store.state().hosts.len() == 4).then_some(())).await;
