@@ -35,7 +35,7 @@ impl Workshop {
         fs::read(self.0.path().join(name)).unwrap()
     }
 
-    fn library(&self, name: &str, source: &str, options: &str) -> Vec<u8> {
+    fn shared_object(&self, name: &str, source: &str, options: &str) -> Vec<u8> {
         self.build(name, source, &format!("-shared -Wl,-soname,{name} {options}"))
     }
 
@@ -43,7 +43,7 @@ impl Workshop {
     fn engine(&self, version: &str) -> Vec<u8> {
         fs::write(self.0.path().join("map"), format!("{version} {{ global: *; }};")).unwrap();
         let source = "int engine = 1; char table[100000] = {1};";
-        self.library("libEngine.so", source, "-Wl,--version-script=map")
+        self.shared_object("libEngine.so", source, "-Wl,--version-script=map")
     }
 
     /// It needs `libEngine.so`, and leaves a file if any of its code runs.
@@ -92,7 +92,7 @@ async fn an_executable_that_would_not_load_is_refused_and_never_run() {
     let engine = shop.engine("ENGINE_1.10");
     let server = shop.server("");
     let other_loader = shop.server("-Wl,--dynamic-linker=/lib/ld-absent.so.2");
-    let emptied = shop.library("libEngine.so", "int other;", "-Wl,--version-script=map");
+    let emptied = shop.shared_object("libEngine.so", "int other;", "-Wl,--version-script=map");
 
     for (executable, library, code, words) in [
         (&server, None, Code::MayNotRestart, "`dolphindb` needs `libEngine.so`"),
@@ -157,10 +157,11 @@ async fn a_run_path_finds_the_new_libraries_without_a_library_path() {
 async fn a_plugin_in_use_may_need_the_server_and_its_neighbours_but_nothing_absent() {
     let (mut host, shop) = (host().await, Workshop::new());
     let (engine, server) = (shop.engine("ENGINE_1"), shop.server(""));
-    let neighbour = shop.library("libNeighbour.so", "int neighbour;", "");
+    let neighbour = shop.shared_object("libNeighbour.so", "int neighbour;", "");
     let source = "extern int server, engine, neighbour; void never_called(void);
         int version(void) { return server + engine + neighbour; } void f(void) { never_called(); }";
-    let plugin = shop.library("libPluginZip.so", source, "-lNeighbour -Wl,-z,lazy,-rpath,$ORIGIN");
+    let plugin =
+        shop.shared_object("libPluginZip.so", source, "-lNeighbour -Wl,-z,lazy,-rpath,$ORIGIN");
     let mut files = vec![("dolphindb", &server[..]), ("libEngine.so", &engine), (PLUGIN, &plugin)];
     stage(&mut host, &files).await.expect("nobody uses it");
 
@@ -180,9 +181,9 @@ async fn a_plugin_in_use_may_need_the_server_and_its_neighbours_but_nothing_abse
 async fn a_plugin_may_need_what_another_one_in_use_brings() {
     let (mut host, shop) = (host().await, Workshop::new());
     let (engine, server) = (shop.engine("ENGINE_1"), shop.server(""));
-    let shared = shop.library("libShared.so", "int shared;", "");
-    let other = shop.library("libOther.so", "int other;", "-lShared -Wl,-rpath,$ORIGIN");
-    let plugin = shop.library("libPluginZip.so", "int plugin;", "-lShared");
+    let shared = shop.shared_object("libShared.so", "int shared;", "");
+    let other = shop.shared_object("libOther.so", "int other;", "-lShared -Wl,-rpath,$ORIGIN");
+    let plugin = shop.shared_object("libPluginZip.so", "int plugin;", "-lShared");
     let files = [
         ("dolphindb", &server[..]),
         ("libEngine.so", &engine),

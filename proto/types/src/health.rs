@@ -45,8 +45,10 @@ pub struct ClusterHealth {
     /// Advice, and the hosts that are muted.
     pub notes: Vec<String>,
     /// The configured nodes, also those of silent hosts.
+    #[serde(default)]
     pub nodes: usize,
     /// Those of them that are seen up.
+    #[serde(default)]
     pub nodes_up: usize,
     /// Set if Grayfin's restart of this host explains all that is missing, so nobody is needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
