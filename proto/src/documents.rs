@@ -3,7 +3,7 @@
 mod encoding;
 mod file;
 
-use grayfin_types::reason::HasReasons;
+use grayfin_types::reason::{HasReasons, Reason};
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::{
@@ -59,14 +59,28 @@ pub fn to_document<T: Serialize>(value: &T) -> Document {
 /// Serializes a value, and adds to each of its reasons the placeholder values of the reason's
 /// texts.
 pub fn to_document_with_facts<T: Serialize + HasReasons>(mut value: T) -> Document {
-    for reason in value.reasons_mut() {
-        let facts =
-            grayfin_language::placeholder_values([reason.evidence.as_str(), &reason.remedy])
-                .into_iter();
-        reason.facts =
-            Some(facts.map(|(name, value)| (name.to_owned(), value.to_owned())).collect());
-    }
+    value.reasons_mut().into_iter().for_each(add_facts);
     to_document(&value)
+}
+
+/// The same for a value that was read from `json`. All but the facts stays as it is there.
+pub fn stored_document_with_facts<T: HasReasons>(mut value: T, json: &str) -> Document {
+    let encode =
+        |reason: &Reason| serde_json::to_string(reason).expect("plain data types always serialise");
+    let (mut head, mut tail) = (String::new(), json);
+    for reason in value.reasons_mut() {
+        let Some((before, after)) = tail.split_once(&encode(reason)) else { continue };
+        add_facts(reason);
+        head.extend([before, &encode(reason)]);
+        tail = after;
+    }
+    Document { schema: grayfin_types::SCHEMA, json: (head + tail).into_bytes() }
+}
+
+fn add_facts(reason: &mut Reason) {
+    let facts = grayfin_language::placeholder_values([reason.evidence.as_str(), &reason.remedy]);
+    let facts = facts.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
+    reason.facts = Some(facts.collect());
 }
 
 /// Deserializes a required document.

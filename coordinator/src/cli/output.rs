@@ -72,7 +72,12 @@ impl Output {
     pub(crate) fn print_json<T: Serialize>(self, document: &T) -> Result<(), Error> {
         let line =
             serde_json::to_string(document).map_err(|e| Error::from_chain(Exit::Internal, &e))?;
-        self.print_raw(&format!("{}\n", command_line::sanitize_json(&line)))
+        self.print_json_line(&line)
+    }
+
+    /// Prints a document that is encoded already.
+    pub(crate) fn print_json_line(self, line: &str) -> Result<(), Error> {
+        self.print_raw(&format!("{}\n", command_line::sanitize_json(line)))
     }
 
     /// Prints a result, as JSON or as text.

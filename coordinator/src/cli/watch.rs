@@ -270,7 +270,7 @@ impl EventReader<'_> {
             }
 
             self.next_seq = event.seq.next().0;
-            self.format.print_event(&event)?;
+            self.format.print_event(&event, &document)?;
             if let EventBody::State { state } = &event.body {
                 self.state = Some(*state);
                 if state.is_final() {
@@ -371,7 +371,8 @@ impl EventFormat {
         self.print_lines(&lines)
     }
 
-    fn print_event(&mut self, event: &Event) -> Result<(), Error> {
+    /// `--json` prints the `document` as it came, so that its hash can be checked.
+    fn print_event(&mut self, event: &Event, document: &Document) -> Result<(), Error> {
         if let Some(log) = &mut self.short_log {
             self.newest = (event.at_ms, Instant::now());
             let lines = log.push(event);
@@ -382,7 +383,7 @@ impl EventFormat {
             self.reminder_at = Instant::now() + LINE_AGE;
         }
         if self.output.json {
-            return self.output.print_json(event);
+            return self.output.print_json_line(&String::from_utf8_lossy(&document.json));
         }
         if self.output.quiet && !is_major(&event.body) {
             return Ok(());
@@ -674,7 +675,7 @@ mod tests {
                 previous: String::new(),
                 hash: String::new(),
             };
-            shown.print_event(&event).unwrap();
+            shown.print_event(&event, &grayfin_proto::documents::to_document(&event)).unwrap();
             Instant::now() >= shown.reminder_at
         };
         assert!(

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use crate::{
     context::CoordinatorContext,
-    raft::{Error, Store},
+    raft::{Error, Store, StoredEvent},
 };
 
 /// The number of events buffered for late or slow subscribers; older ones are read from the store.
@@ -141,7 +141,7 @@ impl Feed {
         }
 
         loop {
-            let events = match store.events_from(&self.rollout, next, KEPT_MAX) {
+            let events = match store.stored_events_from(&self.rollout, next, KEPT_MAX) {
                 Ok(events) => events,
                 Err(error) => {
                     tracing::error!(rollout = %self.rollout, %error, "read events for watchers");
@@ -150,10 +150,7 @@ impl Feed {
                 }
             };
             let is_full_batch = events.len() == KEPT_MAX;
-            let encoded: Vec<_> = events
-                .into_iter()
-                .map(|event| (event.seq, documents::to_document_with_facts(event)))
-                .collect();
+            let encoded: Vec<_> = events.into_iter().map(encode).collect();
 
             let mut buffer = self.lock();
             buffer.failed = false;
@@ -166,6 +163,10 @@ impl Feed {
             }
         }
     }
+}
+
+fn encode(StoredEvent { event, json }: StoredEvent) -> (Seq, Document) {
+    (event.seq, documents::stored_document_with_facts(event, &json))
 }
 
 impl EventBuffer {
@@ -217,11 +218,8 @@ impl EventSubscriber {
         if let Some(events) = self.feed.lock().events_from(from, max) {
             return Ok(events);
         }
-        let events = store.events_from(&self.feed.rollout, from, max)?;
-        Ok(events
-            .into_iter()
-            .map(|event| (event.seq, documents::to_document_with_facts(event)))
-            .collect())
+        let events = store.stored_events_from(&self.feed.rollout, from, max)?;
+        Ok(events.into_iter().map(encode).collect())
     }
 }
 

@@ -13,7 +13,7 @@ use std::{
 
 use grayfin_coordinator_core::{Response, StampedCmd, State, apply::Violation};
 use grayfin_proto::client::{ConnectError, error_chain};
-use grayfin_types::{Code, RolloutId, Seq, Term, events::Event};
+use grayfin_types::{Code, RolloutId, Seq, Term};
 use openraft::{
     ChangeMembers, Config, Membership, RaftMetrics, ReadPolicy, ServerState, SnapshotPolicy,
     errors::{LinearizableReadError, RaftError},
@@ -28,7 +28,7 @@ pub(crate) use self::proposer::Proposer;
 use self::proposer::{WriteResponse, not_leader_refusal, write_refusal, write_when_ready};
 use crate::raft::{
     Error, Leadership, LogId, Member, MembershipChange, NodeInfo, Raft, SnapshotMeta, Store,
-    StoreRefusal, TypeConfig,
+    StoreRefusal, StoredEvent, TypeConfig,
     database::SqliteFile,
     log::LogStore,
     network::Network,
@@ -326,8 +326,13 @@ impl Store for ReplicatedStore {
         self.machine.state()
     }
 
-    fn events_from(&self, rollout: &RolloutId, from: Seq, max: usize) -> Result<Vec<Event>, Error> {
-        self.machine.events_from(rollout, from, max)
+    fn stored_events_from(
+        &self,
+        rollout: &RolloutId,
+        from: Seq,
+        max: usize,
+    ) -> Result<Vec<StoredEvent>, Error> {
+        self.machine.stored_events_from(rollout, from, max)
     }
 
     fn has_event_signed_with(&self, serial: &str) -> Result<bool, Error> {

@@ -216,6 +216,14 @@ pub enum MembershipChange {
     Repair(u64),
 }
 
+/// An event, and the JSON that its hash covers.
+#[derive(Debug, Clone)]
+pub struct StoredEvent {
+    pub event: Event,
+    /// It may have fields that the event's type has lost since.
+    pub json: String,
+}
+
 /// The interface to the durable store.
 #[tonic::async_trait]
 pub trait Store: Send + Sync + fmt::Debug + 'static {
@@ -275,7 +283,17 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     fn state(&self) -> Arc<State>;
 
     /// Reads up to `max` events of a rollout from `from` on, in order.
-    fn events_from(&self, rollout: &RolloutId, from: Seq, max: usize) -> Result<Vec<Event>, Error>;
+    fn stored_events_from(
+        &self,
+        rollout: &RolloutId,
+        from: Seq,
+        max: usize,
+    ) -> Result<Vec<StoredEvent>, Error>;
+
+    /// The same without their JSON.
+    fn events_from(&self, rollout: &RolloutId, from: Seq, max: usize) -> Result<Vec<Event>, Error> {
+        Ok(self.stored_events_from(rollout, from, max)?.into_iter().map(|it| it.event).collect())
+    }
 
     /// Whether a stored event names this certificate as its author's. Reads every event.
     fn has_event_signed_with(&self, serial: &str) -> Result<bool, Error>;

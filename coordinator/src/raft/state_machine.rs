@@ -11,7 +11,10 @@ mod legacy;
 
 use std::{io, sync::Arc};
 
-use grayfin_coordinator_core::{Applied, State, apply, apply::Violation};
+use grayfin_coordinator_core::{
+    Applied, State, apply,
+    apply::{Violation, event_log},
+};
 use grayfin_types::{RolloutId, Seq, events::Event};
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
@@ -24,7 +27,8 @@ use tokio::sync::watch;
 use tokio_stream::{Stream, StreamExt};
 
 use crate::raft::{
-    Batch, BatchResponse, Entry, Error, LogId, Membership, Snapshot, SnapshotMeta, TypeConfig,
+    Batch, BatchResponse, Entry, Error, LogId, Membership, Snapshot, SnapshotMeta, StoredEvent,
+    TypeConfig,
     database::{Durability, SqliteFile, open_seal, seal, seal_bytes, sha256_hex},
     is_restored, run_blocking,
 };
@@ -249,29 +253,42 @@ impl StateMachine {
         })
     }
 
-    /// Reads events of a rollout in order, as they were stored.
-    pub(crate) fn events_from(
+    /// Reads events of a rollout in order.
+    pub(crate) fn stored_events_from(
         &self,
         rollout: &RolloutId,
         from: Seq,
         max: usize,
-    ) -> Result<Vec<Event>, Error> {
+    ) -> Result<Vec<StoredEvent>, Error> {
+        let rollout = rollout.as_str();
+        let bodies = self.file.read(|c| self.event_bodies(c, rollout, from, max))?;
+        let decode =
+            |json: String| Ok(StoredEvent { event: self.decode_event(rollout, &json)?, json });
+        bodies.into_iter().map(decode).collect()
+    }
+
+    fn event_bodies(
+        &self,
+        connection: &Connection,
+        rollout: &str,
+        from: Seq,
+        max: usize,
+    ) -> Result<Vec<String>, Error> {
         let from = i64::try_from(from.0).unwrap_or(i64::MAX);
         let max = i64::try_from(max).unwrap_or(i64::MAX);
-        self.file.read(|connection| {
-            let bodies: Vec<String> = connection
-                .prepare_cached(
-                    "SELECT body FROM events WHERE rollout = ?1 AND seq >= ?2 ORDER BY seq LIMIT \
-                     ?3",
-                )
-                .and_then(|mut statement| {
-                    statement
-                        .query_map(params![rollout.as_str(), from, max], |row| row.get(0))?
-                        .collect()
-                })
-                .map_err(|e| self.file.sql_error(e))?;
-            bodies.iter().map(|body| self.decode_event(rollout.as_str(), body)).collect()
-        })
+        connection
+            .prepare_cached(
+                "SELECT body FROM events WHERE rollout = ?1 AND seq >= ?2 ORDER BY seq LIMIT ?3",
+            )
+            .and_then(|mut s| s.query_map(params![rollout, from, max], |row| row.get(0))?.collect())
+            .map_err(|e| self.file.sql_error(e))
+    }
+
+    fn rollouts_with_events(&self, connection: &Connection) -> Result<Vec<String>, Error> {
+        connection
+            .prepare("SELECT DISTINCT rollout FROM events")
+            .and_then(|mut s| s.query_map([], |row| row.get(0))?.collect())
+            .map_err(|e| self.file.sql_error(e))
     }
 
     /// Runs `work` in one durable transaction in which the state up to `upto` is stored too.
@@ -315,30 +332,11 @@ impl StateMachine {
 
     /// Verifies that each stored event continues the hash chain of its rollout.
     fn verify_event_chains(&self, connection: &Connection) -> Result<(), Error> {
-        let sql_error = |e| self.file.sql_error(e);
-        let mut statement = connection
-            .prepare("SELECT rollout, body FROM events ORDER BY rollout, seq")
-            .map_err(sql_error)?;
-        let mut rows = statement.query([]).map_err(sql_error)?;
-
-        let mut previous: Option<Event> = None;
-        while let Some(row) = rows.next().map_err(sql_error)? {
-            let rollout: String = row.get(0).map_err(sql_error)?;
-            let body: String = row.get(1).map_err(sql_error)?;
-            let event = self.decode_event(&rollout, &body)?;
-
-            let (previous_seq, previous_hash) = match previous {
-                Some(previous) if previous.rollout == event.rollout => {
-                    (previous.seq.0, previous.hash)
-                }
-                // Each rollout begins a new hash chain.
-                Some(_) | None => (0, String::new()),
-            };
-            let events = std::slice::from_ref(&event);
-            apply::verify(previous_seq, previous_hash, events, &sha256_hex).map_err(|e| {
+        for rollout in self.rollouts_with_events(connection)? {
+            let log = self.event_bodies(connection, &rollout, Seq(0), usize::MAX)?;
+            event_log::verify(log, &sha256_hex).map_err(|e| {
                 self.file.damaged_error(format!("the events of rollout `{rollout}`"), e.to_string())
             })?;
-            previous = Some(event);
         }
         Ok(())
     }
@@ -380,7 +378,7 @@ impl StateMachine {
     }
 
     fn store_event(&self, connection: &Connection, event: &Event) -> Result<(), Error> {
-        let body = serde_json::to_string(event).map_err(Error::Encode)?;
+        let body = event_log::encode(event);
         let seq = i64::try_from(event.seq.0).unwrap_or(i64::MAX);
         connection
             .prepare_cached("INSERT OR REPLACE INTO events(rollout, seq, body) VALUES(?1, ?2, ?3)")

@@ -8,10 +8,11 @@ use std::{
 
 use grayfin_coordinator::{
     config,
-    raft::{Raft, ReplicatedStore, TypeConfig, engine},
+    raft::{Raft, ReplicatedStore, TypeConfig, engine, sha256_hex},
 };
 use grayfin_coordinator_core::{
     Cmd,
+    apply::event_log,
     state::{
         commands::{Control, ControlAction, Register},
         rollout::RolloutStart,
@@ -23,7 +24,9 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     Generation, HostId, LedgerId, RolloutId,
+    events::Event,
     plan::{HostPlan, Plan},
+    reason::HasReasons,
 };
 use openraft::{RaftMetrics, rt::WatchReceiver};
 
@@ -204,4 +207,13 @@ pub async fn purge_everything(raft: &Raft) {
     raft.trigger().purge_log(upto).await.unwrap();
     let purged = |m: &RaftMetrics<TypeConfig>| m.purged.is_some_and(|id| id.index >= upto);
     wait().metrics(purged, "purge").await.unwrap();
+}
+
+/// Verifies the hash chain of events that this build has made and sent out.
+pub fn verify_events(events: &[Event]) {
+    let log = events.iter().cloned().map(|mut event| {
+        event.reasons_mut().into_iter().for_each(|reason| reason.facts = None);
+        event_log::encode(&event)
+    });
+    event_log::verify(log, &sha256_hex).unwrap();
 }

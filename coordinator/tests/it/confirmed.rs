@@ -9,11 +9,14 @@ use grayfin_coordinator::{
     context::CoordinatorContext,
     coordinators::service::GroupService,
     driver,
-    raft::{Error, Leadership, Member, MembershipChange, ReplicatedStore, Store, StoreRefusal},
+    raft::{
+        Error, Leadership, Member, MembershipChange, ReplicatedStore, Store, StoreRefusal,
+        StoredEvent,
+    },
     serve,
 };
 use grayfin_coordinator_core::{Response, StampedCmd, State, apply::Violation};
-use grayfin_types::{RolloutId, Seq, events::Event, rollout::RolloutState};
+use grayfin_types::{RolloutId, Seq, rollout::RolloutState};
 use tokio::sync::watch;
 
 use crate::{
@@ -54,8 +57,13 @@ impl Store for Doubtful {
         self.inner.state()
     }
 
-    fn events_from(&self, rollout: &RolloutId, from: Seq, max: usize) -> Result<Vec<Event>, Error> {
-        self.inner.events_from(rollout, from, max)
+    fn stored_events_from(
+        &self,
+        rollout: &RolloutId,
+        from: Seq,
+        max: usize,
+    ) -> Result<Vec<StoredEvent>, Error> {
+        self.inner.stored_events_from(rollout, from, max)
     }
 
     fn has_event_signed_with(&self, serial: &str) -> Result<bool, Error> {

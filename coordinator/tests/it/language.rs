@@ -2,8 +2,6 @@
 
 use std::sync::atomic::Ordering;
 
-use grayfin_coordinator::raft::sha256_hex;
-use grayfin_coordinator_core::apply;
 use grayfin_types::{Code, events::Event, reason::HasReasons};
 use serde_json::Value;
 
@@ -68,7 +66,7 @@ fn the_screens_of_a_rollout_that_waits_have_no_english_and_documents_have_no_chi
             named += facts.len();
         }
         assert!(named > 0, "{events:?}");
-        apply::verify(0, String::new(), &events, &sha256_hex).expect("facts are not hashed");
+        common::verify_events(&events);
         for line in ["explain", "rollout status", "rollout list", "lock show", "rollout abort"] {
             chinese(line, 0).await;
         }

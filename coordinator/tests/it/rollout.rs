@@ -171,8 +171,7 @@ fn a_rollout_runs_from_plan_to_final_verification_and_everybody_can_watch_it() {
         let from = events[middle].seq.0;
         let late = watch(&lab.pki, lab.port, &rollout, from, all).await.unwrap();
         assert_eq!(late, events[middle..]);
-        let hasher = grayfin_coordinator::raft::sha256_hex;
-        grayfin_coordinator_core::apply::verify(0, String::new(), &events, &hasher).unwrap();
+        common::verify_events(&events);
 
         lab.check_upgraded();
         assert_eq!(check_order(&events), 6, "data node and controller of each host");
@@ -255,8 +254,7 @@ fn a_coordinator_killed_at_any_moment_goes_on_where_it_was_and_watchers_miss_not
         }
     }
     assert_eq!(is_final(&events), Some(RolloutState::Succeeded), "{:#?}", events.last());
-    let hasher = grayfin_coordinator::raft::sha256_hex;
-    grayfin_coordinator_core::apply::verify(0, String::new(), &events, &hasher).unwrap();
+    common::verify_events(&events);
     lab.check_upgraded();
     // A go whose answer was lost is asked for again.
     assert!(check_order(&events) >= 6);

@@ -31,7 +31,7 @@ pub struct Event {
     pub body: EventBody,
     /// Hash of the event before, empty for the first.
     pub previous: String,
-    /// SHA-256 in hex.
+    /// SHA-256 in hex. It must stay the last field.
     pub hash: String,
 }
 

@@ -15,6 +15,7 @@ pub(crate) mod control;
 pub mod data_loss;
 pub mod dead_hosts;
 pub(crate) mod deadlines;
+pub mod event_log;
 pub mod failures;
 pub mod history;
 pub(crate) mod host_agents;
@@ -38,7 +39,7 @@ pub(crate) mod workload;
 use grayfin_types::{
     HostId, Incarnation, RolloutId, Token,
     events::{Event, EventBody},
-    reason::{HasReasons, Reason},
+    reason::Reason,
     rollout::{HostPhase, RolloutState},
     rule::test_breaks_rule,
 };
@@ -273,7 +274,7 @@ impl<'a> Applier<'a> {
             previous: rollout.last_hash.clone(),
             hash: String::new(),
         };
-        event.hash = event_hash(&event, self.hasher);
+        event_log::set_hash(&mut event, self.hasher);
 
         rollout.last_seq = event.seq;
         rollout.last_hash.clone_from(&event.hash);
@@ -407,52 +408,6 @@ impl<'a> Applier<'a> {
             });
         }
     }
-}
-
-/// Computes an event's hash, excluding its own `hash` field and the facts of its reasons.
-pub fn event_hash(event: &Event, hasher: Hasher<'_>) -> String {
-    let mut stripped = Event { hash: String::new(), ..event.clone() };
-    stripped.reasons_mut().into_iter().for_each(|reason| reason.facts = None);
-    hasher(&serde_json::to_vec(&stripped).expect("plain data types always serialise"))
-}
-
-/// Why a sequence of events is not a valid log.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
-    #[error("event {found} follows event {before}: the log has a gap or a repeat")]
-    Gap {
-        /// The event before.
-        before: u64,
-        /// The event found.
-        found: u64,
-    },
-    #[error("event {seq} does not fit the one before: the log was changed")]
-    Chain {
-        /// The first event that breaks the hash chain.
-        seq: u64,
-    },
-}
-
-/// Verifies a run of events that follows the event with number `previous_seq` and hash
-/// `previous_hash` (0 and the empty string at the start of the log).
-pub fn verify(
-    mut previous_seq: u64,
-    mut previous_hash: String,
-    events: &[Event],
-    hasher: Hasher<'_>,
-) -> Result<(), Error> {
-    for event in events {
-        let seq = event.seq.0;
-        if seq.checked_sub(1) != Some(previous_seq) {
-            return Err(Error::Gap { before: previous_seq, found: seq });
-        }
-        if event.previous != previous_hash || event.hash != event_hash(event, hasher) {
-            return Err(Error::Chain { seq });
-        }
-        previous_seq = seq;
-        previous_hash.clone_from(&event.hash);
-    }
-    Ok(())
 }
 
 // Recovery from a stale state: one restored from a backup, or the copy of a group's one surviving

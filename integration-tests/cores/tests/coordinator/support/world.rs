@@ -685,7 +685,7 @@ impl World {
     pub(crate) fn check_log(&self) {
         let own: Vec<Event> =
             self.events.iter().filter(|e| e.rollout == self.id).cloned().collect();
-        apply::verify(0, String::new(), &own, &hasher).unwrap();
+        apply::event_log::verify(own.iter().map(apply::event_log::encode), &hasher).unwrap();
         assert_eq!(own.last().map(|e| e.seq), Some(self.state.rollouts[&self.id].last_seq));
     }
 

@@ -123,7 +123,7 @@ fn events(store: &impl Store) -> BTreeMap<RolloutId, Vec<Event>> {
 fn check_events(all: &BTreeMap<RolloutId, Vec<Event>>, ended: &[(Op, Ret)]) {
     let mut seen: BTreeMap<Key, u32> = BTreeMap::new();
     for (id, events) in all {
-        apply::verify(0, String::new(), events, &sha256_hex)
+        apply::event_log::verify(events.iter().map(apply::event_log::encode), &sha256_hex)
             .unwrap_or_else(|error| panic!("the chain of `{id}`: {error}"));
         for event in events {
             let key = match &event.body {
