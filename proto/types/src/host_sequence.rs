@@ -137,8 +137,7 @@ pub enum ReportKind {
         /// One of [`node_state`], or a description of what is taking long.
         state: String,
     },
-    /// The lock is closed, and the host is left down. Events have it as [`SequenceState::Closed`],
-    /// for older clients.
+    /// The lock is closed, and the host is left down. Events have it as [`SequenceState::Closed`].
     LeftDown {
         #[serde(rename = "mark")]
         left_down: Box<LeftDown>,

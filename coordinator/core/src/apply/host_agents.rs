@@ -388,7 +388,7 @@ impl Applier<'_> {
         registration.drop_orders(&answer.cluster, |o| o.number == answer.number);
         match order.kind {
             OrderKind::Stage => self.handle_stage_response(&order, answer),
-            OrderKind::Vouch => self.handle_vouch_response(&order, answer),
+            OrderKind::Vouch => {}
             OrderKind::Run | OrderKind::Retry | OrderKind::Undo | OrderKind::Abort => {
                 self.work_answered(&order, answer);
             }

@@ -138,7 +138,7 @@ pub(crate) fn refuse_without_consent(plan: &Plan) -> Option<Response> {
 }
 
 impl Applier<'_> {
-    /// The plan in the first event lacks the consent, so that older clients can check its hash.
+    /// Logs the consent as an action of the operator, with the certificate that was used.
     pub(crate) fn emit_rollback_consent(&mut self, start: &RolloutStart) {
         let Some(consent) = &start.plan.rollback else { return };
         let vendor = consent.vendor_confirmation().map(|reference| ("vendor-confirmed", reference));

@@ -24,13 +24,34 @@ use crate::{
         rollback,
         windows::partner_busy_reason,
     },
-    legacy,
     state::{
         CanaryRun, CloseAs, FINISHED_KEPT, HostRun, LockStage, PendingHostAction, Rollout,
         StagingProgress, TURNS_KEPT, WatchedProcesses, alarms::is_alarm, commands::Response,
         rollout::RolloutStart,
     },
 };
+
+/// The report for an event: without the lists that the state has. They may name thousands of
+/// objects, and would use up the room that the host's later reports need in the log.
+fn summarize(report: &Report) -> Report {
+    let mut summary = report.clone();
+    if let ReportKind::Finished {
+        processes,
+        missing_objects,
+        failed_scripts,
+        script_warnings,
+        ..
+    } = &mut summary.kind
+    {
+        missing_objects.clear();
+        failed_scripts.clear();
+        script_warnings.clear();
+        *processes = None;
+    } else if let ReportKind::LeftDown { .. } = summary.kind {
+        summary.kind = ReportKind::State { state: SequenceState::Closed };
+    }
+    summary
+}
 
 impl Applier<'_> {
     pub(crate) fn start_rollout(&mut self, start: &RolloutStart) -> Response {
@@ -78,7 +99,7 @@ impl Applier<'_> {
             self.begin_candidate(&start.plan, &start.rollout);
         }
 
-        let plan = Box::new(start.plan.for_event());
+        let plan = Box::new(start.plan.clone());
         self.emit_action(&start.rollout, &start.by, EventBody::Started { plan });
         self.emit_rollback_consent(start);
         let findings = start.findings.clone();
@@ -529,7 +550,7 @@ impl Applier<'_> {
         }
         if let Some(rollout) = self.rollout_for_report(report) {
             let by = format!("host {}", report.host);
-            let mut event_report = legacy::peers::report_for_event(report);
+            let mut event_report = summarize(report);
             let run = self.run_mut(&rollout, &report.host);
             let should_log = run.is_some_and(|run| run.charge_report(&mut event_report));
             if should_log {

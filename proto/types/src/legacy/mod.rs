@@ -2,8 +2,6 @@
 
 pub mod text;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -63,31 +61,6 @@ impl Plan {
             recovery: Some(self.policy.recovery).filter(|it| *it == RecoveryPolicy::Refuse),
             allow_kill: self.policy.allow_kill,
             accept_compat_risk: waiver.map(|(_, reason)| reason.to_owned()),
-        }
-    }
-
-    /// The plan without the fields that older clients would drop, so that they can check the hash
-    /// of its event.
-    ///
-    /// Needed up to format 15.
-    #[must_use]
-    pub fn for_event(&self) -> Self {
-        Self {
-            rollback: None,
-            repair: Vec::new(),
-            accepted_findings: None,
-            requested: None,
-            accepted_failure: None,
-            soak_first: Vec::new(),
-            failed_hosts: Vec::new(),
-            failed_nodes: BTreeSet::new(),
-            failed_versions: Vec::new(),
-            overridden_nodes: BTreeMap::new(),
-            changed_settings: Vec::new(),
-            host_boot_id: None,
-            expected_back: None,
-            edits: None,
-            ..self.clone()
         }
     }
 }
