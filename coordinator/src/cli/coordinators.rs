@@ -184,6 +184,10 @@ fn reference_coordinator(answer: &CoordinatorsAnswer) -> Option<&CoordinatorLine
     answer.coordinators.iter().find(|it| is_restored(Incarnation(it.incarnation)))
 }
 
+fn needs_repair(answer: &CoordinatorsAnswer) -> bool {
+    answer.coordinators.iter().any(|it| it.diverged || it.state_differs)
+}
+
 fn has_diverged(answer: &CoordinatorsAnswer) -> bool {
     answer.coordinators.iter().any(|it| it.diverged)
 }
@@ -220,7 +224,7 @@ async fn status(client: &Client, output: Output) -> Result<Exit, Error> {
     output.print_view(&group_json(&group, &silent), |width| {
         render_status(&group, &silent, &TimeZone::system(), width)
     })?;
-    Ok(if group.confirmed && !has_diverged(&group) { Exit::Done } else { Exit::Waiting })
+    Ok(if group.confirmed && !needs_repair(&group) { Exit::Done } else { Exit::Waiting })
 }
 
 /// Queries every coordinator. Returns the most authoritative response, and the coordinators that
@@ -274,7 +278,7 @@ fn group_json(answer: &CoordinatorsAnswer, silent: &[(String, String)]) -> serde
             json!({
                 "id": member.id, "address": member.address, "voter": member.voter, "reached": member.reached,
                 "why": member.why, "behind": member.behind, "diverged": member.diverged, "group": member.group,
-                "incarnation": member.incarnation,
+                "incarnation": member.incarnation, "state_differs": member.state_differs,
             })
         })
         .collect();
@@ -376,7 +380,7 @@ fn render_majority(out: &mut Text, answer: &CoordinatorsAnswer) {
              be changed"
         );
         out.line(Tone::Bad, text);
-    } else if voters > 1 && !has_diverged(answer) {
+    } else if voters > 1 && !needs_repair(answer) {
         out.line(Tone::Plain, format!("{} of them may fail", reachable - needed));
     }
 }
@@ -389,6 +393,15 @@ fn render_footer(out: &mut Text, answer: &CoordinatorsAnswer) {
         let text = format!(
             "GF0609: coordinator {} lacks the state that was restored before it was added, and \
              must not lead",
+            member.id
+        );
+        out.line(Tone::Bad, text);
+    }
+    for member in answer.coordinators.iter().filter(|it| it.state_differs && !it.diverged) {
+        let text = format!(
+            "GF0609: since the upgrade of Grayfin, the state of coordinator {} differs from the \
+             leader's. It fetches that by itself; if this stays, start the coordinators that do not \
+             answer",
             member.id
         );
         out.line(Tone::Bad, text);

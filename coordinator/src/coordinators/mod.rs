@@ -99,10 +99,16 @@ fn describe_member(
     } else {
         (String::new(), 0, false)
     };
+    let state_differs = if member.id == ctx.store.id() {
+        ctx.store.state_differs()
+    } else {
+        peer.is_some_and(|it| it.state_differs)
+    };
     CoordinatorLine {
         group,
         incarnation,
         diverged,
+        state_differs,
         id: member.id,
         address: member.address,
         voter: member.voter,

@@ -26,8 +26,8 @@ use crate::{
     context::free_bytes,
     coordinators::{probe_members, query_removal, revoked_certificates},
     raft::{
-        Member, NodeInfo, Raft, ReplicatedStore, Snapshot, SnapshotMeta, Store, TypeConfig, Vote,
-        is_restored, network,
+        Member, MembershipChange, NodeInfo, Raft, ReplicatedStore, Snapshot, SnapshotMeta, Store,
+        TypeConfig, Vote, is_restored, network,
     },
 };
 
@@ -331,11 +331,21 @@ impl Group for GroupService {
         self.check_instances(caller, &header)?;
         let meta = network::decode_message(&header)?;
         self.check_incarnation(caller, &header).await?;
-        if self.store.is_diverged() {
+        if self.store.is_diverged() || self.store.state_differs() {
             let result = self.store.accept_repair(meta, read_snapshot_body(stream).await?).await;
             result.map_err(|e| Status::failed_precondition(error_chain(&e)))?;
             tracing::info!(from = caller, "the state was repaired");
         }
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn request_repair(&self, request: Request<Sealed>) -> Result<Response<Empty>, Status> {
+        let caller = self.check_caller(&request)?;
+        let message = request.into_inner();
+        self.check_instances(caller, &message)?;
+        network::decode_message::<()>(&message)?;
+        let result = self.store.change_membership(MembershipChange::Repair(caller)).await;
+        result.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
         Ok(Response::new(Empty {}))
     }
 
@@ -359,6 +369,7 @@ impl Group for GroupService {
             group: state.group.clone(),
             incarnation: Some(state.incarnation.0),
             diverged: self.store.is_diverged(),
+            state_differs: self.store.state_differs(),
             free_bytes: self.state_dir.as_deref().and_then(|dir| free_bytes(dir).ok()),
         }))
     }

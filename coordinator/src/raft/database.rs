@@ -72,8 +72,6 @@ pub(crate) enum Durability {
 pub(crate) struct SqliteFile {
     path: PathBuf,
     instance: String,
-    /// An older build wrote it.
-    has_older_format: bool,
     writer: Mutex<Connection>,
     reader: Mutex<Connection>,
     // Held while the file is open: two coordinators on one directory would both vote.
@@ -97,7 +95,7 @@ impl SqliteFile {
         if !is_new {
             check_integrity(&writer, &path)?;
         }
-        let has_older_format = init_schema(&writer, &path)? < FORMAT;
+        init_schema(&writer, &path)?;
         let instance = instance_id(&writer).map_err(|e| map_sql_error(&path, e))?;
         let folder_error = |source| Error::Folder { folder: dir.to_owned(), source };
         fs::File::open(dir).and_then(|d| d.sync_all()).map_err(folder_error)?;
@@ -112,7 +110,6 @@ impl SqliteFile {
         Ok(Self {
             path,
             instance,
-            has_older_format,
             writer: Mutex::new(writer),
             reader: Mutex::new(reader),
             _lock: lock,
@@ -124,18 +121,18 @@ impl SqliteFile {
         &self.instance
     }
 
-    /// Upgrades a file of an older build to this build's format, which the older build then
-    /// refuses. Its whole log must be `finished`: applied to the stored state.
-    pub(crate) fn upgrade_format(&self, finished: bool) -> Result<(), Error> {
-        if !self.has_older_format {
-            return Ok(());
-        }
-        if !finished {
-            return Err(Error::Unfinished { file: self.path.clone() });
-        }
-        lock_connection(&self.writer)
-            .pragma_update(None, "user_version", FORMAT)
-            .map_err(|e| map_sql_error(&self.path, e))
+    /// Whether the stored state is still that of an older build.
+    pub(crate) fn has_older_format(&self, connection: &Connection) -> Result<bool, Error> {
+        stored_format(connection).map(|format| format < FORMAT).map_err(|e| self.sql_error(e))
+    }
+
+    /// Gives the file this build's format, which an older build refuses.
+    pub(crate) fn set_format(&self, connection: &Connection) -> Result<(), Error> {
+        connection.pragma_update(None, "user_version", FORMAT).map_err(|e| self.sql_error(e))
+    }
+
+    pub(crate) fn unfinished_error(&self) -> Error {
+        Error::Unfinished { file: self.path.clone() }
     }
 
     /// Builds the error for corrupt content in the file.
@@ -362,11 +359,14 @@ fn check_integrity(connection: &Connection, path: &Path) -> Result<(), Error> {
     }
 }
 
-/// Sets up pragmas and schema, and returns the file's format version; a new file gets this build's.
-fn init_schema(connection: &Connection, path: &Path) -> Result<i64, Error> {
+fn stored_format(connection: &Connection) -> rusqlite::Result<i64> {
+    connection.pragma_query_value(None, "user_version", |row| row.get(0))
+}
+
+/// Sets up pragmas and schema. A new file gets this build's format.
+fn init_schema(connection: &Connection, path: &Path) -> Result<(), Error> {
     let sql_error = |e| map_sql_error(path, e);
-    let format: i64 =
-        connection.pragma_query_value(None, "user_version", |row| row.get(0)).map_err(sql_error)?;
+    let format = stored_format(connection).map_err(sql_error)?;
     if format > FORMAT {
         return Err(Error::Newer { file: path.to_owned(), found: format, known: FORMAT });
     }
@@ -375,11 +375,10 @@ fn init_schema(connection: &Connection, path: &Path) -> Result<i64, Error> {
     connection.pragma_update(None, "synchronous", "FULL").map_err(sql_error)?;
     connection.set_prepared_statement_cache_capacity(64);
     connection.execute_batch(SCHEMA).map_err(sql_error)?;
-    if format > 0 {
-        return Ok(format);
+    if format == 0 {
+        connection.pragma_update(None, "user_version", FORMAT).map_err(sql_error)?;
     }
-    connection.pragma_update(None, "user_version", FORMAT).map_err(sql_error)?;
-    Ok(FORMAT)
+    Ok(())
 }
 
 fn instance_id(connection: &Connection) -> rusqlite::Result<String> {

@@ -1,6 +1,7 @@
 //! The store on the Raft engine.
 
 mod proposer;
+mod repair;
 mod transfer;
 
 use std::{
@@ -21,6 +22,7 @@ use openraft::{
 };
 use tokio::{
     sync::{Mutex, watch},
+    task::JoinSet,
     time::Instant,
 };
 
@@ -90,6 +92,8 @@ pub struct ReplicatedStore {
     lag_max: Duration,
     /// Held while a member is repaired from here.
     repair_lock: Arc<Mutex<()>>,
+    /// Ends its task when the last clone is dropped.
+    _repair_requests: Arc<JoinSet<()>>,
 }
 
 /// Keeps this coordinator from calling an election until it is dropped.
@@ -117,7 +121,7 @@ impl ReplicatedStore {
         let file = Arc::new(SqliteFile::open(dir)?);
         let machine = StateMachine::load(Arc::clone(&file))?;
         let log = LogStore::open(dir, Arc::clone(&file), machine.clone())?;
-        file.upgrade_format(log.committed()? <= machine.applied())?;
+        log.upgrade_format()?;
         Ok((log, machine, file.instance().to_owned()))
     }
 
@@ -158,10 +162,16 @@ impl ReplicatedStore {
             incoming_snapshots.subscribe(),
             machine.health(),
         );
+        let mut repair_requests = JoinSet::new();
+        repair_requests.spawn(repair::request_when_needed(
+            raft.clone(),
+            network.clone(),
+            machine.health(),
+        ));
         let store = Self {
             id,
             instance,
-            proposer: Proposer::start(raft.clone(), transfer.clone()),
+            proposer: Proposer::start(raft.clone(), transfer.clone(), machine.clone()),
             transfer,
             raft,
             log,
@@ -171,6 +181,7 @@ impl ReplicatedStore {
             incoming_snapshots,
             lag_max: Duration::from_millis(options.timing.election_min_ms),
             repair_lock: Arc::default(),
+            _repair_requests: Arc::new(repair_requests),
         };
         store.await_self_election().await?;
         Ok(store)
@@ -226,7 +237,7 @@ impl ReplicatedStore {
         // The engine's last commits may not have been applied yet.
         let committed = run_blocking(move || log.committed()).await?;
         tokio::time::timeout(APPLY_MAX, machine.wait_applied(committed)).await.ok().transpose()?;
-        run_blocking(move || machine.flush()).await
+        run_blocking(move || machine.flush(&[])).await
     }
 
     /// Call this while a snapshot is being received. On a slow link heartbeats queue behind it, and
@@ -256,7 +267,7 @@ impl ReplicatedStore {
         run_blocking(move || machine.mark_diverged()).await
     }
 
-    /// Replaces this coordinator's diverged state with the snapshot of an intact member.
+    /// Replaces this coordinator's state with the snapshot of an intact member.
     pub(crate) async fn accept_repair(
         &self,
         meta: SnapshotMeta,
@@ -311,7 +322,8 @@ impl Store for ReplicatedStore {
         };
 
         match tokio::time::timeout(CONFIRM_TIMEOUT, confirmation).await {
-            Ok(Ok(_)) => Ok(()),
+            // What was applied meanwhile may have shown that the state differs.
+            Ok(Ok(_)) => self.ensure_active(),
             Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
                 Err(not_leader_refusal(forward))
             }
@@ -353,6 +365,10 @@ impl Store for ReplicatedStore {
 
     fn is_diverged(&self) -> bool {
         self.machine.health().borrow().diverged
+    }
+
+    fn state_differs(&self) -> bool {
+        self.machine.health().borrow().differs
     }
 
     fn members(&self) -> Vec<Member> {
@@ -412,7 +428,7 @@ fn engine_config(timing: crate::config::RaftConfig) -> Result<Config, Error> {
 /// Whether a coordinator may start an election. One without a group id may only if it is `alone`:
 /// it founds the group.
 const fn can_start_election(health: Health, alone: bool) -> bool {
-    !health.diverged && health.missing.is_none() && (health.founded || alone)
+    !health.needs_repair() && health.missing.is_none() && (health.founded || alone)
 }
 
 /// Derives the leadership from the engine's metrics, filtering out their many other changes. This
@@ -443,15 +459,15 @@ fn track_leadership(
                 let may_elect = !is_receiving && can_start_election(health, is_alone);
                 // Each setter makes the engine publish its metrics, which would wake this loop again.
                 let config = raft.runtime_config();
-                if config.is_heartbeat_enabled() == health.diverged {
-                    config.heartbeat(!health.diverged);
+                if config.is_heartbeat_enabled() == health.needs_repair() {
+                    config.heartbeat(!health.needs_repair());
                 }
                 if config.is_elect_enabled() != may_elect {
                     config.elect(may_elect);
                 }
 
                 let has_resigned = *resigned_term.borrow_and_update() == Some(latest.current_term);
-                leadership_from_metrics(id, &latest, health.diverged || has_resigned)
+                leadership_from_metrics(id, &latest, health.needs_repair() || has_resigned)
             };
 
             sender.send_if_modified(|last| {
@@ -477,7 +493,7 @@ fn track_leadership(
     receiver
 }
 
-/// The leadership as coordinator `id` sees it. It is passive if it has resigned or diverged.
+/// The leadership as coordinator `id` sees it. It is passive if it has resigned or needs a repair.
 fn leadership_from_metrics(
     id: u64,
     metrics: &RaftMetrics<TypeConfig>,
@@ -521,9 +537,9 @@ const CHANGE_MAX: Duration = Duration::from_secs(10);
 const CHANGE_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl ReplicatedStore {
-    /// Refuses everything while this coordinator is diverged and not yet repaired.
+    /// Refuses everything while this coordinator's state needs a repair.
     fn ensure_active(&self) -> Result<(), StoreRefusal> {
-        if self.is_diverged() {
+        if self.machine.health().borrow().needs_repair() {
             return Err(StoreRefusal::NotLeader {
                 leader: self.leadership.borrow().leader.clone(),
             });
@@ -611,15 +627,14 @@ impl ReplicatedStore {
         let _guard = self.repair_lock.lock().await;
         let member = self.node_info(id).await?;
         let builder = self.machine.snapshot_builder();
+        if builder.differs {
+            return Err(StoreRefusal::NotLeader { leader: None });
+        }
         let encoded = run_blocking(move || builder.encode()).await;
         let (meta, data) = encoded.map_err(|error| StoreRefusal::Stopped(error_chain(&error)))?;
         self.network.send_repair(&member, &meta, &data).await.map_err(|status| {
-            let why = if status.code() == tonic::Code::Unimplemented {
-                "it runs an older `grayfin`: upgrade it first".to_owned()
-            } else {
-                ConnectError::find_in_chain(&status)
-                    .map_or_else(|| status.message().to_owned(), ToString::to_string)
-            };
+            let why = ConnectError::find_in_chain(&status)
+                .map_or_else(|| status.message().to_owned(), ToString::to_string);
             StoreRefusal::Group(format!("coordinator {id} was not repaired: {why}"))
         })
     }

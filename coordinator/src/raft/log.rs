@@ -60,6 +60,25 @@ impl LogStore {
         Ok(log)
     }
 
+    /// Takes over the file of an older build. The entries that it has applied are purged, so that a
+    /// lagging or new member gets a snapshot instead of applying them by today's rules.
+    pub(super) fn upgrade_format(&self) -> Result<(), Error> {
+        if !self.file.read(|c| self.file.has_older_format(c))? {
+            return Ok(());
+        }
+        let applied = self.machine.applied();
+        if self.committed()? > applied {
+            return Err(self.file.unfinished_error());
+        }
+
+        // The repair of a diverged member needs its entries.
+        let is_diverged = self.machine.health().borrow().diverged;
+        match applied {
+            Some(applied) if !is_diverged => self.purge_up_to(applied),
+            Some(_) | None => self.machine.flush(&[]),
+        }
+    }
+
     /// Returns where the log begins and ends.
     pub(super) fn log_state(&self) -> Result<LogState<TypeConfig>, Error> {
         let (last, purged) =
@@ -343,7 +362,7 @@ mod tests {
             let cmd = Cmd::Bootstrap { group: "x".repeat(bytes), incarnation: Incarnation(1) };
             Entry {
                 log_id: log_id(1, 1, index),
-                payload: EntryPayload::Normal(Batch { commands: vec![StampedCmd::new(0, cmd)] }),
+                payload: EntryPayload::Normal(Batch::from(vec![StampedCmd::new(0, cmd)])),
             }
         };
         let sizes = [(0, 1), (1, SENT_BYTES / 2), (2, SENT_BYTES / 2), (3, 2 * SENT_BYTES), (4, 1)];

@@ -312,6 +312,10 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     /// wrong.
     fn is_diverged(&self) -> bool;
 
+    /// Whether the state differs from the leader's after a change of the format. If so, this
+    /// coordinator does not lead until it has fetched another one's state.
+    fn state_differs(&self) -> bool;
+
     /// Returns the members of the group.
     fn members(&self) -> Vec<Member>;
 
@@ -331,6 +335,23 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
 pub struct Batch {
     /// In the order in which they are applied.
     pub commands: Vec<StampedCmd>,
+    /// Set in the first entry after a change of the format.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digest: Option<StateDigest>,
+}
+
+impl From<Vec<StampedCmd>> for Batch {
+    fn from(commands: Vec<StampedCmd>) -> Self {
+        Self { commands, digest: None }
+    }
+}
+
+/// The digest of the leader's state, with which every member compares its own.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct StateDigest {
+    /// The last entry in that state. The digest counts only directly after it.
+    after: Option<LogId>,
+    sha256: String,
 }
 
 impl fmt::Display for Batch {

@@ -154,6 +154,13 @@ impl Network {
         self.connection(&member.address)?.client.repair(request).await.map(drop)
     }
 
+    /// Asks a member for its state, and waits until that has replaced this coordinator's.
+    pub(crate) async fn request_repair(&self, member: &NodeInfo) -> Result<(), Status> {
+        let mut request = tonic::Request::new(self.seal_request(&(), &member.instance)?);
+        request.set_timeout(SNAPSHOT_DEADLINE);
+        self.connection(&member.address)?.client.request_repair(request).await.map(drop)
+    }
+
     /// Evicts a failed connection so that the next call reconnects, unless it has already been
     /// replaced.
     fn evict_connection(&self, address: &str, number: u64) {

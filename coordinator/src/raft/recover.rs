@@ -13,7 +13,7 @@ use std::{
 };
 
 use grayfin_coordinator_core::{
-    State, apply,
+    Applied, State, apply,
     state::{GroupAction, GroupChangeRecord},
 };
 use grayfin_types::{
@@ -28,11 +28,13 @@ use crate::raft::{
     log,
 };
 
-/// The store of a stopped coordinator, with the whole log applied.
+/// The store of a stopped coordinator, with the whole log applied in memory.
 #[derive(Debug)]
 pub struct OfflineStore {
     dir: PathBuf,
     machine: StateMachine,
+    /// The effects of that. Whoever only looks leaves the files to the build that wrote them.
+    unstored: Vec<Applied>,
 }
 
 impl OfflineStore {
@@ -42,8 +44,8 @@ impl OfflineStore {
         let machine = StateMachine::load(Arc::clone(&file))?;
         let log = LogStore::open(dir, file, machine.clone())?;
         // Includes entries not known to be committed: other members may have acknowledged them.
-        machine.replay(log.entries_after(machine.applied())?)?;
-        Ok(Self { dir: dir.to_owned(), machine })
+        let unstored = machine.replay_in_memory(log.entries_after(machine.applied())?)?;
+        Ok(Self { dir: dir.to_owned(), machine, unstored })
     }
 
     /// Returns the group's random id.
@@ -93,7 +95,7 @@ impl OfflineStore {
 
         let others: Vec<u64> = self.members().into_iter().filter(|id| *id != local_id).collect();
         let why = format!("{by} did `{action}` to the coordinators: {}", recovery_act.reason);
-        self.machine.reset(|state| {
+        self.machine.reset(&self.unstored, |state| {
             let group = &mut state.coordinators;
             group.removed.extend(others);
             group.removed.remove(&local_id);
@@ -170,7 +172,7 @@ fn write_backup(state_dir: &Path, scratch: &Path, target: &Path) -> Result<Backu
         ));
     }
     let summary = BackupSummary { group: store.group(), incarnation: store.incarnation() };
-    store.machine.flush()?;
+    store.machine.flush(&store.unstored)?;
     drop(store);
 
     // The copy is about to leave the private directory.

@@ -6,8 +6,10 @@
 //! from the stored state up to the last entry known to be committed. That yields the events that
 //! are already stored, because `apply` is deterministic.
 
+mod format_change;
 #[path = "../legacy/raft_state.rs"]
 mod legacy;
+mod repair;
 
 use std::{io, sync::Arc};
 
@@ -26,6 +28,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio_stream::{Stream, StreamExt};
 
+use self::format_change::Agreement;
 use crate::raft::{
     Batch, BatchResponse, Entry, Error, LogId, Membership, Snapshot, SnapshotMeta, StoredEvent,
     TypeConfig,
@@ -39,16 +42,21 @@ const SNAPSHOT_DATA: &str = "snapshot_data";
 const DIVERGED: &str = "diverged";
 const ACKNOWLEDGED: &str = "acknowledged";
 
+/// How an error names the state.
+const STATE_PLACE: &str = "the stored state";
+
 /// Below this many bytes of commands the state is not written again: it would cost a page or two
 /// per command for a state that a restart rebuilds in a millisecond.
 const REWRITE_MIN: usize = 32 << 10;
 
 /// The stored state, with the last log id that was applied to it.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct StoredState {
+struct StoredState<S = Arc<State>> {
     applied: Option<LogId>,
     membership: Membership,
-    state: Arc<State>,
+    #[serde(default)]
+    agreement: Agreement,
+    state: S,
 }
 
 /// The condition of the state, which decides what it can be used for.
@@ -58,10 +66,19 @@ pub(crate) struct Health {
     pub(crate) founded: bool,
     /// It lacks the state that was restored before this coordinator was added.
     pub(crate) diverged: bool,
+    /// It differs from the leader's after a change of the format.
+    pub(crate) differs: bool,
     /// The log once reached this entry, was rolled back, and has not caught up with it yet.
     pub(crate) missing: Option<LogId>,
     /// A write failed: nothing is applied any more.
     failed: bool,
+}
+
+impl Health {
+    /// Whether the coordinator must not act on this state. It still stores the log and votes.
+    pub(crate) const fn needs_repair(self) -> bool {
+        self.diverged || self.differs
+    }
 }
 
 /// The Raft state machine in memory: the replicated state, and how far it is applied and stored.
@@ -70,7 +87,8 @@ struct LiveState {
     state: Arc<State>,
     applied: Option<LogId>,
     membership: Membership,
-    /// The last entry that the stored state contains.
+    agreement: Agreement,
+    /// The last entry that the stored state contains; `None` while that is of an older format.
     stored: Option<LogId>,
     stored_bytes: usize,
     pending_bytes: usize,
@@ -85,6 +103,7 @@ impl LiveState {
         Health {
             founded: !self.state.group.is_empty(),
             diverged: self.diverged || self.state.lacks_origin(),
+            differs: self.agreement.differs_at().is_some(),
             missing: self.acknowledged.filter(|last| Some(*last) > self.applied),
             failed: false,
         }
@@ -93,7 +112,37 @@ impl LiveState {
     fn as_stored(&self) -> StoredState {
         let state = Arc::clone(&self.state);
         let membership = self.membership.clone();
-        StoredState { applied: self.applied, membership, state }
+        StoredState { applied: self.applied, membership, agreement: self.agreement, state }
+    }
+
+    /// Applies entries in memory. Returns their responses, and the effects that are to be stored.
+    fn advance(
+        &mut self,
+        entries: Vec<Entry>,
+    ) -> Result<(Vec<BatchResponse>, Vec<Applied>), Error> {
+        let mut responses = Vec::with_capacity(entries.len());
+        let mut effects = Vec::new();
+        for entry in entries {
+            responses.push(match entry.payload {
+                EntryPayload::Blank => BatchResponse::default(),
+                EntryPayload::Membership(membership) => {
+                    self.membership = Membership::new(Some(entry.log_id), membership);
+                    // Forces the state, and with it the membership, to be stored immediately.
+                    self.pending_bytes = usize::MAX;
+                    BatchResponse::default()
+                }
+                EntryPayload::Normal(batch) => {
+                    if let Some(digest) = &batch.digest {
+                        self.compare(digest, entry.log_id)?;
+                    }
+                    let size = serde_json::to_vec(&batch).map_err(Error::Encode)?.len();
+                    self.pending_bytes = self.pending_bytes.saturating_add(size);
+                    apply_batch(Arc::make_mut(&mut self.state), &batch, &mut effects)
+                }
+            });
+            self.applied = Some(entry.log_id);
+        }
+        Ok((responses, effects))
     }
 }
 
@@ -117,14 +166,18 @@ pub struct SnapshotBuilder {
     state: Arc<State>,
     applied: Option<LogId>,
     membership: Membership,
+    /// The state is not fit to repair another one.
+    pub(super) differs: bool,
 }
 
 impl StateMachine {
     /// Loads the stored state; the engine brings it up to date from the log.
     pub(crate) fn load(file: Arc<SqliteFile>) -> Result<Self, Error> {
         let sealed = file.read(|c| file.get_meta_bytes(c, STATE))?;
+        let has_older_format = file.read(|c| file.has_older_format(c))?;
         let stored: StoredState = match &sealed {
-            Some(sealed) => file.unseal("the stored state", sealed)?,
+            _ if has_older_format => format_change::load_older(&file, sealed.as_deref())?,
+            Some(sealed) => file.unseal(STATE_PLACE, sealed)?,
             None => StoredState::default(),
         };
 
@@ -132,7 +185,8 @@ impl StateMachine {
             state: Arc::clone(&stored.state),
             applied: stored.applied,
             membership: stored.membership.clone(),
-            stored: stored.applied,
+            agreement: stored.agreement,
+            stored: stored.applied.filter(|_| !has_older_format),
             stored_bytes: sealed.map_or(0, |s| s.len()),
             pending_bytes: 0,
             diverged: file.read(|c| file.get_meta(c, DIVERGED))?.unwrap_or(false),
@@ -207,17 +261,33 @@ impl StateMachine {
         self.apply_entries(entries).map(drop)
     }
 
+    /// The same without a change of the file. Pass the result on to [`Self::reset`] or
+    /// [`Self::flush`].
+    pub(crate) fn replay_in_memory(&self, entries: Vec<Entry>) -> Result<Vec<Applied>, Error> {
+        let mut live = self.lock_live();
+        let (_, effects) = live.advance(entries)?;
+        self.publish(live);
+        self.report_violations(&effects);
+        Ok(effects)
+    }
+
     /// Changes the state of a stopped coordinator and makes it the start of a new log: no vote, no
     /// members, and a new instance id.
-    pub(crate) fn reset(&self, change: impl FnOnce(&mut State) -> Applied) -> Result<(), Error> {
+    pub(crate) fn reset(
+        &self,
+        unstored: &[Applied],
+        change: impl FnOnce(&mut State) -> Applied,
+    ) -> Result<(), Error> {
         let mut live = self.lock_live();
         let effect = change(Arc::make_mut(&mut live.state));
         debug_assert!(effect.violations.is_empty(), "{:?}", effect.violations);
         live.applied = None;
         live.membership = Membership::default();
         (live.diverged, live.acknowledged) = (false, None);
+        live.agreement = Agreement::Agreed;
 
         self.file.write(Durability::Full, |connection| {
+            self.store_effects(connection, unstored)?;
             for event in &effect.events {
                 self.store_event(connection, event)?;
             }
@@ -228,7 +298,6 @@ impl StateMachine {
         })?;
 
         self.publish(live);
-        self.file.upgrade_format(true)?;
         self.file.checkpoint()
     }
 
@@ -308,12 +377,12 @@ impl StateMachine {
 
     /// Persists the current state, so that a clean shutdown leaves nothing to replay. That matters
     /// when the next start is a newer build.
-    pub(crate) fn flush(&self) -> Result<(), Error> {
+    pub(crate) fn flush(&self, unstored: &[Applied]) -> Result<(), Error> {
         let mut live = self.lock_live();
-        if live.stored != live.applied {
-            self.file.write(Durability::Full, |c| self.store_state(c, &mut live))?;
-        }
-        self.file.upgrade_format(true)?;
+        self.file.write(Durability::Full, |connection| {
+            self.store_effects(connection, unstored)?;
+            self.store_state(connection, &mut live)
+        })?;
         self.file.checkpoint()
     }
 
@@ -369,6 +438,9 @@ impl StateMachine {
     }
 
     fn store_state(&self, connection: &Connection, live: &mut LiveState) -> Result<(), Error> {
+        if self.file.has_older_format(connection)? {
+            self.adopt_format(connection, &live.state)?;
+        }
         let sealed = seal(&live.as_stored())?;
         self.file.put_meta_bytes(connection, STATE, &sealed)?;
         live.stored = live.applied;
@@ -445,33 +517,14 @@ impl StateMachine {
             state: Arc::clone(&published.state),
             applied: published.applied,
             membership: published.membership.clone(),
+            differs: published.agreement.differs_at().is_some(),
             machine: self.clone(),
         }
     }
 
     fn apply_entries(&self, entries: Vec<Entry>) -> Result<Vec<BatchResponse>, Error> {
         let mut live = self.lock_live();
-        let mut responses = Vec::with_capacity(entries.len());
-        let mut effects = Vec::new();
-        for entry in entries {
-            live.applied = Some(entry.log_id);
-            responses.push(match entry.payload {
-                EntryPayload::Blank => BatchResponse::default(),
-                EntryPayload::Membership(membership) => {
-                    live.membership = Membership::new(Some(entry.log_id), membership);
-                    // Forces the state, and with it the membership, to be stored immediately.
-                    live.pending_bytes = usize::MAX;
-                    BatchResponse::default()
-                }
-                EntryPayload::Normal(batch) => {
-                    let size = serde_json::to_vec(&batch).map_err(Error::Encode)?.len();
-                    live.pending_bytes = live.pending_bytes.saturating_add(size);
-                    let state = Arc::make_mut(&mut live.state);
-                    apply_batch(state, &batch, &mut effects)
-                }
-            });
-        }
-
+        let (responses, effects) = live.advance(entries)?;
         self.file.write(Durability::Deferred, |connection| {
             self.store_effects(connection, &effects)?;
             // Rewrite the whole state only when the commands since the last write reach its size.
@@ -524,6 +577,7 @@ impl StateMachine {
             applied: meta.last_log_id,
             membership: meta.last_membership.clone(),
             diverged: live.diverged && !is_restored(incoming),
+            agreement: live.agreement.after_snapshot(),
             ..live.clone()
         };
         self.file.write(Durability::Full, |connection| {

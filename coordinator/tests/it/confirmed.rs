@@ -82,6 +82,10 @@ impl Store for Doubtful {
         self.inner.violations()
     }
 
+    fn state_differs(&self) -> bool {
+        self.inner.state_differs()
+    }
+
     fn is_diverged(&self) -> bool {
         self.inner.is_diverged()
     }

@@ -346,7 +346,7 @@ fn a_torn_tail_is_healed_and_a_damaged_page_is_not() {
 }
 
 /// Says in a store's file which build wrote it.
-fn written_in_form(dir: &Path, change: i64) -> i64 {
+pub fn written_in_form(dir: &Path, change: i64) -> i64 {
     let raw = Connection::open(dir.join(FILE_NAME)).unwrap();
     let form: i64 = raw.pragma_query_value(None, "user_version", |row| row.get(0)).unwrap();
     if change != 0 {
@@ -365,6 +365,11 @@ fn a_store_of_an_older_build_is_taken_over_if_that_one_ended_cleanly() {
     let error = ReplicatedStore::open_files(dir.path()).map(drop).unwrap_err();
     assert!(matches!(error, Error::Unfinished { .. }), "{error:?}");
     assert!(error.to_string().contains("start it again, end it with SIGTERM"), "{error}");
+    // So a recovery by force that is not confirmed must change nothing.
+    let bytes = || fs::read(dir.path().join(FILE_NAME)).unwrap();
+    let before = bytes();
+    drop(recover::OfflineStore::open(dir.path()).unwrap());
+    assert!(bytes() == before);
     // A backup, or a recovery by force, begins a new log with what is there.
     let copy = dir.path().join("copy");
     recover::backup(dir.path(), &copy).unwrap();

@@ -255,7 +255,7 @@ codes! {
     LockBroken = "GF0606", You, "an operator broke the lock";
     PoweredOff = "GF0607", You, "an operator declared the host dead";
     TurnTaken = "GF0608", Automatic, "another tool has the turn of a host";
-    StateDiverged = "GF0609", You, "a coordinator lacks the state that was restored";
+    StateDiverged = "GF0609", You, "a coordinator's state differs from its group's";
     HostLeftDown = "GF0610", You, "a host was left down, so no other one is stopped";
     LeaveDownRefused = "GF0611", You, "the host cannot be left down";
     NotLeader = "GF0701", Automatic, "this coordinator does not lead";

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use grayfin_coordinator_core::{Response, StampedCmd};
+use grayfin_proto::client::error_chain;
 use openraft::{
     Instant, RaftMetrics,
     errors::{ChangeMembershipError, ClientWriteError, ForwardReason, ForwardToLeader, RaftError},
@@ -11,7 +12,7 @@ use openraft::{
 use tokio::sync::{mpsc, oneshot};
 
 use super::transfer::LeaderTransfer;
-use crate::raft::{self, Batch, Raft, StoreRefusal, TypeConfig};
+use crate::raft::{self, Batch, Raft, StateMachine, StoreRefusal, TypeConfig};
 
 /// The maximum number of commands in one entry, unless a single proposal has more. 256 reports of 1
 /// KiB stay far below what one append carries.
@@ -47,7 +48,7 @@ pub(crate) struct Proposer {
 
 impl Proposer {
     /// Starts the task that writes queued proposals to the Raft log in batches.
-    pub(super) fn start(raft: Raft, transfer: LeaderTransfer) -> Self {
+    pub(super) fn start(raft: Raft, transfer: LeaderTransfer, machine: StateMachine) -> Self {
         let (queue, mut receiver) = mpsc::channel::<QueuedProposal>(QUEUE);
         tokio::spawn(async move {
             let mut proposals = Vec::with_capacity(BATCH_MAX);
@@ -55,7 +56,8 @@ impl Proposer {
                 while !proposals.is_empty() {
                     let (commands, responders) = take_batch(&mut proposals);
                     if !responders.is_empty() {
-                        send_responses(write(&raft, &transfer, commands).await, responders);
+                        let result = write_commands(&raft, &transfer, &machine, commands).await;
+                        send_responses(result, responders);
                     }
                 }
             }
@@ -103,13 +105,27 @@ pub(super) fn take_batch(proposals: &mut Vec<QueuedProposal>) -> (Vec<StampedCmd
     (commands, responders)
 }
 
-/// Writes one entry. Fail points let a test kill the process before and after the write.
-async fn write(
+/// Writes commands, after a change of the format preceded by the digest of the state.
+async fn write_commands(
     raft: &Raft,
     transfer: &LeaderTransfer,
+    machine: &StateMachine,
     commands: Vec<StampedCmd>,
 ) -> ProposalResult {
-    let batch = Batch { commands };
+    let stopped = |error| StoreRefusal::Stopped(error_chain(&error));
+    // A digest is void if another entry has come before it.
+    while let Some(digest) = machine.pending_digest().await.map_err(stopped)? {
+        write(raft, transfer, Batch { commands: Vec::new(), digest: Some(digest) }).await?;
+    }
+    // That entry may have been the digest of an earlier leader.
+    if machine.health().borrow().differs {
+        return Err(StoreRefusal::NotLeader { leader: None });
+    }
+    write(raft, transfer, commands.into()).await
+}
+
+/// Writes one entry. Fail points let a test kill the process before and after the write.
+async fn write(raft: &Raft, transfer: &LeaderTransfer, batch: Batch) -> ProposalResult {
     let kinds: Vec<&str> = batch.commands.iter().map(|it| it.cmd.kind()).collect();
     raft::hit_commit_points(&kinds, "before");
     let write = write_when_ready(RETRY_DELAY, || raft.client_write(batch.clone()));

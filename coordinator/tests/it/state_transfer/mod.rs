@@ -1,6 +1,7 @@
 //! Every coordinator has the whole state, however its group came about. The coordinators are processes, and everything is
 //! done with the command line.
 
+mod format_change;
 mod older_builds;
 mod sequences;
 mod signers;

@@ -35,16 +35,16 @@ enum History {
     Purged,
 }
 
-fn log_id((term, leader): (u64, u64), index: u64) -> LogId {
+pub(super) fn log_id((term, leader): (u64, u64), index: u64) -> LogId {
     grayfin_coordinator::raft::log_id(term, leader, index)
 }
 
-fn commands(leader: (u64, u64), index: u64, commands: Vec<Cmd>) -> Entry {
-    let commands = commands.into_iter().map(|cmd| StampedCmd::new(1, cmd)).collect();
-    Entry { log_id: log_id(leader, index), payload: EntryPayload::Normal(Batch { commands }) }
+pub(super) fn commands(leader: (u64, u64), index: u64, commands: Vec<Cmd>) -> Entry {
+    let commands = Vec::from_iter(commands.into_iter().map(|cmd| StampedCmd::new(1, cmd)));
+    Entry { log_id: log_id(leader, index), payload: EntryPayload::Normal(Batch::from(commands)) }
 }
 
-fn revocation(serial: &str) -> Cmd {
+pub(super) fn revocation(serial: &str) -> Cmd {
     Cmd::Coordinators(GroupChangeRequest {
         request_id: serial.to_owned(),
         what: GroupAction::Revoke,
@@ -132,7 +132,7 @@ fn status_with_diverged(site: &ProcessGroup, wanted: &[u64]) -> String {
     site.grayfin(&["coordinator", "status"]).expect(3).out
 }
 
-fn saved_copies(site: &ProcessGroup, id: u64) -> Vec<PathBuf> {
+pub(super) fn saved_copies(site: &ProcessGroup, id: u64) -> Vec<PathBuf> {
     let all = fs::read_dir(site.folder(id)).unwrap().map(|entry| entry.unwrap().path());
     all.filter(|file| file.file_name().unwrap().to_string_lossy().starts_with("before-repair-"))
         .collect()
