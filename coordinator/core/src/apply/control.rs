@@ -134,7 +134,7 @@ impl Applier<'_> {
                     operator_actions::next_request(self.state, rollout).start_command()
                 )
             });
-        if self.state.has_failed_hosts(&rollout.cluster) && self.knows_causes() {
+        if self.state.has_failed_hosts(&rollout.cluster) {
             format!("`{}`", repair_command(&rollout.cluster))
         } else {
             fix_or_repeat
@@ -531,14 +531,12 @@ impl Applier<'_> {
                 ));
             }
             Some(SequenceState::Failed { .. } | SequenceState::Up) => {
-                let why = self.former_undo_refusal(id, &host, &advice).unwrap_or_else(|| {
-                    let command = repair_command(&cluster);
-                    format!(
-                        "the upgrade of `{host}` cannot be undone: the new version may have \
-                         started there, and it rewrites the metadata. `{command}` offers the ways \
-                         out, for a patch also a rollback; {advice}"
-                    )
-                });
+                let command = repair_command(&cluster);
+                let why = format!(
+                    "the upgrade of `{host}` cannot be undone: the new version may have \
+                     started there, and it rewrites the metadata. `{command}` offers the ways \
+                     out, for a patch also a rollback; {advice}"
+                );
                 return Response::refused(Code::UndoImpossible, why);
             }
             Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }) => {

@@ -27,7 +27,7 @@ use crate::{
         temporary_settings::{is_up, would_fill_others},
     },
     state::{
-        Failure, OrderBody, OrderEntry, OrderKind, Rollout, State,
+        Failure, FailureCause, OrderBody, OrderEntry, OrderKind, Rollout, State,
         commands::{Control, ControlAction, OrderAnswered, Register, Response},
     },
     view::View,
@@ -274,7 +274,7 @@ impl Applier<'_> {
             code: *code,
             node: None,
             evidence: truncate_foreign(message).into_owned(),
-            cause: self.failure_cause(*code),
+            cause: FailureCause::of(*code),
             other_codes: BTreeSet::new(),
             spares_host: false,
         };

@@ -416,7 +416,7 @@ impl Applier<'_> {
         }
 
         self.emit(id, "coordinator", EventBody::HostVerified { host: host.clone(), soaked_ms });
-        let rollout = self.state.rollouts.get_mut(id).filter(|it| it.keeps_verdicts());
+        let rollout = self.state.rollouts.get_mut(id).filter(|it| it.records_failures());
         if let Some(run) = rollout.and_then(|it| it.host_mut(host)) {
             run.soaked = true;
         }

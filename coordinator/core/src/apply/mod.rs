@@ -338,7 +338,7 @@ impl<'a> Applier<'a> {
         rollout.halted = Some(reason.clone());
         (rollout.halt_cause, rollout.halted_ms) = (None, halted_ms);
         rollout.hosts.iter_mut().for_each(HostRun::on_check_failed);
-        if rollout.keeps_verdicts() {
+        if rollout.records_failures() {
             rollout.hosts.iter_mut().for_each(HostRun::discard_timing);
         }
 

@@ -158,7 +158,6 @@ impl Applier<'_> {
         if has_started
             && let Some(rollout) = self.state.rollouts.get(id)
             && rollout.plan.kind().is_upgrade()
-            && rollout.keeps_verdicts()
             && let Some(mut record) = UpgradeRecord::after(
                 self.state,
                 self.state.upgrade_record(&rollout.cluster),
@@ -195,7 +194,7 @@ impl Applier<'_> {
             let from = rollout.plan.host(host).and_then(|it| it.from.as_ref());
             let newest = from.max(record.rolled_back.get(host)).unwrap_or(&record.newest).clone();
             // A host that has never had the newer version keeps no file of it.
-            if newest.numbers() > record.previous.numbers() || !self.knows_causes() {
+            if newest.numbers() > record.previous.numbers() {
                 record.rolled_back.insert(host.clone(), newest);
             }
             record.unsoaked.insert(host.clone());

@@ -53,7 +53,7 @@ impl Applier<'_> {
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
-        if idle && rollout.state == RolloutState::Running && rollout.keeps_verdicts() {
+        if idle && rollout.state == RolloutState::Running && rollout.records_failures() {
             // The rollout waits for a window. As after a resume, the rows must be read back again.
             rollout.canary.purpose = ReadBackPurpose::None;
         }

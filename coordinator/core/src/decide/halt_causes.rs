@@ -27,7 +27,9 @@ impl RolloutDecider<'_> {
         let previous = rollout.standing_causes();
         let is_halted = rollout.state == RolloutState::Halted;
         let may_have_causes = is_halted || !previous.is_empty();
-        if !may_have_causes || rollout.state == RolloutState::Aborting || !rollout.keeps_verdicts()
+        if !may_have_causes
+            || rollout.state == RolloutState::Aborting
+            || !rollout.records_failures()
         {
             return None;
         }

@@ -118,7 +118,7 @@ impl RolloutDecider<'_> {
     pub(super) fn clear_recovered_hosts(&mut self, findings: &[CheckReport]) {
         let rollout = self.rollout;
         let input = self.gate_input(GatePhase::After, None);
-        for run in rollout.upgraded_hosts().filter(|_| rollout.keeps_verdicts()) {
+        for run in rollout.upgraded_hosts().filter(|_| rollout.records_failures()) {
             // A host that was left down is cleared only under a later lock. `left_down` is a token.
             let record = self
                 .state

@@ -536,8 +536,7 @@ impl Applier<'_> {
         outcome: &CheckOutcome,
     ) -> Response {
         let at_ms = self.at_ms;
-        let repair_wait =
-            fleet::await_repair(self.state, cluster, outcome).filter(|_| self.knows_causes());
+        let repair_wait = fleet::await_repair(self.state, cluster, outcome);
         let outcome = repair_wait.as_ref().unwrap_or(outcome);
         let member = self
             .active_fleet_rollout_mut(id)
@@ -578,7 +577,7 @@ impl Applier<'_> {
         let Some(fleet_rollout) = fleet_rollout.filter(|it| it.ended_ms.is_none()) else {
             return no_such_fleet_rollout();
         };
-        let is_repair = self.knows_causes() && self.state.has_failed_hosts(cluster);
+        let is_repair = self.state.has_failed_hosts(cluster);
         if let Err(why) = ensure_can_start(fleet_rollout, self.state, cluster, is_repair) {
             return Response::ignored(why);
         }

@@ -30,9 +30,9 @@ impl Applier<'_> {
         };
 
         let repair = repair_command(&entry.cluster);
-        Some(if !entry.keeps_verdicts() || !can_leave_down(sequence) {
+        Some(if !entry.records_failures() || !can_leave_down(sequence) {
             remedy
-        } else if !self.knows_causes() || !is_left_down_at_abort(sequence) {
+        } else if !is_left_down_at_abort(sequence) {
             let command = RolloutAction::LeaveDown.command(rollout);
             format!(
                 "{remedy}. If the host cannot come up, `{command}` ends the rollout, so that \

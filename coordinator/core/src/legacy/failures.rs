@@ -20,7 +20,7 @@ impl Rollout {
     ///
     /// Needed up to format 14.
     pub(crate) fn former_halt_causes(&self) -> Vec<Reason> {
-        if self.state != RolloutState::Halted || !self.keeps_verdicts() {
+        if self.state != RolloutState::Halted || !self.records_failures() {
             return Vec::new();
         }
 
@@ -48,7 +48,8 @@ impl Applier<'_> {
     /// Needed up to format 14.
     pub(crate) fn keep_waits_at_halt(&mut self, id: &RolloutId) {
         if !self.is_after_format_14()
-            && let Some(rollout) = self.state.rollouts.get_mut(id).filter(|it| it.keeps_verdicts())
+            && let Some(rollout) =
+                self.state.rollouts.get_mut(id).filter(|it| it.records_failures())
         {
             let waits = rollout.waiting.iter();
             let pending = waits.filter(|it| verdict(it.code).is_recorded(Recording::AtAbort));
@@ -99,7 +100,7 @@ impl Applier<'_> {
     ///
     /// Needed up to format 14.
     pub(crate) fn promote_failed_clusters(&self, waves: &mut Waves, strategy: &Strategy) {
-        if self.knows_causes() && !self.is_after_format_14() {
+        if !self.is_after_format_14() {
             for (_, wave) in waves.of.iter_mut().filter(|(it, _)| self.state.has_failed_hosts(it)) {
                 let earlier_waves = strategy.waves.get(..=*wave).unwrap_or_default();
                 *wave = earlier_waves.iter().rposition(|it| it.approval).unwrap_or(0);

@@ -1,19 +1,9 @@
 //! A command in an older log has the effect that it had then. Its response is stored, and so is a
 //! part of that effect.
 
-use grayfin_types::{HostId, RolloutId};
-
 use crate::apply::Applier;
 
 impl Applier<'_> {
-    /// A command of an earlier format records no cause, no lost rows and no halt at its abort, and
-    /// failures count in their own cluster only.
-    ///
-    /// Needed up to format 13.
-    pub(crate) const fn knows_causes(&self) -> bool {
-        self.format_version >= 14
-    }
-
     /// A command of an earlier format treats every host as if it had an undo, and stores no time of
     /// a baseline. It keeps one cause of a halt, clears a version at any success, and lets an
     /// old node fail an upgraded host.
@@ -52,25 +42,5 @@ impl Applier<'_> {
     /// Needed up to format 18.
     pub(crate) const fn is_after_format_18(&self) -> bool {
         self.format_version > 18
-    }
-
-    /// The refusal of `rollback-host` after the first start. `None` for a command of a later
-    /// format.
-    ///
-    /// Needed up to format 13.
-    pub(crate) fn former_undo_refusal(
-        &self,
-        id: &RolloutId,
-        host: &HostId,
-        remains: &str,
-    ) -> Option<String> {
-        if self.format_version > 13 {
-            return None;
-        }
-        Some(format!(
-            "`{host}` cannot roll back: the new version may have started there, and it rewrites \
-             the metadata. Fix the cause, then `grayfin rollout retry {id}`; or `grayfin rollout \
-             abort {id}`, which brings the host up and ends the rollout; {remains}"
-        ))
     }
 }

@@ -115,13 +115,11 @@ impl State {
 }
 
 impl Rollout {
-    /// The format in which it was started, as far as rollouts differ: 12 stands for all before it,
-    /// 13 for all after it. A stored rollout has no number, but plans keep their request from
-    /// format 13 on. `None` for a turn, which never does.
+    /// Whether [`HostRun::soaked`] tells which of its hosts have passed their soak. Plans keep their
+    /// request since the same format.
     ///
     /// Needed up to format 12.
-    pub(crate) fn format(&self) -> Option<u8> {
-        let format = if self.plan.requested.is_some() { 13 } else { 12 };
-        self.plan.kind().controls_nodes().then_some(format)
+    pub(crate) const fn records_soaks(&self) -> bool {
+        self.records_failures() && self.plan.requested.is_some()
     }
 }

@@ -12,7 +12,10 @@ use grayfin_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::state::State;
+use crate::state::{
+    State,
+    verdicts::{Cause, verdict},
+};
 
 /// Far more failed versions than a cluster ever sees; it bounds what a host agent's reports can
 /// add.
@@ -63,6 +66,15 @@ pub enum FailureCause {
     /// An upgraded node has shown it. The version needs consent in all clusters, and no rollback
     /// goes to it.
     Node,
+}
+
+impl FailureCause {
+    pub(crate) const fn of(code: Code) -> Self {
+        match verdict(code).cause {
+            Cause::Node => Self::Node,
+            Cause::Unknown | Cause::Site | Cause::Own | Cause::Wait => Self::Unknown,
+        }
+    }
 }
 
 /// The rollouts of its entries are retained, with the previous version and the baselines.

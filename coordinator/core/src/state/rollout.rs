@@ -246,10 +246,9 @@ impl Rollout {
         self.hosts.iter().filter(move |run| run.is_upgraded() && !is_untouched(run))
     }
 
-    /// Whether its verdicts outlive it. Not for a turn, nor for the rollout of an older
-    /// coordinator, whose log is applied as it was then.
-    pub(crate) fn keeps_verdicts(&self) -> bool {
-        self.format().is_some_and(|format| format >= 13)
+    /// Whether its failures outlive it. Those of a turn do not.
+    pub(crate) const fn records_failures(&self) -> bool {
+        self.plan.kind().controls_nodes()
     }
 
     /// Whether a node failed queries before this rollout stopped any host. That does not count
@@ -361,7 +360,7 @@ impl Rollout {
             |run: &HostRun| run.phase() != HostPhase::Granting && !run.has_started_target();
         let why = self.halted.as_ref().filter(|why| verdict(why.code).is_pending_at_halt())?;
         let is_pending = self.state == RolloutState::Halted
-            && self.keeps_verdicts()
+            && self.records_failures()
             && self.all_staged()
             && !self.current_host().is_some_and(is_before_start);
         is_pending.then_some(why)

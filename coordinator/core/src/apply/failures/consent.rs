@@ -12,8 +12,7 @@ use crate::{
 impl Applier<'_> {
     /// The plan names the newest failure that the operator was shown.
     pub(crate) fn failures_accepted_by(&self, plan: &Plan) -> BTreeSet<RolloutId> {
-        let Some(accepted_id) = plan.accepted_failure.as_ref().filter(|_| self.knows_causes())
-        else {
+        let Some(accepted_id) = plan.accepted_failure.as_ref() else {
             return BTreeSet::new();
         };
         let failures =

@@ -190,7 +190,7 @@ pub(crate) fn unfinished_soak<'a>(
 ) -> Option<&'a Rollout> {
     let has_judged = |run: &HostRun| run.soaked || run.has_started_target();
     let rollouts =
-        state.rollouts.values().filter(|it| it.cluster == *cluster && it.keeps_verdicts());
+        state.rollouts.values().filter(|it| it.cluster == *cluster && it.records_soaks());
     let latest =
         rollouts.filter(|it| it.host(host).is_some_and(has_judged)).max_by_key(|it| it.started_ms);
     latest.filter(|it| it.host(host).is_some_and(|run| !run.soaked))

@@ -57,7 +57,7 @@ pub(crate) fn spares_version(rollout: &Rollout, why: &Reason) -> bool {
                 || (is_down && rollout.exits_on_full_volume.contains(node))
         }),
     };
-    is_spared && rollout.keeps_verdicts()
+    is_spared && rollout.records_failures()
 }
 
 /// Whether a plan only soaks failed hosts, in the version that they ran before they failed.
@@ -138,7 +138,7 @@ impl Applier<'_> {
     /// Records an unresolved reason as a failure. If the reason names no node, it counts against
     /// the host that was started last.
     pub(crate) fn record_standing(&mut self, id: &RolloutId, why: &Reason) {
-        let rollout = self.state.rollouts.get(id).filter(|_| self.knows_causes());
+        let rollout = self.state.rollouts.get(id);
         let Some((rollout, last_host)) = rollout.and_then(|it| Some((it, it.last_started_host()?)))
         else {
             return;
@@ -166,7 +166,7 @@ impl Applier<'_> {
         let Some(rollout) = self.state.rollouts.get(id) else { return };
         let Some((host, node)) = find_subject(rollout, why) else { return };
         // An old node shows only what the upgrade of another host may have caused.
-        let is_old = self.knows_causes() && rollout.upgraded_hosts().all(|run| run.host != *host);
+        let is_old = rollout.upgraded_hosts().all(|run| run.host != *host);
         let host = rollout.last_started_host().filter(|_| is_old).unwrap_or(host).clone();
         self.record_failure(id, &host, node.cloned(), why, Circumstance::Ordinary);
     }
@@ -210,14 +210,6 @@ impl Applier<'_> {
         }
     }
 
-    pub(crate) const fn failure_cause(&self, code: Code) -> FailureCause {
-        match verdict(code).cause {
-            _ if !self.knows_causes() => FailureCause::Unrecorded,
-            Cause::Node => FailureCause::Node,
-            Cause::Unknown | Cause::Site | Cause::Own | Cause::Wait => FailureCause::Unknown,
-        }
-    }
-
     /// Records a failure against the host, against the version, or against both.
     fn record_failure(
         &mut self,
@@ -227,7 +219,7 @@ impl Applier<'_> {
         why: &Reason,
         circumstance: Circumstance,
     ) {
-        let Some(rollout) = self.state.rollouts.get(id).filter(|it| it.keeps_verdicts()) else {
+        let Some(rollout) = self.state.rollouts.get(id).filter(|it| it.records_failures()) else {
             return;
         };
         let Some(registration) = self.state.hosts.get(host) else { return };
@@ -247,7 +239,7 @@ impl Applier<'_> {
             code: why.code,
             node: node.clone(),
             evidence: truncate_foreign(&why.evidence).into_owned(),
-            cause: if is_doubtful { FailureCause::Unknown } else { self.failure_cause(why.code) },
+            cause: if is_doubtful { FailureCause::Unknown } else { FailureCause::of(why.code) },
             other_codes: BTreeSet::new(),
             spares_host: self.is_after_format_14() && rollout.is_old_node_down(why),
         };

@@ -338,23 +338,6 @@ fn a_restart_makes_up_for_a_soak_that_an_abort_cut_short() {
     assert_eq!(world.start_next(&printed).plan.unwrap().soak_first, []);
 }
 
-#[test]
-fn the_log_of_an_earlier_release_gives_the_failures_that_it_had_and_no_others() {
-    for (code, is_recorded) in [(Code::JoinFailed, true), (Code::MemoryLoss, false)] {
-        let mut world = halted_in_join(code);
-        world.agents.get_mut(&host(2)).unwrap().fault = None;
-        world.abort();
-        let mut state = State::default();
-        for stored in &world.stored {
-            let mut command: serde_json::Value = serde_json::from_str(stored).unwrap();
-            command.as_object_mut().unwrap().remove("form");
-            apply(&mut state, &serde_json::from_value::<StampedCmd>(command).unwrap(), &hasher);
-        }
-        assert_eq!((state.failures.is_empty(), records(&world).1), (!is_recorded, true));
-        assert!(!serde_json::to_string(&state.failures).unwrap().contains("\"cause\""));
-    }
-}
-
 fn acknowledge(cluster: &str, clears_version: bool) -> ControlAction {
     let cluster = Some(cluster.parse().unwrap());
     ControlAction::AcknowledgeHost { host: host(2), cluster, clears_version }

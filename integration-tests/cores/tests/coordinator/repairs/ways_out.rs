@@ -155,21 +155,10 @@ fn a_rollback_starts_with_the_hash_of_a_plan_that_had_no_consent() {
 }
 
 #[test]
-fn the_refusal_of_rollback_host_names_the_repair_and_an_older_log_keeps_its_own() {
+fn the_refusal_of_rollback_host_names_the_repair() {
     let mut world = halt(World::new(3));
-    let mut before = world.state.clone();
     let refusal = format!("{:?}", world.control(ControlAction::RollbackHost));
     assert!(refusal.contains("`grayfin rollout repair trade`"), "{refusal}");
-
-    let older = StampedCmd {
-        format_version: 0,
-        ..serde_json::from_str(world.stored.last().unwrap()).unwrap()
-    };
-    let refusal = format!("{:?}", apply(&mut before, &older, &|_| String::new()).response);
-    assert!(
-        refusal.contains("ends the rollout; ") && !refusal.contains("rollout repair"),
-        "{refusal}"
-    );
 }
 
 #[test]
