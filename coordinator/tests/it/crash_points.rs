@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Kinds that nothing here commits, each with the reason.
-const ELSEWHERE: [(&str, &str); 19] = [
+const ELSEWHERE: [(&str, &str); 18] = [
     ("record_outages", "a node goes down or comes back by itself; the next leader sees that again"),
     (
         "record_losses",
@@ -35,7 +35,6 @@ const ELSEWHERE: [(&str, &str); 19] = [
         "writes fail in an abort; this comes before the canary stops, so the next leader sees that again",
     ),
     ("version_proven", "a failed version passes its last soak; the next leader repeats the soak"),
-    ("record_halt_cause", "only logs of format 14 have it"),
     ("record_halt_causes", "the cause of a halt comes or goes; the next leader sees that again"),
     (
         "host_recovered",

@@ -317,7 +317,7 @@ impl Applier<'_> {
     /// An abort would leave a host without an undo down. After a halt it is accepted: the nodes may
     /// run again.
     fn refuse_abort(&self, id: &RolloutId) -> Option<Response> {
-        let rollout = self.state.rollouts.get(id).filter(|_| self.is_after_format_14())?;
+        let rollout = self.state.rollouts.get(id)?;
         let run = operator_actions::host_without_undo(rollout)?;
         let host = &run.host;
         matches!(rollout.state, RolloutState::Running | RolloutState::Paused).then(|| {
@@ -447,12 +447,10 @@ impl Applier<'_> {
             }
             HostPhase::Recovering | HostPhase::Closing => return refuse_up(id, host),
             HostPhase::Failed | HostPhase::Working { .. } => {
-                return wrong_state(self.former_skip_refusal(id, host).unwrap_or_else(|| {
-                    format!(
-                        "nodes of `{host}` may be down, so it cannot be left out: `grayfin \
-                         explain {id}` says how it comes up"
-                    )
-                }));
+                return wrong_state(format!(
+                    "nodes of `{host}` may be down, so it cannot be left out: `grayfin explain \
+                     {id}` says how it comes up"
+                ));
             }
             HostPhase::Done | HostPhase::Skipped => {
                 return wrong_state(format!("`{host}` is done or left out already"));

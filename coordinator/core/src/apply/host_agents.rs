@@ -590,9 +590,7 @@ impl Applier<'_> {
         });
         let remedy = match (read_only, rollout.filter(|it| it.plan.kind().controls_nodes())) {
             (Some(why), _) => why.remedy,
-            (None, Some(rollout)) => self
-                .former_step_remedy(rollout, host)
-                .unwrap_or_else(|| halt_remedy(&rollout.cluster)),
+            (None, Some(rollout)) => halt_remedy(&rollout.cluster),
             (None, None) => format!(
                 "`grayfin rollout retry {id}`, or end the rollout with `grayfin rollout abort \
                  {id}`"

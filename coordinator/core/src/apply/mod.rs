@@ -206,7 +206,7 @@ impl<'a> Applier<'a> {
             Cmd::Temporary { cluster, asked, copies } => {
                 self.set_temporary(cluster, asked, *copies)
             }
-            Cmd::Former {} => Response::ignored("debts are not made any more"),
+            Cmd::Former {} => Response::ignored("this command has no effect any more"),
             Cmd::SiteChecked { rollout, result, findings } => {
                 self.apply_site_check(rollout, result, findings)
             }
@@ -216,9 +216,6 @@ impl<'a> Applier<'a> {
             Cmd::VersionProven { rollout } => self.record_proven_version(rollout),
             Cmd::RecordHaltCauses { rollout, seq, causes } => {
                 self.record_halt_causes(rollout, *seq, causes)
-            }
-            Cmd::RecordHaltCause { rollout, seq, cause } => {
-                self.record_halt_cause(rollout, *seq, cause)
             }
             Cmd::LeaderSeen { rollout, leader } => self.record_leader(rollout, leader),
             Cmd::Waiting { rollout, reasons } => {
@@ -327,7 +324,6 @@ impl<'a> Applier<'a> {
 
     /// Halts the rollout: the lock stays and an operator decides.
     pub(crate) fn halt(&mut self, id: &RolloutId, reason: Reason) {
-        let halted_ms = self.is_after_format_14().then_some(self.at_ms);
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
         if rollout.state.is_final() {
             return;
@@ -336,7 +332,7 @@ impl<'a> Applier<'a> {
         let earlier_causes = rollout.standing_causes();
         let waits = rollout.waiting.clone();
         rollout.halted = Some(reason.clone());
-        (rollout.halt_cause, rollout.halted_ms) = (None, halted_ms);
+        (rollout.halt_cause, rollout.halted_ms) = (None, Some(self.at_ms));
         rollout.hosts.iter_mut().for_each(HostRun::on_check_failed);
         if rollout.records_failures() {
             rollout.hosts.iter_mut().for_each(HostRun::discard_timing);

@@ -278,7 +278,6 @@ impl Applier<'_> {
         lists: &BTreeMap<HostId, BaselineRef>,
         baselines_of: Option<&RolloutId>,
     ) -> Response {
-        let baseline_ms = self.is_after_format_14().then_some(self.at_ms);
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
@@ -291,7 +290,7 @@ impl Applier<'_> {
         rollout.baseline = Some(chunks.to_vec());
         rollout.baselines.clone_from(lists);
         rollout.baselines_of = baselines_of.cloned();
-        rollout.baseline_ms = baseline_ms;
+        rollout.baseline_ms = Some(self.at_ms);
         let kept = lists.values().map(|list| list.chunks).max().unwrap_or_default();
         self.emit(id, "coordinator", EventBody::Baseline { chunks: chunks.to_vec(), kept });
         Response::Done

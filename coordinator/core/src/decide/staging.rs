@@ -95,8 +95,7 @@ impl Applier<'_> {
             return;
         }
         let Some(rollout) = self.state.rollouts.get(id) else { return };
-        let remedy =
-            self.former_staging_remedy(id, host).unwrap_or_else(|| halt_remedy(&rollout.cluster));
+        let remedy = halt_remedy(&rollout.cluster);
         self.halt(id, Reason::new(code, host.to_string(), message, remedy));
     }
 

@@ -191,8 +191,7 @@ impl Applier<'_> {
             Ok(strategy) => strategy,
             Err(why) => return Response::refused(Code::NoSuchObject, why),
         };
-        let mut waves = fleet::assign_waves(self.state, &strategy);
-        self.promote_failed_clusters(&mut waves, &strategy);
+        let waves = fleet::assign_waves(self.state, &strategy);
         if waves.of.is_empty() {
             let why = "no wave selects a cluster that has host agents";
             return Response::refused(Code::NoSuchObject, why);

@@ -15,7 +15,6 @@ impl Applier<'_> {
     ///
     /// Needed up to format 15.
     pub(crate) fn replace_version_failure(&mut self, cluster: &ClusterId, failure: &Failure) {
-        let keeps_codes = self.is_after_format_14();
         let versions = &mut self.state.failures.entry(cluster.clone()).or_default().versions;
         let earlier = versions.iter().find(|entry| entry.is_of(&failure.version)).cloned();
         let is_recorded = |entry: &Failure| {
@@ -33,9 +32,7 @@ impl Applier<'_> {
             versions.drain(..versions.len().saturating_sub(VERSIONS_MAX));
         }
 
-        if keeps_codes
-            && let Some(entry) = versions.iter_mut().find(|it| it.is_of(&failure.version))
-        {
+        if let Some(entry) = versions.iter_mut().find(|it| it.is_of(&failure.version)) {
             entry.other_codes.extend(earlier.iter().chain([failure]).flat_map(Failure::codes));
             entry.other_codes.remove(&entry.code);
         }

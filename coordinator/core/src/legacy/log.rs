@@ -4,15 +4,6 @@
 use crate::apply::Applier;
 
 impl Applier<'_> {
-    /// A command of an earlier format treats every host as if it had an undo, and stores no time of
-    /// a baseline. It keeps one cause of a halt, clears a version at any success, and lets an
-    /// old node fail an upgraded host.
-    ///
-    /// Needed up to format 14.
-    pub(crate) const fn is_after_format_14(&self) -> bool {
-        self.format_version > 14
-    }
-
     /// A command of an earlier format records nothing about the objects that were gone before a
     /// stop, and takes a name for its cluster. It keeps one entry for a failed host or version.
     ///

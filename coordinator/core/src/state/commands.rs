@@ -23,7 +23,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     FORMAT_VERSION,
-    legacy::halt_cause::HaltCause,
     state::NodesByCluster,
     state::read_back::ReadBackPurpose,
     state::{
@@ -287,9 +286,9 @@ pub enum Cmd {
         #[serde(default, skip_serializing_if = "is_zero")]
         copies: u64,
     },
-    /// A command about a debt in the log of older coordinators. It is a no-op: host agents report
-    /// themselves what they changed.
-    #[serde(alias = "record_debt", alias = "order_debt")]
+    /// A command that only older logs have. It needs no effect: host agents report themselves what
+    /// they changed, and the leader checks the causes of a halt again.
+    #[serde(alias = "record_debt", alias = "order_debt", alias = "record_halt_cause")]
     Former {},
     /// The leader of the DolphinDB controllers has changed.
     LeaderSeen {
@@ -309,8 +308,6 @@ pub enum Cmd {
     VersionProven { rollout: RolloutId },
     /// The causes of a halt have changed. `seq` is the last event that the leader knew.
     RecordHaltCauses { rollout: RolloutId, seq: Seq, causes: Vec<Reason> },
-    /// The same in logs of format 14.
-    RecordHaltCause { rollout: RolloutId, seq: Seq, cause: HaltCause },
     /// The site check has a new result.
     SiteChecked {
         rollout: RolloutId,
@@ -409,7 +406,6 @@ kinds! {
     HostRecovered => "host_recovered",
     VersionProven => "version_proven",
     RecordHaltCauses => "record_halt_causes",
-    RecordHaltCause => "record_halt_cause",
     SiteChecked => "site_checked",
     Waiting => "waiting",
     Halt => "halt",

@@ -130,7 +130,6 @@ impl World {
             | Cmd::HostRecovered { .. }
             | Cmd::VersionProven { .. }
             | Cmd::RecordHaltCauses { .. }
-            | Cmd::RecordHaltCause { .. }
             | Cmd::SiteChecked { .. }
             | Cmd::LeaderSeen { .. }
             | Cmd::Waiting { .. }

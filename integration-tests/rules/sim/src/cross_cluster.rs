@@ -69,7 +69,6 @@ impl World {
             | Cmd::HostRecovered { rollout, .. }
             | Cmd::VersionProven { rollout }
             | Cmd::RecordHaltCauses { rollout, .. }
-            | Cmd::RecordHaltCause { rollout, .. }
             | Cmd::SiteChecked { rollout, .. }
             | Cmd::LeaderSeen { rollout, .. }
             | Cmd::Waiting { rollout, .. }

@@ -82,8 +82,7 @@ impl Applier<'_> {
                 .state
                 .failed_hosts(&rollout.cluster)
                 .any(|host| host.failure.is_of(&rollout.plan.target));
-        let may_clear = is_proven || !self.is_after_format_14();
-        if may_clear && let Some(failures) = self.state.failures.get_mut(&rollout.cluster) {
+        if is_proven && let Some(failures) = self.state.failures.get_mut(&rollout.cluster) {
             failures.versions.retain(|failure| !failure.is_of(&rollout.plan.target));
             self.drop_empty_failures();
         }

@@ -46,9 +46,7 @@ impl Applier<'_> {
         mut causes: Vec<Reason>,
         waits: Vec<Reason>,
     ) {
-        let is_stored = self.is_after_format_14();
-        let rollout =
-            self.state.rollouts.get_mut(id).filter(|it| is_stored && it.records_failures());
+        let rollout = self.state.rollouts.get_mut(id).filter(|it| it.records_failures());
         let Some(rollout) = rollout else { return };
 
         let probe_failure = rollout.halted.as_ref().filter(|_| rollout.is_halted_by_probes());

@@ -96,7 +96,6 @@ fn add_entry(entries: &mut Vec<Failure>, failure: &Failure) {
 impl Applier<'_> {
     /// Records what has halted a rollout. Other nodes that fail their probes are among its waits.
     pub(crate) fn record_halt_failures(&mut self, id: &RolloutId, why: &Reason) {
-        self.keep_waits_at_halt(id);
         if verdict(why.code).is_recorded(Recording::AtHalt) {
             self.record_verdict(id, why);
             self.record_waits(id, |code| verdict(code).fails_clients());
@@ -105,11 +104,7 @@ impl Applier<'_> {
 
     /// Called before a rollout changes its state.
     pub(crate) fn update_failures(&mut self, id: &RolloutId, new_state: RolloutState) {
-        if self.is_after_format_14() {
-            self.update_halt_causes(id, new_state);
-        } else {
-            self.update_former_halt_cause(id, new_state);
-        }
+        self.update_halt_causes(id, new_state);
         if new_state.is_final() {
             self.record_lost_rows(id);
         }
@@ -192,8 +187,7 @@ impl Applier<'_> {
         | SequenceState::Undone { step, code, message, .. } = sequence
             && is_failed_start(*step, *code)
         {
-            if self.is_after_format_14()
-                && !verdict(*code).is_obstructed_start()
+            if !verdict(*code).is_obstructed_start()
                 && self.state.rollouts.get(id).is_some_and(|it| it.plan.kind().is_rollback())
                 && let Some(run) = self.run_mut(id, host)
             {
@@ -241,7 +235,7 @@ impl Applier<'_> {
             evidence: truncate_foreign(&why.evidence).into_owned(),
             cause: if is_doubtful { FailureCause::Unknown } else { FailureCause::of(why.code) },
             other_codes: BTreeSet::new(),
-            spares_host: self.is_after_format_14() && rollout.is_old_node_down(why),
+            spares_host: rollout.is_old_node_down(why),
         };
 
         let blames_version = self.counts_against_version(rollout, &failure, why);
@@ -284,7 +278,7 @@ impl Applier<'_> {
                 && restarts_failed_upgrade(self.state, &rollout.plan, failure));
         tries_version
             && !spares_version(rollout, why)
-            && !(self.is_after_format_14() && only_checks_undo(self.state, &rollout.plan))
+            && !only_checks_undo(self.state, &rollout.plan)
     }
 
     fn insert_version_failure(&mut self, cluster: &ClusterId, failure: &Failure) {
