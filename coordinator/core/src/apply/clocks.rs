@@ -126,7 +126,6 @@ impl Applier<'_> {
             let Some(rollout) = self.state.rollouts.get_mut(&id) else { continue };
             rollout.jumped_ms = rollout.jumped_ms.saturating_add(jump_since(rollout.started_ms));
             rollout.waiting_since_ms.iter_mut().chain(&mut rollout.halted_ms).for_each(shift);
-            self.state.notifications.waits.get_mut(&id).into_iter().for_each(shift);
             for run in &mut rollout.hosts {
                 let is_in_progress = run.started_ms.is_some() && run.ended_ms.is_none();
                 run.unmeasured |= jump_ms.is_none() && is_in_progress;

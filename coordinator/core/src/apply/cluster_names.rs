@@ -24,7 +24,7 @@ impl Applier<'_> {
     /// which inherits no rollback target. Failed versions and lost rows only ask for care, so they
     /// stay.
     pub(super) fn detach_upgrade_record(&mut self, cluster: &ClusterId) {
-        if !self.is_after_format_15() || self.state.hosts_of(cluster).next().is_some() {
+        if self.state.hosts_of(cluster).next().is_some() {
             return;
         }
         let Some(mut record) = self.state.upgrade_record(cluster) else { return };

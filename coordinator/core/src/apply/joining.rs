@@ -230,8 +230,7 @@ impl Applier<'_> {
 
         let allocated = registration.allocated.max(registration.last_own_token);
         let generation = self.state.generation_of(host).unwrap_or_default();
-        let former_clusters =
-            registration.clusters.iter().filter(|_| self.is_after_format_15()).cloned().collect();
+        let former_clusters = registration.clusters.iter().cloned().collect();
         let record = JoinRecord {
             generation,
             allocated,

@@ -370,8 +370,8 @@ impl Applier<'_> {
             }
             NotificationAction::Unmute { cluster, host } => self.unmute_host(cluster, host),
             NotificationAction::Clocks { rollout, clocks } => self.record_clocks(rollout, clocks),
-            NotificationAction::Overdue { rollout, since_ms } => {
-                self.notify_former_wait(rollout, *since_ms)
+            NotificationAction::Overdue {} => {
+                Response::ignored("this command has no effect any more")
             }
             NotificationAction::Delivered { ids } => {
                 self.state
@@ -389,7 +389,6 @@ impl Applier<'_> {
             self.queue_notification(rollout, NotificationKind::Halted);
         } else if new_state.is_final() {
             self.queue_notification(rollout, NotificationKind::Ended);
-            self.state.notifications.waits.remove(rollout);
         }
     }
 

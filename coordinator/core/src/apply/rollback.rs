@@ -164,10 +164,8 @@ impl Applier<'_> {
                 &rollout.plan,
             )
         {
-            if self.is_after_format_15() {
-                record.controllers =
-                    controller_addresses(rollout.plan.hosts.iter().flat_map(|it| &it.nodes));
-            }
+            record.controllers =
+                controller_addresses(rollout.plan.hosts.iter().flat_map(|it| &it.nodes));
             self.state.detached_upgrades.remove(&rollout.cluster);
             self.state.upgrades.insert(rollout.cluster.clone(), record);
         }

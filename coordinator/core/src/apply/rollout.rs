@@ -241,9 +241,8 @@ impl Applier<'_> {
         pinned.extend(
             failed_hosts.flat_map(crate::state::FailedHost::entries).map(|it| it.rollout.clone()),
         );
-        if self.is_after_format_15() {
-            pinned.extend(rollback::retained_rollbacks(self.state));
-        }
+
+        pinned.extend(rollback::retained_rollbacks(self.state));
         pinned
     }
 
@@ -305,7 +304,6 @@ impl Applier<'_> {
         clean_exits: &BTreeSet<NodeAlias>,
         on_full_volume: &BTreeSet<NodeAlias>,
     ) -> Response {
-        let keeps_crashes = self.is_after_format_15();
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
@@ -323,8 +321,7 @@ impl Applier<'_> {
         rollout.exits_on_full_volume.extend(on_full_volume.iter().cloned());
         for (node, exit) in exits {
             // A clean exit must not overwrite an earlier exit, which may have been a crash.
-            let keeps_earlier_exit =
-                keeps_crashes && clean_exits.contains(node) && rollout.exits.contains_key(node);
+            let keeps_earlier_exit = clean_exits.contains(node) && rollout.exits.contains_key(node);
             if !keeps_earlier_exit {
                 rollout.exits.insert(node.clone(), exit.clone());
             }
@@ -596,7 +593,6 @@ impl Applier<'_> {
         self.record_failed_scripts(rollout, report);
         if let ReportKind::Finished { missing_objects, .. } = &report.kind
             && !report.undo
-            && self.is_after_format_15()
             && let Some(run) = self.run_mut(rollout, host)
         {
             run.record_missing_objects(report.step, missing_objects);

@@ -3,49 +3,18 @@
 
 use std::collections::BTreeSet;
 
-use grayfin_types::{ClusterId, Code, HostId};
+use grayfin_types::{ClusterId, Code};
 
 use crate::{
     apply::Applier,
-    state::{ClusterFailures, Failure, Rollout, State, VERSIONS_MAX},
+    state::{ClusterFailures, Failure, Rollout, State},
 };
 
 impl Applier<'_> {
-    /// Records a failure the old way: one entry per version, which a later failure replaces.
-    ///
-    /// Needed up to format 15.
-    pub(crate) fn replace_version_failure(&mut self, cluster: &ClusterId, failure: &Failure) {
-        let versions = &mut self.state.failures.entry(cluster.clone()).or_default().versions;
-        let earlier = versions.iter().find(|entry| entry.is_of(&failure.version)).cloned();
-        let is_recorded = |entry: &Failure| {
-            entry.rollout == failure.rollout
-                && entry.cause >= failure.cause
-                && entry.spares_host <= failure.spares_host
-        };
-
-        // A failure that spares its host replaces none that does not. The stronger cause is kept.
-        let would_hide = failure.spares_host && earlier.as_ref().is_some_and(|it| !it.spares_host);
-        if !would_hide && !versions.iter().any(is_recorded) {
-            let cause = earlier.iter().map(|it| it.cause).fold(failure.cause, Ord::max);
-            versions.retain(|entry| !entry.is_of(&failure.version));
-            versions.push(Failure { cause, ..failure.clone() });
-            versions.drain(..versions.len().saturating_sub(VERSIONS_MAX));
-        }
-
-        if let Some(entry) = versions.iter_mut().find(|it| it.is_of(&failure.version)) {
-            entry.other_codes.extend(earlier.iter().chain([failure]).flat_map(Failure::codes));
-            entry.other_codes.remove(&entry.code);
-        }
-    }
-
     /// Gives each stored code an entry, at the first command of a later format.
     ///
     /// Needed up to format 15.
     pub(crate) fn convert_failures(&mut self) {
-        if !self.is_after_format_15() {
-            return;
-        }
-
         let unconverted = self.state.failures.iter().filter(|(_, failures)| {
             failures.hosts.values().any(|it| it.entries.is_empty())
                 || failures.versions.iter().any(|it| !it.other_codes.is_empty())
@@ -99,24 +68,4 @@ fn expand(
         Failure { code: *code, node: None, evidence, ..stored.clone() }
     };
     codes.iter().filter(|it| **it != stored.code).map(to_entry).chain([stored.clone()]).collect()
-}
-
-impl ClusterFailures {
-    /// Clears the versions that failed on a host. One that has failed on another host too stays,
-    /// with that failure.
-    ///
-    /// Needed up to format 15.
-    pub(crate) fn clear_former_versions(&mut self, host: &HostId) {
-        let Self { hosts, versions } = self;
-        versions.retain_mut(|failure| {
-            if failure.host != *host {
-                return true;
-            }
-            let mut others = hosts.values().map(|it| &it.failure).filter(|it| it.host != *host);
-            others
-                .find(|it| it.is_of(&failure.version))
-                .inspect(|other| failure.clone_from(other))
-                .is_some()
-        });
-    }
 }

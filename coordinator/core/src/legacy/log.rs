@@ -4,14 +4,6 @@
 use crate::apply::Applier;
 
 impl Applier<'_> {
-    /// A command of an earlier format records nothing about the objects that were gone before a
-    /// stop, and takes a name for its cluster. It keeps one entry for a failed host or version.
-    ///
-    /// Needed up to format 15.
-    pub(crate) const fn is_after_format_15(&self) -> bool {
-        self.format_version > 15
-    }
-
     /// A command of an earlier format notifies only one remedy of an alarm, and no mute as the
     /// cause of its end. It names no edits in a rollback, blames no version for a dead host, and
     /// lets late waits replace a halt's reason.

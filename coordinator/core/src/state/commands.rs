@@ -682,12 +682,8 @@ pub enum NotificationAction {
     Unmute { cluster: ClusterId, host: HostId },
     /// A checkpoint of a rollout's clocks. A wait that has become overdue is notified.
     Clocks { rollout: RolloutId, clocks: WaitClocks },
-    /// Up to format 15: a rollout has waited for an operator for too long.
-    Overdue {
-        rollout: RolloutId,
-        /// When the wait began, milliseconds since 1970.
-        since_ms: u64,
-    },
+    /// Only older logs have it. The clocks notify such a wait.
+    Overdue {},
     /// These notifications were delivered, or given up on.
     #[serde(rename = "told")]
     Delivered { ids: Vec<String> },

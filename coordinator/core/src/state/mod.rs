@@ -482,14 +482,11 @@ pub const WAITING_MAX: usize = 500;
 pub struct NotificationQueue {
     /// Still to be sent, oldest first.
     pub pending: VecDeque<Notification>,
-    /// Up to format 15: the start of the last wait that was notified, by rollout.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub waits: BTreeMap<RolloutId, u64>,
 }
 
 impl NotificationQueue {
     /// Returns whether there is nothing to store.
     pub(crate) fn is_empty(&self) -> bool {
-        self.pending.is_empty() && self.waits.is_empty()
+        self.pending.is_empty()
     }
 }

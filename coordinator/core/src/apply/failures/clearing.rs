@@ -144,7 +144,6 @@ impl Applier<'_> {
         is_selected: impl Fn(&ClusterId) -> bool,
         clears_version: bool,
     ) {
-        let has_entries = self.is_after_format_15();
         for (cluster, failures) in self.state.failures.iter_mut().filter(|(it, _)| is_selected(it))
         {
             let registration = self.state.hosts.get_mut(host);
@@ -164,10 +163,8 @@ impl Applier<'_> {
                 failures.hosts.remove(host);
             }
 
-            if clears_version && has_entries {
+            if clears_version {
                 failures.versions.retain(|it| it.host != *host);
-            } else if clears_version {
-                failures.clear_former_versions(host);
             }
         }
         self.drop_empty_failures();

@@ -274,17 +274,13 @@ impl Applier<'_> {
     /// Whether a failure is recorded against the version that the rollout starts.
     fn counts_against_version(&self, rollout: &Rollout, failure: &Failure, why: &Reason) -> bool {
         let tries_version = rollout.plan.kind().is_upgrade()
-            || (self.is_after_format_15()
-                && restarts_failed_upgrade(self.state, &rollout.plan, failure));
+            || restarts_failed_upgrade(self.state, &rollout.plan, failure);
         tries_version
             && !spares_version(rollout, why)
             && !only_checks_undo(self.state, &rollout.plan)
     }
 
     fn insert_version_failure(&mut self, cluster: &ClusterId, failure: &Failure) {
-        if !self.is_after_format_15() {
-            return self.replace_version_failure(cluster, failure);
-        }
         let failed_versions = self.state.failed_versions(cluster);
         let is_full = failed_versions.len() >= VERSIONS_MAX
             && !failed_versions.iter().any(|it| it.is_of(&failure.version));
@@ -305,7 +301,6 @@ impl Applier<'_> {
             self.insert_version_failure(cluster, &failure);
         }
 
-        let has_entries = self.is_after_format_15();
         let hosts = &mut self.state.failures.entry(cluster.clone()).or_default().hosts;
         let record = hosts.entry(failure.host.clone()).or_insert_with(|| FailedHost {
             failure: failure.clone(),
@@ -317,9 +312,7 @@ impl Applier<'_> {
         });
 
         record.codes.insert(failure.code);
-        if has_entries {
-            add_entry(&mut record.entries, &failure);
-        }
+        add_entry(&mut record.entries, &failure);
         if record.failure.rollout != failure.rollout {
             record.failure = failure;
         }
