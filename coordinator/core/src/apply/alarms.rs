@@ -120,9 +120,7 @@ impl Applier<'_> {
         }
 
         if let Some((text, reason)) = describe_change(cluster, previous.as_ref(), alarm) {
-            let ended = previous
-                .as_ref()
-                .filter(|it| alarm.is_none() && it.reasons.is_empty() && self.is_after_format_16());
+            let ended = previous.as_ref().filter(|it| alarm.is_none() && it.reasons.is_empty());
             let muted_end = ended.and_then(|it| describe_muted_end(self.state, cluster, it));
             self.notify_alarm(cluster, muted_end.unwrap_or(text), reason);
         }
@@ -148,10 +146,7 @@ impl Applier<'_> {
         let id = format!("{cluster}-alarm-{}-{}", self.at_ms, state.alarm_reasons(cluster).len());
 
         let remedy = match reason {
-            Some(_) if self.is_after_format_16() => {
-                describe_steps(state, cluster, rollout.map(|it| &it.id))
-            }
-            Some(why) => why.remedy.clone(),
+            Some(_) => describe_steps(state, cluster, rollout.map(|it| &it.id)),
             None => String::new(),
         };
 

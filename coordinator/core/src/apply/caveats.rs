@@ -119,11 +119,11 @@ impl Applier<'_> {
                 && (plan.soak_first.is_empty() || !self.is_after_format_17())
         });
         let feeds = aborted.into_iter().flat_map(|rollout| rollout.pending_losses.keys());
-        let mut caveats = Caveats { silent_feeds: feeds.cloned().collect(), ..Caveats::default() };
-        if self.is_after_format_16() {
-            caveats.replaced_edits = replaced_edits(self.state, plan);
+        Caveats {
+            silent_feeds: feeds.cloned().collect(),
+            replaced_edits: replaced_edits(self.state, plan),
+            ..Caveats::default()
         }
-        caveats
     }
 
     /// Called when a host may stop, so that an abort names its losses too.

@@ -74,7 +74,7 @@ impl Applier<'_> {
         let is_change = self.has_changed_rollout_state
             || is_operators_request(&command.cmd)
             || matches!(command.cmd, Cmd::AllocateToken { .. } | Cmd::Close { .. });
-        if !(has_effect && is_change && self.is_after_format_16()) {
+        if !(has_effect && is_change) {
             return;
         }
 

@@ -378,7 +378,7 @@ impl Applier<'_> {
             let halt = rollout.halted.as_ref().filter(|why| !is_alarm(why.code));
             halt.is_some_and(|why| rollout.waiting.contains(why) && !reasons.contains(why))
         });
-        if hides_halt && self.is_after_format_16() {
+        if hides_halt {
             return Response::ignored("the rollout has halted since");
         }
 

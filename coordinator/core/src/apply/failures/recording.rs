@@ -219,7 +219,7 @@ impl Applier<'_> {
         let Some(registration) = self.state.hosts.get(host) else { return };
         // A dead host needs no repair, but its nodes' failures still count against the version.
         let is_dead = registration.declared_dead.is_some();
-        if is_dead && !(self.is_after_format_16() && verdict(why.code).cause == Cause::Node) {
+        if is_dead && verdict(why.code).cause != Cause::Node {
             return;
         }
 
