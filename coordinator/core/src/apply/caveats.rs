@@ -88,16 +88,14 @@ fn edits_lost_in(
 impl Applier<'_> {
     /// Called at a resume. One that ends a halt with another cause accepts nothing.
     pub(super) fn accept_pending_losses(&mut self, id: &RolloutId) {
-        let counts_nodes = self.is_after_format_17();
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
-        let is_for_losses =
-            |code| code == Code::MemoryLoss || (code == Code::FeedStopped && counts_nodes);
+        let is_for_losses = |code| matches!(code, Code::MemoryLoss | Code::FeedStopped);
         if rollout.halted.as_ref().is_some_and(|why| !is_for_losses(why.code)) {
             return;
         }
 
         let losses = std::mem::take(&mut rollout.pending_losses);
-        for workload in rollout.workloads.values_mut().filter(|_| counts_nodes) {
+        for workload in rollout.workloads.values_mut() {
             let flowing = &mut workload.baseline.flowing;
             flowing.retain(|(node, topic)| !losses.contains_key(&subscription_name(node, topic)));
         }
@@ -116,7 +114,7 @@ impl Applier<'_> {
             plan.kind().is_upgrade()
                 && plan.failed_hosts.is_empty()
                 && rollout.plan.target == plan.target
-                && (plan.soak_first.is_empty() || !self.is_after_format_17())
+                && plan.soak_first.is_empty()
         });
         let feeds = aborted.into_iter().flat_map(|rollout| rollout.pending_losses.keys());
         Caveats {
@@ -145,36 +143,18 @@ impl Applier<'_> {
         Response::Done
     }
 
-    pub(super) fn record_losses(
-        &mut self,
-        id: &RolloutId,
-        losses: &PendingLosses,
-        pause: Option<&Reason>,
-    ) -> Response {
-        let is_after_format_17 = self.is_after_format_17();
+    pub(super) fn record_losses(&mut self, id: &RolloutId, losses: &PendingLosses) -> Response {
         let accepts = |it: &&mut Rollout| {
-            matches!(it.state, RolloutState::Running | RolloutState::Paused)
-                || (it.state == RolloutState::Halted && pause.is_none())
+            matches!(it.state, RolloutState::Running | RolloutState::Paused | RolloutState::Halted)
         };
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(accepts) else {
             return Response::ignored("the rollout does not run");
         };
-        // The resume that ends an operator's pause must accept nothing.
-        if rollout.state == RolloutState::Paused && is_after_format_17 {
+        if rollout.state == RolloutState::Paused {
+            // The resume that ends an operator's pause must accept nothing.
             rollout.pending_losses.retain(|name, _| losses.contains_key(name));
-            return Response::Done;
-        }
-        rollout.pending_losses.clone_from(losses);
-        let Some(reason) = pause else { return Response::Done };
-
-        self.set_waiting(id, vec![reason.clone()]);
-        self.set_state(id, RolloutState::Paused);
-        if let Some(rollout) = self.state.rollouts.get(id) {
-            let mut notification =
-                rollout_notification(rollout, NotificationKind::Waiting, pause, self.at_ms);
-            // The reminder at the deadline may follow without an event in between.
-            notification.id.push_str("-paused");
-            enqueue(&mut self.state.notifications.pending, notification);
+        } else {
+            rollout.pending_losses.clone_from(losses);
         }
         Response::Done
     }

@@ -205,9 +205,7 @@ impl Applier<'_> {
     }
 
     fn resume(&mut self, id: &RolloutId) -> Response {
-        let is_after_format_17 = self.is_after_format_17();
-        let waiting = self.state.rollouts.get_mut(id).filter(|it| it.awaits_feeds());
-        if let Some(rollout) = waiting.filter(|_| is_after_format_17) {
+        if let Some(rollout) = self.state.rollouts.get_mut(id).filter(|it| it.awaits_feeds()) {
             // The soak has passed, and is not repeated. A later loss gets its own ten minutes.
             rollout.wait_clocks = None;
             self.accept_pending_losses(id);

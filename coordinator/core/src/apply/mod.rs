@@ -174,9 +174,7 @@ impl<'a> Applier<'a> {
                 self.record_workload(rollout, host, baseline)
             }
             Cmd::RecordCaveats { rollout, caveats } => self.record_caveats(rollout, caveats),
-            Cmd::RecordLosses { rollout, losses, pause } => {
-                self.record_losses(rollout, losses, pause.as_ref())
-            }
+            Cmd::RecordLosses { rollout, losses } => self.record_losses(rollout, losses),
             Cmd::RecordFailure { rollout, reason } => self.record_abort_failure(rollout, reason),
             Cmd::RecordPipelines { rollout, healthy, unjudged } => {
                 self.record_pipelines(rollout, healthy, unjudged)
@@ -286,13 +284,12 @@ impl<'a> Applier<'a> {
 
         self.has_changed_rollout_state = true;
         self.update_failures(id, new_state);
-        let ends_feed_wait = new_state == RolloutState::Paused && self.is_after_format_17();
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
         rollout.state = new_state;
         rollout.wait_clocks = None;
         // Nobody has aborted it, and its success follows.
         let is_silent = new_state == RolloutState::Aborting && rollout.has_isolated();
-        if ends_feed_wait {
+        if new_state == RolloutState::Paused {
             rollout.pending_losses.clear();
         }
         // A failed or incomplete rollout retains its reason.

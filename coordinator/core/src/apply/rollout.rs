@@ -166,11 +166,7 @@ impl Applier<'_> {
             caveats: self.inherited_caveats(&start.plan),
             pending_losses: BTreeMap::new(),
             baseline_ms: None,
-            workloads: crate::apply::workload::inherited(
-                self.state,
-                &start.plan,
-                self.is_after_format_17(),
-            ),
+            workloads: crate::apply::workload::inherited(self.state, &start.plan),
             site_check: None,
             waiting: Vec::new(),
             waiting_since_ms: None,

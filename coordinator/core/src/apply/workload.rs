@@ -22,11 +22,7 @@ use crate::{
 
 /// Returns the workload baselines that a new rollout takes from earlier ones. A host that failed
 /// or was already upgraded or restarted no longer shows its original workload.
-pub(crate) fn inherited(
-    state: &State,
-    plan: &Plan,
-    counts_nodes: bool,
-) -> BTreeMap<HostId, HostWorkload> {
+pub(crate) fn inherited(state: &State, plan: &Plan) -> BTreeMap<HostId, HostWorkload> {
     let mut rollouts: Vec<&Rollout> =
         state.rollouts.values().filter(|it| it.cluster == plan.cluster).collect();
     rollouts.sort_by_key(|rollout| std::cmp::Reverse(rollout.started_ms));
@@ -50,8 +46,7 @@ pub(crate) fn inherited(
         });
         if let Some(workload) = sources.find_map(|it| it.workloads.get(host)) {
             workloads.insert(host.clone(), workload.inherit());
-        } else if counts_nodes
-            && !plan.soak_first.is_empty()
+        } else if !plan.soak_first.is_empty()
             && let Some(workload) = rollouts.iter().find_map(|it| it.workloads.get(host))
         {
             workloads.insert(host.clone(), workload.inherit_flows());

@@ -49,7 +49,6 @@ impl Applier<'_> {
     pub(crate) fn canary_start(&mut self, id: &RolloutId, host: &HostId, idle: bool) -> Response {
         let is_locked = self.state.lock_in_force(host).is_some();
         let is_after_format_18 = self.is_after_format_18();
-        let do_repairs_keep_table = self.is_after_format_17();
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
@@ -89,7 +88,7 @@ impl Applier<'_> {
         rollout.canary.idle = idle;
         // If a later writer cleared the table, the rows of this rollout would count as lost. In a
         // write outage a repair could not create it again, and its queries need it.
-        let keeps_table = rollout.has_begun() || (do_repairs_keep_table && rollout.is_repairing());
+        let keeps_table = rollout.has_begun() || rollout.is_repairing();
         let is_drop_safe = rollout
             .plan
             .hosts

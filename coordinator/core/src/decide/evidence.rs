@@ -72,7 +72,7 @@ impl RolloutDecider<'_> {
     pub(super) fn halt_for_losses(&mut self, reason: Reason, losses: PendingLosses) {
         let rollout = self.rollout.id.clone();
         self.commands.push(Cmd::Halt { rollout: rollout.clone(), reason });
-        self.commands.push(Cmd::RecordLosses { rollout, losses, pause: None });
+        self.commands.push(Cmd::RecordLosses { rollout, losses });
     }
 
     /// In that halt, forgets the objects that were created by hand, so that a retry does not give
@@ -95,7 +95,7 @@ impl RolloutDecider<'_> {
         }
         if losses != rollout.pending_losses {
             let rollout = rollout.id.clone();
-            self.commands.push(Cmd::RecordLosses { rollout, losses, pause: None });
+            self.commands.push(Cmd::RecordLosses { rollout, losses });
         }
     }
 

@@ -42,7 +42,7 @@ impl RolloutDecider<'_> {
         }
         if losses != rollout.pending_losses {
             let rollout = rollout.id.clone();
-            self.commands.push(Cmd::RecordLosses { rollout, losses, pause: None });
+            self.commands.push(Cmd::RecordLosses { rollout, losses });
         }
     }
 

@@ -4,13 +4,6 @@
 use crate::apply::Applier;
 
 impl Applier<'_> {
-    /// A command of an earlier format lets a repair drop the canary's table, and pauses for a feed.
-    ///
-    /// Needed up to format 17.
-    pub(crate) const fn is_after_format_17(&self) -> bool {
-        self.format_version > 17
-    }
-
     /// A command of an earlier format keeps accepted losses out of the caveats.
     ///
     /// Needed up to format 18.

@@ -178,12 +178,7 @@ pub enum Cmd {
     /// Adds what a soak has not checked, or has found given up.
     RecordCaveats { rollout: RolloutId, caveats: grayfin_types::caveats::Caveats },
     /// Replaces the losses that a resume accepts.
-    RecordLosses {
-        rollout: RolloutId,
-        losses: super::workload::PendingLosses,
-        /// Up to format 17: pauses the rollout for this reason, and notifies the site.
-        pause: Option<Reason>,
-    },
+    RecordLosses { rollout: RolloutId, losses: super::workload::PendingLosses },
     /// A failure that has shown during an abort.
     RecordFailure { rollout: RolloutId, reason: Reason },
     /// The replication and the stream graphs that work before a host.
